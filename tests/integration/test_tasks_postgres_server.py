@@ -1,7 +1,6 @@
 """The PostgreSQL store and its server: schemas that come, grow and are too new, a server that is away for a while."""
 
 import signal
-import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -93,21 +92,28 @@ def test_connections_that_break_between_two_calls_are_not_noticed(bench: Bench, 
     assert bench.taken() == "a"
 
 
-def test_jobs_that_were_claimed_and_never_arrived(bench: Bench, server: PostgresServer) -> None:
-    """The connection breaks when the claim is done, and before the broker hears of it."""
-    for number in range(3):
-        bench.push(str(number))
+def before_the_answer(bench: Bench, function: str, happen: Callable[[], Any]) -> None:
+    """Once, when the database has carried out this function, and before the broker hears of it."""
     connections = bench.store._db  # type: ignore[attr-defined]
     run = connections.run
 
-    def run_and_break(statement: str, *parameters: Any) -> Any:
+    def run_slowly(statement: str, *parameters: Any) -> Any:
         answer = run(statement, *parameters)
-        if "claim" in statement:
+        if f"fastcore.{function}(" in statement:
             connections.run = run
-            raise StoreFailed("the connection broke")
+            happen()
         return answer
 
-    connections.run = run_and_break
+    connections.run = run_slowly
+
+
+def test_jobs_that_were_claimed_and_never_arrived(bench: Bench) -> None:
+    def breaks() -> None:
+        raise StoreFailed("the connection broke")
+
+    for number in range(3):
+        bench.push(str(number))
+    before_the_answer(bench, "claim", breaks)
     with pytest.raises(StoreFailed):
         bench.fetch_many(2)
     assert bench.all_taken() == ["2"]
@@ -118,25 +124,41 @@ def test_jobs_that_were_claimed_and_never_arrived(bench: Bench, server: Postgres
 
 def test_a_worker_that_goes_while_it_is_given_a_job(bench: Bench) -> None:
     bench.push("a")
-    connections, going = bench.store._db, bench.join("going")  # type: ignore[attr-defined]
-    run, claimed, gone = connections.run, threading.Event(), threading.Event()
-
-    def run_slowly(statement: str, *parameters: Any) -> Any:
-        answer = run(statement, *parameters)
-        if "claim" in statement:
-            claimed.set()
-            assert gone.wait(10)
-        return answer
-
-    connections.run = run_slowly
-    with ThreadPoolExecutor() as pool:
-        fetched = pool.submit(bench.fetch, worker=going)
-        assert claimed.wait(10)
-        bench.leave(going)
-        gone.set()
-        assert fetched.result(10) is None
-    connections.run = run
+    going = bench.join("going")
+    before_the_answer(bench, "claim", lambda: bench.leave(going))
+    assert bench.fetch(worker=going) is None
     assert bench.taken() == "a"
+
+
+def test_worker_and_server_go_while_a_job_is_given(bench: Bench, server: PostgresServer) -> None:
+    bench.push("a")
+    going = bench.join("going")
+    before_the_answer(bench, "claim", lambda: (bench.leave(going), server.stop()))
+    fails(lambda: bench.fetch(worker=going))
+    server.start()
+    bench.later(1)
+    assert bench.taken() == "a"
+
+
+def test_a_worker_that_is_given_a_job_while_it_goes(bench: Bench) -> None:
+    bench.push_all({"jid": "a"}, {"jid": "b"})
+    going = bench.join("going")
+    bench.taken(worker=going)
+    before_the_answer(bench, "change", lambda: bench.fetch_many(2, worker=going))
+    bench.leave(going)
+    assert sorted(bench.all_taken()) == ["a", "b"]
+
+
+def test_a_job_that_is_leased_anew_before_its_release_is_answered(bench: Bench) -> None:
+    bench.push("a")
+    bench.taken()
+    bench.push("b")  # so the broker looks for jobs
+    other = bench.join("other")
+    before_the_answer(bench, "change", lambda: bench.fetch_many(2, worker=other))
+    bench.release("a")
+    assert (bench.worker.jobs, other.jobs) == (set(), {"a", "b"})
+    bench.leave(other)
+    assert sorted(bench.all_taken()) == ["a", "b"]
 
 
 def test_a_lease_that_is_over_while_the_server_is_away(bench: Bench, server: PostgresServer) -> None:

@@ -7,8 +7,11 @@ import gevent
 import gevent.event
 import pytest
 
+from apps.tasks.data import wire
 from apps.tasks.data.answers import Later
 from apps.tasks.data.greenlets import Greenlets
+
+JOB = wire.bulk(b'{"jid":"a","jobtype":"t","args":[]}')
 
 
 class Asking:
@@ -17,7 +20,7 @@ class Asking:
     def __init__(self) -> None:
         self.requests = deque([b"FETCHB"])
         self.busy = self.ended = False
-        self.greeted, self.worker = True, None
+        self.greeted, self.worker = True, "its worker"
         self.heard: list[bytes] = []
 
     def answer(self, answers: list[bytes]) -> None:
@@ -30,6 +33,13 @@ class Store:
     def __init__(self) -> None:
         self.ended: set[str] = set()
         self.before_the_next_turn: Callable[[], None] | None = None
+        self.doubted: list[str] = []
+
+    def left(self, worker: str, now: int) -> None:
+        """It has another connection."""
+
+    def doubt(self, worker: str, jid: str, now: int) -> None:
+        self.doubted.append(jid)
 
     def next_at(self) -> None:
         return None
@@ -46,6 +56,7 @@ class Commands:
     def __init__(self) -> None:
         self.goes_on = gevent.event.Event()
         self.claimed = 0
+        self.while_it_claims: Callable[[], None] = lambda: None
 
     def answer_to(self, peer: Asking, request: bytes, now: int) -> Later:
         self.goes_on.wait()
@@ -53,7 +64,8 @@ class Commands:
 
     def claim(self, now: int) -> bytes:
         self.claimed += 1
-        return b"a job"
+        self.while_it_claims()
+        return JOB
 
 
 class Broker:
@@ -84,7 +96,7 @@ def broker() -> Iterator[Broker]:
 def test_who_waits_gets_a_job(broker: Broker) -> None:
     broker.commands.goes_on.set()
     broker.go_on()
-    assert broker.peer.heard == [b"a job"]
+    assert broker.peer.heard == [JOB]
 
 
 def test_lost_before_it_waits(broker: Broker) -> None:
@@ -99,3 +111,10 @@ def test_lost_when_its_turn_has_come(broker: Broker) -> None:
     broker.commands.goes_on.set()
     broker.go_on()
     assert broker.commands.claimed == 0
+
+
+def test_lost_while_its_job_is_claimed(broker: Broker) -> None:
+    broker.commands.while_it_claims = broker.lose_peer
+    broker.commands.goes_on.set()
+    broker.go_on()
+    assert broker.store.doubted == ["a"]

@@ -167,3 +167,5 @@ class Greenlets:
             self._parking.remove(parked.peer)
             self._answer(parked.peer, answer)
             self._serve(parked.peer)
+        else:  # lost while the store was asked; its worker may live on by another connection
+            self._doubt(parked.peer, answer)

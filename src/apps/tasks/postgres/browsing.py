@@ -48,7 +48,7 @@ class Browsing:
         self._turns = Turns(db, self._lanes, self._limits, self._census, rules, dice, ring)
         self._lookup = Lookup(db)
         self.workers = Workers()
-        self._leases = Leases(self.workers)
+        self._leases = Leases()
         self.figures = Counts()
         self._removed: set[str] = set()
         """Queues that are not listed until they are used again. Their lanes stay, for brokers go by their numbers."""

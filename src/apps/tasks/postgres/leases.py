@@ -1,10 +1,11 @@
 """What this broker has leased to its workers. The rows in the database decide; this spares asking for them."""
 
 import threading
+from collections.abc import Iterable
 
 from msgspec import Struct
 
-from apps.tasks.core.workers import Worker, Workers
+from apps.tasks.core.workers import Worker
 from apps.tasks.postgres.rows import Found
 from fastcore.jobindex import JobIndex
 
@@ -15,7 +16,7 @@ AGAIN_MS = 1000
 class Lease(Struct):
     jid: str
     queue: str
-    worker: str
+    worker: Worker
     token: int
     claimed: int
     until: int
@@ -23,8 +24,7 @@ class Lease(Struct):
 
 
 class Leases:
-    def __init__(self, workers: Workers):
-        self._workers = workers
+    def __init__(self) -> None:
         self._by_jid: dict[str, Lease] = {}
         self._ends = JobIndex()
         self.lock = threading.Lock()
@@ -41,9 +41,14 @@ class Leases:
     def get(self, jid: str) -> Lease | None:
         return self._by_jid.get(jid)
 
+    def of(self, jids: Iterable[str]) -> dict[str, Lease]:
+        """Those that there are now."""
+        return {jid: self._by_jid[jid] for jid in jids if jid in self._by_jid}
+
     def take(self, row: Found, worker: Worker, now: int) -> None:
         job = row.job
-        self._by_jid[job.jid] = Lease(job.jid, job.queue, worker.wid, row.token, now, 0, job.linked)
+        self.give_up(self.get(job.jid))  # an earlier one, whose end is not heard of yet
+        self._by_jid[job.jid] = Lease(job.jid, job.queue, worker, row.token, now, 0, job.linked)
         self.extend(job.jid, now + job.reserve * 1000)
         worker.jobs.add(job.jid)
 
@@ -67,15 +72,15 @@ class Leases:
         self._ends.discard(jid)
         self._ends.add(jid, ONE, 0, when)
 
-    def give_up(self, jid: str) -> Lease | None:
-        lease = self._by_jid.pop(jid, None)
-        self.doubtful.discard(jid)
-        if lease is not None:
-            self._ends.discard(jid)
-            if (worker := self._workers.by_wid.get(lease.worker)) is not None:
-                worker.jobs.discard(jid)
-                worker.cancelled.discard(jid)
-        return lease
+    def give_up(self, lease: Lease | None) -> None:
+        """This very one: while the database was asked, its job may have been leased anew."""
+        if lease is None or self._by_jid.get(lease.jid) is not lease:
+            return
+        del self._by_jid[lease.jid]
+        self.doubtful.discard(lease.jid)
+        self._ends.discard(lease.jid)
+        lease.worker.jobs.discard(lease.jid)
+        lease.worker.cancelled.discard(lease.jid)
 
     def next_end(self) -> int | None:
         return self._ends.next_run_at(ONE)
@@ -96,5 +101,5 @@ class Leases:
         return {jid: lease.token for jid, lease in self._by_jid.items()}
 
     def clear(self) -> None:
-        for jid in list(self._by_jid):
-            self.give_up(jid)
+        for lease in list(self._by_jid.values()):
+            self.give_up(lease)

@@ -26,6 +26,7 @@ from apps.tasks.postgres.browsing import Browsing
 from apps.tasks.postgres.claims import Asked, Claims
 from apps.tasks.postgres.connections import Connections, Missed
 from apps.tasks.postgres.duties import Duties
+from apps.tasks.postgres.leases import Lease
 from apps.tasks.postgres.membership import Membership
 from apps.tasks.postgres.migrations import migrate
 from apps.tasks.postgres.rows import COLUMNS, DEAD, PARKED, TAKEN, WAITING, Found, found, storable
@@ -142,9 +143,8 @@ class PostgresStore(Browsing, Pushing):
 
     def _tell_cancelled(self, jids: Iterable[str]) -> None:
         for jid in jids:
-            lease = self._leases.get(jid)
-            if lease is not None and (worker := self.workers.by_wid.get(lease.worker)) is not None:
-                worker.cancelled.add(jid)
+            if (lease := self._leases.get(jid)) is not None:
+                lease.worker.cancelled.add(jid)
 
     # --- workers ---
 
@@ -164,7 +164,10 @@ class PostgresStore(Browsing, Pushing):
             return []
         rows = self._claims(Asked(worker, tuple(queues), n, now))
         if self.workers.by_wid.get(worker.wid) is not worker:  # it has gone meanwhile, and hears of nothing
-            self._change_leased([row.job.jid for row in rows], now, lambda turn, row: turn.released(row, 0))
+            jids = list(self._leases.of(row.job.jid for row in rows))
+            for jid in jids:  # for `tick`, should the database be away now
+                self._leases.doubt(jid, now + AGAIN_MS)
+            self._change_leased(jids, now, self._overdue)
             return []
         for row in rows:
             self.figures.started(row.job.queue, max(0, now - row.run_at))
@@ -185,12 +188,13 @@ class PostgresStore(Browsing, Pushing):
         while True:
             turn, refused = self._turns.new(now), dict[str, Refused]()
             plain = {jid for jid, one in told.items() if jid not in doubtful and self._is_plain(one, worker)}
+            leases = self._leases.of(told)
             rows = self._lookup([jid for jid in told if jid not in plain])
             settled: list[tuple[Told, str]] = []
             for jid, one in told.items():
-                lease, row = self._leases.get(jid), rows.get(jid)
+                lease, row = leases.get(jid), rows.get(jid)
                 if jid not in plain and (row is None or lease is None or row.token != lease.token):
-                    self._leases.give_up(jid)  # somebody has ended it
+                    self._leases.give_up(lease)  # somebody has ended it
                 if jid in plain and lease is not None:
                     turn.done_plainly(lease)
                     settled.append((one, lease.queue))
@@ -207,7 +211,7 @@ class PostgresStore(Browsing, Pushing):
                 doubtful |= missed.names
                 continue
             for one, queue in settled:
-                self._over(one, queue, now)
+                self._over(one, leases.get(one.jid), queue, now)
             return refused
 
     def _is_plain(self, told: Told, worker: Worker | None) -> bool:
@@ -218,12 +222,12 @@ class PostgresStore(Browsing, Pushing):
             and lease is not None
             and not lease.linked
             and worker is not None
-            and lease.worker == worker.wid
+            and lease.worker.wid == worker.wid
             and told.token in (None, lease.token)
         )
 
-    def _over(self, told: Told, queue: str, now: int) -> None:
-        lease = self._leases.give_up(told.jid)
+    def _over(self, told: Told, lease: Lease | None, queue: str, now: int) -> None:
+        self._leases.give_up(lease)
         if isinstance(told, Released):
             return
         (self.figures.done if isinstance(told, Done) else self.figures.failed)[queue] += 1
@@ -243,20 +247,24 @@ class PostgresStore(Browsing, Pushing):
                 turn.failed(row, reports.lost(worker.wid))
                 self.figures.lost[row.job.queue] += 1
 
-        self._change_leased(sorted(worker.jobs), now, give_back)
-        is_gone = gave_notice or worker.connections <= 0 or worker.dies <= now  # else it has come back meanwhile
-        if is_gone and self.workers.by_wid.get(worker.wid) is worker:
-            del self.workers.by_wid[worker.wid]
+        # While the database is asked it may come back, and a claim of its own that was under way may bring it more.
+        while self.workers.by_wid.get(worker.wid) is worker and (
+            gave_notice or worker.connections <= 0 or worker.dies <= now
+        ):
+            if worker.jobs:
+                self._change_leased(sorted(worker.jobs), now, give_back)
+            else:
+                del self.workers.by_wid[worker.wid]
 
     def _change_leased(self, jids: Sequence[str], now: int, change: Callable[[Turn, Found], object]) -> None:
         """Of leases of this broker, which then are over."""
+        leases = self._leases.of(jids)
         for start in range(0, len(jids), AT_ONCE):
             some = list(jids[start : start + AT_ONCE])
             while True:
                 turn = self._turns.new(now)
                 for jid, row in self._lookup(some).items():
-                    lease = self._leases.get(jid)
-                    if row.is_leased and lease is not None and row.token == lease.token:
+                    if row.is_leased and jid in leases and row.token == leases[jid].token:
                         change(turn, row)
                 try:
                     self._turns.commit(turn)
@@ -264,11 +272,11 @@ class PostgresStore(Browsing, Pushing):
                     continue
                 break
             for jid in some:
-                self._leases.give_up(jid)
+                self._leases.give_up(leases.get(jid))
 
     def doubt(self, worker: Worker, jid: str, now: int) -> None:
         lease = self._leases.get(jid)
-        if lease is not None and lease.worker == worker.wid:
+        if lease is not None and lease.worker.wid == worker.wid:
             self._leases.doubt(jid, now + self._rules.worker_timeout)
 
     def beat(self, worker: Worker, now: int, rss_kb: int = 0) -> list[str]:
@@ -352,7 +360,8 @@ class PostgresStore(Browsing, Pushing):
                     is_doubtful = heard_of is not None and row.token > heard_of
                 else:
                     is_doubtful = jid not in worker.holds
-                if is_doubtful:  # the answer with it may have been lost with that broker
+                # The answer with it may have been lost with that broker; or the worker has left this one by now.
+                if is_doubtful or self.workers.by_wid.get(worker.wid) is not worker:
                     self.doubt(worker, jid, now)
 
     def _compare(self, now: int) -> None:
@@ -364,7 +373,7 @@ class PostgresStore(Browsing, Pushing):
             known = self._leases.known()
         for jid in known:
             if held.get(jid) != known[jid] and len(held) < LEASES_MAX:
-                self._leases.give_up(jid)
+                self._leases.give_up(self._leases.get(jid))
         unknown = [jid for jid in held if held[jid] != known.get(jid)]
         if unknown:  # no worker has heard of them
             turn = self._turns.new(now)
