@@ -13,6 +13,12 @@ from typing import Any
 from servers import SECONDS, eventually
 from websockets.sync.client import connect
 
+LEFT = "target navigated", "context was destroyed", "Cannot find default execution context"
+
+
+class PageLeft(Exception):
+    """The tab went to another page, or loaded this one anew, before it had answered."""
+
 
 class Browser:
     """One tab. What went wrong in it, refused by its Content-Security-Policy for example, is in `complaints`."""
@@ -34,6 +40,7 @@ class Browser:
         self._numbers = itertools.count(1)
         self._held = contextlib.ExitStack()
         self.complaints: list[str] = []
+        self._not_loaded: list[str] = []
         try:
             place = folder / "DevToolsActivePort"
             eventually(lambda: place.exists() and place.read_text().count("\n") == 1, "a browser")
@@ -57,21 +64,34 @@ class Browser:
         while True:
             told = json.loads(self._socket.recv(SECONDS))
             if told.get("id") == number:
+                if any(words in told.get("error", {}).get("message", "") for words in LEFT):
+                    raise PageLeft(method)
                 assert "error" not in told, told["error"]
                 return told["result"]
             if told.get("method") == "Runtime.exceptionThrown":
                 self.complaints.append(str(told["params"]["exceptionDetails"]["exception"].get("description")))
             elif told.get("method") == "Log.entryAdded":
                 entry = told["params"]["entry"]
-                if entry["level"] == "error" and entry["source"] != "network":  # pages may ask for what is not there
+                if entry["source"] == "network":  # no complaint: pages may ask for what is not there
+                    self._not_loaded.append(f"{entry.get('url')}: {entry['text']}")
+                elif entry["level"] == "error":
                     self.complaints.append(entry["text"])
 
     def open(self, url: str) -> None:
         self.ask("Page.navigate", url=url)
 
+    def reload(self) -> None:
+        """When it returns, what is seen is of the new page."""
+        self.run("window.isOld = true")
+        self.ask("Page.reload")
+        eventually(lambda: self.run("!window.isOld"), "the page anew")
+
     def run(self, script: str) -> Any:
-        """The value of an expression, awaited."""
-        made = self.ask("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
+        """The value of an expression, awaited. None: the page was left meanwhile."""
+        try:
+            made = self.ask("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
+        except PageLeft:
+            return None
         assert "exceptionDetails" not in made, made["exceptionDetails"]
         return made["result"].get("value")
 
@@ -81,8 +101,9 @@ class Browser:
     def wait_for(self, text: str) -> None:
         try:
             eventually(lambda: self.sees(text))
-        except AssertionError:
-            raise AssertionError(f"{text!r} does not come; there is:\n{self.run('document.body.innerText')}") from None
+        except AssertionError as problem:
+            there = "\n".join([self.run("document.body.innerText"), *self.complaints, *self._not_loaded[-10:]])
+            raise AssertionError(f"{text!r} does not come; there is:\n{there}") from problem
 
     def click(self, text: str, within: str = "body") -> None:
         """The first button or link that says it."""

@@ -9,9 +9,11 @@ FASTCORE_TEST_ASAN=1 runs the gateway under the sanitized build that `make asan`
 import collections
 import contextlib
 import http.client
+import itertools
 import json
 import os
 import re
+import secrets
 import signal
 import socket
 import ssl
@@ -30,18 +32,20 @@ ROOT = Path(__file__).resolve().parents[2]
 ASAN = os.environ.get("FASTCORE_TEST_ASAN") == "1"
 
 
-GIVEN: set[int] = set()  # by free_ports: the system gives a port again as soon as it is closed
+# Below those that the system gives to whoever connects, or binds to 0: it could give one away before its server listens,
+# or while that starts anew. Each process begins somewhere else.
+_EPHEMERAL = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
+_PORTS = range(11_000, max(_EPHEMERAL, 20_000))  # browsers refuse some up to 10,080
+_TRIED = itertools.count(secrets.randbelow(len(_PORTS)))
 
 
 def free_ports(n: int) -> list[int]:
     """Ports nobody listens on, each given once: two of them may end in the same file of settings."""
     found: list[int] = []
-    with contextlib.ExitStack() as held:
-        while len(found) < n:
-            port = held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
-            if port not in GIVEN:
-                found.append(port)
-        GIVEN.update(found)
+    while len(found) < n:
+        port = _PORTS[next(_TRIED) % len(_PORTS)]
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            found.append(port)
     return found
 
 

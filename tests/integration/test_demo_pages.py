@@ -96,7 +96,7 @@ def test_who_was_in_a_tunnel_gets_what_was_said_and_says_what_he_said(demo: Demo
         eventually(lambda browser=browser: said(browser) == whole, "the same for both")
     bob.wait_for("while you were away")
     bob.open(f"{demo.url}/chat#hall")
-    bob.ask("Page.reload")
+    bob.reload()
     eventually(lambda: said(bob) == whole, "the history")
 
 
@@ -122,7 +122,7 @@ def test_what_is_said_is_text(demo: DemoProcess, people: list[Browser]) -> None:
 def test_whose_token_is_no_good_any_more_is_asked_for_his_name(people: list[Browser]) -> None:
     ann, bob = people
     ann.run("localStorage.person = JSON.stringify({...JSON.parse(localStorage.person), token: 'a.b.c'})")
-    ann.ask("Page.reload")
+    ann.reload()
     ann.wait_for("What are you called?")
     assert ann.run("document.activeElement.value") == "Ann"
     ann.press("Enter")
@@ -200,7 +200,7 @@ def test_the_chart_moves_and_outlives_a_reload(demo: DemoProcess, people: list[B
     points = "document.querySelector('.chart .line1 path:last-child').getAttribute('d').split('L').length"
     known = ann.run(points)
     assert known > 2
-    ann.ask("Page.reload")
+    ann.reload()
     eventually(lambda: ann.run("!!document.querySelector('.chart')") and ann.run(points) >= known, "the last minutes")
 
 

@@ -16,8 +16,8 @@ from fastcore import respload
 
 
 def test_one_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    kv = KvProcess(tmp_path, "password: secret\nlimits: {memory: 10MB}\n")
-    command = ["kv", "bench", "--port", str(kv.port), "--clients", "8", "--keys", "100", "--seconds", "0.2"]
+    kv = KvProcess(tmp_path, "password: secret\nlimits: {memory: 10MB}\nwrite: memory\n")  # whatever the disk is like
+    command = ["kv", "bench", "--port", str(kv.port), "--clients", "8", "--keys", "100", "--seconds", "0.5"]
     password = tmp_path / "password"
     password.write_text("secret\n")
     try:
