@@ -154,9 +154,9 @@ int data_get(available *a, part *p, fc_slice key, fc_grow *out)
     return found < 0 ? found : 0;
 }
 
-int leaf_open(available *a, part *p, uint32_t leaf, fc_slice after, leaf_scan *out)
+static int leaves_open(available *a, part *p, uint32_t leaf, uint32_t beyond, fc_slice after, leaf_scan *out)
 {
-    const char end[PLACE] = {(char)p->number, (char)((leaf + 1) >> 8), (char)(leaf + 1)};
+    const char end[PLACE] = {(char)p->number, (char)(beyond >> 8), (char)beyond};
     if (!place_key(a, p, leaf, after, 0) || (after.n && !fc_grow_add(&a->place, "", 1)))
         return -ENOMEM;
     const fc_scan_options options = {.bounded_below = true,
@@ -166,6 +166,16 @@ int leaf_open(available *a, part *p, uint32_t leaf, fc_slice after, leaf_scan *o
                                      .fill_cache = true};
     *out = (leaf_scan){0};
     return fc_scan_open(a->store, p->of->id, &options, &out->scan);
+}
+
+int leaf_open(available *a, part *p, uint32_t leaf, fc_slice after, leaf_scan *out)
+{
+    return leaves_open(a, p, leaf, leaf + 1, after, out);
+}
+
+int part_open(available *a, part *p, fc_slice after, leaf_scan *out)
+{
+    return leaves_open(a, p, after.n ? fc_hash_tree_leaf(p->tree, after) : 0, UINT16_MAX, after, out);
 }
 
 int leaf_next(leaf_scan *l)

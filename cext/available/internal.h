@@ -11,6 +11,7 @@
  * verb.c, verb_*.c    what commands do to a value
  * hand_off.c    hints for who was away
  * compare.c     finding what differs between two nodes
+ * listing.c     which keys there are
  */
 #ifndef FC_AVAILABLE_INTERNAL_H
 #define FC_AVAILABLE_INTERNAL_H
@@ -26,7 +27,7 @@
 #include "fc/resp.h"
 #include "fc/store.h"
 
-#define PARTS 64u  /* of a space: 256 slots each */
+#define PARTS FC_AVAILABLE_PARTS
 #define LEVELS 3u  /* of a part's tree: 4,096 leaves, 35 KB */
 
 typedef fc_available available;
@@ -103,6 +104,8 @@ typedef struct leaf_scan {
 } leaf_scan;
 /* after: only keys behind this one; n = 0: all. 0 or an error. */
 int leaf_open(available *a, part *p, uint32_t leaf, fc_slice after, leaf_scan *out);
+/* The same, on through all later leaves. */
+int part_open(available *a, part *p, fc_slice after, leaf_scan *out);
 /* 1, 0 at the end, or an error. */
 int leaf_next(leaf_scan *l);
 void leaf_close(leaf_scan *l);

@@ -182,9 +182,11 @@ void available_free(server *s)
 
 bool available_quiet(const server *s) { return !s->available || !s->available->waiting; }
 
+fc_available *available_keys(const server *s) { return s->available ? s->available->keys : NULL; }
+
 fc_available_stats available_stats(const server *s)
 {
-    return s->available && s->available->keys ? fc_available_stats_of(s->available->keys) : (fc_available_stats){0};
+    return available_keys(s) ? fc_available_stats_of(s->available->keys) : (fc_available_stats){0};
 }
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
@@ -250,7 +252,7 @@ bool run_available(client *c, const fc_slice *args, uint32_t argc)
 
 void available_told(server *s, uint64_t from, fc_slice text)
 {
-    if (!s->available || !s->available->keys)
+    if (!available_keys(s))
         return;
     fc_available_time(s->available->keys, fc_loop_now_ms(s->loop), server_clock(s));
     fc_available_told(s->available->keys, from, text);

@@ -5,6 +5,11 @@
  *                                    bytes. The file stays there for this connection, whatever follows it
  *     BACKUP READ offset count
  *
+ * Available keys are in no shard. They are named, and then read as by any client:
+ *
+ *     BACKUP SPACES                  prefix and kind of each
+ *     BACKUP KEYS prefix part after  as fc_available_list says; nothing where other nodes have that part
+ *
  * Who asks for one piece after the other, and writes them down, takes no more of the loop than any other client. */
 #include <errno.h>
 #include <stdlib.h>
@@ -111,6 +116,35 @@ static void read_part(client *c, const fc_slice *args)
     free(part);
 }
 
+static void list_spaces(server *s)
+{
+    static const char *const KINDS[] = {[FC_CRDT_REGISTER] = "register", [FC_CRDT_SIBLINGS] = "siblings",
+                                        [FC_CRDT_SET] = "set", [FC_CRDT_COUNTER] = "counter"};
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, s->settings.spaces_count);
+    for (uint32_t i = 0; i < s->settings.spaces_count; i++) {
+        const fc_available_space *space = &s->settings.spaces[i];
+        fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 2);
+        fc_resp_put_blob(&s->out, space->prefix, strlen(space->prefix));
+        fc_resp_put_blob(&s->out, KINDS[space->kind], strlen(KINDS[space->kind]));
+    }
+}
+
+static void list_keys(server *s, const fc_slice *args)
+{
+    fc_available *keys = available_keys(s);
+    const fc_available_space *space = keys ? fc_available_space_of(keys, args[2]) : NULL;
+    int64_t part;
+    if (!space || !arg_number(args[3], &part) || part < 0 || part >= FC_AVAILABLE_PARTS) {
+        answer_error(&s->out, "ERR say a prefix of BACKUP SPACES, and a part below %u", FC_AVAILABLE_PARTS);
+        return;
+    }
+    int error = fc_available_list(keys, space, (uint32_t)part, args[4], &s->out);
+    if (error == -EREMOTE)
+        fc_resp_put_null(&s->out);
+    else if (error)
+        answer_error(&s->out, "ERR the keys cannot be read: %s", fc_store_strerror(error));
+}
+
 static void backup(client *c, const fc_slice *args, uint32_t argc)
 {
     if (argc == 3 && arg_is(args[1], "begin"))
@@ -119,6 +153,10 @@ static void backup(client *c, const fc_slice *args, uint32_t argc)
         open_copy(c, args);
     else if (argc == 4 && arg_is(args[1], "read"))
         read_part(c, args);
+    else if (argc == 2 && arg_is(args[1], "spaces"))
+        list_spaces(c->s);
+    else if (argc == 5 && arg_is(args[1], "keys"))
+        list_keys(c->s, args);
     else
         answer_no_such_form(c, args);
 }
@@ -130,6 +168,6 @@ const own_command backup_commands[] = {
            .group = "server",
            .since = "fastcore"},
      .run = backup,
-     .forms = "BEGIN slot\nOPEN slot writes\nREAD offset count"},
+     .forms = "BEGIN slot\nOPEN slot writes\nREAD offset count\nSPACES\nKEYS prefix part after"},
     {.c = {0}},
 };

@@ -154,6 +154,8 @@ int available_stop(server *s);
 void available_free(server *s);
 /* Does nobody wait for an answer? */
 bool available_quiet(const server *s);
+/* NULL: there are none, or not any more. */
+fc_available *available_keys(const server *s);
 fc_available_stats available_stats(const server *s);
 /* Is a request about such keys? command: NULL, the server has none of this name. REQUIRES: s->available. */
 bool is_available(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);

@@ -41,6 +41,7 @@
 
 #include "fc/hash.h"
 #include "fc/quorum.h"
+#include "fc/resp.h"
 #include "fc/store.h"
 #include "fc/wal.h"
 
@@ -49,6 +50,7 @@ typedef struct fc_available fc_available;
 #define FC_AVAILABLE_SPACES 16u
 #define FC_AVAILABLE_PREFIX 64u
 #define FC_AVAILABLE_NODES 32u
+#define FC_AVAILABLE_PARTS 64u   /* of a space: 256 slots each */
 #define FC_AVAILABLE_TURN_MS 10u /* fc_available_turn is to be called so often */
 
 /* The same on all nodes: those that differ do not understand each other. */
@@ -133,6 +135,11 @@ typedef void (*fc_available_answered)(void *who, fc_slice reply);
  * he asks the next when he has the answer. protocol: 2 or 3 (fc/resp.h). */
 void fc_available_command(fc_available *a, const fc_slice *args, uint32_t argc, uint8_t protocol,
                           fc_available_answered answered, void *who);
+
+/* Some of the keys that this node has of a part, as one array: how many nodes a read of them needs; what to give as
+ * `after` for more (empty at first, and at the end); the keys. 0, -EREMOTE: this node does not answer for the part, or
+ * an error of the store. REQUIRES: `of` is of fc_available_space_of, part < FC_AVAILABLE_PARTS. */
+int fc_available_list(fc_available *a, const fc_available_space *of, uint32_t part, fc_slice after, fc_resp_out *out);
 
 fc_available_stats fc_available_stats_of(const fc_available *a);
 

@@ -27,7 +27,8 @@ RESTORE = """\
   fastcore kv restore /mnt/backups/monday --host 10.0.0.1 --password-file clients.secret
 
 The store is a running one without keys: a single node, or a cluster with any number of nodes and groups. All of the
-backup is looked at first. One that was interrupted is begun again after FLUSHALL."""
+backup is looked at first. One that was interrupted is begun again after FLUSHALL; if available keys were being
+written, which that leaves alone, with nodes on new folders."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:

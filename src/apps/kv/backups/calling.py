@@ -31,6 +31,10 @@ class Connection:
 
     def ask(self, *command: str | bytes | int) -> Any:
         self.send(pack(*command))
+        return self.result()
+
+    def result(self) -> Any:
+        """The next answer, unless it is an error."""
         answer = self.answer()
         if isinstance(answer, ReplyError):
             raise answer
@@ -83,9 +87,19 @@ class Store:
         alone = len({leader for _, _, leader in leaders}) < 2  # which may be known by another address here
         return [(first, last, place) for first, last, _ in leaders or [(0, SLOTS - 1, place)]] if alone else leaders
 
+    def nodes(self) -> list[Place]:
+        """Those that lead nothing, too."""
+        lines = self.ask(0, "CLUSTER", "NODES").decode().splitlines()
+        named = [line.split()[1].partition("@")[0].rpartition(":") for line in lines]
+        return [(host, int(port)) for host, _, port in named if host] if len(named) > 1 else [self._first]
+
+    def connect(self, place: Place) -> Connection:
+        """One of the caller's own."""
+        return Connection(place, self._password, self._tls)
+
     def at(self, place: Place) -> Connection:
         if place not in self._open:
-            self._open[place] = Connection(place, self._password, self._tls)
+            self._open[place] = self.connect(place)
         return self._open[place]
 
     def lose(self, place: Place) -> None:
@@ -109,12 +123,16 @@ class Store:
 
     def attempts(self, slot: int) -> Iterator[Place]:
         """Who leads it, again and again: the caller stops when he has what he wants."""
+        return (self.leader(slot) for _ in self.tries(f"nobody has answered for slot {slot}"))
+
+    def tries(self, in_vain: str) -> Iterator[None]:
+        """With a pause and a new look between them. Raises TimeoutError, with this text."""
         until = time.monotonic() + SECONDS
         while time.monotonic() < until:
-            yield self.leader(slot)
+            yield
             time.sleep(PAUSE)
             self.look()
-        raise TimeoutError(f"nobody has answered for slot {slot} in {SECONDS:.0f} s")
+        raise TimeoutError(f"{in_vain} in {SECONDS:.0f} s")
 
     def close(self) -> None:
         for place in list(self._open):

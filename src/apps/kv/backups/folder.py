@@ -2,6 +2,7 @@
 
 backup.json       which files, with a checksum over the list; written last, so without it there is no backup
 <number>.copy     all keys of a group, or of a node that stands alone, with checksums inside
+<number>.resp     available keys of one prefix, as commands; its checksum is in the list
 """
 
 import errno
@@ -34,23 +35,40 @@ class Group(Struct, frozen=True):
     bytes: int
 
 
+class Space(Struct, frozen=True):
+    """Available keys that begin with `prefix`."""
+
+    file: str
+    prefix: str
+    kind: str
+    keys: int
+    bytes: int
+    checksum: str
+
+
 class Backup(Struct, frozen=True):
     created: float
     """Seconds since 1970, when it was begun: what had been answered before is in it."""
     groups: list[Group]
+    spaces: list[Space] = []
     format: int = FORMAT
 
     @property
     def keys(self) -> int:
-        return sum(group.keys for group in self.groups)
+        return sum(group.keys for group in self.groups) + sum(space.keys for space in self.spaces)
 
     @property
     def bytes(self) -> int:
-        return sum(group.bytes for group in self.groups)
+        return sum(group.bytes for group in self.groups) + sum(space.bytes for space in self.spaces)
 
 
 def _checksum(content: Any) -> str:
     return hashlib.blake2b(json.dumps(content, sort_keys=True).encode(), digest_size=16).hexdigest()
+
+
+def digest(file: Path) -> str:
+    with file.open("rb") as reader:
+        return hashlib.file_digest(reader, "sha256").hexdigest()
 
 
 def sync(path: Path) -> None:
@@ -98,4 +116,8 @@ def verify(folder: Path, progress: Progress = lambda done, total: None) -> Backu
             if copy.position != group.bytes:
                 raise OSError(errno.EBADMSG, "this is not the file that the list names", str(folder / group.file))
         done += group.bytes
+    for space in backup.spaces:
+        if digest(folder / space.file) != space.checksum:
+            raise OSError(errno.EBADMSG, "the file is damaged", str(folder / space.file))
+        progress(done := done + space.bytes, backup.bytes)
     return backup

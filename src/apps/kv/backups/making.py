@@ -4,6 +4,7 @@ import errno
 import time
 from pathlib import Path
 
+from apps.kv.backups import available
 from apps.kv.backups.calling import PASSING, SLOTS, Connection, Store
 from apps.kv.backups.folder import Backup, Group, Progress, sync, verify, write_list
 from fastcore.resp import ReplyError
@@ -26,8 +27,14 @@ def make(store: Store, folder: Path, progress: Progress = lambda done, total: No
         group = _copy(store, slot, folder, _Share(groups, progress))
         groups.append(group)
         slot = group.last + 1
-    sync(folder)
     backup = Backup(created, groups)
+
+    def written(done: int, share: float) -> None:
+        progress(backup.bytes + done, backup.bytes + int(done / share))
+
+    for number, (prefix, kind) in enumerate(available.kinds(store).items()):
+        backup.spaces.append(available.save(store, prefix, kind, folder / f"{number}.resp", written))
+    sync(folder)
     write_list(folder, backup)
     return verify(folder)
 

@@ -3,6 +3,7 @@
 import errno
 from pathlib import Path
 
+from apps.kv.backups import available
 from apps.kv.backups.calling import PASSING, SLOTS, Place, Store
 from apps.kv.backups.folder import Backup, Progress, verify
 from fastcore.hashing import crc16_slot
@@ -13,7 +14,8 @@ from fastcore.resp import ReplyError, RequestReader
 def restore(folder: Path, store: Store, progress: Progress = lambda done, total: None) -> Backup:
     """All of the backup is looked at first. Raises OSError and ReplyError."""
     backup = verify(folder)
-    if any(store.at(place).ask("DBSIZE") for _, _, place in store.leaders):
+    available.check_kinds(store, backup.spaces)
+    if any(store.at(place).ask("DBSIZE") for _, _, place in store.leaders) or available.has_keys(store):
         raise FileExistsError(errno.EEXIST, "the store has keys already: a backup is restored into an empty one")
     done = 0
     for group in backup.groups:
@@ -21,6 +23,10 @@ def restore(folder: Path, store: Store, progress: Progress = lambda done, total:
             while _restore_piece(copy, store):
                 progress(done + copy.position, backup.bytes)
         done += group.bytes
+    for space in backup.spaces:
+        for position in available.load(store, folder / space.file):
+            progress(done + position, backup.bytes)
+        done += space.bytes
     return backup
 
 
