@@ -3,15 +3,19 @@
 import os
 import signal
 from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 
 import pytest
 import redis
 from kv_cluster_process import KvCluster
 from kv_process import KvProcess
 from servers import eventually
+
+from apps.cli import main
 
 SETTINGS = """
 available:
@@ -101,3 +105,77 @@ def test_values_survive_a_restart(tmp_path: Path) -> None:
         assert client.get("last:a") == "kept" and client.incr("views:a") == 6
     assert "fastcore_kv_available_keys 2" in node.get("/metrics")
     node.stop()
+
+
+def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """From a node to a cluster in which nobody has all, and from there, with a node dead, to another."""
+    settings = SETTINGS + "  - {prefix: 'two:', kind: counter, n: 2, w: 2}\nwrite: memory\n"
+    spread = [f"two:{number}" for number in range(200)]
+    crowded = [f"last:{{one part}}{number}" for number in range(1100)]  # more than is named at once
+
+    def run(verb: str, folder: str, node: KvProcess) -> str:
+        main(["kv", verb, str(tmp_path / folder), "--port", str(node.port)])
+        return "".join(capsys.readouterr())
+
+    with ExitStack() as running:
+        first, last, plain = (KvProcess(tmp_path, text) for text in (settings, settings, "write: memory"))
+        cluster = KvCluster(tmp_path, settings=settings.removesuffix("write: memory\n"))
+        for store in first, last, plain, cluster:
+            running.callback(store.stop)
+        with first.client() as client, client.pipeline(transaction=False) as pipe:
+            for number, key in enumerate(spread):
+                pipe.incrby(key, number)
+            for key in crowded:
+                pipe.set(key, key)
+            pipe.set("led", 1).set("last:ends", "", ex=3600).set("last:gone", 1).delete("last:gone")
+            pipe.set("cart:7", "left").set("cart:7", "right").sadd("tags:a", "red", "blue").execute()
+        assert "1,304 keys" in run("backup", "first", first)
+        assert "{prefix: 'last:', kind: register}" in run("restore", "first", plain)
+        assert "restored 1,304 keys" in run("restore", "first", cluster.nodes[1])
+        cluster.followers()[0].kill()
+        assert "1,304 keys" in run("backup", "second", cluster.leader())
+        assert "restored" in run("restore", "second", last)
+        with last.client(decode_responses=False) as client:
+            assert [*map(int, client.mget(spread))] == [*range(len(spread))]
+            assert client.mget(crowded) == [key.encode() for key in crowded]
+            assert client.get("last:ends") == b"" and 3000 < client.ttl("last:ends") <= 3601
+            assert client.execute_command("SIBLINGS", "cart:7")[1:] == [b"left", b"right"]
+            assert client.smembers("tags:a") == {b"red", b"blue"} and not client.exists("last:gone")
+            client.flushall()
+        assert "has keys already" in run("restore", "second", last)
+        (tmp_path / "second/2.resp").write_bytes(b"")
+        assert "2.resp: the file is damaged" in run("restore", "second", last)
+
+
+def test_a_node_is_not_removed_before_others_have_its_keys(tmp_path: Path) -> None:
+    """Each key is on one node. Who is to get some of them is away, while no group needs him."""
+    cluster = KvCluster(tmp_path, 4, "replicas: 1\navailable: [{prefix: 'one:', kind: counter, n: 1}]\n")
+    keys = [f"one:{number}" for number in range(200)]
+    try:
+        for node in cluster.nodes.values():
+            eventually(partial(has_met_all, node), "a node that has met the others")
+        asked = cluster.leader()
+        leaving, away = [node["id"] for node in asked.get("/cluster")["nodes"] if not node["copies"]][:2]
+        with asked.client() as client:
+            for key in keys:
+                client.incr(key)
+
+        def shown() -> Any:
+            return next(node for node in asked.get("/cluster")["nodes"] if node["id"] == leaving)
+
+        eventually(lambda: shown()["available"], "its keys are known")
+        cluster.nodes[away].kill()
+        asked.post(f"/cluster/nodes/{leaving}/drain", {})
+        eventually(lambda: shown()["state"] == "draining", "it is being drained")
+        with pytest.raises(HTTPError, match="409") as refused:
+            asked.post(f"/cluster/nodes/{leaving}/remove", {})
+        refused.value.close()
+        cluster.start()
+        assert main(["kv", "remove", "-c", str(asked.file), str(leaving)]) == 0
+        cluster.nodes[leaving].kill()
+        for node in cluster.living:
+            eventually(partial(has_met_all, node), "a node that has its new parts")
+        with asked.client() as client:
+            assert client.mget(keys) == ["1"] * len(keys)
+    finally:
+        cluster.stop()

@@ -98,6 +98,9 @@ class Host:
     def share(self, nodes: Iterable[tuple[int, bool]]) -> None:
         self.sharing = set(nodes)
 
+    def stats(self) -> dict[str, int]:
+        return {"available_keys": 0}
+
     def groups(self) -> list[Member]:
         return [self._member(number, self.world.groups[number]) for number in sorted(self.open)]
 

@@ -6,7 +6,7 @@ from apps.kv.cluster.view import ClusterView, GroupView, NodeView
 from apps.kv.figures import degraded
 from apps.kv.trouble import of_cluster, of_node
 
-WELL = {"error": 0, "full": 0, "copy_error": 0, "bytes": 100}
+WELL = {"error": 0, "available_error": 0, "full": 0, "copy_error": 0, "bytes": 100}
 
 
 def node(number: int, state: str = "up", **others: int) -> NodeView:
@@ -51,6 +51,7 @@ def test_who_leaves() -> None:
 
 def test_a_node_with_a_bad_disk() -> None:
     assert [one.severe for one in of_node(WELL | {"error": -5, "full": 1, "copy_error": -5}, 0)] == [True, False]
+    assert [one.severe for one in of_node(WELL | {"available_error": -5}, 0)] == [True]
     assert [one.what for one in of_node(WELL | {"full": 1}, 105)] == [
         "The disk is full: soon this node takes only commands that make room.",
         "Keys take 95% of limits.memory. At 100 % writes are refused.",

@@ -55,13 +55,20 @@ def _look(control: Control, name: str) -> NodeView:
 
 def _wait(control: Control, name: str) -> None:
     """Until it has nothing left, with a line for each step."""
-    all_copies, shown, moved = 0, -1, time.monotonic()
-    while (node := _look(control, name)).copies or node.to_come:
-        all_copies = max(all_copies, node.copies)
-        if node.copies != shown:
-            shown, moved = node.copies, time.monotonic()
-            end = "\r" if sys.stderr.isatty() else "\n"
-            print(f"node {name}: {node.copies} of {all_copies} groups left ", end=end, file=sys.stderr, flush=True)
+    shown, moved = "", time.monotonic()
+    while (node := _look(control, name)).copies or node.to_come or node.state not in ("drained", "failed"):
+        left = f"{node.copies} groups" + (f" and {node.available:,} available keys" if node.available else "")
+        if left != shown:
+            shown, moved = left, time.monotonic()
+            print(f"node {name}: {left} left", end="\033[K\r" if sys.stderr.isatty() else "\n", file=sys.stderr)
         if not node.to_go and time.monotonic() > moved + STUCK_SECONDS:
-            raise CommandError("no other node can take what it has: add one first, or keep fewer copies", FAILED)
+            _check_takers(control, node)
         time.sleep(LOOK_SECONDS)
+
+
+def _check_takers(control: Control, node: NodeView) -> None:
+    if node.copies or node.state == "up":
+        raise CommandError("no other node can take what it has: add one first, or keep fewer copies", FAILED)
+    for other in control.cluster().nodes:
+        if other.state in ("silent", "failed"):
+            raise CommandError(f"its available keys wait for node {other.id}: start that one, or remove it", FAILED)

@@ -9,6 +9,7 @@ from apps.kv.config import load_settings
 from apps.kv.control_cluster import ClusterViews
 from apps.kv.control_node import NodeViews
 from apps.kv.figures import CHARTED
+from apps.kv.trouble import has_failed
 from apps.statistics import statistics
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ class Plane:
         return [
             *(["stopping"] if self._service.draining else []),
             *([trouble] if trouble else []),
-            *(["the log cannot be written: reads are answered, writes refused"] if figures["error"] else []),
+            *(["the log cannot be written: reads are answered, writes refused"] if has_failed(figures) else []),
             *(["groups of keys have no leader: most of their nodes cannot be reached"] if is_leaderless else []),
         ]
 

@@ -59,13 +59,25 @@ class ClusterViews:
             known = self._running().agent.cluster
             if not node.isdecimal() or known is None or int(node) not in known.nodes:
                 raise falcon.HTTPNotFound(description=f"there is no node {node}")
+            if kind is Remove:
+                self._check_empty(int(node))
             self._ask(resp, kind(int(node)))
 
         return Endpoint(path, summary, answer, method="POST", schema=Changed, refusals=REFUSALS)
 
-    def _show(self, req: falcon.Request, resp: falcon.Response) -> None:
+    def _check_empty(self, number: int) -> None:
+        """The document knows of groups alone. Whether a node has available keys, only that node can say."""
+        [state] = [node.state for node in self._view().nodes if node.id == number]
+        if state not in ("drained", "failed"):
+            do = "give it up if it will not return" if state == "silent" else "drain it, and wait until it has nothing"
+            raise falcon.HTTPConflict(description=f"node {number} is {state}, and may have keys that others lack: {do}")
+
+    def _view(self) -> ClusterView:
         running = self._running()
-        resp.data = msgspec.json.encode(view(running.agent, running.members, time.monotonic()))
+        return view(running.agent, running.members, time.monotonic())
+
+    def _show(self, req: falcon.Request, resp: falcon.Response) -> None:
+        resp.data = msgspec.json.encode(self._view())
         resp.content_type = falcon.MEDIA_JSON
 
     def _replicate(self, req: falcon.Request, resp: falcon.Response) -> None:

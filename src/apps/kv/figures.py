@@ -7,6 +7,7 @@ from apps.history import Columns
 from apps.kv.cluster.running import Running
 from apps.kv.cluster.view import ClusterView, view
 from apps.kv.config import Limits
+from apps.kv.trouble import has_failed
 from fastcore.kvserver import Node
 from fastcore.metrics import Metrics
 
@@ -108,7 +109,7 @@ class Figures:
             self._told[key] = stats[key]
         for key, gauge in self._levels.items():
             gauge.set(stats[key])
-        self._read_only.set(int(stats["error"] != 0))
+        self._read_only.set(int(has_failed(stats)))
         self._copy_failed.set(int(stats["copy_error"] != 0))
         syncs = self._node.sync_times()
         for seconds, count in syncs.items():

@@ -18,9 +18,14 @@ class Trouble(Struct, frozen=True):
     """Something cannot be read or written."""
 
 
+def has_failed(figures: Mapping[str, int]) -> bool:
+    """One of its two logs takes nothing any more: that of the groups, or that of available keys."""
+    return bool(figures["error"] or figures["available_error"])
+
+
 def of_node(figures: Mapping[str, int], memory_max: int) -> Iterator[Trouble]:
     """figures: `Node.stats()`. memory_max: limits.memory."""
-    if figures["error"]:
+    if has_failed(figures):
         yield Trouble(
             "The disk failed, so this node takes no writes.",
             "The log says what it answered. When the disk is well, restart the node: all that was answered is there.",
@@ -65,7 +70,7 @@ def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
         yield Trouble(
             f"{_names(nodes)} {_do('has', nodes)} nothing left.", "Remove it, then stop it; or let it resume."
         )
-    if nodes := [node for node in cluster.nodes if node.state == "draining" and not node.to_go]:
+    if nodes := [node for node in cluster.nodes if node.state == "draining" and node.copies and not node.to_go]:
         yield Trouble(f"Nobody can take what {_names(nodes)} {_do('has', nodes)}.", "Add a node, or keep fewer copies.")
     if (usable := sum(node.state in ("up", "silent") for node in cluster.nodes)) < cluster.replicas:
         yield Trouble(

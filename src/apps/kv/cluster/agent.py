@@ -124,7 +124,7 @@ class Agent:
                 self._host.drop_group(number)
             return CALM
         copies, leads = self._copies.follow(self.cluster)
-        self._say(Word(self.cluster.epoch, "", copies, leads))
+        self._say(Word(self.cluster.epoch, "", copies, leads, self._host.stats()["available_keys"]))
         self._present(self.cluster)
         self._make_sure()
         if META in leads:

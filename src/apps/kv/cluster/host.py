@@ -3,7 +3,7 @@
 Everything returns at once, and what is called back comes from the event loop: it must not wait.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Literal, Protocol, TypedDict
 
 
@@ -51,6 +51,9 @@ class Host(Protocol):
 
     def share(self, nodes: Iterable[tuple[int, bool]]) -> None:
         """Who has the keys that can always be written: nodes, and whether they are to give theirs away."""
+
+    def stats(self) -> Mapping[str, int]:
+        """Among them `available_keys`."""
 
     def groups(self) -> list[Member]: ...
 

@@ -35,6 +35,8 @@ class Word(Struct, frozen=True, tag=1, array_like=True):
     """Without a document: which one it would found a cluster with (founding.py)."""
     copies: dict[int, Copy] = {}
     leads: dict[int, Lead] = {}
+    available: int = 0
+    """Keys that it has of those that can always be written, with what is left of deleted ones."""
 
 
 class Document(Struct, frozen=True, tag=2, array_like=True):

@@ -36,6 +36,8 @@ class NodeView(Struct, frozen=True):
     """In per cent of a processor."""
     stalled: bool
     """Its disk or its processor does not keep up, so it is to lead nothing."""
+    available: int = 0
+    """Keys that can always be written. They are in no group, and some may be here alone."""
 
 
 class GroupView(Struct, frozen=True):
@@ -116,7 +118,7 @@ def _node(
         node.id,
         str(Address(node.host, node.port)),
         node.clients,
-        _state(cluster, node, node.id in words),
+        _state(cluster, node, words.get(node.id)),
         node.zone,
         node.weight,
         sum(group.leader == node.id for group in groups),
@@ -128,12 +130,15 @@ def _node(
         sum(group.lag.get(node.id, 0) for group in groups),
         rumour.profile.load if rumour else 0,
         rumour.profile.stalled if rumour else False,
+        word.available,
     )
 
 
-def _state(cluster: Cluster, node: Node, is_heard: bool) -> str:
+def _state(cluster: Cluster, node: Node, word: Word | None) -> str:
     if node.failed:
         return "failed"
+    if word is None:
+        return "silent"
     if node.draining:
-        return "draining" if cluster.held_by(node.id) else "drained"
-    return "up" if is_heard else "silent"
+        return "draining" if cluster.held_by(node.id) or word.available else "drained"
+    return "up"
