@@ -127,11 +127,12 @@ int64_t fc_raft_propose(fc_raft *r, const char *p, size_t n, bool unflushed)
 
 /* --- sending ------------------------------------------------------------------------------------------------------ */
 
-static void beat(fc_raft *r, progress *p)
+/* round 0: it tells what is committed, and asks nothing. */
+static void beat(fc_raft *r, progress *p, uint64_t round)
 {
     p->commit_told = p->match < r->commit ? p->match : r->commit;
     say(r,
-        (fc_raft_message){.kind = FC_RAFT_HEARTBEAT, .to = p->id, .round = r->round, .commit = p->commit_told,
+        (fc_raft_message){.kind = FC_RAFT_HEARTBEAT, .to = p->id, .round = round, .commit = p->commit_told,
                           .hint = p->losses, .refused = !is_whole(p)},
         0);
 }
@@ -143,7 +144,7 @@ void begin_round(fc_raft *r)
     r->wants_round = false;
     for (uint32_t i = 0; i < r->peers_len; i++)
         if (r->peers[i].id != r->o.id)
-            beat(r, &r->peers[i]);
+            beat(r, &r->peers[i], r->round);
 }
 
 /* As much as one message holds; empty, it asks whether all before it has come. */
@@ -195,7 +196,7 @@ static void serve(fc_raft *r, progress *p)
     if (p->asks_again)
         send_entries(r, p, true);
     if (p->commit_told < r->commit && p->commit_told < p->match)
-        beat(r, p);
+        beat(r, p, 0);
 }
 
 void fc_raft_flush(fc_raft *r)
@@ -297,6 +298,8 @@ void on_heartbeat(fc_raft *r, const fc_raft_message *m)
     if (knows_losses(r, m))
         set_commit(r, m->commit); /* he knows that we have it all */
     on_whole(r, m);
+    if (!m->round)
+        return;
     say(r, (fc_raft_message){.kind = FC_RAFT_HEARTBEAT_ANSWER, .to = m->from, .round = m->round}, r->term_changed);
 }
 

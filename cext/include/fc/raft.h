@@ -130,7 +130,7 @@ typedef struct fc_raft_message {
     /* APPEND_ANSWER, refused: the last that may agree, and its term in log_term; above index: that is decided here.
      * HEARTBEAT, CAMPAIGN: how many losses of yours I know of; refused: you lack some that you may have forgotten. */
     uint64_t hint;
-    uint64_t commit, round; /* APPEND_ANSWER: commit is the number of losses */
+    uint64_t commit, round; /* APPEND_ANSWER: commit is the number of losses. HEARTBEAT of round 0: no answer */
     fc_slice entries; /* as they came; outgoing ones are in the log: `count` behind index */
     uint32_t count;
     uint8_t kind;
