@@ -524,7 +524,8 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
 {
     fc_kv_stats stats = s->stats;
     FOR_SHARDS(s, sh) {
-        fc_keyspace_stats one = fc_keyspace_stats_of(sh->keyspace);
+        bool is_ours = sh != s->alone && sh->number == 0; /* the cluster's document is no key of clients */
+        fc_keyspace_stats one = is_ours ? (fc_keyspace_stats){0} : fc_keyspace_stats_of(sh->keyspace);
         fc_keyspace_stats *all = &stats.keyspace;
         *all = (fc_keyspace_stats){all->keys + one.keys, all->expires + one.expires, all->bytes + one.bytes,
                                    all->hits + one.hits, all->misses + one.misses,   all->expired + one.expired};

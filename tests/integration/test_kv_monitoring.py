@@ -44,11 +44,7 @@ def test_what_happened_is_counted(node: KvProcess) -> None:
         now = figures(node)
         assert now["log_sync_seconds_count"] > before["log_sync_seconds_count"]
         assert 0 < now["log_sync_seconds_sum"] < 60
-        assert (
-            now["key_hits_total"] - before["key_hits_total"]
-            == now["key_misses_total"] - before["key_misses_total"]
-            == 1
-        )
+        assert now["keys"] == now["key_hits_total"] == now["key_misses_total"] == 1, "the cluster's own is not counted"
         assert now['nodes{state="up"}'] == now["clients"] == 1 and now["disk_full"] == now["outside"] == 0
         client.config_resetstat()
         client.get("a")

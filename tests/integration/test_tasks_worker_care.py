@@ -104,6 +104,7 @@ def test_figures_outlive_children(broker: BrokerProcess, start: Start) -> None:
         return {name: int(value) for name, value in found}
 
     eventually(lambda: figures().get('children_ended_total{how="Asked"}') == 2, "two that were replaced")
+    eventually(lambda: sum(n for name, n in figures().items() if name.startswith("jobs_total")) >= 11, "the last told")
     found = figures()
     assert (found['jobs_total{outcome="done"}'], found['jobs_total{outcome="failed"}']) == (10, 1)
     assert found["memory_bytes"] > 10_000_000 and found["broker_up"] == 1
