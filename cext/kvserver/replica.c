@@ -204,6 +204,7 @@ int replicas_open(server *s, fc_kv_trouble *trouble)
     options.log.segment_bytes = 4 * (uint64_t)options.log.record_bytes_max;
     if (options.log.segment_bytes < o->segment_bytes)
         options.log.segment_bytes = o->segment_bytes;
+    options.log.linger_ms = o->linger_ms;
     options.log.ballast = true;
     int error = fc_raft_host_open(s->disk, &options, &s->host);
     if (error)

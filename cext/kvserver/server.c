@@ -89,6 +89,7 @@ static int open_wal(server *s, fc_kv_trouble *trouble)
     options.segment_bytes = s->settings.segment_bytes;
     while (options.segment_bytes < 2 * (uint64_t)options.record_bytes_max + 4096)
         options.segment_bytes *= 2;
+    options.linger_ms = s->settings.linger_ms;
     options.ballast = s->settings.write == FC_KV_FLUSHED;
     int error = fc_wal_open(s->disk, &options, &s->wal);
     if (error == FC_WAL_ECORRUPT) {

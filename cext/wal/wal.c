@@ -15,6 +15,7 @@
 #include "wal_internal.h"
 
 #define LOG_SLICE_NS 100000u /* the shortest there is */
+#define LINGER_BYTES 65536u  /* worth a sync, whoever may still come */
 
 /* --- the gathering buffer ------------------------------------------------------------------------------------------- */
 
@@ -70,6 +71,15 @@ static void place_record(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t
     w->gathering->end = w->next;
 }
 
+/* In this order: the thread has short slices, so on the same core it runs at once, and would find the lock taken. */
+static void unlock_and_wake(fc_wal *w, bool has_work)
+{
+    bool wakes = has_work && !w->writing && w->gathering->n >= w->awaited;
+    pthread_mutex_unlock(&w->lock);
+    if (wakes)
+        pthread_cond_signal(&w->work);
+}
+
 int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t how, fc_wal_pos *pos)
 {
     bool urgent = how & FC_WAL_URGENT;
@@ -104,12 +114,10 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
         w->report.appends++;
         w->report.bytes += length;
         *pos = w->next;
-        if (!w->writing && !w->holds)
-            pthread_cond_signal(&w->work);
     } else if (error == -ENOSPC) {
         pthread_cond_signal(&w->chores); /* there may be room again */
     }
-    pthread_mutex_unlock(&w->lock);
+    unlock_and_wake(w, error == 0 && !w->holds);
     return error;
 }
 
@@ -135,9 +143,7 @@ void fc_wal_release(fc_wal *w)
     pthread_mutex_lock(&w->lock);
     if (w->holds > 0)
         w->holds--;
-    if (has_work(w))
-        pthread_cond_signal(&w->work);
-    pthread_mutex_unlock(&w->lock);
+    unlock_and_wake(w, has_work(w));
 }
 
 void wal_want(fc_wal *w, fc_wal_pos pos)
@@ -250,7 +256,7 @@ int wal_commit(fc_wal *w)
         w->sync_at_ns = fc_monotonic_ns() + w->options.lazy_ms * FC_NS_PER_MS;
     }
     w->unsynced = lazy;
-    b->n = b->pieces_len = 0;
+    b->n = b->pieces_len = b->appends = 0;
     if (b->room > w->options.buffer_bytes_max / 4) { /* a burst's memory is not kept */
         free(b->data);
         b->data = NULL;
@@ -291,13 +297,40 @@ static void ask_for_short_slices(void)
         syscall(SYS_sched_setattr, 0, &hint, 0);
 }
 
+/* False: that time has come. */
+static bool wait_until(fc_wal *w, uint64_t ns)
+{
+    struct timespec until = {(time_t)(ns / FC_NS_PER_S), (long)(ns % FC_NS_PER_S)};
+    return pthread_cond_timedwait(&w->work, &w->lock, &until) == 0;
+}
+
 static void wait_for_work(fc_wal *w)
 {
-    struct timespec until = {(time_t)(w->sync_at_ns / FC_NS_PER_S), (long)(w->sync_at_ns % FC_NS_PER_S)};
     if (w->unsynced)
-        pthread_cond_timedwait(&w->work, &w->lock, &until);
+        wait_until(w, w->sync_at_ns);
     else
         pthread_cond_wait(&w->work, &w->lock);
+}
+
+/* Those whom a sync has just answered come back a moment after the next has begun, and so wait for two. They are known
+ * by their bytes, roughly: a record may be one of many writers. */
+static void linger(fc_wal *w, size_t answered, uint64_t sync_ns)
+{
+    uint64_t most = w->options.linger_ms * FC_NS_PER_MS;
+    uint64_t until_ns = fc_monotonic_ns() + (sync_ns < most ? sync_ns : most);
+    size_t all = w->gathering->n + answered - answered / 8;
+    w->awaited = all < LINGER_BYTES ? all : LINGER_BYTES;
+    while (w->gathering->n < w->awaited && !w->closing && wait_until(w, until_ns))
+        ;
+    w->awaited = 0;
+}
+
+static void commit_and_linger(fc_wal *w)
+{
+    uint64_t began = fc_monotonic_ns(), records = w->gathering->appends;
+    size_t bytes = w->gathering->n;
+    if (wal_commit(w) == 0 && w->options.linger_ms && !w->unsynced && records + w->gathering->appends > 1)
+        linger(w, bytes, fc_monotonic_ns() - began);
 }
 
 void *wal_log_thread(void *ctx)
@@ -307,7 +340,7 @@ void *wal_log_thread(void *ctx)
     pthread_mutex_lock(&w->lock);
     while (w->error == 0) {
         if (has_work(w))
-            wal_commit(w);
+            commit_and_linger(w);
         else if (w->closing)
             break;
         else

@@ -54,6 +54,7 @@ struct fc_wal {
     wal_buffer buffers[2];
     wal_buffer *gathering;     /* the other one is the log thread's own while it is being written */
     bool writing;
+    size_t awaited;            /* bytes that the thread lingers for; 0: it does not */
     uint32_t holds;            /* fc_wal_hold */
     fc_wal_pos wanted;         /* the last position that anybody has waited for */
     uint64_t next;             /* position at which the next record begins */

@@ -43,6 +43,7 @@ class Node:
         password: str | None = None,
         id: int = 0,
         secret: str | None = None,
+        linger: float = 0.002,
         election: float = 0.75,
         read: Literal["linearizable", "lease", "session", "any"] = "linearizable",
         rules: Iterable[tuple[str | bytes, str | None, str | None]] = (),

@@ -133,6 +133,7 @@ cdef class Node:
     segment_bytes: the log takes room in such pieces, or larger ones if a request may need them.
     copy_log_bytes: how far the log may grow before a copy of all is made. copy_every: seconds between copies, without a
     log.
+    linger: the most seconds that a sync waits for the clients whom the last one has answered.
     slow: commands that took so many seconds are kept for SLOWLOG, the last `slow_kept` of them.
     host, port: that clients are told to come to. password: that clients must know.
 
@@ -154,7 +155,7 @@ cdef class Node:
                  uint64_t segment_bytes=64 << 20, uint64_t copy_log_bytes=64 << 20, double copy_every=300,
                  double slow=0.01, uint32_t slow_kept=128, str host="", uint16_t port=6380, password=None,
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), told=None,
-                 available=(), Context outgoing=None, Context incoming=None):
+                 double linger=0.002, available=(), Context outgoing=None, Context incoming=None):
         cdef fc_kv_settings settings
         cdef fc_kv_trouble trouble
         cdef fc_disk *disk
@@ -188,6 +189,7 @@ cdef class Node:
         settings.outgoing = &outgoing.slot.securer if outgoing is not None else NULL
         settings.incoming = &incoming.slot.securer if incoming is not None else NULL
         self.contexts += [outgoing, incoming]
+        settings.linger_ms = <uint32_t>round(linger * 1000)
         settings.election_ms = <uint32_t>(election * 1000)
         settings.read = READS[read]
         self.keep_rules(rules)

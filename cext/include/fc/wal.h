@@ -3,6 +3,8 @@
  * Appends go into one of two buffers. While the thread writes and syncs one, the other gathers; when it is done it takes
  * what gathered, at once and without a timer, so that a lone writer waits for one sync and a thousand writers wait for
  * two at most. A record's position (`fc_wal_pos`) is also its token: it is durable when fc_wal_durable() has passed it.
+ * With `linger_ms` it first gives those it has just answered time to come back, never longer than that sync took, and not
+ * for a lone writer: writers in a loop then wait for one sync instead of two, others for three at most.
  *
  * Format (docs/storage/wal.md has the page): segments "<base, 16 hex digits>.wal" of a fixed size, zero-filled before
  * use so that a sync commits no metadata. A segment holds the bytes of the log from position `base` on: a header of 32
@@ -68,6 +70,7 @@ typedef struct fc_wal_options {
     uint32_t record_bytes_max;  /* 16 MiB, at most half a segment */
     uint32_t buffer_bytes_max;  /* 32 MiB: what may wait for the disk before appends answer FC_WAL_EFULL */
     uint32_t lazy_ms;           /* after which lazy records are synced though nobody waits for them; 0: 1000 */
+    uint32_t linger_ms;         /* the most that a sync is put off for writers who are expected; 0: never */
     bool ballast;               /* keep one segment's room for urgent appends; true */
     bool threaded;              /* true; false: fc_wal_step does the work */
     uint64_t salt_seed;         /* salts of new segments come from it; 0: from the system's random source */

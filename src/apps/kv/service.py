@@ -164,6 +164,7 @@ def open_node(settings: Kv, told: Callable[[int, bytes], None], tls: SecuredPeer
         outgoing=tls.outgoing if tls else None,
         incoming=tls.context if tls else None,
         secret=settings.peer_secret.get_secret_value() if settings.peer_secret else None,
+        linger=settings.timeouts.linger / 1000,
         election=settings.timeouts.election / 1000,
         read=settings.read,
         rules=[(rule.prefix, rule.read, rule.write) for rule in settings.rules],
