@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from fastcore.hashing import crc16_slot
 
 SLOTS = 16_384
-AGAIN = "TRYAGAIN", "CLUSTERDOWN"
+AGAIN = "TRYAGAIN", "CLUSTERDOWN", "LOADING"
 PAUSE_SECONDS = 0.005
 """Before the same is asked again."""
 ANSWER_SECONDS = 10.0

@@ -93,12 +93,16 @@ class Fastcore:
     def wait(self) -> None:
         """Until each node leads its share; then all keys are there."""
         until = time.monotonic() + START_SECONDS
-        while self._bench("--seconds", "0.1")["failed"] or not self._is_level():
+        while not self._is_level() or self._bench("--seconds", "0.1")["failed"]:
             assert time.monotonic() < until, "three nodes have not shared the groups among them"
+            time.sleep(0.2)
 
     def _is_level(self) -> bool:
-        leads = [counter(fetch(f"http://{at}/metrics"), "fastcore_kv_led_groups") for at in self._controls]
-        return max(leads) - min(leads) <= 2
+        try:
+            leads = [counter(fetch(f"http://{at}/metrics"), "fastcore_kv_led_groups") for at in self._controls]
+        except OSError:  # one still starts
+            return False
+        return min(leads) > 0 and max(leads) - min(leads) <= 2
 
     def load(self, writes: bool, clients: int, seconds: int) -> Run:
         ratio = "0:1" if writes else "1:0"

@@ -3,6 +3,7 @@
 usage: python -m perf.load_kv_gaps [--only NAME[,NAME]] [--folder DIR] [--megabytes N]
 
   kill      the node that leads most groups is killed
+  crash     the same, with --megabytes of values, and started again at once: when is it ready?
   restart   every node in turn is told to end, and started again
   stall     the disk of the node that leads most takes nothing for two seconds
   join      a fourth node gets its share, while 1,000 counters are incremented 100 times a second
@@ -107,7 +108,7 @@ class Trial:
         try:
             await until(lambda: all(node.is_ready() for node in self.nodes), "the nodes are ready")
             await until(lambda: max(node.leads() for node in self.nodes) <= GROUPS // 3 + 2, "leaders are spread")
-            if happens is join:
+            if happens in (join, crash):
                 await self._fill()
             self.writers = Writers([node.port for node in self.nodes], GROUPS, PAUSE)
             await asyncio.sleep(3)
@@ -188,6 +189,15 @@ async def kill(trial: Trial) -> None:
     await asyncio.sleep(4)
 
 
+async def crash(trial: Trial) -> None:
+    node = await asyncio.to_thread(trial.leader)
+    node.kill()
+    began = time.monotonic()
+    node.start()
+    await until(node.is_ready, "it is back")
+    print(f"  ready after {time.monotonic() - began:.1f} s", flush=True)
+
+
 async def restart(trial: Trial) -> None:
     for node in trial.nodes:
         began = time.monotonic()
@@ -226,14 +236,14 @@ async def join(trial: Trial) -> None:
     print(f"  {now - began:.1f} s; {p99}; {await counting}", flush=True)
 
 
-SCENARIOS = {"kill": kill, "restart": restart, "stall": stall, "join": join}
+SCENARIOS = {"kill": kill, "crash": crash, "restart": restart, "stall": stall, "join": join}
 
 
 def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default=",".join(SCENARIOS), metavar="NAMES", help="some of them, with commas")
     parser.add_argument("--folder", type=Path, default=ROOT / "build", metavar="DIR", help="where the data is kept")
-    parser.add_argument("--megabytes", type=int, default=300, help="of values, where a node joins (300)")
+    parser.add_argument("--megabytes", type=int, default=300, help="of values, where a node joins or crashes (300)")
     parser.add_argument("--keep", action="store_true", help="the folders, with the nodes' logs")
     chosen = parser.parse_args(argv)
     chosen.folder.mkdir(exist_ok=True)

@@ -220,6 +220,15 @@ static void join_freed_memory(void)
 #endif
 }
 
+/* glibc gives each thread a heap, which grows by one mprotect a page, and what is freed there no other thread takes.
+ * Keys are loaded by other threads than the one that serves them: with 1 GB that cost a second, and 280 MB for good. */
+void fc_kvserver_use_one_heap(void)
+{
+#ifdef M_ARENA_MAX
+    mallopt(M_ARENA_MAX, 1);
+#endif
+}
+
 int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
 {
     join_freed_memory();

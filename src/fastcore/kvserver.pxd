@@ -165,6 +165,7 @@ cdef extern from "fc/kvserver.h" nogil:
     ctypedef struct fc_kv_trouble:
         char *text
 
+    void fc_kvserver_use_one_heap()
     int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *trouble, fc_kvserver **out)
     int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)

@@ -6,7 +6,9 @@ from typing import Literal, TypedDict, final, type_check_only
 from fastcore.reactor import Reactor
 from fastcore.tls import ClientContext, ServerContext
 
-__all__ = ["Node"]
+__all__ = ["Node", "use_one_heap"]
+
+def use_one_heap() -> None: ...
 
 @type_check_only
 class Group(TypedDict):

@@ -36,7 +36,7 @@ from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
 
-__all__ = ["Node"]
+__all__ = ["Node", "use_one_heap"]
 
 cdef dict WRITES = {"flushed": FC_KV_FLUSHED, "quorum": FC_KV_QUORUM, "local": FC_KV_LOCAL, "memory": FC_KV_MEMORY}
 cdef dict READS = {"linearizable": FC_KV_LINEARIZABLE, "lease": FC_KV_LEASE, "session": FC_KV_SESSION, "any": FC_KV_ANY}
@@ -114,6 +114,12 @@ cdef int check(int error) except -1:
     if error < 0:
         raise OSError(-error, os.strerror(-error))
     return 0
+
+
+def use_one_heap():
+    """For a process that is there for a node, before it has threads: all of them share one heap of the C library's.
+    Keys are loaded sooner then, into less memory."""
+    fc_kvserver_use_one_heap()
 
 
 @cython.final

@@ -72,7 +72,7 @@ class Follower:
                 return self._clients[self._port].execute_command(*command)
             except redis.exceptions.MovedError as moved:
                 self._port = moved.port
-            except (redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError):
+            except (redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError, redis.BusyLoadingError):
                 self._turn()
             except redis.ConnectionError as error:
                 self._turn()

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 import redis
@@ -16,6 +17,7 @@ from kv_process import KvProcess
 from redis.cluster import RedisCluster
 from servers import SECONDS, eventually
 
+from apps.kv.cluster import record
 from models.linearizable import Operation, wrong_keys
 
 WRITERS = 6
@@ -240,3 +242,29 @@ def test_what_was_lost_is_nowhere(cluster: KvCluster) -> None:
 
         eventually(follows, "it follows")
         assert client.get("lost") is None and client.get("kept") == "by all"
+
+
+def test_a_node_that_loads_sends_clients_away(tmp_path: Path) -> None:
+    """Its first file is a pipe here, so it reads for as long as we like."""
+    node = KvCluster(tmp_path, 1, "replicas: 1\n").nodes[1]
+    node.stop()
+    file = node.data / record.NAME
+    file.rename(kept := tmp_path / "kept")
+    os.mkfifo(file)
+
+    def is_sent_away() -> bool:
+        try:
+            client.get("a")
+        except redis.ConnectionError as error:
+            return isinstance(error, redis.BusyLoadingError)
+        return False
+
+    with ThreadPoolExecutor() as pool, node.client() as client:
+        started = pool.submit(node.start)
+        eventually(is_sent_away, "LOADING")
+        with file.open("wb") as pipe:
+            pipe.write(kept.read_bytes())
+            kept.rename(file)
+        started.result()
+        assert client.get("a") is None
+    node.stop()

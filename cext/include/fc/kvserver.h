@@ -138,6 +138,8 @@ typedef struct fc_kv_trouble {
     char text[256];
 } fc_kv_trouble;
 
+/* For a process that is there for a server, before it has threads: all of them share one heap of malloc's. */
+void fc_kvserver_use_one_heap(void);
 /* Loads the newest copy and what the log has after it, in any thread. 0, or an error with its text. */
 int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *trouble, fc_kvserver **out);
 /* From now on it belongs to the loop's thread. 0 or -errno. */

@@ -54,8 +54,8 @@ class Timeouts(Section):
     drain: Timeout = 10_000
     """When stopping: answers that wait for the disk."""
     linger: Annotated[Duration, Field(le=100)] = 2
-    """The most that a sync of the disk waits for the clients whom the last one has answered, so that all share it; never
-    longer than that one took, and not for a client who writes alone. 0: it begins at once."""
+    """The most that a sync of the disk waits for the clients whom the last one has answered, so that all share it;
+    never longer than that one took, and not for a client who writes alone. 0: it begins at once."""
     election: Annotated[Duration, Field(ge=200, le=60_000)] = 750
     """In a cluster: without a word of the leader for so long, to twice as long, the others choose another."""
 

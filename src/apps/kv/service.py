@@ -17,12 +17,13 @@ from apps.kv.clustered import client_address, identity, part
 from apps.kv.config import Flags, Kv
 from apps.kv.control import create_app
 from apps.kv.figures import CHARTED, Figures
+from apps.kv.loading import send_clients_away
 from apps.kv.peer_tls import SecuredPeers
 from apps.named_files import said
 from apps.service_app import ServiceApp
 from apps.threads import in_thread
 from apps.tls import Secured
-from fastcore.kvserver import Node
+from fastcore.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker
 
@@ -57,7 +58,10 @@ class KvService:
         clustered = self.settings.is_clustered
         peers = [sock for sock in listeners if clustered and listening.is_at(sock, (self.settings.peer_listen,))]
         self.metrics = worker.metrics
-        living = gevent.spawn(_show_life, worker)
+        use_one_heap()
+        meanwhile = [gevent.spawn(_show_life, worker)]
+        if clustered:
+            meanwhile.append(gevent.spawn(send_clients_away, clients, tls=self._tls is not None))
         try:
             self.node = self._open(patience=0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING)
             self.cluster = part(self.settings, self.node) if clustered else None
@@ -65,7 +69,7 @@ class KvService:
             log.critical("data: %s: %s", self.settings.data, error.strerror or error)
             sys.exit(Arbiter.WORKER_BOOT_ERROR)  # another try would find the same
         finally:
-            living.kill()
+            gevent.killall(meanwhile)
         self.figures = Figures(self.node, self.cluster, self.settings.limits, worker.metrics)
         self.history = History(worker.metrics, CHARTED, self.figures.count)
         self.node.start(reactor)

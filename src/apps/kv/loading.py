@@ -1,0 +1,36 @@
+"""A node of a cluster while it reads its keys back.
+
+Its port listens all the while. Clients who come to it would wait there for seconds, when others have long taken its
+place: so they are told what Redis tells them, and go to those.
+"""
+
+import contextlib
+from collections.abc import Sequence
+from socket import MSG_DONTWAIT, socket
+
+import gevent
+from gevent import select
+
+LOADING = b"-LOADING this node reads its keys back: others answer for them meanwhile\r\n"
+PATIENCE = 0.5
+"""Seconds in which a node with few keys has them, and nobody need hear an error."""
+FIRST_WORD = 0.1
+"""Seconds for a client's request to come: closed before that, he would hear a reset instead of the answer."""
+
+
+def send_clients_away(listeners: Sequence[socket], *, tls: bool) -> None:
+    """Until its greenlet is killed. Who expects TLS is closed without a word."""
+    gevent.sleep(PATIENCE)
+    while True:
+        for listener in select.select(listeners, [], [])[0]:
+            try:
+                gevent.spawn(_send_away, listener.accept()[0], b"" if tls else LOADING)
+            except OSError:  # no descriptors are left, until some have been sent away
+                gevent.sleep(FIRST_WORD)
+
+
+def _send_away(client: socket, answer: bytes) -> None:
+    with client, contextlib.suppress(OSError):
+        if select.select([client], [], [], FIRST_WORD)[0]:
+            client.recv(1 << 16, MSG_DONTWAIT)
+            client.send(answer, MSG_DONTWAIT)
