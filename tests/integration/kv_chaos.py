@@ -15,6 +15,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import kv_chaos_available as available
 import msgspec
 import redis
 from kv_chaos_clients import KEYS, Caller, Client, judge, read
@@ -24,7 +25,7 @@ from servers import ROOT, SECONDS, eventually
 from models.linearizable import Operation, first_wrong, wrong_keys
 
 WRITERS, READERS = 8, 4
-SETTINGS = "copies: {log: 1MB}\nlimits: {request: 1MB}\n"
+SETTINGS = "copies: {log: 1MB}\nlimits: {request: 1MB}\n" + available.SETTINGS
 LARGE = 300_000
 """Bytes of a value where disks are to fill up: each log has two segments of 81 MB before it asks for room."""
 FULL_WITHIN = 20.0
@@ -41,6 +42,8 @@ class Verdict(msgspec.Struct):
     """The longest time in which no write was answered: seconds."""
     healed: float
     """Seconds after the last fault until every client had written again."""
+    equal: float
+    """Seconds after it until all nodes were seen to have the same available keys; at least `healed`."""
     problems: list[str]
 
 
@@ -57,9 +60,16 @@ class Chaos:
         self.clients = [
             Client(self.hosts, name, seed, padding, only_reads=name >= WRITERS) for name in range(WRITERS + READERS)
         ]
-        for client in self.clients:
+        self._stayers = [available.Stayer(host) for host in self.hosts]
+        for client in [*self.clients, *self._stayers]:
             client.start()
         self._all_write("the cluster begins", 60)
+        eventually(lambda: all(stayer.keys and stayer.counted for stayer in self._stayers), "the nodes have met", 60)
+
+    def _all_count(self) -> None:
+        """Twice: the first may have been on its way."""
+        before = {stayer: stayer.counted for stayer in self._stayers}
+        eventually(lambda: all(one.counted > count + 1 for one, count in before.items()), "each side takes writes", 60)
 
     def _written(self, client: Client) -> float:
         """When its last write was answered."""
@@ -79,7 +89,7 @@ class Chaos:
     def _look_after(self) -> None:
         for host in self.hosts:
             host.look_after()
-        for client in self.clients:
+        for client in [*self.clients, *self._stayers]:
             if client.problem:
                 raise client.problem
 
@@ -99,8 +109,11 @@ class Chaos:
                 all_of_them.enter_context(FAULTS[fault](self))
                 self._go_on(self._dice.uniform(0, 1))
             self._go_on(self._dice.uniform(2, 2.5))
+            if faults in ("leader in majority", "leader in minority"):
+                self._all_count()
             self._note("healing")
         self._note("healed")
+        self._healed_at = time.monotonic()
         self._go_on(self._dice.uniform(0, 1))
 
     def _note(self, what: str) -> None:
@@ -166,14 +179,18 @@ class Chaos:
     # --- the end ---
 
     def verdict(self) -> Verdict:
+        for stayer in self._stayers:
+            stayer.stop.set()
         healed = self._all_write("every client writes again", HEALED_WITHIN)
         for client in self.clients:
             client.stop.set()
-        for client in self.clients:
+        for client in [*self.clients, *self._stayers]:
             client.join()
+        problems = self._available_problems()
+        equal = time.monotonic() - self._healed_at
         last = self._last()
         history = [one for client in self.clients for one in client.history] + last
-        problems = [_explain(found) for found in wrong_keys(history, judge).values()]
+        problems += [_explain(found) for found in wrong_keys(history, judge).values()]
         problems += self._unlike({one.key: one.answer for one in last})
         answered = sorted(one.returned for one in history if one.kind != "get" and one.is_known)
         return Verdict(
@@ -182,8 +199,16 @@ class Chaos:
             refused=self._refused(),
             silence=max(after - before for before, after in itertools.pairwise(answered)),
             healed=healed,
+            equal=equal,
             problems=problems,
         )
+
+    def _available_problems(self) -> list[str]:
+        """Those that time does not heal."""
+        until = time.monotonic() + SECONDS
+        while (found := list(available.wrong(self.hosts, self._stayers))) and time.monotonic() < until:
+            self._go_on(0.1)
+        return found
 
     def _last(self) -> list[Operation]:
         """All that was acknowledged must be there."""

@@ -17,8 +17,8 @@ from servers import ROOT, SECONDS
 
 PORT, PEER_PORT, CONTROL_PORT = 6380, 6382, 6381
 PASSWORD, PEER_SECRET = "of the clients", "what the nodes know"
-DISK_BYTES = 330 << 20
-"""The log has three segments of 81 MB from the start."""
+DISK_BYTES = 380 << 20
+"""The log has three segments of 81 MB from the start, that of available keys three of 16."""
 SHIM = "failing_disk.so"
 NOBODY = "02:00:00:00:00:00"
 
