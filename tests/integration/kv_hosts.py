@@ -126,14 +126,14 @@ class Host:
     def stalling(self) -> Iterator[None]:
         self._broken.write_text("stalls")
         yield
-        self._broken.unlink()
+        self._broken.unlink(missing_ok=True)
 
     @contextlib.contextmanager
     def failing(self) -> Iterator[None]:
         """What has failed is not tried again by this process, so it is to make room for another."""
         self._broken.write_text("fails")
         yield
-        self._broken.unlink()
+        self._broken.unlink(missing_ok=True)
         self.kill()
         self.start()
 
