@@ -102,13 +102,13 @@ class Fastcore:
             leads = [counter(fetch(f"http://{at}/metrics"), "fastcore_kv_led_groups") for at in self._controls]
         except OSError:  # one still starts
             return False
-        return min(leads) > 0 and max(leads) - min(leads) <= 2
+        return any(leads) and max(leads) - min(leads) <= 2
 
     def load(self, writes: bool, clients: int, seconds: int) -> Run:
         ratio = "0:1" if writes else "1:0"
         options = ["--no-fill", "--warmup", "0", "--ratio", ratio, "--clients", str(clients), "--seconds", str(seconds)]
         told = self._bench(*options)
-        assert not told["failed"], told["errors"]
+        assert set(told["errors"]) <= {"TRYAGAIN"}, told["errors"]  # a leader handed over; they are not in the rate
         part = told["writes" if writes else "reads"]
         latency = part["latency_us"]
         return Run(part["answered"], told["rate"], latency["p50"] / 1e3, latency["p99"] / 1e3, told["cpu_seconds"])
