@@ -1,6 +1,7 @@
 /* Writers who come back when they are answered: without lingering they fall into two parties that take turns. */
 #include <pthread.h>
 #include <sched.h>
+#include <stdlib.h>
 
 #include "check.h"
 #include "fc/disk_sim.h"
@@ -12,14 +13,16 @@
 static fc_wal_pos append(fc_wal *w)
 {
     fc_wal_pos pos = 0;
-    CHECK(fc_wal_append(w, 1, &(fc_slice){"a record", 8}, 1, 0, &pos) == 0);
+    if (fc_wal_append(w, 1, &(fc_slice){"a record", 8}, 1, 0, &pos))
+        abort(); /* CHECK counts, which is for one thread */
     return pos;
 }
 
 static void *write_rounds(void *w)
 {
     for (uint32_t i = 0; i < ROUNDS; i++)
-        CHECK(fc_wal_wait(w, append(w)) == 0);
+        if (fc_wal_wait(w, append(w)))
+            abort();
     return NULL;
 }
 
