@@ -79,13 +79,13 @@ class Store:
     def _leaders(self, place: Place) -> list[tuple[int, int, Place]]:
         try:
             slots = self.at(place).ask("CLUSTER", "SLOTS")
+            asked = self.at(place).ask("CLUSTER", "MYID")  # it may be known by another address here than it tells
         except ReplyError:  # Redis without a cluster
             slots = []
-        leaders = [
-            (first, last, ((host or b"").decode() or place[0], port)) for first, last, (host, port, *_), *_ in slots
-        ]
-        alone = len({leader for _, _, leader in leaders}) < 2  # which may be known by another address here
-        return [(first, last, place) for first, last, _ in leaders or [(0, SLOTS - 1, place)]] if alone else leaders
+        return [
+            (first, last, place if name == asked else ((host or b"").decode() or place[0], port))
+            for first, last, (host, port, name, *_), *_ in slots
+        ] or [(0, SLOTS - 1, place)]
 
     def nodes(self) -> list[Place]:
         """Those that lead nothing, too."""
