@@ -196,12 +196,13 @@ def test_client_that_resets_ends_the_exchange(client: Wire, gateway: Gateway, ta
 
 def test_client_that_never_reads(gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
     gateway.access.clear()
+    long = answer(b"x" * 100_000_000)  # before the gateway waits for it
     with gateway.connect(receive_buffer=4096) as client:
         client.send(get("/one/unread"))
         target = targets["one"].accept()
         target.read_head()
         with taking(WRITE), contextlib.suppress(OSError):
-            target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n" + b"x" * 100_000_000)
+            target.send(long)
         target.close()
         line = gateway.access_of("/one/unread")
         assert (line["status"], line["error"]) == (200, "write_timeout")

@@ -122,7 +122,7 @@ def test_a_reload_moves_editors_to_the_new_workers(spacious: RealtimeProcess) ->
             editor.wait("status", {"status": "disconnected"})
             editor.do("insert", 0, "still here ")
             editor.wait("sync", True)
-        assert converged(everybody) == "still here " * 2
+        eventually(lambda: converged(everybody) == "still here " * 2, "each has the other's")  # alike before that, too
         eventually(lambda: not before & spacious.workers(), "the old ones gone")
 
 
