@@ -190,6 +190,7 @@ int replicas_open(server *s, fc_kv_trouble *trouble)
     fc_raft_host_options options = {.id = o->id,
                                     .heartbeat_ms = o->election_ms < 800 ? o->election_ms / 8 : 100,
                                     .election_ms = o->election_ms,
+                                    .stall_ms = o->stall_ms,
                                     .lease = true, /* to be asked for by who trusts it */
                                     .peers_max = NODES_KNOWN,
                                     .log = FC_WAL_OPTIONS,

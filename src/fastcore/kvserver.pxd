@@ -143,7 +143,7 @@ cdef extern from "fc/kvserver.h" nogil:
         char *secret
         fc_securer *outgoing
         fc_securer *incoming
-        uint32_t linger_ms, election_ms
+        uint32_t linger_ms, stall_ms, election_ms
         fc_kv_read read
         const fc_kv_rule *rules
         uint32_t rules_count

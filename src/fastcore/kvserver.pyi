@@ -46,6 +46,7 @@ class Node:
         id: int = 0,
         secret: str | None = None,
         linger: float = 0.002,
+        stall: float = 0.25,
         election: float = 0.75,
         read: Literal["linearizable", "lease", "session", "any"] = "linearizable",
         rules: Iterable[tuple[str | bytes, str | None, str | None]] = (),

@@ -147,6 +147,7 @@ cdef class Node:
     share. outgoing, incoming: TLS under connections to other nodes and from them, a `fastcore.tls.ClientContext` and
     `ServerContext`; None: they speak plainly.
     election: seconds without a word of a group's leader after which the others choose another.
+    stall: seconds that a leader waits for its disk before it hands over.
     told: called with another node's id and what it said by `tell`.
     available: keys that can always be written (docs/kv/available.md), by their prefixes: for each the prefix, "register",
     "siblings", "set" or "counter", how many nodes have a key, how many of these answer a read, and a write, and the most
@@ -161,7 +162,7 @@ cdef class Node:
                  uint64_t segment_bytes=64 << 20, uint64_t copy_log_bytes=64 << 20, double copy_every=300,
                  double slow=0.01, uint32_t slow_kept=128, str host="", uint16_t port=6380, password=None,
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), told=None,
-                 double linger=0.002, available=(), Context outgoing=None, Context incoming=None):
+                 double linger=0.002, double stall=0.25, available=(), Context outgoing=None, Context incoming=None):
         cdef fc_kv_settings settings
         cdef fc_kv_trouble trouble
         cdef fc_disk *disk
@@ -196,6 +197,7 @@ cdef class Node:
         settings.incoming = &incoming.slot.securer if incoming is not None else NULL
         self.contexts += [outgoing, incoming]
         settings.linger_ms = <uint32_t>round(linger * 1000)
+        settings.stall_ms = <uint32_t>round(stall * 1000)
         settings.election_ms = <uint32_t>(election * 1000)
         settings.read = READS[read]
         self.keep_rules(rules)

@@ -19,6 +19,7 @@ class KvCluster:
 
         def node(number: int) -> KvProcess:
             own = f"node: {number}\npeer_listen: 127.0.0.1:{ports[number - 1]}\n"
+            own += "timeouts: {stall: 10s}\n"  # who leads goes on leading, whatever else this machine's disk has to do
             return KvProcess(
                 folder, f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\ngroups: {groups}\n{settings}"
             )

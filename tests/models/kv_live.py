@@ -44,7 +44,7 @@ class Live:
         sock = bound("127.0.0.1", port)
         agent = Agent(host, Node(known.node, "localhost", sock.getsockname()[1], f"{name}:6380"), known, founding)
         places = [("127.0.0.1", seed) for seed in seeds]
-        running = Running(host, agent, folder, sock, SECRET, places, lambda: Figures(0, 0, 0))
+        running = Running(host, agent, folder, sock, SECRET, places, lambda: Figures(0, 0, 0), stall=10)
         running.host = host  # type: ignore[attr-defined]
         self.nodes[known.node] = self.world.running[known.node] = running
         running.start()

@@ -105,6 +105,7 @@ typedef struct fc_kv_settings {
     char secret[FC_KV_PASSWORD_MAX]; /* that they share */
     fc_securer *outgoing, *incoming; /* under connections to other nodes, and from them; NULL: nothing is */
     uint32_t linger_ms;              /* of the log (fc/wal.h) */
+    uint32_t stall_ms;               /* a leader whose disk takes so long hands over (fc/raft_host.h) */
     uint32_t election_ms;            /* without a word of a group's leader for so long, others stand for election */
     fc_kv_read read;
     const fc_kv_rule *rules; /* the first that fits counts; they stay the caller's */

@@ -67,4 +67,5 @@ def part(settings: Kv, node: Node) -> Running:
         settings.peer_secret.get_secret_value().encode(),
         [(address.host, address.port) for address in settings.join],
         figures,
+        settings.timeouts.stall / 1000,
     )

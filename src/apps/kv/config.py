@@ -58,6 +58,9 @@ class Timeouts(Section):
     never longer than that one took, and not for a client who writes alone. 0: it begins at once."""
     election: Annotated[Duration, Field(ge=200, le=60_000)] = 750
     """In a cluster: without a word of the leader for so long, to twice as long, the others choose another."""
+    stall: Annotated[Duration, Field(ge=10, le=60_000)] = 250
+    """In a cluster: a node that waits for its disk or its processor for so long has others lead for a while. More where
+    all nodes do now and then: each change of leaders ends blocking commands, and sends clients elsewhere."""
 
 
 class Limits(Section):

@@ -169,6 +169,7 @@ def open_node(settings: Kv, told: Callable[[int, bytes], None], tls: SecuredPeer
         incoming=tls.context if tls else None,
         secret=settings.peer_secret.get_secret_value() if settings.peer_secret else None,
         linger=settings.timeouts.linger / 1000,
+        stall=settings.timeouts.stall / 1000,
         election=settings.timeouts.election / 1000,
         read=settings.read,
         rules=[(rule.prefix, rule.read, rule.write) for rule in settings.rules],

@@ -29,7 +29,7 @@ ANSWER_SECONDS = 10.0
 
 class Running:
     """folder: where the agent's record is kept. gossip: a socket for it (transport.bound). seeds: where others may be,
-    besides those that the agent knows. figures: of this process and its disk."""
+    besides those that the agent knows. figures: of this process and its disk. stall: as for `Strain`."""
 
     def __init__(
         self,
@@ -40,6 +40,7 @@ class Running:
         secret: bytes,
         seeds: Collection[Address],
         figures: Callable[[], Figures],
+        stall: float,
     ):
         self.agent = agent
         self._folder, self._figures = folder, figures
@@ -50,7 +51,7 @@ class Running:
         self._links = Links(host)
         self._host = host
         self._sharing: set[tuple[int, bool]] = set()
-        self._strain = Strain(time.monotonic(), figures())
+        self._strain = Strain(time.monotonic(), figures(), stall)
         self._wake = Event()
         self._left = False
         self._greenlets: list[gevent.Greenlet[[], None]] = []

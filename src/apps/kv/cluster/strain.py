@@ -6,9 +6,6 @@ SPAN = 5.0
 """Seconds that a look is about. More often there would be too much to tell."""
 REST = 15.0
 """A node that did not keep up leads nothing for so long: else leaders would go to and fro."""
-SYNC_SECONDS = 0.25
-"""As long a sync as makes raft's leader hand over (docs/kv/peers.md)."""
-LATE_SECONDS = 0.25
 
 
 class Figures(NamedTuple):
@@ -21,7 +18,9 @@ class Figures(NamedTuple):
 
 
 class Strain:
-    def __init__(self, now: float, figures: Figures):
+    def __init__(self, now: float, figures: Figures, stall: float):
+        """stall: seconds that it may wait for its disk or its processor."""
+        self._stall = stall
         self.load = 0
         """In per cent of a processor, in steps of ten."""
         self._at, self._figures = now, figures
@@ -40,7 +39,7 @@ class Strain:
         before, self._figures = self._figures, figures
         self.load = min(100, 10 * round(10 * (figures.cpu - before.cpu) / max(now - self._at, SPAN)))
         syncs = figures.syncs - before.syncs
-        if self._late > LATE_SECONDS or (syncs and (figures.sync_seconds - before.sync_seconds) / syncs > SYNC_SECONDS):
+        if self._late > self._stall or (syncs and (figures.sync_seconds - before.sync_seconds) / syncs > self._stall):
             self._well_at = now + REST
         self._at, self._late = now, 0.0
 
