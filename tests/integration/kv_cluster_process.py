@@ -54,6 +54,16 @@ class KvCluster:
         assert isinstance(node, KvProcess)
         return node
 
+    def wait_until_level(self) -> None:
+        """Each node leads its share, and all know it: from then on no group changes hands."""
+
+        def is_level() -> bool:
+            first, *others = [[group["leader"] for group in node.get("/cluster")["groups"]] for node in self.living]
+            leads = [first.count(number) for number in self.nodes]
+            return all(first) and all(other == first for other in others) and max(leads) - min(leads) <= 1
+
+        eventually(is_level, "leaders are spread", 60)
+
     def followers(self) -> list[KvProcess]:
         leader = self.leader()
         return [node for node in self.living if node is not leader]

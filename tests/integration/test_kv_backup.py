@@ -28,6 +28,7 @@ def alone(tmp_path: Path) -> Iterator[KvProcess]:
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[KvCluster]:
     made = KvCluster(tmp_path, count=3, groups=5)
+    made.wait_until_level()
     yield made
     made.stop()
 

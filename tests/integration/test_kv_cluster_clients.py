@@ -16,6 +16,7 @@ from servers import SECONDS, eventually
 def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     """Of one of three nodes, each of which leads some groups: clients find the others."""
     cluster = KvCluster(tmp_path_factory.mktemp("kv"), groups=8)
+    cluster.wait_until_level()
     with cluster.nodes[1].client() as client:
         eventually(lambda: sum("master" in node["flags"] for node in client.cluster("NODES").values()) == 3, "masters")
     yield cluster.nodes[1].port

@@ -17,14 +17,13 @@ WRITERS = 16
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
     made = KvCluster(tmp_path_factory.mktemp("kv"), groups=64)
-    eventually(lambda: all(node.get("/status")["leads"] > 10 for node in made.living), "leaders are spread")
+    made.wait_until_level()
     yield made
     made.stop()
 
 
 @pytest.fixture
 def client(cluster: KvCluster) -> "Iterator[RedisCluster]":
-    """Who has a group may change while nodes are still sharing them out."""
     with RedisCluster(host="127.0.0.1", port=cluster.nodes[1].port, decode_responses=True) as made:
         made.flushall()
         yield made
