@@ -218,7 +218,7 @@ static enum unpack_state request_go(fc_exchange *ex)
     }
     if (!u->whole)
         return UNPACK_DONE;
-    if (!fc_decoder_ended(u->decoder) && ex->lease.conn)
+    if (!fc_decoder_ended(u->decoder) && ex->lease.conn && !ex->deaf)
         return refuse(ex, -EBADMSG);
     exchange_put_body_end(ex, NULL, NULL);
     return UNPACK_OVER;

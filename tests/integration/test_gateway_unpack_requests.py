@@ -226,3 +226,19 @@ def test_a_retry_sends_it_again_or_not_at_all(start_gateway: Callable[..., Gatew
     for _ in range(4):
         assert gateway.ask(post("/", gzip.compress(TEXT), "Content-Encoding: gzip")).status == 200
         assert target.got.pop().body == TEXT
+
+
+def test_the_client_is_not_blamed_for_what_a_dead_target_did_not_take(
+    start_gateway: Callable[..., Gateway], make_upstream: Any
+) -> None:
+    """The rest is never decoded. Many times, for the target has to die while the gateway writes to it."""
+    upstream = make_upstream()
+    gateway = start_gateway("limits: {body_bytes: 1GB}\n" + SETTINGS.format(address=upstream.address))
+    request = post("/", gzip.compress(bytes(12_000_000)), "Content-Encoding: gzip")
+    for _ in range(200):
+        with gateway.connect() as wire:
+            wire.send(request)
+            dying = upstream.accept()
+            dying.read_head()
+            dying.reset()
+            assert wire.read_response().status == 502
