@@ -36,7 +36,7 @@ class Server:
         self.port: int = self.listener.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}/"
         self.requests: list[bytes] = []
-        self.drops_all = False
+        self.drops_all = self.answers_once = False
         self.asked = threading.Event()
         self._lock = threading.Lock()
         self._threads = [threading.Thread(target=self._accept)]
@@ -76,7 +76,7 @@ class Server:
                 if reply is None:
                     return
                 client.sendall(reply)
-                if b"Connection: close" in reply or not reply.endswith((b"hello", b"\r\n\r\n")):
+                if self.answers_once or b"Connection: close" in reply or not reply.endswith((b"hello", b"\r\n\r\n")):
                     return
         except OSError:
             return
@@ -190,13 +190,11 @@ def test_statuses_are_told_apart() -> None:
 def test_closed_between_requests_is_no_error() -> None:
     """The answer does not say that the server closes; by the time of the next request it has."""
     with serving(always(OK)) as server:
-        closing = threading.Thread(target=close_when_idle, args=(server, 20))
-        closing.start()
-        report = run(server.url, connections=1, rate=50, requests=20)
-        closing.join()
+        server.answers_once = True
+        report = run(server.url, connections=1, rate=2, requests=4)
     assert no_errors(report)
-    assert report["responses"] == 20
-    assert report["connections"]["closed_idle"] >= 10
+    assert report["responses"] == 4
+    assert report["connections"]["closed_idle"] >= 3
 
 
 def test_an_end_that_nobody_has_noticed_yet_is_no_error() -> None:
@@ -216,15 +214,6 @@ def test_an_end_that_nobody_has_noticed_yet_is_no_error() -> None:
     assert no_errors(report)
     assert report["responses"] == 2
     assert report["connections"]["closed_idle"] == 1
-
-
-def close_when_idle(server: Server, answers: int) -> None:
-    """End connections a moment after each answer, well before the next request is due."""
-    for n in range(1, answers + 1):
-        while len(server.requests) < n:
-            time.sleep(0.001)
-        time.sleep(0.005)
-        server.hang_up()
 
 
 def pattern(n: int, every: int, other: bytes | None) -> bytes | None:
