@@ -123,7 +123,10 @@ class Stream:
     async def _say(self, **members: Any) -> None:
         """Who is cancelled meanwhile leaves it to be said: gRPC takes nothing else, not even the status, before it has
         taken the whole message."""
-        await asyncio.shield(self._write(pb.WorkResponse(**members)))
+        writing = asyncio.create_task(self._write(pb.WorkResponse(**members)))
+        # If the stream breaks when nobody waits any more, that is no news for the log.
+        writing.add_done_callback(lambda task: task.cancelled() or task.exception())
+        await asyncio.shield(writing)
 
     async def _write(self, message: Any) -> None:
         async with self._writing:
