@@ -17,6 +17,7 @@ from kv_process import KvProcess
 from redis.cluster import RedisCluster
 from servers import SECONDS, eventually
 
+from apps.kv.backups.calling import Store
 from apps.kv.cluster import record
 from models.linearizable import Operation, wrong_keys
 
@@ -262,6 +263,8 @@ def test_a_node_that_loads_sends_clients_away(tmp_path: Path) -> None:
     with ThreadPoolExecutor() as pool, node.client() as client:
         started = pool.submit(node.start)
         eventually(is_sent_away, "LOADING")
+        with pytest.raises(ConnectionError):  # to a backup it is a node that is away
+            Store(("127.0.0.1", node.port))
         with file.open("wb") as pipe:
             pipe.write(kept.read_bytes())
             kept.rename(file)

@@ -12,7 +12,7 @@ SLOTS = 16384
 SECONDS = 30.0
 """For an answer, and for a cluster that elects leaders."""
 PAUSE = 0.05
-PASSING = ("MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING")
+PASSING = ("MOVED", "TRYAGAIN", "CLUSTERDOWN")
 """Errors that say: ask again, perhaps another."""
 
 Place = tuple[str, int]
@@ -49,6 +49,8 @@ class Connection:
             if not (data := self._socket.recv(1 << 18)):
                 raise ConnectionResetError("the node has closed the connection")
             self._reader.feed(data)
+        if isinstance(found, ReplyError) and str(found).startswith("LOADING"):  # as good as away, and it closes
+            raise ConnectionRefusedError("the node is still reading its keys back")
         return found
 
     def close(self) -> None:
