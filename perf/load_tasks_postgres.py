@@ -22,10 +22,7 @@ import psycopg
 
 from perf import loadlib
 from perf.loadlib import ROOT, SOURCES, Row
-
-sys.path.append(str(ROOT / "tests/integration"))
-
-from postgres_server import PostgresServer  # tests start servers as well
+from tests.support.postgres_server import PostgresServer
 
 
 class Load:

@@ -1,13 +1,45 @@
-"""What every test shares: how long properties are searched, and that a run in CI is the same each time."""
+"""Settings and safeguards for the whole suite. docs/testing.md describes the tiers and the directory layout."""
 
 import os
+import signal
+from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-pytest.register_assert_rewrite("contract")  # tests that several classes inherit: their asserts say what was there
+from tests.support import processes
+from tests.support.seeds import EXPLORE
 
-# In CI the same examples every time, so that a red run means the change; elsewhere new ones, so that something is found.
-settings.register_profile("ci", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.register_profile("dev", deadline=None)
-settings.load_profile("ci" if os.environ.get("CI") else "dev")
+# Test classes inherit from the contracts, whose failed assertions should show their values too.
+pytest.register_assert_rewrite("tests.support.contracts")
+
+settings.register_profile(
+    "fastcore", derandomize=not EXPLORE, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
+settings.load_profile("fastcore")
+
+
+def pytest_configure() -> None:
+    # Servers and workers that tests start import their applications from tests.support.
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(processes.ROOT)]))
+
+    # A shell ignores SIGINT and SIGQUIT in background jobs, and nohup ignores SIGHUP. Child processes would inherit that
+    # and disregard the signals that tests send. Unlike SIG_IGN, a handler is reset to the default action by exec.
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+    for number in (signal.SIGQUIT, signal.SIGHUP):
+        if signal.getsignal(number) == signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_process_outlives_its_module() -> Iterator[None]:
+    """Kill and report processes that a test module left running, so that they cannot disturb later tests."""
+    before = processes.children(os.getpid())
+    yield
+    left = {pid: processes.command_line(pid) for pid in processes.children(os.getpid()) - before}
+    # A zombie has no command line. multiprocessing keeps its resource tracker until the interpreter exits.
+    running = {pid: command for pid, command in left.items() if command and "resource_tracker" not in command}
+    for pid in running:
+        processes.kill_tree(pid)
+    assert not running, f"the module left processes running: {running}"

@@ -1,5 +1,5 @@
 /* Streams against a plain array, and copies of them that are damaged. That replies are those of Redis:
- * tests/integration/test_kv_collections.py. */
+ * tests/kv/integration/test_collections.py. */
 #include "check.h"
 #include "keyspace_calls.h"
 

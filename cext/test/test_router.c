@@ -1,5 +1,5 @@
 /* What Python cannot show: reference counts, scratch kept across tables, borrowed memory. The rules of matching are
- * tested in tests/unit/test_router.py and against a model in tests/property/test_router_model.py. */
+ * tested in tests/toolkit/unit/test_router.py and against a model in tests/toolkit/unit/test_router_model.py. */
 #include "fc/router.h"
 
 #include <stdio.h>

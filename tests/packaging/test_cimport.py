@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 import fastcore
+from tests.support.processes import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 PROJECT = Path(__file__).parent / "cimport_project"
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

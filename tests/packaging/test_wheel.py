@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.processes import ROOT
+
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # the first of them waits for a whole build
 
 

@@ -16,7 +16,7 @@
  *                shares are off by some 8 %. Weighted rendezvous alone is O(n) for every pick.
  *                A target that becomes unavailable moves only its own keys; one that leaves the configuration moves its
  *                own and under 1 % of the others (0.3 % at 10 targets, 0.9 % at 300; held by
- *                tests/property/test_balance_promises.py). The table costs 128 KB and 3 ms to build at 1,024 targets
+ *                tests/toolkit/unit/test_balance_promises.py). The table costs 128 KB and 3 ms to build at 1,024 targets
  *                (0.3 s if one of them has 65,535 times the weight of the rest).
  *                `load_factor` c > 0 bounds the load (Mirrokni et al. 2018): a target with more than c times its share of
  *                what is in flight is passed over, for the next choice of that key.

@@ -3,7 +3,7 @@
  * Nearly all jobs ask for nothing but to be run: a jid, a jobtype, args, perhaps a queue. They are read here, without an
  * object of Python's. One that asks for more (a time, uniqueness, a limit, a chain ...), has anything unusual about it, or
  * is wrong is refused here: apps/tasks/core/job.py reads it, and says what is wrong. Both make the same of a plain job
- * (tests/property/test_tasks_intake.py).
+ * (tests/tasks/unit/test_intake.py).
  *
  * Thread safety: pure functions.
  */

@@ -2,7 +2,7 @@
 
 A store holds jobs and carries out what happens to them; what that makes of a job is decided in `core`, alike for all.
 There are two: `embedded` (one process, a directory) and `postgres` (many brokers, a database). One set of tests runs
-over both: tests/contract/tasks_store.py.
+over both: tests/support/contracts/tasks_store.py.
 
 `now` is milliseconds since 1970, and comes from the caller. What a method did is durable after the next `sync`; whoever
 answers somebody syncs first. Every method may be called from any greenlet. All raise StoreFailed when the store is out

@@ -1,0 +1,179 @@
+"""The task queue's load client against a broker that remembers: a client that miscounts would be believed."""
+
+import contextlib
+import json
+import socketserver
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from perf import loadlib, tasks_client
+from perf.loadlib import Service
+from perf.tasks_client import Client
+
+
+class Broker(socketserver.ThreadingTCPServer):
+    """As much of Faktory's protocol as the client speaks."""
+
+    daemon_threads = True
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Peer)
+        self.changed = threading.Condition()
+        self.waiting: list[dict[str, Any]] = []
+        self.pushed: list[str] = []
+        self.done: list[str] = []
+        self.early = False
+        """Gives jobs away before their time."""
+        self.late = 0.0
+        """Seconds."""
+        self.refuses = False
+
+    def push(self, jobs: list[dict[str, Any]]) -> None:
+        with self.changed:
+            self.waiting += jobs
+            self.pushed += [job["jid"] for job in jobs]
+            self.changed.notify_all()
+
+    def take(self, n: int) -> list[dict[str, Any]]:
+        with self.changed:
+            taken = self._due(n)
+            if not taken:
+                self.changed.wait(0.01)
+                taken = self._due(n)
+            for job in taken:
+                self.waiting.remove(job)
+            return taken
+
+    def _due(self, n: int) -> list[dict[str, Any]]:
+        now = time.time()
+        due = [job for job in self.waiting if self.early or "at" not in job or _seconds(job["at"]) + self.late <= now]
+        return due[:n]
+
+
+def _seconds(at: str) -> float:
+    return datetime.fromisoformat(at).timestamp()
+
+
+class Peer(socketserver.StreamRequestHandler):
+    server: Broker
+
+    def handle(self) -> None:
+        self.wfile.write(b'+HI {"v":2}\r\n')
+        with contextlib.suppress(ConnectionError):  # the client leaves when its time is over
+            for line in self.rfile:
+                verb, _, rest = line.partition(b" ")
+                self.wfile.write(self.answer(verb.decode(), rest))
+
+    def answer(self, verb: str, rest: bytes) -> bytes:
+        broker = self.server
+        if broker.refuses and verb != "HELLO":
+            return b"-ERR not today\r\n"
+        if verb == "FETCH":
+            taken = broker.take(1)
+            return _bulk(taken[0]) if taken else b"$-1\r\n"
+        asked = json.loads(rest)
+        if verb == "PUSH":
+            broker.push([asked])
+        elif verb == "ACK":
+            broker.done.append(asked["jid"])
+        elif verb == "PUSHB":
+            broker.push(asked)
+            return _bulk({})
+        elif verb == "FETCHB":
+            return _bulk([job | {"custom": {"fencing_token": len(job["jid"])}} for job in broker.take(asked["n"])])
+        elif verb == "REPORT":
+            assert {job["token"] for job in asked["done"]} == {24}
+            broker.done += [job["jid"] for job in asked["done"]]
+            return _bulk({})
+        return b"+OK\r\n"
+
+
+def _bulk(told: object) -> bytes:
+    text = json.dumps(told, separators=(",", ":")).encode()
+    return b"$%d\r\n%b\r\n" % (len(text), text)
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
+    with tasks_client.client(tmp_path_factory.mktemp("disk"), {"ours": "faktory"}) as made:
+        yield made
+
+
+@pytest.fixture
+def broker() -> Iterator[Broker]:
+    with Broker() as made:
+        thread = threading.Thread(target=made.serve_forever, args=[0.01])
+        thread.start()
+        yield made
+        made.shutdown()
+        thread.join()
+
+
+def at(broker: Broker) -> Service:
+    return Service("ours", [], broker.server_address[1])
+
+
+@pytest.mark.parametrize(("n", "pushed"), [(1, 10), (4, 12)])
+def test_each_job_is_sent_and_reported_once(client: Client, broker: Broker, n: int, pushed: int) -> None:
+    put = client.load(at(broker), "push", c=3, n=n, j=10, s=20)
+    assert put["jobs"] == len(set(broker.pushed)) == len(broker.pushed) == pushed
+    assert put["requests"] == pushed / n
+    took = client.load(at(broker), "take", c=3, n=n, s=20)
+    assert took["jobs"] == pushed
+    assert sorted(broker.done) == sorted(broker.pushed)
+
+
+def test_time_ends_a_run(client: Client, broker: Broker) -> None:
+    put = client.load(at(broker), "push", c=2, s=0.2)
+    assert 0.1 < put["seconds"] < 10
+    assert 0 < put["jobs"] <= len(broker.pushed)
+
+
+def test_deliveries_are_timed_from_when_they_are_due(client: Client, broker: Broker) -> None:
+    broker.late = 0.1
+    found = client.load(at(broker), "deliver", c=2, r=100, s=0.2, d=500)
+    assert found["jobs"] == len(broker.done) == 20
+    assert found["seconds"] > 0.5
+    assert 100_000 <= found["latency_us"]["p50"] < 500_000
+
+
+def test_a_job_before_its_time_is_a_failure(client: Client, broker: Broker) -> None:
+    broker.early = True
+    with pytest.raises(RuntimeError, match="before its time"):
+        client.load(at(broker), "deliver", r=100, s=0.1, d=300)
+
+
+def test_what_is_refused_is_no_figure(client: Client, broker: Broker) -> None:
+    broker.refuses = True
+    with pytest.raises(RuntimeError, match="-ERR not today"):
+        client.load(at(broker), "push", j=3, s=0.1)
+
+
+def test_a_run_knows_its_costs(client: Client, broker: Broker) -> None:
+    service = at(broker)
+    with subprocess.Popen(["sleep", "60"]) as service.process:
+        run = client(service, "push", j=5, s=20)
+        loadlib.kill(service)
+    assert (run.requests, run.cpu, run.per_cpu_second) == (5, 0.0, 0.0)
+    assert run.sync_ms > 0
+    assert run.p99_syncs == run.p99_ms / run.sync_ms
+    assert run.others >= 0
+
+
+def test_pickups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "ran").write_bytes(bytes(16))
+    monkeypatch.setenv("TASKS_RAN", str(tmp_path / "ran"))
+    from perf import tasks_noop, tasks_producer
+
+    assert all(0 <= ms < 10_000 for ms in tasks_producer.pickups(3, tasks_noop.ran))
+    assert tasks_noop.seen()[0] == 3
+    monkeypatch.setattr(tasks_producer, "LOST", 0.01)
+    with pytest.raises(TimeoutError):
+        tasks_producer.pickups(1, lambda: None)

@@ -1,0 +1,173 @@
+"""`fastcore up`: what it prints to try works as printed, and the gateway lets no stranger near the queue."""
+
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import threading
+import time
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import jwt
+import pytest
+
+from tests.support import node
+from tests.support.browser import Browser
+from tests.support.ports import free_ports
+from tests.support.realtime.process import Client
+from tests.support.waiting import SECONDS, eventually
+
+DONE = "Ctrl-C stops everything."
+
+
+class Up:
+    def __init__(self, folder: Path):
+        front, control = free_ports(2)
+        self.front, self.folder = f"http://127.0.0.1:{front}", folder
+        self.process = subprocess.Popen(
+            [sys.executable, "-m", "apps.cli", "up", "--listen", self.front[7:], "--control", f"127.0.0.1:{control}"],
+            cwd=folder,
+            env={
+                **os.environ,
+                "FASTCORE_DEMO_MODULES": node.environment()["NODE_PATH"],
+            },
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        self.lines: list[str] = []
+        self._reader = threading.Thread(target=self._read, daemon=True)
+        self._reader.start()
+        eventually(lambda: DONE in self.lines or self.process.poll() is not None, DONE, 3 * SECONDS)  # six services
+        assert DONE in self.lines, self.lines
+
+    def _read(self) -> None:
+        assert self.process.stdout is not None
+        with self.process.stdout:
+            for line in self.process.stdout:
+                self.lines.append(line.rstrip())
+
+    def command(self, start: str) -> str:
+        """The one to try that starts so."""
+        [found] = [line.strip() for line in self.lines if line.strip().startswith(start)]
+        return found
+
+    def curl(self, command: str, *more: str) -> tuple[int, str]:
+        """Status and body of what a shell makes of the line."""
+        line = shlex.join(["-s", "-w", "\n%{http_code}", *more])
+        ran = subprocess.run(
+            ["bash", "-c", f"{command} {line}"], cwd=self.folder, capture_output=True, text=True, check=True
+        )
+        body, _, status = ran.stdout.rpartition("\n")
+        return int(status), body
+
+    def stop(self) -> int:
+        """By Ctrl-C."""
+        self.process.send_signal(signal.SIGINT)
+        status = self.process.wait(SECONDS)
+        self._reader.join(SECONDS)
+        return status
+
+
+@pytest.fixture(scope="module")
+def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
+    made = Up(tmp_path_factory.mktemp("up"))
+    yield made
+    assert made.stop() == 0
+    assert "Traceback" not in "\n".join(made.lines)
+
+
+def test_a_job_through_the_gateway(up: Up) -> None:
+    """Its worker is told that the server is busy, and tries again."""
+    status, body = up.curl(up.command("curl --json"))
+    assert status == 200 and json.loads(body)["jids"] == ["mail-1"]
+    asked = up.command(f"curl {up.front}/tasks/jobs/")
+
+    def state() -> str:
+        with urllib.request.urlopen(asked.split()[-1], timeout=SECONDS) as answer:  # noqa: S310
+            return str(json.load(answer)["state"])
+
+    eventually(lambda: state() == "success")
+    assert json.loads(up.curl(asked)[1])["result"] == "sent to ann@example.com at attempt 3"
+
+
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [
+        ("GET", "jobs?state=dead"),
+        ("GET", "queues"),
+        ("GET", "config"),
+        ("GET", "jobs/..%2fqueues"),
+        ("GET", "jobs/%2e%2e/queues"),
+        ("DELETE", "jobs/kept"),
+        ("POST", "jobs/kept/retry"),
+        ("POST", "bulk/discard"),
+        ("PUT", "queues/default/pause"),
+    ],
+)
+def test_what_operators_do_is_not_reached(up: Up, method: str, path: str) -> None:
+    kept = '{"jid":"kept","jobtype":"send_mail","args":["ann"],"at":"2100-01-01T00:00:00Z"}'
+    assert up.curl(f"curl --json '{kept}' {up.front}/tasks/jobs")[0] == 200
+    sent = ["--json", '{"state":"scheduled"}'] if method == "POST" else []
+    status, body = up.curl(f"curl --path-as-is -X {method} '{up.front}/tasks/{path}'", *sent)
+    assert status in (400, 404, 405), body
+
+
+def test_pages_of_others_do_not_enqueue(up: Up) -> None:
+    """One that has its name resolve to this machine sends that name, and a form cannot send JSON."""
+    send = up.command("curl --json")
+    assert up.curl(send, "-H", "Host: evil.example")[0] == 421
+    assert up.curl(re.sub("--json", "-d", send), "-H", "Content-Type: text/plain")[0] == 415
+
+
+def test_a_message_through_the_gateway(up: Up) -> None:
+    """To a browser that has a page of the gateway's open, from a backend that has the key."""
+    secret = (up.folder / "var/realtime-tokens.secret").read_text()
+    token = jwt.encode({"sub": "ann", "exp": int(time.time()) + 60}, secret, "HS256")
+    with Client(f"ws{up.front[4:]}/connection/websocket", {"token": token}, origin=up.front) as client:
+        assert client.subscribe("chat:lobby", recoverable=True)["recoverable"]
+        status, body = up.curl(up.command('curl -H "X-API-Key'))
+        assert status == 200 and "result" in json.loads(body)
+        assert next(client.publications("chat:lobby"))["data"] == {"text": "hello from curl"}
+    assert up.curl(f"curl --json '{{}}' {up.front}/api/info")[0] == 404, "strangers do not see the API"
+
+
+def test_a_browser_with_the_demos(up: Up, tmp_path: Path) -> None:
+    """Pages, WebSocket connections and texts come through the gateway."""
+    browser = Browser(tmp_path)
+    try:
+        browser.open(f"{up.front}/chat")
+        browser.wait_for("What are you called?")
+        browser.press("Enter")
+        browser.wait_for("(you)")
+        assert up.curl(up.command('curl -H "X-API-Key'))[0] == 200
+        browser.wait_for("hello from curl")
+        browser.open(f"{up.front}/editor")
+        browser.wait_for("Write something.")
+        browser.wait_for("live")
+        browser.open(f"{up.front}/analytics")
+        browser.wait_for("Most seen")
+        assert browser.complaints == []
+    finally:
+        browser.close()
+
+
+def test_a_key(up: Up) -> None:
+    """Into a store that takes little room."""
+    said = subprocess.run(shlex.split(up.command("redis-cli")), capture_output=True, text=True, check=True)
+    assert said.stdout == "OK\n"
+    assert sum(file.stat().st_size for file in (up.folder / "var/kv").iterdir()) < 50 << 20
+
+
+def test_the_rest_of_what_is_printed(up: Up) -> None:
+    tries = up.lines[up.lines.index("Try:") + 1 :]
+    for line in tries[: tries.index("")]:
+        if line.strip().startswith("curl") and "|" not in line:
+            assert up.curl(line.strip())[0] == 200, line
+    page = next(line for line in up.lines if "/#/job/" in line).split()[-1]
+    assert "<title>" in up.curl(f"curl {page.partition('#')[0]}")[1]

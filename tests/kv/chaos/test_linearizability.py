@@ -1,0 +1,57 @@
+"""No acknowledged write is lost and no read is of the past: real nodes, each on a host of its own, and every fault there is.
+
+In the suite each fault comes once; with FASTCORE_SOAK_RUNS=100 three rounds of one or two, by chance, in each run
+(docs/kv/chaos.md).
+"""
+
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from tests.support.endurance import repeatable, seeds
+from tests.support.kv.chaos import FAULTS, Verdict, run
+
+SECONDS = 200.0
+AT_ONCE = 4
+"""Runs that go on at the same time: they wait for most of it."""
+FEW = 4
+
+Run = tuple[Path, "Future[Verdict]"]
+
+
+def rounds_of(seed: int) -> list[str]:
+    """The first runs share all faults."""
+    dice = Random(seed)
+    return (
+        list(FAULTS)[seed::FEW]
+        if seed < FEW
+        else ["+".join(dice.sample(list(FAULTS), dice.randint(1, 2))) for _ in range(3)]
+    )
+
+
+@pytest.fixture(scope="module")
+def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Run]]:
+    """Those of the tests that were chosen, by the names of these."""
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        started: dict[str, Run] = {}
+        for item in request.session.items:
+            if item.path == request.path:  # type: ignore[attr-defined]
+                seed = item.callspec.params["seed"]  # type: ignore[attr-defined]
+                folder = tmp_path_factory.mktemp(f"kv{seed}-")
+                started[item.name] = folder, pool.submit(run, folder, seed, rounds_of(seed), SECONDS)
+        yield started
+        pool.shutdown(cancel_futures=True)
+
+
+@pytest.mark.timeout(2 * SECONDS)
+@pytest.mark.parametrize("seed", seeds(FEW))
+def test_history_is_linearizable(seed: int, runs: dict[str, Run], request: pytest.FixtureRequest) -> None:
+    folder, result = runs[request.node.name]
+    with repeatable(seed, folder / "history"):
+        verdict = result.result()
+        assert verdict.problems == []
+        assert verdict.operations > 100
+    print(f"seed {seed}: {', '.join(rounds_of(seed))}: {verdict}")

@@ -1,0 +1,181 @@
+"""Keys that can always be written, on real nodes that do not hear of each other for a while."""
+
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+
+import pytest
+import redis
+
+from apps.cli import main
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import eventually
+
+SETTINGS = """
+available:
+  - {prefix: 'last:', kind: register}
+  - {prefix: 'cart:', kind: siblings}
+  - {prefix: 'tags:', kind: set}
+  - {prefix: 'views:', kind: counter}
+  - {prefix: 'sure:', kind: register, r: 2, w: 2}
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
+    cluster = KvCluster(tmp_path_factory.mktemp("available"), settings=SETTINGS)
+    yield cluster
+    only(cluster, *cluster.nodes)
+    cluster.stop()
+
+
+def has_met_all(node: KvProcess) -> bool:
+    return "fastcore_kv_available_joining_parts 0\n" in node.get("/metrics")
+
+
+def only(cluster: KvCluster, *running: int) -> None:
+    """The others stand still: what they would hear waits in the network."""
+    for number, node in cluster.nodes.items():
+        os.killpg(node.process.pid, signal.SIGCONT if number in running else signal.SIGSTOP)
+
+
+def test_both_sides_of_a_partition_write(cluster: KvCluster) -> None:
+    one, two, three = (node.client(protocol=2, decode_responses=False) for node in cluster.nodes.values())
+    for node in cluster.nodes.values():
+        eventually(partial(has_met_all, node), "a node that has met the others")
+    for client in one, two, three:
+        client.incr("views:page")
+    assert one.set("last:gone", "x")
+    eventually(lambda: three.get("last:gone") == b"x", "the value at another node")
+
+    only(cluster, 1)
+    assert one.incrby("views:page", 10) >= 10
+    assert one.execute_command("SET", "cart:7", "left")
+    assert one.sadd("tags:a", "red") == 1
+    assert one.delete("last:gone") == 1
+    with pytest.raises(redis.exceptions.ClusterDownError):
+        one.set("sure:a", "x")
+    only(cluster, 3)
+    assert three.incrby("views:page", 100) >= 100
+    assert three.execute_command("SET", "cart:7", "right")
+    assert three.sadd("tags:a", "blue") == 1
+    only(cluster, 1, 2, 3)
+
+    def seen(client: "redis.Redis") -> Any:
+        values = client.execute_command("SIBLINGS", "cart:7")[1:]
+        return client.get("views:page"), sorted(values), client.smembers("tags:a"), client.get("last:gone")
+
+    expected = b"113", [b"left", b"right"], {b"red", b"blue"}, None
+    eventually(lambda: [seen(client) for client in (one, two, three)] == [expected] * 3, "equal nodes", 10)
+    with pytest.raises(redis.ResponseError, match="CONFLICT"):
+        two.get("cart:7")
+    context = two.execute_command("SIBLINGS", "cart:7")[0]
+    assert two.execute_command("SET", "cart:7", "both", "SEEN", context)
+    eventually(lambda: three.get("cart:7") == b"both", "the value that takes the place of both")
+
+
+def test_ordinary_clients(cluster: KvCluster) -> None:
+    """In the order they asked in, beside keys that have a leader."""
+    client = next(iter(cluster.nodes.values())).client()
+    with client.pipeline(transaction=False) as pipe:
+        pipe.set("last:a", "1", ex=100).get("last:a").ttl("last:a").incr("views:b").echo("between").mget(
+            "last:a", "last:b"
+        )
+        assert pipe.execute() == [True, "1", 100, 1, "between", ["1", None]]
+    with pytest.raises(redis.ResponseError, match="are counters, which have no 'LPUSH' but"):
+        client.lpush("views:b", 1)
+    with client.pipeline() as pipe, pytest.raises(redis.ResponseError, match="no part in transactions"):
+        pipe.set("last:a", 1).execute()
+
+
+def test_values_survive_a_restart(tmp_path: Path) -> None:
+    """Of a node that stands alone."""
+    node = KvProcess(tmp_path, SETTINGS)
+    with node.client() as client:
+        assert client.set("last:a", "kept") and client.incrby("views:a", 5) == 5
+    node.kill()
+    node.start()
+    with node.client() as client:
+        assert client.get("last:a") == "kept" and client.incr("views:a") == 6
+    assert "fastcore_kv_available_keys 2" in node.get("/metrics")
+    node.stop()
+
+
+def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """From a node to a cluster in which nobody has all, and from there, with a node dead, to another."""
+    settings = SETTINGS + "  - {prefix: 'two:', kind: counter, n: 2, w: 2}\nwrite: memory\n"
+    spread = [f"two:{number}" for number in range(200)]
+    crowded = [f"last:{{one part}}{number}" for number in range(1100)]  # more than is named at once
+
+    def run(verb: str, folder: str, node: KvProcess) -> str:
+        main(["kv", verb, str(tmp_path / folder), "--port", str(node.port)])
+        return "".join(capsys.readouterr())
+
+    with ExitStack() as running:
+        first, last, plain = (KvProcess(tmp_path, text) for text in (settings, settings, "write: memory"))
+        cluster = KvCluster(tmp_path, settings=settings.removesuffix("write: memory\n"))
+        for store in first, last, plain, cluster:
+            running.callback(store.stop)
+        with first.client() as client, client.pipeline(transaction=False) as pipe:
+            for number, key in enumerate(spread):
+                pipe.incrby(key, number)
+            for key in crowded:
+                pipe.set(key, key)
+            pipe.set("led", 1).set("last:ends", "", ex=3600).set("last:gone", 1).delete("last:gone")
+            pipe.set("cart:7", "left").set("cart:7", "right").sadd("tags:a", "red", "blue").execute()
+        assert "1,304 keys" in run("backup", "first", first)
+        assert "{prefix: 'last:', kind: register}" in run("restore", "first", plain)
+        assert "restored 1,304 keys" in run("restore", "first", cluster.followers()[0])
+        cluster.followers()[0].kill()
+        assert "1,304 keys" in run("backup", "second", cluster.leader())
+        assert "restored" in run("restore", "second", last)
+        with last.client(decode_responses=False) as client:
+            assert [*map(int, client.mget(spread))] == [*range(len(spread))]
+            assert client.mget(crowded) == [key.encode() for key in crowded]
+            assert client.get("last:ends") == b"" and 3000 < client.ttl("last:ends") <= 3601
+            assert client.execute_command("SIBLINGS", "cart:7")[1:] == [b"left", b"right"]
+            assert client.smembers("tags:a") == {b"red", b"blue"} and not client.exists("last:gone")
+            client.flushall()
+        assert "has keys already" in run("restore", "second", last)
+        (tmp_path / "second/2.resp").write_bytes(b"")
+        assert "2.resp: the file is damaged" in run("restore", "second", last)
+
+
+def test_a_node_is_not_removed_before_others_have_its_keys(tmp_path: Path) -> None:
+    """Each key is on one node. Who is to get some of them is away, while no group needs him."""
+    cluster = KvCluster(tmp_path, 4, "replicas: 1\navailable: [{prefix: 'one:', kind: counter, n: 1}]\n")
+    keys = [f"one:{number}" for number in range(200)]
+    try:
+        for node in cluster.nodes.values():
+            eventually(partial(has_met_all, node), "a node that has met the others")
+        asked = cluster.leader()
+        leaving, away = [node["id"] for node in asked.get("/cluster")["nodes"] if not node["copies"]][:2]
+        with asked.client() as client:
+            for key in keys:
+                client.incr(key)
+
+        def shown() -> Any:
+            return next(node for node in asked.get("/cluster")["nodes"] if node["id"] == leaving)
+
+        eventually(lambda: shown()["available"], "its keys are known")
+        cluster.nodes[away].kill()
+        asked.post(f"/cluster/nodes/{leaving}/drain", {})
+        eventually(lambda: shown()["state"] == "draining", "it is being drained")
+        with pytest.raises(HTTPError, match="409") as refused:
+            asked.post(f"/cluster/nodes/{leaving}/remove", {})
+        refused.value.close()
+        cluster.start()
+        assert main(["kv", "remove", "-c", str(asked.file), str(leaving)]) == 0
+        cluster.nodes[leaving].kill()
+        for node in cluster.living:
+            eventually(partial(has_met_all, node), "a node that has its new parts")
+        with asked.client() as client:
+            assert client.mget(keys) == ["1"] * len(keys)
+    finally:
+        cluster.stop()

@@ -1,0 +1,91 @@
+"""`fastcore kv bench` says what happened: on one node, on a cluster whose leader goes, and on what is no store."""
+
+import json
+import socket
+import threading
+from pathlib import Path
+
+import pytest
+
+from apps.cli import main
+from apps.exits import FAILED, OK, UNAVAILABLE, USAGE
+from fastcore import respload
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import SECONDS, eventually
+
+
+def test_one_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    kv = KvProcess(tmp_path, "password: secret\nlimits: {memory: 10MB}\nwrite: memory\n")  # whatever the disk is like
+    command = ["kv", "bench", "--port", str(kv.port), "--clients", "8", "--keys", "100", "--seconds", "0.5"]
+    password = tmp_path / "password"
+    password.write_text("secret\n")
+    try:
+        assert main([*command, "--json"]) == UNAVAILABLE
+        assert "NOAUTH" in capsys.readouterr().err
+        command += ["--password-file", str(password)]
+
+        assert main([*command, "--json", "--pipeline", "4", "--ratio", "3:1", "--value", "20000"]) == OK
+        report = json.loads(capsys.readouterr().out)
+        reads, writes = report["reads"]["answered"], report["writes"]["answered"]
+        assert report["rate"] == pytest.approx((reads + writes) / report["seconds"])
+        assert reads + writes > 100 and 0.6 < reads / (reads + writes) < 0.9
+        assert (
+            report["cpu_seconds"] > 0
+            and report["connections"] == 8
+            and not report["reads"]["missing"]
+            and not report["failed"]
+        )
+        with kv.client(password="secret") as client:
+            assert client.dbsize() == 100 and client.strlen("key:000000000099") == 20000
+
+            assert main([*command, "--ratio", "0:1", "--value", "1000000"]) == FAILED
+            assert "(OOM: " in capsys.readouterr().out
+            client.flushall()
+            assert main([*command, "--ratio", "1:0", "--no-fill"]) == OK
+            assert " reads found no key" in capsys.readouterr().out
+    finally:
+        kv.stop()
+
+
+def test_a_cluster_whose_leader_stops(tmp_path: Path) -> None:
+    """The load goes on where the keys are then. A node that is asked for a key of another says who has it."""
+    cluster = KvCluster(tmp_path)
+    try:
+        leader, follower = cluster.leader(), cluster.followers()[0]
+        alone = respload.run("127.0.0.1", follower.port, keys=10, duration=0.1, fill=False)
+        assert alone["errors"].keys() == {"MOVED"} and not alone["rate"]
+
+        seen: list[int] = []
+
+        def stop_when_it_runs() -> None:
+            eventually(lambda: seen, "load")
+            leader.stop()
+
+        stopping = threading.Thread(target=stop_when_it_runs)
+        stopping.start()
+        report = respload.run(
+            "127.0.0.1",
+            follower.port,
+            cluster=True,
+            clients=8,
+            keys=100,
+            duration=3,
+            progress=lambda *now: seen.append(now[2]),
+        )
+        stopping.join(SECONDS)
+        assert report["redirected"] and report["connections"] > 8
+        assert report["reads"]["answered"] + report["writes"]["answered"] > seen[0] + 100
+    finally:
+        cluster.stop()
+
+
+def test_what_is_no_store(capsys: pytest.CaptureFixture[str]) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = str(free.getsockname()[1])
+    assert main(["kv", "bench", "--port", port]) == UNAVAILABLE
+    assert f"cannot reach 127.0.0.1:{port}" in capsys.readouterr().err
+    assert main(["kv", "bench", "--port", port, "--pipeline", "0"]) == USAGE
+    with pytest.raises(SystemExit):
+        main(["kv", "bench", "--ratio", "often"])
+    assert "as in 9:1" in capsys.readouterr().err

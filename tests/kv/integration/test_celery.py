@@ -1,0 +1,63 @@
+"""Celery and cluster clients take the store for their Redis."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import SECONDS
+
+
+@pytest.fixture(scope="module")
+def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
+    process = KvProcess(tmp_path_factory.mktemp("kv"))
+    yield process
+    process.stop()
+
+
+def test_celery(kv: KvProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Tasks, groups, a chord (which is Lua scripts), one for later, and a question to all workers."""
+    monkeypatch.setenv("KV_URL", f"redis://127.0.0.1:{kv.port}/0")
+    from celery import chord, group
+
+    from tests.support.kv.celery_app import add, app, total
+
+    command = [
+        sys.executable,
+        "-m",
+        "celery",
+        "-A",
+        "tests.support.kv.celery_app",
+        "worker",
+        "--pool",
+        "threads",
+        "-c",
+        "2",
+    ]
+    with (tmp_path / "worker.log").open("w") as log:
+        worker = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
+    try:
+        assert add.delay(1, 2).get(timeout=SECONDS) == 3
+        assert group(add.s(i, i) for i in range(10))().get(timeout=SECONDS) == [2 * i for i in range(10)]
+        assert chord([add.s(i, i) for i in range(10)], total.s())().get(timeout=SECONDS) == 90
+        assert add.apply_async((1, 1), countdown=0.2).get(timeout=SECONDS) == 2
+        assert [answer for worker in app.control.ping(timeout=1) for answer in worker.values()] == [{"ok": "pong"}]
+    finally:
+        worker.terminate()
+        worker.wait(SECONDS)
+        app.close()
+    assert "Traceback" not in (tmp_path / "worker.log").read_text()
+
+
+def test_a_cluster_client_finds_one_node_with_all_slots(kv: KvProcess) -> None:
+    client = redis.RedisCluster(host="127.0.0.1", port=kv.port, decode_responses=True)
+    try:
+        assert client.set("a", 1) and client.mget_nonatomic("a", "b") == ["1", None]
+        assert client.keyslot("a") == client.cluster_keyslot("a")
+        assert [node.port for node in client.get_primaries()] == [kv.port]
+    finally:
+        client.close()

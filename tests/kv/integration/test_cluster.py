@@ -1,0 +1,273 @@
+"""Several nodes keep the same keys: what was answered stays answered, whoever dies."""
+
+import contextlib
+import os
+import random
+import signal
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import redis
+from redis.cluster import RedisCluster
+
+from apps.kv.backups.calling import Store
+from apps.kv.cluster import record
+from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.process import KvProcess
+from tests.support.models.linearizable import Operation, wrong_keys
+from tests.support.waiting import SECONDS, eventually
+
+WRITERS = 6
+KEYS = [f"k{i}" for i in range(4)]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
+    made = KvCluster(tmp_path_factory.mktemp("kv"), settings="copies: {log: 1MB}\n")
+    yield made
+    made.stop()
+
+
+class Worker(threading.Thread):
+    """Reads and writes what others do as well, and keeps what it was told."""
+
+    def __init__(self, cluster: KvCluster, seed: int, stop: threading.Event):
+        super().__init__(daemon=True)
+        self.say, self.stop, self.chance = Follower(cluster), stop, random.Random(seed)
+        self.seed, self.count = seed, 0
+        self.history: list[Operation] = []
+
+    def run(self) -> None:
+        while not self.stop.is_set():
+            key, kind = self.chance.choice(KEYS), self.chance.choice(["get", "get", "set", "swap"])
+            self.count += 1
+            value = f"{self.seed}.{self.count}"
+            command = {"get": ("GET", key), "set": ("SET", key, value), "swap": ("GETSET", key, value)}[kind]
+            called = time.monotonic()
+            try:
+                answer = self.say(*command)
+            except redis.RedisError as error:
+                assert isinstance(error, redis.ConnectionError | redis.TimeoutError) or "UNKNOWN" in str(error), error
+                self.history.append(Operation(key, kind, value, called=called))
+            else:
+                self.history.append(Operation(key, kind, value, answer, called, time.monotonic()))
+        self.say.close()
+
+
+def test_a_leaders_death_is_not_in_the_history(cluster: KvCluster) -> None:
+    leader = cluster.leader()
+    stop = threading.Event()
+    workers = [Worker(cluster, seed, stop) for seed in range(WRITERS)]
+    for worker in workers:
+        worker.start()
+    eventually(lambda: all(len(worker.history) > 100 for worker in workers), "written")
+    killed = time.monotonic()
+    leader.kill()
+
+    def written_again() -> list[float]:
+        every = [one for worker in workers for one in list(worker.history)]
+        return [one.returned for one in every if one.kind == "set" and one.called > killed and one.is_known]
+
+    eventually(written_again, "written again")  # how soon, perf/load_kv_gaps.py tells: votes wait for the disk
+    counts = [len(worker.history) for worker in workers]
+    eventually(
+        lambda: all(len(worker.history) > count + 100 for worker, count in zip(workers, counts, strict=True)), "more"
+    )
+    stop.set()
+    for worker in workers:
+        worker.join(SECONDS)
+    leader.start()
+    history = [one for worker in workers for one in worker.history]
+    assert len(history) > 1000
+    assert not wrong_keys(history)
+
+
+def test_who_was_asleep_does_not_tell_what_was(cluster: KvCluster) -> None:
+    """A leader that stood still finds a question when it wakes, and does not know yet that another leads."""
+    asleep, others = cluster.leader(), cluster.followers()
+    with asleep.client() as client, ThreadPoolExecutor() as pool:
+        client.set("k", "old")
+        os.killpg(asleep.process.pid, signal.SIGSTOP)
+        try:
+            answer = pool.submit(client.get, "k")
+            new = eventually(lambda: next((node for node in others if leads(node)), None), "another leads")
+            with new.client() as other:
+                other.set("k", "new")
+        finally:
+            os.killpg(asleep.process.pid, signal.SIGCONT)
+        with pytest.raises((redis.exceptions.MovedError, redis.exceptions.TryAgainError)):
+            answer.result(SECONDS)
+
+
+def leads(node: KvProcess) -> bool:
+    with node.client() as client:
+        return client.role()[0] == "master"
+
+
+def test_cluster_clients_follow(cluster: KvCluster) -> None:
+    """redis-py's, unmodified, while nodes are restarted gracefully: it sees no error."""
+    with RedisCluster(host="127.0.0.1", port=cluster.leader().port, decode_responses=True) as client:
+        stop, done = threading.Event(), [0]
+        failed: list[Exception] = []
+
+        def count() -> None:
+            while not stop.is_set():
+                try:
+                    done[0] = client.incr("counter")
+                except redis.RedisError as error:
+                    failed.append(error)
+                    return
+
+        client.delete("counter")
+        thread = threading.Thread(target=count, daemon=True)
+        thread.start()
+        for node in [cluster.leader(), cluster.followers()[0]]:
+            before = done[0]
+            eventually(lambda before=before: failed or done[0] > before + 20, "counted")
+            node.stop()
+            node.start()
+        stop.set()
+        thread.join(SECONDS)
+        assert not failed
+        assert int(client.get("counter")) == done[0]
+
+
+def test_who_waits_and_who_listens(cluster: KvCluster) -> None:
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    with leader.client() as client, follower.client() as other, ThreadPoolExecutor() as pool:
+        with pytest.raises(redis.exceptions.MovedError) as moved:
+            other.set("k", 1)
+        assert (moved.value.port, moved.value.slot_id) == (leader.port, client.cluster("KEYSLOT", "k"))
+        assert client.info("replication")["connected_slaves"] == 2 and other.info("replication")["role"] == "slave"
+        assert client.info("replication")["master_replid"] == other.info("replication")["master_replid"]
+        client.set("k", 1)
+        assert client.wait(2, 5000) == 2
+        with client.pipeline() as pipe:
+            pipe.watch("k")
+            pipe.multi()
+            pipe.incr("k")
+            pipe.get("k")
+            assert pipe.execute() == [2, "2"]
+
+        with other.pubsub(ignore_subscribe_messages=True) as listener:
+            listener.subscribe("news")
+            eventually(lambda: other.pubsub_numsub("news")[0][1])
+            listener.get_message(timeout=SECONDS)
+            client.publish("news", "of all nodes")
+            assert listener.get_message(timeout=SECONDS)["data"] == "of all nodes"
+
+        client.delete("queue")
+        served = pool.submit(client.blpop, ["queue"], SECONDS)
+        eventually(lambda: client.info("clients")["blocked_clients"], "waits")
+        client.rpush("queue", "job")
+        assert served.result(SECONDS) == ["queue", "job"]
+        assert client.blpop(["queue"], 0.05) is None
+        waits = pool.submit(client.blpop, ["queue"], SECONDS)
+        eventually(lambda: client.info("clients")["blocked_clients"], "waits")
+        leader.stop()
+        with pytest.raises(redis.ResponseError, match="UNBLOCKED"):
+            waits.result(SECONDS)
+    leader.start()
+
+
+def test_who_was_away_catches_up_and_few_refuse(cluster: KvCluster) -> None:
+    away = cluster.followers()[0]
+    away.kill()
+    leader = cluster.leader()
+    with leader.client() as client:
+        client.flushall()
+        for part in range(30):
+            client.mset({f"{{key:{part}}}:{i}": f"{i}" * 100 for i in range(500)})
+        client.set("short", "lived", px=1)
+        eventually(lambda: "kv_copies_total 0" not in leader.get("/metrics"), "copied")
+        client.set("last", "one")
+    away.start()
+    with away.client() as client:
+        client.readonly()
+        eventually(lambda: client.get("last") == "one", "caught up")
+        eventually(lambda: client.dbsize() == 30 * 500 + 1, "what ended is gone")
+        assert client.get("{key:7}:77") == "77" * 100
+    assert "kv_copies_taken_total 1" in away.get("/metrics")
+
+    for node in cluster.living:
+        node.kill()
+    cluster.start()
+    with cluster.leader().client() as client:
+        eventually(lambda: client.dbsize() == 30 * 500 + 1, "what ended is gone")
+        assert client.get("{key:29}:499") == "499" * 100
+
+    follower, *others = cluster.followers()
+    for node in [cluster.leader(), *others]:
+        node.kill()
+    with follower.client() as client:
+        eventually(lambda: follower.get("/status")["leaderless"], "nobody leads")
+        for command in (["SET", "k", "1"], ["GET", "last"]):
+            with pytest.raises(redis.exceptions.ClusterDownError):
+                client.execute_command(*command)
+        client.readonly()
+        assert client.get("last") == "one"
+
+
+def test_what_was_lost_is_nowhere(cluster: KvCluster) -> None:
+    """A write that its leader alone had (`local`) is gone when another leads, also from the old leader's memory."""
+    cluster.start()
+    leader, followers = cluster.leader(), cluster.followers()
+    with leader.client() as client:
+        client.execute_command("CONSISTENCY", "WRITE", "local")
+        client.set("kept", "by all")
+        eventually(lambda: client.wait(2, 100) == 2, "the others have it")
+        for node in followers:
+            os.killpg(node.process.pid, signal.SIGKILL)
+        client.set("lost", "here alone")
+        client.set("kept", "here alone")
+        client.execute_command("CONSISTENCY", "READ", "any")
+        assert client.get("lost") == "here alone"
+        os.killpg(leader.process.pid, signal.SIGSTOP)
+        for node in followers:
+            node.kill()
+        cluster.start()
+        new = eventually(lambda: next((node for node in followers if leads(node)), None), "another leads")
+        with new.client() as other:
+            assert other.get("lost") is None and other.get("kept") == "by all"
+            other.set("later", 1)
+        os.killpg(leader.process.pid, signal.SIGCONT)
+
+        def follows() -> bool:
+            with contextlib.suppress(redis.exceptions.MovedError):  # while he goes back to his copy
+                return bool(client.get("later") == "1")
+            return False
+
+        eventually(follows, "it follows")
+        assert client.get("lost") is None and client.get("kept") == "by all"
+
+
+def test_a_node_that_loads_sends_clients_away(tmp_path: Path) -> None:
+    """Its first file is a pipe here, so it reads for as long as we like."""
+    node = KvCluster(tmp_path, 1, "replicas: 1\n").nodes[1]
+    node.stop()
+    file = node.data / record.NAME
+    file.rename(kept := tmp_path / "kept")
+    os.mkfifo(file)
+
+    def is_sent_away() -> bool:
+        try:
+            client.get("a")
+        except redis.ConnectionError as error:
+            return isinstance(error, redis.BusyLoadingError)
+        return False
+
+    with ThreadPoolExecutor() as pool, node.client() as client:
+        started = pool.submit(node.start)
+        eventually(is_sent_away, "LOADING")
+        with pytest.raises(ConnectionError):  # to a backup it is a node that is away
+            Store(("127.0.0.1", node.port))
+        with file.open("wb") as pipe:
+            pipe.write(kept.read_bytes())
+            kept.rename(file)
+        started.result()
+        assert client.get("a") is None
+    node.stop()

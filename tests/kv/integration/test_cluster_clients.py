@@ -1,0 +1,111 @@
+"""Clients of Redis Cluster, unmodified, go to whoever has a key."""
+
+import subprocess
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from redis.cluster import RedisCluster
+
+from tests.support import node
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.redis_programs import run
+from tests.support.waiting import SECONDS, eventually
+
+
+@pytest.fixture(scope="module")
+def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    """Of one of three nodes, each of which leads some groups: clients find the others."""
+    cluster = KvCluster(tmp_path_factory.mktemp("kv"), groups=8)
+    cluster.wait_until_level()
+    with cluster.nodes[1].client() as client:
+        eventually(lambda: sum("master" in node["flags"] for node in client.cluster("NODES").values()) == 3, "masters")
+    yield cluster.nodes[1].port
+    cluster.stop()
+
+
+@pytest.fixture(params=[2, 3])
+def client(port: int, request: pytest.FixtureRequest) -> Iterator[RedisCluster]:
+    with RedisCluster(host="127.0.0.1", port=port, protocol=request.param, decode_responses=True) as client:
+        client.flushall(target_nodes=RedisCluster.PRIMARIES)
+        yield client
+
+
+def test_redis_py(client: RedisCluster) -> None:
+    pipe = client.pipeline()
+    for n in range(200):
+        pipe.set(f"k{n}", n)
+        pipe.get(f"k{n}")
+    assert pipe.execute() == [answer for n in range(200) for answer in (True, str(n))]
+    assert client.mget_nonatomic([f"k{n}" for n in range(200)]) == [str(n) for n in range(200)]
+    assert len(set(client.scan_iter("k*"))) == 200
+    assert client.register_script("return redis.call('INCR', KEYS[1])")(keys=["k7"]) == 8
+    with client.lock("lock", timeout=SECONDS) as lock:
+        assert lock.owned() and not client.lock("lock").acquire(blocking=False)
+
+
+def test_a_transaction_of_redis_py(client: RedisCluster) -> None:
+    client.set("{a}n", 1)
+    assert client.transaction(lambda pipe: (pipe.multi(), pipe.incr("{a}n"), pipe.get("{a}n")), "{a}n") == [2, "2"]
+
+
+def test_redis_py_publishes(client: RedisCluster) -> None:
+    with client.pubsub(ignore_subscribe_messages=True) as listener:
+        listener.subscribe("news")
+        listener.get_message(timeout=SECONDS)
+        client.publish("news", "to all")
+        assert listener.get_message(timeout=SECONDS)["data"] == "to all"
+        listener.ssubscribe("shard")
+        listener.get_sharded_message(timeout=SECONDS)
+        client.spublish("shard", "to some")
+        assert listener.get_sharded_message(timeout=SECONDS)["data"] == "to some"
+
+
+def test_the_keys_of_a_slot(client: RedisCluster) -> None:
+    client.mset_nonatomic({"{a}1": 1, "{a}2": 2, "b": 3})
+    slot = client.keyslot("a")
+    assert client.cluster_countkeysinslot(slot) == 2
+    assert sorted(client.cluster_get_keys_in_slot(slot, 10)) == ["{a}1", "{a}2"]
+
+
+def test_who_waits(port: int, client: RedisCluster) -> None:
+    with RedisCluster(host="127.0.0.1", port=port, decode_responses=True) as other, ThreadPoolExecutor(2) as pool:
+        client.xadd("s", {"n": 1})
+        entry = pool.submit(other.xread, {"s": "$"}, block=int(SECONDS * 1000))
+        eventually(lambda: waiting(client, "s") == 1, "waiting")
+        added = client.xadd("s", {"n": 2})
+        assert added in str(entry.result())
+        item = pool.submit(other.blpop, "{s}q", SECONDS)
+        eventually(lambda: waiting(client, "s") == 1, "waiting")
+        client.rpush("{s}q", "x")
+        assert list(item.result()) == ["{s}q", "x"]
+
+
+def waiting(client: RedisCluster, key: str) -> int:
+    """How many clients wait at the node that has it."""
+    count = client.info("clients", target_nodes=client.get_node_from_key(key))["blocked_clients"]
+    assert isinstance(count, int)
+    return count
+
+
+def test_redis_cli(port: int) -> None:
+    address = f"127.0.0.1:{port}"
+    assert run("redis-cli", port, "-c", "set", "a", "1") == "OK\n"
+    assert run("redis-cli", port, "-c", "get", "a") == "1\n"
+    checked = run("redis-cli", port, "--cluster", "check", address)
+    assert "All nodes agree about slots configuration" in checked and "All 16384 slots covered" in checked
+    assert run("redis-cli", port, "--cluster", "call", address, "ping").count("PONG") == 3
+
+
+def test_redis_benchmark(port: int) -> None:
+    told = run("redis-benchmark", port, "--cluster", "-n", "200", "-c", "6", "-q", "-t", "set,get,incr,mset")
+    assert "rror" not in told and told.count(" requests per second") == 4, told
+
+
+@pytest.mark.parametrize("library", ["ioredis", "node-redis"])
+def test_clients_of_node(port: int, library: str) -> None:
+    with RedisCluster(host="127.0.0.1", port=port) as client:
+        client.flushall(target_nodes=RedisCluster.PRIMARIES)
+    command = node.command("redis_clients.js", library, "cluster", str(port))
+    done = subprocess.run(command, env=node.environment(), capture_output=True, text=True, timeout=SECONDS)
+    assert done.returncode == 0, done.stderr

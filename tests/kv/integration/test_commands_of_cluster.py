@@ -1,0 +1,106 @@
+"""`fastcore kv init|join|status|remove` and the control plane they ask, over a cluster in this process."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import gevent
+import pytest
+from gevent.pywsgi import WSGIServer
+
+from apps.cli import main
+from apps.kv.config import checked, load_settings
+from apps.kv.control import create_app
+from apps.kv.service import KvService
+from tests.support.models.kv_live import SECRET, Live
+
+
+@pytest.fixture(scope="module")
+def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
+    made = Live(tmp_path_factory.mktemp("kv"))
+    made.found(3)
+    made.wait(made.world.is_settled)
+    yield made
+    made.close()
+
+
+@pytest.fixture(scope="module")
+def control(live: Live) -> Iterator[str]:
+    """The address of node 1's control plane."""
+    settings = load_settings(
+        text="{node: 1, peers: ['1=h:1'], peer_secret: sixteen bytes or more}", environ={}
+    ).settings
+    assert settings is not None
+    service = KvService(settings)
+    service.cluster = live.nodes[1]
+    server = WSGIServer(("127.0.0.1", 0), create_app(service), log=None)
+    server.start()
+    yield f"127.0.0.1:{server.server_port}"
+    server.stop()
+
+
+def run(*words: str) -> int:
+    """In a thread: the cluster goes on meanwhile."""
+    status: int = gevent.get_hub().threadpool.apply(main, (["kv", *words],))
+    return status
+
+
+def test_status(live: Live, control: str, capsys: Any) -> None:
+    assert run("status", "--control", control) == 0
+    out = capsys.readouterr().out
+    assert "3 nodes, 2 groups of keys, 2 copies of each" in out and "All copies are where they belong." in out
+    assert "node2:6380" in out
+    assert run("status", "--control", control, "--json") == 0
+    told = json.loads(capsys.readouterr().out)
+    assert [node["state"] for node in told["nodes"]] == ["up"] * 3
+    assert {group["number"] for group in told["groups"]} == {0, 1, 2}
+
+
+def test_a_node_is_removed(live: Live, control: str, capsys: Any) -> None:
+    assert run("remove", "--control", control, "9") == 1
+    assert "there is no node 9" in capsys.readouterr().err
+    assert run("remove", "--control", control, "node3:6380") == 0
+    told = capsys.readouterr()
+    assert "Node 3 is no part" in told.out and "groups left" in told.err
+    live.wait(lambda: set(live.nodes[1].agent.cluster.nodes) == {1, 2})
+    assert run("remove", "--control", control, "2") == 1
+    assert "2 nodes are needed for as many copies" in capsys.readouterr().err
+
+
+def test_nobody_answers(capsys: Any) -> None:
+    assert run("status", "--control", "127.0.0.1:1") == 69
+    assert "does a node run there?" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+def test_the_first_node(tmp_path: Path, capsys: Any, host: str) -> None:
+    assert run("init", "--dir", str(tmp_path / "a"), "--host", host) == 0
+    out = capsys.readouterr().out
+    file = tmp_path / "a" / "kv.yaml"
+    assert f"fastcore kv -c {file}" in out and "fastcore kv join" in out
+    settings = checked(str(file)).settings
+    assert settings and settings.peers[0].address == settings.peer_listen and settings.node == 1
+    assert (tmp_path / "a" / "peers.secret").stat().st_mode & 0o077 == 0
+    assert run("init", "--dir", str(tmp_path / "a")) == 78
+    assert "has a node already" in capsys.readouterr().err
+
+
+def test_others_join(live: Live, tmp_path: Path, capsys: Any) -> None:
+    place = f"localhost:{live.nodes[1].agent.me.port}"
+    assert run("join", place, "--dir", str(tmp_path / "b"), "--secrets", str(tmp_path)) == 66
+    assert "copy it from the folder of a running node" in capsys.readouterr().err
+    (tmp_path / "peers.secret").write_text("another secret that is long")
+    assert run("join", place, "--dir", str(tmp_path / "b"), "--secrets", str(tmp_path)) == 69
+    assert "no node with this secret" in capsys.readouterr().err
+    assert not (tmp_path / "b").exists()
+    (tmp_path / "peers.secret").write_text(SECRET.decode() + "\n")
+    (tmp_path / "clients.secret").write_text("password\n")
+    assert run("join", place, "--dir", str(tmp_path / "b"), "--secrets", str(tmp_path), "--zone", "z") == 0
+    settings = checked(str(tmp_path / "b" / "kv.yaml")).settings
+    assert settings and str(settings.join[0]) == place and settings.zone == "z"
+    assert settings.password and settings.password.get_secret_value() == "password"
+    assert settings.peer_listen.host == "127.0.0.1"
+    (tmp_path / "clients.secret").unlink()
+    assert run("join", place, "--dir", str(tmp_path / "c"), "--secrets", str(tmp_path), "--host", "10.0.0.9") == 66
+    assert "clients.secret is missing" in capsys.readouterr().err

@@ -1,0 +1,117 @@
+"""Strangers, and clients that ask for too much: each is refused by a bound, and nobody else notices."""
+
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import SECONDS, eventually
+
+SETTINGS = """\
+password: heron
+limits: {clients: 8, request: 64KB, output: 1MB, memory: 4MB}
+"""
+
+
+@pytest.fixture(scope="module")
+def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
+    process = KvProcess(tmp_path_factory.mktemp("kv"), SETTINGS)
+    yield process
+    process.stop()
+
+
+def said(kv: KvProcess, sent: bytes) -> bytes:
+    """The answers, until the server closes."""
+    got = b""
+    with socket.create_connection(("127.0.0.1", kv.port), SECONDS) as sock:
+        sock.sendall(sent)
+        sock.shutdown(socket.SHUT_WR)
+        while chunk := sock.recv(1 << 16):
+            got += chunk
+    return got
+
+
+@pytest.mark.parametrize(
+    ("sent", "answer"),
+    [
+        (b"GET k\r\n", b"-NOAUTH"),
+        (b"HELLO 3\r\n", b"-NOAUTH"),
+        (b"MULTI\r\nSUBSCRIBE a\r\nNOSUCH\r\n", b"-NOAUTH Authentication required.\r\n-NOAUTH"),
+        (b"AUTH wrong\r\n", b"-WRONGPASS"),
+        (b"AUTH hero\r\n", b"-WRONGPASS"),
+        (b"AUTH heronheron\r\n", b"-WRONGPASS"),
+        (b"AUTH other heron\r\n", b"-WRONGPASS"),
+        (b"HELLO 3 AUTH default wrong\r\n", b"-WRONGPASS"),
+        (b"*11\r\n", b"-ERR Protocol error: invalid multibulk length"),
+        (b"*2\r\n$20000\r\n", b"-ERR Protocol error: invalid bulk length"),
+        (b"AUTH heron\r\nPING\r\n", b"+OK\r\n+PONG\r\n"),
+    ],
+)
+def test_strangers(kv: KvProcess, sent: bytes, answer: bytes) -> None:
+    assert said(kv, sent).startswith(answer)
+
+
+def test_requests_and_transactions_have_a_bound(kv: KvProcess) -> None:
+    with kv.client(password="heron") as client, pytest.raises(redis.RedisError, match="invalid bulk length"):
+        client.set("k", "x" * 70_000)
+    with kv.client(password="heron") as client:  # the other connection has ended with that
+        pipe = client.pipeline()
+        for number in range(4):
+            pipe.set(f"k{number}", "x" * 30_000)
+        with pytest.raises(redis.ResponseError, match=r"limits\.request"):
+            pipe.execute()
+        assert client.exists("k", "k0") == 0
+
+
+def test_a_reply_that_is_too_long_is_an_error(kv: KvProcess) -> None:
+    with kv.client(password="heron") as client:
+        client.set("k", "x" * 60_000)
+        with pytest.raises(redis.ResponseError, match=r"limits\.output"):
+            client.mget(["k"] * 20)
+        assert client.get("k") == "x" * 60_000
+
+
+def test_memory_has_a_bound(kv: KvProcess) -> None:
+    with kv.client(password="heron") as client:
+        with pytest.raises(redis.OutOfMemoryError):
+            for number in range(200):
+                client.set(f"big{number}", "x" * 60_000)
+        assert client.get("big0") == "x" * 60_000
+        client.flushall()
+        eventually(lambda: client.info()["used_memory"] < 1_000_000, "given back")
+        client.set("k", 1)
+
+
+def test_connections_have_a_bound(kv: KvProcess) -> None:
+    clients = [kv.client(password="heron") for _ in range(9)]
+    try:
+        with pytest.raises(redis.ConnectionError):
+            for client in clients:
+                client.ping()
+    finally:
+        for client in clients:
+            client.close()
+    eventually(lambda: kv.get("/status")["clients"] == 0, "gone")
+    with kv.client(password="heron") as client:
+        assert client.ping()
+
+
+def test_silent_connections_end(kv: KvProcess) -> None:
+    """By `timeouts.idle`, which can be changed while the node runs. Who has subscribed is silent by right."""
+    with kv.client(password="heron") as client, client.pubsub() as subscriber:
+        subscriber.subscribe("news")
+        client.config_set("timeout", 1)
+        with socket.create_connection(("127.0.0.1", kv.port), SECONDS) as sock:
+            assert sock.recv(10) == b""
+        client.close()
+        assert subscriber.get_message(timeout=SECONDS)["type"] == "subscribe"
+        subscriber.ping()
+        assert subscriber.get_message(timeout=SECONDS)["type"] == "pong"
+        client.config_set("timeout", 0)
+
+
+def test_a_password_is_not_in_the_log_or_the_settings(kv: KvProcess, tmp_path: Path) -> None:
+    assert "heron" not in str(kv.get("/config")) + "".join(kv.log)

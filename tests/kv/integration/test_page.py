@@ -1,0 +1,124 @@
+"""The pages of the key-value store in a real browser: what they show and what their buttons do."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.browser import Browser
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import eventually
+
+SMALL = "limits: {request: 1MB, segment: 4MB}\n"
+HOSTILE = "<img src=x onerror=\"window.owned='yes'\">"
+BUSY = "for i = 1, 3000000 do end return ARGV[1]"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
+    made = KvCluster(tmp_path_factory.mktemp("kv"), 3, f"replicas: 2\n{SMALL}", groups=4)
+    yield made
+    made.stop()
+
+
+@pytest.fixture(scope="module")
+def browser(cluster: KvCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    made = Browser(tmp_path_factory.mktemp("browser"))
+    made.open(f"http://127.0.0.1:{cluster.nodes[1].control}/")
+    made.wait_for("Entries of the log per second")
+    yield made
+    complaints = made.complaints
+    made.close()
+    assert complaints == []
+
+
+def go(browser: Browser, to: str) -> None:
+    browser.run(f"location.hash = {json.dumps('#/' + to)}")
+
+
+def press(browser: Browser, text: str, within: str) -> None:
+    """By keyboard."""
+    wanted = f"[...document.querySelectorAll({json.dumps(within + ' button')})].find((b) => b.innerText === {json.dumps(text)})"
+    eventually(lambda: browser.run(f"!!{wanted} && ({wanted}.focus(), true)"), text)
+    browser.press("Enter")
+
+
+def test_a_node_is_drained_and_comes_back(browser: Browser, cluster: KvCluster) -> None:
+    browser.wait_for("All copies are where they belong.")
+    press(browser, "Drain…", "tr[data-key='3']")
+    browser.wait_for("It serves until then")
+    press(browser, "Drain", "dialog")
+    browser.wait_for("drained")
+    browser.wait_for("Node 3 has nothing left.")
+    assert cluster.nodes[2].get("/status")["groups"] == 4
+    press(browser, "Resume", "tr[data-key='3']")
+    eventually(lambda: cluster.nodes[3].get("/status")["groups"], "it gets its share")
+    go(browser, "groups")
+    browser.wait_for("slots 0 to 4095")
+
+
+def test_copies(browser: Browser, cluster: KvCluster) -> None:
+    go(browser, "overview")
+    browser.click("2 copies of each key…")
+    browser.run("document.querySelector('dialog [name=replicas]').select()")
+    browser.type("3")
+    browser.press("Enter")
+    browser.wait_for("3 copies of each key…")
+    eventually(lambda: cluster.nodes[3].get("/status")["groups"] == 4, "it has all")
+
+
+def test_what_clients_say_is_text(browser: Browser, cluster: KvCluster) -> None:
+    with cluster.nodes[1].client(client_name=HOSTILE.replace(" ", "/")) as client:
+        client.eval(BUSY, 0, HOSTILE)
+        go(browser, "slow")
+        browser.wait_for(HOSTILE)
+        go(browser, "clients")
+        browser.wait_for(HOSTILE.replace(" ", "/"))
+        assert browser.run("window.owned") is None
+        assert browser.run("document.querySelectorAll('main img, [onerror]').length") == 0
+        press(browser, "Disconnect…", "main")
+        browser.wait_for("connect again by themselves")
+        assert browser.run("document.activeElement.innerText") == "Cancel", "Enter by mistake does no harm"
+        browser.click("Disconnect", "dialog")
+        browser.wait_for("Nobody is connected.")
+
+
+def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser) -> None:
+    browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
+    wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
+    try:
+        for page, text in {"overview": "Clients", "groups": "slots", "slow": "for i = 1", "clients": "Nobody"}.items():
+            go(browser, page)
+            browser.wait_for(text)
+            assert browser.run(f"{wide}.map((one) => one.className + one.innerText.slice(0, 80))") == [], page
+    finally:
+        browser.ask("Emulation.clearDeviceMetricsOverride")
+
+
+def test_a_node_is_given_up(browser: Browser, cluster: KvCluster) -> None:
+    go(browser, "overview")
+    cluster.nodes[3].kill()
+    browser.wait_for("Node 3 does not answer.")
+    browser.click("Give up…", "tr[data-key='3']")
+    browser.click("Give up", "dialog")
+    browser.wait_for("Node 3 has been given up.")
+
+
+def test_a_node_that_stands_alone(tmp_path: Path) -> None:
+    alone = KvProcess(tmp_path, f"password: secret\n{SMALL}")
+    browser = Browser(tmp_path / "browser")
+    try:
+        with alone.client(password="secret") as client:
+            client.set("k", "v")
+            browser.open(f"http://127.0.0.1:{alone.control}/#/clients")
+            browser.wait_for("Disconnect…")
+            assert not browser.sees("Groups")
+            go(browser, "overview")
+            browser.wait_for("Time of the disk")
+            browser.wait_for("1\nkeys")
+        assert browser.complaints == []
+    finally:
+        browser.close()
+        alone.stop()

@@ -1,0 +1,52 @@
+"""Programs that were written for Redis, unmodified: redis-cli, redis-benchmark, and clients of Node.js."""
+
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support import node
+from tests.support.kv.process import KvProcess
+from tests.support.kv.redis_programs import run
+from tests.support.waiting import SECONDS
+
+
+@pytest.fixture(scope="module", params=["flushed", "memory"])
+def kv(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
+    process = KvProcess(tmp_path_factory.mktemp("kv"), f"write: {request.param}\n")
+    yield process
+    process.stop()
+
+
+def test_redis_cli(kv: KvProcess) -> None:
+    def cli(*words: str, said: str | None = None) -> str:
+        return run("redis-cli", kv.port, *words, said=said)
+
+    assert cli("flushall") == "OK\n"
+    assert cli("-3", "config", "get", "port") == f"port {kv.port}\n"
+    assert "aof_enabled" in cli("info")
+    assert "errors: 0, replies: 1000" in cli("--pipe", said="".join(f"SET key:{n} {n}\r\n" for n in range(1000)))
+    assert len(set(cli("--scan", "--pattern", "key:*").split())) == 1000
+    assert "1000 strings with 2890 bytes" in cli("--bigkeys")
+    assert cli("--eval", "/dev/stdin", "key:7", ",", "1", said="return redis.call('GET', KEYS[1]) + ARGV[1]") == "8\n"
+    assert cli(said="MULTI\nGET key:7\nEXEC\n") == "OK\nQUEUED\n7\n"
+
+
+def test_redis_cli_knows_what_a_command_takes(kv: KvProcess) -> None:
+    """It asks the server, and shows that to who types."""
+    assert "GETRANGE key start end" in run("redis-cli", kv.port, "help", "getrange")
+
+
+def test_redis_benchmark(kv: KvProcess) -> None:
+    """All that it measures when nobody says what."""
+    told = run("redis-benchmark", kv.port, "-n", "200", "-c", "5", "-P", "4", "-q")
+    assert "rror" not in told and told.count(" requests per second") == 20, told
+
+
+@pytest.mark.parametrize("library", ["ioredis", "node-redis"])
+def test_clients_of_node(kv: KvProcess, library: str) -> None:
+    with kv.client() as client:
+        client.flushall()
+    command = node.command("redis_clients.js", library, "single", str(kv.port))
+    done = subprocess.run(command, env=node.environment(), capture_output=True, text=True, timeout=SECONDS)
+    assert done.returncode == 0, done.stderr

@@ -1,0 +1,169 @@
+"""Clusters whose nodes join, die, come back, are cut off and leave: each runs the real agent, on raft groups and a
+network that are simulated (models.kv_world.py, which also says what must never be done)."""
+
+from collections import Counter
+from math import ceil, floor
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from apps.kv.cluster.commands import Command, Drain, Remove, Replicate
+from apps.kv.cluster.state import META, Node
+from tests.support.models.kv_world import World
+
+
+def newcomer(number: int, zone: int = 0) -> Node:
+    return Node(number, f"host{number}", 6382, f"host{number}:6380", zone=f"zone{zone}")
+
+
+def settle(world: World, seconds: float = 600) -> None:
+    assert world.run(seconds, world.is_settled), "it does not come to rest"
+
+
+def ask(world: World, node: int, command: Command) -> str:
+    """By way of this node, until somebody knows what has become of it."""
+    answers: list[tuple[int, str]] = []
+    while not answers or not answers[-1][0]:
+        count = len(answers)
+        world.running[node].agent.ask(command, lambda epoch, refused: answers.append((epoch, refused)))
+        assert world.run(60, lambda count=count: len(answers) > count), "no answer"
+        world.run(0.5)
+    return answers[-1][1]
+
+
+def is_level(world: World) -> bool:
+    led = Counter(group.leader for group in world.groups.values())
+    nodes = [node.id for node in world.latest().usable()]
+    share = len(world.groups) / len(nodes)
+    return all(floor(share) <= led[node] <= ceil(share) for node in nodes)
+
+
+def test_a_cluster_begins_and_its_leaders_are_levelled():
+    world = World(1)
+    world.found(3, groups=16)
+    settle(world, 30)
+    assert world.run(30, lambda: is_level(world))
+    cluster = world.latest()
+    assert {node.clients for node in cluster.nodes.values()} == {f"host{i}:6380" for i in (1, 2, 3)}
+    assert all(len(process.host.placed) == 16 for process in world.running.values())
+
+
+def test_a_minority_founds_nothing():
+    world = World(2)
+    world.found(5, groups=4)
+    for node in (3, 4, 5):
+        world.kill(node)
+    world.run(60)
+    assert not world.groups
+    assert "most of the nodes" in world.running[1].agent.trouble()
+
+
+def test_nodes_join_and_one_leaves():
+    world = World(3)
+    world.found(3, groups=16)
+    for number in (4, 5):
+        world.start(newcomer(number))
+    settle(world)
+    assert world.run(60, lambda: is_level(world)), "newcomers lead as well"
+    cluster = world.latest()
+    held = {number: len(cluster.held_by(number)) for number in cluster.nodes}
+    assert sum(held.values()) == 3 * 17 and set(held.values()) <= {10, 11}
+    assert "has to do with" in ask(world, 5, Remove(2))
+    assert ask(world, 5, Drain(2)) == ""
+    assert world.run(600, lambda: not world.latest().held_by(2))
+    assert ask(world, 5, Remove(2)) == ""
+    settle(world)
+    world.run(5)
+    assert "removed" in world.running[2].agent.trouble() and not world.running[2].host.open
+    world.kill(2)
+    world.start(world.says[2])
+    world.run(20)
+    assert 2 not in world.latest().nodes, "who has been removed stays so"
+
+
+def test_a_lost_disk_is_noticed():
+    world = World(4)
+    world.found(3, groups=4)
+    settle(world)
+    world.kill(2)
+    del world.records[2]
+    del world.epochs[2]
+    for group in world.groups.values():
+        group.has.pop(2)
+        group.forgotten.add(2)
+    world.start(world.says[2], world.founding)
+    world.run(10)
+    assert "was another one" in world.running[2].agent.trouble()
+    assert not world.running[2].host.open
+    world.start(newcomer(9))
+    assert world.run(120, lambda: not world.latest().held_by(2)), "given up, and replaced"
+
+
+def test_who_was_given_up_stays_so_whoever_leads():
+    world = World(5)
+    world.found(4, groups=4)
+    settle(world)
+    world.kill(4)
+    assert world.run(60, lambda: world.latest().nodes[4].failed)
+    returned = []
+    for _ in range(6):
+        group = world.groups[META]
+        world.elect(group, next(node for node in sorted(group.voters) if node != group.leader and node != 4))
+        world.run(5, lambda: returned.append(not world.latest().nodes[4].failed) or False)
+    assert not any(returned)
+    world.start(world.says[4])
+    settle(world, 60)
+
+
+events = st.lists(
+    st.tuples(st.sampled_from(["join", "kill", "start", "drain", "copies", "cut", "heal"]), st.integers(0, 999)),
+    max_size=8,
+)
+
+
+@settings(max_examples=20, deadline=None)
+@example(387, 6, 3, [])  # a leader who has missed a document must not undo it (copies.Copies.unsure)
+@given(st.integers(0, 2**32), st.integers(3, 6), st.integers(1, 3), events)
+def test_whatever_happens_it_comes_to_rest(seed, nodes, zones, happens):
+    world = World(seed)
+    world.found(nodes, groups=8, zones=zones)
+    for kind, number in happens:
+        world.run(number / 40)
+        known = sorted(world.says)
+        one = known[number % len(known)]
+        match kind:
+            case "join" if len(known) < 9:
+                world.start(newcomer(max(known) + 1, number % zones))
+            case "kill" if len(world.running) == len(known):
+                world.kill(one)
+            case "start":
+                start_all(world)
+            case "drain" | "copies" if one in world.running:
+                command = Drain(one) if kind == "drain" else Replicate((3, 5)[number % 2])
+                world.running[one].agent.ask(command, lambda epoch, refused: None)
+            case "cut":
+                world.cut.add(frozenset((one, known[number // 7 % len(known)])))
+            case "heal":
+                world.cut.clear()
+    start_all(world)
+    world.cut.clear()
+    settle(world)
+
+
+def start_all(world: World) -> None:
+    for node in set(world.says) - set(world.running):
+        founders = world.founding.cluster.nodes if world.founding else {}
+        world.start(world.says[node], world.founding if node in founders else None)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_who_is_cut_off_for_long_is_replaced_and_returns(seed):
+    world = World(seed)
+    world.found(5, groups=16)
+    settle(world)
+    world.cut = {frozenset((1, other)) for other in (2, 3, 4, 5)}
+    assert world.run(300, lambda: not any(1 in group.members for group in world.latest().groups.values()))
+    world.cut.clear()
+    settle(world)
+    assert world.latest().held_by(1)

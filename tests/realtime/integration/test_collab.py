@@ -1,0 +1,336 @@
+"""Live collaboration with editors nobody here wrote: npm's y-websocket and yjs, each in a process of its own."""
+
+import base64
+import contextlib
+import itertools
+import os
+import signal
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import jwt
+import pytest
+from pycrdt import Doc, Text
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import connect
+
+from apps.realtime.collab.protocol import STEP1, STEP2, UPDATE, awareness_message, denial, sync_message
+from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
+from tests.support.realtime.process import RealtimeProcess
+from tests.support.realtime.webhook_backend import Operator
+from tests.support.realtime.yjs_editor import Editor
+from tests.support.waiting import SECONDS, eventually
+
+SECRET = "a secret of thirty-two characters"
+Start = Callable[..., RealtimeProcess]
+
+
+@pytest.fixture(scope="module")
+def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Start]:
+    with contextlib.ExitStack() as held:
+
+        def start(settings: str = "", **options: Any) -> RealtimeProcess:
+            """settings: more of those under `collab`."""
+            folder = tmp_path_factory.mktemp("collab")
+            text = (
+                f"anonymous: true\ntokens: {{keys: [{{alg: HS256, env: SECRET}}]}}\n"
+                f"collab:\n  folder: {folder}/documents\n  anonymous: write\n{settings}"
+            )
+            running = RealtimeProcess(folder, text, environment={"SECRET": SECRET}, **options)
+            held.callback(running.stop)
+            return running
+
+        yield start
+
+
+@pytest.fixture(scope="module")
+def backend(start: Start) -> RealtimeProcess:
+    return start("  limits: {document: 64k, awareness: 1k, editors: 12, room_bytes: 40}\n")
+
+
+@pytest.fixture(scope="module")
+def spacious(start: Start) -> RealtimeProcess:
+    """With the limits that everybody has."""
+    return start()
+
+
+def url(backend: RealtimeProcess) -> str:
+    return f"ws://127.0.0.1:{backend.port}/collab"
+
+
+def token(**claims: Any) -> str:
+    return jwt.encode(claims, SECRET, "HS256")
+
+
+@contextlib.contextmanager
+def editors(backend: RealtimeProcess, room: str, count: int) -> Iterator[list[Editor]]:
+    with contextlib.ExitStack() as held:
+        made = [held.enter_context(Editor(url(backend), room)) for _ in range(count)]
+        for editor in made:
+            editor.wait("sync", True)
+        yield made
+
+
+def converged(everybody: Sequence[Editor]) -> str:
+    """The text, once all have the same."""
+
+    def same() -> tuple[str] | None:
+        texts = {editor.text for editor in everybody}
+        return (texts.pop(),) if len(texts) == 1 else None
+
+    (text,) = eventually(same, "the same text everywhere")
+    assert not any(editor.do("pending") for editor in everybody)
+    return text
+
+
+@SOAK_TIMEOUT
+def test_editors_who_type_through_cuts_and_deaths_have_the_same_text_in_the_end(spacious: RealtimeProcess) -> None:
+    with editors(spacious, "soak", 3) as everybody:
+        for editor in everybody:
+            editor.do("type", 20)
+        end, turn = time.monotonic() + SOAK_SECONDS, 0
+        while time.monotonic() < end:
+            time.sleep(0.2)
+            everybody[turn % 3].do("cut")
+            turn += 1
+            if turn % 50 == 10:
+                os.kill(min(spacious.workers()), signal.SIGKILL)
+        for editor in everybody:
+            editor.do("rest")
+            assert not any(event == "closed" for event, _ in editor.events)
+        text = converged(everybody)
+    with editors(spacious, "soak", 1) as (newcomer,):
+        assert newcomer.text == text
+
+
+def test_what_was_written_outlives_the_whole_server(spacious: RealtimeProcess) -> None:
+    with editors(spacious, "life", 2) as (ann, bob):
+        ann.do("insert", 0, "héllo 😀")
+        eventually(lambda: bob.text == "héllo 😀", "what Ann wrote")
+    spacious.kill()
+    spacious.start()
+    with editors(spacious, "life", 1) as (newcomer,):
+        assert newcomer.text == "héllo 😀"
+
+
+def test_a_reload_moves_editors_to_the_new_workers(spacious: RealtimeProcess) -> None:
+    before = spacious.workers()
+    with editors(spacious, "reload", 2) as everybody:
+        os.kill(spacious.process.pid, signal.SIGHUP)
+        for editor in everybody:
+            editor.wait("status", {"status": "disconnected"})
+            editor.do("insert", 0, "still here ")
+            editor.wait("sync", True)
+        eventually(lambda: converged(everybody) == "still here " * 2, "each has the other's")  # alike before that, too
+        eventually(lambda: not before & spacious.workers(), "the old ones gone")
+
+
+def test_editors_of_all_workers_see_who_is_there_and_who_has_gone(backend: RealtimeProcess) -> None:
+    with editors(backend, "cursors", 5) as everybody:
+        names = {str(editor.do("id")): {"name": f"editor {at}", "at": at} for at, editor in enumerate(everybody)}
+        for editor, state in zip(everybody, names.values(), strict=True):
+            editor.do("say", state)
+        for editor in everybody:
+            eventually(lambda editor=editor: editor.do("people") == names, "all names and cursors")
+        with editors(backend, "cursors", 1) as (newcomer,):
+            eventually(lambda: names.items() <= newcomer.do("people").items(), "those who were there before")
+        gone = everybody.pop()
+        del names[str(gone.do("id"))]
+        gone.close()
+        for editor in everybody:
+            eventually(lambda editor=editor: editor.do("people") == names, "one less")
+
+
+def test_who_comes_back_brings_what_he_wrote_meanwhile(backend: RealtimeProcess) -> None:
+    with editors(backend, "train", 2) as (ann, bob):
+        ann.do("disconnect")
+        ann.do("insert", 0, "tunnel")
+        bob.do("insert", 0, "office")
+        ann.do("connect")
+        assert converged([ann, bob]) in ("tunneloffice", "officetunnel")
+
+
+# --- who may do what --------------------------------------------------------------------------------------------------
+
+
+def test_who_may_only_read_sees_all_and_changes_nothing(backend: RealtimeProcess) -> None:
+    reader = Editor(url(backend), "minutes", token=token(sub="7", collab={"minutes": "read"}))
+    with reader, editors(backend, "minutes", 1) as (writer,):
+        reader.wait("sync", True)
+        reader.do("insert", 0, "mine")
+        assert "not write" in reader.wait("denied")
+        writer.do("insert", 0, "ours")
+        eventually(lambda: "ours" in reader.text, "what others write")
+        reader.do("say", {"name": "Reader"})
+        eventually(lambda: {"name": "Reader"} in writer.do("people").values(), "him")
+        assert writer.text == "ours"
+
+
+@pytest.mark.parametrize(
+    ("room", "claims", "code"),
+    [
+        ("plans", {"collab": {"plans": "none"}}, 4403),
+        ("plans", {"collab": ["notes"]}, 4403),
+        ("plans", {"exp": 1}, 4401),
+        ("plans", {"collab": "plans"}, 4401),
+        ("p" * 41, {"collab": ["*"]}, 4414),
+    ],
+)
+def test_who_may_not_come_in_is_told_and_stays_out(
+    backend: RealtimeProcess, room: str, claims: dict[str, Any], code: int
+) -> None:
+    with Editor(url(backend), room, token=token(**claims)) as editor:
+        assert "Permission denied" in editor.wait("denied")
+        assert editor.wait("closed")["code"] == code
+
+
+def test_a_token_that_ends_ends_the_editing(backend: RealtimeProcess) -> None:
+    soon = int(time.time()) + 2
+    with Editor(url(backend), "short", token=token(exp=soon, collab=["short"])) as editor:
+        editor.wait("sync", True)
+        assert editor.wait("closed")["code"] == 4401
+        assert time.time() >= soon
+
+
+def test_a_webhook_decides_who_may_do_what(start: Start) -> None:
+    operator = Operator()
+    backend = start(f"webhooks: {{collab: '{operator.url}/collab'}}\n", workers=1)
+    operator.says["/collab"] = {"result": {"access": "read"}}
+    with Editor(url(backend), "plans", token=token(sub="7")) as reader:
+        reader.wait("sync", True)
+        reader.do("insert", 0, "mine")
+        assert "not write" in reader.wait("denied")
+    (_, question, _) = operator.asked.pop()
+    assert (question["room"], question["user"], question["protocol"]) == ("plans", "7", "yjs")
+    for answer, code in (
+        ({"result": {"access": "none"}}, 4403),
+        ({"error": {"code": 403, "message": "not today"}}, 4403),
+        ({"error": {"code": 100, "message": "later", "temporary": True}}, 4503),
+        ({"disconnect": {"code": 4999, "reason": "no"}}, 4403),
+        (b"nonsense", 4503),
+    ):
+        operator.says["/collab"] = answer
+        with connect(f"{url(backend)}/plans") as stranger, pytest.raises(ConnectionClosed) as closed:
+            for _ in itertools.count():
+                stranger.recv(SECONDS)
+        assert closed.value.rcvd is not None and closed.value.rcvd.code == code
+    operator.close()
+
+
+def test_an_origin_that_may_not_connect_is_refused_at_the_handshake(backend: RealtimeProcess) -> None:
+    with pytest.raises(Exception, match="403"), connect(f"{url(backend)}/room", origin="https://evil.example"):  # type: ignore[arg-type]
+        pass
+
+
+# --- what a backend does ----------------------------------------------------------------------------------------------
+
+
+def test_a_backend_reads_writes_lists_and_removes_documents(backend: RealtimeProcess) -> None:
+    with editors(backend, "api/one", 2) as everybody:
+        everybody[0].do("insert", 0, "hello")
+        converged(everybody)
+        doc: Doc[Text] = Doc()
+        doc.apply_update(base64.b64decode(backend.api("collab_read", room="api/one")["update"]))
+        before = doc.get_state()
+        doc.get("text", type=Text).insert(5, " world")
+        update = base64.b64encode(doc.get_update(before)).decode()
+        assert backend.api("collab_write", room="api/one", update=update) == {}
+        eventually(lambda: {editor.text for editor in everybody} == {"hello world"}, "what the backend wrote")
+        backend.api("collab_write", room="api/two", update=update)
+        (one, two) = backend.api("collab_list", prefix="api/")["rooms"]
+        assert (one["room"], two["room"]) == ("api/one", "api/two") and one["bytes"] > two["bytes"] > 0
+        assert backend.api("collab_list", prefix="api/", after="api/one")["rooms"] == [two]
+        backend.api("collab_remove", room="api/one")
+        for editor in everybody:
+            assert editor.wait("closed")["code"] == 4404
+    with editors(backend, "api/one", 1) as (newcomer,):
+        assert newcomer.text == ""
+    for request in ({"room": "", "update": update}, {"room": "r", "update": "////"}, {"room": "r", "update": "?"}):
+        with pytest.raises(OSError, match="bad request"):
+            backend.api("collab_write", **request)
+
+
+def test_a_user_who_is_sent_away_stays_away(backend: RealtimeProcess) -> None:
+    with Editor(url(backend), "away", token=token(sub="eve", collab=["away"])) as eve, editors(backend, "away", 1):
+        eve.wait("sync", True)
+        backend.api("disconnect", user="eve")
+        assert eve.wait("closed")["code"] == 4403
+
+
+# --- limits -----------------------------------------------------------------------------------------------------------
+
+
+def test_a_full_document_closes_who_adds_to_it_and_takes_deletions(backend: RealtimeProcess) -> None:
+    with editors(backend, "full", 3) as (ann, bob, eve):
+        ann.do("insert", 0, "a" * 60_000)
+        eventually(lambda: len(bob.text) == 60_000, "a long text")
+        eve.do("insert", 0, "b" * 10_000)
+        assert eve.wait("closed")["code"] == 4413
+        bob.do("delete", 0, 59_000)
+        eventually(lambda: len(ann.text) == 1000, "a short text")
+        eve.do("connect")
+        eventually(lambda: len(ann.text) == 11_000, "what had no room before")
+
+
+def test_a_room_has_so_many_editors(backend: RealtimeProcess) -> None:
+    """12 with each of two workers."""
+    with contextlib.ExitStack() as held:
+        everybody = [held.enter_context(connect(f"{url(backend)}/small")) for _ in range(25)]
+        for editor in everybody:
+            with contextlib.suppress(ConnectionClosed):
+                editor.send(sync_message(STEP1, b"\0"))  # so that each hears something
+        assert any(b"too many" in editor.recv(SECONDS) for editor in everybody)
+
+
+# --- what no editor says ----------------------------------------------------------------------------------------------
+
+HOSTILE = {
+    "text": "hello",
+    "empty sync": b"\0",
+    "no such type": b"\x09",
+    "cut short": sync_message(UPDATE, b"\0\0")[:-1],
+    "no update": sync_message(UPDATE, b"\xff" * 40),
+    "no state vector": sync_message(STEP1, b"\xff" * 40),
+    "a denial": denial("no"),
+    "awareness that is no JSON": awareness_message([b"\1\1\1{"]),
+    "awareness that is no UTF-8": awareness_message([b'\1\1\3"\xff"']),
+    "long awareness": awareness_message([b"\1\1\xd2\x0f" + b'"' + b"x" * 2000 + b'"']),
+}
+
+
+@pytest.mark.parametrize("message", HOSTILE.values(), ids=HOSTILE)
+def test_what_no_editor_says_closes_who_says_it(backend: RealtimeProcess, message: str | bytes) -> None:
+    with connect(f"{url(backend)}/hostile") as witness, connect(f"{url(backend)}/hostile") as hostile:
+        hostile.send(message)
+        with pytest.raises(ConnectionClosed) as closed:
+            for _ in itertools.count():
+                hostile.recv(SECONDS)
+        assert closed.value.rcvd is not None and closed.value.rcvd.code == 4400
+        witness.send(sync_message(STEP1, b"\0"))
+        assert witness.recv(SECONDS)[:2] == bytes((0, STEP1))
+        assert witness.recv(SECONDS) == sync_message(STEP2, b"\0\0")  # nothing of it was kept
+
+
+def test_an_update_that_makes_the_library_panic_hurts_nobody_else(backend: RealtimeProcess) -> None:
+    workers = backend.workers()
+    with connect(f"{url(backend)}/panic") as hostile:
+        for update in ("01010100040101740361626300", "010001ffc401000101017800"):  # "abc", and a spoilt one
+            hostile.send(sync_message(UPDATE, bytes.fromhex(update)))
+        with pytest.raises(ConnectionClosed) as closed:
+            for _ in itertools.count():
+                hostile.recv(SECONDS)
+        assert closed.value.rcvd is not None and closed.value.rcvd.code == 4400
+    with connect(f"{url(backend)}/panic") as witness:
+        witness.send(sync_message(STEP1, b"\0"))
+        assert witness.recv(SECONDS)[:2] == bytes((0, STEP1))
+        assert b"abc" in witness.recv(SECONDS)
+    assert backend.workers() == workers
+
+
+def test_a_message_over_the_limit_is_refused(backend: RealtimeProcess) -> None:
+    with connect(f"{url(backend)}/long") as editor:
+        editor.send(sync_message(UPDATE, b"x" * 70_000))
+        with pytest.raises(ConnectionClosed) as closed:
+            editor.recv(SECONDS)
+        assert closed.value.rcvd is not None and closed.value.rcvd.code == 1009

@@ -1,0 +1,85 @@
+"""One contract for all that carries channels: memory of one machine, several Redis, a Redis Cluster."""
+
+import contextlib
+import itertools
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from fastcore.hashing import crc16_slot
+from tests.support.contracts.realtime_engine import ENVIRONMENT, SETTINGS, EngineContract, Machines, say, texts
+from tests.support.realtime.process import RealtimeProcess
+from tests.support.redis_cluster import RedisCluster
+from tests.support.redis_server import RedisServer
+
+
+@contextlib.contextmanager
+def running(folders: pytest.TempPathFactory, count: int, settings: str = "", workers: int = 1) -> Iterator[Machines]:
+    def start(folder: Path) -> RealtimeProcess:
+        return RealtimeProcess(folder, SETTINGS + settings, workers=workers, environment=ENVIRONMENT)
+
+    with ThreadPoolExecutor(count) as pool, contextlib.ExitStack() as held:
+        starting = [pool.submit(start, folders.mktemp("realtime")) for _ in range(count)]
+        for machine in starting:
+            held.callback(lambda machine=machine: machine.result().stop())
+        yield [machine.result() for machine in starting]
+
+
+class TestMemory(EngineContract):
+    @pytest.fixture(scope="class")
+    @classmethod
+    def machines(cls, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
+        with running(tmp_path_factory, 1, workers=2) as machines:
+            yield machines
+
+
+class TestRedis(EngineContract):
+    """Two of them, which share the channels out."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def servers(cls, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisServer]]:
+        servers = [RedisServer(tmp_path_factory.mktemp("redis")) for _ in range(2)]
+        yield servers
+        for server in servers:
+            server.close()
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def machines(cls, servers: list[RedisServer], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
+        urls = ", ".join(server.url for server in servers)
+        with running(tmp_path_factory, 2, f"redis: '{urls}'\n") as machines:
+            yield machines
+
+    def test_each_has_its_share(self, servers: list[RedisServer], machines: Machines) -> None:
+        for number in range(50):
+            say(machines[0], f"share-{number}", 1)
+        shares = [len(server.client().keys("fastcore{:share-*}:history")) for server in servers]
+        assert sum(shares) == 50 and min(shares) > 10
+
+
+class TestCluster(EngineContract):
+    @pytest.fixture(scope="class")
+    @classmethod
+    def cluster(cls, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisCluster]:
+        with contextlib.closing(RedisCluster(tmp_path_factory.mktemp("cluster"))) as cluster:
+            yield cluster
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def machines(cls, cluster: RedisCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
+        with running(tmp_path_factory, 2, f"redis: {{urls: '{cluster.url}', cluster: true}}\n") as machines:
+            yield machines
+
+    def test_channels_follow_their_slot(self, cluster: RedisCluster, machines: Machines) -> None:
+        with machines[0].connect() as client, ThreadPoolExecutor(1) as pool:
+            client.subscribe("moved", recoverable=True)
+            say(machines[1], "moved", -1)
+            moving = pool.submit(cluster.move, crc16_slot("fastcore{:moved}"), 0.1)
+            sent = [-1]
+            while not moving.done() or len(sent) < 10:
+                machines[1].api("publish", channel="moved", data=len(sent))
+                sent.append(len(sent))
+            assert texts(list(itertools.islice(client.publications("moved"), len(sent)))) == sent

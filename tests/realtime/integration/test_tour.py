@@ -1,0 +1,26 @@
+"""The tour of docs/realtime/index.md."""
+
+import json
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from tests.support.ports import free_ports
+from tests.support.tour import Tour
+from tests.support.waiting import SECONDS
+
+
+def test_the_tour(tmp_path: Path) -> None:
+    port, control = (f"127.0.0.1:{port}" for port in free_ports(2))
+    settings = {"FASTCORE_REALTIME_LISTEN": port, "FASTCORE_REALTIME_CONTROL": control}
+    tour = Tour("docs/realtime/index.md", tmp_path, {"127.0.0.1:8000": port, "127.0.0.1:8001": control}, settings)
+
+    def get(path: str) -> Any:
+        try:
+            with urllib.request.urlopen(f"http://{control}{path}", timeout=SECONDS) as answer:
+                return json.load(answer)
+        except OSError:
+            return None
+
+    assert len(tour.commands()) == 5
+    tour.walk({"fastcore realtime": lambda: get("/readyz"), "python listen.py": lambda: get("/channels")})

@@ -1,0 +1,65 @@
+"""`fastcore demo` beside a real-time backend with the channels that `fastcore up` gives it."""
+
+import os
+import subprocess
+import sys
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from apps.commands.up_files import NAMESPACES
+from tests.support.ports import free_ports
+from tests.support.realtime.process import KEY, RealtimeProcess
+from tests.support.waiting import SECONDS, eventually
+
+SECRET = "of-the-demo-alone-" * 2
+
+
+class DemoProcess:
+    def __init__(self, folder: Path):
+        [port] = free_ports(1)
+        self.url = f"http://127.0.0.1:{port}"
+        settings = (
+            f"origins: ['{self.url}']\n"
+            "tokens: {keys: [{alg: HS256, env: TOKEN_SECRET}]}\n"
+            f"collab: {{folder: {folder / 'texts'}, clients: write}}\n"
+        )
+        self.backend = RealtimeProcess(folder, settings + NAMESPACES, environment={"TOKEN_SECRET": SECRET})
+        self._log = (folder / "demo.log").open("w+")
+        self._process = subprocess.Popen(
+            [
+                *(sys.executable, "-m", "apps.cli", "demo", "--listen", self.url.removeprefix("http://")),
+                *("--realtime", f"http://127.0.0.1:{self.backend.port}"),
+            ],
+            env={
+                **os.environ,
+                "FASTCORE_REALTIME_API_KEY": KEY,
+                "FASTCORE_REALTIME_TOKEN_SECRET": SECRET,
+            },
+            stdout=self._log,
+            stderr=subprocess.STDOUT,
+        )
+        eventually(self._answers, "the demo application")
+
+    def _answers(self) -> bool:
+        try:
+            return bool(self.get("/"))
+        except OSError:
+            assert self._process.poll() is None, self.log()
+            return False
+
+    def get(self, path: str) -> Any:
+        with urllib.request.urlopen(self.url + path, timeout=SECONDS) as answer:  # noqa: S310
+            return answer.read().decode()
+
+    def log(self) -> str:
+        self._log.seek(0)
+        return self._log.read()
+
+    def stop(self) -> None:
+        self._process.terminate()
+        self._process.wait(SECONDS)
+        text = self.log()
+        self._log.close()
+        self.backend.stop()
+        assert "Traceback" not in text and "leaked" not in text, text

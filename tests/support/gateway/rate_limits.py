@@ -1,0 +1,53 @@
+"""Requests and checks that the tests of local and shared rate limits have in common."""
+
+import contextlib
+import http.client
+import json
+from typing import Any
+
+import http_sf
+
+from tests.support.gateway.process import Gateway
+from tests.support.http1 import Message
+from tests.support.waiting import SECONDS
+
+
+def parsed(message: Message, name: str) -> dict[str, dict[str, Any]]:
+    """Policies by name, read by an independent parser of RFC 9651."""
+    lines = message.fields.all(name)
+    assert lines, message.fields
+    items = http_sf.parse(", ".join(lines).encode(), tltype="list")
+    assert all(isinstance(item, str) and not isinstance(item, http_sf.Token) for item, _ in items)
+    assert len(dict(items)) == len(items)
+    return dict(items)
+
+
+def post(gateway: Gateway, path: str, body: Any, kind: str = "application/json") -> tuple[int, Any]:
+    connection = http.client.HTTPConnection("127.0.0.1", gateway.control, timeout=SECONDS)
+    with contextlib.closing(connection):
+        connection.request("POST", path, body=json.dumps(body), headers={"Content-Type": kind})
+        answer = connection.getresponse()
+        return answer.status, json.loads(answer.read())
+
+
+def count(gateway: Gateway, limit: str, outcome: str) -> float:
+    return gateway.figures()[f'limit_requests_total{{limit="{limit}",outcome="{outcome}"}}']
+
+
+def statuses(gateway: Gateway, *requests: bytes, source: str = "") -> list[int]:
+    with gateway.connect(source) as client:
+        found = []
+        for request in requests:
+            client.send(request)
+            found.append(client.read_response().status)
+        return found
+
+
+def check_bound(admitted: list[tuple[int, int]], rate: int, burst: int) -> None:
+    """Of any stretch of time: those sent and answered in it were decided in it."""
+    begins = sorted(sent for sent, _ in admitted)
+    for first in begins[:: max(1, len(begins) // 50)]:
+        inside = sorted(came for sent, came in admitted if sent >= first)
+        for n, last in enumerate(inside, 1):
+            bound = burst + (last - first) * rate / 1e9
+            assert n < bound + 1, f"{n} admitted in {(last - first) / 1e9:.3f} s: the bound is {bound:.1f}"

@@ -1,0 +1,101 @@
+"""Several nodes that keep the same keys, and clients that go where they are sent."""
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import redis
+
+from tests.support.kv.process import KvProcess
+from tests.support.ports import free_ports
+from tests.support.waiting import eventually
+
+
+class KvCluster:
+    """One group of keys, so that one node leads. settings: YAML for each node."""
+
+    def __init__(self, folder: Path, count: int = 3, settings: str = "", groups: int = 1):
+        ports = free_ports(count)
+        peers = ", ".join(f"{i}=127.0.0.1:{port}" for i, port in enumerate(ports, 1))
+
+        def node(number: int) -> KvProcess:
+            own = f"node: {number}\npeer_listen: 127.0.0.1:{ports[number - 1]}\n"
+            own += "timeouts: {stall: 10s}\n"  # who leads goes on leading, whatever else this machine's disk has to do
+            return KvProcess(
+                folder, f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\ngroups: {groups}\n{settings}"
+            )
+
+        self.nodes = dict(zip(range(1, count + 1), self._together(node, range(1, count + 1)), strict=True))
+
+    def _together(self, act: Callable[[Any], Any], what: Any) -> list[Any]:
+        """A node is ready when there is a leader, which takes most of them."""
+        with ThreadPoolExecutor() as pool:
+            return list(pool.map(act, what))
+
+    def start(self) -> None:
+        """All that do not live."""
+        living = self.living
+        self._together(lambda node: node.start(), [node for node in self.nodes.values() if node not in living])
+
+    def stop(self) -> None:
+        self._together(lambda node: node.stop() if node.process.poll() is None else node.kill(), self.nodes.values())
+
+    @property
+    def living(self) -> list[KvProcess]:
+        return [node for node in self.nodes.values() if node.process.poll() is None]
+
+    def leader(self) -> KvProcess:
+        """When there is one."""
+
+        def found() -> KvProcess | None:
+            leading = [node for node in self.living if node.get("/status")["leads"]]
+            return leading[0] if len(leading) == 1 else None
+
+        node = eventually(found, "a leader")
+        assert isinstance(node, KvProcess)
+        return node
+
+    def wait_until_level(self) -> None:
+        """Each node leads its share, and all know it: from then on no group changes hands."""
+
+        def is_level() -> bool:
+            first, *others = [[group["leader"] for group in node.get("/cluster")["groups"]] for node in self.living]
+            leads = [first.count(number) for number in self.nodes]
+            return all(first) and all(other == first for other in others) and max(leads) - min(leads) <= 1
+
+        eventually(is_level, "leaders are spread", 60)
+
+    def followers(self) -> list[KvProcess]:
+        leader = self.leader()
+        return [node for node in self.living if node is not leader]
+
+
+class Follower:
+    """Says each command once, and again only when it was surely not done. With redis-py's own cluster client a write may
+    be done twice, after a connection broke: then no history could be judged."""
+
+    def __init__(self, cluster: KvCluster):
+        self._clients = {node.port: node.client(socket_timeout=5) for node in cluster.nodes.values()}
+        self._port = next(iter(self._clients))
+
+    def __call__(self, *command: Any) -> Any:
+        while True:
+            try:
+                return self._clients[self._port].execute_command(*command)
+            except redis.exceptions.MovedError as moved:
+                self._port = moved.port
+            except (redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError, redis.BusyLoadingError):
+                self._turn()
+            except redis.ConnectionError as error:
+                self._turn()
+                if "refused" not in str(error):
+                    raise
+
+    def _turn(self) -> None:
+        ports = list(self._clients)
+        self._port = ports[(ports.index(self._port) + 1) % len(ports)]
+
+    def close(self) -> None:
+        for client in self._clients.values():
+            client.close()

@@ -1,0 +1,197 @@
+"""Nodes of the key-value store on hosts of their own: each has an address, links that fail, and a disk that does, too.
+
+The process that makes them needs a network and mounts of its own (`unshare --net --mount`), with which all of it is gone.
+"""
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from pathlib import Path
+
+import redis
+
+from tests.support.waiting import SECONDS
+
+PORT, PEER_PORT, CONTROL_PORT = 6380, 6382, 6381
+PASSWORD, PEER_SECRET = "of the clients", "what the nodes know"
+DISK_BYTES = 380 << 20
+"""The log has three segments of 81 MB from the start, that of available keys three of 16."""
+SHIM = "failing_disk.so"
+NOBODY = "02:00:00:00:00:00"
+
+
+def _run(*command: object, then: str | None = None) -> None:
+    subprocess.run([str(word) for word in command], input=then, text=True, check=True)
+
+
+class Host:
+    """A node, its folder and its place in the network. `settings`: YAML."""
+
+    def __init__(self, number: int, folder: Path, settings: str):
+        self._deaf = Counter[str]()
+        self.number, self.ip, self.name = number, f"10.0.0.{number}", f"n{number}"
+        self._disk, self._file, self.log = folder / self.name, folder / f"{self.name}.yaml", folder / f"{self.name}.log"
+        self._broken, self._shim = folder / f"{self.name}.broken", folder / SHIM
+        self._filler = self._disk / "filler"
+        self.is_down = False
+        """As a fault wants it: else it is started again."""
+        self._disk.mkdir()
+        _run("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", self._disk)
+        _run("ip", "netns", "add", self.name)
+        _run("ip", "link", "add", self.name, "type", "veth", "peer", "name", "eth0", "netns", self.name)
+        _run("ip", "link", "set", self.name, "master", "switch", "up")
+        _run("ip", "-n", self.name, "address", "add", f"{self.ip}/24", "dev", "eth0")
+        for device in "lo", "eth0":
+            _run("ip", "-n", self.name, "link", "set", device, "up")
+        self._file.write_text(
+            f"peer_listen: '{self.ip}:{PEER_PORT}'\npeer_secret: {PEER_SECRET}\n"
+            f"listen: ['{self.ip}:{PORT}']\npassword: {PASSWORD}\ncontrol: '127.0.0.1:{CONTROL_PORT}'\n"
+            f"data: {self._disk / 'kv'}\n{settings}"
+        )
+        self.start()
+
+    # --- its process ---
+
+    def start(self) -> None:
+        self.is_down = False
+        with self.log.open("ab") as log:
+            self._process = subprocess.Popen(
+                ["ip", "netns", "exec", self.name, sys.executable, "-m", "apps.cli", "kv", "-c", str(self._file)],
+                env={
+                    **os.environ,
+                    "LD_PRELOAD": str(self._shim),
+                    "FASTCORE_FAILING_DISK": str(self._broken),
+                },
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def look_after(self) -> None:
+        """To be called all the time."""
+        if not self.is_down and self._process.poll() is not None:
+            self.start()
+        if self._filler.exists():
+            self._fill()
+
+    def kill(self) -> None:
+        self.is_down = True
+        self._signal(signal.SIGKILL)
+        self._process.wait(SECONDS)
+
+    def _signal(self, number: int) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self._process.pid, number)
+
+    @contextlib.contextmanager
+    def killed(self) -> Iterator[None]:
+        self.kill()
+        yield
+        self.start()
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        self._signal(signal.SIGSTOP)
+        yield
+        self._signal(signal.SIGCONT)
+
+    def client(self, seconds: float) -> "redis.Redis":
+        return redis.Redis(self.ip, PORT, password=PASSWORD, decode_responses=True, socket_timeout=seconds, retry=None)
+
+    def leads(self, key: str) -> bool:
+        with self.client(0.3) as client, contextlib.suppress(redis.RedisError):
+            client.exists(key)
+            return True
+        return False
+
+    # --- its disk ---
+
+    @contextlib.contextmanager
+    def full(self) -> Iterator[None]:
+        self._fill()
+        yield
+        self._filler.unlink(missing_ok=True)  # another fault may have ended first
+
+    def _fill(self) -> None:
+        """With what the node gives back, too: else it gets by."""
+        with self._filler.open("ab", buffering=0) as file, contextlib.suppress(OSError):
+            while file.write(bytes(1 << 20)):
+                pass
+
+    @contextlib.contextmanager
+    def stalling(self) -> Iterator[None]:
+        self._broken.write_text("stalls")
+        yield
+        self._broken.unlink(missing_ok=True)
+
+    @contextlib.contextmanager
+    def failing(self) -> Iterator[None]:
+        """What has failed is not tried again by this process, so it is to make room for another."""
+        self._broken.write_text("fails")
+        yield
+        self._broken.unlink(missing_ok=True)
+        self.kill()
+        self.start()
+
+    # --- its links ---
+
+    @contextlib.contextmanager
+    def unheard_by(self, others: Iterable["Host"]) -> Iterator[None]:
+        """What it says to others does not arrive: it goes to a station that is not there."""
+        ips = [other.ip for other in others if other is not self]
+        self._neighbours(f"replace {ip} lladdr {NOBODY} nud permanent dev eth0" for ip in ips)
+        self._deaf.update(ips)
+        yield
+        self._deaf.subtract(ips)
+        self._neighbours(f"delete {ip} dev eth0" for ip in ips if not self._deaf[ip])  # else another fault goes on
+
+    def _neighbours(self, changes: Iterable[str]) -> None:
+        _run("ip", "-n", self.name, "-batch", "-", then="".join(f"neighbour {change}\n" for change in changes))
+
+    @contextlib.contextmanager
+    def slow(self, kbit: int) -> Iterator[None]:
+        """What it says waits for up to half a second, and is lost where more would have to wait."""
+        device = ["tc", "-n", self.name, "qdisc"]
+        _run(*device, "add", "dev", "eth0", "root", "tbf", "rate", f"{kbit}kbit", "burst", "16kb", "latency", "500ms")
+        yield
+        _run(*device, "delete", "dev", "eth0", "root")
+
+
+def make_hosts(folder: Path, count: int, settings: str) -> list[Host]:
+    """That begin a cluster, on one switch with this process. Others may `join` them."""
+    _run("gcc", "-shared", "-fPIC", "-O1", "-o", folder / SHIM, Path(__file__).parent / "failing_disk.c")
+    _run("mount", "-t", "tmpfs", "tmpfs", "/run")  # `ip netns` keeps its names there
+    _run("ip", "link", "set", "lo", "up")
+    _run("ip", "link", "add", "switch", "type", "bridge")
+    _run("ip", "address", "add", "10.0.0.100/24", "dev", "switch")
+    _run("ip", "link", "set", "switch", "up")
+    numbers = range(1, count + 1)
+    peers = ", ".join(f"{number}=10.0.0.{number}:{PEER_PORT}" for number in numbers)
+    return [Host(number, folder, f"node: {number}\npeers: [{peers}]\n{settings}") for number in numbers]
+
+
+def join(hosts: Sequence[Host], folder: Path, settings: str) -> Host:
+    """One more, that gets its share of the keys."""
+    known = ", ".join(f"'{host.ip}:{PEER_PORT}'" for host in hosts)
+    return Host(len(hosts) + 1, folder, f"join: [{known}]\n{settings}")
+
+
+Fault = contextlib.AbstractContextManager[None]
+"""It lasts as long as its context."""
+
+
+@contextlib.contextmanager
+def together(faults: Iterable[Fault]) -> Iterator[None]:
+    with contextlib.ExitStack() as all_of_them:
+        for fault in faults:
+            all_of_them.enter_context(fault)
+        yield
+
+
+def cut(some: Collection[Host], others: Collection[Host]) -> Fault:
+    """Between them nothing arrives. This process reaches all."""
+    return together(host.unheard_by(away) for hosts, away in ((some, others), (others, some)) for host in hosts)

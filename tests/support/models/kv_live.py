@@ -1,0 +1,73 @@
+"""Nodes of a cluster in this process: agents as a node runs them, with greenlets, files, names and gossip on real sockets.
+Only what is under them is a model (kv_world.py)."""
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import gevent
+from gevent.event import Event
+
+from apps.kv.cluster import record
+from apps.kv.cluster.agent import Agent
+from apps.kv.cluster.founding import Founding
+from apps.kv.cluster.running import Running
+from apps.kv.cluster.state import Node
+from apps.kv.cluster.strain import Figures
+from apps.kv.cluster.transport import bound
+from tests.support.models.kv_world import Host, World
+
+SECRET = b"sixteen bytes or more"
+
+
+class Live:
+    """Nodes in this process, and a world that goes on as time does."""
+
+    def __init__(self, folder: Path):
+        self.folder, self.world = folder, World(1)
+        self.nodes: dict[int, Running] = {}
+        self._went_on = Event()
+        self._clock = gevent.spawn(self._tick)
+
+    def _tick(self) -> None:
+        began = time.monotonic()
+        while True:
+            self.world.run(time.monotonic() - began - self.world.now)
+            self._went_on.set()
+            self._went_on.clear()
+            gevent.sleep(0.01)
+
+    def start(self, name: str, number: int, port: int, founding: Founding | None, *seeds: int) -> Running:
+        folder = self.folder / name
+        known = record.load(folder) or record.begin(folder, number)
+        host = Host(self.world, known.node)
+        sock = bound("127.0.0.1", port)
+        agent = Agent(host, Node(known.node, "localhost", sock.getsockname()[1], f"{name}:6380"), known, founding)
+        places = [("127.0.0.1", seed) for seed in seeds]
+        running = Running(host, agent, folder, sock, SECRET, places, lambda: Figures(0, 0, 0), stall=10)
+        running.host = host  # type: ignore[attr-defined]
+        self.nodes[known.node] = self.world.running[known.node] = running
+        running.start()
+        return running
+
+    def stop(self, node: int) -> None:
+        del self.world.running[node]
+        self.nodes.pop(node).stop()
+
+    def wait(self, what: Callable[[], object]) -> None:
+        with gevent.Timeout(30):
+            while not what():
+                self._went_on.wait()
+
+    def found(self, count: int, groups: int = 2, replicas: int = 2) -> list[Running]:
+        ports = []
+        for _ in range(count):
+            with bound("127.0.0.1", 0) as sock:
+                ports.append(sock.getsockname()[1])
+        founding = Founding([Node(i, "localhost", port) for i, port in enumerate(ports, 1)], groups, replicas)
+        return [self.start(f"node{i}", i, port, founding) for i, port in enumerate(ports, 1)]
+
+    def close(self) -> None:
+        for node in list(self.nodes):
+            self.stop(node)
+        self._clock.kill()

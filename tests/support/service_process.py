@@ -1,0 +1,96 @@
+"""A service of the `fastcore` command as its users run it."""
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from tests.support.waiting import SECONDS, eventually
+
+
+class ServiceProcess:
+    """`fastcore <command> -c <file>`, whose control plane is on the port `control`; `start` again after `kill`."""
+
+    def __init__(self, command: str, file: Path, control: int, environment: dict[str, str] | None = None):
+        """environment: of its process, besides this one's."""
+        self.file, self.control = file, control
+        self._command, self._environment = command, environment or {}
+        self.log: list[str] = []
+        self.up = threading.Event()
+        """Set while it is not being killed or started."""
+        self.start()
+
+    def start(self) -> None:
+        self.process = subprocess.Popen(
+            [sys.executable, "-m", "apps.cli", self._command, "-c", str(self.file)],
+            env={**os.environ, **self._environment},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
+        self._reader = threading.Thread(target=self._read, args=[self.process], daemon=True)
+        self._reader.start()
+        try:
+            eventually(self.ready, "ready")
+        except BaseException:
+            self.kill()
+            raise AssertionError("the service did not start:\n" + "".join(self.log)) from None
+        self.up.set()
+
+    def _read(self, process: "subprocess.Popen[bytes]") -> None:
+        assert process.stdout is not None
+        with process.stdout:
+            for line in process.stdout:
+                self.log.append(line.decode())
+
+    def ready(self) -> bool:
+        if self.process.poll() is not None:
+            raise AssertionError("the service ended:\n" + "".join(self.log))
+        try:
+            return self.get("/readyz")["status"] == "ready"
+        except OSError:
+            return False
+
+    def get(self, path: str) -> Any:
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.control}{path}", timeout=SECONDS) as answer:
+            body = answer.read().decode()
+        return json.loads(body) if "json" in answer.headers["content-type"] else body
+
+    def post(self, path: str, sent: Any) -> Any:
+        return self.ask("POST", path, sent)
+
+    def ask(self, method: str, path: str, sent: Any = None) -> Any:
+        request = urllib.request.Request(
+            f"http://127.0.0.1:{self.control}{path}",
+            None if sent is None else json.dumps(sent).encode(),
+            {"Content-Type": "application/json"},
+            method=method,
+        )
+        with urllib.request.urlopen(request, timeout=SECONDS) as answer:  # noqa: S310
+            return json.loads(answer.read() or b"null")
+
+    def kill(self) -> None:
+        """Everything of it, as a power cut would (but for the kernel)."""
+        self.up.clear()
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait(SECONDS)
+        self._reader.join(SECONDS)
+
+    def stop(self) -> None:
+        if self.process.poll() is None:
+            self.process.send_signal(signal.SIGTERM)
+        try:
+            status = self.process.wait(SECONDS)
+        except subprocess.TimeoutExpired:
+            raise AssertionError("the service did not stop:\n" + "".join(self.log)) from None
+        finally:
+            self.kill()
+        text = "".join(self.log)
+        assert "Traceback" not in text and status == 0, text

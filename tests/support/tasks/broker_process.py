@@ -1,0 +1,87 @@
+"""A broker as its users run it, and a wire to it."""
+
+import json
+import socket
+from pathlib import Path
+from typing import Any
+
+from tests.support.ports import free_ports
+from tests.support.service_process import ServiceProcess
+from tests.support.waiting import SECONDS
+
+
+class BrokerProcess(ServiceProcess):
+    """`fastcore tasks` over a directory."""
+
+    def __init__(self, data: Path, settings: str = "", environment: dict[str, str] | None = None):
+        self.data = data
+        self.port, control = free_ports(2)
+        file = data.parent / f"tasks-{self.port}.yaml"
+        file.write_text(f"listen: ['127.0.0.1:{self.port}']\ncontrol: '127.0.0.1:{control}'\ndata: {data}\n{settings}")
+        super().__init__("tasks", file, control, environment)
+
+    def counts(self) -> dict[str, int]:
+        return {state: number for state, number in self.get("/status")["jobs"].items() if number}
+
+    def connect(self, wid: str | None = None, **hello: Any) -> "Peer":
+        return Peer(self.port, wid, **hello)
+
+
+class Peer:
+    """A connection that has said HELLO."""
+
+    def __init__(self, port: int, wid: str | None = None, *, greet: bool = True, **hello: Any):
+        self.sock = socket.create_connection(("127.0.0.1", port), SECONDS)
+        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.reader = self.sock.makefile("rb")
+        try:
+            self.greeting = self.answer()
+            if greet:
+                told = {"v": 2, **({"wid": wid} if wid else {}), **hello}
+                assert self.ask("HELLO", told) == "OK"
+        except BaseException:
+            self.close()
+            raise
+
+    def send(self, verb: str, argument: Any = None) -> None:
+        text = argument if isinstance(argument, str) else "" if argument is None else json.dumps(argument)
+        self.sock.sendall(f"{verb} {text}\r\n".encode())
+
+    def answer(self) -> Any:
+        """Text, bytes or None; an error is an OSError."""
+        line = self.reader.readline()
+        if not line:
+            raise EOFError
+        assert line.endswith(b"\r\n"), line
+        kind, text = line[:1], line[1:-2].decode()
+        if kind == b"+":
+            return text
+        if kind == b"-":
+            raise OSError(text)
+        assert kind == b"$", line
+        if text == "-1":
+            return None
+        data = self.reader.read(int(text) + 2)
+        assert data.endswith(b"\r\n")
+        return data[:-2]
+
+    def ask(self, verb: str, argument: Any = None) -> Any:
+        self.send(verb, argument)
+        return self.answer()
+
+    def push(self, jid: str, **members: Any) -> None:
+        assert self.ask("PUSH", {"jid": jid, "jobtype": "t", "args": [], **members}) == "OK"
+
+    def fetch(self, *queues: str) -> dict[str, Any] | None:
+        got = self.ask("FETCH", " ".join(queues))
+        return None if got is None else dict(json.loads(got))
+
+    def close(self) -> None:
+        self.reader.close()
+        self.sock.close()
+
+    def __enter__(self) -> "Peer":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,18 @@
+"""A broker that serves nobody: `scheduler.py DSN LEASE_MS`. Says "leads" whenever it has begun to lead."""
+
+import sys
+import time
+
+from apps.tasks.postgres import PostgresStore
+from apps.tasks.postgres.store import now_ms
+
+dsn, lease = sys.argv[1:]
+store = PostgresStore(dsn, lease=int(lease))
+leads = False
+print("ready", flush=True)
+while True:
+    store.tick(now_ms())
+    if store.health()["leads"] and not leads:
+        print("leads", flush=True)
+    leads = store.health()["leads"]
+    time.sleep(max(0.0, min(0.02, (store.next_at() - now_ms()) / 1000)))

@@ -1,0 +1,23 @@
+"""Waiting for a condition in another process."""
+
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+SECONDS = 20.0
+"""How long a test waits for an event before it fails. This detects hangs; it is not a performance requirement."""
+
+
+def eventually(check: Callable[[], Any], what: str = "", seconds: float = SECONDS) -> Any:
+    """Poll `check` and return its first true value. Use it for state that has no event to wait for, such as metrics.
+
+    Raises:
+        AssertionError: `check` stayed false for `seconds`. The message names `what`.
+    """
+    deadline = time.monotonic() + seconds
+    pause = threading.Event()
+    while not (value := check()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what or check}; last value {value!r}"
+        pause.wait(0.01)
+    return value

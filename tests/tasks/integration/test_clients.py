@@ -1,0 +1,165 @@
+"""Clients of Faktory's protocol that we did not write, unmodified: push, work, fail, retry, schedule, batches."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import faktory
+import pytest
+from pyfaktory import Batch, Client, Job, JobFilter, MutateOperation, Producer, TargetJob
+
+from tests.support import node
+from tests.support.processes import ROOT
+from tests.support.tasks.broker_process import BrokerProcess
+from tests.support.waiting import SECONDS, eventually
+
+PASSWORD = "open-sesame"
+PROGRAM = ROOT / "tests/support/tasks/faktory_workers.py"
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
+    made = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs", f"password: {PASSWORD}\n")
+    yield made
+    made.stop()
+
+
+@pytest.fixture
+def url(broker: BrokerProcess) -> str:
+    return f"tcp://:{PASSWORD}@127.0.0.1:{broker.port}"
+
+
+@pytest.fixture(params=["faktory", "pyfaktory", "faktory-worker"])
+def worker(request: pytest.FixtureRequest, broker: BrokerProcess, url: str) -> Iterator["subprocess.Popen[bytes]"]:
+    command, environment = [sys.executable, str(PROGRAM), request.param, url], dict(os.environ)
+    if request.param == "faktory-worker":
+        command, environment = node.command("faktory_worker.js", "work", url), node.environment()
+    made = subprocess.Popen(command, env={**environment, "PYTHONWARNINGS": "ignore"}, start_new_session=True)
+    yield made
+    if made.poll() is None:
+        os.killpg(made.pid, signal.SIGKILL)
+    made.wait(SECONDS)
+    eventually(lambda: not broker.get("/workers"))
+
+
+def push_with_faktory(url: str, name: str, *args: Any, **more: Any) -> None:
+    with faktory.connection(faktory=url) as connection:
+        assert connection.queue(name, args=args, **more)
+
+
+def push_with_pyfaktory(url: str, name: str, *args: Any, **more: Any) -> None:
+    with Client(faktory_url=url, role="producer") as client:
+        assert Producer(client=client).push(Job(jobtype=name, args=args, **more))
+
+
+def run_node(*words: str) -> str:
+    ran = subprocess.run(
+        node.command("faktory_worker.js", *words), env=node.environment(), capture_output=True, text=True
+    )
+    assert ran.returncode == 0 and not ran.stderr, ran.stderr
+    return ran.stdout
+
+
+def push_with_node(url: str, name: str, *args: Any, **more: Any) -> None:
+    run_node("push", url, name, json.dumps(args), json.dumps(more))
+
+
+@pytest.mark.parametrize(
+    ("worker", "push"),
+    [("faktory", push_with_node), ("pyfaktory", push_with_faktory), ("faktory-worker", push_with_pyfaktory)],
+    indirect=["worker"],
+)
+def test_work(
+    broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path, push: Callable[..., None]
+) -> None:
+    out = tmp_path / "out"
+    out.touch()
+    push(url, "add", str(out), 5, 4)
+    eventually(lambda: out.read_text().splitlines() == ["add 9"])
+    eventually(lambda: not broker.counts())
+    [told] = broker.get("/workers")
+    assert told["pid"] and told["state"] == "running"
+
+
+def test_fail_and_retry(broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    out.touch()
+    push_with_pyfaktory(
+        url, "fail_once", str(out), str(tmp_path / "mark"), custom={"backoff": {"kind": "fixed", "delay": 0.2}}
+    )
+    eventually(lambda: out.read_text().splitlines() == ["fail_once first", "fail_once again"])
+    eventually(lambda: not broker.counts())
+
+
+@pytest.mark.parametrize(
+    ("worker", "push"), [("faktory-worker", push_with_faktory), ("pyfaktory", push_with_node)], indirect=["worker"]
+)
+def test_schedule(
+    broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path, push: Callable[..., None]
+) -> None:
+    out = tmp_path / "out"
+    out.touch()
+    at = datetime.now(UTC) + timedelta(seconds=1)
+    push(url, "add", str(out), 1, 1, queue="slow", at=at.isoformat())
+    eventually(lambda: out.read_text() == "add 2\n")
+    assert out.stat().st_mtime > at.timestamp() - 0.1  # files have a coarser clock
+    eventually(lambda: not broker.counts())
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # its clients leave sockets open
+def test_a_wrong_password_is_refused(broker: BrokerProcess) -> None:
+    with (
+        pytest.raises(Exception, match="wrong password"),
+        Client(f"tcp://:no@127.0.0.1:{broker.port}", role="producer"),
+    ):
+        pass
+
+
+def test_bulk_and_mutate(broker: BrokerProcess, url: str) -> None:
+    with Client(faktory_url=url, role="producer") as client:
+        jobs = [
+            Job(jobtype="later", args=(n,), at=(datetime.now(UTC) + timedelta(hours=1)).isoformat()) for n in range(50)
+        ]
+        assert Producer(client=client).push_bulk(jobs) == {}
+        assert broker.counts() == {"scheduled": 50}
+        assert client.info()["faktory"]["tasks"]["Scheduled"]["size"] == 50
+        discard = MutateOperation(
+            cmd="discard", target="scheduled", filter=JobFilter(jids=None, regexp=None, jobtype="later")
+        )
+        assert client.mutate(discard)
+    assert broker.counts() == {}
+
+
+def test_bulk_and_mutate_in_javascript(broker: BrokerProcess, url: str) -> None:
+    assert json.loads(run_node("tidy", url)) == {"refused": {}, "scheduled": 50, "left": 0}
+    assert broker.counts() == {}
+
+
+@pytest.mark.parametrize("worker", ["faktory-worker"], indirect=True)
+def test_batches(broker: BrokerProcess, url: str, worker: "subprocess.Popen[bytes]", tmp_path: Path) -> None:
+    """Its callbacks are pushed when all jobs have ended, and when all are done."""
+    out = tmp_path / "out"
+    out.touch()
+    complete, success = (TargetJob(jobtype="add", args=[str(out), n, 0]) for n in (100, 200))
+    with Client(faktory_url=url, role="producer") as client:
+        producer = Producer(client=client)
+
+        def status() -> dict[str, Any]:
+            return dict(json.loads(client._batch_status(bid).partition("\r\n")[2]))
+
+        made = producer.batch_new(Batch(parent_bid=None, description="three sums", complete=complete, success=success))
+        bid = made.split()[-1]
+        jobs = [Job(jobtype="add", args=[str(out), n, n], queue="slow", custom={"bid": bid}) for n in range(3)]
+        assert producer.push_bulk(jobs[:2]) == {} and producer.batch_open(bid) and producer.push(jobs[2])
+        eventually(lambda: status()["pending"] == 0)
+        assert sorted(out.read_text().splitlines()) == ["add 0", "add 2", "add 4"] and status()["complete_st"] == ""
+        assert producer.batch_commit(bid)
+        eventually(lambda: sorted(out.read_text().splitlines())[1:3] == ["add 100", "add 2"])
+        told = status()
+    assert (told["total"], told["failed"], told["complete_st"], told["success_st"]) == (3, 0, "1", "1")

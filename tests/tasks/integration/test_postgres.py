@@ -1,0 +1,50 @@
+"""The PostgreSQL store does what every store does, with the server itself and behind a pooler."""
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from apps.tasks.postgres import PostgresStore
+from apps.tasks.store import JobStore, Rules
+from tests.support.contracts.tasks_bench import Open
+from tests.support.contracts.tasks_store import StoreContract
+from tests.support.postgres_server import Pooler, PostgresServer
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[PostgresServer]:
+    server = PostgresServer()
+    yield server
+    server.close()
+
+
+@pytest.fixture(scope="module")
+def pooler(server: PostgresServer) -> Iterator[Pooler]:
+    pooler = Pooler(server)
+    yield pooler
+    pooler.close()
+
+
+class TestPostgresStore(StoreContract):
+    @pytest.fixture
+    def dsn(self, server: PostgresServer) -> str:
+        return server.dsn
+
+    @pytest.fixture
+    def open_store(self, server: PostgresServer, dsn: str) -> Iterator[Open]:
+        server.forget("fastcore")
+        opened: list[PostgresStore] = []
+
+        def open_store(rules: Rules, clock: Callable[[], int]) -> JobStore:
+            # However long the first count takes, it is taken for quick, and jobs are counted whenever a test asks.
+            opened.append(PostgresStore(dsn, rules, clock=clock, timer=lambda: 0.0, dice=lambda: 0.0))
+            return opened[-1]
+
+        yield open_store
+        opened[-1].close()
+
+
+class TestBehindAPooler(TestPostgresStore):
+    @pytest.fixture
+    def dsn(self, pooler: Pooler) -> str:
+        return pooler.dsn

@@ -1,0 +1,141 @@
+"""Jobs that an application pushes in a transaction of its own."""
+
+import json
+from collections.abc import Iterator
+from itertools import count
+from typing import Any
+
+import psycopg
+import pytest
+
+from apps.tasks.core.groups import Group
+from apps.tasks.postgres import PostgresStore
+from tests.support.contracts.tasks_bench import Bench
+from tests.support.postgres_server import PostgresServer
+
+numbers = count()
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[PostgresServer]:
+    server = PostgresServer()
+    yield server
+    server.close()
+
+
+class Application:
+    """Connections of somebody who may do nothing but call `push`."""
+
+    def __init__(self, server: PostgresServer, schema: str):
+        self._dsn = f"{server.dsn} user=app_{schema}"
+        self.schema = schema
+        server.run(f"CREATE ROLE app_{schema} LOGIN")
+        self.connections: list[psycopg.Connection[Any]] = []
+
+    def connect(self) -> "psycopg.Connection[Any]":
+        self.connections.append(psycopg.connect(self._dsn))
+        return self.connections[-1]
+
+    def push(self, connection: "psycopg.Connection[Any]", *jids: str, **members: Any) -> None:
+        jobs = [json.dumps({"jid": jid, "jobtype": "t", "args": [], **members}) for jid in jids]
+        self.push_texts(connection, *jobs)
+
+    def push_texts(self, connection: "psycopg.Connection[Any]", *texts: str) -> None:
+        connection.execute(f"SELECT {self.schema}.push(%s)".encode(), [list(texts)])
+
+
+@pytest.fixture
+def schema() -> str:
+    return f"inbox{next(numbers)}"
+
+
+@pytest.fixture
+def bench(server: PostgresServer, schema: str) -> Iterator[Bench]:
+    bench = Bench(lambda rules, clock: PostgresStore(server.dsn, rules, schema=schema, clock=clock))
+    yield bench
+    bench.store.close()
+
+
+@pytest.fixture
+def application(server: PostgresServer, schema: str, bench: Bench) -> Iterator[Application]:
+    application = Application(server, schema)
+    yield application
+    for connection in application.connections:
+        connection.close()
+
+
+def test_jobs_come_when_the_transaction_commits(bench: Bench, application: Application) -> None:
+    early, late, gone = (application.connect() for _ in range(3))
+    application.push(early, "early", args=["\0"])
+    application.push(late, "late1", "late2")
+    application.push(gone, "gone")
+    bench.later(1)
+    assert bench.counts() == {}
+    gone.rollback()
+    late.commit()
+    bench.later(1)
+    assert bench.all_taken() == ["late1", "late2"]
+    early.commit()  # it has smaller numbers than what was taken in before
+    bench.later(1)
+    got = bench.fetch()
+    assert got is not None and (got["jid"], got["args"]) == ("early", ["\0"])
+    bench.later(1)
+    assert bench.counts() == {"leased": 3}
+
+
+def test_more_than_is_taken_in_at_once(bench: Bench, application: Application, server: PostgresServer) -> None:
+    connection = application.connect()
+    jids = [f"{number:05}" for number in range(2500)]
+    application.push(connection, *jids)
+    connection.commit()
+    at = bench.store.next_at()
+    while at is not None and at <= bench.now + 50 and bench.counts() != {"ready": 2500}:
+        bench.now = max(at, bench.now)
+        bench.store.tick(bench.now)
+        at = bench.store.next_at()
+    assert bench.all_taken(n=3000) == jids
+    assert server.run(f"SELECT count(*) FROM {application.schema}.inbox") == [(0,)]  # noqa: S608
+
+
+def test_what_is_no_job_fails_where_it_is_pushed(bench: Bench, application: Application) -> None:
+    connection = application.connect()
+    for text in ("{", "[]", '{"jid":"a","jobtype":"t"}', '{"jid":"","jobtype":"t","args":[]}', '{"jid":"a","args":[]}'):
+        with pytest.raises(psycopg.DataError), connection.transaction():
+            application.push_texts(connection, text)
+
+
+def test_what_cannot_be_taken_is_dead_and_says_why(bench: Bench, application: Application) -> None:
+    connection = application.connect()
+    bench.store.open_group(Group("over", bench.now), bench.now)
+    bench.store.commit_group("over", bench.now)
+    application.push(connection, "priority", custom={"priority": 1000})
+    application.push(connection, "\x07")
+    application.push(connection, "group", custom={"bid": "over"})
+    application.push(connection, "good", custom={"unique_for": 60})
+    application.push(connection, "like it", custom={"unique_for": 60})
+    connection.commit()
+    bench.later(1)
+    assert bench.counts() == {"ready": 1, "dead": 3} and bench.taken() == "good"
+    why = {job.jid: job.failure and job.failure.message for job in bench.jobs("dead")}
+    assert "priority" in str(why["priority"]) and "no open batch" in str(why["group"])
+    [unnamed] = why.keys() - {"priority", "group"}
+    assert unnamed.startswith("inbox-") and "printable" in str(why[unnamed])
+
+
+def test_it_does_not_matter_who_leads(bench: Bench, application: Application) -> None:
+    other = Bench(bench.open_store, "other")
+    connection = application.connect()
+    application.push(connection, "a")
+    connection.commit()
+    other.later(1)
+    assert bench.counts() == {}  # the other does not lead
+    for _ in range(15):  # nothing is heard of the first
+        other.later(1)
+    assert other.counts() == {"ready": 1}
+    application.push(connection, "b")
+    connection.commit()
+    bench.later(1)  # it thinks that it leads still
+    assert other.counts() == {"ready": 1}
+    other.later(1)
+    assert other.counts() == {"ready": 2}
+    other.store.close()

@@ -1,0 +1,383 @@
+"""The task queue over gRPC, by a client that protoc made of the shipped .proto."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.ports import free_ports
+from tests.support.processes import ROOT
+from tests.support.tasks.broker_process import BrokerProcess
+from tests.support.tasks.rpc import Client, Refused, generate, lease
+from tests.support.waiting import eventually
+
+
+@pytest.fixture(scope="module")
+def generated(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return generate(tmp_path_factory.mktemp("generated"))
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory, generated: Path) -> Iterator[tuple[BrokerProcess, Client]]:
+    [port] = free_ports(1)
+    broker = BrokerProcess(
+        tmp_path_factory.mktemp("tasks") / "jobs", f"grpc: 127.0.0.1:{port}\nlimits: {{jobs: 5000}}\n"
+    )
+    client = Client(generated, port)
+    yield broker, client
+    try:
+        client.close()
+    finally:
+        broker.stop()
+
+
+@pytest.fixture
+def broker(running: tuple[BrokerProcess, Client]) -> BrokerProcess:
+    with running[0].connect() as peer:
+        assert peer.ask("FLUSH") == "OK"
+    return running[0]
+
+
+@pytest.fixture
+def client(broker: BrokerProcess, running: tuple[BrokerProcess, Client]) -> Iterator[Client]:
+    yield running[1]
+    running[1].end_streams()
+
+
+def test_a_job_goes_its_way(client: Client) -> None:
+    args = b'[12345678901234567890, 1.50, "\xc3\xa9", {"a": null}]'
+    client.enqueue("a", args=args, queue="q", custom=b'{"tenant": 5}', track={"seconds": 60})
+    assert client.call("Queue/GetJob", id="a")["state"] == "JOB_STATE_READY"
+    work = client.work(queues=["other", "q"])
+    job = work.job()
+    assert (job["id"], job["job_type"], job["queue"], job["attempt"]) == ("a", "t", "q", 1)
+    assert job["args"] == b'[12345678901234567890,1.50,"\xc3\xa9",{"a":null}]'
+    assert json.loads(job["custom"])["tenant"] == 5
+    assert job["reserve_for"] == {"seconds": 1800}
+    waiting = client.ask("call", "Queue/GetJob", {"id": "a", "wait": {"seconds": 20}}, True)
+    work.send(progress=[{"id": "a", "percent": 50, "description": "half"}])
+    assert eventually(lambda: client.call("Queue/GetJob", id="a").get("percent")) == 50
+    work.send(done=[{**lease(job), "result": b'{"sum": 9}'}])
+    done = client.result(waiting)
+    assert (done["state"], done["result"]) == ("JOB_STATE_SUCCEEDED", b'{"sum":9}')
+    assert work.end() == "OK"
+
+
+def test_what_a_job_may_say_reaches_the_broker(client: Client) -> None:
+    job: dict[str, Any] = {
+        "args_list": [1, 2.5, "x", None, True, {"a": [2**53 - 1]}],
+        "run_at": {"seconds": 4_000_000_000, "nanos": 5_000_000},
+        "reserve_for": {"seconds": 90},
+        "retries": 3,
+        "backoff": {
+            "exponential": {"first": {"seconds": 2}, "cap": {"seconds": 60}, "exact": True},
+            "max_age": {"seconds": 9},
+        },
+        "priority": 200,
+        "expires_at": {"seconds": 4_000_000_100},
+        "unique": {"window": {"seconds": 60}, "until": "UNTIL_START", "key": "k"},
+        "limit": {"key": "tenant", "concurrency": 2, "rate": 5, "per": {"nanos": 500_000_000}},
+        "track": {"nanos": 1},
+        "then": [{"job_type": "next", "takes_result": True}],
+        "custom": b'{"mine": 1}',
+    }
+    client.enqueue("a", **job)
+    told = client.call("Admin/ExplainJob", id="a")
+    assert told["args"] == b'[1,2.5,"x",null,true,{"a":[9007199254740991]}]'
+    assert json.loads(told["custom"]) == {
+        "mine": 1,
+        "priority": 200,
+        "backoff": {"kind": "exponential", "first": 2, "cap": 60, "jitter": False, "max_age": 9},
+        "expires_at": "2096-10-02T07:08:20.000Z",
+        "unique_for": 60,
+        "unique_until": "start",
+        "unique_key": "k",
+        "limit": {"key": "tenant", "concurrency": 2, "rate": 5, "per": 0.5},
+        "track": 2,
+        "then": [{"jobtype": "next", "args": [], "custom": {"takes_result": True}}],
+    }
+    assert told["status"]["state"] == "JOB_STATE_SCHEDULED"
+    assert told["status"]["run_at"] == job["run_at"] and "not due" in told["reasons"][0]
+
+
+@pytest.mark.parametrize(
+    ("backoff", "kept"),
+    [
+        ({"linear": {"step": {"seconds": 3}}}, {"kind": "linear", "step": 3}),
+        ({"fixed": {"seconds": 3}}, {"kind": "fixed", "delay": 3}),
+        ({"delays": {"delays": [{"seconds": 1}, {"seconds": 5}]}}, {"kind": "list", "delays": [1, 5]}),
+        ({"exponential": {"base": 3}}, {"kind": "exponential", "base": 3, "jitter": True}),
+    ],
+)
+def test_backoffs(client: Client, backoff: dict[str, Any], kept: dict[str, Any]) -> None:
+    client.enqueue("a", backoff=backoff)
+    assert json.loads(client.call("Admin/ExplainJob", id="a")["custom"])["backoff"] == kept
+
+
+@pytest.mark.parametrize(
+    ("job", "said"),
+    [
+        ({"job_type": ""}, "jobtype"),
+        ({"args": b"[1"}, "args: .*truncated"),
+        ({"args": b"[1], 2"}, "args: .*trailing"),
+        ({"args": b'["\xff"]'}, "args: not UTF-8"),
+        ({"args": b"{}"}, "Expected `array`"),
+        ({"args_list": [2**53 + 1]}, "args_list cannot say"),
+        ({"args_list": [float("inf")]}, "args_list cannot say"),
+        ({"custom": b"[]"}, "custom: Expected `object`"),
+        ({"backoff": {"max_age": {"seconds": 1}}}, "backoff: say which"),
+        ({"priority": 256}, "priority"),
+        ({"expires_at": {"seconds": 1 << 50}}, "a time lies between"),
+        ({"args": b'["' + b"x" * (1 << 20) + b'"]'}, "too long"),
+        ({"id": "a\r\nFLUSH"}, "printable"),
+    ],
+)
+def test_what_cannot_be_a_job_is_refused(client: Client, job: dict[str, Any], said: str) -> None:
+    with pytest.raises(Refused, match=f"INVALID_ARGUMENT REASON_INVALID: .*{said}"):
+        client.call("Queue/Enqueue", job={"id": "a", "job_type": "t", **job})
+
+
+def test_a_name_is_no_request_of_its_own(client: Client) -> None:
+    client.enqueue("safe")
+    for name in ("x\nFLUSH", "x\r\nFLUSH"):
+        with pytest.raises(Refused, match="line break"):
+            client.call("Queue/GetJob", id=name)
+    assert client.call("Queue/GetJob", id="safe")["state"] == "JOB_STATE_READY"
+
+
+def test_each_refusal_has_its_status(client: Client) -> None:
+    once = {"unique": {"window": {"seconds": 60}}}
+    client.enqueue("a", **once)
+    client.enqueue("a", **once)  # the same job, sent again
+    with pytest.raises(Refused, match="ALREADY_EXISTS REASON_NOT_UNIQUE"):
+        client.enqueue("b", **once)
+    with pytest.raises(Refused, match="NOT_FOUND REASON_NOT_FOUND"):
+        client.call("Queue/GetJob", id="never came")
+    many = client.call("Queue/EnqueueMany", jobs=[{"job_type": "t"}] * 5001)
+    assert len(many["ids"]) == len(set(many["ids"])) == 5001
+    assert {refused["reason"] for refused in many["refused"]} == {"REASON_FULL"} and len(many["refused"]) == 2
+    with pytest.raises(Refused, match="RESOURCE_EXHAUSTED REASON_FULL"):
+        client.enqueue("c")
+
+
+def test_many_at_a_time(client: Client, broker: BrokerProcess) -> None:
+    large = b'["' + b"x" * 300_000 + b'"]'  # four of them are more than the broker takes in a request
+    jobs: list[dict[str, Any]] = [{"id": f"j{number}", "job_type": "t", "args": large} for number in range(10)]
+    jobs += [
+        {"id": "bad", "job_type": "t", "args": b"{"},
+        {"id": "worse"},
+        {"id": "huge", "job_type": "t", "args": large * 4},
+    ]
+    told = client.call("Queue/EnqueueMany", jobs=jobs)
+    assert told["ids"] == [job["id"] for job in jobs]
+    assert {refused["id"] for refused in told["refused"]} == {"bad", "worse", "huge"}
+    assert broker.counts() == {"ready": 10}
+
+
+def test_a_worker_gets_as_many_jobs_as_it_has_room_for(client: Client) -> None:
+    for jid in "abcde":
+        client.enqueue(jid)
+    work = client.work(capacity=2)
+    first, second = work.job(), work.job()
+    work.send(released=[{**lease(first), "delay": {"seconds": 3600}}])
+    assert [first["id"], second["id"], work.job()["id"]] == ["a", "b", "c"]
+    work.send(capacity=0)
+    work.send(done=[lease(second)])
+    assert [work.next("confirmed") for _ in range(4)][-1] == 4
+    assert client.call("Queue/GetJob", id="d")["state"] == "JOB_STATE_READY"
+    work.send(capacity=3)
+    assert [work.job()["id"], work.job()["id"]] == ["d", "e"]
+    assert work.end() == "OK"
+    for jid in "cde":  # given back, and nobody's fault
+        told = client.call("Queue/GetJob", id=jid)
+        assert told["state"] == "JOB_STATE_READY" and "failure" not in told
+
+
+def test_failures(client: Client) -> None:
+    client.enqueue("a", retries=5)
+    client.enqueue("b", retries=5)
+    work = client.work()
+    error = {"error_type": "ValueError", "message": "no\nsuch", "backtrace": ["one", "two"]}
+    work.send(failed=[{**lease(work.job()), **error, "retry_in": {"nanos": 1_000_000}}])
+    work.send(failed=[{**lease(work.job()), **error, "final": True}])
+    again = work.job()
+    assert (again["id"], again["attempt"]) == ("a", 2)
+    assert {name: again["failure"][name] for name in error} == error
+    assert client.call("Queue/GetJob", id="b")["state"] == "JOB_STATE_DEAD"
+    assert work.end() == "OK"
+
+
+def test_reports_that_are_not_taken(client: Client) -> None:
+    client.enqueue("a")
+    work = client.work()
+    job = work.job()
+    work.send(done=[{**lease(job), "result": b"{"}], progress=[{"id": "a", "percent": 101}])
+    refused = [work.next("refused"), work.next("refused")]
+    assert {told["reason"] for told in refused} == {"REASON_INVALID"}
+    work.send(done=[{"id": "a", "token": job["token"] + 1}])
+    assert work.next("refused")["reason"] == "REASON_STALE"
+    work.send(done=[lease(job)])
+    assert work.end() == "OK"
+    with pytest.raises(Refused, match="NOT_FOUND"):
+        client.call("Queue/GetJob", id="a")
+
+
+def test_the_first_message_says_who_works(client: Client) -> None:
+    work = client.work()
+    work.send(worker={"id": "another"})
+    with pytest.raises(Refused, match=r"INVALID_ARGUMENT.*only the first"):
+        work.next("jobs")
+
+
+def test_cancelled_jobs(client: Client) -> None:
+    client.enqueue("runs")
+    work = client.work()
+    job = work.job()
+    client.enqueue("with a space")
+    told = client.call("Queue/Cancel", ids=["runs", "with a space", "unknown"])["outcomes"]
+    assert told == {"runs": "OUTCOME_TOLD", "with a space": "OUTCOME_CANCELLED", "unknown": "OUTCOME_UNKNOWN"}
+    assert work.next("cancelled") == "runs"
+    work.send(failed=[lease(job)])
+    assert work.end() == "OK"
+    with pytest.raises(Refused, match="NOT_FOUND"):
+        client.call("Queue/GetJob", id="runs")
+
+
+def test_workers_are_listed_and_directed(client: Client) -> None:
+    client.enqueue("a")
+    work = client.work(capacity=5, id="w", hostname="h", pid=7, labels=["x"], queues=["default", "other"])
+    job = work.job()
+    [told] = [worker for worker in client.call("Admin/ListWorkers")["workers"] if worker["id"] == "w"]
+    assert (told["hostname"], told["pid"], told["labels"], told["jobs"]) == ("h", 7, ["grpc", "x"], ["a"])
+    client.call("Admin/DirectWorker", id="w", directive="DIRECTIVE_QUIET")
+    assert work.next("directive") == "DIRECTIVE_QUIET"
+    client.enqueue("b")
+    client.call("Admin/DirectWorker", id="w", directive="DIRECTIVE_TERMINATE")
+    assert work.next("directive") == "DIRECTIVE_TERMINATE"
+    work.send(done=[lease(job)])
+    assert work.end() == "OK"
+    assert client.call("Queue/GetJob", id="b")["state"] == "JOB_STATE_READY"
+    with pytest.raises(Refused, match="NOT_FOUND"):
+        client.call("Admin/DirectWorker", id="w", directive="DIRECTIVE_QUIET")
+    with pytest.raises(Refused, match="INVALID_ARGUMENT"):
+        client.call("Admin/DirectWorker", id="w")
+
+
+def test_batches(client: Client) -> None:
+    bid = client.call(
+        "Queue/CreateBatch", description="d", success={"job_type": "all", "queue": "after", "takes_result": True}
+    )["id"]
+    client.enqueue("a", batch=bid)
+    client.call("Queue/CommitBatch", id=bid)
+    client.call("Queue/OpenBatch", id=bid)
+    client.enqueue("b", batch=bid)
+    client.call("Queue/CommitBatch", id=bid)
+    told = client.call("Queue/GetBatch", id=bid)
+    assert (told["description"], told["total"], told["pending"]) == ("d", 2, 2)
+    work = client.work(queues=["default", "after"])
+    for result in (b"1", b"2"):
+        work.send(done=[{**lease(work.job()), "result": result}])
+    assert work.job()["args"] == b"[[1,2]]"
+    assert client.call("Queue/GetBatch", id=bid)["success_enqueued"]
+    with pytest.raises(Refused, match="FAILED_PRECONDITION REASON_OVER"):
+        client.call("Queue/OpenBatch", id=bid)
+    for call in ("GetBatch", "OpenBatch", "CommitBatch"):
+        with pytest.raises(Refused, match="NOT_FOUND"):
+            client.call(f"Queue/{call}", id="none")
+    work.end()
+
+
+def test_queues(client: Client) -> None:
+    client.enqueue("a", queue="a/b c")
+    client.call("Admin/PauseQueue", name="a/b c")
+    client.call("Admin/LimitQueue", name="a/b c", limit={"rate": 5, "per": {"seconds": 60}})
+
+    def told() -> dict[str, Any]:
+        [found] = [queue for queue in client.call("Admin/ListQueues")["queues"] if queue["name"] == "a/b c"]
+        return dict(found)
+
+    assert told()["paused"] and told()["ready"] == 1
+    assert told()["limit"] == {"key": "a/b c", "rate": 5, "per": {"seconds": 60}}
+    assert "paused" in client.call("Admin/ExplainJob", id="a")["reasons"][0]
+    client.call("Admin/ResumeQueue", name="a/b c")
+    client.call("Admin/LimitQueue", name="a/b c")
+    assert "paused" not in told() and "limit" not in told()
+    client.call("Admin/RemoveQueue", name="a/b c")
+    with pytest.raises(Refused, match="NOT_FOUND"):
+        client.call("Queue/GetJob", id="a")
+
+
+def test_dead_letters(client: Client) -> None:
+    work = client.work(capacity=10)
+    for number in range(5):
+        client.enqueue(f"j{number}", queue="default", job_type="even" if number % 2 == 0 else "odd")
+        work.send(failed=[{**lease(work.job()), "final": True, "message": "broken"}])
+    eventually(lambda: len(client.call("Admin/ListJobs", state="JOB_STATE_DEAD").get("jobs", ())) == 5)
+    work.end()
+    seen, token = [], ""
+    while True:
+        page = client.call("Admin/ListJobs", state="JOB_STATE_DEAD", page_size=2, page_token=token)
+        seen += page.get("jobs", ())
+        if not (token := page.get("next_page_token", "")):
+            break
+    assert [job["id"] for job in seen] == [f"j{number}" for number in range(5)]
+    assert seen[0]["failure"]["message"] == "broken"
+    dead = {"state": "JOB_STATE_DEAD"}
+    assert client.call("Admin/RetryJobs", **dead, filter={"job_type": "odd"}) == {"count": 2}
+    assert client.call("Admin/RetryJobs", **dead, filter={"ids": ["j0", "j1"]}) == {"count": 1}
+    assert client.call("Admin/DiscardJobs", **dead) == {"count": 2}
+    assert client.call("Admin/ListJobs", **dead) == {}
+    assert len(client.call("Admin/ListJobs", state="JOB_STATE_READY")["jobs"]) == 3
+    for wrong in ({}, {"state": "JOB_STATE_SUCCEEDED"}):
+        with pytest.raises(Refused, match="INVALID_ARGUMENT"):
+            client.call("Admin/ListJobs", **wrong)
+
+
+def test_schedules(client: Client) -> None:
+    job = {"job_type": "t", "queue": "q", "args": b"[12345678901234567890]", "retries": 2, "priority": 9}
+    client.call(
+        "Admin/SetSchedule", schedule={"name": "n", "cron": "30 2 * * *", "time_zone": "Europe/Berlin", "job": job}
+    )
+    client.call("Admin/SetSchedule", schedule={"name": "m", "every": {"seconds": 3600}, "missed": 0, "job": job})
+    every, cron = client.call("Admin/ListSchedules")["schedules"]
+    assert (every["every"], cron["cron"], cron["time_zone"]) == ({"seconds": 3600}, "30 2 * * *", "Europe/Berlin")
+    assert cron["next_at"]["seconds"] % 3600 == 1800 and json.loads(cron["job"]["custom"]) == {"priority": 9}
+    assert cron["job"]["args"] == job["args"]
+    client.call("Admin/SetSchedule", schedule={**cron, "paused": True})  # what was listed may be sent back
+    again = client.call("Admin/ListSchedules")["schedules"][1]
+    assert again["paused"] and again["job"] == cron["job"]
+    for name in "nm":
+        client.call("Admin/RemoveSchedule", name=name)
+    with pytest.raises(Refused, match="NOT_FOUND"):
+        client.call("Admin/RemoveSchedule", name="n")
+    with pytest.raises(Refused, match="INVALID_ARGUMENT"):
+        client.call("Admin/SetSchedule", schedule={"name": "n", "cron": "never", "job": job})
+
+
+def test_health_and_reflection(client: Client) -> None:
+    assert eventually(lambda: client.result(client.ask("health")) == "SERVING")
+    services, found = client.result(client.ask("reflection"))
+    assert found == ["Queue", "Admin"]
+    assert set(services) >= {"fastcore.tasks.v1.Queue", "fastcore.tasks.v1.Admin", "grpc.health.v1.Health"}
+
+
+def test_the_worker_of_the_page_works(broker: BrokerProcess, client: Client, generated: Path) -> None:
+    [program] = re.findall(
+        r"^```python\n(.*?)^```", (ROOT / "docs/tasks/grpc.md").read_text(), re.DOTALL | re.MULTILINE
+    )
+    program = program.replace("127.0.0.1:7421", f"127.0.0.1:{client.port}")
+    worker = subprocess.Popen([sys.executable, "-c", program], env={**os.environ, "PYTHONPATH": str(generated)})
+    try:
+        client.enqueue("good", args_list=[2, 3], track={"seconds": 60})
+        client.enqueue("bad", args_list=["x"], track={"seconds": 60}, retries=-1)
+        assert client.call("Queue/GetJob", id="good", wait={"seconds": 20})["result"] == b"5"
+        assert "unsupported" in client.call("Queue/GetJob", id="bad", wait={"seconds": 20})["failure"]["message"]
+    finally:
+        worker.kill()
+        worker.wait()

@@ -1,0 +1,359 @@
+"""The SDK against a real broker: results, failures, flows, limits, and a broker that is killed meanwhile."""
+
+import asyncio
+import contextlib
+import hashlib
+import json
+import os
+import re
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+from apps.tasks.postgres import PostgresStore
+from apps.tasks.store import Filter
+from fastcore.tasks import (
+    App,
+    JobFailed,
+    ManyRefused,
+    NotUnique,
+    Refused,
+    Retry,
+    Snooze,
+    Unavailable,
+    WrongPassword,
+    chain,
+    chord,
+    current,
+    group,
+)
+from fastcore.tasks.client import Client
+from fastcore.tasks.context import runs
+from fastcore.tasks.testing import work
+from tests.support.postgres_server import PostgresServer
+from tests.support.processes import ROOT
+from tests.support.tasks.broker_process import BrokerProcess, Peer
+from tests.support.waiting import SECONDS, eventually
+
+PASSWORD = "p%40ss"  # as a URL has it
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
+    made = BrokerProcess(tmp_path_factory.mktemp("sdk") / "data", "password: 'p@ss'\n")
+    yield made
+    made.stop()
+
+
+@pytest.fixture
+def app(broker: BrokerProcess) -> Iterator[App]:
+    app = App(f"tcp://:{PASSWORD}@127.0.0.1:{broker.port}", timeout=SECONDS)
+    yield app
+    with contextlib.suppress(Refused):
+        app.broker.call("FLUSH")
+    app.close()
+
+
+@pytest.fixture
+def worker(app: App) -> Iterator[Client]:
+    """One that runs jobs of `default`, in a thread."""
+    client = Client(app.broker.address, wid="sdk-test")  # type: ignore[attr-defined]
+    ended = threading.Event()
+
+    def run() -> None:
+        while not ended.is_set():
+            work(app, client, wait=0.2)
+            _, cancelled = client.beat()
+            for jid in cancelled:
+                if jid in runs:
+                    runs[jid].cancelled = True
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    yield client
+    ended.set()
+    thread.join(SECONDS)
+    client.bye()
+    assert not thread.is_alive()
+
+
+def test_results_and_failures(app: App, worker: Client) -> None:
+    @app.task(track=True)
+    def add(a: int, b: int = 2) -> int:
+        return a + b
+
+    @app.task(track=True)
+    def nothing() -> None: ...
+
+    @app.task(track=True, retry=-1)
+    def broken(text: str) -> int:
+        return int(text)
+
+    assert add.enqueue(1).get(SECONDS) == 3
+    assert [handle.get(SECONDS) for handle in add.enqueue_many([(n,) for n in range(300)])] == list(range(2, 302))
+    assert nothing.enqueue().get(SECONDS) is None
+    handle = broken.enqueue("x")
+    with pytest.raises(JobFailed, match="ValueError: invalid literal") as caught:
+        handle.get(SECONDS)
+    assert handle.state == caught.value.state == "dead" and "in broken" in str(caught.value.backtrace)
+
+
+def test_a_result_is_heard_of_at_once(app: App, worker: Client) -> None:
+    """By the broker's word, not by asking again: many wait, and enqueue goes on."""
+    gate = threading.Event()
+
+    @app.task(track=True)
+    def wait(n: int) -> int:
+        assert gate.wait(SECONDS)
+        return n
+
+    handles = [wait.enqueue(n) for n in range(10)]
+    got: list[int] = []
+    threads = [threading.Thread(target=lambda handle=handle: got.append(handle.get(SECONDS))) for handle in handles]
+    for thread in threads:
+        thread.start()
+    begin = time.monotonic()
+    app.task(name="other", queue="other")(print).enqueue()
+    assert time.monotonic() - begin < 1.5, "an enqueue waited for the results of others"
+    gate.set()
+    for thread in threads:
+        thread.join(SECONDS)
+    assert sorted(got) == list(range(10))
+
+
+def test_tried_again(app: App, worker: Client) -> None:
+    tokens = []
+
+    @app.task(track=True, retry=2, backoff=0)
+    def flaky(way: str) -> int:
+        tokens.append(current().fencing_token)
+        current().progress(40, way)
+        if current().attempt == 1 and way == "retry":
+            raise Retry(in_=0.01)
+        if current().attempt <= 2 and way == "fail":
+            raise OSError("not yet")
+        if len(tokens) == 1:
+            raise Snooze(0.01)
+        return current().attempt
+
+    for way, attempt, runs_ in [("retry", 2, 2), ("fail", 3, 3), ("snooze", 1, 2)]:
+        tokens.clear()
+        assert flaky.enqueue(way).get(SECONDS) == attempt
+        assert len(tokens) == runs_ and sorted(set(tokens)) == tokens
+
+
+def test_flows(app: App, worker: Client) -> None:
+    @app.task(track=True)
+    def add(a: int, b: int) -> int:
+        return a + b
+
+    @app.task(track=True)
+    def total(numbers: list[int]) -> int:
+        return sum(numbers)
+
+    @app.task(track=True, retry=-1)
+    def broken(*_: Any) -> int:
+        raise OSError("broken")
+
+    assert chain(add.job(1, 2), add.job(3), add.job(4)).enqueue().get(SECONDS) == 10
+    assert group(add.job(1, 2), add.job(3, 4)).enqueue().get(SECONDS) == [3, 7]
+    assert chord([add.job(n, n) for n in range(50)], total.job()).enqueue().get(SECONDS) == 2450
+    assert chord([], total.job()).enqueue().get(SECONDS) == 0
+    assert chord([add.job(1, 2)], chain(total.job(), add.job(1))).enqueue().get(SECONDS) == 4
+    assert chord([chain(add.job(1, 2), add.job(3)), add.job(4, 5)], total.job()).enqueue().get(SECONDS) == 15
+    for flow in (
+        chain(add.job(1, 2), broken.job(), add.job(1)),
+        chord([add.job(1, 2), broken.job()], total.job()),
+        chord([chain(add.job(1, 2), broken.job(), add.job(1))], total.job()),
+    ):
+        with pytest.raises(JobFailed, match="OSError: broken"):
+            flow.enqueue().get(SECONDS)
+
+
+def test_likes_are_refused(app: App) -> None:
+    @app.task(unique_for=60)
+    def once(a: int, *, b: int = 0) -> None: ...
+
+    once.enqueue(1)
+    for call in (lambda: once.enqueue(1), lambda: once.enqueue(a=1)):
+        with pytest.raises(NotUnique):
+            call()
+    once.enqueue(1, b=1)
+    with pytest.raises(NotUnique):
+        once.enqueue(1, b=1)
+    with pytest.raises(ManyRefused, match="2 of 3 jobs were refused") as caught:
+        once.enqueue_many([(1,), (2,), (2,)])
+    assert all(isinstance(error, NotUnique) for error in caught.value.errors.values())
+
+
+def test_cancelling(app: App, worker: Client) -> None:
+    started = threading.Event()
+
+    @app.task(track=True)
+    def patient() -> str:
+        started.set()
+        eventually(lambda: current().cancelled)
+        return "stopped"
+
+    later = patient.options(id="one of ours").enqueue_in(3600)
+    assert (later.state, later.cancel(), later.state) == ("scheduled", "cancelled", "cancelled")
+    with pytest.raises(JobFailed, match="was cancelled"):
+        later.get(SECONDS)
+    handle = patient.enqueue()
+    assert started.wait(SECONDS)
+    assert handle.state == "working" and handle.cancel() == "told"
+    jid = handle.id
+    with Client(app.broker.address, wid="sdk-test") as beats:  # type: ignore[attr-defined]
+        eventually(lambda: jid in beats.beat()[1])
+        runs[jid].cancelled = True
+        assert handle.get(SECONDS) == "stopped"
+
+
+def test_schedules(app: App, worker: Client) -> None:
+    ticked = threading.Event()
+
+    @app.task(every=1)
+    def tick(a: int = 0) -> None:
+        ticked.set()
+
+    app.set_schedules()
+    assert ticked.wait(SECONDS)
+    with pytest.raises(Refused, match="cron"):
+        app.schedule("bad", tick, cron="* * *")
+    app.unschedule("tick")
+    assert app.broker.schedules() == []
+
+
+def test_a_job_for_workers_in_other_languages(app: App, broker: BrokerProcess) -> None:
+    """What they see is what they would have been sent by their own clients."""
+
+    @app.task(queue="go")
+    def resize(path: str, factor: int = 2) -> None: ...
+
+    handle = resize.enqueue(factor=3, path="a.png")
+    app.close()
+    with Peer(broker.port, greet=False) as peer:
+        told = json.loads(peer.greeting.removeprefix("HI "))
+        digest = f"p@ss{told['s']}".encode()
+        for _ in range(told["i"]):
+            digest = hashlib.sha256(digest).digest()
+        assert peer.ask("HELLO", {"v": 2, "wid": "go", "pwdhash": digest.hex()}) == "OK"
+        job = peer.fetch("go")
+        assert job is not None
+        assert (job["jid"], job["jobtype"], job["args"]) == (handle.id, "resize", ["a.png", 3])
+        assert set(job["custom"]) == {"fencing_token"}
+        peer.ask("ACK", {"jid": handle.id})
+
+
+WORKER = """
+from fastcore.tasks import App
+from fastcore.tasks.client import Client
+from fastcore.tasks.testing import work
+
+work(App.load("jobs:app"), Client(wid="page"), wait=30)
+"""
+
+
+def test_the_page_begins_with_what_works(broker: BrokerProcess, tmp_path: Path) -> None:
+    jobs, program, *_ = re.findall(
+        r"^```python\n(.*?)^```", (ROOT / "docs/tasks/sdk.md").read_text(), re.DOTALL | re.MULTILINE
+    )
+    (tmp_path / "jobs.py").write_text(jobs)
+    url = f"tcp://:{PASSWORD}@127.0.0.1:{broker.port}"
+    where: Any = {"cwd": tmp_path, "env": {**os.environ, "FASTCORE_TASKS_URL": url}}
+    with subprocess.Popen([sys.executable, "-c", WORKER], **where) as worker:
+        try:
+            ran = subprocess.run([sys.executable, "-c", program], **where, capture_output=True, text=True, timeout=60)
+        finally:
+            worker.kill()
+    assert ran.stdout == "5\n", ran.stderr
+
+
+def test_refusals(app: App, broker: BrokerProcess) -> None:
+    @app.task
+    def keep(text: str) -> None: ...
+
+    with pytest.raises(Refused, match="at most 1048576 bytes"):
+        keep.enqueue("x" * 2_000_000)
+    assert keep.enqueue("x").state == "enqueued"  # on a new connection
+    with pytest.raises(WrongPassword):
+        App(f"tcp://:wrong@127.0.0.1:{broker.port}").task(name="p")(print).enqueue()
+
+
+def test_producers_outlive_a_broker(tmp_path: Path) -> None:
+    """It is killed while they enqueue, and comes back: whatever they were told is there, each once."""
+    broker = BrokerProcess(tmp_path / "data")
+    app = App(f"tcp://127.0.0.1:{broker.port}", timeout=60)
+    work_ = app.task(name="work")(lambda n: None)
+    ended = threading.Event()
+    known: list[str] = []
+
+    def produce() -> None:
+        while not ended.is_set():
+            known.append(work_.enqueue(1).id)
+            known.extend(handle.id for handle in work_.enqueue_many([(n,) for n in range(5)]))
+
+    threads = [threading.Thread(target=produce) for _ in range(8)]
+    for thread in threads:
+        thread.start()
+    try:
+        for _ in range(3):
+            count = len(known)
+            eventually(lambda count=count: len(known) > count + 200)
+            broker.kill()
+            broker.start()
+    finally:
+        ended.set()
+        for thread in threads:
+            thread.join(90)
+    there: list[str] = []
+    with Client(f"tcp://127.0.0.1:{broker.port}", wid="reader") as reader:
+        while jobs := reader.fetch(["default"], 1000, 0):
+            there.extend(job.jid for job in jobs)
+    app.close()
+    broker.stop()
+    assert sorted(there) == sorted(known)
+
+
+def test_no_broker_is_said_soon(tmp_path: Path) -> None:
+    broker = BrokerProcess(tmp_path / "data")
+    app = App(f"tcp://127.0.0.1:{broker.port}", timeout=0.5)
+    task = app.task(name="task")(print)
+    task.enqueue()
+    broker.kill()
+    with pytest.raises(Unavailable, match="Connection refused"):
+        task.enqueue()
+    app.close()
+
+
+def test_a_transaction_takes_its_jobs_along() -> None:
+    app = App()
+    mail = app.task(name="mail", priority=7)(lambda to: None)
+
+    async def in_a_loop(dsn: str) -> str:
+        async with await psycopg.AsyncConnection.connect(dsn) as connection:
+            return (await mail.aenqueue_with(connection, "kept")).id
+
+    with contextlib.closing(PostgresServer()) as server, contextlib.closing(PostgresStore(server.dsn)) as store:
+        with psycopg.connect(server.dsn) as connection:
+            mail.enqueue_with(connection, "lost")
+            connection.rollback()
+            kept = [mail.enqueue_with(connection, "kept")]
+            kept += app.enqueue_many([mail.job("a"), chain(mail.job("b"), mail.job())], connection=connection)[:1]
+            connection.commit()
+        jids = {*(handle.id for handle in kept), asyncio.run(in_a_loop(server.dsn))}
+
+        def taken_in() -> set[str]:
+            now = time.time_ns() // 1_000_000
+            store.tick(now)
+            return {job.jid for job in store.jobs("ready", Filter(), now).jobs}
+
+        eventually(lambda: len(taken_in()) == 4)
+        assert jids < taken_in()

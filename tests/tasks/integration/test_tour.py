@@ -1,0 +1,23 @@
+"""The tour of docs/tasks/index.md."""
+
+import subprocess
+from pathlib import Path
+
+from tests.support.ports import free_ports
+from tests.support.tour import Tour
+
+
+def test_the_tour(tmp_path: Path) -> None:
+    port, control = (f"127.0.0.1:{port}" for port in free_ports(2))
+    settings = {
+        "FASTCORE_TASKS_LISTEN": port,
+        "FASTCORE_TASKS_CONTROL": control,
+        "FASTCORE_TASKS_URL": f"tcp://{port}",
+    }
+    tour = Tour("docs/tasks/index.md", tmp_path, {"127.0.0.1:7420": control}, settings)
+
+    def ready() -> bytes:
+        return subprocess.run(["curl", "-sf", f"{control}/readyz"], capture_output=True).stdout
+
+    assert len(tour.commands()) == 6
+    tour.walk({"fastcore tasks": ready, "fastcore worker": ready})

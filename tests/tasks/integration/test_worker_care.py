@@ -1,0 +1,166 @@
+"""What whoever runs workers asks of them: health, figures, errors that say what is wrong, as many processes as it takes."""
+
+import json
+import re
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+import pytest
+import trustme
+
+from tests.support.ports import free_ports
+from tests.support.processes import ROOT
+from tests.support.tasks import worker_jobs as jobs
+from tests.support.tasks.broker_process import BrokerProcess
+from tests.support.tasks.worker_fixtures import ONE, Start, a_broker, done, enqueues, starts_workers
+from tests.support.waiting import SECONDS, eventually
+
+broker = pytest.fixture(scope="module")(a_broker)
+enqueued = pytest.fixture(autouse=True)(enqueues)
+start = pytest.fixture(starts_workers)
+
+
+def get(port: int, path: str) -> tuple[int, str]:
+    """Status and body; 0: nobody answers."""
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=SECONDS) as answer:
+            return answer.status, answer.read().decode()
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
+    except OSError:
+        return 0, ""
+
+
+def test_health_says_whether_the_broker_is_there(tmp_path: Path, start: Start) -> None:
+    own = BrokerProcess(tmp_path / "data")
+    (port,) = free_ports(1)
+    worker = start(*ONE, "--timeout", "3s", "--health", f"127.0.0.1:{port}", port=own.port)
+    eventually(lambda: get(port, "/readyz") == (200, '{"status": "ready"}'), "ready")
+    own.kill()
+    eventually(lambda: get(port, "/readyz")[0] == 503, "not ready")
+    assert f"no answer from the broker at tcp://127.0.0.1:{own.port}" in get(port, "/readyz")[1]
+    assert get(port, "/livez") == (200, '{"status": "alive"}'), "starting it anew would change nothing"
+    assert "fastcore_worker_broker_up 0\n" in get(port, "/metrics")[1]
+    worker.says("Connection refused; jobs that run go on")
+    own.start()
+    eventually(lambda: get(port, "/readyz")[0] == 200, "ready again")
+    worker.says("the task queue at")
+    assert get(port, "/none")[0] == 404
+    worker.end()
+    own.stop()
+
+
+def test_by_tls_with_certificates_of_both_sides(tmp_path: Path, start: Start) -> None:
+    """The App has its own, and the supervisor, which does not load it, is told of them."""
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+    for name in ("localhost", "worker"):
+        authority.issue_cert(name).private_key_and_cert_chain_pem.write_to_path(str(tmp_path / f"{name}.pem"))
+    names = {"certificate": "localhost", "key": "localhost", "authorities": "ca"}
+    own = BrokerProcess(
+        tmp_path / "data", f"tls: {json.dumps({key: f'{tmp_path}/{pem}.pem' for key, pem in names.items()})}\n"
+    )
+    (tmp_path / "secure.py").write_text(f"""
+import ssl
+from tests.support.tasks.worker_jobs import note
+from fastcore.tasks import App
+tls = ssl.create_default_context(cafile="ca.pem")
+tls.load_cert_chain("worker.pem")
+app = App("tls://localhost:{own.port}", tls=tls)
+@app.task
+def tell():
+    note("told")
+""")
+    assert own.post("/jobs", {"jid": "1", "jobtype": "tell", "args": []})
+    worker = start(*ONE, "--ca", "ca.pem", "--certificate", "worker.pem", app="secure:app")
+    worker.has("told")
+    worker.end()
+    own.stop()
+
+
+def test_operators_quiet_a_child_or_replace_it(broker: BrokerProcess, start: Start) -> None:
+    worker = start(*ONE, "--timeout", "3s")
+    jobs.quick.enqueue(1)
+    worker.has("quick 1")
+    (wid,) = [each["wid"] for each in broker.get("/workers") if each["pid"] in worker.children()]
+    broker.post(f"/workers/{wid}/quiet", {})
+    jobs.quick.enqueue(2)
+    broker.post(f"/workers/{wid}/terminate", {})
+    worker.has("quick 2")
+    assert len(set(worker.processes())) == 2
+    worker.says("has ended: the broker told it to go")
+
+
+def test_figures_outlive_children(broker: BrokerProcess, start: Start) -> None:
+    (port,) = free_ports(1)
+    jobs.quick.enqueue_many([(n,) for n in range(10)])
+    jobs.leave.options(retry=0).enqueue()
+    start(*ONE, "--max-jobs", "4", "--health", f"127.0.0.1:{port}")
+    done(broker)
+
+    def figures() -> dict[str, int]:
+        found = re.findall(r"^fastcore_worker_(\S+) (\d+)$", get(port, "/metrics")[1], re.MULTILINE)
+        return {name: int(value) for name, value in found}
+
+    eventually(lambda: figures().get('children_ended_total{how="Asked"}') == 2, "two that were replaced")
+    eventually(lambda: sum(n for name, n in figures().items() if name.startswith("jobs_total")) >= 11, "the last told")
+    found = figures()
+    assert (found['jobs_total{outcome="done"}'], found['jobs_total{outcome="failed"}']) == (10, 1)
+    assert found["memory_bytes"] > 10_000_000 and found["broker_up"] == 1
+
+
+class TestNotLoaded:
+    def test_at_first_it_ends(self, start: Start, tmp_path: Path) -> None:
+        (tmp_path / "broken.py").write_text("from fastcore.tasks import App\napp = App()\nnonsense\n")
+        worker = start("--concurrency", "2", app="broken:app")
+        assert worker.wait() == 78
+        assert "broken.py" in worker.text and "NameError: name 'nonsense' is not defined" in worker.text
+
+    def test_later_the_old_children_go_on(self, start: Start, tmp_path: Path) -> None:
+        """A file is changed, and changed again."""
+        program = tmp_path / "shop.py"
+        text = "from tests.support.tasks.worker_jobs import *\n@app.task\ndef tell():\n    note({!r})\n"
+        program.write_text(text.format("old"))
+        worker = start(*ONE, "--reload", app="shop:app")
+        tell = jobs.app.elsewhere("tell")
+        tell.enqueue()
+        worker.has("old")
+        program.write_text("nonsense\n")
+        worker.says("name 'nonsense' is not defined")
+        tell.enqueue()
+        eventually(lambda: worker.lines() == ["old", "old"], "the old one works")
+        program.write_text(text.format("new"))
+        worker.says("has ended: a file has changed")
+        tell.enqueue()
+        worker.has("new")
+
+
+def fastcore(broker: BrokerProcess, *words: str) -> "subprocess.CompletedProcess[str]":
+    environ = {
+        "PYTHONPATH": str(ROOT),
+        "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{broker.port}",
+    }
+    return subprocess.run([sys.executable, "-m", "apps.cli", *words], env=environ, capture_output=True, text=True)
+
+
+def test_check(broker: BrokerProcess) -> None:
+    good = fastcore(broker, "worker", "--check", "tests.support.tasks.worker_jobs:app")
+    assert good.returncode == 0, good.stderr
+    assert "\nobedient() -> None  retry=-1 timeout=0.5\n" in good.stdout
+    assert good.stdout.endswith(f"the broker at tcp://127.0.0.1:{broker.port} answers)\n")
+    bad = fastcore(broker, "worker", "--check", "tests.support.tasks.worker_jobs:none")
+    assert bad.returncode == 78
+    assert bad.stderr.endswith("worker_jobs has no fastcore.tasks.App called 'none'\n")
+
+
+def test_there_are_as_many_children_as_the_backlog_needs(broker: BrokerProcess, start: Start) -> None:
+    """And none without one."""
+    worker = start("--autoscale", "0:4", "--wait", "2s")
+    jobs.nap.enqueue_many([(0.05,)] * 300)
+    eventually(lambda: len(worker.children()) > 2, "more than two")
+    done(broker)
+    assert len(set(worker.processes())) > 2

@@ -1,0 +1,53 @@
+"""The broker on a disk that loses what was not synced, tears writes, is full, or fails: what it has answered is so.
+
+In the suite a few runs; FASTCORE_SOAK_RUNS=1000 for a proof (docs/tasks/proofs.md).
+"""
+
+import contextlib
+import json
+from pathlib import Path
+
+import pytest
+
+from apps.tasks.core.reports import Done, Report
+from apps.tasks.embedded import EmbeddedStore
+from apps.tasks.store import Refused
+from fastcore.disk import SimDisk
+from fastcore.lsm import DiskFullError
+from tests.support.endurance import repeatable, seeds
+from tests.support.tasks.simulation import FAULTS, NOW, Simulation
+
+
+@pytest.mark.parametrize("seed", seeds(10))
+@pytest.mark.parametrize("fault", FAULTS)
+def test_nothing_acknowledged_is_lost(seed: int, fault: str, tmp_path: Path) -> None:
+    simulation = Simulation(seed, fault)
+    with repeatable(seed, tmp_path / "history", simulation.history):
+        verdict = simulation.run()
+        assert verdict.problems == []
+        assert simulation.counts["killed"] and verdict.acknowledged > 20
+    print(f"{dict(simulation.counts)}, {verdict}")
+
+
+def test_a_full_disk_stops_producers_and_not_workers() -> None:
+    disk = SimDisk(1, capacity=4_500_000)
+    store = EmbeddedStore(disk, None, NOW, segment_bytes=1 << 20)
+
+    def settle() -> None:
+        store.sync()
+        with contextlib.suppress(DiskFullError):
+            while store._db.store.step():  # what threads do with a real disk
+                pass
+
+    pushed = 0
+    with pytest.raises(Refused, match="free some space") as refused:
+        for pushed in range(10_000):
+            store.push_text(b'{"jid":"j%d","jobtype":"t","args":["%b"]}' % (pushed, b"x" * 2000), NOW)
+            settle()
+    assert refused.value.code == "FULL"
+    worker = store.hello("w", {}, NOW)
+    for _ in range(pushed):
+        [job] = store.claim(worker, ["default"], 1, NOW)
+        assert store.report(worker, Report(done=[Done(json.loads(job)["jid"])]), NOW) == {}
+        settle()
+    assert not any(store.counts(NOW).values())

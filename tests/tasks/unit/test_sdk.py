@@ -1,0 +1,657 @@
+"""Tasks as programs declare and enqueue them: what stands on the wire, which calls are refused, flows, middleware."""
+
+import asyncio
+import dataclasses
+import json
+import subprocess
+import sys
+import uuid
+from collections.abc import Iterator
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pydantic import BaseModel
+
+from fastcore.tasks import (
+    App,
+    Codec,
+    Context,
+    Discard,
+    Exponential,
+    Job,
+    JobFailed,
+    Refused,
+    Retry,
+    Snooze,
+    Unavailable,
+    chain,
+    chord,
+    current,
+    group,
+)
+from fastcore.tasks.values import Unsendable
+
+NOW = 1_800_000_000.0
+
+
+class Recorder:
+    """A broker that writes down what it is asked."""
+
+    def __init__(self, **answers: bytes):
+        self.asked: list[tuple[str, bytes]] = []
+        self.answers = answers
+
+    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
+        self.asked.append((verb, argument))
+        return self.answers.get(verb, b"{}" if verb == "PUSHB" else b"OK")
+
+    @property
+    def job(self) -> dict[str, Any]:
+        """The last one pushed."""
+        verb, argument = self.asked[-1]
+        assert verb == "PUSH"
+        return dict(json.loads(argument))
+
+
+@pytest.fixture
+def app() -> App:
+    return App()
+
+
+@pytest.fixture
+def wire(app: App) -> Iterator[Recorder]:
+    recorder = Recorder()
+    with app.using(recorder, clock=lambda: NOW):
+        yield recorder
+
+
+# --- on the wire ---
+
+
+def test_a_plain_call_is_a_plain_job(app: App, wire: Recorder) -> None:
+    @app.task
+    def mail(to: str, body: str = "", *, cc: str = "") -> None: ...
+
+    handle = mail.enqueue("a@b", "hello")
+    assert wire.job == {"jid": handle.id, "jobtype": "mail", "args": ["a@b", "hello"]}
+    assert handle.id != mail.enqueue("a@b").id
+    # names are for people: what can stand by its place does
+    mail.enqueue(body="hello", to="a@b")
+    assert wire.job["args"] == ["a@b", "hello"] and "custom" not in wire.job
+    mail.enqueue("a@b", cc="c@d")
+    assert wire.job["args"] == ["a@b"] and wire.job["custom"] == {"kwargs": {"cc": "c@d"}}
+
+
+def test_options(app: App, wire: Recorder) -> None:
+    @app.task(
+        name="images.resize",
+        queue="images",
+        priority=200,
+        retry=3,
+        backoff=Exponential(cap=60, max_age=3600),
+        timeout=90,
+        expires=30,
+        unique_for=10.5,
+        unique_until="start",
+        rate="100/m",
+        concurrency=2,
+        track=True,
+        custom={"tenant": 5},
+    )
+    def resize(path: str) -> None: ...
+
+    resize.enqueue("a.png")
+    job = wire.job
+    assert {name: job[name] for name in ("jobtype", "queue", "retry", "reserve_for")} == {
+        "jobtype": "images.resize",
+        "queue": "images",
+        "retry": 3,
+        "reserve_for": 90,
+    }
+    assert job["custom"] == {
+        "priority": 200,
+        "backoff": {"kind": "exponential", "cap": 60, "max_age": 3600},
+        "unique_for": 11,
+        "unique_until": "start",
+        "limit": {"key": "images.resize", "concurrency": 2, "rate": 100, "per": 60},
+        "track": 1,
+        "tenant": 5,
+        "expires_at": "2027-01-15T08:00:30.000+00:00",
+    }
+    resize.options(queue="slow", priority=None, backoff=[1, 5], rate=5, concurrency=None).enqueue("a.png")
+    assert wire.job["queue"] == "slow" and "priority" not in wire.job["custom"]
+    assert wire.job["custom"]["backoff"] == {"kind": "list", "delays": [1, 5]}
+    assert wire.job["custom"]["limit"] == {"key": "images.resize", "rate": 5, "per": 1}
+    resize.enqueue("a.png")
+    assert wire.job["queue"] == "images"
+    assert resize.options(id="a").enqueue("a.png").id == wire.job["jid"] == "a"
+
+
+def test_times(app: App, wire: Recorder) -> None:
+    @app.task(expires=60)
+    def later() -> None: ...
+
+    later.enqueue_in(1.5)
+    assert wire.job["at"] == "2027-01-15T08:00:01.500+00:00"
+    assert wire.job["custom"]["expires_at"] == "2027-01-15T08:01:01.500+00:00"  # counted from when it is due
+    later.enqueue_at(datetime(2030, 1, 1, tzinfo=UTC))
+    assert wire.job["at"] == "2030-01-01T00:00:00.000+00:00"
+    later.job().enqueue(in_=5)
+    assert wire.job["at"] == "2027-01-15T08:00:05.000+00:00"
+
+
+def test_keys_made_of_arguments(app: App, wire: Recorder) -> None:
+    @app.task(
+        concurrency=1, limit_key=lambda tenant, n: f"tenant-{tenant}", unique_for=5, unique_key=lambda tenant, n: str(n)
+    )
+    def work(tenant: int, n: int) -> None: ...
+
+    work.enqueue(7, n=8)
+    assert wire.job["custom"]["limit"] == {"key": "tenant-7", "concurrency": 1}
+    assert wire.job["custom"]["unique_key"] == "8"
+
+
+def test_names_count_for_likeness(app: App, wire: Recorder) -> None:
+    """A broker compares `args`, in which they are not."""
+
+    @app.task(unique_for=5)
+    def work(a: int, *, b: int = 0) -> None: ...
+
+    keys = []
+    for b in (1, 2, 1):
+        work.enqueue(1, b=b)
+        keys.append(wire.job["custom"]["unique_key"])
+    assert keys[0] == keys[2] != keys[1]
+    work.enqueue(1)
+    assert "unique_key" not in wire.job["custom"]
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        ({"priority": 256}, "priority must be from 0 to 255"),
+        ({"retry": -2}, "retry"),
+        ({"timeout": 0}, "timeout"),
+        ({"unique_for": 0}, "unique_for"),
+        ({"unique_until": "now"}, "unique_until"),
+        ({"rate": "5/year"}, "year"),
+        ({"rate": 0}, "above 0"),
+        ({"rate": "5/s burst 9"}, "no burst"),
+        ({"codec": "pickle"}, "codecs"),
+        ({"codec": "msgpack", "unique_for": 5}, "unique_key"),
+        ({"limit_key": "k"}, "rate or concurrency"),
+    ],
+)
+def test_options_that_are_none(app: App, options: Any, said: str) -> None:
+    with pytest.raises(ValueError, match=said):
+        app.task(**options)(print)
+
+
+def test_unknown_options(app: App) -> None:
+    with pytest.raises(TypeError, match="quee"):
+        app.task(quee="a")(print)  # type: ignore[call-overload]
+
+
+def test_two_tasks_of_one_name(app: App) -> None:
+    def task() -> None: ...
+
+    app.task(task)
+    assert app.task(task).name == "task"  # its module was loaded again
+    with pytest.raises(ValueError, match="two tasks are called 'task'"):
+        app.task(name="task")(print)
+
+
+def test_a_task_of_another_program(app: App, wire: Recorder) -> None:
+    resize = app.elsewhere("Resize", queue="go")
+    resize.enqueue("a.png", 5)
+    assert wire.job["jobtype"] == "Resize" and wire.job["args"] == ["a.png", 5] and wire.job["queue"] == "go"
+    assert app.tasks == {}
+
+
+def test_many(app: App, wire: Recorder) -> None:
+    @app.task
+    def add(a: int, b: int) -> int:
+        return a + b
+
+    assert len(add.enqueue_many((n, 1) for n in range(2500))) == 2500
+    frames = [json.loads(argument) for verb, argument in wire.asked]
+    assert [verb for verb, _ in wire.asked] == ["PUSHB"] * 3
+    assert [job["args"] for frame in frames for job in frame] == [[n, 1] for n in range(2500)]
+    with pytest.raises(TypeError, match="tuple"):
+        add.enqueue_many(["ab"])
+
+
+def test_frames_have_an_end(app: App, wire: Recorder) -> None:
+    """A broker takes lines of 1 MB."""
+
+    @app.task
+    def keep(text: str) -> None: ...
+
+    keep.enqueue_many([("x" * 200_000,)] * 20)
+    assert all(len(argument) < 1_000_000 for _, argument in wire.asked)
+    assert sum(len(json.loads(argument)) for _, argument in wire.asked) == 20
+
+
+def test_a_transaction_takes_jobs_along(app: App, wire: Recorder) -> None:
+    class Cursor:
+        ran: tuple[str, Any] = ("", ())
+
+        def execute(self, statement: str, values: Any) -> None:
+            Cursor.ran = statement, values
+
+        def __enter__(self) -> "Cursor":
+            return self
+
+        def __exit__(self, *_: object) -> None: ...
+
+    class Connection:
+        cursor = Cursor
+
+    @app.task
+    def mail(to: str) -> None: ...
+
+    handle = mail.enqueue_with(Connection(), "a@b")
+    statement, ([text],) = Cursor.ran
+    assert statement == "SELECT fastcore.push(%s)"
+    assert json.loads(text) == {"jid": handle.id, "jobtype": "mail", "args": ["a@b"]}
+    assert wire.asked == []
+
+
+# --- which calls are good ---
+
+
+def test_calls_are_checked_when_they_are_enqueued(app: App, wire: Recorder) -> None:
+    @app.task
+    def mail(to: str, body: str, *, cc: str = "") -> None: ...
+
+    for args, kwargs, said in [
+        (("a",), {}, "missing a required argument: 'body'"),
+        (("a", "b", "c"), {}, "too many positional arguments"),
+        (("a", "b"), {"bcc": "d"}, "unexpected keyword argument 'bcc'"),
+        (("a", "b"), {"to": "d"}, "multiple values for argument 'to'"),
+    ]:
+        with pytest.raises(TypeError, match=said) as caught:
+            mail.enqueue(*args, **kwargs)  # type: ignore[arg-type, call-arg]
+        assert str(caught.value).startswith("mail(to: str")
+    assert wire.asked == []
+
+
+def test_what_json_cannot_say_is_named(app: App, wire: Recorder) -> None:
+    @app.task
+    def mail(to: Any, *more: Any, **others: Any) -> None: ...
+
+    circle: list[Any] = []
+    circle.append(circle)
+    for args, kwargs, name in [
+        ((object(),), {}, "to"),
+        (("a", "b", {(1, 2): 3}), {}, "more"),
+        (("a",), {"body": {"x": [print]}}, "body"),
+        (("\ud800",), {}, "to"),
+        ((circle,), {}, "to"),
+    ]:
+        for enqueue in (mail.enqueue, lambda *a, **k: app.enqueue_many([mail.job(1), mail.job(*a, **k)])):
+            with pytest.raises(Unsendable, match=f"mail: argument '{name}': "):
+                enqueue(*args, **kwargs)
+    assert wire.asked == []
+
+
+# --- types that JSON does not have ---
+
+
+class Colour(Enum):
+    RED = "red"
+
+
+@dataclasses.dataclass
+class Point:
+    x: int
+    y: int
+
+
+class Order(BaseModel):
+    id: int
+    day: date
+
+
+def test_annotated_arguments_arrive_as_they_were(app: App) -> None:
+    got: list[Any] = []
+
+    @app.task(track=True)
+    def take(
+        when: datetime,
+        delay: timedelta | None,
+        price: Decimal,
+        id: uuid.UUID,
+        data: bytes,
+        colour: Colour,
+        point: Point,
+        order: Order,
+        days: dict[int, date],
+        *pairs: tuple[int, str],
+        tags: set[str] = None,  # type: ignore[assignment]  # noqa: RUF013 (as people write it)
+        **more: Decimal,
+    ) -> tuple[date, ...]:
+        got.append((when, delay, price, id, data, colour, point, order, days, *pairs, tags, more))
+        return tuple(days.values())
+
+    when, day = datetime(2026, 1, 2, 3, 4, 5, 678, UTC), date(2026, 1, 2)
+    values = (
+        when,
+        None,
+        Decimal("1.10"),
+        uuid.uuid4(),
+        b"\0\xff",
+        Colour.RED,
+        Point(1, 2),
+        Order(id=1, day=day),
+        {5: day},
+    )
+    with app.eager():
+        handle = take.enqueue(*values, (1, "a"), (2, "b"), tags={"x"}, more=Decimal("0.5"))
+        assert handle.get() == (day,)
+        take.enqueue(*values, tags=None)
+    assert got[0] == (*values, (1, "a"), (2, "b"), {"x"}, {"more": Decimal("0.5")})
+    assert got[1] == (*values, None, {})
+
+
+def test_other_annotations_are_not_looked_at(app: App) -> None:
+    @app.task(track=True)
+    def loose(a: int, b: "Nowhere" = None) -> Any:  # type: ignore[name-defined]  # noqa: F821
+        return a
+
+    with app.eager():
+        assert loose.enqueue("no number").get() == "no number"  # type: ignore[arg-type]
+
+
+# --- other ways to write arguments ---
+
+
+def test_msgpack(app: App, wire: Recorder) -> None:
+    @app.task(codec="msgpack", track=True)
+    def keep(data: Any, *, when: Any) -> Any:
+        return data, when
+
+    when = datetime(2026, 1, 2, tzinfo=UTC)
+    keep.enqueue(b"\0\1", when=when)
+    assert len(wire.job["args"]) == 1 and isinstance(wire.job["args"][0], str)
+    assert wire.job["custom"] == {"track": 1, "codec": "msgpack"}
+    with app.eager():
+        assert keep.enqueue(b"\0\1", when=when).get() == [b"\0\1", when]
+
+
+def test_a_codec_of_the_users(wire: Recorder) -> None:
+    """As one that encrypts: results too, and what the next in a chain gets of them."""
+    app = App(
+        codecs={"turned": Codec(lambda value: json.dumps(value).encode()[::-1], lambda data: json.loads(data[::-1]))}
+    )
+
+    @app.task(codec="turned", track=True)
+    def secret(n: int) -> str:
+        return f"secret {n}"
+
+    @app.task(track=True)
+    def plain(text: Any, n: int) -> Any:
+        return text, n
+
+    with app.eager() as broker:
+        assert secret.enqueue(5).get() == "secret 5"
+        assert chain(secret.job(1), plain.job(2)).enqueue().get() == ["secret 1", 2]
+        assert chord([secret.job(1), secret.job(2)], plain.job(3)).enqueue().get() == [["secret 1", "secret 2"], 3]
+        assert "secret" not in str([job.args for job in broker.jobs])
+    with pytest.raises(ValueError, match="one codec"):
+        chord([secret.job(1), plain.job("a", 1)], plain.job(3))
+
+
+# --- flows ---
+
+
+def test_a_chain_on_the_wire(app: App, wire: Recorder) -> None:
+    @app.task
+    def load(path: str) -> None: ...
+
+    @app.task(queue="b", track=60)
+    def shrink(image: Any, factor: int) -> None: ...
+
+    clean = app.task(name="clean", takes_result=False)(lambda: None)
+    handle = chain(load.job("a"), shrink.job(2), clean.job()).enqueue()
+    job = wire.job
+    second, third = job["custom"]["then"]
+    assert job["args"] == ["a"] and "queue" not in job
+    assert second["args"] == [2] and second["queue"] == "b" and second["custom"] == {"takes_result": True, "track": 60}
+    assert third == {"jid": handle.id, "jobtype": "clean", "args": []}
+    # who asks for the last result must hear of an earlier failure
+    chain(load.job("a"), chain(shrink.job(2))).enqueue()
+    assert wire.job["custom"]["track"] == 60
+    with pytest.raises(TypeError, match="too many"):
+        chain(load.job("a"), load.job("b")).enqueue()
+
+
+def test_a_chord_on_the_wire(app: App) -> None:
+    @app.task
+    def part(n: int) -> None: ...
+
+    @app.task
+    def whole(parts: list[Any]) -> None: ...
+
+    @app.task
+    def over() -> None: ...
+
+    wire = Recorder(BATCH=b"b-1")
+    with app.using(wire):
+        handle = chord(group(part.job(1), part.job(2)), whole.job(), complete=over.job()).enqueue()
+    (_, new), (bulk, jobs), commit = wire.asked
+    assert new.startswith(b"NEW ") and bulk == "PUSHB" and commit == ("BATCH", b"COMMIT b-1")
+    callbacks = json.loads(new[4:])
+    assert callbacks["success"] == {"jid": handle.id, "jobtype": "whole", "args": [], "custom": {"takes_result": True}}
+    assert callbacks["complete"]["jobtype"] == "over" and callbacks["complete"]["args"] == []
+    assert [(job["args"], job["custom"]) for job in json.loads(jobs)] == [([n], {"bid": "b-1"}) for n in (1, 2)]
+
+
+def test_a_chain_in_a_chord_on_the_wire(app: App) -> None:
+    """Its first job alone names the batch. Who asks for the callback's result hears of a failure of each."""
+
+    @app.task
+    def load(path: str) -> None: ...
+
+    @app.task
+    def shrink(image: Any) -> None: ...
+
+    @app.task(track=60)
+    def whole(parts: list[Any]) -> None: ...
+
+    wire = Recorder(BATCH=b"b-1")
+    with app.using(wire):
+        chord([chain(load.job("a"), shrink.job())], whole.job()).enqueue()
+    [first] = json.loads(wire.asked[1][1])
+    [second] = first["custom"].pop("then")
+    assert first["custom"] == {"bid": "b-1", "track": 60} and second["custom"] == {"takes_result": True, "track": 60}
+
+
+def test_flows_run(app: App) -> None:
+    @app.task(track=True)
+    def add(a: int, b: int) -> int:
+        return a + b
+
+    @app.task(track=True)
+    def total(numbers: list[int]) -> int:
+        return sum(numbers)
+
+    with app.eager():
+        assert chain(add.job(1, 2), add.job(3), add.job(b=4)).enqueue().get() == 10
+        assert group(add.job(1, 2), add.job(3, 4)).enqueue().get() == [3, 7]
+        assert group().enqueue().get() == []
+        assert chord([add.job(n, n) for n in range(4)], chain(total.job(), add.job(1))).enqueue().get() == 13
+        assert chord([], total.job()).enqueue().get() == 0
+        assert chord([chain(add.job(1, 2), add.job(3)), add.job(4, 5)], total.job()).enqueue().get() == 15
+    with pytest.raises(ValueError, match="at least one"):
+        chain()
+
+
+# --- schedules ---
+
+
+def test_schedules(app: App) -> None:
+    @app.task(cron="30 2 * * *", tz="Europe/Berlin")
+    def report(day: str = "today") -> None: ...
+
+    @app.task(expires=60)
+    def short() -> None: ...
+
+    with app.eager() as broker:
+        app.set_schedules()
+        app.schedule("hourly", chain(report.job("now"), report.options(takes_result=False).job()), every=3600, missed=0)
+        assert broker.schedules_set["report"] == {
+            "name": "report",
+            "job": {"jobtype": "report", "args": []},
+            "cron": "30 2 * * *",
+            "tz": "Europe/Berlin",
+            "missed": 1,
+            "paused": False,
+        }
+        hourly = broker.schedules_set["hourly"]
+        assert hourly["every"] == 3600 and "cron" not in hourly
+        assert hourly["job"]["custom"]["then"] == [{"jobtype": "report", "args": []}]  # no jid: each time is another
+        app.unschedule("hourly")
+        assert [schedule["name"] for schedule in app.broker.schedules()] == ["report"]
+        with pytest.raises(ValueError, match="expires"):
+            app.schedule("short", short, every=60)
+
+
+# --- middleware ---
+
+
+def test_around_enqueue(app: App, wire: Recorder) -> None:
+    seen: list[str] = []
+
+    @app.around_enqueue
+    def tenant(job: Job) -> Iterator[None]:
+        seen.append(f"before {job.jobtype}")
+        job.custom["tenant"] = len(seen)
+        yield
+        seen.append("after")
+
+    @app.task(priority=5)
+    def work() -> None: ...
+
+    work.enqueue()
+    assert wire.job["custom"] == {"priority": 5, "tenant": 1}
+    work.enqueue_many([(), ()])
+    assert [job["custom"]["tenant"] for job in json.loads(wire.asked[-1][1])] == [3, 4]
+    assert seen == ["before work", "after", "before work", "before work", "after", "after"]
+
+
+def test_around_runs(app: App) -> None:
+    seen: list[Any] = []
+
+    @app.around_run
+    def outer(context: Context) -> Iterator[None]:
+        seen.append(("outer", context.id == current().id, context.job.jobtype))
+        try:
+            yield
+        except ZeroDivisionError as error:
+            seen.append(error.args)
+            raise
+
+    @app.around_run
+    def inner(context: Context) -> Iterator[None]:
+        seen.append("inner")
+        yield
+        seen.append("done")
+
+    @app.task
+    async def divide(a: int, b: int) -> float:
+        await asyncio.sleep(0)
+        seen.append("runs")
+        return a / b
+
+    with app.eager():
+        divide.enqueue(1, 1)
+        with pytest.raises(ZeroDivisionError):
+            divide.enqueue(1, 0)
+    start = [("outer", True, "divide"), "inner", "runs"]
+    assert seen == [*start, "done", *start, ("division by zero",)]
+
+
+# --- tests of programs that enqueue ---
+
+
+def test_eager(app: App) -> None:
+    @app.task(track=True)
+    def flaky(until: int) -> int:
+        current().progress(50, "half")
+        if current().attempt < until:
+            raise Retry(in_=3600)
+        if until == 0:
+            raise Snooze(5) if current().job.custom.get("fencing_token", 0) < 0 else Discard("no use")
+        return current().attempt
+
+    with app.eager() as broker:
+        assert flaky.enqueue_in(86_400, 3).get() == 3
+        assert [job.jobtype for job in broker.jobs] == ["flaky"]
+        with pytest.raises(Discard):
+            flaky.enqueue(0)
+    with app.eager(raises=False):
+        handle = flaky.enqueue(0)
+        assert handle.state == "dead" and handle.progress == (50, "half")
+        with pytest.raises(JobFailed, match="Discard: no use") as caught:
+            handle.get()
+        assert caught.value.state == "dead"
+    with app.eager(run=False) as broker:
+        handle = flaky.enqueue(1)
+        assert handle.state == "enqueued" and broker.jobs[0].args == [1]
+        with pytest.raises(TimeoutError, match="still enqueued"):
+            handle.get(0.01)
+        assert handle.cancel() == "unknown"
+        with pytest.raises(Refused, match="FLUSH"):
+            broker.call("FLUSH")
+
+
+def test_a_task_is_still_a_function(app: App) -> None:
+    @app.task
+    def add(a: int, b: int = 2) -> int:
+        """Adds."""
+        current().progress(50)  # of no job: it goes nowhere
+        return a + b + current().attempt
+
+    assert add(1) == 4 and add.__doc__ == "Adds." and add.__name__ == "add"
+
+
+def test_results_that_nobody_keeps(app: App) -> None:
+    with app.eager(), pytest.raises(ValueError, match="track=True"):
+        app.task(name="p")(lambda: None).enqueue().get()
+
+
+def test_awaiting(app: App) -> None:
+    @app.task(track=True)
+    def add(a: int, b: int) -> int:
+        return a + b
+
+    async def program() -> int:
+        return await (await add.aenqueue(1, b=2)).aget(5)
+
+    with app.eager():
+        assert asyncio.run(program()) == 3
+
+
+# --- finding an App ---
+
+
+def test_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "sdk_example_jobs.py").write_text("from fastcore.tasks import App\napp = App()\nother = 5\n")
+    program = "from fastcore.tasks import App; print(App.load('sdk_example_jobs:app') is App.load('sdk_example_jobs'))"
+    ran = subprocess.run([sys.executable, "-P", "-c", program], cwd=tmp_path, capture_output=True, text=True)
+    assert ran.stdout == "True\n", ran.stderr
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(ValueError, match=r"sdk_example_jobs has no fastcore\.tasks\.App called 'other'"):
+        App.load("sdk_example_jobs:other")
+
+
+def test_the_url_comes_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FASTCORE_TASKS_URL", "tcp://127.0.0.1:1")  # nobody may listen there
+    app = App(timeout=0.1)
+    with pytest.raises(Unavailable, match=r"tcp://127\.0\.0\.1:1: "):
+        app.task(name="p")(lambda: None).enqueue()

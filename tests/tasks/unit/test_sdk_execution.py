@@ -1,0 +1,368 @@
+"""Running a job: what is reported of each way to end, what a task knows of its job, event loops, traces."""
+
+import asyncio
+import json
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+import pytest
+from greenlet import GreenletExit
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from fastcore.tasks import App, Discard, Retry, Snooze, Unavailable, current, eventloop
+from fastcore.tasks.context import runs
+from fastcore.tasks.execution import execute, execute_async
+from fastcore.tasks.outcome import Done, Failed, Released
+from fastcore.tasks.received import Received
+
+SECONDS = 20.0
+
+
+@pytest.fixture
+def app() -> Iterator[App]:
+    yield App()
+    eventloop.stop()
+
+
+def received(name: str, *args: Any, **members: Any) -> Received:
+    """As FETCHB has it."""
+    custom = {"fencing_token": 7, **members.pop("custom", {})}
+    job = {"jid": "j1", "jobtype": name, "args": args, "created_at": "2026-01-01T00:00:00.000Z", "custom": custom}
+    return msgspec.json.decode(json.dumps({**job, **members}), type=Received)
+
+
+def told(outcome: Any) -> dict[str, Any]:
+    """As REPORT has it."""
+    return dict(json.loads(msgspec.json.encode(outcome)))
+
+
+# --- how it ended ---
+
+
+def test_results_are_told_where_somebody_takes_them(app: App) -> None:
+    @app.task
+    def add(a: int, b: int) -> int:
+        return a + b
+
+    assert told(execute(app, received("add", 1, 2))) == {"jid": "j1", "token": 7}
+    for custom in ({"track": 60}, {"bid": "b"}, {"then": [{"jobtype": "next", "args": []}]}):
+        assert told(execute(app, received("add", 1, 2, custom=custom))) == {"jid": "j1", "token": 7, "result": 3}
+
+
+def test_a_result_that_json_cannot_say(app: App) -> None:
+    """It was done: doing it again would not help."""
+    app.task(name="thing")(object)
+    assert isinstance(execute(app, received("thing")), Done)
+    outcome = execute(app, received("thing", custom={"track": 60}))
+    assert isinstance(outcome, Failed) and outcome.final and "it was done, but" in outcome.message
+
+
+def test_a_failure_says_where(app: App) -> None:
+    @app.task
+    def outer(text: str) -> None:
+        try:
+            int(text)
+        except ValueError as error:
+            raise KeyError("n" * 5000) from error
+
+    outcome = execute(app, received("outer", "x"))
+    assert isinstance(outcome, Failed)
+    assert (outcome.errtype, len(outcome.message), outcome.token, outcome.final) == ("KeyError", 1000, 7, False)
+    trace = "\n".join(outcome.backtrace)
+    assert "invalid literal for int()" in trace and "in outer" in trace
+    assert "fastcore/tasks" not in trace and all(len(line) <= 1000 for line in outcome.backtrace)
+
+    @app.task
+    def deep(n: int) -> None:
+        if n == 0:
+            raise TimeoutError("at the bottom")
+        (deep if n % 2 else deep.function)(n - 1)
+
+    outcome = execute(app, received("deep", 100))
+    assert isinstance(outcome, Failed)
+    assert len(outcome.backtrace) == 50 and outcome.backtrace[-1] == "TimeoutError: at the bottom"
+
+
+def test_errors_that_cannot_be_written(app: App) -> None:
+    class Silent(Exception):
+        def __str__(self) -> str:
+            raise RuntimeError("no text")
+
+    for error in (Silent(), ValueError("half a pair: \ud800")):
+
+        def task(error: Exception = error) -> None:
+            raise error
+
+        outcome = execute(app, received(app.task(name=type(error).__name__)(task).name))
+        assert isinstance(outcome, Failed) and told(outcome)["message"] in (
+            "its text cannot be made: RuntimeError('no text')",
+            "half a pair: ?",
+        )
+
+
+def test_other_ends(app: App) -> None:
+    def ending(error: BaseException) -> Any:
+        def task() -> None:
+            raise error
+
+        app.task(name="task")(task)
+        outcome = execute(app, received("task"))
+        app.tasks.clear()
+        return outcome
+
+    snoozed = ending(Snooze(5))
+    assert isinstance(snoozed, Released) and told(snoozed) == {"jid": "j1", "token": 7, "delay": 5}
+    retried = ending(Retry("busy", in_=30))
+    assert (retried.errtype, retried.message, retried.retry_in, retried.final) == ("Retry", "busy", 30, False)
+    retry = Retry(in_=30)
+    retry.__cause__ = OSError("no route")
+    caused = ending(retry)
+    assert (caused.errtype, caused.message, caused.retry_in) == ("OSError", "no route", 30)
+    discarded = ending(Discard("no such user"))
+    assert (discarded.errtype, discarded.message, discarded.final) == ("Discard", "no such user", True)
+    assert ending(asyncio.CancelledError()).errtype == "asyncio.exceptions.CancelledError"
+    for outside in (KeyboardInterrupt(), SystemExit(1), GreenletExit()):
+        with pytest.raises(type(outside)):
+            ending(outside)
+    assert runs == {}
+
+
+def test_jobs_that_cannot_be_run(app: App) -> None:
+    @app.task
+    def known(a: int) -> None: ...
+
+    unknown = execute(app, received("other"))
+    assert isinstance(unknown, Failed) and not unknown.final  # another worker may have it
+    assert unknown.errtype == "UnknownTask" and "no task 'other'; it has known" in unknown.message
+    wrong = execute(app, received("known", 1, 2))
+    assert isinstance(wrong, Failed) and wrong.errtype == "TypeError" and "known()" in wrong.message
+
+
+# --- what a task knows ---
+
+
+def test_the_context(app: App) -> None:
+    seen: dict[str, Any] = {}
+
+    @app.task
+    def look() -> None:
+        context = current()
+        seen.update(
+            id=context.id,
+            attempt=context.attempt,
+            token=context.fencing_token,
+            left=context.deadline - time.time(),
+            cancelled=context.cancelled,
+        )
+        runs["j1"].cancelled = True  # as a worker does that hears of it
+        seen["later"] = current().cancelled
+
+    execute(app, received("look", reserve_for=90))
+    assert 80 < seen.pop("left") <= 90
+    assert seen == {"id": "j1", "attempt": 1, "token": 7, "cancelled": False, "later": True}
+    execute(app, received("look", failure={"retry_count": 1, "errtype": "E", "next_at": "x"}))
+    assert seen["attempt"] == 3 and 1700 < seen["left"] <= 1800
+
+
+def test_progress_is_told_now_and_then(app: App) -> None:
+    sent: list[dict[str, Any]] = []
+
+    class Broker:
+        def call(self, verb: str, argument: bytes = b"") -> bytes | None:
+            sent.append(json.loads(argument.removeprefix(b"SET ")))
+            raise Unavailable("away")  # the work matters more
+
+    @app.task
+    def rows() -> None:
+        for row in range(101):
+            current().progress(row, f"row {row}")
+
+    with app.using(Broker()):
+        assert isinstance(execute(app, received("rows")), Done)
+    assert sent == [{"jid": "j1", "percent": number, "desc": f"row {number}"} for number in (0, 100)]
+
+
+def test_progress_does_not_hold_up_an_event_loop(app: App) -> None:
+    answered, told_ = threading.Event(), threading.Event()
+
+    class Broker:
+        def call(self, verb: str, argument: bytes = b"") -> bytes | None:
+            told_.set()
+            assert answered.wait(SECONDS)
+            return b"OK"
+
+    @app.task
+    async def work() -> None:
+        current().progress(50)
+        while not told_.is_set():
+            await asyncio.sleep(0.001)
+        answered.set()
+
+    with app.using(Broker()):
+        assert isinstance(asyncio.run(execute_async(app, received("work"))), Done)
+
+
+# --- event loops ---
+
+
+def test_async_tasks_in_threads_share_a_loop(app: App) -> None:
+    together = []
+
+    @app.task
+    async def meet() -> None:
+        together.append((asyncio.get_running_loop(), current().id))
+        while len(together) < 3:
+            await asyncio.sleep(0.001)
+
+    threads = [threading.Thread(target=execute, args=[app, received("meet", jid=f"j{number}")]) for number in range(3)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(SECONDS)
+    assert {id for _, id in together} == {"j0", "j1", "j2"}
+    assert len({loop for loop, _ in together}) == 1
+
+
+GREENLETS = """
+from gevent import monkey; monkey.patch_all()
+import asyncio, threading, gevent
+from fastcore.tasks import App, current, eventloop
+from fastcore.tasks.execution import execute
+from fastcore.tasks.received import Received
+
+app = App()
+ids = set()
+
+@app.task
+async def meet():
+    ids.add(current().id)
+    while len(ids) < 3:
+        await asyncio.sleep(0.001)
+
+others = gevent.spawn(lambda: [gevent.sleep(0.001) for _ in range(5)])
+runs = [gevent.spawn(execute, app, Received(str(n), "meet", [])) for n in range(3)]
+gevent.joinall([others, *runs], timeout=20, raise_error=True)
+assert all(type(run.value).__name__ == "Done" for run in runs), [run.value for run in runs]
+eventloop.stop()
+print(sorted(ids))
+"""
+
+
+def test_async_tasks_in_greenlets() -> None:
+    ran = subprocess.run(
+        [sys.executable, "-c", GREENLETS],
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert ran.stdout == "['0', '1', '2']\n", ran.stderr
+
+
+def test_in_an_event_loop(app: App) -> None:
+    @app.task
+    async def add(a: int, b: int) -> int:
+        await asyncio.sleep(0)
+        return a + b if current().id == f"j{a}" else -1
+
+    @app.task
+    def plain() -> int:
+        return 5
+
+    @app.task
+    async def given_up() -> None:
+        await asyncio.wait_for(asyncio.Event().wait(), 0.001)
+
+    @app.task
+    async def cancelled_inside() -> None:
+        inner = asyncio.ensure_future(asyncio.Event().wait())
+        inner.cancel()
+        await inner
+
+    @app.task
+    async def endless() -> None:
+        await asyncio.Event().wait()
+
+    async def program() -> None:
+        jobs = [received("add", n, 1, jid=f"j{n}", custom={"track": 1}) for n in range(50)]
+        outcomes = await asyncio.gather(*(execute_async(app, job) for job in jobs))
+        assert [told(outcome)["result"] for outcome in outcomes] == list(range(1, 51))
+        assert told(await execute_async(app, received("plain", custom={"track": 1})))["result"] == 5
+        assert (await execute_async(app, received("given_up"))).errtype == "TimeoutError"  # type: ignore[union-attr]
+        outcome = await execute_async(app, received("cancelled_inside"))
+        assert isinstance(outcome, Failed) and outcome.errtype.endswith("CancelledError")
+        running = asyncio.create_task(execute_async(app, received("endless")))
+        await asyncio.sleep(0)
+        running.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await running
+
+    asyncio.run(program())
+    assert runs == {}
+
+
+# --- traces ---
+
+
+def test_a_trace_goes_on(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    exporter = InMemorySpanExporter()
+    provider = TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "get_tracer", lambda name: provider.get_tracer(name))
+
+    @app.task(queue="q")
+    def second() -> None: ...
+
+    @app.task
+    def first() -> None:
+        second.enqueue()
+
+    with app.eager() as broker:
+        with provider.get_tracer("test").start_as_current_span("request") as request:
+            first.enqueue()
+        above = request.get_span_context()
+        parent = f"00-{above.trace_id:032x}-{above.span_id:016x}-{above.trace_flags:02x}"
+        assert broker.jobs[0].custom["traceparent"] == parent
+    spans = {span.name: span for span in exporter.get_finished_spans()}
+    assert set(spans) == {"request", "process first", "process second"}
+    assert {span.context.trace_id for span in spans.values()} == {above.trace_id}
+    assert spans["process first"].parent.span_id == above.span_id
+    assert spans["process second"].parent.span_id == spans["process first"].context.span_id
+    assert spans["process second"].attributes["messaging.destination.name"] == "q"
+
+
+WITHOUT = """
+import sys
+from fastcore.tasks import App
+app = App()
+
+@app.task
+def second(): pass
+
+@app.task
+def first(): second.enqueue()
+
+from fastcore.tasks.execution import execute
+from fastcore.tasks.received import Received
+with app.eager() as broker:
+    execute(app, Received("1", "first", [], custom={"traceparent": "00-%s-%s-01" % ("a" * 32, "b" * 16)}))
+assert "opentelemetry" not in sys.modules and "pydantic" not in sys.modules
+print(broker.jobs[0].custom["traceparent"])
+"""
+
+
+def test_a_trace_goes_through_programs_that_do_not_trace() -> None:
+    ran = subprocess.run(
+        [sys.executable, "-c", WITHOUT],
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert ran.stdout == f"00-{'a' * 32}-{'b' * 16}-01\n", ran.stderr

@@ -1,0 +1,25 @@
+"""The embedded store does what every store does."""
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from apps.tasks.embedded import EmbeddedStore
+from apps.tasks.store import JobStore, Rules
+from fastcore.disk import SimDisk
+from tests.support.contracts.tasks_bench import Open
+from tests.support.contracts.tasks_store import StoreContract
+
+
+class TestEmbeddedStore(StoreContract):
+    @pytest.fixture
+    def open_store(self) -> Iterator[Open]:
+        disk = SimDisk(1)
+        opened: list[EmbeddedStore] = []
+
+        def open_store(rules: Rules, clock: Callable[[], int]) -> JobStore:
+            opened.append(EmbeddedStore(disk, rules, clock(), dice=lambda: 0.0))
+            return opened[-1]
+
+        yield open_store
+        opened[-1].close()

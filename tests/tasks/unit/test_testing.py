@@ -1,0 +1,190 @@
+"""The broker that lives in tests: its time passes as the test says, and everything else is as elsewhere."""
+
+import asyncio
+import os
+import re
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from apps.tasks.testing import Broker
+from fastcore.tasks import App, JobFailed, NotUnique, Snooze, chain, current
+from tests.support.processes import ROOT
+
+PAGE = ROOT / "docs/tasks/testing.md"
+START = datetime(2027, 1, 1, tzinfo=UTC)
+
+
+@pytest.fixture
+def app() -> App:
+    return App("tcp://127.0.0.1:1")  # nobody is there
+
+
+@pytest.fixture
+def seen() -> list[float]:
+    """Seconds after START at which a task ran."""
+    return []
+
+
+@pytest.fixture
+def broker(app: App, seen: list[float]) -> Iterator[Broker]:
+    @app.task(track=86_400)
+    def look() -> int:
+        seen.append(app.clock() - START.timestamp())
+        return len(seen)
+
+    with Broker(app, START) as broker:
+        yield broker
+
+
+def test_the_page(tmp_path: Path) -> None:
+    """Its files are what they say, and its tests pass."""
+    files = re.findall(r"^In `(\S+)`:\n\n```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    for name, text in files:
+        (tmp_path / name).write_text(text)
+    ran = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir=."],
+        cwd=tmp_path,
+        env={**os.environ, "NO_COLOR": "1"},
+        capture_output=True,
+        text=True,
+    )
+    assert ran.returncode == 0 and "5 passed" in ran.stdout, ran.stdout + ran.stderr
+
+
+def test_time_stands_still_until_it_is_moved(app: App, broker: Broker, seen: list[float]) -> None:
+    look = app.tasks["look"]
+    look.enqueue()
+    look.enqueue_in(10)
+    look.enqueue_at(datetime(2027, 1, 1, 0, 1, tzinfo=UTC))
+    assert seen == [] and [job.jobtype for job in broker.jobs()] == ["look"] and len(broker.jobs("scheduled")) == 2
+    assert broker.run_until_idle() == 1 and broker.run_until_idle() == 0
+    broker.clock.forward(seconds=9.999)
+    assert seen == [0]
+    broker.clock.forward(seconds=0.001)
+    assert seen == [0, 10]
+    broker.clock.to(datetime(2027, 1, 2, tzinfo=UTC))
+    assert seen == [0, 10, 60] and broker.clock.now() == datetime(2027, 1, 2, tzinfo=UTC)
+    with pytest.raises(ValueError, match="forward"):
+        broker.clock.to(START)
+
+
+def test_who_waits_for_a_result_lets_time_pass(app: App, broker: Broker) -> None:
+    look = app.tasks["look"]
+    handle = look.enqueue_in(3600)
+    with pytest.raises(TimeoutError, match="still scheduled"):
+        handle.get(timeout=600)
+    assert broker.clock() == START.timestamp() + 600
+    assert handle.get() == 1 and broker.clock() == START.timestamp() + 3600
+    assert [one.get(0.1) for one in look.enqueue_many([(), ()])] == [2, 3]
+
+
+def test_a_job_that_nothing_makes_end_says_why(app: App, broker: Broker) -> None:
+    handle = app.tasks["look"].options(queue="elsewhere").enqueue()
+    with pytest.raises(RuntimeError, match="no living worker fetches from its queue"):
+        handle.get()
+    with Broker(app, queues=["elsewhere"]):
+        assert app.tasks["look"].options(queue="elsewhere").enqueue().get() == 1
+
+
+def test_a_task_that_takes_time(app: App, seen: list[float]) -> None:
+    """Others wait for it, and what is due by the clock comes all the same."""
+
+    @app.task(every=60, tz="UTC")
+    def tick() -> None:
+        seen.append(app.clock() - START.timestamp())
+
+    @app.task(track=True, retry=-1, timeout=90)
+    def long(seconds: float) -> None:
+        broker.clock.forward(seconds=seconds)
+
+    with Broker(app, START) as broker:
+        handle = long.enqueue(80)
+        broker.clock.forward(minutes=5)
+        assert seen == [80, 120, 180, 240, 300] and handle.state == "success"
+        seen.clear()
+        handle = long.enqueue(91)
+        broker.clock.forward(minutes=2)
+        assert seen == [391, 420] and handle.state == "dead"
+        with pytest.raises(JobFailed, match="ReservationExpired"):
+            handle.get()
+
+
+def test_uniqueness_expiry_and_limits(app: App, broker: Broker, seen: list[float]) -> None:
+    look = app.tasks["look"]
+    once = look.options(unique_for=60, unique_until="end")
+    once.enqueue()
+    with pytest.raises(NotUnique):
+        once.enqueue()
+    broker.clock.forward(seconds=61)
+    once.enqueue()
+    assert broker.run_until_idle() == 1
+
+    late = look.options(queue="slow", expires=30).enqueue()
+    broker.clock.forward(seconds=31)
+    assert broker.fetch(["slow"], 1, 0) == [] and late.state == "cancelled"
+
+    look.options(concurrency=2).enqueue_many([()] * 3)
+    taken = broker.fetch(["default"], 10)
+    assert len(taken) == 2 and len(broker.jobs("leased")) == 2
+
+
+def test_what_a_job_leads_to(app: App, broker: Broker, seen: list[float]) -> None:
+    @app.task(track=True)
+    def double(number: int) -> int:
+        return 2 * number
+
+    @app.task(track=True)
+    def patient() -> int:
+        if app.clock() < START.timestamp() + 100:
+            raise Snooze(30)
+        return current().attempt
+
+    assert chain(double.job(1), double.job(), double.job()).enqueue().get() == 8
+    assert patient.enqueue().get() == 1 and broker.clock() == START.timestamp() + 120
+
+
+def test_failures_are_told(app: App, broker: Broker, caplog: pytest.LogCaptureFixture) -> None:
+    @app.task
+    def broken() -> None:
+        raise KeyError("which")
+
+    broken.enqueue()
+    broker.run_until_idle()
+    assert "in broken" in caplog.text and "KeyError: 'which'" in caplog.text
+
+
+def test_event_loops_and_threads(app: App, broker: Broker) -> None:
+    @app.task(track=True)
+    async def inner() -> int:
+        return 1
+
+    @app.task(track=True)
+    async def outer() -> int:
+        handle = await inner.aenqueue()
+        return 1 + await handle.aget()
+
+    async def program() -> list[int]:
+        handles = [await outer.aenqueue() for _ in range(3)]
+        return [await handle.aget() for handle in handles]
+
+    assert asyncio.run(program()) == [2, 2, 2]
+    threads = [threading.Thread(target=lambda: app.tasks["look"].enqueue_many([()] * 100)) for _ in range(4)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert broker.run_until_idle() == 400
+
+
+def test_the_app_is_as_before(app: App) -> None:
+    before = app.broker, app.clock, app.timer
+    with pytest.raises(ZeroDivisionError), Broker(app):
+        assert app.broker is not before[0]
+        raise ZeroDivisionError
+    assert (app.broker, app.clock, app.timer) == before

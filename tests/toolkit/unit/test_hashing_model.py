@@ -1,0 +1,139 @@
+"""Against the papers in plain Python (tests/support/models/hashing.py), and the promises themselves over drawn sets of nodes."""
+
+import math
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from fastcore.hashing import (
+    BoundedLoad,
+    Jump,
+    Maglev,
+    Rendezvous,
+    Ring,
+    crc16_slot,
+    crc32c,
+    crc32c_mask,
+    crc32c_unmask,
+    jump_hash,
+    siphash13,
+)
+from tests.support.models import hashing as model
+
+KEYS = [b"key %d" % i for i in range(3000)]
+names = st.binary(max_size=12)
+weighted = st.dictionaries(names, st.integers(1, 5), min_size=1, max_size=8)
+KINDS = {
+    "ring": (lambda nodes: Ring(nodes, points=20), lambda nodes: model.Ring(nodes, points=20)),
+    "ketama": (lambda nodes: Ring(nodes, ketama=True), model.Ketama),
+    "rendezvous": (Rendezvous, model.Rendezvous),
+    "maglev": (lambda nodes: Maglev(nodes, slots=251), lambda nodes: model.Maglev(nodes, size=251)),
+    "jump": (Jump, model.Jump),
+}
+
+
+@given(st.binary(max_size=300), st.binary(min_size=16, max_size=16), st.integers(0, 300))
+def test_bytes(data, key, cut):
+    assert siphash13(data, key) == model.siphash13(data, key)
+    assert crc32c(data) == model.crc32c(data) == crc32c(data[cut:], crc32c(data[:cut]))
+    assert crc32c_unmask(crc32c_mask(crc32c(data))) == crc32c(data)
+
+
+@given(st.text(alphabet="{}ab", max_size=12))
+def test_slots(key):
+    assert crc16_slot(key) == crc16_slot(key.encode()) == model.slot(key.encode())
+
+
+@given(st.integers(0, 2**64 - 1), st.integers(1, 100_000))
+def test_jump(key, buckets):
+    assert jump_hash(key, buckets) == model.jump(key, buckets)
+
+
+@settings(max_examples=150)
+@given(st.sampled_from(sorted(KINDS)), weighted, st.lists(st.binary(max_size=40), min_size=1, max_size=20))
+def test_same_as_the_model(kind, nodes, keys):
+    if kind == "jump":
+        nodes = dict.fromkeys(nodes, 1)
+    ours, plain = (make(nodes) for make in KINDS[kind])
+    for key in keys:
+        expected = plain.nodes_for(key)
+        assert ours.lookup(key) == expected[0]
+        for n in (1, 2, len(nodes) + 1):
+            assert ours.lookup_n(key, n) == expected[:n]
+
+
+@settings(max_examples=60)
+@given(st.sampled_from(["ring", "rendezvous", "maglev", "jump"]), weighted, names, st.integers(1, 5))
+def test_a_newcomer_takes_only_its_own(kind, nodes, new, weight):
+    """Ring, rendezvous and jump move nothing between old nodes; Maglev little. Leaving is the same, backwards."""
+    nodes.pop(new, None)
+    if not nodes:
+        return
+    if kind == "jump":
+        nodes, weight = dict.fromkeys(nodes, 1), 1
+    make = (lambda given: Maglev(given)) if kind == "maglev" else KINDS[kind][0]
+    placement = make(nodes)
+    before = {key: placement.lookup(key) for key in KEYS}
+    placement.add(new, weight)
+    after = {key: placement.lookup(key) for key in KEYS}
+    moved = sum(before[key] != after[key] != new for key in KEYS)
+    assert moved <= (0.03 * len(KEYS) if kind == "maglev" else 0)
+    taken = sum(node == new for node in after.values())
+    due = len(KEYS) * placement.shares()[new]
+    assert abs(taken - due) <= 6 * math.sqrt(due) + 3
+    placement.remove(new)
+    assert {key: placement.lookup(key) for key in KEYS} == before
+
+
+@settings(max_examples=60)
+@given(st.sampled_from(["ring", "rendezvous"]), weighted, st.data())
+def test_the_second_takes_over_from_the_first(kind, nodes, data):
+    """So replicas are where readers look once a node is gone."""
+    placement = KINDS[kind][0](nodes)
+    gone = data.draw(st.sampled_from(sorted(nodes)))
+    orders = {key: placement.lookup_n(key, len(nodes)) for key in KEYS[:200]}
+    placement.remove(gone)
+    for key, order in orders.items():
+        assert placement.lookup_n(key, len(nodes)) == [node for node in order if node != gone]
+
+
+@settings(max_examples=60)
+@given(
+    st.sampled_from(["ring", "ketama", "rendezvous", "maglev"]),
+    weighted,
+    st.lists(st.integers(0, 3), min_size=1, max_size=120),
+    st.sampled_from([1.0, 1.1, 1.25, 2.0]),
+)
+def test_bounded_load_is_never_exceeded_and_is_the_models(kind, nodes, keys, factor):
+    placement, plain = (make(nodes) for make in KINDS[kind])
+    bounded, reference = BoundedLoad(placement, factor), model.Bounded(plain.nodes_for, nodes, factor)
+    if len(placement.lookup_n(b"", 99)) < len(nodes):
+        return  # ketama gives nodes of little weight no point at all, and nobody can be sent there
+    for count, key in enumerate(keys, 1):
+        node = bounded.acquire(KEYS[key])
+        assert node == reference.acquire(KEYS[key])
+        assert bounded.load(node) <= math.ceil(factor * count * nodes[node] / sum(nodes.values()))
+    assert bounded.loads() == reference.loads
+    assert bounded.total == len(keys)
+
+
+@settings(max_examples=30)
+@given(weighted, st.lists(st.tuples(st.sampled_from("+-arx"), names, st.integers(0, 3)), max_size=40))
+def test_bounded_load_through_changes(nodes, steps):
+    ring = Ring(nodes, points=20)
+    bounded, held = BoundedLoad(ring), {}
+    for what, name, number in steps:
+        if what == "+" and name not in ring:
+            ring.add(name)
+        elif what == "-" and name in ring:
+            ring.remove(name)
+        elif what == "a" and len(ring) > 0:
+            node = bounded.acquire(KEYS[number])
+            assert node in ring
+            held[node] = held.get(node, 0) + 1
+        elif what == "r" and any(held.values()):
+            node = sorted(node for node, count in held.items() if count)[0]
+            bounded.release(node)
+            held[node] -= 1
+        assert bounded.loads() == {node: held.get(node, 0) for node in ring}
+        assert bounded.total == sum(bounded.loads().values())

@@ -1,0 +1,396 @@
+"""Who waits and who does not: greenlets, threads, hubs, and processes that forked."""
+
+import gc
+import random
+import statistics
+import threading
+import time
+from pathlib import Path
+from typing import Any
+
+import gevent
+import pytest
+
+from fastcore.disk import SimDisk
+from fastcore.lsm import (
+    ConflictError,
+    ForkedError,
+    Store,
+)
+from tests.support.forks import child
+from tests.support.threads import in_thread
+from tests.support.toolkit.lsm_stores import SMALL, fill
+
+# --- greenlets and threads ---
+
+
+def test_nobody_else_waits_while_a_sync_stalls() -> None:
+    """The hub goes on, and so do reads and writes that need no disk: a thousand of them, while nobody is told that what
+    he wrote is durable."""
+    disk = SimDisk(1)
+    store = Store(disk, threaded=True, segment_bytes=1 << 20)
+    fill(store, 1000)
+    store.sync()
+    syncs = disk.stats().syncs
+    disk.faults(sync_stall=2)
+    writers = [gevent.spawn(store.put, b"%d" % i, b"", sync=True) for i in range(20)]
+    with gevent.Timeout(10):
+        while disk.stats().syncs == syncs:  # counted when it begins
+            gevent.sleep(0)
+    for _ in range(1000):
+        assert store.get(b"key000500")
+        store.put(b"unsynced", b"")
+        gevent.sleep(0)
+    assert not any(writer.ready() for writer in writers)
+    disk.faults()
+    gevent.joinall(writers, raise_error=True)
+    store.close()
+
+
+def test_the_hub_goes_on_while_writers_wait_for_room() -> None:
+    """Every sync stalls: the log's, of segments and of tables. Writers fill what there is; flush() and close() wait too."""
+    disk = SimDisk(1)
+    store = Store(disk, threaded=True, **SMALL)
+    fill(store, 100)
+    store.flush()
+    disk.faults(sync_stall=0.5)
+    turns: list[float] = []
+
+    def tick() -> None:
+        while True:
+            begin = time.monotonic()
+            gevent.sleep(0.001)
+            turns.append(time.monotonic() - begin)
+
+    def write() -> None:
+        end = time.monotonic() + 1
+        while time.monotonic() < end:
+            store.put(b"key000001", b"x" * 1000)
+
+    def flush() -> None:
+        store.put(b"key000001", b"")
+        store.flush()
+
+    def close() -> None:
+        store.put(b"key000001", b"")
+        store.close()
+
+    helper = gevent.spawn(tick)
+    for works in ([write] * 5, [flush], [close]):
+        turns.clear()
+        begin = time.monotonic()
+        gevent.joinall([gevent.spawn(work) for work in works], raise_error=True)
+        assert time.monotonic() - begin > 0.4
+        assert max(turns) < 0.25, "half a stall would show"
+        assert len(turns) > 100 and statistics.median(turns) < 0.005
+        if works[0] is write:
+            assert store.stats().busy > 0
+    helper.kill()
+
+
+def test_a_read_from_the_disk_waits_in_the_pool(tmp_path: Path) -> None:
+    with Store(tmp_path, **SMALL) as store:
+        expected = fill(store, 5000)
+        store.flush()
+        store.compact()
+        keys = list(expected)
+
+        def read(seed: int) -> None:
+            chance = random.Random(seed)
+            for _ in range(100):
+                key = chance.choice(keys)
+                assert store.get(key) == expected[key]
+            some = chance.sample(keys, 50)
+            assert store.multi_get(some) == [expected[key] for key in some]
+            assert list(store.scan(b"key001000", b"key001500", reverse=seed % 2 == 0)) == sorted(
+                list(expected.items())[1000:1500], reverse=seed % 2 == 0
+            )
+            entry = store.get_entry(keys[seed])
+            assert not store.compare_and_set(keys[seed], entry.version + 1, b"")
+
+        gevent.joinall([gevent.spawn(read, seed) for seed in range(10)], raise_error=True)
+        threads = [threading.Thread(target=in_thread, args=(lambda seed=seed: read(seed),)) for seed in range(3)]
+        for thread in threads:
+            thread.start()
+        gevent.joinall([gevent.spawn(read, seed) for seed in range(10)], raise_error=True)
+        for thread in threads:
+            thread.join(60)
+            assert not thread.is_alive()
+
+
+def test_what_is_in_memory_is_answered_at_once() -> None:
+    """And what is not lets the other greenlets run meanwhile."""
+    disk = SimDisk(1)  # nothing of it is in the kernel's memory
+    with Store(disk, threaded=True, **SMALL) as store:
+        fill(store, 100)
+        store.flush()
+    with Store(disk, threaded=True, **SMALL) as store:
+        entry = store.get_entry(b"key000099")
+        ran = []
+        gevent.spawn(ran.append, 1)
+        for _ in range(2):
+            store.put(b"a", b"1")
+            assert store.get(b"a") == b"1" and store.get(b"key000099") == entry.value
+            assert store.multi_get([b"a", b"absent"]) == [b"1", None]
+            assert store.compare_and_set(b"b", None, b"") and store.compare_and_set(
+                b"b", store.get_entry(b"b").version, None
+            )
+            assert next(store.scan(b"key000099"))[0] == b"key000099"
+        assert ran == [], "a greenlet ran, so this one has waited"
+
+        def conflict() -> None:
+            batch = store.write_batch()
+            batch.expect(b"key000020", 1)
+            with pytest.raises(ConflictError):
+                store.write(batch)
+
+        for call in (
+            lambda: store.get(b"key000000"),
+            lambda: store.multi_get([b"a", b"key000050"]),
+            lambda: list(store.scan(b"key000010", b"key000015")),
+            conflict,
+        ):
+            gevent.sleep(0)
+            ran.clear()
+            gevent.spawn(ran.append, 1)
+            call()
+            assert ran == [1], "no greenlet ran, so the hub was blocked"
+
+
+def test_what_is_held_takes_one_sync() -> None:
+    with Store(SimDisk(1), threaded=True) as store:
+        before = store.stats().log.syncs
+        for _ in range(20):
+            store.hold()
+            for _ in range(10):
+                store.put(b"a", b"")
+            store.release()
+            store.sync()
+        assert store.stats().log.syncs == before + 20
+
+
+def test_who_waits_is_not_held_up() -> None:
+    with Store(SimDisk(1), threaded=True) as store, gevent.Timeout(10):
+        store.hold()
+        store.put(b"a", b"", sync=True)
+        store.put(b"b", b"")
+        store.sync()
+        in_thread(lambda: store.put(b"c", b"", sync=True))
+        store.release()
+
+
+def test_one_that_is_killed_leaves_the_others() -> None:
+    with Store(SimDisk(1), threaded=True, **SMALL) as store:
+        expected = fill(store, 5000)
+        store.flush()
+        store.compact()
+        keys = list(expected)
+        iterator = iter(store)
+        for turn in range(200):
+            batch = store.write_batch()
+            batch.expect(keys[turn * 7], 1)
+            victims = [
+                gevent.spawn(store.get, keys[turn * 3]),
+                gevent.spawn(store.multi_get, keys[turn * 5 :: 100]),
+                gevent.spawn(next, iterator, None),
+                gevent.spawn(store.write, batch),
+            ]
+            other = gevent.spawn(store.get, keys[turn * 11])
+            gevent.sleep(0)
+            gevent.killall(victims)
+            assert other.get(timeout=10) == expected[keys[turn * 11]]
+            try:
+                iterator.seek(keys[turn])
+            except ValueError as error:
+                assert "used by another" in str(error)
+        with gevent.Timeout(10):
+            while True:
+                try:
+                    iterator.seek(keys[7])
+                    break
+                except ValueError:
+                    gevent.sleep(0.001)
+        assert next(iterator) == (keys[7], expected[keys[7]])
+
+
+def test_an_iterator_has_one_user() -> None:
+    with Store(SimDisk(1), threaded=True, **SMALL) as store:
+        fill(store, 3000)
+        store.flush()
+        store.compact()
+        iterator = store.iterator()
+        seen = 0
+        refused = 0
+
+        def walk() -> None:
+            nonlocal seen, refused
+            while True:
+                try:
+                    next(iterator)
+                    seen += 1
+                except StopIteration:
+                    return
+                except ValueError:
+                    refused += 1
+                    gevent.sleep(0)
+
+        gevent.joinall([gevent.spawn(walk) for _ in range(3)], raise_error=True)
+        assert seen == 3000 and refused > 0
+
+
+def test_waiting_for_room() -> None:
+    """More is written than memtables take, by greenlets and threads: they wait, and nothing is lost."""
+    store = Store(SimDisk(1, sync_stall=0.005), threaded=True, **SMALL)
+
+    def work(name: bytes) -> None:
+        for i in range(300):
+            store.put(name + b"%d" % i, b"x" * 1000)
+
+    thread = threading.Thread(target=in_thread, args=(lambda: work(b"thread"),))
+    thread.start()
+    gevent.joinall([gevent.spawn(work, b"greenlet%d " % i) for i in range(5)], raise_error=True)
+    thread.join(60)
+    assert not thread.is_alive()
+    assert len(list(store)) == 1800
+    store.close()
+
+
+@pytest.mark.parametrize("greenlets", [0, 100])
+def test_writers_spend_the_delays_they_are_given(greenlets: int) -> None:
+    """All together, not each its own: greenlets are slowed to the same rate as one thread."""
+    disk = SimDisk(1)
+    options = {**SMALL, "segment_bytes": 32 << 20, "memtable_bytes": 1 << 20, "memtables_max": 16}
+    store = Store(disk, threaded=True, **options)
+    disk.faults(sync_stall=1)  # so that memtables gather
+
+    def work(n: int) -> None:
+        for i in range(n):
+            store.put(b"%d" % i, b"x" * 1000)
+
+    begin = time.monotonic()
+    if greenlets:
+        gevent.joinall([gevent.spawn(work, 13000 // greenlets) for _ in range(greenlets)], raise_error=True)
+    else:
+        in_thread(lambda: work(13000))
+    seconds, stats = time.monotonic() - begin, store.stats()
+    disk.faults()
+    store.close()
+    assert stats.busy == 0 and stats.delayed_seconds > 0.05
+    assert seconds > stats.delayed_seconds - 0.003, "2 ms are lent, 0.2 ms gathered"
+
+
+def test_threads_and_hubs_write_durably(tmp_path: Path) -> None:
+    store = Store(tmp_path, **SMALL)
+
+    def work(name: bytes) -> None:
+        for i in range(20):
+            store.put(name + b"%d" % i, b"", sync=True)
+
+    def hub(name: bytes) -> None:
+        gevent.joinall([gevent.spawn(work, name + b"%d " % i) for i in range(5)], raise_error=True)
+        gevent.get_hub().destroy(destroy_loop=True)
+
+    threads = [threading.Thread(target=target, args=(b"%d " % i,)) for i, target in enumerate((hub, hub, work, work))]
+    for thread in threads:
+        thread.start()
+    hub_names = [gevent.spawn(work, b"main%d " % i) for i in range(5)]
+    gevent.joinall(hub_names, raise_error=True)
+    for thread in threads:
+        thread.join(60)
+        assert not thread.is_alive()
+    stats = store.stats()
+    assert stats.writes == 20 * 17 == len(list(store))
+    assert stats.log.syncs < stats.writes
+    store.close()
+
+
+def test_closing_while_others_wait() -> None:
+    disk = SimDisk(1)
+    store = Store(disk, threaded=True, **SMALL)
+    disk.faults(sync_stall=0.2)
+    waiting = [gevent.spawn(store.put, b"%d" % i, b"", sync=True) for i in range(5)]
+    gevent.sleep(0.02)
+    store.close()
+    gevent.joinall(waiting, timeout=10)
+    assert all(greenlet.ready() and not isinstance(greenlet.exception, TimeoutError) for greenlet in waiting)
+
+
+def test_long_calls_leave_the_hub_alone(tmp_path: Path) -> None:
+    """Opening, flushing, compacting, checkpoints and closing are another thread's work."""
+    disk = SimDisk(1)
+    ticks = 0
+
+    def tick() -> None:
+        nonlocal ticks
+        while True:
+            ticks += 1
+            gevent.sleep(0.001)
+
+    ticker = gevent.spawn(tick)
+    store = Store(disk, threaded=True, **SMALL)
+    fill(store, 500)
+    disk.faults(sync_stall=0.05)
+    for call in (
+        store.flush,
+        store.compact,
+        lambda: store.checkpoint("copy"),
+        lambda: store.keyspace("x"),
+        store.close,
+    ):
+        store.put(b"a", b"")
+        before = ticks
+        call()
+        assert ticks > before + 5, call
+    ticker.kill()
+
+
+def test_it_is_freed(tmp_path: Path) -> None:
+    """Whatever is let go of first, and in circles with itself."""
+    for turn in range(6):
+        store = Store(tmp_path / str(turn), **SMALL)
+        fill(store, 10)
+        things: list[Any] = [store, store.snapshot(), iter(store), store.keyspace("x"), store.write_batch()]
+        gevent.spawn(store.put, b"a", b"", sync=True).get()
+        circle: list[Any] = [things, store]
+        circle.append(circle)
+        random.Random(turn).shuffle(things)
+        del store, circle
+        while things:
+            things.pop()
+    gc.collect()
+    for turn in range(6):
+        Store(tmp_path / str(turn), **SMALL).close()
+
+
+# --- fork ---
+
+
+def test_a_forked_child_must_not_use_it(tmp_path: Path) -> None:
+    store = Store(tmp_path, **SMALL)
+    fill(store, 1000)
+    iterator, snapshot, batch = iter(store), store.snapshot(), store.write_batch()
+    for call in (
+        lambda: store.get(b"a"),
+        lambda: store.put(b"a", b""),
+        lambda: list(iterator),
+        lambda: snapshot.get(b"a"),
+        lambda: batch.put(b"a", b""),
+        store.sync,
+        store.flush,
+        store.stats,
+    ):
+        assert child(call, ForkedError) == 0
+
+    def close_and_go() -> None:
+        nonlocal store, iterator, snapshot, batch
+        snapshot.close()
+        iterator.close()
+        store.close()
+        del store, iterator, snapshot, batch
+        gc.collect()
+        raise ForkedError
+
+    assert child(close_and_go, ForkedError) == 0
+    store.put(b"y", b"", sync=True)
+    assert store.get(b"y") == b""
+    store.close()
