@@ -28,6 +28,7 @@ class Tracer:
     def __init__(self, settings: Tracing, proxy: Proxy, region: Region, metrics: Metrics, prefix: str):
         self._settings, self._region, self._metrics = settings, region, metrics
         self._process: Any = None
+        self._reader: Any = None
         self._greenlet: Any = None
         self._sent = metrics.counter(f"{prefix}_spans_sent", "Sampled requests the collector took")
         self._lost = metrics.counter(f"{prefix}_spans_lost", "Sampled requests the collector did not take")
@@ -52,7 +53,7 @@ class Tracer:
                     self._start()  # stopped before the first was: what is queued has nobody else
                 if self._process is not None and self._process.poll() is None:
                     self._process.stdin.close()
-                    self._hear()
+                    self._reader.get()
         except OSError as error:
             log.error("tracing: the exporter could not be told to send what is left (%s)", error)
 
@@ -71,7 +72,7 @@ class Tracer:
     def _run(self) -> object:
         """One exporter, from its start to its end."""
         self._start()
-        return self._hear()
+        return self._reader.get()
 
     def _start(self) -> None:
         """`_process` is one that knows its settings: `stop` may end this at any point, and start another then."""
@@ -93,11 +94,14 @@ class Tracer:
         process.stdin.write(json.dumps(given).encode() + b"\n")
         process.stdin.flush()
         self._process = process
+        # The reader has its own greenlet so that `stop` never interrupts it, which would lose a partly read line.
+        self._reader = gevent.spawn(self._read_reports, process)
 
-    def _hear(self) -> object:
-        """What the exporter says, until it ends."""
-        for line in self._process.stdout:
-            told = json.loads(line)
-            self._sent.inc(told["sent"])
-            self._lost.inc(told["lost"])
-        return self._process.wait()
+    def _read_reports(self, process: Any) -> object:
+        """Add the exporter's reports to the metrics until it exits, and return its exit status."""
+        for line in process.stdout:
+            if line.endswith(b"\n"):  # An exporter that is killed may leave an incomplete last line.
+                report = json.loads(line)
+                self._sent.inc(report["sent"])
+                self._lost.inc(report["lost"])
+        return process.wait()
