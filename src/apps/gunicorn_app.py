@@ -4,6 +4,7 @@ A service gives a function that reads its settings and one that makes its WSGI c
 it finds problems they are logged and the running settings stay, where gunicorn alone would end the master.
 """
 
+import gc
 import logging
 import sys
 from collections.abc import Callable, Iterable, Mapping
@@ -87,6 +88,9 @@ class ServiceApplication(BaseApplication):  # type: ignore[misc]
         return True
 
     def run(self) -> None:
+        # Everything imported so far lives as long as the process. Without this, each new worker's first garbage
+        # collection would traverse those objects and thereby copy the pages that it shares with the master.
+        gc.freeze()
         ServiceArbiter(self).run()
 
 
