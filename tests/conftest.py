@@ -1,20 +1,23 @@
 """Settings and safeguards for the whole suite. docs/testing.md describes the tiers and the directory layout."""
 
+import gc
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support import processes
-from tests.support.seeds import EXPLORE
 
 # Test classes inherit from the contracts, whose failed assertions should show their values too.
 pytest.register_assert_rewrite("tests.support.contracts")
 
 settings.register_profile(
-    "fastcore", derandomize=not EXPLORE, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "fastcore",
+    derandomize="FASTCORE_SEED" not in os.environ,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("fastcore")
 
@@ -30,6 +33,30 @@ def pytest_configure() -> None:
     for number in (signal.SIGQUIT, signal.SIGHUP):
         if signal.getsignal(number) == signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Exempt the collected tests from garbage collection, which would otherwise pause every test that triggers it."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Mark the tests that belong to `make test-full` by their directory, and put the short unit modules last.
+
+    In that order, parallel workers finish at about the same time.
+    """
+    for item in items:
+        if item.path.parent.name in ("chaos", "packaging"):
+            item.add_marker(pytest.mark.full)
+    items.sort(key=lambda item: item.path.parent.name == "unit")
 
 
 @pytest.fixture(scope="module", autouse=True)

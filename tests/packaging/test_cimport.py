@@ -9,7 +9,7 @@ import fastcore
 from tests.support.processes import ROOT
 
 PROJECT = Path(__file__).parent / "cimport_project"
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 #: Build what is in this folder in place, each .pyx a module of its own.
 SETUP = """

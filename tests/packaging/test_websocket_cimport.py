@@ -1,15 +1,10 @@
 """What docs/toolkit/websocket.md promises to Cython: cimport the parser, override its hooks, link nothing."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.support.processes import ROOT
-
-pytestmark = pytest.mark.slow
 
 COUNTER = """
 # cython: language_level=3
@@ -100,8 +95,7 @@ def test_a_subclass_in_cython(tmp_path: Path) -> None:
         f"extension = Extension('counter', ['counter.pyx'], include_dirs=[{str(ROOT / 'cext/include')!r}])\n"
         f"setup(script_args=['-q', 'build_ext', '--inplace'], ext_modules=cythonize([extension], include_path=[{str(ROOT / 'src')!r}]))\n"
     )
-    environ = {**os.environ, "PYTHONPATH": str(ROOT / "src")}
     for command in (["build.py"], ["-c", USE]):
-        done = subprocess.run([sys.executable, *command], cwd=tmp_path, env=environ, capture_output=True, text=True)
+        done = subprocess.run([sys.executable, *command], cwd=tmp_path, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
     assert done.stdout == "ok\n"

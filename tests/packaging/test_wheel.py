@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.processes import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # the first of them waits for a whole build
+pytestmark = pytest.mark.timeout(900)  # the first of them waits for a whole build
 
 
 def test_the_sdist_has_what_building_needs(built: Path) -> None:

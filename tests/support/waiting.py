@@ -15,9 +15,10 @@ def eventually(check: Callable[[], Any], what: str = "", seconds: float = SECOND
     Raises:
         AssertionError: `check` stayed false for `seconds`. The message names `what`.
     """
-    deadline = time.monotonic() + seconds
+    start = time.monotonic()
     pause = threading.Event()
     while not (value := check()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what or check}; last value {value!r}"
-        pause.wait(0.01)
+        waited = time.monotonic() - start
+        assert waited < seconds, f"timed out waiting for {what or check}; last value {value!r}"
+        pause.wait(min(0.01 + waited / 20, 0.1))  # Back off, because each check takes CPU time from the server.
     return value

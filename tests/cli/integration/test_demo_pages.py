@@ -16,6 +16,8 @@ from tests.support.demo.process import DemoProcess
 from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS, eventually
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module")
 def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DemoProcess]:

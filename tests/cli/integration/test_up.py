@@ -137,6 +137,7 @@ def test_a_message_through_the_gateway(up: Up) -> None:
     assert up.curl(f"curl --json '{{}}' {up.front}/api/info")[0] == 404, "strangers do not see the API"
 
 
+@pytest.mark.full
 def test_a_browser_with_the_demos(up: Up, tmp_path: Path) -> None:
     """Pages, WebSocket connections and texts come through the gateway."""
     browser = Browser(tmp_path)

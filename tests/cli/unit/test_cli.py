@@ -17,6 +17,7 @@ from apps.exits import CommandError
 from apps.gateway.config_model import Gateway
 from apps.units import Address
 from fastcore import __version__
+from tests.support.ports import free_ports
 
 GOOD = 'upstreams: {hello: {targets: ["127.0.0.1:9100"]}}\nroutes: [{path: /, upstream: hello}]\n'
 
@@ -164,14 +165,12 @@ def test_bench_wants_http(capsys: pytest.CaptureFixture[str]) -> None:
 
 class TestProbe:
     def test_free_addresses_stay_free(self) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        [port] = free_ports(1)
         for _ in range(2):
             listening.probe([Address("127.0.0.1", port)])
 
     def test_two_addresses_that_cannot_be_held_together(self) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        [port] = free_ports(1)
         with pytest.raises(CommandError, match="is taken"):
             listening.probe([Address("127.0.0.1", port), Address("0.0.0.0", port)])
 

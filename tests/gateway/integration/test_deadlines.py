@@ -273,7 +273,8 @@ def test_target_that_never_reads(client: Wire, gateway: Gateway, targets: dict[s
 
     def send() -> None:
         with contextlib.suppress(OSError):
-            client.send(b"x" * size)
+            for _ in range(size // 100_000):  # Allocating the whole body first can take longer than the body timeout.
+                client.send(b"x" * 100_000)
 
     sender = threading.Thread(target=send)
     sender.start()

@@ -7,7 +7,6 @@ import http.client
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -16,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 
 CONF = ROOT / "src/apps/gateway/gunicorn.conf.py"
@@ -29,8 +29,7 @@ class Running:
     """A master whose log is read as it comes, so that tests wait for lines and not for time."""
 
     def __init__(self, command: list[str], folder: Path):
-        with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
-            self.listen, self.control = one.getsockname()[1], other.getsockname()[1]
+        self.listen, self.control = free_ports(2)
         self.file = folder / "gateway.yaml"
         self.write("u")
         environ = {name: value for name, value in os.environ.items() if not name.startswith("FASTCORE_")}
@@ -116,8 +115,7 @@ def test_start_reload_and_stop(running: Running) -> None:
 
 
 def test_plain_gunicorn_needs_no_file(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    [port] = free_ports(1)
     command = [sys.executable, "-m", "gunicorn", "-k", "gevent", "-b", f"127.0.0.1:{port}", "apps.gateway:app"]
     master = Running(command, tmp_path)
     try:

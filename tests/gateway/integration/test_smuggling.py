@@ -78,7 +78,7 @@ def answers_in(received: bytes) -> list[Message]:
     return found
 
 
-#: To which a session answers, not a refusal: test_gateway_http2.py.
+#: To which a session answers, not a refusal: test_http2.py.
 ANOTHER_PROTOCOL = "HTTP/2 preface"
 
 

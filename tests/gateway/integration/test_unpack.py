@@ -1,8 +1,11 @@
 """Answers that come compressed, for clients that take that and for those that do not."""
 
+import functools
 import gzip
+import itertools
 import os
 import threading
+import zlib
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -218,6 +221,17 @@ def test_what_is_not_what_it_says(gateway: Gateway, origin: Origin, framing: str
     assert ask(gateway, "gzip")["content-encoding"] == "gzip"
 
 
+@functools.cache
+def compressed_zeros(size: int, coding: str) -> bytes:
+    """Compress `size` zero bytes, a multiple of a million, without holding them all in memory."""
+    blocks = itertools.repeat(bytes(1_000_000), size // 1_000_000)
+    if coding == "gzip":
+        deflate = zlib.compressobj(1, wbits=31)
+        return b"".join(map(deflate.compress, blocks)) + deflate.flush()
+    compressor = brotli.Compressor(quality=5)
+    return b"".join(map(compressor.process, blocks)) + compressor.finish()
+
+
 @pytest.mark.parametrize("path", ["/", "/cached/zeros"])
 @pytest.mark.parametrize("coding", ["gzip", "br"])
 def test_what_unfolds_waits_for_a_slow_client(
@@ -225,8 +239,7 @@ def test_what_unfolds_waits_for_a_slow_client(
 ) -> None:
     """A few kilobytes that are gigabytes: they are made as fast as the client reads, and others have their turn."""
     size = 300_000_000
-    packer = brotli.Compressor(quality=5)
-    body = gzip.compress(bytes(size), 1) if coding == "gzip" else packer.process(bytes(size)) + packer.finish()
+    body = compressed_zeros(size, coding)
     origin = make_upstream()
 
     def serve(wire: Wire) -> None:
@@ -267,7 +280,8 @@ def test_what_unfolds_waits_for_a_slow_client(
         beside.start()
         got = 0
         while piece := int(wire.read_until(b"\r\n"), 16):
-            got += wire.read(piece).count(0)
+            assert wire.read(piece) == bytes(piece)
+            got += piece
             wire.read(2)
             wire.forget()
         stop.set()

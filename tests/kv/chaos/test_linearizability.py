@@ -4,6 +4,7 @@ In the suite each fault comes once; with FASTCORE_SOAK_RUNS=100 three rounds of 
 (docs/kv/chaos.md).
 """
 
+import os
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -13,10 +14,11 @@ import pytest
 
 from tests.support.endurance import repeatable, seeds
 from tests.support.kv.chaos import FAULTS, Verdict, run
+from tests.support.namespaces import require_namespaces
 
 SECONDS = 200.0
-AT_ONCE = 4
-"""Runs that go on at the same time: they wait for most of it."""
+AT_ONCE = max(len(os.sched_getaffinity(0)) // 2, 1)
+"""Concurrent runs. Each needs about two CPUs; with less, the load itself triggers elections."""
 FEW = 4
 
 Run = tuple[Path, "Future[Verdict]"]
@@ -35,6 +37,7 @@ def rounds_of(seed: int) -> list[str]:
 @pytest.fixture(scope="module")
 def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Run]]:
     """Those of the tests that were chosen, by the names of these."""
+    require_namespaces()
     with ThreadPoolExecutor(AT_ONCE) as pool:
         started: dict[str, Run] = {}
         for item in request.session.items:

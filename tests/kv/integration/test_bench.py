@@ -1,7 +1,6 @@
 """`fastcore kv bench` says what happened: on one node, on a cluster whose leader goes, and on what is no store."""
 
 import json
-import socket
 import threading
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from apps.exits import FAILED, OK, UNAVAILABLE, USAGE
 from fastcore import respload
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
+from tests.support.ports import free_ports
 from tests.support.waiting import SECONDS, eventually
 
 
@@ -81,8 +81,7 @@ def test_a_cluster_whose_leader_stops(tmp_path: Path) -> None:
 
 
 def test_what_is_no_store(capsys: pytest.CaptureFixture[str]) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = str(free.getsockname()[1])
+    port = str(free_ports(1)[0])
     assert main(["kv", "bench", "--port", port]) == UNAVAILABLE
     assert f"cannot reach 127.0.0.1:{port}" in capsys.readouterr().err
     assert main(["kv", "bench", "--port", port, "--pipeline", "0"]) == USAGE

@@ -19,6 +19,7 @@ def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
     process.stop()
 
 
+@pytest.mark.full
 def test_celery(kv: KvProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Tasks, groups, a chord (which is Lua scripts), one for later, and a question to all workers."""
     monkeypatch.setenv("KV_URL", f"redis://127.0.0.1:{kv.port}/0")

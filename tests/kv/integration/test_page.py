@@ -59,6 +59,7 @@ def test_a_node_is_drained_and_comes_back(browser: Browser, cluster: KvCluster) 
     browser.wait_for("slots 0 to 4095")
 
 
+@pytest.mark.full
 def test_copies(browser: Browser, cluster: KvCluster) -> None:
     go(browser, "overview")
     browser.click("2 copies of each key…")
@@ -85,6 +86,7 @@ def test_what_clients_say_is_text(browser: Browser, cluster: KvCluster) -> None:
         browser.wait_for("Nobody is connected.")
 
 
+@pytest.mark.full
 def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser) -> None:
     browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
     wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
@@ -97,6 +99,7 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser) -> None:
         browser.ask("Emulation.clearDeviceMetricsOverride")
 
 
+@pytest.mark.full
 def test_a_node_is_given_up(browser: Browser, cluster: KvCluster) -> None:
     go(browser, "overview")
     cluster.nodes[3].kill()
@@ -106,6 +109,7 @@ def test_a_node_is_given_up(browser: Browser, cluster: KvCluster) -> None:
     browser.wait_for("Node 3 has been given up.")
 
 
+@pytest.mark.full
 def test_a_node_that_stands_alone(tmp_path: Path) -> None:
     alone = KvProcess(tmp_path, f"password: secret\n{SMALL}")
     browser = Browser(tmp_path / "browser")

@@ -5,11 +5,14 @@ import sys
 from datetime import timedelta
 from pathlib import Path
 
+import pytest
 import rq
 
 from tests.support.kv.process import KvProcess
 from tests.support.kv.rq_jobs import add, fail_once
 from tests.support.waiting import SECONDS, eventually
+
+pytestmark = pytest.mark.full
 
 
 def test_rq(tmp_path: Path) -> None:

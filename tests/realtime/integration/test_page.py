@@ -64,6 +64,7 @@ def test_a_message_is_published_and_seen(browser: Browser, backend: RealtimeProc
         eventually(lambda: browser.run(drawn) == 6 and browser.sees("1 connected"), "charts")
 
 
+@pytest.mark.full
 def test_clients_are_found_and_sent_away(browser: Browser, backend: RealtimeProcess) -> None:
     with backend.connect(token=token("bob")) as bob, backend.connect(token=token("carol")):
         go(browser, "connections")
@@ -96,6 +97,7 @@ def test_what_clients_say_is_text(browser: Browser, backend: RealtimeProcess) ->
             assert browser.run("document.querySelectorAll('main img, [onerror]').length") == 0, page
 
 
+@pytest.mark.full
 def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, backend: RealtimeProcess) -> None:
     browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
     try:

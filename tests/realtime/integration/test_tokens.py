@@ -2,7 +2,7 @@
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -65,12 +65,16 @@ def answer(backend: RealtimeProcess, given: str) -> Any:
             return closed.rcvd and closed.rcvd.code
 
 
-NOW = int(time.time())
+def from_now(seconds: int) -> Callable[[], int]:
+    """Return a claim value that is computed when the test runs, which may be long after this module is imported."""
+    return lambda: int(time.time()) + seconds
+
+
 BAD: dict[str, tuple[dict[str, Any], int]] = {
-    "expired": ({"exp": NOW - 10}, 109),
+    "expired": ({"exp": from_now(-10)}, 109),
     "expired long ago": ({"exp": 0}, 109),
-    "of later": ({"nbf": NOW + 86_400}, 3500),
-    "from the future": ({"iat": NOW + 86_400}, 3500),
+    "of later": ({"nbf": from_now(60)}, 3500),
+    "from the future": ({"iat": from_now(60)}, 3500),
     "another issuer's": ({"iss": "https://elsewhere"}, 3500),
     "for others": ({"aud": ["others"]}, 3500),
     "whose user is a number": ({"sub": 42}, 3500),
@@ -85,7 +89,8 @@ BAD: dict[str, tuple[dict[str, Any], int]] = {
 
 @pytest.mark.parametrize("name", BAD)
 def test_bad_tokens(backend: RealtimeProcess, name: str) -> None:
-    changes, code = BAD[name]
+    given, code = BAD[name]
+    changes = {claim: value() if callable(value) else value for claim, value in given.items()}
     good = jwt.encode(claims(), SECRET, "HS256")
     changed = token("HS256", **{**claims(), **changes}).decode()
     assert answer(backend, changed) == code

@@ -1,4 +1,4 @@
-"""Functions that test_gateway_hooks.py puts on the way of requests and answers."""
+"""Functions that test_hooks.py puts on the way of requests and answers."""
 
 from typing import Any
 

@@ -1,12 +1,11 @@
 """A cluster of the key-value store whose nodes, disks and network fail, as a seed has it, and what its clients say of it.
 
-`kv_chaos.py FOLDER SEED ROUND...` is a program, for it needs a network and mounts of its own: `run` starts it. A round is
+`python -m tests.support.kv.chaos FOLDER SEED ROUND...` is a program, for it needs a network and mounts of its own: `run` starts it. A round is
 a fault, or several at the same time, joined by `+`. Its last line is the verdict; the folder keeps history and logs.
 """
 
 import contextlib
 import itertools
-import os
 import subprocess
 import sys
 import time
@@ -22,6 +21,7 @@ from tests.support.kv import chaos_leaderless as available
 from tests.support.kv.chaos_clients import KEYS, Caller, Client, judge, read
 from tests.support.kv.hosts import Fault, Host, cut, join, make_hosts, together
 from tests.support.models.linearizable import Operation, first_wrong, wrong_keys
+from tests.support.namespaces import UNSHARE
 from tests.support.waiting import SECONDS, eventually
 
 WRITERS, READERS = 8, 4
@@ -286,9 +286,7 @@ def _explain(found: list[Operation]) -> str:
 def run(folder: Path, seed: int, rounds: Sequence[str], seconds: float) -> Verdict:
     """In a process with a network and mounts of its own, whose end is that of its nodes. Raises AssertionError with what it
     has printed."""
-    own = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    if os.geteuid() != 0:
-        own += ["--user", "--map-current-user", "--keep-caps"]
+    own = [*UNSHARE, "--pid", "--fork", "--kill-child", "--mount-proc"]
     done = subprocess.run(
         [*own, sys.executable, "-m", __name__, str(folder), str(seed), *rounds],
         stdout=subprocess.PIPE,

@@ -16,6 +16,7 @@ from apps.kv.cluster.state import Node
 from apps.kv.cluster.strain import Figures
 from apps.kv.cluster.transport import bound
 from tests.support.models.kv_world import Host, World
+from tests.support.ports import free_ports
 
 SECRET = b"sixteen bytes or more"
 
@@ -60,10 +61,7 @@ class Live:
                 self._went_on.wait()
 
     def found(self, count: int, groups: int = 2, replicas: int = 2) -> list[Running]:
-        ports = []
-        for _ in range(count):
-            with bound("127.0.0.1", 0) as sock:
-                ports.append(sock.getsockname()[1])
+        ports = free_ports(count)
         founding = Founding([Node(i, "localhost", port) for i, port in enumerate(ports, 1)], groups, replicas)
         return [self.start(f"node{i}", i, port, founding) for i, port in enumerate(ports, 1)]
 

@@ -18,6 +18,7 @@ from random import Random
 import msgspec
 
 from tests.support.models.tasks_history import Verdict, check, read
+from tests.support.namespaces import UNSHARE
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.chaos_client import ANSWER_SECONDS, About
@@ -226,10 +227,7 @@ def _wids(broker: BrokerProcess) -> list[str]:
 
 def run(folder: Path, seed: int, store: str, faults: Sequence[str], seconds: float) -> Verdict:
     """In a process with a network and mounts of its own. Raises AssertionError with what it has printed."""
-    own = ["unshare", "--net", "--mount"]
-    if os.geteuid() != 0:
-        own += ["--user", "--map-current-user", "--keep-caps"]
-    command = [*own, sys.executable, "-m", __name__, str(folder), str(seed), store, *faults]
+    command = [*UNSHARE, sys.executable, "-m", __name__, str(folder), str(seed), store, *faults]
     done = subprocess.run(
         command,
         stdout=subprocess.PIPE,

@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.endurance import repeatable, seeds
 from tests.support.models.tasks_history import Verdict
+from tests.support.namespaces import require_namespaces
 from tests.support.tasks.chaos import FAULTS, run
 
 SECONDS = 400.0
@@ -29,6 +30,7 @@ def faults_of(seed: int, store: str) -> list[str]:
 @pytest.fixture(scope="module")
 def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Run]]:
     """Those of the tests that were chosen, by the names of these."""
+    require_namespaces()
     with ThreadPoolExecutor(AT_ONCE) as pool:
         started: dict[str, Run] = {}
         for item in request.session.items:

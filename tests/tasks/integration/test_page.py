@@ -82,6 +82,7 @@ def test_queues_are_shown_and_paused(browser: Browser, broker: BrokerProcess) ->
     assert broker.get("/queues/mail")["limit"]["concurrency"] == 3
 
 
+@pytest.mark.full
 def test_dead_jobs_are_looked_at_replayed_and_discarded(browser: Browser, broker: BrokerProcess) -> None:
     bury(broker, "a", "b", "c", args=["teal", 123456789012345678901])
     go(browser, "jobs/dead")
@@ -106,6 +107,7 @@ def test_dead_jobs_are_looked_at_replayed_and_discarded(browser: Browser, broker
     assert broker.counts() == {"ready": 1}
 
 
+@pytest.mark.full
 def test_a_job_is_pushed_and_found_by_keyboard(browser: Browser, broker: BrokerProcess) -> None:
     go(browser, "jobs/ready")
     browser.click("Push a job…")
@@ -129,6 +131,7 @@ def test_a_job_is_pushed_and_found_by_keyboard(browser: Browser, broker: BrokerP
     browser.wait_for("no living worker fetches from its queue")
 
 
+@pytest.mark.full
 def test_schedules(browser: Browser, broker: BrokerProcess) -> None:
     go(browser, "schedules")
     browser.click("New schedule…")
@@ -173,6 +176,7 @@ def test_what_jobs_contain_is_text(browser: Browser, broker: BrokerProcess) -> N
     broker.ask("DELETE", f"/schedules/{quoted}")
 
 
+@pytest.mark.full
 def test_what_somebody_does_is_not_disturbed(browser: Browser, broker: BrokerProcess) -> None:
     """By the page that brings itself up to date."""
     with broker.connect() as peer:
@@ -184,6 +188,7 @@ def test_what_somebody_does_is_not_disturbed(browser: Browser, broker: BrokerPro
         assert browser.run("document.activeElement.closest('tr').dataset.key") == "a"
 
 
+@pytest.mark.full
 def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, broker: BrokerProcess) -> None:
     bury(broker, "d" * 200, args=["x" * 300])
     browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
@@ -200,6 +205,7 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, broker: B
         browser.ask("Emulation.clearDeviceMetricsOverride")
 
 
+@pytest.mark.full
 def test_it_asks_for_the_token(one_browser: Browser, tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path / "jobs", "control_token: tops3cret\n")
     try:

@@ -105,9 +105,18 @@ def test_results_and_failures(app: App, worker: Client) -> None:
     assert handle.state == caught.value.state == "dead" and "in broken" in str(caught.value.backtrace)
 
 
-def test_a_result_is_heard_of_at_once(app: App, worker: Client) -> None:
-    """By the broker's word, not by asking again: many wait, and enqueue goes on."""
+def test_waiting_for_results_does_not_delay_enqueue(app: App, worker: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replies on a connection are ordered, so a blocking TRACK WAIT must not use the connection that enqueues."""
     gate = threading.Event()
+    waiting: dict[bytes, Client] = {}
+    call = Client.call
+
+    def record_waits(client: Client, verb: str, argument: bytes = b"") -> bytes | None:
+        if verb == "TRACK" and argument.startswith(b"WAIT"):
+            waiting[argument] = client
+        return call(client, verb, argument)
+
+    monkeypatch.setattr(Client, "call", record_waits)
 
     @app.task(track=True)
     def wait(n: int) -> int:
@@ -119,9 +128,9 @@ def test_a_result_is_heard_of_at_once(app: App, worker: Client) -> None:
     threads = [threading.Thread(target=lambda handle=handle: got.append(handle.get(SECONDS))) for handle in handles]
     for thread in threads:
         thread.start()
-    begin = time.monotonic()
+    eventually(lambda: len(waiting) == len(handles), "a TRACK WAIT for every job")
     app.task(name="other", queue="other")(print).enqueue()
-    assert time.monotonic() - begin < 1.5, "an enqueue waited for the results of others"
+    assert app.broker not in list(waiting.values())
     gate.set()
     for thread in threads:
         thread.join(SECONDS)

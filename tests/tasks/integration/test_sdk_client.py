@@ -22,6 +22,7 @@ from fastcore.tasks import Refused, Unavailable, WrongPassword
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import NotUnique
 from tests.support.forks import forked
+from tests.support.ports import free_ports
 
 SECONDS = 20.0
 HI = b'+HI {"v":2,"fastcore":1}\r\n'
@@ -307,9 +308,7 @@ def test_a_broker_that_comes_later_is_found(monkeypatch: pytest.MonkeyPatch) -> 
         sleep(seconds)
 
     monkeypatch.setattr(time, "sleep", pause)
-    held = socket.create_server(("127.0.0.1", 0))
-    port = held.getsockname()[1]
-    held.close()
+    [port] = free_ports(1)
     with Client(f"tcp://127.0.0.1:{port}") as client:
         answers: list[bytes | None] = []
         caller = threading.Thread(target=lambda: answers.append(client.call("PUSH")))
@@ -329,9 +328,7 @@ def test_a_broker_that_comes_later_is_found(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_no_broker() -> None:
-    held = socket.create_server(("127.0.0.1", 0))
-    port = held.getsockname()[1]
-    held.close()
+    [port] = free_ports(1)
     client = Client(f"tcp://:secret@127.0.0.1:{port}", timeout=0.2)
     with pytest.raises(Unavailable, match=rf"tcp://127.0.0.1:{port}: Connection refused") as caught:
         client.call("PUSH")

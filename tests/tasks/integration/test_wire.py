@@ -20,6 +20,9 @@ from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS, eventually
 
+LONGER_THAN_THE_TEST_WAITS = SECONDS + 10
+"""A fetch with this `wait` is answered before the socket times out only if the broker wakes it up for the job."""
+
 
 @pytest.fixture(scope="module", params=["embedded", "postgres"])
 def shared(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
@@ -82,9 +85,8 @@ def test_a_fetch_waits_for_a_job_and_no_longer_than_two_seconds(broker: BrokerPr
         producer.push("held", queue="paused")
         assert producer.ask("QUEUE", "PAUSE paused") == "OK"
         producer.push("c", queue="q", at=text_of(int(time.time() * 1000) + 300))
-        before = time.monotonic()
-        assert second.fetch("paused", "q") is not None
-        assert time.monotonic() - before < 1.5
+        [job] = json.loads(second.ask("FETCHB", {"queues": ["paused", "q"], "wait": LONGER_THAN_THE_TEST_WAITS}))
+        assert job["jid"] == "c"
 
 
 def test_pipelined_requests_are_answered_in_order(broker: BrokerProcess) -> None:
@@ -234,11 +236,10 @@ def test_a_worker_that_is_killed_gives_back_at_once(broker: BrokerProcess) -> No
         dying = broker.connect("dying")
         producer.push("a")
         assert dying.fetch() is not None
-        alive.send("FETCH", "default")
-        before = time.monotonic()
+        alive.send("FETCHB", {"wait": LONGER_THAN_THE_TEST_WAITS})
         dying.close()
-        got = json.loads(alive.answer())
-        assert got["custom"]["fencing_token"] > 0 and time.monotonic() - before < 1.5
+        [got] = json.loads(alive.answer())
+        assert got["custom"]["fencing_token"] > 0
         with broker.connect("dying") as late, pytest.raises(OSError, match="STALE"):
             late.ask("ACK", {"jid": "a"})
 

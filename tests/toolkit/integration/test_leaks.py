@@ -11,6 +11,8 @@ from tests.support.leaks import __main__ as leaks
 from tests.support.leaks.table import Operation
 from tests.support.processes import ROOT
 
+pytestmark = pytest.mark.full
+
 MODULES = sorted(
     path.stem for path in (ROOT / "tests/support/leaks").glob("*.py") if path.stem not in ("__main__", "table")
 )

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from apps.cli import main
 from fastcore.loadgen import Generator, Unreachable, run
+from tests.support.ports import free_ports
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
 OK_CLOSE = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 5\r\n\r\nhello"
@@ -506,13 +507,8 @@ def test_urls_it_cannot_load(url: str) -> None:
         run(url, duration=1)
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
-
-
 def test_nobody_there() -> None:
-    port = free_port()
+    port = free_ports(1)[0]
     with pytest.raises(Unreachable, match=f"cannot reach 127.0.0.1:{port}: Connection refused"):
         run(f"http://127.0.0.1:{port}/", duration=1)
 
@@ -540,7 +536,7 @@ class TestCommand:
         assert "502: 5" in capsys.readouterr().out
 
     def test_unreachable_is_69(self, capsys: pytest.CaptureFixture[str]) -> None:
-        assert main(["bench", f"http://127.0.0.1:{free_port()}/"]) == 69
+        assert main(["bench", f"http://127.0.0.1:{free_ports(1)[0]}/"]) == 69
         assert "Connection refused" in capsys.readouterr().err
 
     def test_ctrl_c_prints_what_was_measured(self) -> None:

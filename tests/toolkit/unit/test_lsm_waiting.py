@@ -17,6 +17,7 @@ from fastcore.lsm import (
     ForkedError,
     Store,
 )
+from tests.support.clock import unloaded_time
 from tests.support.forks import child
 from tests.support.threads import in_thread
 from tests.support.toolkit.lsm_stores import SMALL, fill
@@ -58,9 +59,9 @@ def test_the_hub_goes_on_while_writers_wait_for_room() -> None:
 
     def tick() -> None:
         while True:
-            begin = time.monotonic()
+            begin = unloaded_time()
             gevent.sleep(0.001)
-            turns.append(time.monotonic() - begin)
+            turns.append(unloaded_time() - begin)
 
     def write() -> None:
         end = time.monotonic() + 1

@@ -22,6 +22,7 @@ from fastcore.metrics import (
     section_size,
 )
 from fastcore.shm import Region
+from tests.support.clock import unloaded_time
 
 
 def samples(text: bytes, parse: Callable = parse_openmetrics) -> dict[tuple, float]:
@@ -352,9 +353,9 @@ def test_counting_processes_killed_at_random() -> None:
             if pid == 0:
                 work(deaths + len(workers))
             workers.append(pid)
-        started = time.monotonic()
+        started = unloaded_time()
         metrics.counter("made", name=str(rng.randrange(names)))
-        slowest = max(slowest, time.monotonic() - started)
+        slowest = max(slowest, unloaded_time() - started)
         now = samples(metrics.openmetrics())
         assert all(now[key] >= value for key, value in before.items() if key[0].endswith("_total"))
         before = now

@@ -1,4 +1,4 @@
-"""Reader as hiredis' users know it, RequestReader, pack and encode: what properties do not show (tests/property)."""
+"""Reader as hiredis' users know it, RequestReader, pack and encode: what properties do not show (test_resp_model.py)."""
 
 import gc
 import math

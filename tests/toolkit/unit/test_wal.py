@@ -288,15 +288,14 @@ def test_ctrl_c_ends_a_wait() -> None:
     if pid == 0:
         try:
             gevent.hub.set_hub(None)
-            log = Log(SimDisk(sync_stall=5), threaded=True)
+            log = Log(SimDisk(sync_stall=30), threaded=True)
             position = log.append(b"x")
             signal.signal(signal.SIGALRM, signal.default_int_handler)
             signal.setitimer(signal.ITIMER_REAL, 0.1)
-            begin = time.monotonic()
             try:
                 log.wait(position)
             except KeyboardInterrupt:
-                os._exit(0 if time.monotonic() - begin < 2 else 3)
+                os._exit(0 if log.report().syncs == 0 else 3)  # The wait must end before the sync does.
             os._exit(1)
         finally:
             os._exit(2)
