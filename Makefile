@@ -4,6 +4,8 @@ PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
 JOBS := $(shell nproc)
+# The tests spend much of their time waiting for servers and timers, so two workers per CPU keep the machine busy.
+TEST_WORKERS ?= $(shell echo $$(($(JOBS) < 8 ? 2 * $(JOBS) : 16)))
 FUZZ_SECONDS ?= 60
 # Names of modules, comma-separated, for who works on a few: make build MODULES=cache,limiter
 MODULES ?=
@@ -17,20 +19,39 @@ STUBBED := $(shell find src/fastcore src/apps -name '*.pyi' | sed 's|^src/||; s|
 ASAN := LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libstdc++.so)" PYTHONMALLOC=malloc \
 	ASAN_OPTIONS=detect_leaks=0 PYTHONPATH=build/asan/lib
 
-.PHONY: help build run test lint check-c asan tsan refs fuzz bench annotate cover clean
+# The tests start hundreds of Python processes. Without bytecode files, each of them would compile our modules again.
+unexport PYTHONDONTWRITEBYTECODE
+
+PYTEST_PARALLEL = $(PY) -m pytest --dist loadfile --no-loadscope-reorder -n $(TEST_WORKERS)
+CEXT = $(MAKE) --no-print-directory -C cext -j$(JOBS) --keep-going --output-sync
+
+# The steps of a tier each use all CPUs, so they must not overlap.
+.NOTPARALLEL:
+.PHONY: help build run test-fast test test-full lint check-c asan tsan refs fuzz bench annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list what make can do
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | awk -F'\t' '{ printf "  make %-9s %s\n", $$1, $$2 }'
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | awk -F'\t' '{ printf "  make %-10s %s\n", $$1, $$2 }'
 
 build: $(VENV)/bin/fastcore build/extensions.stamp ## make .venv, compile the extensions in place, leave .venv/bin/fastcore
 
 run: build ## build, then start everything on this machine and say what to try; Ctrl-C stops it
 	@exec $(VENV)/bin/fastcore up
 
-test: build lint check-c ## every check there is: lint, types, stubs, C tests, Python tests
+test-fast: lint ## lint, C unit tests, Python unit and property tests (under 3 minutes on two cores)
+	$(CEXT) check-unit VARIANT=release
+	$(PYTEST_PARALLEL) tests/*/unit
+
+test: lint ## test-fast plus integration tests, and all C tests and the fuzz corpus under sanitizers (15 minutes)
 	@tools/system-packages test
-	$(PY) -m pytest
+	$(CEXT) check-unit VARIANT=release
+	FASTCORE_CRASH_RUNS=250 $(CEXT) check VARIANT=asan
+	$(PYTEST_PARALLEL) -m 'not full'
+
+# Chaos tests depend on real timers, such as election timeouts, so nothing else runs beside them.
+test-full: test check-c ## test plus check-c, chaos, leaks, all browser tests, Celery, RQ and packaging (45 minutes)
+	$(PYTEST_PARALLEL) -m full --ignore-glob '*/chaos/*' --ignore tests/packaging
+	$(PY) -m pytest tests/packaging tests/*/chaos
 
 lint: build ## ruff (lint and format), mypy --strict on src/, stubtest for every .pyi
 	$(VENV)/bin/ruff check .
@@ -38,20 +59,20 @@ lint: build ## ruff (lint and format), mypy --strict on src/, stubtest for every
 	$(VENV)/bin/mypy
 	$(if $(STUBBED),MYPYPATH=src $(PY) -m mypy.stubtest --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
 
-check-c: ## compile cext alone with -Wall -Wextra -Werror (gcc, and clang when it is there) and run cext/test
+check-c: ## run all C tests with gcc and clang (-Werror), and verify that the simulations detect unsafe changes
 	@tools/system-packages build check
-	$(MAKE) -C cext -j$(JOBS) check VARIANT=gcc
-	$(MAKE) -C cext -j$(JOBS) check VARIANT=clang
-	$(MAKE) -C cext -j$(JOBS) check VARIANT=unsafe
+	$(CEXT) check VARIANT=gcc
+	$(CEXT) check VARIANT=clang
+	$(CEXT) check VARIANT=unsafe
 
 asan: build ## C tests and Python unit tests under the address and undefined-behaviour sanitizers
-	$(MAKE) -C cext -j$(JOBS) check VARIANT=asan
+	$(CEXT) check VARIANT=asan
 	FASTCORE_SANITIZE=address,undefined $(PY) setup.py -q build -b build/asan --build-lib build/asan/lib
-	$(ASAN) $(PY) -m pytest tests/unit
+	$(ASAN) $(PY) -m pytest tests/*/unit
 
 tsan: ## threaded C tests under the thread sanitizer
 	@tools/system-packages build
-	$(MAKE) -C cext -j$(JOBS) check VARIANT=tsan
+	$(CEXT) check VARIANT=tsan
 
 refs: build ## operations done many times leave nothing: references counted by python3-dbg (LEAKS="http shm" for some)
 	@tools/system-packages refs
@@ -59,7 +80,7 @@ refs: build ## operations done many times leave nothing: references counted by p
 
 fuzz: ## build every fuzzer in cext/fuzz and run each for FUZZ_SECONDS (60); new finds stay under build/fuzz
 	@tools/system-packages fuzz
-	$(MAKE) -C cext -j$(JOBS) fuzzers
+	$(CEXT) fuzzers
 	$(MAKE) -C cext fuzz FUZZ_SECONDS=$(FUZZ_SECONDS)
 
 bench: build ## measure against the peers; prints `what | ours | peer | ratio` (see perf/)
@@ -71,9 +92,9 @@ annotate: build ## Cython's annotated HTML beside each .pyx: yellow lines enter 
 	@ls src/fastcore/*.html
 
 cover: build ## line coverage: coverage.py for Python, gcov over the C tests for cext
-	$(PY) -m coverage run -m pytest tests/unit
+	$(PY) -m coverage run -m pytest tests/*/unit
 	$(PY) -m coverage report --skip-covered
-	$(MAKE) -C cext -j$(JOBS) check VARIANT=cover
+	$(CEXT) check VARIANT=cover
 	$(MAKE) -C cext cover-report
 
 clean: ## remove what the build made; .venv stays, so building again needs no network
@@ -95,7 +116,7 @@ $(VENV)/.requirements: pyproject.toml
 build/extensions.stamp: $(VENV)/.requirements setup.py $(C_FILES) $(CYTHON_FILES)
 	@tools/system-packages build
 	@mkdir -p build
-	FASTCORE_MODULES=$(MODULES) $(PY) setup.py -q build_ext --inplace
+	FASTCORE_MODULES=$(MODULES) $(PY) setup.py -q build_clib -b build/cext/release build_ext --inplace
 	touch $@
 
 # An editable install builds in a folder of its own, so it would compile everything once more: it is told not to.

@@ -1,12 +1,17 @@
-# Builds floor 1 alone, without Python: a library, its tests and its fuzzers, one folder per variant under build/cext.
+# Builds the C core without Python: the library, its tests and its fuzzers. Each variant has a directory in build/cext.
 #
-#   make check VARIANT=gcc|clang|asan|tsan|cover     build with that variant and run cext/test (tsan: those with threads)
-#   make check VARIANT=unsafe                        with safety steps that can be left out (fc/unsafe.h): test_unsafe_* alone
-#   make fuzzers; make fuzz FUZZ_SECONDS=60          libFuzzer targets of cext/fuzz; finds are kept under build/fuzz
-#   make cover-report                                gcov summary of the last `check VARIANT=cover`
+#   make -j2 check VARIANT=gcc|clang|asan|cover   build and run the programs in test/; asan also replays the fuzz corpus
+#   make -j2 check VARIANT=tsan                   run the tests that use threads under ThreadSanitizer
+#   make -j2 check VARIANT=unsafe                 verify that the simulations detect each omitted safety step (fc/unsafe.h)
+#   make -j2 check-unit VARIANT=release           run the quick tests against the library that `make build` produced
+#   make run-test_wal VARIANT=asan                build and run one test; run-replay_wal replays one fuzz corpus
+#   make fuzzers; make fuzz FUZZ_SECONDS=60       run the libFuzzer targets in fuzz/; new inputs are kept in build/fuzz
+#   make cover-report                             print a gcov summary of the last `check VARIANT=cover`
 SHELL := /bin/bash
 VARIANT ?= gcc
 FUZZ_SECONDS ?= 60
+# The time limit of one test program, in seconds. Raise it for soak runs.
+TEST_TIMEOUT ?= 600
 BUILD := ../build/cext
 OUT := $(BUILD)/$(VARIANT)
 FINDS := ../build/fuzz
@@ -15,6 +20,7 @@ FINDS := ../build/fuzz
 CLANG ?= $(shell compgen -c clang | grep -xE 'clang(-[0-9]+)?' | sort -u | head -1)
 
 CC_gcc := gcc
+CC_release := gcc
 CC_asan := gcc
 CC_tsan := gcc
 CC_cover := gcc
@@ -22,8 +28,9 @@ CC_unsafe := gcc
 CC_clang := $(CLANG)
 CC_fuzz := $(CLANG)
 FLAGS_gcc := -O2
+FLAGS_release := -O1 -g1
 FLAGS_clang := -O2
-FLAGS_asan := -O1 -fsanitize=address,undefined -fno-sanitize-recover=all
+FLAGS_asan := -O1 -g1 -fsanitize=address,undefined -fno-sanitize-recover=all
 # -Wno-tsan: it does not see fences, of which only the ring that processes share has any (shm/channels.c).
 FLAGS_tsan := -O1 -fsanitize=thread -Wno-tsan
 FLAGS_cover := -O0 --coverage
@@ -44,37 +51,53 @@ ifeq ($(VARIANT),tsan)
 TEST_SOURCES := $(if $(TEST_SOURCES),$(shell grep -lE '<(pthread|threads)\.h>' $(TEST_SOURCES)))
 endif
 TESTS := $(TEST_SOURCES:test/%.c=%)
+# These simulate clusters, crashes or concurrent processes, and take seconds each. check-unit leaves them out.
+SIMULATIONS := test_available_world test_crdt_replicas test_fanout_model test_kvserver_cluster test_raft_host% \
+    test_raft_world test_sharedcache_many test_store_crash test_store_kill test_store_repair
 FUZZERS := $(patsubst fuzz/%.c,%,$(wildcard fuzz/fuzz_*.c))
+REPLAYS := $(if $(filter asan,$(VARIANT)),$(FUZZERS:fuzz_%=replay_%))
+RUNS := $(addprefix run-,$(TESTS) $(REPLAYS))
 
-.PHONY: check tests fuzzers fuzz fuzz-binaries cover-report
+.PHONY: check check-unit $(RUNS) fuzzers fuzz fuzz-binaries cover-report
 .SECONDARY:
 
 ifeq ($(strip $(CC_$(VARIANT))),)
 check:
-	@echo "cext: no $(VARIANT) on this machine; skipped"
+	@echo "cext: $(VARIANT) is not installed, so this variant is skipped"
 else
-check: tests
-	@failed=0; for test in $(TESTS); do $(OUT)/$$test || { echo "FAILED: cext/test/$$test.c ($(VARIANT))" >&2; failed=1; }; done; \
-	    echo "cext: $(words $(TESTS)) test programs under $(VARIANT)"; exit $$failed
+check: $(RUNS)
+	@echo "cext: $(words $(RUNS)) programs passed ($(VARIANT))"
 endif
 
-tests: $(TESTS:%=$(OUT)/%)
+check-unit: $(addprefix run-,$(filter-out $(SIMULATIONS),$(TESTS)))
+	@echo "cext: $(words $^) programs passed ($(VARIANT))"
+
+# A program's output is kept in a log beside it and shown only if it fails, because parallel runs would interleave it.
+$(RUNS): run-%: $(OUT)/%
+	@timeout --verbose --kill-after=5 $(TEST_TIMEOUT) $< $(if $(filter replay_%,$*),fuzz/corpus/$(*:replay_%=%)/*) >$<.log 2>&1 \
+	    || { status=$$?; tail -n 100 $<.log; echo "FAILED: $* ($(VARIANT)), exit status $$status"; exit 1; }; \
+	    echo "ok $* ($(VARIANT), $$SECONDS s)"
 
 $(OUT)/%.o: %.c
 	@mkdir -p $(@D)
-	$(COMPILE) -MMD -MP -c $< -o $@
+	@$(COMPILE) -MMD -MP -c $< -o $@
 
-# Made anew each time: `ar r` would keep the object of a file that no longer exists.
+# setup.py builds the release library. The others are recreated because `ar r` would keep the objects of deleted files.
+ifneq ($(VARIANT),release)
 $(OUT)/libfastcore.a: $(OBJECTS)
 	@mkdir -p $(@D)
 	@rm -f $@
-	ar rcs $@ $^
+	@ar rcs $@ $^
+endif
 
 $(OUT)/test_%: $(OUT)/test/test_%.o $(OUT)/libfastcore.a
-	$(COMPILE) $^ $(LIBS) -o $@
+	@$(COMPILE) $^ $(LIBS) -o $@
+
+$(OUT)/replay_%: $(OUT)/fuzz/fuzz_%.o $(OUT)/fuzz/replay.o $(OUT)/libfastcore.a
+	@$(COMPILE) $^ $(LIBS) -o $@
 
 $(OUT)/fuzz_%: $(OUT)/fuzz/fuzz_%.o $(OUT)/libfastcore.a
-	$(COMPILE) -fsanitize=fuzzer $^ $(LIBS) -o $@
+	@$(COMPILE) -fsanitize=fuzzer $^ $(LIBS) -o $@
 
 fuzz-binaries: $(FUZZERS:%=$(OUT)/%)
 
