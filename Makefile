@@ -23,6 +23,9 @@ ASAN := LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=
 unexport PYTHONDONTWRITEBYTECODE
 
 PYTEST_PARALLEL = $(PY) -m pytest --dist loadfile --no-loadscope-reorder -n $(TEST_WORKERS)
+# The tests that exercise our code in the pytest process itself, where sanitizers and coverage can observe it.
+IN_PROCESS_TESTS = tests/*/unit tests/toolkit/integration/test_loadgen.py tests/tasks/integration/test_sdk_client.py \
+	tests/kv/integration/test_gossip.py tests/kv/integration/test_commands_of_cluster.py
 CEXT = $(MAKE) --no-print-directory -C cext -j$(JOBS) --keep-going --output-sync
 
 # The steps of a tier each use all CPUs, so they must not overlap.
@@ -42,10 +45,11 @@ test-fast: lint ## lint, C unit tests, Python unit and property tests (under 3 m
 	$(CEXT) check-unit VARIANT=release
 	$(PYTEST_PARALLEL) tests/*/unit
 
+# The storage crash simulation is three times slower under ASan, so it is shortened here. check-c runs it in full.
 test: lint ## test-fast plus integration tests, and all C tests and the fuzz corpus under sanitizers (15 minutes)
 	@tools/system-packages test
 	$(CEXT) check-unit VARIANT=release
-	FASTCORE_CRASH_RUNS=250 $(CEXT) check VARIANT=asan
+	FASTCORE_CRASH_RUNS=$${FASTCORE_CRASH_RUNS:-250} $(CEXT) check VARIANT=asan
 	$(PYTEST_PARALLEL) -m 'not full'
 
 # Chaos tests depend on real timers, such as election timeouts, so nothing else runs beside them.
@@ -68,7 +72,7 @@ check-c: ## run all C tests with gcc and clang (-Werror), and verify that the si
 asan: build ## C tests and Python unit tests under the address and undefined-behaviour sanitizers
 	$(CEXT) check VARIANT=asan
 	FASTCORE_SANITIZE=address,undefined $(PY) setup.py -q build -b build/asan --build-lib build/asan/lib
-	$(ASAN) $(PY) -m pytest tests/*/unit
+	$(ASAN) $(PY) -m pytest $(IN_PROCESS_TESTS)
 
 tsan: ## threaded C tests under the thread sanitizer
 	@tools/system-packages build
@@ -92,7 +96,7 @@ annotate: build ## Cython's annotated HTML beside each .pyx: yellow lines enter 
 	@ls src/fastcore/*.html
 
 cover: build ## line coverage: coverage.py for Python, gcov over the C tests for cext
-	$(PY) -m coverage run -m pytest tests/*/unit
+	$(PY) -m coverage run -m pytest $(IN_PROCESS_TESTS)
 	$(PY) -m coverage report --skip-covered
 	$(CEXT) check VARIANT=cover
 	$(MAKE) -C cext cover-report

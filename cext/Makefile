@@ -82,7 +82,7 @@ $(OUT)/%.o: %.c
 	@mkdir -p $(@D)
 	@$(COMPILE) -MMD -MP -c $< -o $@
 
-# setup.py builds the release library. The others are recreated because `ar r` would keep the objects of deleted files.
+# setup.py builds the release library. Other variants delete the archive first: `ar r` keeps objects of deleted files.
 ifneq ($(VARIANT),release)
 $(OUT)/libfastcore.a: $(OBJECTS)
 	@mkdir -p $(@D)

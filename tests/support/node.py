@@ -1,5 +1,6 @@
 """Clients in JavaScript: what npm/package-lock.json names is installed once, under build/."""
 
+import fcntl
 import hashlib
 import os
 import shutil
@@ -25,16 +26,17 @@ def environment() -> dict[str, str]:
 def _installed() -> Path:
     files = [SOURCES / "package.json", SOURCES / "package-lock.json"]
     place = ROOT / "build/npm" / hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:16]
-    if not place.exists():
-        place.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=place.parent) as folder:
-            made = Path(folder) / "whole"
-            made.mkdir()
-            for file in files:
-                shutil.copy(file, made)
-            done = subprocess.run(
-                ["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"], cwd=made, capture_output=True, text=True
-            )
-            assert done.returncode == 0, done.stderr
-            made.rename(place)
+    place.parent.mkdir(parents=True, exist_ok=True)
+    with (place.parent / "install.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Several pytest workers may need the packages at the same time.
+        if not place.exists():
+            with tempfile.TemporaryDirectory(dir=place.parent) as directory:
+                staging = Path(directory) / "packages"
+                staging.mkdir()
+                for file in files:
+                    shutil.copy(file, staging)
+                command = ["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"]
+                done = subprocess.run(command, cwd=staging, capture_output=True, text=True)
+                assert done.returncode == 0, done.stderr
+                staging.rename(place)
     return place

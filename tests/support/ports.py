@@ -1,7 +1,7 @@
 """TCP ports for servers that tests start in other processes.
 
 A port is unbound between its allocation and the start of its server, and again while that server restarts. Two rules keep
-other processes from taking it in the meantime. All ports lie below the kernel's ephemeral range, and each test process
+other processes from taking it in the meantime. The ports lie below the kernel's ephemeral range, and each test process
 allocates from a block of its own. A block is reserved by binding a name in the abstract Unix socket namespace. The kernel
 releases that name when the process exits, so the reservation also works between separate pytest runs.
 """
@@ -21,7 +21,7 @@ BLOCK_SIZE = 500
 def reserve_block() -> tuple[int, range]:
     """Reserve a block of ports. Return the file descriptor that holds the reservation, and the ports."""
     ephemeral = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-    # A system that is tuned for many connections may have no room below its ephemeral range.
+    # If the ephemeral range has been extended below 20,000, an overlap with it cannot be avoided.
     for first in range(FIRST_PORT, max(ephemeral, 20_000) - BLOCK_SIZE + 1, BLOCK_SIZE):
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as reservation:
             reservation.bind(f"\0fastcore-test-ports-{first}")

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.support.gateway.process import Gateway
-from tests.support.gateway.rate_limits import check_bound, count, parsed, post, statuses
+from tests.support.gateway.rate_limits import check_bound, count, parsed, post_control, statuses
 from tests.support.http1 import get
 from tests.support.upstream import RawUpstream, answer_forever
 from tests.support.waiting import eventually
@@ -236,14 +236,14 @@ def test_a_dry_run_refuses_nobody(gateway: Gateway) -> None:
 def test_look_and_reset(gateway: Gateway) -> None:
     request = get("/reset", "X-Api-Key: k")
     assert statuses(gateway, request, request) == [200, 429]
-    assert post(gateway, "/limits/reset", {"name": "narrow", "key": {"ip": "127.0.0.1", "route": "reset"}}) == (
+    assert post_control(gateway, "/limits/reset", {"name": "narrow", "key": {"ip": "127.0.0.1", "route": "reset"}}) == (
         200,
         {"name": "narrow", "key": {"ip": "127.0.0.1", "route": "reset"}, "had_used": True},
     )
     assert statuses(gateway, request) == [429], "the other one still holds"
     key = {"header:X-Api-Key": "k", "route": "reset"}
-    assert post(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_used"] is True
-    assert post(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_used"] is False
+    assert post_control(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_used"] is True
+    assert post_control(gateway, "/limits/reset", {"name": "header", "key": key})[1]["had_used"] is False
     assert statuses(gateway, request, request) == [200, 429]
     status, view = gateway.get("/limits")
     assert status == 200
@@ -256,12 +256,12 @@ def test_look_and_reset(gateway: Gateway) -> None:
 
 
 def test_a_reset_that_cannot_be(gateway: Gateway) -> None:
-    assert post(gateway, "/limits/reset", {"name": "nobody"})[0] == 404
-    assert post(gateway, "/limits/reset", {"name": "narrow", "key": {"ip": "x"}})[0] == 400
-    assert post(gateway, "/limits/reset", {"name": "narrow", "key": {"user": "x"}})[0] == 400
-    assert post(gateway, "/limits/reset", {"key": {}})[0] == 400
-    assert post(gateway, "/limits/reset", ["narrow"])[0] == 400
-    assert post(gateway, "/limits/reset", {"name": "everybody"}, "text/plain")[0] == 415, "what a form can send"
+    assert post_control(gateway, "/limits/reset", {"name": "nobody"})[0] == 404
+    assert post_control(gateway, "/limits/reset", {"name": "narrow", "key": {"ip": "x"}})[0] == 400
+    assert post_control(gateway, "/limits/reset", {"name": "narrow", "key": {"user": "x"}})[0] == 400
+    assert post_control(gateway, "/limits/reset", {"key": {}})[0] == 400
+    assert post_control(gateway, "/limits/reset", ["narrow"])[0] == 400
+    assert post_control(gateway, "/limits/reset", {"name": "everybody"}, "text/plain")[0] == 415, "what a form can send"
     assert gateway.get("/limits/reset")[0] == 405
 
 

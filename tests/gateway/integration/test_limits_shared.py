@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.gateway.process import Gateway
-from tests.support.gateway.rate_limits import check_bound, count, parsed, post, statuses
+from tests.support.gateway.rate_limits import check_bound, count, parsed, post_control, statuses
 from tests.support.http1 import get
 from tests.support.redis_server import RedisServer
 from tests.support.upstream import RawUpstream, answer_forever
@@ -139,14 +139,14 @@ def test_reset_everywhere(gateways: Callable[..., Gateway], redis_server: RedisS
     assert statuses(one, secret, secret, secret) == [200, 200, 429]
     assert other.ask(secret).status == 429
     key = {"header:k": "secret", "ip": "127.0.0.1"}
-    assert post(one, "/limits/reset", {"name": "k", "key": key})[1]["had_used"] is True
+    assert post_control(one, "/limits/reset", {"name": "k", "key": key})[1]["had_used"] is True
     assert one.ask(secret).status == 200
     eventually(lambda: other.ask(secret).status == 200, "the other machine hears of it within a second")
     assert statuses(one, secret) == [429]
     keys = redis_server.client().keys("*")
     assert keys and not any(b"secret" in found or b"127" in found for found in keys)
     redis_server.stop()
-    status, answer = post(one, "/limits/reset", {"name": "k", "key": key})
+    status, answer = post_control(one, "/limits/reset", {"name": "k", "key": key})
     assert (status, "this machine only" in answer["detail"]) == (503, True)
 
 

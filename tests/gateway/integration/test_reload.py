@@ -388,10 +388,10 @@ def test_what_a_killed_gateway_left_in_memory_is_taken_away(
     assert gateway.stop() == 0
     assert not left.exists()
     (left,) = MEMORY.glob(f"{PREFIX}{killed.process.pid}-*")
+    assert left.is_dir()  # Checked before the kill, because afterwards any other test's gateway may remove it.
     os.killpg(killed.process.pid, signal.SIGKILL)
     killed.process.wait(SECONDS)
     with pytest.raises(AssertionError, match="ended with -9"):
         killed.stop()
-    assert left.is_dir()
     start_gateway(ROUTES.format(**targets))
     assert not left.exists()

@@ -147,6 +147,7 @@ def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str])
         assert "2.resp: the file is damaged" in run("restore", "second", last)
 
 
+@pytest.mark.full
 def test_a_node_is_not_removed_before_others_have_its_keys(tmp_path: Path) -> None:
     """Each key is on one node. Who is to get some of them is away, while no group needs him."""
     cluster = KvCluster(tmp_path, 4, "replicas: 1\navailable: [{prefix: 'one:', kind: counter, n: 1}]\n")

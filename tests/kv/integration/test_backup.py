@@ -86,6 +86,7 @@ def test_a_node_becomes_a_cluster_and_back(alone: KvProcess, cluster: KvCluster,
         check(client)
 
 
+@pytest.mark.full
 def test_leaders_change_while_keys_are_restored(alone: KvProcess, cluster: KvCluster, tmp_path: Path) -> None:
     """Every command comes to somebody who does not lead its slot any more."""
     with alone.client() as client:

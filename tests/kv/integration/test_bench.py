@@ -48,6 +48,7 @@ def test_one_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         kv.stop()
 
 
+@pytest.mark.full
 def test_a_cluster_whose_leader_stops(tmp_path: Path) -> None:
     """The load goes on where the keys are then. A node that is asked for a key of another says who has it."""
     cluster = KvCluster(tmp_path)

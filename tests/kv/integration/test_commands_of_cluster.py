@@ -14,6 +14,13 @@ from apps.kv.config import checked, load_settings
 from apps.kv.control import create_app
 from apps.kv.service import KvService
 from tests.support.models.kv_live import SECRET, Live
+from tests.support.ports import free_ports
+
+
+@pytest.fixture(autouse=True)
+def private_default_ports(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep `kv init` and `kv join` from probing the real default ports, which `fastcore up` uses in another test."""
+    monkeypatch.setattr("apps.commands.kv_setup.PORTS", tuple(free_ports(3)))
 
 
 @pytest.fixture(scope="module")

@@ -87,7 +87,9 @@ def test_what_clients_say_is_text(browser: Browser, cluster: KvCluster) -> None:
 
 
 @pytest.mark.full
-def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser) -> None:
+def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, cluster: KvCluster) -> None:
+    with cluster.nodes[1].client() as client:
+        client.eval(BUSY, 0, HOSTILE)  # Puts a long line in the slow log.
     browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
     wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
     try:

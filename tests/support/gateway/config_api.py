@@ -10,7 +10,7 @@ from tests.support.waiting import SECONDS
 
 
 def control(gateway: Gateway, method: str, path: str, body: str = "", **fields: str) -> tuple[int, Any, str]:
-    """Status, document and ETag."""
+    """Send a request to the control plane, and return the status, the decoded body and the ETag of the response."""
     connection = http.client.HTTPConnection("127.0.0.1", gateway.control, timeout=SECONDS)
     headers = {name.replace("_", "-"): value for name, value in fields.items()}
     headers.setdefault("Content-Type", "application/yaml")

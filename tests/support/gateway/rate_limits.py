@@ -22,7 +22,7 @@ def parsed(message: Message, name: str) -> dict[str, dict[str, Any]]:
     return dict(items)
 
 
-def post(gateway: Gateway, path: str, body: Any, kind: str = "application/json") -> tuple[int, Any]:
+def post_control(gateway: Gateway, path: str, body: Any, kind: str = "application/json") -> tuple[int, Any]:
     connection = http.client.HTTPConnection("127.0.0.1", gateway.control, timeout=SECONDS)
     with contextlib.closing(connection):
         connection.request("POST", path, body=json.dumps(body), headers={"Content-Type": kind})
@@ -44,7 +44,10 @@ def statuses(gateway: Gateway, *requests: bytes, source: str = "") -> list[int]:
 
 
 def check_bound(admitted: list[tuple[int, int]], rate: int, burst: int) -> None:
-    """Of any stretch of time: those sent and answered in it were decided in it."""
+    """Assert that no interval admits more than `burst` plus `rate` per second.
+
+    `admitted` holds the times, in nanoseconds, at which each admitted request was sent and its response arrived.
+    """
     begins = sorted(sent for sent, _ in admitted)
     for first in begins[:: max(1, len(begins) // 50)]:
         inside = sorted(came for sent, came in admitted if sent >= first)

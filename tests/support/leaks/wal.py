@@ -1,3 +1,4 @@
+import os
 from contextlib import suppress
 
 import gevent
@@ -64,7 +65,7 @@ def damaged() -> None:
 @operation("files of both disks", weight=50)
 def files() -> None:
     for disk in (SimDisk(2), Disk("/dev/shm")):
-        name = "fastcore-leak-check"
+        name = f"fastcore-leak-check-{os.getpid()}"
         disk.write(name, b"x" * 100)
         disk.read(name)
         disk.list()

@@ -1,6 +1,6 @@
 """A task queue whose brokers, workers, disk and network fail, as a seed has it, and what its clients say of it in the end.
 
-`tasks_chaos.py FOLDER SEED STORE FAULT...` is a program, for it needs a network and mounts of its own: `run` starts it. Network and disk
+`python -m tests.support.tasks.chaos FOLDER SEED STORE FAULT...` is a program, for it needs a network and mounts of its own: `run` starts it. Network and disk
 are then cut off, slow and full for these processes alone, and gone with them. Its last line is the verdict.
 """
 

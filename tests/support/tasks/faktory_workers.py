@@ -1,4 +1,4 @@
-"""Workers of clients we did not write, as programs: python -m integration... URL FILE; each job writes a line to FILE."""
+"""Workers of clients we did not write, as programs: faktory_workers.py CLIENT FILE; each job writes a line to FILE."""
 
 import logging
 import sys

@@ -111,12 +111,13 @@ def test_waiting_for_results_does_not_delay_enqueue(app: App, worker: Client, mo
     waiting: dict[bytes, Client] = {}
     call = Client.call
 
-    def record_waits(client: Client, verb: str, argument: bytes = b"") -> bytes | None:
+    def hold_waits(client: Client, verb: str, argument: bytes = b"") -> bytes | None:
         if verb == "TRACK" and argument.startswith(b"WAIT"):
             waiting[argument] = client
+            assert gate.wait(SECONDS), "the enqueue is blocked by a call that waits for a result"
         return call(client, verb, argument)
 
-    monkeypatch.setattr(Client, "call", record_waits)
+    monkeypatch.setattr(Client, "call", hold_waits)
 
     @app.task(track=True)
     def wait(n: int) -> int:

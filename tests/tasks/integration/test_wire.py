@@ -20,7 +20,7 @@ from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS, eventually
 
-LONGER_THAN_THE_TEST_WAITS = SECONDS + 10
+LONG_FETCH_SECONDS = SECONDS + 10
 """A fetch with this `wait` is answered before the socket times out only if the broker wakes it up for the job."""
 
 
@@ -85,7 +85,7 @@ def test_a_fetch_waits_for_a_job_and_no_longer_than_two_seconds(broker: BrokerPr
         producer.push("held", queue="paused")
         assert producer.ask("QUEUE", "PAUSE paused") == "OK"
         producer.push("c", queue="q", at=text_of(int(time.time() * 1000) + 300))
-        [job] = json.loads(second.ask("FETCHB", {"queues": ["paused", "q"], "wait": LONGER_THAN_THE_TEST_WAITS}))
+        [job] = json.loads(second.ask("FETCHB", {"queues": ["paused", "q"], "wait": LONG_FETCH_SECONDS}))
         assert job["jid"] == "c"
 
 
@@ -236,7 +236,7 @@ def test_a_worker_that_is_killed_gives_back_at_once(broker: BrokerProcess) -> No
         dying = broker.connect("dying")
         producer.push("a")
         assert dying.fetch() is not None
-        alive.send("FETCHB", {"wait": LONGER_THAN_THE_TEST_WAITS})
+        alive.send("FETCHB", {"wait": LONG_FETCH_SECONDS})
         dying.close()
         [got] = json.loads(alive.answer())
         assert got["custom"]["fencing_token"] > 0

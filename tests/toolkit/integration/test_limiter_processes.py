@@ -16,7 +16,10 @@ from fastcore.concurrency import ConcurrencyLimiter
 from fastcore.limiter import RateLimiter
 from fastcore.shm import Region
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
+from tests.support.seeds import SEED
 from tests.support.waiting import eventually
+
+RNG = random.Random(SEED)
 
 pytestmark = SOAK_TIMEOUT
 
@@ -52,7 +55,7 @@ class Crowd:
         return pid
 
     def kill_one(self) -> int:
-        number = random.randrange(WORKERS)
+        number = RNG.randrange(WORKERS)
         pid = self.kill(number)
         self.kills += 1
         self.pids[number] = self.fork(number)
@@ -91,7 +94,7 @@ def test_never_above_the_bound(capacity: int, rate: int, burst: int) -> None:
         limiter = RateLimiter(rate, 1.0, burst, region, capacity=capacity, when_full="closed")
         mine = counts[number]
         keys = list(range(KEYS))
-        random.seed()
+        random.seed(SEED + number)
         while True:
             random.shuffle(keys)
             for key in keys:
@@ -104,7 +107,7 @@ def test_never_above_the_bound(capacity: int, rate: int, burst: int) -> None:
         before = time.monotonic()
         seen = array.array("Q", map(sum, zip(*counts, strict=True)))
         samples.append((before, seen, time.monotonic()))
-        time.sleep(random.uniform(0.01, 0.05))
+        time.sleep(RNG.uniform(0.01, 0.05))
         crowd.kill_one()
     crowd.end()
     elapsed = time.monotonic() - begin
@@ -150,9 +153,9 @@ def test_places_of_the_dead_come_back() -> None:
     mine = ConcurrencyLimiter(limit, region)
     begin = time.monotonic()
     while time.monotonic() - begin < SOAK_SECONDS:
-        time.sleep(random.uniform(0.005, 0.02))
+        time.sleep(RNG.uniform(0.005, 0.02))
         dead = crowd.kill_one()
-        if random.random() < 0.3:
+        if RNG.random() < 0.3:
             mine.release_dead(dead)
     served = [inside[8 * i + 2] for i in range(WORKERS)]
     eventually(lambda: all(inside[8 * i + 2] > served[i] for i in range(WORKERS)), "everybody gets in")

@@ -147,12 +147,12 @@ def test_killed_worker_is_replaced_and_others_go_on() -> None:
             assert client.get("/hello").endswith(b"hello")
 
 
-def test_usr2_upgrade_loses_nothing_and_keeps_shared_memory() -> None:
+def test_usr2_upgrade_loses_nothing_and_keeps_shared_memory(tmp_path: Path) -> None:
     def visits(address: tuple[str, int] | str) -> int:
         with Client(address) as client:
             return int(re.sub(rb"^[0-9A-F]+\r\n", b"", body_of(client.get("/metrics"))).split(b"\r\n")[0])
 
-    with Gunicorn(APP, "--keep-alive", "20", "--pid", "/dev/shm/fastcore-usr2.pid") as server:
+    with Gunicorn(APP, "--keep-alive", "20", "--pid", str(tmp_path / "gunicorn.pid")) as server:
         assert visits(server.address) == 1
         with Load(server.address) as load:
             old_worker = server.pids()[0]

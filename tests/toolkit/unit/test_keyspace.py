@@ -1,4 +1,4 @@
-"""fastcore.keyspace as Python sees it; what commands do is compared with a real Redis (integration/test_kv_*.py)."""
+"""fastcore.keyspace as Python sees it; what commands do is compared with a real Redis (tests/kv/integration)."""
 
 import pytest
 

@@ -172,12 +172,12 @@ def test_how_long_syncs_took() -> None:
     disk = SimDisk()
     with Log(disk, threaded=True) as log:
         log.append(b"x", sync=True)
-        disk.faults(sync_stall=0.1)
+        disk.faults(sync_stall=1)
         log.append(b"y", sync=True)
         report = log.report()
         assert sum(times for _, times in report.sync_times) == report.syncs == 2
         (quick, one), (slow, other) = report.sync_times
-        assert one == other == 1 and quick < 0.1 <= report.sync_seconds_max <= slow < report.sync_seconds_max * 1.13
+        assert one == other == 1 and quick < 1 <= report.sync_seconds_max <= slow < report.sync_seconds_max * 1.13
         disk.faults()
 
 
