@@ -2,7 +2,10 @@
 #include "channels_internal.h"
 
 #define WAYS 8u /* slots of a bucket */
-#define BUCKETS 2u /* that a channel may lie in. With one of 16, some find no room when 40 % of all slots are taken */
+/* A channel normally goes to the emptier of two buckets. With one bucket of 16, inserts fail at 40% load. With two of 8,
+ * they can still fail at 63%, so two more buckets take the overflow and keep the table usable up to 75%. */
+#define CHOICES 2u
+#define BUCKETS (2u * CHOICES)
 
 static void carry_out(const fc_channels *c)
 {
@@ -37,7 +40,8 @@ void channels_unlock(const fc_channels *c) { fc_pidlock_release(&c->head->lock);
 
 static channels_slot *bucket_of(const fc_channels *c, const uint64_t id[2], uint32_t no)
 {
-    return &c->slots[(uint32_t)id[no] & c->slots_mask & ~(WAYS - 1)];
+    uint32_t hash = (uint32_t)(id[no % CHOICES] >> (no / CHOICES * 32));
+    return &c->slots[hash & c->slots_mask & ~(WAYS - 1)];
 }
 
 channels_slot *channels_find(const fc_channels *c, const uint64_t id[2])
@@ -51,12 +55,13 @@ channels_slot *channels_find(const fc_channels *c, const uint64_t id[2])
     return NULL;
 }
 
-/* A free one where most are; else the longest unused that nobody subscribes to. */
-static channels_slot *choose(const fc_channels *c, const uint64_t id[2])
+/* Returns a free slot in the emptier of buckets `first` and `first + 1`, or else their least recently used slot without
+ * subscribers. Returns NULL if all their slots have subscribers. */
+static channels_slot *choose(const fc_channels *c, const uint64_t id[2], uint32_t first)
 {
     channels_slot *free = NULL, *oldest = NULL;
     uint32_t most = 0;
-    for (uint32_t no = 0; no < BUCKETS; no++) {
+    for (uint32_t no = first; no < first + CHOICES; no++) {
         channels_slot *bucket = bucket_of(c, id, no), *last = NULL;
         uint32_t n = 0;
         for (channels_slot *s = bucket; s < bucket + WAYS; s++) {
@@ -88,11 +93,13 @@ static void begin_epoch(const fc_channels *c, const channels_slot *s)
 
 channels_slot *channels_make(const fc_channels *c, const uint64_t id[2])
 {
-    channels_slot *s = choose(c, id);
+    channels_slot *s = choose(c, id, 0);
     if (!s) {
         channels_bury(c);
-        s = choose(c, id);
+        s = choose(c, id, 0);
     }
+    if (!s)
+        s = choose(c, id, CHOICES);
     if (!s)
         return NULL;
     uint32_t page = (uint32_t)(s - c->slots) / CHANNELS_PAGE_SLOTS;

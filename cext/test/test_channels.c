@@ -3,6 +3,7 @@
 #include <poll.h>
 #include <sys/socket.h>
 
+#include "../shm/channels_internal.h"
 #include "cache_test.h"
 #include "fc/channels.h"
 #include "fc/clock.h"
@@ -197,12 +198,33 @@ static int enter_number(fc_channels *c, uint32_t i, fc_channels_position *where)
     return fc_channels_enter(c, (fc_slice){name, (size_t)snprintf(name, sizeof name, "n%u", i)}, NOW + i, where);
 }
 
+/* The documented capacity, three quarters of the slots, must not depend on the table's random hash key. */
+static void test_capacity_with_many_hash_keys(void)
+{
+    static const fc_channels_options wide = {.ring = 65536, .channels = 4096};
+    for (int key = 0; key < 100; key++) {
+        world w;
+        fc_channels_position where;
+        open_over(&w, &wide);
+        memset(&w.c.head->key, key, sizeof w.c.head->key);
+        CHECK(fc_channels_join(&w.c) == 0);
+        uint32_t count = 0;
+        while (enter_number(&w.c, count, &where) == 0)
+            count++;
+        CHECK(count > wide.channels / 4 * 3);
+        for (uint32_t i = 0; i < count; i++) /* The table is full, so this succeeds only if the lookup finds the channel. */
+            CHECK(enter_number(&w.c, i, &where) == 0);
+        close_world(&w);
+    }
+}
+
 /* Three quarters of the slots find room; those with subscribers stay; what only dead processes held is free. */
 static void test_full_table(void)
 {
     static const fc_channels_options wide = {.ring = 65536, .channels = 4096};
     world w;
     open_over(&w, &wide);
+    memset(&w.c.head->key, 0, sizeof w.c.head->key); /* A fixed key makes the test repeatable. */
     fc_channels_position where, first;
     CHECK(fc_channels_join(&w.c) == 0);
     uint32_t i = 0;
@@ -559,6 +581,7 @@ int main(void)
     test_foreign_offsets();
     test_moves();
     test_wrap_around();
+    test_capacity_with_many_hash_keys();
     test_full_table();
     test_waking();
     test_no_wake_is_lost();
