@@ -125,12 +125,13 @@ static void test_patience(void)
 {
     peer p;
     fc_channels_position where;
-    fc_publication slow = {.before = S("slow"), .byte0 = FC_WS_FIN | FC_WS_TEXT, .delay_ms = 100};
+    fc_publication slow = {.before = S("slow"), .byte0 = FC_WS_FIN | FC_WS_TEXT};
+    static const uint32_t delays_ms[] = {60000, 1000}; /* The second, shorter delay must bring the delivery forward. */
     begin(1 << 20);
     open_plain(&p, &quiet);
     subscribe(&p, S("news"));
-    for (uint32_t delay = 100; delay; delay = delay == 100 ? 20 : 0) {
-        slow.delay_ms = delay;
+    for (int i = 0; i < 2; i++) {
+        slow.delay_ms = delays_ms[i];
         CHECK(fc_channels_publish(&x.outside, S("news"), &slow, 1, &where) == 1);
         run(&x, 10);
         far_read(&p, 65536, got);
@@ -141,7 +142,7 @@ static void test_patience(void)
         fc_loop_run(x.loop, 1000, 0);
         far_read(&p, 65536, got);
     }
-    CHECK(texts == 2 && fc_monotonic_ns() - began < 80 * FC_NS_PER_MS);
+    CHECK(texts == 2 && fc_monotonic_ns() - began < delays_ms[0] / 2 * FC_NS_PER_MS);
     end(&p, 1);
 }
 
