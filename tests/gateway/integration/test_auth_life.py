@@ -4,7 +4,7 @@ import contextlib
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -16,9 +16,11 @@ from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
 
-@pytest.fixture
-def gateway(start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream) -> Gateway:
-    return start_gateway(settings(issuer, upstream, log="off"), workers=2)
+@pytest.fixture(scope="module")
+def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
+    """Start the shared gateway. Revocations persist, so a test must revoke only credentials that no other test uses."""
+    with contextlib.closing(Issuer()) as issuer, contextlib.closing(RawUpstream().serve()) as upstream:
+        yield one_gateway(settings(issuer, upstream, log="off"), workers=2)
 
 
 @pytest.fixture
@@ -47,7 +49,8 @@ def test_equal_tokens_wait_for_one_verdict(hanging: Gateway, issuer: Issuer) -> 
 
 def test_many_tokens_nobody_has_seen(gateway: Gateway) -> None:
     """More than are judged in one turn, while other requests go on."""
-    credentials = [bearer(made(jti=str(number))) for number in range(400)]
+    before = settled(gateway)
+    credentials = [bearer(made(jti=f"pipelined-{number}")) for number in range(400)]
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(gateway.connect()) for _ in range(8)]
         for place, client in enumerate(clients):
@@ -57,17 +60,19 @@ def test_many_tokens_nobody_has_seen(gateway: Gateway) -> None:
         for client in clients:
             assert [client.read_response().status for _ in range(50)] == [200] * 50
     figures = settled(gateway)
-    assert figures["auth_verified_total"] == figures["auth_parked_total"] == 400
+    assert figures["auth_verified_total"] - before["auth_verified_total"] == 400
+    assert figures["auth_parked_total"] - before["auth_parked_total"] == 400
 
 
 def test_many_clients_with_tokens_nobody_has_seen(gateway: Gateway) -> None:
-    credentials = [bearer(made(jti=str(number))) for number in range(200)]
+    before = settled(gateway)
+    credentials = [bearer(made(jti=f"concurrent-{number}")) for number in range(200)]
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(gateway.connect()) for _ in credentials]
         for client, credential in zip(clients, credentials, strict=True):
             client.send(get("/token", credential))
         assert [client.read_response().status for client in clients] == [200] * 200
-    assert settled(gateway)["auth_verified_total"] == 200
+    assert settled(gateway)["auth_verified_total"] - before["auth_verified_total"] == 200
 
 
 def test_when_too_many_wait_others_are_turned_away(hanging: Gateway, issuer: Issuer) -> None:
@@ -138,29 +143,36 @@ def test_stopping_ends_parked_requests(hanging: Gateway) -> None:
 
 
 def test_a_token_expires_while_it_is_remembered(gateway: Gateway) -> None:
+    before = settled(gateway)
     expires = int(time.time()) + 2
     credential = bearer(made(exp=expires))
     seen = []
+    sent = time.time()
     while (answer := ask(gateway, "/token", credential)).status == 200:
-        seen.append(time.time())
+        seen.append(sent)
+        sent = time.time()
     assert answer.status == 401 and "expired" in answer.problem["detail"]
     assert len(seen) > 2 and seen[-1] < expires + 0.1 and time.time() >= expires
-    assert settled(gateway)["auth_known_total"] >= len(seen) - 1
+    assert settled(gateway)["auth_known_total"] - before["auth_known_total"] >= len(seen) - 1
 
 
 @pytest.mark.parametrize("kind", ["token", "jti", "sub"])
 def test_a_revoked_token_is_refused_by_all_workers_at_once(gateway: Gateway, kind: str) -> None:
-    credential, other = made(jti="1", iat=time.time() - 5), made(jti="2", sub="bob")
+    jti, subject = f"id-{kind}", f"user-{kind}"
+    credential, other = made(jti=jti, sub=subject, iat=time.time() - 5), made(jti="2", sub="bob")
     for known in (credential, other):
         assert ask(gateway, "/token", bearer(known)).status == 200
-    status, answer = revoke(gateway, **{kind: {"token": credential, "jti": "1", "sub": "alice"}[kind]})
+    status, answer = revoke(gateway, **{kind: {"token": credential, "jti": jti, "sub": subject}[kind]})
     assert status == 200 and answer["revoked"] == kind
     for _ in range(20):
         answer = ask(gateway, "/token", bearer(credential))
         assert answer.status == 401 and "revoked" in answer.problem["detail"]
         assert ask(gateway, "/token", bearer(other)).status == 200
     if kind == "sub":  # who logs in again is welcome
-        assert ask(gateway, "/token", bearer(made(iat=time.time() + 1, nbf=None, jti="3"))).status in (200, 401)
+        assert ask(gateway, "/token", bearer(made(sub=subject, iat=time.time() + 1, nbf=None, jti="3"))).status in (
+            200,
+            401,
+        )
 
 
 def test_an_api_key_is_revoked(gateway: Gateway) -> None:

@@ -45,15 +45,45 @@ def service() -> Iterator[Calls]:
     made.close()
 
 
-def settings(address: str, more: str = "", route: str = "") -> str:
-    return (
-        f"{more}access_log: '-'\nupstreams: {{g: {{targets: ['{address}'], http2: true}}}}\n"
-        f"routes: [{{path: /test.Calls/, upstream: g{route}}}]\n"
-    )
+@pytest.fixture(scope="module")
+def unused_routes() -> Iterator[dict[str, RawUpstream]]:
+    """Create a pool of HTTP/1.1 upstreams for the `route` fixture, keyed by the path prefix of its route."""
+    upstreams = [RawUpstream() for _ in range(16)]
+    yield {f"/raw{number}": upstream for number, upstream in enumerate(upstreams)}
+    for upstream in upstreams:
+        upstream.close()
 
 
-def test_every_kind_of_call(start_gateway: Callable[..., Gateway], service: Calls) -> None:
-    gateway = start_gateway(settings(service.address))
+@pytest.fixture(scope="module")
+def gateway(one_gateway: Callable[..., Gateway], service: Calls, unused_routes: dict[str, RawUpstream]) -> Gateway:
+    upstreams = ", ".join(f"{path[1:]}: {{targets: ['{raw.address}']}}" for path, raw in unused_routes.items())
+    routes = ", ".join(f"{{path: {path}, upstream: {path[1:]}}}" for path in unused_routes)
+    return one_gateway(f"""\
+access_log: '-'
+rate_limits: {{few: {{rate: 1, period: 1h, burst: 1}}}}
+auth: {{providers: {{k: {{api_keys: {{header: x-key, keys: [{{subject: a, sha256: '{"0" * 64}'}}]}}}}}}}}
+upstreams: {{
+  calls: {{targets: ['{service.address}'], http2: true}},
+  errors: {{targets: ['{service.address}'], http2: true}},
+  down: {{targets: ['127.0.0.1:{free_ports(1)[0]}'], http2: true}},
+  {upstreams}}}
+routes: [
+  {{path: /test.Calls/, upstream: calls}},
+  {{path: /test.Down/, upstream: down}},
+  {{path: /test.RateLimited/, upstream: errors, rate_limits: [few]}},
+  {{path: /test.Authenticated/, upstream: errors, auth: k}},
+  {{path: /test.BodyLimited/, upstream: errors, limits: {{body_bytes: 1}}}},
+  {routes}]
+""")
+
+
+@pytest.fixture
+def route(gateway: Gateway, unused_routes: dict[str, RawUpstream]) -> tuple[str, RawUpstream]:
+    """Reserve a route of the shared gateway. Return its path prefix and its upstream, which no other test uses."""
+    return unused_routes.popitem()
+
+
+def test_every_kind_of_call(gateway: Gateway, service: Calls) -> None:
     got = service.ask(gateway.port)
     assert (got["unary"], got["initial"]) == ("hello", "1")
     assert got["trailing"]["x-trailing"] == "'2'"
@@ -78,35 +108,23 @@ def test_every_kind_of_call(start_gateway: Callable[..., Gateway], service: Call
 
 
 @pytest.mark.parametrize(
-    ("what", "code"),
+    ("path", "calls", "code"),
     [
-        ("nobody listens", "UNAVAILABLE"),
-        ("a limit", "UNAVAILABLE"),
-        ("no token", "UNAUTHENTICATED"),
-        ("too large", "UNKNOWN"),
+        ("/test.Down/Unary", 1, "UNAVAILABLE"),
+        ("/test.RateLimited/Unary", 2, "UNAVAILABLE"),
+        ("/test.Authenticated/Unary", 1, "UNAUTHENTICATED"),
+        ("/test.BodyLimited/Unary", 1, "UNKNOWN"),
     ],
 )
-def test_errors_of_ours(start_gateway: Callable[..., Gateway], service: Calls, what: str, code: str) -> None:
+def test_errors_of_ours(gateway: Gateway, service: Calls, path: str, calls: int, code: str) -> None:
     """As gRPC's clients understand them: HTTP 200, grpc-status and grpc-message in the head."""
-    address, more, route, calls = service.address, "", "", 1
-    if what == "nobody listens":
-        address = f"127.0.0.1:{free_ports(1)[0]}"
-    elif what == "a limit":
-        more, route, calls = "rate_limits: {few: {rate: 1, period: 1h, burst: 1}}\n", ", rate_limits: [few]", 2
-    elif what == "no token":
-        more = "auth: {providers: {k: {api_keys: {header: x-key, keys: [{subject: a, sha256: '%s'}]}}}}\n" % ("0" * 64)
-        route = ", auth: k"
-    else:
-        more = "limits: {body_bytes: 1}\n"
-    gateway = start_gateway(settings(address, more, route))
-    got = service.ask(gateway.port, *["/test.Calls/Unary"] * calls)[-1]
+    got = service.ask(gateway.port, *[path] * calls)[-1]
     assert got["code"] == code, got
     assert got["details"]
 
 
-def test_the_wire(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_the_wire(gateway: Gateway) -> None:
     """A refusal is one HEADERS frame that ends its stream ("Trailers-Only"); others than gRPC get problems."""
-    gateway = start_gateway(settings(make_upstream().address))
     with Client(gateway.connect()) as client:
         for kind, is_grpc in (
             ("application/grpc", True),
@@ -130,14 +148,12 @@ def test_the_wire(start_gateway: Callable[..., Gateway], make_upstream: Any) -> 
 
 
 @pytest.mark.parametrize("timeout", ["200m", "200000u", "99999999n"])
-def test_a_deadline_is_kept(start_gateway: Callable[..., Gateway], make_upstream: Any, timeout: str) -> None:
+def test_a_deadline_is_kept(gateway: Gateway, route: tuple[str, RawUpstream], timeout: str) -> None:
     """Also where the client forgets it: a call whose answer has begun ends with DEADLINE_EXCEEDED in its trailers."""
-    upstream = make_upstream()
-    text = settings(upstream.address).replace(", http2: true", "")
-    gateway = start_gateway(text)
+    prefix, upstream = route
     with Client(gateway.connect()) as client:
         more = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", timeout)]
-        begun, silent = (client.ask(request(f"/test.Calls/{name}", *more, method="POST")) for name in ("b", "s"))
+        begun, silent = (client.ask(request(f"{prefix}/{name}", *more, method="POST")) for name in ("b", "s"))
         for _ in range(2):
             target = upstream.accept()
             if target.read_request().target.endswith("b"):
@@ -149,28 +165,27 @@ def test_a_deadline_is_kept(start_gateway: Callable[..., Gateway], make_upstream
 
 
 @pytest.mark.parametrize("timeout", ["", "5", "m", "123456789S", "-1S", "1x", "1.5S"])
-def test_timeouts_that_are_none(start_gateway: Callable[..., Gateway], make_upstream: Any, timeout: str) -> None:
-    upstream = make_upstream()
-    gateway = start_gateway(settings(upstream.address).replace(", http2: true", ""))
+def test_timeouts_that_are_none(gateway: Gateway, route: tuple[str, RawUpstream], timeout: str) -> None:
+    prefix, upstream = route
     with Client(gateway.connect()) as client:
         more = [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-timeout", timeout)]
-        stream = client.ask(request("/test.Calls/x", *more, method="POST"))
+        stream = client.ask(request(f"{prefix}/x", *more, method="POST"))
         target = upstream.accept()
         target.read_request()
         target.send(answer(b"", "Content-Type: application/grpc", "grpc-status: 0"))
         assert client.answer(stream)["grpc-status"] == "0"
 
 
-def test_a_target_that_breaks_off(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_a_target_that_breaks_off(gateway: Gateway, route: tuple[str, RawUpstream]) -> None:
     def serve(wire: Any) -> None:
         wire.read_request()
         wire.send(
             b"HTTP/1.1 200 OK\r\nContent-Type: application/grpc\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"
         )
 
-    upstream: RawUpstream = make_upstream().serve(serve)
-    gateway = start_gateway(settings(upstream.address).replace(", http2: true", ""))
+    prefix, upstream = route
+    upstream.serve(serve)
     with Client(gateway.connect()) as client:
         more = [("te", "trailers"), ("content-type", "application/grpc")]
-        got = client.answer(client.ask(request("/test.Calls/x", *more, method="POST")))
+        got = client.answer(client.ask(request(f"{prefix}/x", *more, method="POST")))
         assert (got.body, got.trailers["grpc-status"], got.reset) == (b"hello", "14", None)

@@ -62,10 +62,20 @@ ROUTES = "upstreams: {u: {targets: ['%s']}}\nroutes: [{path: /, upstream: u}]\n"
 
 
 @pytest.fixture(scope="module")
-def shared(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
-    upstream = RawUpstream().serve(echo)
-    yield one_gateway(f'access_log: "-"\n{ROUTES % upstream.address}')
-    upstream.close()
+def upstreams() -> Iterator[dict[str, RawUpstream]]:
+    """Create the shared gateway's upstreams, keyed by route path. "/" echoes; each of the others belongs to one test."""
+    by_path = {path: RawUpstream() for path in ("/", "/concurrent", "/bodiless", "/continue", "/slow", "/truncated")}
+    by_path["/"].serve(echo)
+    yield by_path
+    for upstream in by_path.values():
+        upstream.close()
+
+
+@pytest.fixture(scope="module")
+def shared(one_gateway: Callable[..., Gateway], upstreams: dict[str, RawUpstream]) -> Gateway:
+    targets = ", ".join(f"u{raw.port}: {{targets: ['{raw.address}']}}" for raw in upstreams.values())
+    routes = ", ".join(f"{{path: {path}, upstream: u{raw.port}}}" for path, raw in reversed(upstreams.items()))
+    return one_gateway(f'access_log: "-"\nupstreams: {{{targets}}}\nroutes: [{routes}]\n')
 
 
 @pytest.fixture
@@ -93,17 +103,16 @@ def test_a_request(shared: Gateway, client: Client) -> None:
     assert (line["protocol"], line["status"]) == ("HTTP/2.0", 200)
 
 
-def test_many_at_once_end_in_any_order(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    upstream = make_upstream()
-    gateway = start_gateway(ROUTES % upstream.address)
-    with Client(gateway.connect()) as client:
-        streams = [client.ask(request(f"/{number}")) for number in range(5)]
+def test_many_at_once_end_in_any_order(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
+    upstream = upstreams["/concurrent"]
+    with Client(shared.connect()) as client:
+        streams = [client.ask(request(f"/concurrent/{number}")) for number in range(5)]
         targets = {}
         for _ in streams:
             wire = upstream.accept()
             targets[wire.read_request().target] = wire
         for number in (3, 0, 4, 1, 2):
-            targets[f"/{number}"].send(answer(b"%d" % number))
+            targets[f"/concurrent/{number}"].send(answer(b"%d" % number))
             assert client.answer(streams[number]).body == b"%d" % number
 
 
@@ -132,7 +141,7 @@ def test_trailers_both_ways(client: Client) -> None:
     assert got.trailers == {"x-sum": "6"}  # what authenticates is none (RFC 9110 6.5.1)
 
 
-def test_head_and_statuses_without_a_body(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_head_and_statuses_without_a_body(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
     answers = iter(
         [
             b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n",
@@ -150,25 +159,23 @@ def test_head_and_statuses_without_a_body(start_gateway: Callable[..., Gateway],
             if said.endswith(b"end"):
                 return
 
-    upstream = make_upstream().serve(serve)
-    gateway = start_gateway(ROUTES % upstream.address)
-    with Client(gateway.connect()) as client:
-        got = client.answer(client.ask(request(method="HEAD")))
+    upstreams["/bodiless"].serve(serve)
+    with Client(shared.connect()) as client:
+        got = client.answer(client.ask(request("/bodiless", method="HEAD")))
         assert (got.status, got["content-length"], got.body) == (200, "5", b"")
-        assert client.get().status == 204
-        got = client.get()
+        assert client.get("/bodiless").status == 204
+        got = client.get("/bodiless")
         assert (got.status, got["etag"], got.body) == (304, '"x"', b"")
-        got = client.get()
+        got = client.get("/bodiless")
         assert [head[":status"] for head in got.heads] == ["103", "200"]
         assert got.heads[0]["link"] == "</a>"
-        assert client.get().body == b"to the end"
+        assert client.get("/bodiless").body == b"to the end"
 
 
-def test_100_continue(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    upstream = make_upstream()
-    gateway = start_gateway(ROUTES % upstream.address)
-    with Client(gateway.connect()) as client:
-        stream = client.ask(request("/", ("expect", "100-continue"), method="POST"), ends=False)
+def test_100_continue(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
+    upstream = upstreams["/continue"]
+    with Client(shared.connect()) as client:
+        stream = client.ask(request("/continue", ("expect", "100-continue"), method="POST"), ends=False)
         target = upstream.accept()
         assert target.read_head()["expect"] == "100-continue"
         target.send(b"HTTP/1.1 100 Continue\r\n\r\n")
@@ -195,27 +202,25 @@ def test_an_answer_before_the_body_is_whole(start_gateway: Callable[..., Gateway
         assert client.answer(other).body == b"ok"
 
 
-def test_the_client_cancels(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
-    upstream = make_upstream()
-    gateway = start_gateway(f'access_log: "-"\n{ROUTES % upstream.address}')
-    with Client(gateway.connect()) as client:
+def test_the_client_cancels(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
+    upstream = upstreams["/slow"]
+    with Client(shared.connect()) as client:
         stream = client.ask(request("/slow"))
         target = upstream.accept()
         target.read_request()
         client.send(RST_STREAM, 0, stream, struct.pack(">L", CANCEL))
         assert target.ended()
-        assert gateway.access_of("/slow")["status"] == 499
+        assert shared.access_of("/slow")["status"] == 499
 
 
-def test_the_target_breaks_off(start_gateway: Callable[..., Gateway], make_upstream: Any) -> None:
+def test_the_target_breaks_off(shared: Gateway, upstreams: dict[str, RawUpstream]) -> None:
     def serve(wire: Wire) -> None:
         wire.read_request()
         wire.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf")
 
-    upstream = make_upstream().serve(serve)
-    gateway = start_gateway(ROUTES % upstream.address)
-    with Client(gateway.connect()) as client:
-        got = client.get()
+    upstreams["/truncated"].serve(serve)
+    with Client(shared.connect()) as client:
+        got = client.get("/truncated")
         assert (got.status, got.body) == (200, b"half")
         assert got.reset is not None  # not an end: the answer is not whole
 

@@ -49,6 +49,44 @@ def settings(*addresses: str, more: str = "", upstream: str = "", route: str = "
     )
 
 
+class Route:
+    """A route of the shared gateway, selected by `host`. Its target passes each request to `handler`."""
+
+    handler: Callable[[Asked], None]
+
+    def __init__(self, host: str):
+        self.host = host
+        self.target = Http2Target(lambda request: self.handler(request))
+
+    def build_request(self, path: str = "/", *headers: str, method: str = "GET") -> bytes:
+        """Build the head of an HTTP/1.1 request that matches this route."""
+        return get(path, f"Host: {self.host}", *headers, method=method)
+
+
+@pytest.fixture(scope="module")
+def unused_routes() -> Iterator[list[Route]]:
+    """Create a pool of routes for the `route` fixture."""
+    routes = [Route(f"r{number}.test") for number in range(16)]
+    yield routes
+    for route in routes:
+        route.target.close()
+
+
+@pytest.fixture(scope="module")
+def gateway(one_gateway: Callable[..., Gateway], unused_routes: list[Route]) -> Gateway:
+    upstreams = ", ".join(f"{r.host}: {{targets: ['{r.target.address}'], http2: true}}" for r in unused_routes)
+    routes = ", ".join(f"{{host: {r.host}, path: /, upstream: {r.host}}}" for r in unused_routes)
+    return one_gateway(f"access_log: '-'\nupstreams: {{{upstreams}}}\nroutes: [{routes}]\n")
+
+
+@pytest.fixture
+def route(gateway: Gateway, unused_routes: list[Route]) -> Iterator[Route]:
+    """Reserve a route whose upstream and connection pool no other test uses."""
+    route = unused_routes.pop()
+    yield route
+    route.target.close()
+
+
 def echo(asked: Asked) -> None:
     asked.head(("x-head", json.dumps(asked.fields).encode().hex()))
     asked.data(asked.body, ends=not asked.trailers)
@@ -62,42 +100,41 @@ def seen(text: str | None) -> list[tuple[str, str]]:
     return [(name, value) for name, value in json.loads(bytes.fromhex(text))]
 
 
-def test_a_request_over_http1(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
-    gateway = start_gateway(settings(make_target(echo).address))
+def test_a_request_over_http1(gateway: Gateway, route: Route) -> None:
+    route.handler = echo
     with gateway.connect() as wire:
-        wire.send(get("/a?b=c", "Cookie: a=b", "X-One: 1", "Connection: X-Two", "X-Two: 2"))
+        wire.send(route.build_request("/a?b=c", "Cookie: a=b", "X-One: 1", "Connection: X-Two", "X-Two: 2"))
         got = wire.read_response()
         assert (got.status, got["via"], got["transfer-encoding"]) == (200, "2.0 fastcore", "chunked")
         fields = seen(got["x-head"])
         names = [name for name, _ in fields]
-        assert fields[:4] == [(":method", "GET"), (":scheme", "http"), (":authority", "a.test"), (":path", "/a?b=c")]
+        assert fields[:4] == [(":method", "GET"), (":scheme", "http"), (":authority", route.host), (":path", "/a?b=c")]
         assert ("cookie", "a=b") in fields and ("x-one", "1") in fields and ("via", "1.1 fastcore") in fields
         assert not {"connection", "x-two", "host", "transfer-encoding", "te"} & set(names)
         for size in (1, 100_000, 3_000_000):
             body = os.urandom(size)
-            wire.send(get("/", f"Content-Length: {size}", method="POST"))
+            wire.send(route.build_request("/", f"Content-Length: {size}", method="POST"))
             sender = threading.Thread(target=wire.send, args=(body,))
             sender.start()
             assert wire.read_response().body == body
             sender.join(SECONDS)
 
 
-def test_from_http2_to_http2(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
-    target = make_target(echo)
-    gateway = start_gateway(settings(target.address))
+def test_from_http2_to_http2(gateway: Gateway, route: Route) -> None:
+    route.handler = echo
     with Client(gateway.connect()) as client:
         for size in (0, 1, 70_000, 2_000_000):
             body = os.urandom(size)
-            stream = client.ask(request("/", method="POST"), ends=False)
+            stream = client.ask(request("/", method="POST", authority=route.host), ends=False)
             client.body(stream, body)
             assert client.answer(stream).body == body
-        stream = client.ask(request("/", ("te", "trailers"), method="POST"), ends=False)
+        stream = client.ask(request("/", ("te", "trailers"), method="POST", authority=route.host), ends=False)
         client.data(stream, b"abc")
         client.wire.send(client.head(stream, [("x-sum", "6")]))
         got = client.answer(stream)
         assert (got.body, got.trailers) == (b"abc", {"x-sum": "6"})
         assert ("te", "trailers") in seen(got["x-head"])
-        assert len(target.sessions) == 1  # all of them on one connection
+        assert len(route.target.sessions) == 1  # all of them on one connection
 
 
 def test_requests_share_a_connection(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
@@ -115,35 +152,35 @@ def test_requests_share_a_connection(start_gateway: Callable[..., Gateway], make
         eventually(lambda: gateway.figures()["endpoint_connects_total"] == 2)
 
 
-def test_answers_that_are_only_a_head(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
+def test_answers_that_are_only_a_head(gateway: Gateway, route: Route) -> None:
     def serve(asked: Asked) -> None:
         status = int(str(asked[":path"]).strip("/"))
         asked.head(("x-a", "b"), status=status, ends=True)
 
-    gateway = start_gateway(settings(make_target(serve).address))
+    route.handler = serve
     with gateway.connect() as wire:
         for status in (200, 204, 302, 304, 404):
-            wire.send(get(f"/{status}"))
+            wire.send(route.build_request(f"/{status}"))
             got = wire.read_response()
             assert (got.status, got.body, got["x-a"]) == (status, b"", "b")
-        wire.send(get("/200", method="HEAD"))
+        wire.send(route.build_request("/200", method="HEAD"))
         assert wire.read_response("HEAD").status == 200
 
 
-def test_interim_answers(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
+def test_interim_answers(gateway: Gateway, route: Route) -> None:
     def serve(asked: Asked) -> None:
         asked.session.h2.send_headers(asked.stream, [(":status", "103"), ("link", "</a>")])
         asked.answer(b"done")
 
-    gateway = start_gateway(settings(make_target(serve).address))
-    got = gateway.ask(get())
+    route.handler = serve
+    got = gateway.ask(route.build_request())
     assert [message.status for message in got.interim] == [103]
     assert got.interim[0]["link"] == "</a>"
     assert got.body == b"done"
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_a_refused_stream_is_sent_again(start_gateway: Callable[..., Gateway], make_target: Any, method: str) -> None:
+def test_a_refused_stream_is_sent_again(gateway: Gateway, route: Route, method: str) -> None:
     """RFC 9113 8.7: it was not looked at, so it may be, whatever its method."""
     tries = iter(range(100))
 
@@ -153,11 +190,11 @@ def test_a_refused_stream_is_sent_again(start_gateway: Callable[..., Gateway], m
         else:
             asked.answer()
 
-    gateway = start_gateway(settings(make_target(serve).address))
-    assert gateway.ask(get(method=method)).body == b"ok"
+    route.handler = serve
+    assert gateway.ask(route.build_request(method=method)).body == b"ok"
 
 
-def test_a_target_that_leaves(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
+def test_a_target_that_leaves(gateway: Gateway, route: Route) -> None:
     """GOAWAY: what it has seen is answered there, what comes later goes over a new connection."""
     waiting = threading.Event()
 
@@ -169,43 +206,41 @@ def test_a_target_that_leaves(start_gateway: Callable[..., Gateway], make_target
             return
         asked.answer(b"second")
 
-    target = make_target(serve)
-    gateway = start_gateway(settings(target.address))
+    route.handler = serve
     with gateway.connect() as wire:
-        wire.send(get("/first"))
-        eventually(lambda: len(target.seen) == 1)
-        assert gateway.ask(get("/second")).body == b"second"
-        assert len(target.sessions) == 2
+        wire.send(route.build_request("/first"))
+        eventually(lambda: len(route.target.seen) == 1)
+        assert gateway.ask(route.build_request("/second")).body == b"second"
+        assert len(route.target.sessions) == 2
         waiting.set()
 
 
-def test_resets(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
+def test_resets(gateway: Gateway, route: Route) -> None:
     def serve(asked: Asked) -> None:
         if asked[":path"] == "/half":
             asked.head(("content-length", "100"))
             asked.data(b"half")
         asked.reset(INTERNAL_ERROR)
 
-    gateway = start_gateway(settings(make_target(serve).address))
-    assert gateway.ask(get("/", method="POST")).status == 502
+    route.handler = serve
+    assert gateway.ask(route.build_request("/", method="POST")).status == 502
     with gateway.connect() as wire:
-        wire.send(get("/half"))
+        wire.send(route.build_request("/half"))
         assert wire.read_head().status == 200
         assert wire.read(4) == b"half"
         assert wire.was_reset()
 
 
-def test_the_client_goes(start_gateway: Callable[..., Gateway], make_target: Any) -> None:
+def test_the_client_goes(gateway: Gateway, route: Route) -> None:
     """Its stream is cancelled; the connection is not."""
-    target = make_target(lambda asked: asked.answer() if asked[":path"] != "/slow" else None)
-    gateway = start_gateway(settings(target.address))
+    route.handler = lambda asked: asked.answer() if asked[":path"] != "/slow" else None
     with gateway.connect() as wire:
-        wire.send(get("/slow"))
-        eventually(lambda: len(target.seen) == 1)
+        wire.send(route.build_request("/slow"))
+        eventually(lambda: len(route.target.seen) == 1)
         wire.reset()
-    eventually(lambda: target.sessions[0].resets == {1: CANCEL})
-    assert gateway.ask(get("/next")).body == b"ok"
-    assert len(target.sessions) == 1
+    eventually(lambda: route.target.sessions[0].resets == {1: CANCEL})
+    assert gateway.ask(route.build_request("/next")).body == b"ok"
+    assert len(route.target.sessions) == 1
 
 
 def test_a_slow_client_holds_up_its_own_stream_only(start_gateway: Callable[..., Gateway], make_target: Any) -> None:

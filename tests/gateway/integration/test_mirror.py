@@ -3,7 +3,8 @@
 import os
 import struct
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -21,12 +22,12 @@ from tests.support.waiting import SECONDS, eventually
 class Recorder:
     """A target that keeps what it was asked, and answers `said`; `hold`: not before it is set."""
 
-    def __init__(self, make: Callable[..., RawUpstream], said: bytes = answer()):
+    def __init__(self, upstream: RawUpstream, said: bytes = answer()):
         self.asked: list[Message] = []
         self.said = said
         self.hold = threading.Event()
         self.hold.set()
-        self.raw = make().serve(self._serve)
+        self.raw = upstream.serve(self._serve)
         self.address = self.raw.address
 
     def _serve(self, wire: Wire) -> None:
@@ -44,12 +45,12 @@ class Recorder:
 
 @pytest.fixture
 def shadow(make_upstream: Any) -> Recorder:
-    return Recorder(make_upstream)
+    return Recorder(make_upstream())
 
 
 @pytest.fixture
 def serving(make_upstream: Any) -> Recorder:
-    return Recorder(make_upstream, answer(b"served"))
+    return Recorder(make_upstream(), answer(b"served"))
 
 
 def settings(serving: str, shadow: str, mirror: str = "shadow", more: str = "", route: str = "") -> str:
@@ -65,20 +66,59 @@ def counts(gateway: Gateway) -> tuple[int, int, int, int]:
     return tuple(int(figures[f"mirrored_{name}_total"]) for name in names)  # type: ignore[return-value]
 
 
-def test_copies_are_whole(start_gateway: Callable[..., Gateway], serving: Recorder, shadow: Recorder) -> None:
-    gateway = start_gateway(settings(serving.address, shadow.address))
+@dataclass
+class Route:
+    """A mirrored route of the shared gateway, with two upstreams that no other route uses."""
+
+    gateway: Gateway
+    path: str
+    primary: RawUpstream
+    shadow: RawUpstream
+    baseline: tuple[int, ...] = ()
+
+    def count_mirrored(self) -> tuple[int, ...]:
+        """Return the increase of the (requests, answered, failed, dropped) counters since the test began."""
+        return tuple(now - before for now, before in zip(counts(self.gateway), self.baseline, strict=True))
+
+
+@pytest.fixture(scope="module")
+def unused_routes(one_gateway: Callable[..., Gateway]) -> Iterator[list[Route]]:
+    """Start the shared gateway with a pool of routes for the `route` fixture."""
+    pairs = {f"r{number}": (RawUpstream(), RawUpstream()) for number in range(16)}
+    upstreams = ", ".join(
+        f"{name}: {{targets: ['{primary.address}']}}, {name}-shadow: {{targets: ['{shadow.address}']}}"
+        for name, (primary, shadow) in pairs.items()
+    )
+    routes = ", ".join(f"{{path: /{name}, upstream: {name}, mirror: {name}-shadow}}" for name in pairs)
+    gateway = one_gateway(f"upstreams: {{{upstreams}}}\nroutes: [{routes}]\n")
+    yield [Route(gateway, f"/{name}", *pair) for name, pair in pairs.items()]
+    for primary, shadow in pairs.values():
+        primary.close()
+        shadow.close()
+
+
+@pytest.fixture
+def route(unused_routes: list[Route]) -> Route:
+    """Reserve a route. The mirror counters are global, so the test must wait until its mirrored requests have ended."""
+    route = unused_routes.pop()
+    route.baseline = counts(route.gateway)
+    return route
+
+
+def test_copies_are_whole(route: Route) -> None:
+    serving, shadow = Recorder(route.primary, answer(b"served")), Recorder(route.shadow)
     body = os.urandom(300_000)
     chunked = b"4\r\nwiki\r\n5\r\npedia\r\n0\r\n\r\n"
     requests = [
-        get("/a?b=c", "X-One: 1"),
-        get("/b", f"Content-Length: {len(body)}", method="POST") + body,
-        get("/c", "Transfer-Encoding: chunked", method="POST") + chunked,
+        get(f"{route.path}/a?b=c", "X-One: 1"),
+        get(f"{route.path}/b", f"Content-Length: {len(body)}", method="POST") + body,
+        get(f"{route.path}/c", "Transfer-Encoding: chunked", method="POST") + chunked,
     ]
-    with gateway.connect() as wire:
+    with route.gateway.connect() as wire:
         for number, asked in enumerate(requests, 1):
             wire.send(asked)
             assert wire.read_response().body == b"served"
-            eventually(lambda n=number: counts(gateway) == (n, n, 0, 0))
+            eventually(lambda n=number: route.count_mirrored() == (n, n, 0, 0))
     assert [message.start for message in shadow.asked] == [message.start for message in serving.asked]
     for copy, original in zip(shadow.asked, serving.asked, strict=True):
         assert (copy.fields, copy.body) == (original.fields, original.body)
@@ -93,28 +133,25 @@ def test_copies_are_whole(start_gateway: Callable[..., Gateway], serving: Record
         b"HTTP/1.1 103 Hints\r\n\r\nHTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
     ],
 )
-def test_whatever_the_copy_is_answered(
-    start_gateway: Callable[..., Gateway], serving: Recorder, shadow: Recorder, said: bytes
-) -> None:
-    shadow.said = said
-    gateway = start_gateway(settings(serving.address, shadow.address))
+def test_whatever_the_copy_is_answered(route: Route, said: bytes) -> None:
+    Recorder(route.primary, answer(b"served"))
+    shadow = Recorder(route.shadow, said)
     for number in range(3):
-        assert gateway.ask(get()).body == b"served"
-        eventually(lambda n=number: counts(gateway) == (n + 1, n + 1, 0, 0))
+        assert route.gateway.ask(get(route.path)).body == b"served"
+        eventually(lambda n=number: route.count_mirrored() == (n + 1, n + 1, 0, 0))
     assert shadow.connections == 1
 
 
 @pytest.mark.parametrize("said", [b"", b"nonsense\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf"])
-def test_a_target_that_fails(
-    start_gateway: Callable[..., Gateway], make_upstream: Any, serving: Recorder, said: bytes
-) -> None:
+def test_a_target_that_fails(route: Route, said: bytes) -> None:
     def fails(wire: Wire) -> None:
         wire.read_request()
         wire.send(said)
 
-    gateway = start_gateway(settings(serving.address, make_upstream().serve(fails).address))
-    assert gateway.ask(get()).body == b"served"
-    eventually(lambda: counts(gateway) == (1, 0, 1, 0))
+    Recorder(route.primary, answer(b"served"))
+    route.shadow.serve(fails)
+    assert route.gateway.ask(get(route.path)).body == b"served"
+    eventually(lambda: route.count_mirrored() == (1, 0, 1, 0))
 
 
 def test_nobody_listens(start_gateway: Callable[..., Gateway], serving: Recorder) -> None:
@@ -141,7 +178,7 @@ def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make
     """The copy of a body it does not take is dropped when its share of the buffers is full; the request goes on."""
     size = 30_000_000
     deaf = make_upstream()
-    serving = Recorder(make_upstream, answer(b"served"))
+    serving = Recorder(make_upstream(), answer(b"served"))
     gateway = start_gateway(settings(serving.address, deaf.address))
     before = gateway.resident(gateway.worker)
     with gateway.connect() as wire:
@@ -153,24 +190,24 @@ def test_a_target_that_does_not_read(start_gateway: Callable[..., Gateway], make
     assert gateway.resident(gateway.worker) - before < 16 << 20
 
 
-def test_a_client_that_goes(start_gateway: Callable[..., Gateway], make_upstream: Any, shadow: Recorder) -> None:
+def test_a_client_that_goes(route: Route) -> None:
     """A copy whose request will never be whole ends; one that is whole goes on though nobody waits for the original."""
-    serving = make_upstream()
-    gateway = start_gateway(settings(serving.address, shadow.address))
+    gateway, serving, shadow = route.gateway, route.primary, Recorder(route.shadow)
+    aborts = gateway.figures()["client_aborts_total"]
     with gateway.connect() as wire:
-        wire.send(get("/", "Content-Length: 100", method="POST") + b"half")
+        wire.send(get(route.path, "Content-Length: 100", method="POST") + b"half")
         serving.accept().read_head()
         wire.reset()
-    eventually(lambda: counts(gateway) == (1, 0, 0, 1))
+    eventually(lambda: route.count_mirrored() == (1, 0, 0, 1))
     shadow.hold.clear()
     with gateway.connect() as wire:
-        wire.send(get("/whole"))
+        wire.send(get(f"{route.path}/whole"))
         serving.accept().read_head()
-        eventually(lambda: shadow.asked and shadow.asked[-1].target == "/whole")
+        eventually(lambda: shadow.asked and shadow.asked[-1].target == f"{route.path}/whole")
         wire.reset()
-    eventually(lambda: gateway.figures()["client_aborts_total"] == 2)
+    eventually(lambda: gateway.figures()["client_aborts_total"] == aborts + 2)
     shadow.hold.set()
-    eventually(lambda: counts(gateway) == (2, 1, 0, 1))
+    eventually(lambda: route.count_mirrored() == (2, 1, 0, 1))
 
 
 def test_a_share_of_them(start_gateway: Callable[..., Gateway], serving: Recorder, shadow: Recorder) -> None:

@@ -18,9 +18,9 @@ import trustme
 from apps.gateway.config import load_settings
 from tests.support.gateway.http2_frames import PREFACE, Client, request
 from tests.support.gateway.process import ASAN, Gateway
-from tests.support.http1 import EndOfStream, Wire
+from tests.support.http1 import EndOfStream, Wire, get
 from tests.support.ports import free_ports
-from tests.support.upstream import RawUpstream, answer_forever
+from tests.support.upstream import Handler, RawUpstream, answer_forever
 from tests.support.waiting import SECONDS, eventually
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: api.test\r\n\r\n"
@@ -89,6 +89,51 @@ def settings(place: Place, upstream: RawUpstream, *certificates: str, tls: str =
         f'access_log: "-"\nupstreams: {{u: {{targets: ["{upstream.address}"]}}}}\nroutes: [{{path: /, upstream: u}}]\n'
         f"tls: {{listen: ['127.0.0.1:{place.port}'], certificates: [{shown}], reload_every: 50ms{tls}}}\n{more}"
     )
+
+
+class SharedGateway:
+    """A gateway for tests that need only a route. Each target in `upstreams` belongs to one test.
+
+    The routes /ws and /close lead to plaintext targets. Every other target uses TLS and has four routes, each with its own
+    upstream: /NAME/verified, /NAME/named (sets `server_name`), /NAME/mutual (presents a client certificate) and
+    /NAME/unverified.
+    """
+
+    def __init__(self, start: Callable[..., Gateway], pki: Place):
+        self.pki = pki
+        names = ("valid", "wrong-host", "untrusted", "outdated", "mtls", "truncated")
+        self.contexts = {name: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER) for name in names}
+        self.upstreams = {name: RawUpstream(tls=self.contexts.get(name)) for name in ("ws", "close", *names)}
+        variants = {
+            "verified": f"authorities: {pki.authorities}",
+            "named": f"authorities: {pki.authorities}, server_name: inside.test",
+            "mutual": f"authorities: {pki.authorities}, certificate: {pki.issue('gateway', 'gateway.test')}",
+            "unverified": "verify: false",
+        }
+        by_path = {name: f"targets: ['{self.upstreams[name].address}']" for name in ("ws", "close")} | {
+            f"{name}/{variant}": f"targets: ['{self.upstreams[name].address}'], tls: {{{tls}}}"
+            for name in names
+            for variant, tls in variants.items()
+        }
+        upstreams = ", ".join(f"u{number}: {{{text}}}" for number, text in enumerate(by_path.values()))
+        routes = ", ".join(f"{{path: /{path}, upstream: u{number}}}" for number, path in enumerate(by_path))
+        self.gateway = start(
+            f'access_log: "-"\nupstreams: {{{upstreams}}}\nroutes: [{routes}]\n'
+            f"tls: {{listen: ['127.0.0.1:{pki.port}'], certificates: [{pki.issue('server', 'api.test')}]}}\n"
+        )
+
+    def serve_tls(self, name: str, handler: Handler = answer_forever) -> RawUpstream:
+        """Start the TLS target `name` with the certificate that the test has issued under the same name."""
+        self.contexts[name].load_cert_chain(*self.pki.pair(name))
+        return self.upstreams[name].serve(handler)
+
+
+@pytest.fixture(scope="module")
+def shared(one_gateway: Callable[..., Gateway], tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedGateway]:
+    shared = SharedGateway(one_gateway, Place(tmp_path_factory.mktemp("pki")))
+    yield shared
+    for upstream in shared.upstreams.values():
+        upstream.close()
 
 
 def ask(wire: Wire) -> int:
@@ -222,9 +267,8 @@ def test_sessions_are_resumed_in_any_worker(
     assert reused == 12
 
 
-def test_plain_http_to_the_tls_port(start_gateway: Callable[..., Gateway], place: Place, serving: RawUpstream) -> None:
-    start_gateway(settings(place, serving))
-    with Wire(socket.create_connection(("127.0.0.1", place.port), timeout=SECONDS)) as wire:
+def test_plain_http_to_the_tls_port(shared: SharedGateway) -> None:
+    with Wire(socket.create_connection(("127.0.0.1", shared.pki.port), timeout=SECONDS)) as wire:
         wire.send(REQUEST)
         answer = wire.read_response()
         assert answer.status == 400
@@ -260,10 +304,9 @@ def test_large_bodies_both_ways(start_gateway: Callable[..., Gateway], place: Pl
         assert ASAN or gateway.resident(gateway.worker) - before < 16 << 20
 
 
-def test_a_websocket_tunnel(start_gateway: Callable[..., Gateway], place: Place, make_upstream: Any) -> None:
-    upstream = make_upstream()
-    start_gateway(settings(place, upstream))
-    with place.connect() as wire:
+def test_a_websocket_tunnel(shared: SharedGateway) -> None:
+    upstream = shared.upstreams["ws"]
+    with shared.pki.connect() as wire:
         wire.send(b"GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
         target = upstream.accept()
         target.read_head()
@@ -277,16 +320,13 @@ def test_a_websocket_tunnel(start_gateway: Callable[..., Gateway], place: Place,
         assert wire.read_rest() == b"bye"  # with close_notify, or the module would raise
 
 
-def test_an_answer_that_ends_with_its_connection(
-    start_gateway: Callable[..., Gateway], place: Place, make_upstream: Any
-) -> None:
+def test_an_answer_that_ends_with_its_connection(shared: SharedGateway) -> None:
     """HTTP/1.0: the end is vouched for by close_notify when the answer is whole, and only then (RFC 9112, 9.8)."""
-    upstream = make_upstream()
-    start_gateway(settings(place, upstream))
+    upstream = shared.upstreams["close"]
 
     def begin() -> tuple[Wire, Wire]:
-        wire = place.connect()
-        wire.send(b"GET / HTTP/1.0\r\nHost: a\r\n\r\n")
+        wire = shared.pki.connect()
+        wire.send(b"GET /close HTTP/1.0\r\nHost: a\r\n\r\n")
         target = upstream.accept()
         target.read_head()
         return wire, target
@@ -422,41 +462,38 @@ def through(gateway: Gateway) -> Any:
         return wire.read_response()
 
 
-def test_targets_behind_tls(start_gateway: Callable[..., Gateway], place: Place) -> None:
-    place.issue("target", "127.0.0.1", "inside.test")
-    context = target_context(place, "target")
-    with contextlib.closing(RawUpstream(tls=context).serve(answer_forever)) as upstream:
-        gateway = start_gateway(upstream_settings(upstream, f"{{authorities: {place.authorities}}}"))
-        with gateway.connect() as wire:
-            for _ in range(5):
-                assert ask(wire) == 200
-        assert len(upstream.wires) == 1  # one connection, kept: tickets do not make it look used up
-        named = start_gateway(
-            upstream_settings(upstream, f"{{authorities: {place.authorities}, server_name: inside.test}}")
-        )
-        assert through(named).status == 200
+def test_targets_behind_tls(shared: SharedGateway) -> None:
+    shared.pki.issue("valid", "127.0.0.1", "inside.test")
+    upstream = shared.serve_tls("valid")
+    with shared.gateway.connect() as wire:
+        for _ in range(5):
+            wire.send(get("/valid/verified"))
+            assert wire.read_response().status == 200
+    assert len(upstream.wires) == 1  # one connection, kept: tickets do not make it look used up
+    assert shared.gateway.ask(get("/valid/named")).status == 200
 
 
 @pytest.mark.parametrize(
-    ("names", "signed_by_us", "said"),
-    [(("elsewhere.test",), True, "mismatch"), (("127.0.0.1",), False, "certificate"), ((), True, "expired")],
+    ("name", "names", "signed_by_us", "said"),
+    [
+        ("wrong-host", ("elsewhere.test",), True, "mismatch"),
+        ("untrusted", ("127.0.0.1",), False, "certificate"),
+        ("outdated", (), True, "expired"),
+    ],
 )
 def test_targets_that_cannot_prove_who_they_are(
-    start_gateway: Callable[..., Gateway], place: Place, names: tuple[str, ...], signed_by_us: bool, said: str
+    shared: SharedGateway, name: str, names: tuple[str, ...], signed_by_us: bool, said: str
 ) -> None:
     old = {"not_before": datetime.datetime(2020, 1, 1), "not_after": datetime.datetime(2021, 1, 1)}
-    place.issue(
-        "target", *(names or ("127.0.0.1",)), ca=place.ca if signed_by_us else place.other_ca, **({} if names else old)
-    )
-    with contextlib.closing(RawUpstream(tls=target_context(place, "target")).serve(answer_forever)) as upstream:
-        gateway = start_gateway(upstream_settings(upstream, f"{{authorities: {place.authorities}}}"))
-        answer = through(gateway)
-        assert answer.status == 502
-        assert "TLS failed" in answer.problem["detail"]
-        assert said in answer.problem["detail"]
-        assert not upstream.received  # no byte of the request
-        lax = start_gateway(upstream_settings(upstream, "{verify: false}"))
-        assert through(lax).status == 200
+    ca = shared.pki.ca if signed_by_us else shared.pki.other_ca
+    shared.pki.issue(name, *(names or ("127.0.0.1",)), ca=ca, **({} if names else old))
+    upstream = shared.serve_tls(name)
+    answer = shared.gateway.ask(get(f"/{name}/verified"))
+    assert answer.status == 502
+    assert "TLS failed" in answer.problem["detail"]
+    assert said in answer.problem["detail"]
+    assert not upstream.received  # no byte of the request
+    assert shared.gateway.ask(get(f"/{name}/unverified")).status == 200
 
 
 def test_a_target_that_speaks_no_tls(start_gateway: Callable[..., Gateway]) -> None:
@@ -471,19 +508,14 @@ def test_a_target_that_speaks_no_tls(start_gateway: Callable[..., Gateway]) -> N
         assert "TLS failed" in answer.problem["detail"]
 
 
-def test_what_we_show_to_targets(start_gateway: Callable[..., Gateway], place: Place) -> None:
-    place.issue("target", "127.0.0.1")
-    shown = place.issue("gateway", "gateway.test")
-    context = target_context(place, "target")
+def test_what_we_show_to_targets(shared: SharedGateway) -> None:
+    shared.pki.issue("mtls", "127.0.0.1")
+    context = shared.contexts["mtls"]
     context.verify_mode = ssl.CERT_REQUIRED
-    context.load_verify_locations(place.authorities)
-    with contextlib.closing(RawUpstream(tls=context).serve(answer_forever)) as upstream:
-        gateway = start_gateway(
-            upstream_settings(upstream, f"{{authorities: {place.authorities}, certificate: {shown}}}")
-        )
-        assert through(gateway).status == 200
-        bare = start_gateway(upstream_settings(upstream, f"{{authorities: {place.authorities}}}"))
-        assert through(bare).status == 502
+    context.load_verify_locations(shared.pki.authorities)
+    shared.serve_tls("mtls")
+    assert shared.gateway.ask(get("/mtls/mutual")).status == 200
+    assert shared.gateway.ask(get("/mtls/verified")).status == 502
 
 
 def test_checks_over_tls(start_gateway: Callable[..., Gateway], place: Place) -> None:
@@ -494,9 +526,9 @@ def test_checks_over_tls(start_gateway: Callable[..., Gateway], place: Place) ->
         assert b"GET /well " in upstream.received
 
 
-def test_an_answer_cut_by_its_target(start_gateway: Callable[..., Gateway], place: Place) -> None:
+def test_an_answer_cut_by_its_target(shared: SharedGateway) -> None:
     """Without close_notify an end is no end: somebody on the way may have made it."""
-    place.issue("target", "127.0.0.1")
+    shared.pki.issue("truncated", "127.0.0.1")
 
     def cut(wire: Wire) -> None:
         wire.read_head()
@@ -505,15 +537,14 @@ def test_an_answer_cut_by_its_target(start_gateway: Callable[..., Gateway], plac
         raw.shutdown(socket.SHUT_WR)
         raw.close()
 
-    with contextlib.closing(RawUpstream(tls=target_context(place, "target")).serve(cut)) as upstream:
-        gateway = start_gateway(upstream_settings(upstream, f"{{authorities: {place.authorities}}}"))
-        with gateway.connect() as wire:
-            wire.send(REQUEST)
-            assert wire.read_head().status == 200
-            wire.read_until(b"half of it")
-            with pytest.raises((ConnectionResetError, AssertionError)):
-                wire.read_until(b"0\r\n\r\n")
-        assert gateway.next_access()["error"] == "answer_cut"
+    shared.serve_tls("truncated", cut)
+    with shared.gateway.connect() as wire:
+        wire.send(get("/truncated/verified"))
+        assert wire.read_head().status == 200
+        wire.read_until(b"half of it")
+        with pytest.raises((ConnectionResetError, AssertionError)):
+            wire.read_until(b"0\r\n\r\n")
+    assert shared.gateway.access_of("/truncated/verified")["error"] == "answer_cut"
 
 
 # --- settings ---------------------------------------------------------------------------------------------------------
