@@ -9,37 +9,38 @@
 
 fc_unsafe_step fc_unsafe_now;
 
-/* from: a seed that shows it, where that takes long to find. The worlds after it are tried, should they have changed. */
+/* `from` is a seed that exposes the omission. A change to Raft or to the simulation can make it stale. The test then
+ * searches the following seeds, which takes minutes: copy the seeds that it prints to its log into this table. */
 static const struct {
     const char *name;
     uint64_t from;
 } RULES[] = {
-    {"saving a vote before it is told", 1},
-    {"one vote a term", 1},
-    {"electing none whose log is older", 1},
-    {"committing by counting only what is of this term", 15935},
-    {"saving entries before they are acknowledged", 1},
-    {"the leader's own disk before he counts himself", 1},
+    {"saving a vote before it is told", 479},
+    {"one vote a term", 3},
+    {"electing none whose log is older", 3},
+    {"committing by counting only what is of this term", 33623},
+    {"saving entries before they are acknowledged", 65},
+    {"the leader's own disk before he counts himself", 7},
     {"comparing the entry before", 1},
-    {"cutting off what differs", 1},
-    {"keeping what a late message does not mention", 1},
-    {"hearing no deposed leader", 6013},
-    {"two majorities while members change", 3869},
-    {"learners without a say", 1},
-    {"one change of members at a time", 5688},
-    {"confirming leadership before reads", 1},
-    {"a committed entry of the term before reads", 1},
-    {"no votes while a leader is heard", 5126},
-    {"no votes right after the start", 6209},
-    {"no lease once leadership was handed over", 5109},
-    {"no snapshot from the past", 1},
-    {"no doubts after a planned hand-over", 1},
-    {"flushing what is to be flushed, before quick entries count", 3362},
-    {"a mark on the disk before quick entries count", 414},
-    {"no vote after a loss of power", 1},
-    {"not counting what was there before a loss of power", 1},
-    {"all that may be forgotten before a vote after a loss of power", 48},
-    {"no heartbeat from before a loss of power", 877},
+    {"cutting off what differs", 2},
+    {"keeping what a late message does not mention", 2},
+    {"hearing no deposed leader", 14101},
+    {"two majorities while members change", 6024},
+    {"learners without a say", 7},
+    {"one change of members at a time", 6600},
+    {"confirming leadership before reads", 17},
+    {"a committed entry of the term before reads", 16},
+    {"no votes while a leader is heard", 5153},
+    {"no votes right after the start", 7118},
+    {"no lease once leadership was handed over", 5401},
+    {"no snapshot from the past", 19},
+    {"no doubts after a planned hand-over", 315},
+    {"flushing what is to be flushed, before quick entries count", 6002},
+    {"a mark on the disk before quick entries count", 745},
+    {"no vote after a loss of power", 48},
+    {"not counting what was there before a loss of power", 3},
+    {"all that may be forgotten before a vote after a loss of power", 537},
+    {"no heartbeat from before a loss of power", 26250},
 };
 _Static_assert(sizeof RULES / sizeof *RULES == FC_UNSAFE_RAFT_STEPS - FC_UNSAFE_STEPS, "a name for each");
 
