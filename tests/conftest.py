@@ -25,6 +25,8 @@ settings.load_profile("fastcore")
 def pytest_configure() -> None:
     # Servers and workers that tests start import their applications from tests.support.
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(processes.ROOT)]))
+    # Debian puts nginx, pgbouncer and tc in directories that only root has on its PATH.
+    os.environ["PATH"] += ":/usr/sbin:/sbin"
 
     # A shell ignores SIGINT and SIGQUIT in background jobs, and nohup ignores SIGHUP. Child processes would inherit that
     # and disregard the signals that tests send. Unlike SIG_IGN, a handler is reset to the default action by exec.
