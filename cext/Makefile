@@ -56,7 +56,8 @@ SIMULATIONS := test_available_world test_crdt_replicas test_fanout_model test_kv
     test_raft_world test_sharedcache_many test_store_crash test_store_kill test_store_repair
 FUZZERS := $(patsubst fuzz/%.c,%,$(wildcard fuzz/fuzz_*.c))
 REPLAYS := $(if $(filter asan,$(VARIANT)),$(FUZZERS:fuzz_%=replay_%))
-RUNS := $(addprefix run-,$(TESTS) $(REPLAYS))
+# The simulations start first, so that no CPU is idle while the last of them finishes.
+RUNS := $(addprefix run-,$(filter $(SIMULATIONS),$(TESTS)) $(filter-out $(SIMULATIONS),$(TESTS)) $(REPLAYS))
 
 .PHONY: check check-unit $(RUNS) fuzzers fuzz fuzz-binaries cover-report
 .SECONDARY:

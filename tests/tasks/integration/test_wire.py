@@ -237,6 +237,10 @@ def test_a_worker_that_is_killed_gives_back_at_once(broker: BrokerProcess) -> No
         producer.push("a")
         assert dying.fetch() is not None
         alive.send("FETCHB", {"wait": LONG_FETCH_SECONDS})
+        eventually(
+            lambda: [w for w in broker.get("/workers") if w["wid"] == "alive" and "default" in w["queues"]],
+            "the fetch to be waiting",
+        )
         dying.close()
         [got] = json.loads(alive.answer())
         assert got["custom"]["fencing_token"] > 0

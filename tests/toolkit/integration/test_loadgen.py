@@ -289,6 +289,8 @@ LARGE = bytes(range(256)) * 65536  # more than both socket buffers hold
 def scripted(*scripts: Callable[[socket.socket], object]) -> Iterator[str]:
     """The URL of a server with one script for each connection, after the probe. It ends with the last script."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
+        # Linux can otherwise grow the receive buffer to 32 MB, which would hold all of LARGE.
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         release = threading.Event()
 
         def serve() -> None:
