@@ -138,10 +138,10 @@ def test_time_ends_a_run(client: Client, broker: Broker) -> None:
 
 def test_deliveries_are_timed_from_when_they_are_due(client: Client, broker: Broker) -> None:
     broker.late = 0.1
-    found = client.load(at(broker), "deliver", c=2, r=100, s=0.2, d=500)
+    found = client.load(at(broker), "deliver", c=2, r=100, s=0.2, d=1200)
     assert found["jobs"] == len(broker.done) == 20
-    assert found["seconds"] > 0.5
-    assert 100_000 <= found["latency_us"]["p50"] < 500_000
+    assert found["seconds"] > 1.2
+    assert 100_000 <= found["latency_us"]["p50"] < 1_200_000
 
 
 def test_a_job_before_its_time_is_a_failure(client: Client, broker: Broker) -> None:

@@ -40,7 +40,7 @@ routes:
   - {{path: /one/total, upstream: one, timeouts: {{total: 800ms, first_byte: 5s, between_bytes: 5s}}}}
   - {{path: /left-right/never, upstream: left-right, retries: false}}
   - {{path: /one, upstream: one}}
-  - {{path: /pool, upstream: pool}}
+  - {{path: /pool, upstream: pool, timeouts: {{first_byte: 5s}}}}
   - {{path: /dead, upstream: dead}}
   - {{path: /hole, upstream: hole}}
   - {{path: /some-dead, upstream: some-dead}}
@@ -49,7 +49,7 @@ routes:
   - {{path: /narrow, upstream: narrow, timeouts: {{first_byte: 5s}}}}
   - {{path: /weighted, upstream: weighted}}
   - {{path: /hashed, upstream: hashed}}
-  - {{path: /least, upstream: least}}
+  - {{path: /least, upstream: least, timeouts: {{first_byte: 5s}}}}
 """
 
 POST = "POST {} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n"
@@ -105,7 +105,7 @@ def client(gateway: Gateway) -> Iterator[Wire]:
 
 @contextlib.contextmanager
 def taking(at_least: float, at_most: float = 3.0) -> Iterator[None]:
-    """The timer wheel may fire within the millisecond; the machine may be busy."""
+    """Check how long the block takes. The step that starts the gateway's timer must be inside the block."""
     began = time.monotonic()
     yield
     took = time.monotonic() - began
@@ -115,21 +115,22 @@ def taking(at_least: float, at_most: float = 3.0) -> Iterator[None]:
 # --- clients ---
 
 
-def test_silent_client_is_closed_without_a_word(client: Wire) -> None:
-    with taking(HEADER):
+def test_silent_client_is_closed_without_a_word(gateway: Gateway) -> None:
+    with taking(HEADER), gateway.connect() as client:
         assert client.ended()
 
 
 def test_idle_client_is_closed(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
-    client.send(get("/weighted"))
-    client.read_response()
     with taking(IDLE):
+        client.send(get("/weighted"))
+        client.read_response()
         assert client.ended()
 
 
 @pytest.mark.parametrize("drip", [False, True])
-def test_slow_header(client: Wire, gateway: Gateway, drip: bool) -> None:
-    with taking(HEADER):
+def test_slow_header(gateway: Gateway, drip: bool) -> None:
+    gateway.access.clear()
+    with taking(HEADER), gateway.connect() as client:
         stop = threading.Event()
         client.send(b"GET /one HTTP/1.1\r\nX: ")
 
@@ -151,10 +152,10 @@ def test_slow_header(client: Wire, gateway: Gateway, drip: bool) -> None:
     "head", [post("/one/b", 100), b"POST /one/b HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab"]
 )
 def test_body_that_stops(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], head: bytes) -> None:
-    client.send(head)
+    with taking(BODY):
+        client.send(head)
+        got = client.read_response()
     with targets["one"].accept() as target:
-        with taking(BODY):
-            got = client.read_response()
         assert got.status == 408
         with pytest.raises(EndOfStream):
             target.read_request()
@@ -217,11 +218,12 @@ def test_client_that_never_reads(gateway: Gateway, targets: dict[str, RawUpstrea
 
 
 def test_first_byte(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
-    client.send(get("/one/mute"))
-    with targets["one"].accept() as target, taking(FIRST):
-        got = client.read_response()
-        assert target.read_request().start == "GET /one/mute HTTP/1.1"
-        assert target.ended()
+    with taking(FIRST):
+        client.send(get("/one/mute"))
+        with targets["one"].accept() as target:
+            got = client.read_response()
+            assert target.read_request().start == "GET /one/mute HTTP/1.1"
+            assert target.ended()
     assert got.status == 504
     assert got.problem["type"].endswith("answer-timeout")
     assert got["connection"] is None, "it is not the client's fault"
@@ -232,8 +234,8 @@ def test_between_bytes(client: Wire, gateway: Gateway, targets: dict[str, RawUps
     client.send(get("/one/pause"))
     with targets["one"].accept() as target:
         target.read_request()
-        target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
         with taking(BETWEEN):
+            target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
             assert client.was_reset()
         assert target.ended()
     assert client.received.endswith(b"half")
@@ -255,15 +257,16 @@ def test_between_bytes_counts_pauses_only(client: Wire, targets: dict[str, RawUp
 
 @pytest.mark.parametrize("begun", [False, True])
 def test_total(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], begun: bool) -> None:
-    client.send(get("/one/total"))
-    with targets["one"].accept() as target, taking(TOTAL):
-        target.read_request()
-        if begun:
-            target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
-            assert client.was_reset()
-        else:
-            assert client.read_response().status == 504
-        assert target.ended()
+    with taking(TOTAL):
+        client.send(get("/one/total"))
+        with targets["one"].accept() as target:
+            target.read_request()
+            if begun:
+                target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
+                assert client.was_reset()
+            else:
+                assert client.read_response().status == 504
+            assert target.ended()
     assert gateway.access_of("/one/total")["error"] == ("answer_cut" if begun else "total_timeout")
 
 

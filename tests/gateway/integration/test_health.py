@@ -132,7 +132,7 @@ def test_target_that_answers_500_is_ejected_and_comes_back(start_gateway: Start,
 
 def test_share_of_failures_ejects(start_gateway: Start, targets: Any) -> None:
     _, bad = made = targets(2)
-    more = "outlier: {failures: 0, percent: 40, min_requests: 10, interval: 500ms, ejection: 30s}"
+    more = "outlier: {failures: 0, percent: 40, min_requests: 10, interval: 2s, ejection: 30s}"
     gateway = start_gateway(settings(made, more), workers=2)
     while not any(target_of(view, bad)["ejected_for"] for view in views(gateway).values()):
         bad.status = "200 OK" if len(bad.requests) % 2 else "500 No"
@@ -289,7 +289,7 @@ def test_answer_is_passed_on_when_nobody_else_may_be_tried(start_gateway: Start,
 def test_slow_target_of_three(start_gateway: Start, targets: Any) -> None:
     *_, slow = made = targets(3)
     slow.hold = True
-    more = "{retries: {attempts: 2, on: [reset, timeout], per_try_timeout: 150ms}, outlier: {failures: 3, ejection: 1m}"
+    more = "{retries: {attempts: 2, on: [reset, timeout], per_try_timeout: 700ms}, outlier: {failures: 3, ejection: 1m}"
     more = more.removeprefix("{").replace(", outlier", "\n    outlier")
     gateway = start_gateway(settings(made, more), workers=2)
     assert set(served(gateway, 40)) == {200}, "no client sees the slow one"

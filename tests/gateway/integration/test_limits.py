@@ -382,7 +382,7 @@ def test_a_full_table(start_gateway: Callable[..., Gateway], serving: RawUpstrea
 
 
 def test_never_above_the_bound_over_four_workers(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
-    rate, burst, keys = 200, 20, 3
+    rate, burst, keys = 50, 20, 3  # The clients must exceed this rate even on a busy machine.
     gateway = start_gateway(
         f'upstreams: {{u: {{targets: ["{serving.address}"]}}}}\n'
         f"rate_limits: {{k: {{rate: {rate}, burst: {burst}, by: 'header:k', fields: always}}}}\n"

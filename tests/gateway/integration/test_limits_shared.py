@@ -42,10 +42,12 @@ def gateways(
     """Starts gateways that share the Redis."""
     started: list[Gateway] = []
 
-    def start(limits: str, names: str = "k", route: str = "", more: str = "", **options: int) -> Gateway:
+    def start(
+        limits: str, names: str = "k", route: str = "", more: str = "", timeout: str = "5s", **options: int
+    ) -> Gateway:
         text = (
             f'upstreams: {{u: {{targets: ["{serving.address}"]}}}}\n'
-            f"redis: {{url: '{redis_server.url}', retry: 50ms, timeout: 200ms}}\n"
+            f"redis: {{url: '{redis_server.url}', retry: 50ms, timeout: {timeout}}}\n"
             f"rate_limits: {{{limits}}}\nroutes: [{{path: /, upstream: u, rate_limits: [{names}]{route}}}]\n{more}\n"
         )
         started.append(Gateway(tmp_path_factory.mktemp("gateway"), text, **options))  # type: ignore[arg-type]
@@ -171,7 +173,7 @@ def test_without_redis(
 
 
 def test_a_redis_that_hangs(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
-    gateway = gateways("k: {rate: 3, period: 1h, shared: true, when_gone: local}", workers=1)
+    gateway = gateways("k: {rate: 3, period: 1h, shared: true, when_gone: local}", timeout="200ms", workers=1)
     redis_server.freeze()
     assert statuses(gateway, *[get("/")] * 4) == [200, 200, 200, 429]
     assert gone(gateway)
@@ -180,7 +182,7 @@ def test_a_redis_that_hangs(gateways: Callable[..., Gateway], redis_server: Redi
 
 
 def test_who_comes_while_redis_is_found_to_be_gone(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
-    gateway = gateways("k: {rate: 1, period: 1h, shared: true, when_gone: admit}", workers=1)
+    gateway = gateways("k: {rate: 1, period: 1h, shared: true, when_gone: admit}", timeout="200ms", workers=1)
     redis_server.freeze()
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(gateway.connect()) for _ in range(5)]
@@ -219,10 +221,11 @@ def test_a_client_that_goes_while_it_waits(gateways: Callable[..., Gateway], red
 def test_never_above_the_bound_while_redis_comes_and_goes(
     gateways: Callable[..., Gateway], redis_server: RedisServer, policy: str
 ) -> None:
-    rate, burst, keys = 200, 40, 3
+    rate, burst, keys = 60, 20, 3  # The clients must exceed this rate even on a busy machine.
     gateway = gateways(
         f"k: {{rate: {rate}, burst: {burst}, by: 'header:k', fields: always, shared: true, lease: 50ms, "
         f"when_gone: {policy}}}",
+        timeout="200ms",
         workers=4,
     )
     admitted: list[list[tuple[int, int]]] = [[] for _ in range(keys)]

@@ -46,7 +46,8 @@ def test_celery(kv: KvProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         assert group(add.s(i, i) for i in range(10))().get(timeout=SECONDS) == [2 * i for i in range(10)]
         assert chord([add.s(i, i) for i in range(10)], total.s())().get(timeout=SECONDS) == 90
         assert add.apply_async((1, 1), countdown=0.2).get(timeout=SECONDS) == 2
-        assert [answer for worker in app.control.ping(timeout=1) for answer in worker.values()] == [{"ok": "pong"}]
+        workers = app.control.ping(timeout=SECONDS, limit=1)
+        assert [answer for worker in workers for answer in worker.values()] == [{"ok": "pong"}]
     finally:
         worker.terminate()
         worker.wait(SECONDS)

@@ -186,7 +186,7 @@ def test_who_may_not_come_in_is_told_and_stays_out(
 
 
 def test_a_token_that_ends_ends_the_editing(backend: RealtimeProcess) -> None:
-    soon = int(time.time()) + 2
+    soon = int(time.time()) + 4  # The token must stay valid until the editor has started and synced.
     with Editor(url(backend), "short", token=token(exp=soon, collab=["short"])) as editor:
         editor.wait("sync", True)
         assert editor.wait("closed")["code"] == 4401

@@ -143,12 +143,12 @@ class TestDoor:
         for origin in ("https://evil.example", "http://chat.example", "null", f"http://127.0.0.1:{backend.port + 1}"):
             assert self.status(backend, Origin=origin) == 403
 
-    def test_as_many_as_there_is_room_for(self, hasty: RealtimeProcess) -> None:
+    def test_as_many_as_there_is_room_for(self, backend: RealtimeProcess) -> None:
         with contextlib.ExitStack() as held:
-            while self.status(hasty) == 101:
-                held.enter_context(connect(hasty.url))
-            assert self.status(hasty) == 503
-        eventually(lambda: self.status(hasty) == 101, "there is room again")
+            while self.status(backend) == 101:
+                held.enter_context(connect(backend.url))
+            assert self.status(backend) == 503
+        eventually(lambda: self.status(backend) == 101, "there is room again")
 
 
 class TestPings:
@@ -197,10 +197,10 @@ class TestPings:
 class TestLimits:
     def test_commands_a_second(self, backend: RealtimeProcess) -> None:
         with backend.connect() as client:
-            answers = [client.ask("presence_stats", channel="x") for _ in range(120)]
+            answers = client.pipeline(300, "presence_stats", channel="x")
             refused = [answer["error"] for answer in answers if "error" in answer]
             assert refused[0] == {"code": 111, "message": "too many requests", "temporary": True}
-            assert client.ask("unsubscribe", channel="x") == {"id": 122, "unsubscribe": {}}
+            assert client.ask("unsubscribe", channel="x") == {"id": 302, "unsubscribe": {}}
 
     def test_channels_and_publications(self, backend: RealtimeProcess) -> None:
         with backend.connect() as client:

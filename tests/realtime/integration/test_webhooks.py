@@ -28,8 +28,8 @@ def operator() -> Iterator[Operator]:
 def backend(tmp_path_factory: pytest.TempPathFactory, operator: Operator) -> Iterator[RealtimeProcess]:
     settings = f"""{TOKENS}\
 webhooks:
-  connect: {{url: '{operator.url}/connect', timeout: 500ms, headers: [Cookie, X-Trace]}}
-  subscribe: {{url: '{operator.url}/subscribe', timeout: 500ms, headers: X-Trace}}
+  connect: {{url: '{operator.url}/connect', timeout: 1500ms, headers: [Cookie, X-Trace]}}
+  subscribe: {{url: '{operator.url}/subscribe', timeout: 1500ms, headers: X-Trace}}
   at_once: 2
   waiting: 2
 channels: {{{ALLOWED}}}
@@ -164,7 +164,7 @@ class TestWaiting:
     def test_no_answer(self, backend: RealtimeProcess) -> None:
         begin = time.monotonic()
         assert refusal(backend) == TEMPORARY
-        assert 0.5 <= time.monotonic() - begin < 5
+        assert 1.5 <= time.monotonic() - begin < 5
 
     def test_too_many_questions(self, backend: RealtimeProcess, operator: Operator) -> None:
         with contextlib.ExitStack() as held:

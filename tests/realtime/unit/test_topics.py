@@ -87,7 +87,7 @@ def topics(link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch) -> Iterator[
     )
     monkeypatch.setattr(module, "connect", lambda settings, hearer: servers)
     fanout: Any = SimpleNamespace(channels=ring, count=lambda slot: ring.clients)
-    settings = Redis.model_validate({"urls": "redis://here", "timeout": "100ms"})
+    settings = Redis.model_validate({"urls": "redis://here", "timeout": "3s"})
     made = Topics(fanout, settings, Figures(Metrics()))
     yield made
     made.close()

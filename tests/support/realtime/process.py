@@ -103,6 +103,13 @@ class Client:
                 return line
             self.pushes.append(line["push"])
 
+    def pipeline(self, count: int, kind: str, **request: Any) -> list[dict[str, Any]]:
+        """Send a command `count` times in one frame and return the replies. No push may arrive meanwhile."""
+        commands = [json.dumps({"id": self._number + n, kind: request}) for n in range(1, count + 1)]
+        self._number += count
+        self.socket.send("\n".join(commands))
+        return [self._line() for _ in commands]
+
     def push(self) -> dict[str, Any]:
         """The next one."""
         return self.pushes.pop(0) if self.pushes else self._line()["push"]

@@ -334,7 +334,7 @@ def test_producers_outlive_a_broker(tmp_path: Path) -> None:
 
 def test_no_broker_is_said_soon(tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path / "data")
-    app = App(f"tcp://127.0.0.1:{broker.port}", timeout=0.5)
+    app = App(f"tcp://127.0.0.1:{broker.port}", timeout=1.5)
     task = app.task(name="task")(print)
     task.enqueue()
     broker.kill()

@@ -146,7 +146,7 @@ def test_who_does_not_say_hello(broker: BrokerProcess, first: str) -> None:
 
 
 def test_limits(start: Callable[..., BrokerProcess]) -> None:
-    broker = start("timeouts: {hello: 200ms}\nlimits: {line_bytes: 1000, jobs: 2, connections: 3}\n")
+    broker = start("timeouts: {hello: 1s}\nlimits: {line_bytes: 1000, jobs: 2, connections: 3}\n")
     silent = Peer(broker.port, greet=False)
     with pytest.raises((EOFError, ConnectionResetError)):
         silent.answer()

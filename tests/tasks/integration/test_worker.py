@@ -123,7 +123,7 @@ def test_a_long_job_does_not_hold_back_short_ones(broker: BrokerProcess, start: 
     """They were fetched with it, for all jobs before were short; and it does not even let other threads of its process
     run, which could give them back."""
     jobs.quick.enqueue_many([(n,) for n in range(2000)])
-    jobs.hold_interpreter.enqueue(2)
+    jobs.hold_interpreter.enqueue(4)
     jobs.quick.enqueue_many([(n,) for n in range(2000, 2400)])
     worker = start("--concurrency", "2")
     done(broker)

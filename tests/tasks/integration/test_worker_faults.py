@@ -43,8 +43,8 @@ class TestKilled:
         assert Counter(worker.lines()) == Counter(
             [f"quick {n}" for n in range(2200)] + [f"begins {gate}", f"begins {gate}", f"ends {gate}"]
         ), "none twice but the one that ran"
-        assert f"child {child}: its process was killed by SIGKILL; it had up to" in worker.text
-        assert f"it ran until {job.id}" in worker.text
+        worker.says(f"child {child}: its process was killed by SIGKILL; it had up to")
+        worker.says(f"it ran until {job.id}")
 
     def test_by_its_own_job_which_is_dead_after_five_times(self, broker: BrokerProcess, start: Start) -> None:
         job = jobs.crash.enqueue()
@@ -130,7 +130,7 @@ def test_a_child_that_asks_for_no_jobs_is_replaced(start: Start) -> None:
     os.kill(child, signal.SIGSTOP)
     jobs.quick.enqueue(2)
     worker.has("quick 2")
-    assert f"child {child}: it ran no job and asked for none, though the broker was there" in worker.text
+    worker.says(f"child {child}: it ran no job and asked for none, though the broker was there")
 
 
 def test_jobs_in_an_answer_that_was_lost_come_again(broker: BrokerProcess) -> None:

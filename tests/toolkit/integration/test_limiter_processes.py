@@ -103,7 +103,7 @@ def test_never_above_the_bound(capacity: int, rate: int, burst: int) -> None:
 
     crowd = Crowd(work)
     samples = []
-    while time.monotonic() - begin < SOAK_SECONDS:
+    while time.monotonic() - begin < SOAK_SECONDS or crowd.kills < 5 * SOAK_SECONDS:
         before = time.monotonic()
         seen = array.array("Q", map(sum, zip(*counts, strict=True)))
         samples.append((before, seen, time.monotonic()))

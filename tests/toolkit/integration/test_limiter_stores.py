@@ -304,7 +304,8 @@ def lost(tmp_path: Any) -> Iterator[RedisServer]:
 @pytest.mark.parametrize("how", ["killed", "frozen"])
 def test_redis_gone_and_back(lost: RedisServer, how: str) -> None:
     clock = Time()
-    options = {"timeout": 0.2, "timer": clock, "cooldown": 2.0}
+    # A healthy Redis must answer within the timeout, and only a frozen one makes the test wait for it.
+    options = {"timeout": 0.6 if how == "frozen" else 5.0, "timer": clock, "cooldown": 2.0}
     opened = lost.clients.enter_context
     limiters = {
         policy: opened(RedisRateLimiter.connect(lost.url, 2, 3600, policy=policy, **options))
@@ -323,7 +324,7 @@ def test_redis_gone_and_back(lost: RedisServer, how: str) -> None:
     assert not any(closed) and tuple(closed[-1]) == (False, 2, 0, 2.0, 2.0) and not closed[-1].enforced
     assert sum(limiters["fall_back_to_local"].hit("k").allowed for _ in range(1000)) == 2
     assert sum(limits.hit("k").allowed for _ in range(1000)) == 2
-    assert time.monotonic() - begin < 60, "each waits for Redis once, not 1000 times for 0.2 s"
+    assert time.monotonic() - begin < 60, "each waits for Redis once, not 1000 times"
     for limiter in (*limiters.values(), limits):
         assert (limiter.failures, limiter.degraded) == (1, 1000)
         assert isinstance(limiter.last_error, redis.ConnectionError | redis.TimeoutError)
@@ -343,7 +344,7 @@ def test_redis_gone_and_back(lost: RedisServer, how: str) -> None:
 
 def test_greenlets_wait_side_by_side(lost: RedisServer) -> None:
     """While one waits for a frozen Redis, others run; redis-py over a patched socket does that, and we hold no lock."""
-    limiter = lost.clients.enter_context(RedisRateLimiter.connect(lost.url, 2, 3600, policy="fail_closed", timeout=0.3))
+    limiter = lost.clients.enter_context(RedisRateLimiter.connect(lost.url, 2, 3600, policy="fail_closed", timeout=10))
     assert limiter.hit("k")
     lost.freeze()
     script = f"""

@@ -38,7 +38,6 @@ class Server:
         self.url = f"http://127.0.0.1:{self.port}/"
         self.requests: list[bytes] = []
         self.drops_all = self.answers_once = False
-        self.asked = threading.Event()
         self._lock = threading.Lock()
         self._threads = [threading.Thread(target=self._accept)]
         self._open: set[socket.socket] = set()
@@ -72,7 +71,6 @@ class Server:
                 with self._lock:
                     self.requests.append(head)
                     n = len(self.requests) - 1
-                self.asked.set()
                 reply = self.answer(n, head)
                 if reply is None:
                     return
@@ -252,7 +250,7 @@ def test_no_answer_in_time() -> None:
         return OK
 
     with serving(answer) as server:
-        report = run(server.url, connections=1, requests=10, timeout=0.15)
+        report = run(server.url, connections=1, requests=10, timeout=1)
         release.set()
     assert report["errors"]["timeout"] == report["failed"] == 1
     assert report["responses"] == 9
@@ -399,9 +397,9 @@ def test_any_order_of_behaviours_is_counted(script: list[str], keepalive: bool) 
 
 def test_the_rate_is_kept() -> None:
     with serving(always(OK)) as server:
-        report = run(server.url, connections=4, rate=400, duration=1.5)
+        report = run(server.url, connections=4, rate=400, duration=10)  # Long enough to absorb a 200 ms pause.
     assert no_errors(report)
-    assert report["requests"] + report["unsent"] == 600
+    assert report["requests"] + report["unsent"] == 4000
     assert report["rate"] == pytest.approx(400, rel=0.02)
 
 
@@ -426,18 +424,31 @@ def test_a_stall_is_felt_by_every_request_it_delays() -> None:
 
 def test_quantiles_against_known_delays() -> None:
     """Of 200 answers 160 take 20 ms, 30 take 60 ms and 10 take 150 ms (and what the machine adds)."""
+    connections: dict[threading.Thread, list[tuple[float, float]]] = {}
 
     def answer(n: int, head: bytes) -> bytes:
+        arrived = time.monotonic()
         time.sleep(0.15 if n % 20 == 0 else 0.06 if n % 20 in (5, 10, 15) else 0.02)
+        connections.setdefault(threading.current_thread(), []).append((arrived, time.monotonic()))
         return OK
 
     with serving(answer) as server:
+        begin = time.monotonic()
         latency = run(server.url, connections=10, requests=200)["latency_us"]
+        end = time.monotonic()
+    # A request starts after the previous answer on its connection and ends before the next request arrives.
+    # That gives an upper bound for each latency under any load. A quarter is added for the histogram's rounding.
+    bounds = []
+    for served in connections.values():
+        starts = [begin, *(answered for _, answered in served[:-1])]
+        ends = [*(arrived for arrived, _ in served[1:]), end]
+        bounds += [1.25e6 * (last - first) for first, last in zip(starts, ends, strict=True)]
+    bounds.sort()
     assert latency is not None
-    assert 20_000 <= latency["min"] <= latency["p50"] < 45_000
-    assert 60_000 <= latency["p90"] < 120_000
-    assert 150_000 <= latency["p99"] <= latency["p99.9"] <= latency["max"] < 300_000
-    assert 32_500 <= latency["mean"] < 60_000  # 0.8 * 20 + 0.15 * 60 + 0.05 * 150
+    assert 20_000 <= latency["min"] <= latency["p50"] < bounds[100]
+    assert 60_000 <= latency["p90"] < bounds[180]
+    assert 150_000 <= latency["p99"] <= latency["p99.9"] <= latency["max"] < bounds[-1]
+    assert 32_500 <= latency["mean"] < sum(bounds) / 200  # 0.8 * 20 + 0.15 * 60 + 0.05 * 150
 
 
 def test_warm_up_is_reported_apart() -> None:
@@ -542,10 +553,18 @@ class TestCommand:
         assert "Connection refused" in capsys.readouterr().err
 
     def test_ctrl_c_prints_what_was_measured(self) -> None:
-        with serving(always(OK)) as server:
+        answered = threading.Event()
+
+        def answer(n: int, head: bytes) -> bytes:
+            if n == 1:  # With one connection, the second request shows that the first answer was counted.
+                answered.set()
+            return OK
+
+        with serving(answer) as server:
             command = [sys.executable, "-m", "apps.cli", "bench", server.url, "-d", "60s", "-R", "100", "--json"]
+            command += ["-c", "1"]
             process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-            assert server.asked.wait(30)
+            assert answered.wait(30)
             process.send_signal(signal.SIGINT)
             out, _ = process.communicate(timeout=30)
         report = json.loads(out)

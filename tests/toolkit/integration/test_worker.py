@@ -245,7 +245,7 @@ def test_large_uploads_arrive_whole(client: Client, sizes: str, framing: str) ->
 
 def test_an_application_that_does_not_read_slows_the_client_down(ours: Gunicorn) -> None:
     with Client(ours.address) as client:
-        client.send(request("POST", "/slow?0.5", "Content-Length: 100000000"))
+        client.send(request("POST", "/slow?2", "Content-Length: 100000000"))
         client.sock.settimeout(0.2)
         sent = 0
         with pytest.raises(TimeoutError):
@@ -442,8 +442,8 @@ def test_keepalive_zero_closes_after_each_answer() -> None:
 
 def test_idle_connections_are_closed_after_keepalive() -> None:
     with Gunicorn(APP, "--keep-alive", "1") as server, Client(server.address) as client:
-        assert b"keep-alive" in client.get("/hello")
         started = time.monotonic()
+        assert b"keep-alive" in client.get("/hello")
         assert client.rest() == b""
         assert 0.8 < time.monotonic() - started < 5
 

@@ -182,7 +182,7 @@ def test_term_answers_what_is_under_way_and_leaves_at_once() -> None:
         Client(server.address) as idle,
     ):
         assert idle.get("/hello").endswith(b"hello")
-        busy.send(request("GET", "/slow?0.5"))
+        busy.send(request("GET", "/slow?1.5"))
         with Client(server.address) as probe:
             probe.get("/hello")
         started = time.monotonic()

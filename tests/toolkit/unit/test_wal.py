@@ -217,7 +217,9 @@ def test_one_that_is_killed_leaves_the_others() -> None:
 
 
 def test_timeouts() -> None:
-    log = Log(SimDisk(sync_stall=0.2), threaded=True)
+    disk = SimDisk()
+    log = Log(disk, threaded=True)
+    disk.faults(sync_stall=1)
     position = log.append(b"x")
     for where in (lambda call: gevent.spawn(call).get(), in_thread):
         with pytest.raises(TimeoutError):
@@ -229,6 +231,7 @@ def test_timeouts() -> None:
     for bad in (-1, float("nan")):
         with pytest.raises(ValueError, match="timeout"):
             log.wait(log.append(b"x"), bad)
+    disk.faults()
 
 
 def test_hubs_and_threads_wait_for_one_log(tmp_path: Path) -> None:
