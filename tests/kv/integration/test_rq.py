@@ -1,5 +1,7 @@
 """RQ takes the store for its Redis."""
 
+import os
+import signal
 import subprocess
 import sys
 from datetime import timedelta
@@ -21,7 +23,7 @@ def test_rq(tmp_path: Path) -> None:
     options = ["--with-scheduler", "--url", f"redis://127.0.0.1:{kv.port}"]
     with (tmp_path / "worker.log").open("w") as log:
         command = [sys.executable, "-m", "rq.cli", "worker", *options]
-        worker = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
+        worker = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT, start_new_session=True)
     try:
         with kv.client(decode_responses=False) as client:
             queue = rq.Queue(connection=client)
@@ -35,6 +37,8 @@ def test_rq(tmp_path: Path) -> None:
             eventually(lambda: all(job.get_status() == "finished" for job in jobs), "done")
             assert [job.latest_result().return_value for job in jobs] == [3, 7, 1, 11]
     finally:
-        worker.terminate()
+        # RQ's graceful shutdown can hang for 60 s: it unsubscribes before it stops its pub/sub thread, and if the reply
+        # arrives in between, that thread waits for a new subscription. The process group includes RQ's scheduler.
+        os.killpg(worker.pid, signal.SIGKILL)
         worker.wait(SECONDS)
         kv.stop()
