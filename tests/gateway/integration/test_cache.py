@@ -113,8 +113,8 @@ def test_a_hit_in_every_worker(gateway: Gateway, origin: Origin) -> None:
         assert again["Via"] == "1.1 fastcore"
         assert again.fields.all("Date") == first.fields.all("Date")
     assert origin.asked("/hit") == 1
-    assert gateway.access_of("/hit")["cache"] == "miss"
-    assert gateway.access_of("/hit")["cache"] == "hit"
+    # Each worker flushes its own access log buffer, so the lines can arrive in any order.
+    assert sorted(gateway.access_of("/hit")["cache"] for _ in range(21)) == ["hit"] * 20 + ["miss"]
     figures = gateway.figures()
     assert figures["cache_hits_total"] >= 20
     assert figures["cache_stored_total"] >= 1

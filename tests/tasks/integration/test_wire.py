@@ -76,9 +76,10 @@ def test_a_fetch_waits_for_a_job_and_no_longer_than_two_seconds(broker: BrokerPr
         eventually(lambda: [w for w in broker.get("/workers") if w["wid"] == "w1" and "q" in w["queues"]])
         second.send("FETCH", "q")
         producer.push("a", queue="q")
-        got = json.loads(first.answer())  # who waited for longer
-        assert got["jid"] == "a"
-        assert second.answer() is None
+        replies = [first.answer(), second.answer()]
+        assert [json.loads(reply)["jid"] for reply in replies if reply is not None] == ["a"]
+        # The embedded store serves the longest-waiting fetch. On PostgreSQL, both fetches claim concurrently.
+        assert replies[0] is not None or "store: postgresql" in broker.file.read_text()
         producer.push("b", queue="q", at=text_of(int(time.time() * 1000) + 300))
         assert second.fetch("q") is not None
         # A queue that is paused with a job in it does not hide when another's is due.
