@@ -41,7 +41,7 @@ build: $(VENV)/bin/fastcore build/extensions.stamp ## make .venv, compile the ex
 run: build ## build, then start everything on this machine and say what to try; Ctrl-C stops it
 	@exec $(VENV)/bin/fastcore up
 
-test-fast: lint ## lint, C unit tests, Python unit and property tests (under 3 minutes on two cores)
+test-fast: lint ## lint, C unit tests, Python unit and property tests (about 3 minutes on two cores)
 	$(CEXT) check-unit VARIANT=release
 	$(PYTEST_PARALLEL) tests/*/unit
 
