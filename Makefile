@@ -12,7 +12,7 @@ MODULES ?=
 
 C_FILES := $(shell find cext -name '*.[ch]' -not -path 'cext/test/*' -not -path 'cext/fuzz/*')
 CYTHON_FILES := $(shell find src -name '*.pyx' -o -name '*.px[di]')
-STUBBED := $(shell find src/fastcore src/apps -name '*.pyi' | sed 's|^src/||; s|\.pyi$$||; s|/|.|g')
+STUBBED := $(shell find src/fastcore src/apps -name '*.pyi' | sed 's|^src/apps/||; s|^src/||; s|\.pyi$$||; s|/|.|g')
 
 # The sanitized build lives beside the normal one: leaks are off because CPython frees little at exit, and its own
 # allocator is replaced by malloc, or ASan would see one big block.
@@ -61,7 +61,7 @@ lint: build ## ruff (lint and format), mypy --strict on src/, stubtest for every
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check .
 	$(VENV)/bin/mypy
-	$(if $(STUBBED),MYPYPATH=src $(PY) -m mypy.stubtest --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
+	$(if $(STUBBED),MYPYPATH=src:src/apps $(PY) -m mypy.stubtest --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
 
 check-c: ## run all C tests with gcc and clang (-Werror), and verify that the simulations detect unsafe changes
 	@tools/system-packages build check

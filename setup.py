@@ -75,7 +75,7 @@ PYX = [*sorted(Path("src/fastcore").glob("*.pyx")), *sorted(Path("src/apps").rgl
 
 extensions = [
     Extension(
-        ".".join(pyx.with_suffix("").parts[1:]),
+        ".".join(part for part in pyx.with_suffix("").parts[1:] if part != "apps"),
         [str(pyx)],
         include_dirs=["cext/include"],
         depends=C_HEADERS,
@@ -182,7 +182,7 @@ setup(
     else [],
     ext_modules=cythonize(
         extensions,
-        include_path=["src"],
+        include_path=["src", "src/apps"],
         nthreads=JOBS,
         annotate=ANNOTATE,
         force=ANNOTATE or None,  # an up-to-date .c would be left alone, and no page written

@@ -31,10 +31,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from apps.commands.kv_cluster import write_settings
-from apps.commands.kv_files import free_ports
-from apps.commands.kv_files import write_settings as write_file
-from apps.kv.config import Kv, checked
+from fastcore_services.commands.kv_cluster import write_settings
+from fastcore_services.commands.kv_files import free_ports
+from fastcore_services.commands.kv_files import write_settings as write_file
+from fastcore_services.kv.config import Kv, checked
 from perf import loadlib
 from perf.kv_writers import Broken, Caller, Writers
 from perf.loadlib import ROOT, SOURCES
@@ -59,7 +59,7 @@ class Node:
         environ = {"LD_PRELOAD": str(self._shim), "FASTCORE_FAILING_DISK": str(self.broken)}
         with self._file.with_suffix(".log").open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "apps.cli", "kv", "-c", str(self._file)],
+                [sys.executable, "-m", "fastcore_services.cli", "kv", "-c", str(self._file)],
                 env={**os.environ, **SOURCES, **environ},
                 stdout=log,
                 stderr=log,

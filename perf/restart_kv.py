@@ -12,8 +12,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from apps.progress import readable_bytes
 from fastcore import respload
+from fastcore_services.progress import readable_bytes
 from perf.loadlib import ROOT, SOURCES, Service, cpu_seconds, fastcore_command, free_port, kill, running
 
 

@@ -1,4 +1,4 @@
-/* tasks_dialects.c - Faktory's protocol with our additions (src/apps/tasks/PROTOCOL.md), and beanstalkd's. */
+/* tasks_dialects.c - Faktory's protocol with our additions (src/apps/fastcore_services/tasks/PROTOCOL.md), and beanstalkd's. */
 #include "tasks_dialects.h"
 
 #include <inttypes.h>

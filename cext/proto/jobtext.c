@@ -5,7 +5,7 @@
 #include "fc/bytes.h"
 #include "fc/json.h"
 
-/* As in apps/tasks/core/job.py. */
+/* As in fastcore_services/tasks/core/job.py. */
 #define PRIORITY 128
 #define RETRIES 25
 #define RETRIES_MAX 1000000

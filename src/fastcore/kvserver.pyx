@@ -17,7 +17,7 @@ Several nodes share groups of keys, by slots as in Redis Cluster:
     node.open_group(1, [1, 2, 3])                   # kept by these
     node.place([(1, 0, 16383, [1, 2, 3])])          # and has these slots
 
-Who keeps what is the affair of `apps.kv.cluster`, which has a document about it in group 0.
+Who keeps what is the affair of `fastcore_services.kv.cluster`, which has a document about it in group 0.
 """
 
 import errno
@@ -260,7 +260,7 @@ cdef class Node:
         """It is no node any more."""
         fc_kvserver_drop_peer(self.started(), id)
 
-    # --- for apps.kv.cluster ---
+    # --- for fastcore_services.kv.cluster ---
 
     def tell(self, uint64_t to, bytes text not None):
         """`told(id, text)` at another node, or at all that are connected (0). In order, and it may be lost."""

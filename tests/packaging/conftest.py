@@ -2,7 +2,7 @@
 
 Needs no network: the build runs without isolation, and the clean environment sees this one's site-packages (for the
 dependencies only) through a .pth file. A .pth does not run the .pth files of the folder it adds, so the editable install
-of this tree stays invisible, and whatever is imported as fastcore or apps came out of the wheel.
+of this tree stays invisible, and whatever is imported as fastcore or fastcore_services came out of the wheel.
 """
 
 import os

@@ -28,17 +28,17 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
     names = {re.sub(r"^[^/]+\.data/(pure|plat)lib/", "", name) for name in zipfile.ZipFile(wheel).namelist()}
     assert {
         "fastcore/py.typed",
-        "apps/gateway/control_page.html",
-        "apps/gateway/gunicorn.conf.py",
-        "apps/tasks/rpc/fastcore_tasks_v1.binpb",
-        "apps/tasks/rpc/fastcore_tasks_v1.proto",
-        "apps/tasks/control/page/index.html",
-        "apps/tasks/control/page/main.js",
-        "apps/page/style.css",
-        "apps/page/icon.svg",
-        "apps/demo/modules.json",
-        "apps/demo/page/frame.html",
-        "apps/cli.py",
+        "fastcore_services/gateway/control_page.html",
+        "fastcore_services/gateway/gunicorn.conf.py",
+        "fastcore_services/tasks/rpc/fastcore_tasks_v1.binpb",
+        "fastcore_services/tasks/rpc/fastcore_tasks_v1.proto",
+        "fastcore_services/tasks/control/page/index.html",
+        "fastcore_services/tasks/control/page/main.js",
+        "fastcore_services/page/style.css",
+        "fastcore_services/page/icon.svg",
+        "fastcore_services/demo/modules.json",
+        "fastcore_services/demo/page/frame.html",
+        "fastcore_services/cli.py",
     } <= names
     assert {f"fastcore/include/fc/{header.name}" for header in ROOT.glob("cext/include/fc/*.h")} <= names
     assert {f"fastcore/{pxd.name}" for pxd in ROOT.glob("src/fastcore/*.pxd")} <= names
@@ -52,7 +52,11 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
 
 def test_it_installs_and_runs_without_a_compiler(installed, run, tmp_path: Path) -> None:
     bare = {"PATH": str(installed.home / "bin"), "HOME": str(tmp_path), "CC": "/nonexistent"}
-    modules = ["fastcore", "apps.cli", *(f"fastcore.{pyx.stem}" for pyx in ROOT.glob("src/fastcore/*.pyx"))]
+    modules = [
+        "fastcore",
+        "fastcore_services.cli",
+        *(f"fastcore.{pyx.stem}" for pyx in ROOT.glob("src/fastcore/*.pyx")),
+    ]
     imported = installed.run(
         "-c",
         "import importlib, sys\nfor name in sys.argv[1:]: print(importlib.import_module(name).__file__)",

@@ -28,7 +28,7 @@ class ServiceProcess:
 
     def start(self) -> None:
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "apps.cli", self._command, "-c", str(self.file)],
+            [sys.executable, "-m", "fastcore_services.cli", self._command, "-c", str(self.file)],
             env={**os.environ, **self._environment},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

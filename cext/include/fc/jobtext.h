@@ -2,7 +2,7 @@
  *
  * Nearly all jobs ask for nothing but to be run: a jid, a jobtype, args, perhaps a queue. They are read here, without an
  * object of Python's. One that asks for more (a time, uniqueness, a limit, a chain ...), has anything unusual about it, or
- * is wrong is refused here: apps/tasks/core/job.py reads it, and says what is wrong. Both make the same of a plain job
+ * is wrong is refused here: fastcore_services/tasks/core/job.py reads it, and says what is wrong. Both make the same of a plain job
  * (tests/tasks/unit/test_intake.py).
  *
  * Thread safety: pure functions.
@@ -27,7 +27,7 @@ typedef struct fc_jobtext {
  * Slices point into the text. */
 const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job);
 
-/* What the store keeps of it: a msgpack array, the first members of apps.tasks.core.job.Job. now: in milliseconds since
+/* What the store keeps of it: a msgpack array, the first members of fastcore_services.tasks.core.job.Job. now: in milliseconds since
  * 1970, when it came and may run. Room for fc_jobtext_packed_max is the caller's; returns the bytes written. */
 size_t fc_jobtext_packed_max(const fc_jobtext *job);
 size_t fc_jobtext_pack(const fc_jobtext *job, uint64_t now, char *out);

@@ -22,7 +22,7 @@
  *     fc_kvserver_open_group(s, number, founders, count);            this node keeps a copy of a group
  *     fc_kvserver_place(s, places, count);                           and that is where all groups are
  *
- * Who keeps what is decided by the cluster's management (src/apps/kv/cluster), which has a document that says so. Group 0
+ * Who keeps what is decided by the cluster's management (src/apps/fastcore_services/kv/cluster), which has a document that says so. Group 0
  * has no slots: it keeps that document, under the key FC_KV_DOCUMENT.
  *
  * Keys under some prefixes can always be written, at any node (fc/available.h). They are in no group.

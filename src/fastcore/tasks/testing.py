@@ -131,7 +131,7 @@ def work(
     app: "App", broker: Verbs, queues: Iterable[str] = ("default",), wait: float = 0.0, at_once: int = FETCH
 ) -> int:
     """Runs what is due, in this thread, until for `wait` seconds nothing is; how many jobs that were. broker: a Client
-    with a wid, or the one of `apps.tasks.testing`. at_once: so many are fetched together."""
+    with a wid, or the one of `fastcore_services.tasks.testing`. at_once: so many are fetched together."""
     count = 0
     while jobs := broker.fetch(queues, at_once, wait):
         outcomes = [execute(app, job) for job in jobs]

@@ -1,5 +1,5 @@
 """The broker's verbs as methods, over one function that asks: a Client's over the wire, or that of a broker in this
-process, as tests have one. src/apps/tasks/PROTOCOL.md says what each does."""
+process, as tests have one. src/apps/fastcore_services/tasks/PROTOCOL.md says what each does."""
 
 import time
 from collections.abc import Iterable, Mapping, Sequence

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from apps.demo import modules
+from fastcore_services.demo import modules
 from tests.support.browser import Browser
 from tests.support.demo.cdn import Cdn
 from tests.support.demo.process import DemoProcess
@@ -58,8 +58,10 @@ def people(demo: DemoProcess, browsers: list[Browser]) -> Iterator[list[Browser]
 
 def test_the_cdn_is_asked_for_what_is_tested_here(cdn: Cdn) -> None:
     """Browsers compare checksums: with another file no page would start."""
-    listed = json.loads((ROOT / "src/apps/demo/modules.json").read_text())
-    assert modules.read(Path(cdn.modules))._asdict() == listed, f"run: python -m apps.demo.modules {cdn.modules}"
+    listed = json.loads((ROOT / "src/apps/fastcore_services/demo/modules.json").read_text())
+    assert modules.read(Path(cdn.modules))._asdict() == listed, (
+        f"run: python -m fastcore_services.demo.modules {cdn.modules}"
+    )
 
 
 def say(browser: Browser, text: str) -> None:

@@ -30,7 +30,16 @@ class Up:
         front, control = free_ports(2)
         self.front, self.folder = f"http://127.0.0.1:{front}", folder
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "apps.cli", "up", "--listen", self.front[7:], "--control", f"127.0.0.1:{control}"],
+            [
+                sys.executable,
+                "-m",
+                "fastcore_services.cli",
+                "up",
+                "--listen",
+                self.front[7:],
+                "--control",
+                f"127.0.0.1:{control}",
+            ],
             cwd=folder,
             env={
                 **os.environ,

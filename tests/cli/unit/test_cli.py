@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from apps import listening
-from apps.cli import main
-from apps.commands import up
-from apps.commands.up_files import Files
-from apps.exits import CommandError
-from apps.gateway.config_model import Gateway
-from apps.units import Address
 from fastcore import __version__
+from fastcore_services import listening
+from fastcore_services.cli import main
+from fastcore_services.commands import up
+from fastcore_services.commands.up_files import Files
+from fastcore_services.exits import CommandError
+from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.units import Address
 from tests.support.ports import free_ports
 
 GOOD = 'upstreams: {hello: {targets: ["127.0.0.1:9100"]}}\nroutes: [{path: /, upstream: hello}]\n'
@@ -241,5 +241,7 @@ def test_secrets_that_up_makes_outlive_it(tmp_path: Path) -> None:
 
 
 def test_the_command_is_installed() -> None:
-    out = subprocess.run([sys.executable, "-m", "apps.cli", "--version"], capture_output=True, text=True, check=True)
+    out = subprocess.run(
+        [sys.executable, "-m", "fastcore_services.cli", "--version"], capture_output=True, text=True, check=True
+    )
     assert out.stdout == f"fastcore {__version__}\n"

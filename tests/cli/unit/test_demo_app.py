@@ -6,9 +6,9 @@ import re
 import falcon.testing
 import pytest
 
-from apps.cli import main
-from apps.demo.app import create_app
-from apps.demo.settings import Settings
+from fastcore_services.cli import main
+from fastcore_services.demo.app import create_app
+from fastcore_services.demo.settings import Settings
 
 
 @pytest.mark.parametrize("page", ["chat", "editor", "analytics"])
@@ -48,7 +48,7 @@ def test_it_says_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     assert refused.status_code == 503 and "FASTCORE_REALTIME_TOKEN_SECRET" in refused.json["detail"]
     refused = client.simulate_get("/rooms")
     assert refused.status_code == 503 and "FASTCORE_REALTIME_URL" in refused.json["detail"]
-    monkeypatch.setattr("apps.demo.app.NEEDED", ("no_such_package",))
+    monkeypatch.setattr("fastcore_services.demo.app.NEEDED", ("no_such_package",))
     client = falcon.testing.TestClient(create_app(Settings()))
     assert "pip install" in client.simulate_post("/people", json={"name": "Ann"}).json["detail"]
     assert client.simulate_get("/echo").status_code == 200

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from apps.demo import tasks
-from apps.tasks.testing import Broker
+from fastcore_services.demo import tasks
+from fastcore_services.tasks.testing import Broker
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from apps.demo.windows import Summary, Window, Windows
+from fastcore_services.demo.windows import Summary, Window, Windows
 
 STEP, PANES, LATE, AHEAD = 2, 5, 3, 1
 START = 1000

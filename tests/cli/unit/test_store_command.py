@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from apps import progress as progress_module
-from apps.cli import main
-from apps.dumping import escaped, json_line, text_line, unescaped
-from apps.progress import Progress, readable_bytes
 from fastcore.lsm import Store
+from fastcore_services import progress as progress_module
+from fastcore_services.cli import main
+from fastcore_services.dumping import escaped, json_line, text_line, unescaped
+from fastcore_services.progress import Progress, readable_bytes
 
 ACTIONS = ("verify", "stats", "dump", "repair", "checkpoint", "backup", "restore")
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from apps.exits import CommandError
-from apps.supervisor import Child, run
-from apps.units import Address
+from fastcore_services.exits import CommandError
+from fastcore_services.supervisor import Child, run
+from fastcore_services.units import Address
 
 LISTENER = """
 import os, signal, socket, sys, time

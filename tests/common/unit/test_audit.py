@@ -4,7 +4,7 @@ import multiprocessing
 import resource
 from pathlib import Path
 
-from apps.audit import append
+from fastcore_services.audit import append
 
 
 def _append_where_files_end(size: int, path: str) -> None:

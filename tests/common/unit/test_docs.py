@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 import trustme
 
-from apps.reference import MODELS, reference, replaced
+from fastcore_services.reference import MODELS, reference, replaced
 from tests.support.processes import ROOT
 
-DOCUMENTS = sorted([ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("src/apps/**/*.md")])
+DOCUMENTS = sorted([ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("src/apps/fastcore_services/**/*.md")])
 
 
 def examples() -> list[pytest.param]:
@@ -44,7 +44,7 @@ def test_an_example_is_a_valid_file(document: Path, text: str, tmp_path: Path, m
     monkeypatch.chdir(tmp_path)
     write_files(tmp_path, text)
     service = document.parent.name if document.parent.name in MODELS else "gateway"
-    config = importlib.import_module(f"apps.{service}.config")
+    config = importlib.import_module(f"fastcore_services.{service}.config")
     assert [str(problem) for problem in config.load_settings("example.yaml", text=text, environ={}).problems] == []
 
 
@@ -65,7 +65,9 @@ def test_what_is_typed_answers_as_shown(document: Path) -> None:
 def test_the_settings_reference_is_current(service: str) -> None:
     place = f"docs/{service}/configuration.md"
     document = (ROOT / place).read_text()
-    assert replaced(document, reference(MODELS[service])) == document, f"run: python -m apps.reference {place}"
+    assert replaced(document, reference(MODELS[service])) == document, (
+        f"run: python -m fastcore_services.reference {place}"
+    )
 
 
 @pytest.mark.parametrize("service", MODELS)

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from apps.units import Address, format_duration, format_size, parse_address, parse_duration, parse_size
+from fastcore_services.units import Address, format_duration, format_size, parse_address, parse_duration, parse_size
 
 
 @pytest.mark.parametrize(

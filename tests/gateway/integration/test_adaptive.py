@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from apps.gateway.config import load_settings
+from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, answer, get
 from tests.support.upstream import RawUpstream

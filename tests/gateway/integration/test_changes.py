@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from apps.gateway.config import load_settings
+from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Message, Wire
 from tests.support.upstream import RawUpstream

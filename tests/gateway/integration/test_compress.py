@@ -10,7 +10,7 @@ from typing import Any
 import brotli
 import pytest
 
-from apps.gateway.config import load_settings
+from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.http2_frames import Client, request
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Message, Wire, answer, get

@@ -18,7 +18,7 @@ from tests.support.processes import ROOT
 from tests.support.upstream import RawUpstream, answer_forever
 from tests.support.waiting import eventually
 
-PROTOCOL = (ROOT / "src/apps/gateway/PROTOCOL.md").read_text()
+PROTOCOL = (ROOT / "src/apps/fastcore_services/gateway/PROTOCOL.md").read_text()
 SCHEMA = re.findall(r"^\| `(\w+)` \| (string|number)(, optional)? \|", PROTOCOL, re.MULTILINE)
 WORDS = set(
     re.findall(r"`(\w+)`", " ".join(re.findall(r"^\|(?: \d{3}| none) \|.*\|([^|]*)\|$", PROTOCOL, re.MULTILINE)))

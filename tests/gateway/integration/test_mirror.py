@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from apps.gateway.config import load_settings
+from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.http2_frames import CANCEL, RST_STREAM, Client, request
 from tests.support.gateway.http2_target import Http2Target
 from tests.support.gateway.process import Gateway

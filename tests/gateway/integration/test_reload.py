@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from apps.gateway.history import MEMORY, PREFIX
+from fastcore_services.gateway.history import MEMORY, PREFIX
 from tests.support.gateway.config_api import control, post, put
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, answer, get
@@ -372,7 +372,9 @@ def test_the_folder_of_the_history(
     again.stop()
     folder.chmod(0o755)
     refused = subprocess.run(
-        [sys.executable, "-m", "apps.cli", "gateway", "-c", str(again.file)], capture_output=True, text=True
+        [sys.executable, "-m", "fastcore_services.cli", "gateway", "-c", str(again.file)],
+        capture_output=True,
+        text=True,
     )
     assert refused.returncode == 78
     assert f"reload.directory: {folder}: must be ours, and closed to everybody else (mode 0700)" in refused.stderr

@@ -18,10 +18,8 @@ import pytest
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 
-CONF = ROOT / "src/apps/gateway/gunicorn.conf.py"
-COMMAND = (
-    "import apps.gateway.serving as s, sys; s.WORKER_CLASS = 'gevent'; from apps.cli import main; sys.exit(main())"
-)
+CONF = ROOT / "src/apps/fastcore_services/gateway/gunicorn.conf.py"
+COMMAND = "import fastcore_services.gateway.serving as s, sys; s.WORKER_CLASS = 'gevent'; from fastcore_services.cli import main; sys.exit(main())"
 SECONDS = 30
 
 
@@ -83,7 +81,7 @@ def running(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Running]
     python = sys.executable
     commands = {
         "fastcore gateway": [python, "-c", COMMAND, "gateway"],
-        "gunicorn -c": [python, "-m", "gunicorn", "-k", "gevent", "-c", str(CONF), "apps.gateway:app"],
+        "gunicorn -c": [python, "-m", "gunicorn", "-k", "gevent", "-c", str(CONF), "fastcore_services.gateway:app"],
     }
     master = Running(commands[request.param], tmp_path)
     master.by_gunicorn = request.param == "gunicorn -c"
@@ -116,7 +114,16 @@ def test_start_reload_and_stop(running: Running) -> None:
 
 def test_plain_gunicorn_needs_no_file(tmp_path: Path) -> None:
     [port] = free_ports(1)
-    command = [sys.executable, "-m", "gunicorn", "-k", "gevent", "-b", f"127.0.0.1:{port}", "apps.gateway:app"]
+    command = [
+        sys.executable,
+        "-m",
+        "gunicorn",
+        "-k",
+        "gevent",
+        "-b",
+        f"127.0.0.1:{port}",
+        "fastcore_services.gateway:app",
+    ]
     master = Running(command, tmp_path)
     try:
         master.wait_for("Booting worker with pid")
@@ -131,7 +138,7 @@ def test_plain_gunicorn_needs_no_file(tmp_path: Path) -> None:
 def test_a_broken_file_ends_gunicorn_with_78(tmp_path: Path) -> None:
     (tmp_path / "g.yaml").write_text("nonsense: 1\n")
     environ = {**os.environ, "FASTCORE_GATEWAY_CONFIG": str(tmp_path / "g.yaml")}
-    command = [sys.executable, "-m", "gunicorn", "-k", "gevent", "-c", str(CONF), "apps.gateway:app"]
+    command = [sys.executable, "-m", "gunicorn", "-k", "gevent", "-c", str(CONF), "fastcore_services.gateway:app"]
     ended = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=SECONDS, check=False)
     assert ended.returncode == 78
     assert "g.yaml:1:1: nonsense: unknown key" in ended.stderr

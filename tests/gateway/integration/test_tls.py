@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import trustme
 
-from apps.gateway.config import load_settings
+from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.http2_frames import PREFACE, Client, request
 from tests.support.gateway.process import ASAN, Gateway
 from tests.support.http1 import EndOfStream, Wire, get

@@ -17,7 +17,7 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 
-from apps.gateway.config import load_settings
+from fastcore_services.gateway.config import load_settings
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.ports import free_ports
@@ -279,7 +279,7 @@ def test_what_is_left_is_sent_at_the_end(
 
 def test_an_exporter_without_settings_ends() -> None:
     """Its worker was stopped or killed between starting it and telling it: it must not look for a line for ever."""
-    program = [sys.executable, "-m", "apps.gateway.span_exporter"]
+    program = [sys.executable, "-m", "fastcore_services.gateway.span_exporter"]
     assert subprocess.run(program, input=b'{"region":', timeout=SECONDS).returncode == 0
 
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from apps.cli import main
-from apps.gateway.auth import credential, scope_numbers
-from apps.gateway.config import load_settings
-from apps.tokens.config import static_keys
+from fastcore_services.cli import main
+from fastcore_services.gateway.auth import credential, scope_numbers
+from fastcore_services.gateway.config import load_settings
+from fastcore_services.tokens.config import static_keys
 from tests.support.tokens import SECRET, b64, jwk, pem, private, rsa_key
 
 ROUTES = "upstreams: {u: {targets: ['127.0.0.1:1']}}\nroutes:\n"
@@ -217,7 +217,7 @@ def test_loading_leaves_ssl_to_be_patched(tmp_path: Path) -> None:
     listed.write_text(json.dumps({"keys": [jwk(private("ES256"))]}))
     text = f"auth: {{providers: {{p: {{jwt: {{issuer: i, audience: a, keys: [{{alg: RS256, file: {file}}}], jwks_file: {listed}}}}}}}}}"
     program = (
-        "import sys; from apps.gateway.config import load_settings; "
+        "import sys; from fastcore_services.gateway.config import load_settings; "
         f"assert load_settings(text={text!r}, environ={{}}).problems == []; sys.exit('ssl' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", program]).returncode == 0

@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from apps.gateway.auth import AuthService
-from apps.gateway.config import load_settings
-from apps.gateway.judges import KeysNeeded, subject_bytes
-from apps.gateway.revocations import tag
-from apps.tokens.jws import Refused
 from fastcore.metrics import Metrics
 from fastcore.proxy import REASONS
 from fastcore.shm import Region
+from fastcore_services.gateway.auth import AuthService
+from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.judges import KeysNeeded, subject_bytes
+from fastcore_services.gateway.revocations import tag
+from fastcore_services.tokens.jws import Refused
 
 DIGEST = hashlib.sha256(b"key").hexdigest()
 TEXT = f"""

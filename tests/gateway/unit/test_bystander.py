@@ -4,7 +4,7 @@ import gevent
 import gevent.event
 from gevent.monkey import get_original
 
-from apps.gateway.bystander import Bystander
+from fastcore_services.gateway.bystander import Bystander
 
 SECONDS = 20
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from apps.gateway.compiled import no_turn
-from apps.gateway.config import load_settings
-from apps.gateway.config_health import numbers
-from apps.gateway.config_model import Gateway
-from apps.gateway.health import engine_health
-from apps.gateway.routing import Parts, RouteMaker
 from fastcore.resilience import Breaker, Health, Outlier, Retry, RetryBudget
+from fastcore_services.gateway.compiled import no_turn
+from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config_health import numbers
+from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.health import engine_health
+from fastcore_services.gateway.routing import Parts, RouteMaker
 
 
 def load(upstream: str, route: str = "{path: /, upstream: u}"):

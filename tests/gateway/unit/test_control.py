@@ -8,11 +8,11 @@ import pytest
 from prometheus_client import parser as classic
 from prometheus_client.openmetrics import parser as openmetrics
 
-from apps.gateway.config import load_settings
-from apps.gateway.config_model import Gateway
-from apps.gateway.control import create_app
-from apps.gateway.service import ControlOnly, FixedConfiguration, GatewayApp
-from apps.settings import Loaded
+from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.control import create_app
+from fastcore_services.gateway.service import ControlOnly, FixedConfiguration, GatewayApp
+from fastcore_services.settings import Loaded
 
 TEXT = """\
 upstreams:
@@ -270,7 +270,7 @@ def test_what_cannot_be_revoked_is_said(document: Any) -> None:
 
 
 def test_revoking_has_its_failures() -> None:
-    from apps.gateway.revocations import Full
+    from fastcore_services.gateway.revocations import Full
 
     running = Revoking()
     for error, status in ((Full(), 507), (KeyError("p"), 400)):

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from apps.gateway.compiled import Compiled, compile_text, no_turn
-from apps.gateway.config_live import at_start_only
-from apps.gateway.config_model import Gateway
-from apps.gateway.history import History
-from apps.settings import InvalidSettings
+from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn
+from fastcore_services.gateway.config_live import at_start_only
+from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.history import History
+from fastcore_services.settings import InvalidSettings
 from tests.support.forks import forked
 
 TEXT = """\
@@ -93,7 +93,7 @@ def test_one_change_at_a_time(history: History) -> None:
 def test_equal_settings_are_equal_bytes_in_every_process() -> None:
     """Sets of strings have another order in each; what workers compare must not."""
     code = (
-        "import sys; from apps.gateway.compiled import compile_text;"
+        "import sys; from fastcore_services.gateway.compiled import compile_text;"
         "c = compile_text(sys.stdin.read(), 'g.yaml'); print(c.digest)"
     )
     digests = {

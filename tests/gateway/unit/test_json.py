@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from apps.gateway.config import load_settings
-from apps.gateway.config_json import JsonChanges
-from apps.gateway.json_changes import JsonEditor
 from fastcore.hooks import Answer, Request, Response
+from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config_json import JsonChanges
+from fastcore_services.gateway.json_changes import JsonEditor
 
 
 def edited(value: Any, **changes: Any) -> Any:

@@ -5,17 +5,17 @@ from unittest.mock import Mock
 import falcon.testing
 import pytest
 
-from apps.gateway.config import load_settings
-from apps.gateway.control import create_app
-from apps.gateway.limits import RouteLimits
-from apps.gateway.quota_keeper import pass_on
-from apps.gateway.routing import limits_of
-from apps.gateway.service import ControlOnly, FixedConfiguration
 from fastcore.limiter import Quota
 from fastcore.limiter_http import Policy, ratelimit_policy
 from fastcore.metrics import Metrics
 from fastcore.proxylimits import AT_ONCE_MAX, CAPACITY_MAX, LIMITS_MAX, PARTS_MAX, Limit, Limits
 from fastcore.shm import Region
+from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.control import create_app
+from fastcore_services.gateway.limits import RouteLimits
+from fastcore_services.gateway.quota_keeper import pass_on
+from fastcore_services.gateway.routing import limits_of
+from fastcore_services.gateway.service import ControlOnly, FixedConfiguration
 
 ROUTES = """\
 upstreams: {u: {targets: ["a:1"]}}

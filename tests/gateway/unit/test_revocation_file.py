@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from apps.gateway import revocation_file
-from apps.gateway.revocation_file import Line, RevocationFile
+from fastcore_services.gateway import revocation_file
+from fastcore_services.gateway.revocation_file import Line, RevocationFile
 from tests.support.forks import forked
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from apps.gateway.revocations import Full, Revocations, tag, token_tag
 from fastcore.sharedcache import SharedCache
+from fastcore_services.gateway.revocations import Full, Revocations, tag, token_tag
 from tests.support.tokens import b64, private, token
 
 
@@ -35,8 +35,8 @@ def test_a_subject_is_revoked_for_what_was_issued_before() -> None:
 
 def test_another_signature_does_not_make_another_token() -> None:
     """(r, n - s) is as valid as (r, s): the holder of a revoked token could go on with it."""
-    from apps.tokens import jwk
-    from apps.tokens.jws import parse
+    from fastcore_services.tokens import jwk
+    from fastcore_services.tokens.jws import parse
     from tests.support.gateway.verifiers import judge, reason
 
     first = token("ES256")

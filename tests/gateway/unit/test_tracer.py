@@ -8,10 +8,10 @@ import gevent
 import pytest
 from gevent.fileobject import FileObjectPosix
 
-from apps.gateway import tracing
-from apps.gateway.config_tracing import Tracing
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
+from fastcore_services.gateway import tracing
+from fastcore_services.gateway.config_tracing import Tracing
 
 REPORT = b'{"sent": 3, "lost": 0}\n'
 

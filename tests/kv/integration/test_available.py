@@ -12,7 +12,7 @@ from urllib.error import HTTPError
 import pytest
 import redis
 
-from apps.cli import main
+from fastcore_services.cli import main
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import redis
 
-from apps.kv.backups.calling import Store
-from apps.kv.backups.restoring import restore
+from fastcore_services.kv.backups.calling import Store
+from fastcore_services.kv.backups.restoring import restore
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 
@@ -35,7 +35,10 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
 
 def fastcore(*words: Any) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
-        [sys.executable, "-m", "apps.cli", "kv", *map(str, words)], capture_output=True, text=True, timeout=120
+        [sys.executable, "-m", "fastcore_services.cli", "kv", *map(str, words)],
+        capture_output=True,
+        text=True,
+        timeout=120,
     )
 
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from apps.cli import main
-from apps.exits import FAILED, OK, UNAVAILABLE, USAGE
 from fastcore import respload
+from fastcore_services.cli import main
+from fastcore_services.exits import FAILED, OK, UNAVAILABLE, USAGE
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports

@@ -14,8 +14,8 @@ import pytest
 import redis
 from redis.cluster import RedisCluster
 
-from apps.kv.backups.calling import Store
-from apps.kv.cluster import record
+from fastcore_services.kv.backups.calling import Store
+from fastcore_services.kv.cluster import record
 from tests.support.kv.cluster import Follower, KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.models.linearizable import Operation, wrong_keys

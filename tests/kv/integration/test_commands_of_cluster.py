@@ -9,10 +9,10 @@ import gevent
 import pytest
 from gevent.pywsgi import WSGIServer
 
-from apps.cli import main
-from apps.kv.config import checked, load_settings
-from apps.kv.control import create_app
-from apps.kv.service import KvService
+from fastcore_services.cli import main
+from fastcore_services.kv.config import checked, load_settings
+from fastcore_services.kv.control import create_app
+from fastcore_services.kv.service import KvService
 from tests.support.models.kv_live import SECRET, Live
 from tests.support.ports import free_ports
 
@@ -20,7 +20,7 @@ from tests.support.ports import free_ports
 @pytest.fixture(autouse=True)
 def private_default_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep `kv init` and `kv join` from probing the real default ports, which `fastcore up` uses in another test."""
-    monkeypatch.setattr("apps.commands.kv_setup.PORTS", tuple(free_ports(3)))
+    monkeypatch.setattr("fastcore_services.commands.kv_setup.PORTS", tuple(free_ports(3)))
 
 
 @pytest.fixture(scope="module")

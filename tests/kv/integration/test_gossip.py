@@ -8,11 +8,11 @@ import pytest
 from gevent import socket
 from gevent.event import Event
 
-from apps.kv.cluster.calling import call
-from apps.kv.cluster.membership import STOCK, Changed, Membership
-from apps.kv.cluster.rumours import ALIVE, LEFT, Profile
-from apps.kv.cluster.sealing import MAC, mac
-from apps.kv.cluster.transport import Gossip, bound
+from fastcore_services.kv.cluster.calling import call
+from fastcore_services.kv.cluster.membership import STOCK, Changed, Membership
+from fastcore_services.kv.cluster.rumours import ALIVE, LEFT, Profile
+from fastcore_services.kv.cluster.sealing import MAC, mac
+from fastcore_services.kv.cluster.transport import Gossip, bound
 
 QUICK = STOCK._replace(interval=0.1, timeout=0.05)
 SECRET = b"sixteen bytes or more"
@@ -88,7 +88,7 @@ def test_names_that_nobody_knows(started, monkeypatch):
     def unknown(*_args: object, **_kwargs: object) -> None:
         raise socket.gaierror("unknown")
 
-    monkeypatch.setattr("apps.kv.cluster.transport.socket.getaddrinfo", unknown)
+    monkeypatch.setattr("fastcore_services.kv.cluster.transport.socket.getaddrinfo", unknown)
     member.member._seeds = [("nowhere", 1)]
     with gevent.Timeout(20):
         while not member.unsent:

@@ -7,7 +7,7 @@ from pathlib import Path
 import redis
 from redis.cluster import RedisCluster
 
-from apps.cli import main
+from fastcore_services.cli import main
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports

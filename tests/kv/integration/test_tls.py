@@ -72,7 +72,7 @@ def test_clients_by_tls(kv: KvProcess, tmp_path: Path) -> None:
         [
             sys.executable,
             "-m",
-            "apps.cli",
+            "fastcore_services.cli",
             "kv",
             "backup",
             tmp_path / "backup",

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from apps.kv.cluster.commands import Command, Drain, Remove, Replicate
-from apps.kv.cluster.state import META, Node
+from fastcore_services.kv.cluster.commands import Command, Drain, Remove, Replicate
+from fastcore_services.kv.cluster.state import META, Node
 from tests.support.models.kv_world import World
 
 

@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
-from apps.kv.cluster import commands
-from apps.kv.cluster.commands import Assign, Drain, Fail, Join, Move, Refused, Remove, apply
-from apps.kv.cluster.placement import found
-from apps.kv.cluster.state import SLOTS, Cluster, Group, Node
 from fastcore.hashing import crc16_slot
+from fastcore_services.kv.cluster import commands
+from fastcore_services.kv.cluster.commands import Assign, Drain, Fail, Join, Move, Refused, Remove, apply
+from fastcore_services.kv.cluster.placement import found
+from fastcore_services.kv.cluster.state import SLOTS, Cluster, Group, Node
 
 NODES = [Node(i, f"10.0.0.{i}", 6382, home=f"disk{i}") for i in (1, 2, 3)]
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from apps.kv.cluster import record
-from apps.kv.cluster.commands import Drain
-from apps.kv.cluster.view import view
+from fastcore_services.kv.cluster import record
+from fastcore_services.kv.cluster.commands import Drain
+from fastcore_services.kv.cluster.view import view
 from tests.support.models.kv_live import Live
 
 

@@ -1,6 +1,6 @@
 """What a node says of how it keeps up."""
 
-from apps.kv.cluster.strain import REST, SPAN, Figures, Strain
+from fastcore_services.kv.cluster.strain import REST, SPAN, Figures, Strain
 
 
 def test_load_is_told_in_steps() -> None:

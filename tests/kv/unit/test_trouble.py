@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
-from apps.kv.cluster.view import ClusterView, GroupView, NodeView
-from apps.kv.figures import degraded
-from apps.kv.trouble import of_cluster, of_node
+from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
+from fastcore_services.kv.figures import degraded
+from fastcore_services.kv.trouble import of_cluster, of_node
 
 WELL = {"error": 0, "available_error": 0, "full": 0, "copy_error": 0, "bytes": 100}
 

@@ -15,7 +15,7 @@ from pycrdt import Doc, Text
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from apps.realtime.collab.protocol import STEP1, STEP2, UPDATE, awareness_message, denial, sync_message
+from fastcore_services.realtime.collab.protocol import STEP1, STEP2, UPDATE, awareness_message, denial, sync_message
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.realtime.process import RealtimeProcess
 from tests.support.realtime.webhook_backend import Operator

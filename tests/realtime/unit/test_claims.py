@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from apps.realtime.config import ChannelOptions
-from apps.realtime.core.claims import Grant, Identity, channel_token, grant, identity, introduction
+from fastcore_services.realtime.config import ChannelOptions
+from fastcore_services.realtime.core.claims import Grant, Identity, channel_token, grant, identity, introduction
 
 ANYTHING = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=5),

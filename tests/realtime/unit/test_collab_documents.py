@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from pycrdt import Doc, Text
 
-from apps.realtime.collab import library
-from apps.realtime.collab.library import Library, Written
-from apps.realtime.config_collab import Collab
+from fastcore_services.realtime.collab import library
+from fastcore_services.realtime.collab.library import Library, Written
+from fastcore_services.realtime.config_collab import Collab
 
 ROOMS = ("notes", "plans")
 writers = st.integers(0, 2)

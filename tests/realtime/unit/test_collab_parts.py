@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from pycrdt import Doc, Text
 
-from apps.realtime.collab import library
-from apps.realtime.collab.awareness import SILENT_SECONDS, Awareness, Entry, message, read_entries
-from apps.realtime.collab.library import Library, Written
-from apps.realtime.collab.protocol import (
+from fastcore_services.realtime.collab import library
+from fastcore_services.realtime.collab.awareness import SILENT_SECONDS, Awareness, Entry, message, read_entries
+from fastcore_services.realtime.collab.library import Library, Written
+from fastcore_services.realtime.collab.protocol import (
     AWARENESS,
     QUERY_AWARENESS,
     STEP1,
@@ -25,10 +25,10 @@ from apps.realtime.collab.protocol import (
     read_messages,
     sync_message,
 )
-from apps.realtime.collab.store import Full
-from apps.realtime.config import load_settings
-from apps.realtime.config_collab import Collab, CollabLimits
-from apps.realtime.core import permits
+from fastcore_services.realtime.collab.store import Full
+from fastcore_services.realtime.config import load_settings
+from fastcore_services.realtime.config_collab import Collab, CollabLimits
+from fastcore_services.realtime.core import permits
 
 # --- messages ---------------------------------------------------------------------------------------------------------
 

@@ -4,10 +4,10 @@ import math
 
 import pytest
 
-from apps.history import History
-from apps.realtime import figures
-from apps.realtime.figures import CHARTED, Figures, Rates
 from fastcore.metrics import Metrics
+from fastcore_services.history import History
+from fastcore_services.realtime import figures
+from fastcore_services.realtime.figures import CHARTED, Figures, Rates
 
 
 class Clock:

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from apps.realtime.core.claims import checked_json
-from apps.realtime.core.messages import error_reply, one_line, push, read_commands, reply
-from apps.realtime.core.publications import Entry, push_parts
+from fastcore_services.realtime.core.claims import checked_json
+from fastcore_services.realtime.core.messages import error_reply, one_line, push, read_commands, reply
+from fastcore_services.realtime.core.publications import Entry, push_parts
 
 texts = st.text(st.characters(exclude_categories=[]))  # halves of characters too, as in JavaScript
 values = st.recursive(

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from apps.realtime.config import ChannelOptions, load_settings
-from apps.realtime.core.codes import Refused
-from apps.realtime.core.rules import HISTORY, PRESENCE, PUBLISH, SUBSCRIBE, Right, Rules, may
+from fastcore_services.realtime.config import ChannelOptions, load_settings
+from fastcore_services.realtime.core.codes import Refused
+from fastcore_services.realtime.core.rules import HISTORY, PRESENCE, PUBLISH, SUBSCRIBE, Right, Rules, may
 
 SETTINGS = """
 user_channels: personal

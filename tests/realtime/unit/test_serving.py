@@ -6,12 +6,12 @@ import sys
 import falcon.testing
 import pytest
 
-from apps.realtime.config import load_settings
-from apps.realtime.service import RealtimeApp
+from fastcore_services.realtime.config import load_settings
+from fastcore_services.realtime.service import RealtimeApp
 
 PROGRAM = """\
 import resource
-from apps.realtime.serving import plan
+from fastcore_services.realtime.serving import plan
 resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard}))
 connections = plan(None, {{("limits",): ("", {{"connections": 900}})}}).options["worker_connections"]
 print(connections, *resource.getrlimit(resource.RLIMIT_NOFILE))
@@ -33,7 +33,7 @@ def test_there_are_files_for_all_clients(soft: int, hard: int, expected: str) ->
 
 
 def test_without_its_worker_class_it_says_so() -> None:
-    """As under `gunicorn -k gevent apps.realtime:app`."""
+    """As under `gunicorn -k gevent fastcore_services.realtime:app`."""
     settings = load_settings(text="", environ={}).settings
     assert settings is not None
     asking = falcon.testing.TestClient(RealtimeApp(settings), headers={"Host": "localhost"})

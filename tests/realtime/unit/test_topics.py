@@ -8,12 +8,12 @@ import gevent
 import pytest
 import redis
 
-from apps.realtime.config_redis import Redis
-from apps.realtime.engine import EngineFailed
-from apps.realtime.figures import Figures
-from apps.realtime.redis import topics as module
-from apps.realtime.redis.topics import REPLAYED, Topics
 from fastcore.metrics import Metrics
+from fastcore_services.realtime.config_redis import Redis
+from fastcore_services.realtime.engine import EngineFailed
+from fastcore_services.realtime.figures import Figures
+from fastcore_services.realtime.redis import topics as module
+from fastcore_services.realtime.redis.topics import REPLAYED, Topics
 
 KEY = b"fastcore{:news}"
 

@@ -6,7 +6,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from apps.realtime.data.users import Users
+from fastcore_services.realtime.data.users import Users
 
 
 @given(st.lists(st.integers(0, 5)))

@@ -13,7 +13,7 @@ from ruamel.yaml import YAML
 
 from tests.support.processes import ROOT
 
-SERVICES = ROOT / "src/apps"
+SERVICES = ROOT / "src/apps/fastcore_services"
 NAME = re.compile(r"fastcore_[a-z0-9_]+")
 
 

@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from apps.tasks.core.job import Job, read_job
-from apps.tasks.core.reports import Done, Failed, Released, Report
-from apps.tasks.core.workers import Worker
-from apps.tasks.store import Filter, JobStore, Refused, Rules, State
+from fastcore_services.tasks.core.job import Job, read_job
+from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
+from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.store import Filter, JobStore, Refused, Rules, State
 
 NOW = 1_800_000_000_000
 S = 1000  # a second

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from apps.tasks.core.limits import Limit
+from fastcore_services.tasks.core.limits import Limit
 from tests.support.contracts.tasks_bench import Bench, Contract, S
 
 

@@ -6,11 +6,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from apps.tasks.core.cron import Schedule
-from apps.tasks.core.groups import Group
-from apps.tasks.core.reports import Done
-from apps.tasks.core.times import text_of
-from apps.tasks.store import Refused
+from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.groups import Group
+from fastcore_services.tasks.core.reports import Done
+from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.store import Refused
 from tests.support.contracts.tasks_bench import NOW, Bench, Contract, S
 
 

@@ -60,7 +60,18 @@ class Host:
         self.is_down = False
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
-                ["ip", "netns", "exec", self.name, sys.executable, "-m", "apps.cli", "kv", "-c", str(self._file)],
+                [
+                    "ip",
+                    "netns",
+                    "exec",
+                    self.name,
+                    sys.executable,
+                    "-m",
+                    "fastcore_services.cli",
+                    "kv",
+                    "-c",
+                    str(self._file),
+                ],
                 env={
                     **os.environ,
                     "LD_PRELOAD": str(self._shim),

@@ -1,12 +1,12 @@
-"""Members of a cluster (apps.kv.cluster.membership) in a simulated network: one seed, one course of events."""
+"""Members of a cluster (fastcore_services.kv.cluster.membership) in a simulated network: one seed, one course of events."""
 
 import heapq
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from random import Random
 
-from apps.kv.cluster.membership import STOCK, Changed, Membership, Message, Options, Send
-from apps.kv.cluster.rumours import ALIVE, DEAD, SUSPECT, Profile, Rumour
+from fastcore_services.kv.cluster.membership import STOCK, Changed, Membership, Message, Options, Send
+from fastcore_services.kv.cluster.rumours import ALIVE, DEAD, SUSPECT, Profile, Rumour
 
 TICK = 0.1
 INBOX = 500

@@ -8,13 +8,13 @@ from pathlib import Path
 import gevent
 from gevent.event import Event
 
-from apps.kv.cluster import record
-from apps.kv.cluster.agent import Agent
-from apps.kv.cluster.founding import Founding
-from apps.kv.cluster.running import Running
-from apps.kv.cluster.state import Node
-from apps.kv.cluster.strain import Figures
-from apps.kv.cluster.transport import bound
+from fastcore_services.kv.cluster import record
+from fastcore_services.kv.cluster.agent import Agent
+from fastcore_services.kv.cluster.founding import Founding
+from fastcore_services.kv.cluster.running import Running
+from fastcore_services.kv.cluster.state import Node
+from fastcore_services.kv.cluster.strain import Figures
+from fastcore_services.kv.cluster.transport import bound
 from tests.support.models.kv_world import Host, World
 from tests.support.ports import free_ports
 

@@ -9,14 +9,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from apps.kv.cluster import state
-from apps.kv.cluster.agent import Agent
-from apps.kv.cluster.founding import Founding
-from apps.kv.cluster.host import Member
-from apps.kv.cluster.placement import goals
-from apps.kv.cluster.plan import Pace
-from apps.kv.cluster.record import Record
-from apps.kv.cluster.state import META, Cluster, Node
+from fastcore_services.kv.cluster import state
+from fastcore_services.kv.cluster.agent import Agent
+from fastcore_services.kv.cluster.founding import Founding
+from fastcore_services.kv.cluster.host import Member
+from fastcore_services.kv.cluster.placement import goals
+from fastcore_services.kv.cluster.plan import Pace
+from fastcore_services.kv.cluster.record import Record
+from fastcore_services.kv.cluster.state import META, Cluster, Node
 
 BEAT = 0.1
 """Seconds; then a leader hears of its members, or others choose another."""
@@ -47,7 +47,7 @@ class Group:
 
 
 class Host:
-    """`apps.kv.cluster.host.Host` of one process."""
+    """`fastcore_services.kv.cluster.host.Host` of one process."""
 
     def __init__(self, world: "World", id: int):
         self.world, self.id = world, id

@@ -5,18 +5,18 @@ from typing import Any
 
 import falcon.testing
 
-from apps.tasks.config import load_settings
-from apps.tasks.control import create_app
-from apps.tasks.control.history import History
-from apps.tasks.core.job import read_job
-from apps.tasks.core.reports import Done, Failed, Report
-from apps.tasks.data.server import TaskServer
-from apps.tasks.embedded import EmbeddedStore
-from apps.tasks.figures import Figures
-from apps.tasks.service import TaskService
-from apps.tasks.store import Rules
 from fastcore.disk import SimDisk
 from fastcore.metrics import Metrics
+from fastcore_services.tasks.config import load_settings
+from fastcore_services.tasks.control import create_app
+from fastcore_services.tasks.control.history import History
+from fastcore_services.tasks.core.job import read_job
+from fastcore_services.tasks.core.reports import Done, Failed, Report
+from fastcore_services.tasks.data.server import TaskServer
+from fastcore_services.tasks.embedded import EmbeddedStore
+from fastcore_services.tasks.figures import Figures
+from fastcore_services.tasks.service import TaskService
+from fastcore_services.tasks.store import Rules
 
 NOW = 1_800_000_000_000  # 2027-01-15T08:00:00Z
 

@@ -14,7 +14,7 @@ from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.waiting import SECONDS
 
-PROTO = ROOT / "src/apps/tasks/rpc/fastcore_tasks_v1.proto"
+PROTO = ROOT / "src/apps/fastcore_services/tasks/rpc/fastcore_tasks_v1.proto"
 
 
 def generate(folder: Path) -> Path:
@@ -162,7 +162,7 @@ class RpcServer:
     def __init__(self, *words: str, **environment: str):
         [self.port] = free_ports(1)
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "apps.cli", "tasks-grpc", "--listen", f"127.0.0.1:{self.port}", *words],
+            [sys.executable, "-m", "fastcore_services.cli", "tasks-grpc", "--listen", f"127.0.0.1:{self.port}", *words],
             env={**os.environ, **environment},
         )
 

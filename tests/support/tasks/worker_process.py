@@ -21,7 +21,14 @@ class WorkerProcess:
         self.ran = ran
         self.log: list[str] = []
         self.process = subprocess.Popen(
-            [sys.executable, "-c", f"{before}; import apps.cli, sys; sys.exit(apps.cli.main())", "worker", app, *flags],
+            [
+                sys.executable,
+                "-c",
+                f"{before}; import fastcore_services.cli, sys; sys.exit(fastcore_services.cli.main())",
+                "worker",
+                app,
+                *flags,
+            ],
             env={
                 **os.environ,
                 "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{port}",

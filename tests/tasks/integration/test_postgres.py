@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from apps.tasks.postgres import PostgresStore
-from apps.tasks.store import JobStore, Rules
+from fastcore_services.tasks.postgres import PostgresStore
+from fastcore_services.tasks.store import JobStore, Rules
 from tests.support.contracts.tasks_bench import Open
 from tests.support.contracts.tasks_store import StoreContract
 from tests.support.postgres_server import Pooler, PostgresServer

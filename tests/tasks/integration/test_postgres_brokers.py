@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from apps.tasks.core.cron import Schedule
-from apps.tasks.core.groups import Group
-from apps.tasks.core.limits import Limit
-from apps.tasks.postgres import PostgresStore
-from apps.tasks.store import JobStore, Refused, Rules
+from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.groups import Group
+from fastcore_services.tasks.core.limits import Limit
+from fastcore_services.tasks.postgres import PostgresStore
+from fastcore_services.tasks.store import JobStore, Refused, Rules
 from tests.support.contracts.tasks_bench import Bench, S
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually

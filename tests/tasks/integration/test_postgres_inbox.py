@@ -8,8 +8,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from apps.tasks.core.groups import Group
-from apps.tasks.postgres import PostgresStore
+from fastcore_services.tasks.core.groups import Group
+from fastcore_services.tasks.postgres import PostgresStore
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
 

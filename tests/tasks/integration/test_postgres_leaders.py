@@ -13,11 +13,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from apps.tasks.core.cron import Schedule
-from apps.tasks.postgres import PostgresStore
-from apps.tasks.postgres.connections import Missed
-from apps.tasks.postgres.store import now_ms
-from apps.tasks.store import StoreFailed
+from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.postgres import PostgresStore
+from fastcore_services.tasks.postgres.connections import Missed
+from fastcore_services.tasks.postgres.store import now_ms
+from fastcore_services.tasks.store import StoreFailed
 from tests.support.contracts.tasks_bench import Bench, S
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT

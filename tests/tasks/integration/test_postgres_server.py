@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from apps.tasks.postgres import PostgresStore
-from apps.tasks.postgres.migrations import known_migrations
-from apps.tasks.store import StoreFailed
+from fastcore_services.tasks.postgres import PostgresStore
+from fastcore_services.tasks.postgres.migrations import known_migrations
+from fastcore_services.tasks.store import StoreFailed
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually

@@ -17,8 +17,6 @@ from typing import Any
 import psycopg
 import pytest
 
-from apps.tasks.postgres import PostgresStore
-from apps.tasks.store import Filter
 from fastcore.tasks import (
     App,
     JobFailed,
@@ -37,6 +35,8 @@ from fastcore.tasks import (
 from fastcore.tasks.client import Client
 from fastcore.tasks.context import runs
 from fastcore.tasks.testing import work
+from fastcore_services.tasks.postgres import PostgresStore
+from fastcore_services.tasks.store import Filter
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT
 from tests.support.tasks.broker_process import BrokerProcess, Peer

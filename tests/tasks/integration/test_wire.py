@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 import trustme
 
-from apps.tasks.core.times import text_of
 from fastcore.tasks.client import Client
+from fastcore_services.tasks.core.times import text_of
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS, eventually

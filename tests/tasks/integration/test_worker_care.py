@@ -144,7 +144,9 @@ def fastcore(broker: BrokerProcess, *words: str) -> "subprocess.CompletedProcess
         "PYTHONPATH": str(ROOT),
         "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{broker.port}",
     }
-    return subprocess.run([sys.executable, "-m", "apps.cli", *words], env=environ, capture_output=True, text=True)
+    return subprocess.run(
+        [sys.executable, "-m", "fastcore_services.cli", *words], env=environ, capture_output=True, text=True
+    )
 
 
 def test_check(broker: BrokerProcess) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from apps.tasks.control import access, job_changes
+from fastcore_services.tasks.control import access, job_changes
 from tests.support.tasks.control_plane import NOW, ControlPlane
 
 

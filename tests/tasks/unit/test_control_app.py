@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from prometheus_client.openmetrics import parser as openmetrics
 
-from apps.tasks.config import load_settings
-from apps.tasks.service import TasksApp
+from fastcore_services.tasks.config import load_settings
+from fastcore_services.tasks.service import TasksApp
 from tests.support.tasks.control_plane import ControlPlane
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from apps.tasks.control import history
+from fastcore_services.tasks.control import history
 from tests.support.tasks.control_plane import ControlPlane
 
 

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from apps.tasks.embedded import EmbeddedStore
-from apps.tasks.store import JobStore, Rules, StoreFailed
 from fastcore.disk import SimDisk
+from fastcore_services.tasks.embedded import EmbeddedStore
+from fastcore_services.tasks.store import JobStore, Rules, StoreFailed
 from tests.support.contracts.tasks_bench import NOW, Bench, S
 
 

@@ -7,12 +7,12 @@ from typing import Any
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from apps.tasks.core.job import read_job
-from apps.tasks.core.reports import Done, Failed, Released, Report
-from apps.tasks.core.times import text_of
-from apps.tasks.embedded import EmbeddedStore
-from apps.tasks.store import Filter, Rules
 from fastcore.disk import SimDisk
+from fastcore_services.tasks.core.job import read_job
+from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
+from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.embedded import EmbeddedStore
+from fastcore_services.tasks.store import Filter, Rules
 
 NOW = 1_800_000_000_000
 JIDS = [f"j{n}" for n in range(8)]

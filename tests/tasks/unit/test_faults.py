@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from apps.tasks.core.reports import Done, Report
-from apps.tasks.embedded import EmbeddedStore
-from apps.tasks.store import Refused
 from fastcore.disk import SimDisk
 from fastcore.lsm import DiskFullError
+from fastcore_services.tasks.core.reports import Done, Report
+from fastcore_services.tasks.embedded import EmbeddedStore
+from fastcore_services.tasks.store import Refused
 from tests.support.endurance import repeatable, seeds
 from tests.support.tasks.simulation import FAULTS, NOW, Simulation
 

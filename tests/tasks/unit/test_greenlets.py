@@ -7,9 +7,9 @@ import gevent
 import gevent.event
 import pytest
 
-from apps.tasks.data import wire
-from apps.tasks.data.answers import Later
-from apps.tasks.data.greenlets import Greenlets
+from fastcore_services.tasks.data import wire
+from fastcore_services.tasks.data.answers import Later
+from fastcore_services.tasks.data.greenlets import Greenlets
 
 JOB = wire.bulk(b'{"jid":"a","jobtype":"t","args":[]}')
 

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from apps.tasks.core.job import BadJob, Job, read_job
-from apps.tasks.embedded import EmbeddedStore
 from fastcore.disk import SimDisk
+from fastcore_services.tasks.core.job import BadJob, Job, read_job
+from fastcore_services.tasks.embedded import EmbeddedStore
 
 NOW = 1_800_000_000_000
 

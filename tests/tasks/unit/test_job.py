@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from apps.tasks.core import chains, retry
-from apps.tasks.core.job import BadJob, Custom, Failure, Job, likeness, policy, read_job
-from apps.tasks.core.times import text_of
+from fastcore_services.tasks.core import chains, retry
+from fastcore_services.tasks.core.job import BadJob, Custom, Failure, Job, likeness, policy, read_job
+from fastcore_services.tasks.core.times import text_of
 
 NOW = 1_800_000_000_000
 

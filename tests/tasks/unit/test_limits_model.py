@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from apps.tasks.core.limits import SLICES, Limit, Usage, opens_at, remembered_until, room, start
+from fastcore_services.tasks.core.limits import SLICES, Limit, Usage, opens_at, remembered_until, room, start
 
 
 @given(

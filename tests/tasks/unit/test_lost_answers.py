@@ -9,15 +9,15 @@ import gevent
 import pytest
 from msgspec import Raw
 
-from apps.tasks.core.cron import Schedule
-from apps.tasks.core.reports import Done, Report
-from apps.tasks.core.workers import Worker
-from apps.tasks.data.commands import Commands
-from apps.tasks.data.server import TaskServer
-from apps.tasks.data.turns import FULL_MS, Turns
-from apps.tasks.embedded import EmbeddedStore
-from apps.tasks.store import Refused
 from fastcore.disk import SimDisk
+from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.reports import Done, Report
+from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.data.commands import Commands
+from fastcore_services.tasks.data.server import TaskServer
+from fastcore_services.tasks.data.turns import FULL_MS, Turns
+from fastcore_services.tasks.embedded import EmbeddedStore
+from fastcore_services.tasks.store import Refused
 from tests.support.tasks.simulation import Line
 
 NOW = 1_800_000_000_000

@@ -10,11 +10,11 @@ import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.wrappers_pb2 import BytesValue
 
-from apps.tasks.config import load_settings
-from apps.tasks.rpc import DESCRIPTORS, PROTO
-from apps.tasks.rpc.frames import filled
-from apps.tasks.rpc.inbox import BYTES_MAX, Inbox
-from apps.tasks.rpc.process import server_settings
+from fastcore_services.tasks.config import load_settings
+from fastcore_services.tasks.rpc import DESCRIPTORS, PROTO
+from fastcore_services.tasks.rpc.frames import filled
+from fastcore_services.tasks.rpc.inbox import BYTES_MAX, Inbox
+from fastcore_services.tasks.rpc.process import server_settings
 from tests.support.processes import ROOT
 
 
@@ -29,7 +29,7 @@ def test_the_descriptors_are_those_of_the_proto(tmp_path: Path) -> None:
 
 
 def test_the_command_prints_the_proto() -> None:
-    command = [sys.executable, "-m", "apps.cli", "tasks-grpc", "--proto"]
+    command = [sys.executable, "-m", "fastcore_services.cli", "tasks-grpc", "--proto"]
     done = subprocess.run(
         command,
         capture_output=True,

@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 import pytest
 
-from apps.tasks.core.scaling import Average, Load, wanted, workers
 from fastcore.tasks.worker.autoscale import CALM_SECONDS, Size
+from fastcore_services.tasks.core.scaling import Average, Load, wanted, workers
 
 START = 1_700_000_000_000  # ms since 1970
 COMES_WITHIN = 2.0  # seconds a new worker takes until it works

@@ -4,9 +4,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from apps.tasks.embedded import EmbeddedStore
-from apps.tasks.store import JobStore, Rules
 from fastcore.disk import SimDisk
+from fastcore_services.tasks.embedded import EmbeddedStore
+from fastcore_services.tasks.store import JobStore, Rules
 from tests.support.contracts.tasks_bench import Open
 from tests.support.contracts.tasks_store import StoreContract
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from apps.tasks.testing import Broker
 from fastcore.tasks import App, JobFailed, NotUnique, Snooze, chain, current
+from fastcore_services.tasks.testing import Broker
 from tests.support.processes import ROOT
 
 PAGE = ROOT / "docs/tasks/testing.md"

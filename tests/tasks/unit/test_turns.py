@@ -7,8 +7,8 @@ from typing import Any
 import gevent
 import gevent.event
 
-from apps.tasks.data.answers import Later
-from apps.tasks.data.turns import Turns
+from fastcore_services.tasks.data.answers import Later
+from fastcore_services.tasks.data.turns import Turns
 
 HOUR = 3600.0
 

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from apps.cli import main, parser
-from apps.commands.worker import settings
-from apps.exits import CommandError
 from fastcore.tasks.worker.evidence import Tail, how_it_ended
 from fastcore.tasks.worker.files import Files
 from fastcore.tasks.worker.ledger import END, FREE, PARKED, PLACES, RUNNING, Ledger, Pipe
 from fastcore.tasks.worker.pace import AHEAD_MOST, AHEAD_SECONDS, Pace
 from fastcore.tasks.worker.scaler import Scale
 from fastcore.tasks.worker.settings import Group, Settings
+from fastcore_services.cli import main, parser
+from fastcore_services.commands.worker import settings
+from fastcore_services.exits import CommandError
 
 
 def read(*words: str) -> Settings:

@@ -14,8 +14,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from apps.cli import main
 from fastcore.loadgen import Generator, Unreachable, run
+from fastcore_services.cli import main
 from tests.support.ports import free_ports
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
@@ -561,7 +561,18 @@ class TestCommand:
             return OK
 
         with serving(answer) as server:
-            command = [sys.executable, "-m", "apps.cli", "bench", server.url, "-d", "60s", "-R", "100", "--json"]
+            command = [
+                sys.executable,
+                "-m",
+                "fastcore_services.cli",
+                "bench",
+                server.url,
+                "-d",
+                "60s",
+                "-R",
+                "100",
+                "--json",
+            ]
             command += ["-c", "1"]
             process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
             assert answered.wait(30)

@@ -5,9 +5,9 @@ import pytest
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.trace import SpanKind, StatusCode
 
-from apps.gateway.span_exporter import readable
 from fastcore.shm import Region, RegionError
 from fastcore.spans import Span, SpanQueue
+from fastcore_services.gateway.span_exporter import readable
 
 SPAN = Span(
     trace=0xABC,

@@ -1,0 +1,80 @@
+"""The `fastcore` command: reads the command line, runs the sub-command, turns its errors into one sentence."""
+
+import argparse
+import importlib
+import logging
+import sys
+from collections.abc import Sequence
+
+from fastcore import __version__
+from fastcore_services.commands.common import EXIT_STATUSES
+from fastcore_services.exits import FAILED, CommandError
+
+EPILOG = f"""\
+first steps:
+  fastcore up                            see it work: the gateway in front of a demo application
+  fastcore check -c gateway.yaml         is my settings file right?
+  fastcore gateway -c gateway.yaml       run it
+  fastcore tasks --data DIR              run the task queue
+  fastcore worker MODULE:APP             run its jobs
+  fastcore realtime -c realtime.yaml     run the WebSocket backend
+  fastcore kv --data DIR                 run the key-value store, for Redis clients
+  fastcore store verify DIR              is an embedded store sound?
+
+Every setting is also an environment variable, as in FASTCORE_GATEWAY_WORKERS=4;
+a flag wins over the environment, the environment over the file, the file over the default.
+
+{EXIT_STATUSES}"""
+
+
+COMMANDS = (
+    "gateway",
+    "tasks",
+    "tasks-grpc",
+    "worker",
+    "realtime",
+    "kv",
+    "up",
+    "check",
+    "api-key",
+    "bench",
+    "demo",
+    "store",
+)
+
+
+def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
+    """words: of the command line. Only the command that they name is imported: all take 0.8 s and 30 MB, some 0.1 s."""
+    made = argparse.ArgumentParser(
+        prog="fastcore",
+        description="API gateway, task queue, real-time backend and key-value store for Python teams.",
+        epilog=EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    made.add_argument("--version", action="version", version=f"fastcore {__version__}")
+    subparsers = made.add_subparsers(metavar="COMMAND", required=True)
+    for name in words[:1] if words and words[0] in COMMANDS else COMMANDS:
+        importlib.import_module(f"fastcore_services.commands.{name.replace('-', '_')}").add(subparsers)
+    return made
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Runs the command; returns its exit status."""
+    logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
+    words = sys.argv[1:] if argv is None else argv
+    arguments = parser(words).parse_args(words)
+    try:
+        status: int = arguments.run(arguments)
+    except CommandError as error:
+        print(f"fastcore: {error}", file=sys.stderr)
+        return error.status
+    except BrokenPipeError:  # `fastcore check --schema | head`
+        sys.stderr.close()
+        return FAILED
+    except KeyboardInterrupt:
+        return 130
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,62 @@
+"""`fastcore check`: is this settings file right? Says everything that is not, with its line."""
+
+import argparse
+import importlib
+import json
+import os
+import sys
+from typing import Any
+
+from fastcore_services.commands.common import command
+from fastcore_services.exits import CONFIG, OK, USAGE, CommandError
+from fastcore_services.readable import file_error
+from fastcore_services.settings import Loaded
+from fastcore_services.settings_file import FileError
+
+COUNTED = {"gateway": ("routes", "upstreams"), "tasks": (), "realtime": ("namespaces",), "kv": ()}
+"""By service, what of its file is worth a number."""
+EXAMPLES = """\
+  fastcore check -c gateway.yaml             gateway.yaml:7:21: routes[0].upstream: no upstream is called 'helo'; ...
+  fastcore check -c realtime.yaml --service realtime     the file of another service
+  fastcore check --schema > gateway.schema.json    for editors: # yaml-language-server: $schema=gateway.schema.json"""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "check", "Check a settings file and print every error with its line.", EXAMPLES)
+    parser.add_argument("-c", "--config", metavar="FILE", help="the file (or environment FASTCORE_<SERVICE>_CONFIG)")
+    parser.add_argument("--service", choices=COUNTED, default="gateway", help="whose settings they are (gateway)")
+    parser.add_argument("--schema", action="store_true", help="print the JSON Schema of the file instead")
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    service = arguments.service
+    if arguments.schema:
+        json.dump(schema(service), sys.stdout, indent=2)
+        print()
+        return OK
+    file = arguments.config or os.environ.get(f"FASTCORE_{service.upper()}_CONFIG")
+    if not file:
+        raise CommandError("name the file: fastcore check -c FILE", USAGE)
+    try:
+        loaded: Loaded[Any] = importlib.import_module(f"fastcore_services.{service}.config").load_settings(file)
+    except FileError as error:
+        raise file_error(error) from None
+    for warning in loaded.warnings:
+        print(f"warning: {warning}", file=sys.stderr)
+    if loaded.settings is None:
+        for problem in loaded.problems:
+            print(problem, file=sys.stderr)
+        count = len(loaded.problems)
+        raise CommandError(f"{file}: {count} error{'s' if count != 1 else ''}", CONFIG)
+    counts = ", ".join(f"{len(getattr(loaded.settings, name))} {name}" for name in COUNTED[service])
+    print(f"{file}: ok" + (f" ({counts})" if counts else ""))
+    return OK
+
+
+def schema(service: str) -> dict[str, object]:
+    """JSON Schema (2020-12) of the service's file."""
+    from fastcore_services.reference import MODELS
+
+    described = MODELS[service].model_json_schema(mode="validation")
+    return {"$schema": "https://json-schema.org/draft/2020-12/schema", **described}

@@ -1,0 +1,71 @@
+"""`fastcore kv`: a node of the key-value store in the foreground."""
+
+import argparse
+import os
+
+from fastcore_services import listening
+from fastcore_services.commands import kv_backup, kv_bench, kv_cluster, kv_remove, kv_setup, kv_status
+from fastcore_services.commands.common import command, flags
+from fastcore_services.exits import CONFIG, OK, CommandError
+from fastcore_services.gunicorn_app import ServiceApplication
+from fastcore_services.kv.config import CONFIG_VARIABLE, checked
+from fastcore_services.kv.serving import addresses, plan
+from fastcore_services.readable import file_error
+from fastcore_services.settings import InvalidSettings
+from fastcore_services.settings_file import FileError
+
+EXAMPLES = """\
+  fastcore kv                              keys in var/kv, for Redis clients on 127.0.0.1:6380
+  fastcore kv --data /srv/kv               keys elsewhere
+  fastcore kv --write memory               answers writes at once: a crash loses what came after the last copy
+  fastcore kv cluster --nodes 3            a cluster on this machine, to try
+  fastcore kv init --host 10.0.0.1         the first node of one on several machines; others `join` it
+  fastcore kv bench                        how much it can do
+  fastcore kv backup DIR                   all keys of a running node or cluster; `restore` brings them back
+  fastcore kv -c kv.yaml --listen :6380    for other machines: needs `password_file` in the file
+
+  redis-cli -p 6380 set greeting hello     curl 127.0.0.1:6381/status
+  kill -TERM <pid>                         stop; what was answered is on the disk"""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "kv", "Run the key-value store, which Redis clients can talk to.", EXAMPLES)
+    parser.add_argument("-c", "--config", metavar="FILE", help=f"settings in YAML (or environment {CONFIG_VARIABLE})")
+    parser.add_argument("--data", metavar="DIR", help="where the keys are (var/kv)")
+    parser.add_argument(
+        "--write", choices=["flushed", "quorum", "local", "memory"], help="when a write is answered (flushed)"
+    )
+    parser.add_argument(
+        "--listen", metavar="ADDRESS", action="append", help="host:port, [ipv6]:port or unix:/path; may be repeated"
+    )
+    parser.add_argument("--control", metavar="ADDRESS", help="address of health, metrics and settings")
+    parser.add_argument(
+        "--read", choices=["linearizable", "lease", "session", "any"], help="what a leader in a cluster does first"
+    )
+    parser.set_defaults(run=run)
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND")
+    kv_setup.add(commands)
+    kv_status.add(commands)
+    kv_remove.add(commands)
+    kv_cluster.add(commands)
+    kv_bench.add(commands)
+    kv_backup.add(commands)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    file = arguments.config or os.environ.get(CONFIG_VARIABLE)
+    given = dict(flags(arguments))
+    for name in ("data", "write", "read"):
+        if (value := getattr(arguments, name)) is not None:
+            given[(name,)] = (f"--{name}", value)
+    try:
+        settings = checked(file, given).settings
+        if not listening.is_inherited() and settings is not None:
+            listening.probe(addresses(settings))
+        application = ServiceApplication(lambda: plan(file, given))
+    except FileError as error:
+        raise file_error(error) from None
+    except InvalidSettings as error:
+        raise CommandError(str(error), CONFIG) from None
+    application.run()
+    return OK

@@ -1,0 +1,102 @@
+"""`fastcore kv cluster`: several nodes of the key-value store on this machine, to try and to test with."""
+
+import argparse
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from fastcore_services import listening, supervisor
+from fastcore_services.commands.common import command
+from fastcore_services.commands.kv_files import PEERS_SECRET, free_ports, write_secret
+from fastcore_services.commands.kv_files import write_settings as write_file
+from fastcore_services.exits import CONFIG, CommandError
+from fastcore_services.kv.config import Kv, checked
+from fastcore_services.kv.serving import addresses
+from fastcore_services.settings import InvalidSettings
+from fastcore_services.supervisor import Child
+
+NODES_MAX = 15
+START_SECONDS = 30.0
+STOP_SECONDS = 15.0
+SMALL = {"request": "4MB", "segment": "16MB"}
+"""Each node takes 150 MB of the disk to begin with, and not 430."""
+EXAMPLES = """\
+  fastcore kv cluster                          three nodes under var/kv-cluster, each with a file of settings
+  fastcore kv cluster --nodes 5 --data DIR     more, elsewhere"""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "cluster", "Run a cluster of several nodes on this machine.", EXAMPLES)
+    parser.add_argument("--nodes", type=int, metavar="N", help="how many, when there are none yet (3)")
+    parser.add_argument("--data", metavar="DIR", default="var/kv-cluster", help="their folder (var/kv-cluster)")
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    folder = Path(arguments.data)
+    files = sorted(folder.glob("node-*.yaml"))
+    if files and arguments.nodes not in (None, len(files)):
+        raise CommandError(f"{folder} has {len(files)} nodes, not {arguments.nodes}", CONFIG)
+    if not files:
+        files = write_settings(folder, 3 if arguments.nodes is None else arguments.nodes)
+    try:
+        nodes = [settings for file in files if (settings := checked(str(file)).settings)]
+    except InvalidSettings as error:
+        raise CommandError(str(error), CONFIG) from None
+    listening.probe(address for node in nodes for address in addresses(node))
+    return supervisor.run(
+        [
+            Child(
+                f"node {node.node}",
+                [sys.executable, "-m", "fastcore_services.cli", "kv", "-c", str(file)],
+                addresses(node),
+            )
+            for node, file in zip(nodes, files, strict=True)
+        ],
+        started=lambda: print(greeting(nodes, files), flush=True),
+        start_seconds=START_SECONDS,
+        stop_seconds=STOP_SECONDS,
+        replace=True,
+    )
+
+
+def write_settings(folder: Path, count: int) -> list[Path]:
+    """A file for each node, with ports that are free now and stay its own."""
+    if not 1 <= count <= NODES_MAX:
+        raise CommandError(f"--nodes: 1 to {NODES_MAX}", CONFIG)
+    folder.mkdir(parents=True, exist_ok=True)
+    secret = write_secret(folder / PEERS_SECRET)
+    ports = free_ports("127.0.0.1", 3 * count)
+    peers = [f"{i + 1}=127.0.0.1:{ports[3 * i + 2]}" for i in range(count)]
+    files = [folder / f"node-{i + 1:02}.yaml" for i in range(count)]
+    for i, file in enumerate(files):
+        client, control, peer = (f"127.0.0.1:{port}" for port in ports[3 * i : 3 * i + 3])
+        settings = {
+            "node": i + 1,
+            "peers": peers,
+            "peer_listen": peer,
+            "peer_secret_file": str(secret),
+            "listen": [client],
+            "control": control,
+            "data": str((folder / f"node-{i + 1:02}").resolve()),
+            "limits": SMALL,
+        }
+        write_file(file, settings)
+    return files
+
+
+def greeting(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
+    """Where what is, and what to type."""
+    lines = ["", f"{len(nodes)} nodes are one cluster.", ""]
+    for node, file in zip(nodes, files, strict=True):
+        lines.append(f"  node {node.node}   {node.listen[0]}   its pages http://{node.control}/   settings {file}")
+    port = nodes[0].listen[0].port
+    lines += [
+        "",
+        "Try:",
+        f"  redis-cli -c -p {port} set greeting hello",
+        f"  fastcore kv status -c {files[0]}",
+        "",
+        "Ctrl-C stops them all. A node that dies is started again.",
+    ]
+    return "\n".join(lines)

@@ -1,0 +1,157 @@
+"""`fastcore kv init` and `fastcore kv join`: the folder of a node, ready to be started."""
+
+import argparse
+import getpass
+import shlex
+import socket
+import sys
+from pathlib import Path
+from typing import Any
+
+from fastcore_services.commands.common import command
+from fastcore_services.commands.kv_files import CLIENTS_SECRET, PEERS_SECRET, free_ports, write_secret, write_settings
+from fastcore_services.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
+from fastcore_services.kv.cluster.calling import call
+from fastcore_services.kv.config import SECRET_MIN
+from fastcore_services.units import Address, parse_address
+
+FOLDER = "var/kv-node"
+PORTS = (6380, 6381, 6382)
+INIT = f"""\
+  fastcore kv init                                  in {FOLDER}, for other nodes on this machine
+  fastcore kv init --host 10.0.0.1 --dir /srv/kv    for other machines, which find it there
+
+It writes settings and secrets, and says how to start the node and how others join it."""
+JOIN = f"""\
+  fastcore kv join 127.0.0.1:6382 --secrets {FOLDER} --dir {FOLDER}-2      on the same machine
+  fastcore kv join 10.0.0.1:6382 --dir /srv/kv                             with the secrets in /srv/kv
+
+Copy *.secret from the folder of a running node first; who has no {PEERS_SECRET} is asked for it. Once the node runs it
+gets its share of the keys by itself: `fastcore kv status --watch` shows that."""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "init", "Prepare the first node of a cluster that others will join.", INIT)
+    parser.add_argument("--host", default="127.0.0.1", help="where other nodes and clients find it (127.0.0.1)")
+    _add_common(parser)
+    parser.set_defaults(run=init)
+    parser = command(subparsers, "join", "Prepare one more node for a cluster that runs.", JOIN)
+    parser.add_argument("address", nargs="+", metavar="ADDRESS", help="of one or more of its nodes, for other nodes")
+    parser.add_argument("--host", help="where they and clients find this one (this machine's address on the way there)")
+    parser.add_argument("--secrets", metavar="DIR", help="folder with the cluster's secrets (that of --dir)")
+    _add_common(parser)
+    parser.set_defaults(run=join)
+
+
+def _add_common(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--dir", metavar="DIR", default=FOLDER, help=f"the node's folder ({FOLDER})")
+    parser.add_argument("--zone", default="", help="what may fail as a whole: a rack, a data centre")
+
+
+def init(arguments: argparse.Namespace) -> int:
+    folder = _new_folder(arguments.dir)
+    secret = write_secret(folder / PEERS_SECRET)
+    at = Address(arguments.host, 0)
+    if not at.is_loopback:
+        write_secret(folder / CLIENTS_SECRET)
+    peer, file = _write(folder, arguments, arguments.host, secret, {"node": 1})
+    copied = [] if at.is_loopback else [f"  scp {shlex.quote(str(folder))}/*.secret MACHINE:DIR/"]
+    elsewhere = (
+        f"--secrets {shlex.quote(str(folder))} --dir {shlex.quote(str(folder))}-2" if at.is_loopback else "--dir DIR"
+    )
+    print(
+        "\n".join(
+            [
+                "Start the first node:",
+                f"  fastcore kv -c {shlex.quote(str(file))}",
+                "",
+                "Prepare each further one:",
+                *copied,
+                f"  fastcore kv join {peer} {elsewhere}",
+            ]
+        )
+    )
+    return OK
+
+
+def join(arguments: argparse.Namespace) -> int:
+    try:
+        places = [parse_address(text) for text in arguments.address]
+    except ValueError as error:
+        raise CommandError(str(error), CONFIG) from None
+    secrets = Path(arguments.secrets or arguments.dir)
+    secret = _secret(secrets)
+    known, own = _call(places, secret)
+    if not Address(arguments.host or own, 0).is_loopback and not (secrets / CLIENTS_SECRET).is_file():
+        raise CommandError(
+            f"{secrets / CLIENTS_SECRET} is missing: other machines need a password, the same on all nodes", NO_INPUT
+        )
+    folder = _new_folder(arguments.dir)
+    file = write_secret(folder / PEERS_SECRET, secret)
+    if (secrets / CLIENTS_SECRET).is_file():
+        write_secret(folder / CLIENTS_SECRET, (secrets / CLIENTS_SECRET).read_text().strip())
+    _, settings = _write(folder, arguments, arguments.host or own, file, {"join": [str(place) for place in places]})
+    print(f"The cluster answers; nodes that are up: {known}. Start this one:")
+    print(f"  fastcore kv -c {shlex.quote(str(settings))}")
+    return OK
+
+
+def _new_folder(name: str) -> Path:
+    folder = Path(name)
+    if (folder / "kv.yaml").exists():
+        raise CommandError(f"{folder} has a node already: name another folder by --dir", CONFIG)
+    folder.mkdir(parents=True, exist_ok=True)
+    return folder
+
+
+def _write(
+    folder: Path, arguments: argparse.Namespace, host: str, secret: Path, part: dict[str, Any]
+) -> tuple[Address, Path]:
+    """Its address for other nodes, and its settings."""
+    try:
+        client, control, peer = (Address(host, port) for port in free_ports(host, 3, PORTS))
+    except OSError:
+        raise CommandError(f"--host: {host} is no address of this machine", UNAVAILABLE) from None
+    if "node" in part:
+        part |= {"peers": [f"{part['node']}={peer}"]}
+    password = folder / CLIENTS_SECRET
+    settings = {
+        **part,
+        "peer_listen": str(peer),
+        "peer_secret_file": str(secret),
+        "listen": [str(client)],
+        **({"password_file": str(password.resolve())} if password.exists() else {}),
+        "control": f"127.0.0.1:{control.port}",
+        "data": str((folder / "data").resolve()),
+        **({"zone": arguments.zone} if arguments.zone else {}),
+    }
+    write_settings(folder / "kv.yaml", settings, "Written by `fastcore kv`; all keys: docs/kv/configuration.md")
+    return peer, folder / "kv.yaml"
+
+
+def _secret(folder: Path) -> str:
+    file = folder / PEERS_SECRET
+    if file.is_file():
+        secret = file.read_text().strip()
+    elif sys.stdin.isatty():
+        secret = getpass.getpass(f"what {PEERS_SECRET} of a running node has: ").strip()
+    else:
+        raise CommandError(f"{file} is missing: copy it from the folder of a running node", NO_INPUT)
+    if len(secret.encode()) < SECRET_MIN:
+        raise CommandError(f"{PEERS_SECRET}: at least {SECRET_MIN} bytes", CONFIG)
+    return secret
+
+
+def _call(places: list[Address], secret: str) -> tuple[int, str]:
+    """How many nodes there are, and how this machine is seen from there."""
+    troubles = []
+    for place in places:
+        try:
+            members, own = call((place.host, place.port), secret.encode())
+        except socket.gaierror as error:
+            troubles.append(f"{place}: {error.strerror}")
+        except OSError:
+            troubles.append(f"{place}: no node with this secret answers there (its peer_listen; it needs UDP as well)")
+        else:
+            return sum(one.up for one in members), own
+    raise CommandError("\n".join(troubles), UNAVAILABLE)

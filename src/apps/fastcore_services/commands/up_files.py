@@ -1,0 +1,120 @@
+"""What `fastcore up` writes under var/: settings that people can read, copy and reload, and the secrets they name."""
+
+import importlib.util
+import json
+import os
+import secrets
+from pathlib import Path
+
+from fastcore_services.exits import NO_PERMISSION, CommandError
+from fastcore_services.units import Address
+
+TASK_ROUTES = """\
+  # Jobs are taken and shown here. What operators do with the queue is done at its own address.
+  - {name: enqueue, exact: /tasks/jobs, methods: [POST], upstream: tasks, rewrite: {strip_prefix: /tasks}}
+  - {name: job, template: "/tasks/jobs/{jid}", methods: [GET], upstream: tasks, rewrite: {strip_prefix: /tasks}}
+"""
+REALTIME_ROUTES = """\
+  # WebSocket clients. The API that publishes (/api/) is for backends, which reach it directly.
+  - {name: connection, path: /connection/, upstream: realtime}
+  - {name: collab, path: /collab/, upstream: realtime}
+"""
+NAMESPACES = """\
+namespaces:
+  # chat:lobby: who is there, who comes and goes, and what was said while somebody was away. Only the application
+  # publishes there: it knows who says what.
+  chat:
+    presence: true
+    join_leave: true
+    history_size: 500
+    history_ttl: 24h
+    allow_recovery: true
+    allow_subscribe_for_client: true
+    allow_presence_for_subscriber: true
+    allow_history_for_subscriber: true
+  # stats:shop: who comes gets the latest figures at once
+  stats:
+    history_size: 300
+    history_ttl: 1h
+    force_recovery: true
+    force_recovery_mode: cache
+    allow_subscribe_for_client: true
+    allow_history_for_subscriber: true
+"""
+
+
+def _if_installed(setting: str, *packages: str) -> str:
+    """A line that needs packages of an extra. Everything else starts without them."""
+    is_there = all(importlib.util.find_spec(name) for name in packages)
+    return f"{setting}\n" if is_there else f"# after pip install 'fastcore-services[demo]': {setting}\n"
+
+
+class Files:
+    """Raises CommandError where it may not write."""
+
+    def __init__(self, folder: Path):
+        self.folder = folder
+        self.api_key, self.token_secret = folder / "realtime-api.secret", folder / "realtime-tokens.secret"
+
+    def gateway(self, demo: Address, realtime: Address, tasks: Address | None) -> str:
+        """tasks: where the task queue takes jobs by HTTP, if the gateway is to do so as well."""
+        return self._write(
+            "gateway",
+            "upstreams:\n"
+            f'  demo: {{targets: ["{demo}"], balance: round_robin}}\n'
+            f'  realtime: {{targets: ["{realtime}"]}}\n'
+            + (f'  tasks: {{targets: ["{tasks}"]}}\n' if tasks else "")
+            + "routes:\n"
+            + (TASK_ROUTES if tasks else "")
+            + REALTIME_ROUTES
+            + "  - {name: demo, path: /, upstream: demo}\n",
+        )
+
+    def realtime(self, listen: Address, control: Address) -> str:
+        for secret in (self.api_key, self.token_secret):
+            self._keep_secret(secret)
+        return self._write(
+            "realtime",
+            f'listen: ["{listen}"]\n'
+            f'control: "{control}"\n'
+            f"api_key_file: {json.dumps(str(self.api_key))}\n"
+            + _if_installed(
+                f"tokens: {{keys: [{{alg: HS256, file: {json.dumps(str(self.token_secret))}}}]}}", "jwt", "cryptography"
+            )
+            + _if_installed(f"collab: {{folder: {json.dumps(str(self.folder / 'collab'))}, clients: write}}", "pycrdt")
+            + NAMESPACES,
+        )
+
+    def kv(self, listen: Address, control: Address) -> str:
+        return self._write(
+            "kv",
+            f'listen: ["{listen}"]\n'
+            f'control: "{control}"\n'
+            f"data: {json.dumps(str(self.folder / 'kv'))}\n"
+            "# 48 MB of the disk to begin with, and not 192\n"
+            "limits: {request: 4MB, segment: 16MB}\n",
+        )
+
+    def _write(self, service: str, settings: str) -> str:
+        path = self.folder / f"{service}.yaml"
+        again = f"fastcore {'up' if service == 'gateway' else service} -c COPY"
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(
+                f"# Written by `fastcore up` at each start; copy it to change it, and run `{again}`.\n{settings}"
+            )
+        except OSError as error:
+            raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
+        return str(path)
+
+    def _keep_secret(self, path: Path) -> None:
+        """Made once: what was signed with it before a restart is good after it."""
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        except FileExistsError:
+            return
+        except OSError as error:
+            raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
+        with os.fdopen(file, "w") as out:
+            out.write(secrets.token_urlsafe(32))

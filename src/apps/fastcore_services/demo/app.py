@@ -1,0 +1,52 @@
+"""What `fastcore up` puts behind the gateway: a small Falcon application that shows what arrives, and three uses of the
+real-time backend."""
+
+import importlib.util
+from typing import Any
+
+import falcon
+
+from fastcore_services import problems
+from fastcore_services.demo import pages
+from fastcore_services.demo.arrivals import Bytes, Echo, Slow
+from fastcore_services.demo.settings import Settings
+
+NEEDED = "jwt", "datasketches"
+
+
+def create_app(settings: Settings) -> "falcon.App[Any, Any]":
+    app: falcon.App[Any, Any] = falcon.App()
+    problems.install(app)
+    app.add_route("/echo", Echo())
+    app.add_route("/bytes/{size:int(min=0)}", Bytes())
+    app.add_route("/slow", Slow())
+    pages.add_routes(app, settings)
+    if any(importlib.util.find_spec(name) is None for name in NEEDED):
+        app.add_sink(_missing, r"/(people|rooms|views)")
+    else:
+        _add_uses(app, settings)
+    return app
+
+
+def _add_uses(app: "falcon.App[Any, Any]", settings: Settings) -> None:
+    from fastcore_services.demo import chat, visitors
+    from fastcore_services.demo.analytics import Analytics
+    from fastcore_services.demo.backend import Backend, BackendError
+
+    def refuse(req: falcon.Request, resp: falcon.Response, error: Exception, params: dict[str, Any]) -> None:
+        raise falcon.HTTPServiceUnavailable(description=str(error))
+
+    backend = Backend(settings)
+    app.add_error_handler(BackendError, refuse)
+    app.add_route("/people", chat.People(backend))
+    app.add_route("/rooms", chat.Rooms(backend))
+    app.add_route("/rooms/{room}/messages", chat.Messages(backend))
+    analytics = Analytics(backend)
+    app.add_route("/views", analytics)
+    if settings.api:
+        analytics.start()
+        visitors.start(analytics.take)
+
+
+def _missing(req: falcon.Request, resp: falcon.Response, **_: str) -> None:
+    raise falcon.HTTPServiceUnavailable(description="this demo needs pip install 'fastcore-services[demo]'")

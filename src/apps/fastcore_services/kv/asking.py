@@ -1,0 +1,52 @@
+"""The control plane as a client of its own node, for what Redis' commands tell operators."""
+
+from typing import Any
+
+import gevent
+from gevent import socket
+
+from fastcore.resp import Reader, ReplyError, pack_many
+from fastcore_services.kv.config import Kv
+
+SECONDS = 5.0
+PIECE = 65536
+NAME = "control-plane"
+"""Among the node's clients."""
+
+
+class Unanswered(Exception):
+    """The text says why."""
+
+
+def ask(settings: Kv, *command: str | int) -> Any:
+    """The reply, with texts as str. Raises Unanswered."""
+    secret = settings.password.get_secret_value() if settings.password else None
+    commands: list[tuple[str | int, ...]] = [("AUTH", secret)] if secret else []
+    commands.append(("CLIENT", "SETNAME", NAME))
+    reader = Reader(encoding="utf-8", errors="replace")
+    reply: Any = False
+    try:
+        with gevent.Timeout(SECONDS), _connected(settings) as node:
+            node.sendall(pack_many([*commands, command]))
+            for _ in (*commands, command):
+                while (reply := reader.gets()) is False:
+                    if not (data := node.recv(PIECE)):
+                        raise Unanswered("the node has closed the connection")
+                    reader.feed(data)
+    except (OSError, gevent.Timeout) as error:
+        raise Unanswered(f"the node does not answer: {error}") from None
+    if isinstance(reply, ReplyError):
+        raise Unanswered(str(reply))
+    return reply
+
+
+def _connected(settings: Kv) -> "socket.socket":
+    address = settings.listen[0]
+    if address.path:
+        node = socket.socket(socket.AF_UNIX)
+        node.connect(address.path)
+        return node
+    host = address.host
+    if address.is_any:
+        host = "::1" if ":" in host else "127.0.0.1"
+    return socket.create_connection((host, address.port))

@@ -1,0 +1,290 @@
+"""The part of each node that runs the cluster: follows the document, tells how things are, and, while it leads group 0,
+decides what is next.
+
+No socket, file or clock: the owner (running.py) calls `turn` when it says, and `told` for each text of another node. He
+puts `unsaved` on the disk and says so by `saved`; only then it is followed. So a node that starts anew never goes back
+behind what it has done.
+"""
+
+import logging
+import secrets
+from collections.abc import Collection, Iterable
+from math import inf
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from fastcore_services.kv.cluster import messages, state
+from fastcore_services.kv.cluster.commands import Command, Join
+from fastcore_services.kv.cluster.copies import Copies
+from fastcore_services.kv.cluster.founding import Founding
+from fastcore_services.kv.cluster.heard import Heard
+from fastcore_services.kv.cluster.host import Host
+from fastcore_services.kv.cluster.messages import Answer, Ask, Document, HandOver, Message, Word
+from fastcore_services.kv.cluster.plan import STOCK, Pace, decide
+from fastcore_services.kv.cluster.record import Record
+from fastcore_services.kv.cluster.register import PATIENCE, Answered, Register
+from fastcore_services.kv.cluster.state import META, Cluster, Node
+
+log = logging.getLogger("fastcore.kv.cluster")
+
+CALM = 1.0
+"""Seconds from one turn to the next."""
+BUSY = 0.2
+"""While something goes on: a copy moves in three steps, and each step waits for some turns."""
+ASKED_MAX = 1000
+
+
+class _Asked(NamedTuple):
+    command: Command | None
+    answered: Answered
+    until: float
+    again: float = 0.0
+
+
+class Agent:
+    """me: what this node says of itself; `home` is the record's. founding: None: it joins others."""
+
+    def __init__(self, host: Host, me: Node, record: Record, founding: Founding | None, pace: Pace = STOCK):
+        self.me, self.record, self.heard = replace(me, id=record.node, home=record.home), record, Heard()
+        self.unsaved: Record | None = None
+        self.refused = ""
+        """Why the cluster does not take this node."""
+        self._host, self._founding, self._pace = host, founding, pace
+        self._copies, self._register = Copies(host, self.me.id), Register(host)
+        self._seen: bytes | None = None
+        self._told: tuple[float, object] = (float("-inf"), None)
+        self._chair_since: float | None = None
+        self._levelled = float("-inf")
+        self._asked: dict[int, _Asked] = {}
+        self._number = secrets.randbits(48)  # an answer to who was here before a restart is not taken for another
+        self._joining = self._assuring = False
+        self._now = 0.0
+
+    # --- what the owner sees -----------------------------------------------------------------------------------------
+
+    @property
+    def cluster(self) -> Cluster | None:
+        return self.record.cluster
+
+    def known_nodes(self) -> Collection[Node]:
+        """This one among them. None: it joins, and others must be found."""
+        cluster = self.cluster or (self._founding.cluster if self._founding else None)
+        return cluster.nodes.values() if cluster else ()
+
+    @property
+    def is_out(self) -> bool:
+        """This node has no part in the cluster, and never will: it should be silent."""
+        if self.cluster is None:
+            return False
+        known = self.cluster.nodes.get(self.me.id)
+        return self.record.joined if known is None else known.home not in ("", self.me.home)
+
+    def trouble(self) -> str:
+        """Why this node has no part in a cluster; empty: it has."""
+        if self.cluster is None:
+            words = self.heard.words(self._now)
+            return self._founding.trouble(words) if self._founding else "no cluster yet: none of `join` has answered"
+        if self.me.id in self.cluster.nodes:
+            return f"the directory of node {self.me.id} was another one: begin anew with `join`" if self.is_out else ""
+        return f"node {self.me.id} has been removed from the cluster" if self.is_out else self.refused or "joining"
+
+    def saved(self, record: Record) -> None:
+        self.record = record
+        if self.unsaved is record:
+            self.unsaved = None
+
+    def ask(self, command: Command | None, answered: Answered) -> None:
+        """Of whoever leads group 0, again and again for PATIENCE. None: only the latest document is wanted."""
+        if len(self._asked) >= ASKED_MAX:
+            answered(0, "too many questions at once")
+            return
+        self._number += 1
+        self._asked[self._number] = _Asked(command, answered, self._now + PATIENCE)
+        self._press(self._number)
+
+    def _press(self, number: int) -> None:
+        asked = self._asked[number]
+        if chair := self.heard.chair(self._now):
+            self._asked[number] = asked._replace(again=self._now + CALM)
+            self._tell(chair, Ask(number, asked.command))
+
+    # --- time --------------------------------------------------------------------------------------------------------
+
+    def turn(self, now: float, alive: Collection[int] = (), unfit: Collection[int] = ()) -> float:
+        """Seconds until the next one, at most. alive: nodes that gossip believes to be up. unfit: plan.decide."""
+        self._now = now
+        self._learn(self._host.document)
+        self._ask_again(now)
+        if self.cluster is None:
+            return self._found(now)
+        if self.is_out:
+            for number in self._host.kept:
+                self._host.drop_group(number)
+            return CALM
+        copies, leads = self._copies.follow(self.cluster)
+        self._say(Word(self.cluster.epoch, "", copies, leads, self._host.stats()["available_keys"]))
+        self._present(self.cluster)
+        self._make_sure()
+        if META in leads:
+            self._preside(self.cluster, alive, unfit)
+        else:
+            self._chair_since = None
+        self._register.turn(now)
+        is_calm = self.heard.chair(now) and self._register.is_idle and not self.unsaved and not is_moving(self.cluster)
+        return CALM if is_calm else BUSY
+
+    def _found(self, now: float) -> float:
+        if self._founding is None:
+            self._say(Word())
+        elif self.unsaved is None:
+            self._say(Word(founds=self._founding.name))
+            if self._founding.is_agreed(self.me.id, self.heard.words(now)):
+                self._follow(self._founding.cluster)
+        return BUSY
+
+    def _say(self, word: Word) -> None:
+        """At once when something has changed that others act on, else each second."""
+        self.heard.hear(self.me.id, word, self._now)
+        at, news = self._told
+        if self._now >= at + CALM or news != (word.epoch, word.leads):
+            self._told = self._now, (word.epoch, word.leads)
+            self._tell(0, word)
+
+    def _present(self, cluster: Cluster) -> None:
+        """The document is to have what this node says of itself."""
+        known = cluster.nodes.get(self.me.id)
+        if self._joining or (known and replace(known, draining=False, failed=False) == self.me):
+            return
+
+        def answered(epoch: int, refused: str) -> None:
+            self._joining, self.refused = False, refused
+
+        self._joining = True
+        self.ask(Join(self.me), answered)
+
+    def _make_sure(self) -> None:
+        unsure = self._copies.unsure
+        if self._assuring or not unsure:
+            return
+
+        def answered(epoch: int, refused: str) -> None:
+            self._assuring = False
+            if epoch:
+                self._copies.assure(unsure, epoch)
+
+        self._assuring = True
+        self.ask(None, answered)
+
+    # --- leading group 0 ---------------------------------------------------------------------------------------------
+
+    def _preside(self, cluster: Cluster, alive: Collection[int], unfit: Collection[int]) -> None:
+        if self._chair_since is None:
+            self._chair_since = self._now
+        if self._host.document is None:
+            self._register.begin(cluster)
+        if self._seen is None or self._seen != self._host.document or not self._register.is_idle:
+            return
+        cluster = state.decode(self._seen)
+        orders = decide(
+            cluster, self.heard.reports(self._now), self._silent(cluster.nodes.values(), alive), self._pace, unfit
+        )
+        for command in orders.commands:
+            self._register.ask(command, lambda epoch, refused: None, self._now)
+        if self._now >= self._levelled + CALM:
+            self._levelled = self._now
+            for group, leader, to in orders.hand_overs:
+                self._tell(leader, HandOver(group, to))
+
+    def _silent(self, nodes: Iterable[Node], alive: Collection[int]) -> dict[int, float]:
+        """Who has just begun to lead has not heard of everybody yet: that is no reason to give one up, nor to believe
+        that one who was given up is back."""
+        assert self._chair_since is not None
+        presiding = self._now - self._chair_since
+        return {
+            node.id: min(self.heard.silence(node.id, self._now), inf if node.failed else presiding)
+            for node in nodes
+            if node.id not in alive
+        }
+
+    # --- documents ---------------------------------------------------------------------------------------------------
+
+    def _learn(self, text: bytes | None) -> None:
+        """Of group 0, here or elsewhere."""
+        if text is None or text == self._seen:
+            return
+        cluster, latest = state.decode(text), (self.unsaved or self.record).cluster
+        if latest and cluster.epoch < latest.epoch:
+            return
+        self._seen = text
+        self._follow(cluster)
+        if self.heard.chair(self._now) == self.me.id:
+            self._tell(0, Document(text))
+
+    def _follow(self, cluster: Cluster) -> None:
+        latest = self.unsaved or self.record
+        if latest.cluster != cluster:
+            self.unsaved = replace(latest, cluster=cluster, joined=latest.joined or self.me.id in cluster.nodes)
+
+    # --- what others say ---------------------------------------------------------------------------------------------
+
+    def told(self, sender: int, text: bytes) -> bool:
+        """Is a turn due now?"""
+        try:
+            return self._hear(sender, messages.decode(text))
+        except msgspec.DecodeError as error:
+            log.warning("node %d says what makes no sense here: %s", sender, error)
+            return False
+
+    def _hear(self, sender: int, message: Message) -> bool:
+        match message:
+            case Word():
+                self.heard.hear(sender, message, self._now)
+                self._help(sender, message)
+                return False
+            case Document(text):
+                self._learn(text)
+            case Ask(number, command):
+                if self.heard.chair(self._now) == self.me.id:
+                    self._register.ask(
+                        command, lambda epoch, refused: self._tell(sender, Answer(number, epoch, refused)), self._now
+                    )
+            case Answer(number, epoch, refused):
+                if number in self._asked:
+                    self._asked.pop(number).answered(epoch, refused)
+            case HandOver(group, to):
+                self._hand_over(group, to)
+        return True
+
+    def _help(self, sender: int, word: Word) -> None:
+        """Who has missed a document gets it from the leader of group 0, and who has none from everybody: he may know
+        nobody else."""
+        if self.cluster is None or word.epoch >= self.cluster.epoch:
+            return
+        if not word.epoch or self.heard.chair(self._now) == self.me.id:
+            self._tell(sender, Document(self._seen or state.encode(self.cluster)))
+
+    def _hand_over(self, group: int, to: int) -> None:
+        try:
+            self._host.transfer(group, to)
+        except (BlockingIOError, ValueError) as error:
+            log.debug("group %d is not handed over to node %d: %s", group, to, error)
+
+    def _tell(self, to: int, message: Message) -> None:
+        if to == self.me.id:
+            self._hear(to, message)
+        else:
+            self._host.tell(to, messages.encode(message))
+
+    def _ask_again(self, now: float) -> None:
+        for number, asked in list(self._asked.items()):
+            if asked.until <= now:
+                del self._asked[number]
+                asked.answered(0, "")
+            elif asked.again <= now:
+                self._press(number)
+
+
+def is_moving(cluster: Cluster) -> bool:
+    return any(group.learners or set(group.voters) != set(group.goal) for group in cluster.groups.values())

@@ -1,0 +1,73 @@
+"""What nodes of a cluster tell each other, on the connections that raft has."""
+
+import msgspec
+from msgspec import Struct
+
+from fastcore_services.kv.cluster.commands import Command
+
+
+class Copy(Struct, frozen=True, array_like=True):
+    """What a node has of a group."""
+
+    decided: int
+    keys: int
+    bytes: int
+    leader: int
+    """0: none is known."""
+
+
+class Lead(Struct, frozen=True, array_like=True):
+    """What the leader of a group says of it; as in plan.Report."""
+
+    term: int
+    version: int
+    up: tuple[int, ...]
+    ready: tuple[int, ...]
+
+
+class Word(Struct, frozen=True, tag=1, array_like=True):
+    """How things are with a node. Everybody hears it each second. So everybody knows who leads what, and who begins to
+    lead group 0 knows at once what there is to do."""
+
+    epoch: int = 0
+    """Of the document it has; 0: none."""
+    founds: str = ""
+    """Without a document: which one it would found a cluster with (founding.py)."""
+    copies: dict[int, Copy] = {}
+    leads: dict[int, Lead] = {}
+    available: int = 0
+    """Keys that it has of those that can always be written, with what is left of deleted ones."""
+
+
+class Document(Struct, frozen=True, tag=2, array_like=True):
+    """As group 0 has it."""
+
+    text: bytes
+
+
+class Ask(Struct, frozen=True, tag=3, array_like=True):
+    """To the leader of group 0: do this, or nothing, and say which document came of it."""
+
+    number: int
+    command: Command | None
+
+
+class Answer(Struct, frozen=True, tag=4, array_like=True):
+    number: int
+    epoch: int
+    """Of a document that was the latest after the question had come."""
+    refused: str = ""
+
+
+class HandOver(Struct, frozen=True, tag=5, array_like=True):
+    """To the leader of a group: another is to lead it."""
+
+    group: int
+    to: int
+
+
+Message = Word | Document | Ask | Answer | HandOver
+
+encode = msgspec.msgpack.Encoder().encode
+decode = msgspec.msgpack.Decoder(Message).decode
+"""Raises msgspec.DecodeError."""

@@ -1,0 +1,144 @@
+"""What operators are shown of a cluster: nodes, groups, and what is on its way."""
+
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from fastcore_services.kv.cluster.agent import Agent
+from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.rumours import Rumour
+from fastcore_services.kv.cluster.state import META, Cluster, Group, Node
+from fastcore_services.units import Address
+
+
+class NodeView(Struct, frozen=True):
+    id: int
+    address: str
+    """For other nodes."""
+    clients: str
+    state: str
+    """`up`; `silent`: nobody has heard of it lately; `failed`: given up, so that others get what it had; `draining`: it
+    gives away what it has; `drained`: it has nothing left, and can be removed."""
+    zone: str
+    weight: float
+    leads: int
+    """Groups."""
+    copies: int
+    to_come: int
+    """Copies that it is to get."""
+    to_go: int
+    """That it is to give away."""
+    keys: int
+    bytes: int
+    lag: int
+    """Entries of all logs that have been decided, and that it has not got yet."""
+    load: int
+    """In per cent of a processor."""
+    stalled: bool
+    """Its disk or its processor does not keep up, so it is to lead nothing."""
+    available: int = 0
+    """Keys that can always be written. They are in no group, and some may be here alone."""
+
+
+class GroupView(Struct, frozen=True):
+    number: int
+    slots: tuple[int, int] | None
+    """None: group 0, which keeps the cluster's document."""
+    leader: int
+    """0: nobody leads, so its keys can be neither read nor written."""
+    voters: tuple[int, ...]
+    learners: tuple[int, ...]
+    goal: tuple[int, ...]
+    """Who is to have it in the end."""
+    keys: int
+    lag: dict[int, int]
+    """Entries that a copy lacks, by node."""
+
+
+class ClusterView(Struct, frozen=True):
+    epoch: int
+    """Of the document; each change of it is one more."""
+    replicas: int
+    node: int
+    """Who has been asked."""
+    leader: int
+    """Of group 0: it decides what moves."""
+    moves: int
+    """Copies that are not yet where they belong."""
+    trouble: str
+    """Why this node has no part in the cluster."""
+    nodes: list[NodeView]
+    groups: list[GroupView]
+
+
+def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView:
+    cluster, words = agent.cluster, agent.heard.words(now)
+    if cluster is None:
+        return ClusterView(0, 0, agent.me.id, 0, 0, agent.trouble(), [], [])
+    leaders = {number: node for number, (node, _) in agent.heard.leaders(now).items()}
+    groups = [_group(number, group, leaders.get(number, 0), words) for number, group in cluster.groups.items()]
+    return ClusterView(
+        cluster.epoch,
+        cluster.replicas,
+        agent.me.id,
+        leaders.get(META, 0),
+        sum(len(set(group.goal) - set(group.voters)) for group in cluster.groups.values()),
+        agent.trouble(),
+        [_node(cluster, node, groups, words, members.get(node.id)) for node in cluster.nodes.values()],
+        groups,
+    )
+
+
+def _group(number: int, group: Group, leader: int, words: Mapping[int, Word]) -> GroupView:
+    copies = {
+        node: words[node].copies[number] for node in group.members if node in words and number in words[node].copies
+    }
+    decided = max((copy.decided for copy in copies.values()), default=0)
+    # who has just handed over knows to whom; the new leader says so himself a moment later
+    successor = max((copy.leader for copy in copies.values()), default=0)
+    return GroupView(
+        number,
+        group.slots,
+        leader or successor,
+        group.voters,
+        group.learners,
+        group.goal,
+        max((copy.keys for copy in copies.values()), default=0),
+        {node: decided - copy.decided for node, copy in copies.items()},
+    )
+
+
+def _node(
+    cluster: Cluster, node: Node, groups: list[GroupView], words: Mapping[int, Word], rumour: Rumour | None
+) -> NodeView:
+    word = words.get(node.id, Word())
+    copies = [copy for number, copy in word.copies.items() if number != META]
+    held = [group for group in groups if node.id in group.voters or node.id in group.learners]
+    return NodeView(
+        node.id,
+        str(Address(node.host, node.port)),
+        node.clients,
+        _state(cluster, node, words.get(node.id)),
+        node.zone,
+        node.weight,
+        sum(group.leader == node.id for group in groups),
+        len(held),
+        sum(node.id in group.goal and node.id not in group.voters for group in groups),
+        sum(node.id not in group.goal for group in held),
+        sum(copy.keys for copy in copies),
+        sum(copy.bytes for copy in copies),
+        sum(group.lag.get(node.id, 0) for group in groups),
+        rumour.profile.load if rumour else 0,
+        rumour.profile.stalled if rumour else False,
+        word.available,
+    )
+
+
+def _state(cluster: Cluster, node: Node, word: Word | None) -> str:
+    if node.failed:
+        return "failed"
+    if word is None:
+        return "silent"
+    if node.draining:
+        return "draining" if cluster.held_by(node.id) or word.available else "drained"
+    return "up"

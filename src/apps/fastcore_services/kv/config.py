@@ -1,0 +1,250 @@
+"""Settings of the key-value store, and how they are loaded."""
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path as FilePath
+from typing import Annotated, Literal
+
+from pydantic import AfterValidator, Field, SecretStr
+
+from fastcore_services.addresses import check_addresses, collide
+from fastcore_services.config_base import Finding, Listed, Section
+from fastcore_services.kv.available import SPACES_MAX, Available, check_spaces
+from fastcore_services.kv.cluster.state import GROUPS_MAX, REPLICAS_MAX
+from fastcore_services.kv.peer_tls import PeerTls, SecuredPeers
+from fastcore_services.kv.peers import PeerAddress
+from fastcore_services.service_settings import Flags as Flags
+from fastcore_services.service_settings import ServiceSettings
+from fastcore_services.tls import Tls, check_tls
+from fastcore_services.units import Address, Duration, Size, SocketAddress, Timeout, Whole
+
+PREFIX = "FASTCORE_KV_"
+CONFIG_VARIABLE = "FASTCORE_KV_CONFIG"
+
+REQUEST_MAX = 512 << 20
+"""Redis' own bound for a value."""
+SHARED_REQUEST_MAX = 32 << 20
+"""Among several nodes: an entry of the log goes to the others as a whole."""
+PEERS_MAX = 100
+SECRET_MIN = 16
+"""Bytes. It is used on the network, where it can be tried without end."""
+
+
+def _request(size: int) -> int:
+    if not 16 << 10 <= size <= REQUEST_MAX:
+        raise ValueError("write 16KB to 512MB")
+    return size
+
+
+def _segment(size: int) -> int:
+    if not 1 << 20 <= size <= 1 << 30:
+        raise ValueError("write 1MB to 1GB")
+    return size
+
+
+def _short(secret: SecretStr) -> SecretStr:
+    if len(secret.get_secret_value().encode()) > 511:
+        raise ValueError("at most 511 bytes")
+    return secret
+
+
+class Timeouts(Section):
+    idle: Duration = 0
+    """Clients of whom nothing is heard for so long are closed, but not those that wait for a key or have subscribed.
+    0: never."""
+    drain: Timeout = 10_000
+    """When stopping: answers that wait for the disk."""
+    linger: Annotated[Duration, Field(le=100)] = 2
+    """The most that a sync of the disk waits for the clients whom the last one has answered, so that all share it;
+    never longer than that one took, and not for a client who writes alone. 0: it begins at once."""
+    election: Annotated[Duration, Field(ge=200, le=60_000)] = 750
+    """In a cluster: without a word of the leader for so long, to twice as long, the others choose another."""
+    stall: Annotated[Duration, Field(ge=10, le=60_000)] = 250
+    """In a cluster: a node that waits for its disk or its processor for so long has others lead for a while. More where
+    all nodes do now and then: each change of leaders ends blocking commands, and sends clients elsewhere."""
+
+
+class Limits(Section):
+    clients: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
+    """Connections beyond it are told so and closed."""
+    request: Annotated[Size, AfterValidator(_request)] = 16 << 20
+    """A request, and a transaction; longer ones are refused. Redis allows 512MB: the log then takes room in pieces of
+    more than twice that."""
+    output: Size = 256 << 20
+    """What may wait for a client who does not read; beyond it he is closed. Also the longest reply."""
+    memory: Size = 0
+    """Of keys and values; beyond it commands that may need more are refused. 0: as much as there is."""
+    segment: Annotated[Size, AfterValidator(_segment)] = 64 << 20
+    """The log takes room on the disk in such pieces, three to begin with, or larger ones where a request may need them.
+    A quarter of one may wait for the disk; who wants to write more waits."""
+
+
+class Copies(Section):
+    log: Size = 64 << 20
+    """All keys are copied to a file when the log has grown by so much, and by as much as the last copy had; what the
+    log has from before is then given back."""
+    every: Timeout = 300_000
+    """With `write: memory`, where there is no log: the time between copies, when anything has changed."""
+
+
+class Slow(Section):
+    over: Duration = 10
+    """Commands that took longer are kept for SLOWLOG. Times are told in steps of some milliseconds."""
+    kept: Annotated[int, Field(ge=0, le=100_000), Whole] = 128
+    """How many of them."""
+
+
+Reading = Literal["linearizable", "lease", "session", "any"]
+
+
+class Rule(Section):
+    prefix: Annotated[str, Field(min_length=1, max_length=1000)]
+    """Of the keys."""
+    read: Reading | None = None
+    """Instead of `read`."""
+    write: Literal["flushed", "quorum", "local"] | None = None
+    """Instead of `write`."""
+
+
+class Kv(Section):
+    listen: Annotated[tuple[SocketAddress, ...], Listed, Field(min_length=1, max_length=64)] = (
+        Address("127.0.0.1", 6380),
+    )
+    """Addresses for Redis clients: `host:port`, `[ipv6]:port`, `:port` (every interface), `unix:/path`."""
+    control: SocketAddress = Address("127.0.0.1", 6381)
+    """Address of the control plane: health, metrics, settings."""
+    control_token: SecretStr | None = None
+    """Bearer token of the control plane; required when `control` is reachable from other machines."""
+    control_token_file: str | None = None
+    """File that holds the token, as secret stores mount them."""
+    control_hosts: Annotated[tuple[str, ...], Listed] = ()
+    """Host names the control plane answers to besides its own address and localhost (against DNS rebinding)."""
+    data: Annotated[str, Field(min_length=1)] = "var/kv"
+    """Directory of the keys; made when it is not there. One node has it at a time."""
+    write: Literal["flushed", "quorum", "local", "memory"] = "flushed"
+    """When a write is answered. `flushed`: when it is on the disk, in a cluster on those of most nodes that keep the
+    key, so that nothing that was answered is ever lost. `quorum`: when most of them have it, and flush it within a
+    second: it survives their processes, not the power of most. `local`: when the leader has it; if he dies first it is
+    lost.
+    `memory`, only for a node that stands alone: at once, without a log; a crash loses what came after the last copy.
+    Connections may choose by `CONSISTENCY WRITE`."""
+    password: Annotated[SecretStr, AfterValidator(_short)] | None = None
+    """What clients must know; required when `listen` is reachable from other machines."""
+    password_file: str | None = None
+    """File that holds the password."""
+    tls: Tls | None = None
+    """With it all addresses of `listen` speak TLS, but unix sockets: clients say `rediss://`."""
+    peers: Annotated[tuple[PeerAddress, ...], Listed, Field(max_length=PEERS_MAX)] = ()
+    """The nodes that begin a cluster together, this one among them, as `1=10.0.0.1:6382`; the same on each. Later ones
+    `join`. Neither: this node stands alone."""
+    node: Annotated[int, Field(ge=0, lt=1 << 53), Whole] = 0
+    """With `peers`: which of them this one is, for as long as its directory lives."""
+    join: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=PEERS_MAX)] = ()
+    """Nodes of a running cluster, by their addresses for other nodes: this one gets its share of the keys."""
+    groups: Annotated[int, Field(ge=1, lt=GROUPS_MAX), Whole] = 64
+    """With `peers`: into how many parts the keys are cut, for good. Each is kept, led and moved by itself."""
+    replicas: Annotated[int, Field(ge=1, le=REPLICAS_MAX), Whole] = 3
+    """With `peers`: how many nodes are to keep each key, to begin with."""
+    zone: Annotated[str, Field(max_length=64)] = ""
+    """What may fail as a whole: a rack, a data centre. No zone keeps more copies of a key than it must."""
+    weight: Annotated[float, Field(ge=0.01, le=100)] = 1.0
+    """How much this node is to keep, compared with others."""
+    peer_listen: SocketAddress = Address("127.0.0.1", 6382)
+    """Address for the other nodes: TCP, and UDP for what they say of each other."""
+    peer_announce: SocketAddress | None = None
+    """Where other nodes find this one. By itself what `peers` has for it; with `join`, `peer_listen`."""
+    peer_secret: Annotated[SecretStr, AfterValidator(_short)] | None = None
+    """What nodes must know to be one, at least 16 bytes; required with `peers` and `join`."""
+    peer_secret_file: str | None = None
+    """File that holds it."""
+    peer_tls: PeerTls | None = None
+    """With it nodes speak TLS among each other, and know each other by certificates as well; the same on each."""
+    announce: SocketAddress | None = None
+    """In a cluster: where clients are sent to when this node has what they want. By itself the host where other nodes
+    find it, and the port of `listen`."""
+    read: Reading = "linearizable"
+    """In a cluster: what a read may tell. `linearizable`: all that anybody was told before; the leader asks the others
+    whether it still leads, once for all reads of a moment. `lease`: the same, as long as the nodes' clocks run alike.
+    `session`: all that this connection was told, by any node that has it. `any`: what the node has, which may be of the
+    past. Connections may choose by `CONSISTENCY READ`."""
+    rules: Annotated[tuple[Rule, ...], Field(max_length=64)] = ()
+    """Other levels for keys that begin in some way; the first that fits counts."""
+    available: Annotated[tuple[Available, ...], Field(max_length=SPACES_MAX)] = ()
+    """Keys that can always be written, on both sides of a partition too, by their prefixes; the same on each node."""
+    pid_file: str | None = None
+    """The master writes its process id here."""
+    timeouts: Timeouts = Timeouts()
+    """How long is waited for whom."""
+    limits: Limits = Limits()
+    """Bounds, each with what happens beyond it."""
+    copies: Copies = Copies()
+    """When all keys are copied to a file of their own."""
+    slow: Slow = Slow()
+    """What SLOWLOG keeps."""
+
+    @property
+    def is_clustered(self) -> bool:
+        return bool(self.peers or self.join)
+
+
+def _findings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
+    has_token = settings.control_token is not None or settings.control_token_file is not None
+    yield from check_addresses(settings.listen, (), settings.control, has_token)
+    if settings.password is None and settings.password_file is None:
+        for number, address in enumerate(settings.listen):
+            if not address.is_loopback:
+                message = f"{address} can be reached from other machines, so clients need password or password_file"
+                yield ("listen", number), message
+    yield from check_tls(settings.tls, ("tls",))
+    if settings.peer_tls is not None:
+        yield from check_tls(settings.peer_tls, ("peer_tls",), SecuredPeers)
+    if settings.peers or settings.join or settings.node:
+        yield from _findings_of_cluster(settings)
+    yield from check_spaces(settings.available)
+    if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():
+        yield ("data",), f"{settings.data} is no directory"
+
+
+def _findings_of_cluster(settings: Kv) -> Iterator[Finding]:
+    yield from _findings_of_peers(settings)
+    if settings.peer_secret is None and settings.peer_secret_file is None:
+        yield ("peers" if settings.peers else "join",), "nodes know each other by peer_secret: there is none"
+    if settings.peer_secret is not None and len(settings.peer_secret.get_secret_value().encode()) < SECRET_MIN:
+        yield ("peer_secret",), f"at least {SECRET_MIN} bytes"
+    if settings.write == "memory":
+        yield ("write",), "a cluster answers a write when most nodes that keep it have it on their disks: use `flushed`"
+    if settings.limits.request > SHARED_REQUEST_MAX:
+        yield ("limits", "request"), "in a cluster at most 32MB"
+    if settings.peer_listen.path:
+        yield ("peer_listen",), "other nodes cannot reach a unix socket"
+    if any(collide(settings.peer_listen, other) for other in (*settings.listen, settings.control)):
+        yield ("peer_listen",), f"{settings.peer_listen} is also an address of listen or control"
+    if settings.announce is not None and (settings.announce.path or settings.announce.is_any):
+        yield ("announce",), f"clients cannot be sent to {settings.announce}"
+    if settings.announce is None and all(address.path for address in settings.listen):
+        yield ("listen",), "clients that are sent to this node need a port"
+
+
+def _findings_of_peers(settings: Kv) -> Iterator[Finding]:
+    """Who this node is, and where."""
+    numbers = [peer.node for peer in settings.peers]
+    if settings.peers and settings.join:
+        yield ("join",), "a node begins a cluster (`peers`) or joins one (`join`), not both"
+    if settings.node not in numbers and not settings.join:
+        yield ("node",), f"`peers` has no node {settings.node}: say which of them this one is"
+    if settings.node and settings.join:
+        yield ("node",), "who joins draws a number of its own"
+    for place, number in enumerate(numbers):
+        if number in numbers[:place]:
+            yield ("peers", place), f"node {number} is there twice"
+    for place, address in enumerate(settings.join):
+        if address.path or address.is_any:
+            yield ("join", place), f"nobody is reached at {address}"
+    announced = settings.peer_announce
+    if announced is not None and (announced.path or announced.is_any):
+        yield ("peer_announce",), f"other nodes cannot reach {announced}"
+    if announced is None and settings.join and settings.peer_listen.is_any:
+        yield ("peer_listen",), "other nodes must find this one: name its address here, or in peer_announce"
+
+
+_settings = ServiceSettings(Kv, PREFIX, _findings, ("control_token", "password", "peer_secret"))
+load_settings, checked = _settings.load, _settings.checked

@@ -1,0 +1,182 @@
+"""What the one worker runs: the node, which speaks to clients without Python, and the callable of the control plane."""
+
+import logging
+import socket
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+
+import gevent
+from gunicorn.arbiter import Arbiter
+
+from fastcore.kvserver import Node, use_one_heap
+from fastcore.reactor import Reactor
+from fastcore.worker import FastcoreWorker
+from fastcore_services import listening
+from fastcore_services.history import History
+from fastcore_services.kv.cluster.running import Running
+from fastcore_services.kv.clustered import client_address, identity, part
+from fastcore_services.kv.config import Flags, Kv
+from fastcore_services.kv.control import create_app
+from fastcore_services.kv.figures import CHARTED, Figures
+from fastcore_services.kv.loading import send_clients_away
+from fastcore_services.kv.peer_tls import SecuredPeers
+from fastcore_services.named_files import said
+from fastcore_services.service_app import ServiceApp
+from fastcore_services.threads import in_thread
+from fastcore_services.tls import Secured
+
+log = logging.getLogger("fastcore.kv")
+
+LEAVING = 5.0  # seconds; more than it may take a worker to end
+BEAT = 0.5
+"""Seconds between signs of life while the keys are loaded, which may take longer than gunicorn waits for a worker."""
+LOOK_SECONDS = 5.0
+"""Between two looks at the files of certificates."""
+
+
+class KvService:
+    """`fastcore.worker.Service`: started by the worker after fork."""
+
+    succeeds = True
+
+    def __init__(self, settings: Kv, file: str | None = None, flags: Flags | None = None):
+        self.settings, self.file, self.flags = settings, file, flags
+        self.started = time.time()
+        self.node: Node | None = None
+        self.cluster: Running | None = None
+        self.history: History | None = None
+        self.draining = False
+        self._tls = None if settings.tls is None else Secured(settings.tls)
+        self._peer_tls = None if settings.peer_tls is None else SecuredPeers(settings.peer_tls)
+        self._looking: Any = None
+
+    def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
+        """Ends the process, and with it the master, when the data cannot be used."""
+        clients = [sock for sock in listeners if listening.is_at(sock, self.settings.listen)]
+        clustered = self.settings.is_clustered
+        peers = [sock for sock in listeners if clustered and listening.is_at(sock, (self.settings.peer_listen,))]
+        self.metrics = worker.metrics
+        use_one_heap()
+        meanwhile = [gevent.spawn(_show_life, worker)]
+        if clustered:
+            meanwhile.append(gevent.spawn(send_clients_away, clients, tls=self._tls is not None))
+        try:
+            self.node = self._open(patience=0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING)
+            self.cluster = part(self.settings, self.node) if clustered else None
+        except OSError as error:
+            log.critical("data: %s: %s", self.settings.data, error.strerror or error)
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)  # another try would find the same
+        finally:
+            gevent.killall(meanwhile)
+        self.figures = Figures(self.node, self.cluster, self.settings.limits, worker.metrics)
+        self.history = History(worker.metrics, CHARTED, self.figures.count)
+        self.node.start(reactor)
+        for sock in peers:
+            self.node.listen_peers(sock)
+        if self.cluster is not None:
+            self.cluster.start()
+        for sock in clients:
+            self.node.listen(sock, self._tls.context if self._tls and sock.family != socket.AF_UNIX else None)
+        self.history.start()
+        self._looking = gevent.spawn(_look_at_certificates, [one for one in (self._tls, self._peer_tls) if one])
+        return [*clients, *peers]
+
+    def _told(self, sender: int, text: bytes) -> None:
+        if self.cluster is not None:
+            self.cluster.told(sender, text)
+
+    def _open(self, patience: float) -> Node:
+        """patience: seconds for the worker before, which a reload has told to end."""
+        until = time.monotonic() + patience
+        while True:
+            try:
+                return in_thread(open_node, self.settings, self._told, self._peer_tls)
+            except BlockingIOError:
+                if time.monotonic() > until:
+                    raise
+                gevent.sleep(0.02)
+
+    def drain(self) -> None:
+        self.draining = True
+        if self.cluster is not None:
+            self.cluster.retire()
+        if self.node is not None:
+            self.node.drain()
+
+    def drained(self) -> bool:
+        """Connections stay open for as long as clients like: what was answered is kept, and that is enough."""
+        return self.node is None or self.node.quiet
+
+    def stop(self) -> None:
+        if self.history is not None:
+            self.history.stop()
+        if self._looking is not None:
+            self._looking.kill(block=False)
+        if self.cluster is not None:
+            self.cluster.stop()
+        if self.node is not None:
+            try:
+                self.node.stop()
+            except OSError as error:
+                log.error("data: %s: %s", self.settings.data, error.strerror)
+
+    def reopen_logs(self) -> None:
+        pass  # all of it goes to standard error
+
+
+def _show_life(worker: FastcoreWorker) -> None:
+    while True:
+        worker.notify()
+        gevent.sleep(BEAT)
+
+
+def _look_at_certificates(secured: list[Secured]) -> None:
+    while secured:
+        gevent.sleep(LOOK_SECONDS)
+        for one in secured:
+            try:
+                if in_thread(one.look):
+                    log.info("new connections use the changed certificate")
+            except (ValueError, OSError) as error:
+                log.error("tls: %s; the certificate before holds", said(error))
+
+
+def open_node(settings: Kv, told: Callable[[int, bytes], None], tls: SecuredPeers | None = None) -> Node:
+    """told: called with what other nodes say, and who did. tls: among them."""
+    limits = settings.limits
+    at = client_address(settings)
+    return Node(
+        settings.data,
+        write=settings.write,
+        clients_max=limits.clients,
+        request_bytes=limits.request,
+        output_bytes=limits.output,
+        memory_bytes=limits.memory,
+        idle=settings.timeouts.idle / 1000,
+        segment_bytes=limits.segment,
+        copy_log_bytes=settings.copies.log,
+        copy_every=settings.copies.every / 1000,
+        slow=settings.slow.over / 1000,
+        slow_kept=settings.slow.kept,
+        host=at.host,
+        port=at.port,
+        password=settings.password.get_secret_value() if settings.password else None,
+        id=identity(settings).node if settings.is_clustered else 0,
+        told=told,
+        outgoing=tls.outgoing if tls else None,
+        incoming=tls.context if tls else None,
+        secret=settings.peer_secret.get_secret_value() if settings.peer_secret else None,
+        linger=settings.timeouts.linger / 1000,
+        stall=settings.timeouts.stall / 1000,
+        election=settings.timeouts.election / 1000,
+        read=settings.read,
+        rules=[(rule.prefix, rule.read, rule.write) for rule in settings.rules],
+        available=[(one.prefix, one.kind, one.n, one.r, one.w, one.siblings) for one in settings.available],
+    )
+
+
+class KvApp(ServiceApp[KvService]):
+    def __init__(self, settings: Kv, file: str | None = None, flags: Flags | None = None):
+        super().__init__(KvService(settings, file, flags), create_app)

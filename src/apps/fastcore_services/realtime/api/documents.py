@@ -1,0 +1,64 @@
+"""What your backend does with the documents of live collaboration, as one more editor."""
+
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from fastcore_services.realtime.api.methods import Method
+from fastcore_services.realtime.collab.store import Full
+from fastcore_services.realtime.core.codes import LIMIT_EXCEEDED, ErrorCode, Refused
+from fastcore_services.realtime.core.messages import encode
+
+if TYPE_CHECKING:
+    from fastcore_services.realtime.collab.rooms import Rooms
+
+LISTED_MAX = 10_000
+
+
+class Listing(Struct, frozen=True):
+    """Documents whose names begin with `prefix`, in order, from behind the name `after`."""
+
+    prefix: str = ""
+    after: str = ""
+    limit: int = 1_000
+
+
+class Room(Struct, frozen=True):
+    room: str
+
+
+class Update(Struct, frozen=True):
+    """update: of Yjs, version 1, in base64."""
+
+    room: str
+    update: bytes
+
+
+class Documents:
+    def __init__(self, rooms: "Rooms"):
+        self._rooms = rooms
+        self.table = {
+            "collab_list": Method("Documents that are kept.", Listing, self.listing),
+            "collab_read": Method("A document as one update of Yjs, in base64.", Room, self.read),
+            "collab_write": Method("Merge an update into a document; its editors see it at once.", Update, self.write),
+            "collab_remove": Method("Send its editors away and forget the document.", Room, self.remove),
+        }
+
+    def listing(self, request: Listing) -> bytes:
+        limit = max(0, min(request.limit, LISTED_MAX))
+        found = self._rooms.keeper.listing(request.prefix, request.after, limit)
+        return encode({"rooms": [{"room": name, "bytes": size, "used": used} for name, size, used in found]})
+
+    def read(self, request: Room) -> bytes:
+        return encode({"update": self._rooms.keeper.missing(request.room, b"\0")[1]})
+
+    def write(self, request: Update) -> bytes:
+        try:
+            self._rooms.keeper.take(self._rooms.gate.room(request.room.encode()), request.update)
+        except Full as error:
+            raise Refused(ErrorCode(LIMIT_EXCEEDED.code, str(error))) from None
+        return b"{}"
+
+    def remove(self, request: Room) -> bytes:
+        self._rooms.remove(request.room)
+        return b"{}"

@@ -1,0 +1,114 @@
+"""Who is in a room, and where his cursor is: what editors say of themselves, with the rules of y-protocols' awareness.
+
+Everybody has a number and a clock that he moves on with each thing he says; `null` means that he has gone. Editors
+repeat to the server whatever they hear, so what is not newer has to be dropped: passed on, it would go round for ever.
+"""
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from fastcore_services.realtime.collab.protocol import Malformed, Reader, awareness_message, block, number
+
+SILENT_SECONDS = 30.0  # after which editors take others for gone; they repeat themselves every 15 s
+GONE = b"null"
+NAMES_MAX = 64  # numbers of one editor: tabs of a browser may share a connection
+
+
+class Entry(NamedTuple):
+    person: int
+    clock: int
+    state: bytes
+    """JSON."""
+
+    def written(self) -> bytes:
+        return number(self.person) + number(self.clock) + block(self.state)
+
+
+class Person:
+    __slots__ = ("at", "editor", "entry")
+
+    def __init__(self, entry: Entry, editor: Any, at: float):
+        self.entry = entry
+        """The last thing he said."""
+        self.editor = editor
+        """Who speaks for him here; None: somebody of another worker."""
+        self.at = at
+
+
+def read_entries(update: bytes) -> list[Entry]:
+    """Raises Malformed."""
+    reader = Reader(update)
+    return [Entry(reader.number(), reader.number(), reader.block()) for _ in range(reader.number())]
+
+
+class Awareness:
+    """Of one room, in one worker. An editor is anything that can be told from others."""
+
+    def __init__(self, state_max: int):
+        self._state_max = state_max
+        self._people: dict[int, Person] = {}
+
+    def hear(self, entries: Sequence[Entry], editor: Any, now: float, *, is_first: bool = False) -> list[Entry]:
+        """Those that are news. editor: who said it; None: another worker. is_first: the first thing he says is about
+        himself, also when he is back on a new connection while the old one has not yet been given up. Raises Malformed
+        for what other editors could not read."""
+        news = []
+        for entry in entries:
+            person = self._people.get(entry.person)
+            if person is None:
+                if entry.state == GONE or (editor is not None and len(self.names(editor)) >= NAMES_MAX):
+                    continue
+                self._check(entry)
+                self._people[entry.person] = Person(entry, editor, now)
+            elif entry.clock > person.entry.clock:
+                self._check(entry)
+                if editor is None or is_first or person.entry.state == GONE:
+                    person.editor = editor
+                person.entry, person.at = entry, now
+            elif entry.clock == person.entry.clock and entry.state == GONE != person.entry.state:
+                person.entry = entry
+            else:
+                if is_first:
+                    person.editor = editor
+                continue
+            news.append(entry)
+        return news
+
+    def _check(self, entry: Entry) -> None:
+        if len(entry.state) > self._state_max:
+            raise Malformed(f"awareness of {len(entry.state)} bytes; collab.limits.awareness is {self._state_max}")
+        try:
+            entry.state.decode()
+            msgspec.json.decode(entry.state)
+        except (ValueError, RecursionError):
+            raise Malformed("awareness is no JSON") from None
+
+    def names(self, editor: Any) -> list[int]:
+        """Those he speaks for who are here."""
+        return [name for name, person in self._people.items() if person.editor is editor and person.entry.state != GONE]
+
+    def editors(self) -> set[Any]:
+        """Those who speak for somebody."""
+        return {person.editor for person in self._people.values() if person.entry.state != GONE}
+
+    def leave(self, editor: Any) -> list[Entry]:
+        """He has gone, and with him all he spoke for: what others have to be told."""
+        gone = [self._people[name].entry._replace(state=GONE) for name in self.names(editor)]
+        return self.hear(gone, editor, 0.0)
+
+    def present(self, now: float) -> list[Entry]:
+        """What those who are here said last. Who has said nothing for long is forgotten."""
+        for name, person in list(self._people.items()):
+            if now - person.at > SILENT_SECONDS:
+                del self._people[name]
+        return [person.entry for person in self._people.values() if person.entry.state != GONE]
+
+    def present_here(self, now: float) -> list[Entry]:
+        """Of them, those with an editor of this worker."""
+        return [entry for entry in self.present(now) if self._people[entry.person].editor is not None]
+
+
+def message(entries: Sequence[Entry]) -> bytes:
+    return awareness_message([entry.written() for entry in entries])

@@ -1,0 +1,149 @@
+"""One connection of y-websocket, or of another editor that speaks as it does."""
+
+import logging
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import gevent
+
+from fastcore.fanout import Client
+from fastcore_services.realtime.collab import awareness
+from fastcore_services.realtime.collab.awareness import read_entries
+from fastcore_services.realtime.collab.protocol import (
+    AWARENESS,
+    QUERY_AWARENESS,
+    STEP1,
+    STEP2,
+    SYNC,
+    Malformed,
+    Message,
+    denial,
+    read_messages,
+    sync_message,
+)
+from fastcore_services.realtime.collab.store import Full
+from fastcore_services.realtime.core import codes
+from fastcore_services.realtime.core.codes import Farewell
+from fastcore_services.realtime.core.permits import Permit
+
+if TYPE_CHECKING:
+    from fastcore_services.realtime.collab.room import Room
+    from fastcore_services.realtime.collab.rooms import Rooms
+
+log = logging.getLogger("fastcore.realtime")
+
+# y-websocket does not come back after 4400 to 4499, and tells its page (`closed`). After all others it does.
+MALFORMED, UNAUTHORIZED, FORBIDDEN, REMOVED, FULL_DOCUMENT, LONG_NAME = 4400, 4401, 4403, 4404, 4413, 4414
+FAILED, BUSY, FULL_STORE = 4500, 4503, 4507
+NO_CHANGE = b"\0\0"  # the update that y-websocket sends when it has nothing new
+
+
+class Editor:
+    """What `fastcore.fanout.Client` tells of the connection. A message that needs the document is carried out in a
+    greenlet, and until then he is not read from: that is all there is of queues."""
+
+    __slots__ = ("_has_spoken", "_is_warned", "_rooms", "client", "permit", "room")
+
+    def __init__(self, rooms: "Rooms", room: "Room", permit: Permit):
+        self.client: Client
+        self.room, self.permit = room, permit
+        self._rooms = rooms
+        self._has_spoken = False
+        """Of himself."""
+        self._is_warned = False
+
+    # --- what he says ---
+
+    def message(self, data: bytes, is_binary: bool) -> None:
+        if self._has_spoken and data in self.room.echoes:
+            return
+        try:
+            if not is_binary:
+                raise Malformed("Yjs speaks in binary messages")
+            messages = list(read_messages(data))
+            if all(message.kind == AWARENESS for message in messages):
+                for message in messages:
+                    self._speak(message.body)
+                return
+        except Malformed as error:
+            self.refuse(MALFORMED, str(error))
+            return
+        self.client.pause()
+        gevent.spawn(self._carry_out, messages)
+
+    def _carry_out(self, messages: Sequence[Message]) -> None:
+        try:
+            for kind, step, body in messages:
+                if kind == SYNC and step == STEP1:
+                    self._tell_missing(body)
+                elif kind == SYNC:
+                    self._write(body)
+                elif kind == AWARENESS:
+                    self._speak(body)
+                elif kind == QUERY_AWARENESS:
+                    self._tell_who_is_here()
+        except Malformed as error:
+            self.refuse(MALFORMED, str(error))
+        except Full as error:
+            self.refuse(FULL_DOCUMENT if error.limit == "document" else FULL_STORE, str(error))
+        except Exception:
+            log.exception("room %r", self.room.name)
+            self.refuse(FAILED, "the document cannot be had now")
+        finally:
+            self.client.resume()
+
+    def _speak(self, update: bytes) -> None:
+        if self.client.closing:
+            return
+        entries = read_entries(update)
+        self.room.tell_of(self.room.awareness.hear(entries, self, time.monotonic(), is_first=not self._has_spoken))
+        self._has_spoken = True
+
+    def _write(self, update: bytes) -> None:
+        if update == NO_CHANGE:
+            return
+        if self.permit.access != "write":
+            if not self._is_warned:
+                self.client.send(denial("you may read here, and not write"), binary=True)
+            self._is_warned = True
+        else:
+            self._rooms.keeper.take(self.room.name, update)
+
+    # --- what he is told ---
+
+    def _tell_missing(self, state_vector: bytes) -> None:
+        """The document comes last: a client to whom much is on its way has no room for more."""
+        known, missing = self._rooms.keeper.missing(self.room.name, state_vector)
+        self._tell_who_is_here()
+        if self.permit.access == "write":
+            self.client.send(sync_message(STEP1, known), binary=True)
+        self.client.send(sync_message(STEP2, missing), binary=True)
+
+    def _tell_who_is_here(self) -> None:
+        if people := self.room.awareness.present(time.monotonic()):
+            self.client.send(awareness.message(people), binary=True)
+
+    # --- what ends ---
+
+    def refuse(self, code: int, reason: str) -> None:
+        refuse(self.client, code, reason)
+
+    def missed(self, slot: int) -> None:
+        """He comes back and gets what he lacks."""
+        self.dismiss(codes.MISSED)
+
+    def overtaken(self) -> None:
+        self.dismiss(codes.SLOW)
+
+    def dismiss(self, farewell: Farewell) -> None:
+        self.client.close(farewell.code, farewell.reason)
+
+    def closed(self, code: int) -> None:
+        self._rooms.leave(self, code)
+
+
+def refuse(client: Client, code: int, reason: str) -> None:
+    """y-websocket shows a denial in the browser's console."""
+    client.send(denial(reason), binary=True)
+    client.close(code, reason)

@@ -1,0 +1,47 @@
+"""Settings of the questions to the operator's backend."""
+
+from collections.abc import Iterator
+from typing import Annotated
+from urllib.parse import urlsplit
+
+from pydantic import AfterValidator, Field
+
+from fastcore_services.config_base import FieldToken, Finding, Listed, Section, short_for
+from fastcore_services.units import Timeout, Whole
+from fastcore_services.yaml_source import Path
+
+
+def _url(value: str) -> str:
+    parts = urlsplit(value)
+    if parts.scheme not in ("http", "https") or not parts.hostname or parts.username:
+        raise ValueError(f"{value!r} is no address to ask: write https://backend.example/path")
+    return value
+
+
+class Webhook(Section):
+    url: Annotated[str, AfterValidator(_url)]
+    """Where the question is sent, as POST with JSON."""
+    timeout: Timeout = 1_000
+    """For the whole answer. Clients wait 5 s for theirs."""
+    headers: Annotated[tuple[FieldToken, ...], Listed] = ("Cookie", "Authorization")
+    """Fields of the client's handshake that go with it."""
+
+
+class Webhooks(Section):
+    connect: Annotated[Webhook, short_for("url")] | None = None
+    """Asked when a client connects without a token: who is it?"""
+    subscribe: Annotated[Webhook, short_for("url")] | None = None
+    """Asked about subscriptions in namespaces with `subscribe_webhook`."""
+    collab: Annotated[Webhook, short_for("url")] | None = None
+    """Asked about each editor who comes to a room of `/collab/`, with a token or without: what may he do there?"""
+    at_once: Annotated[int, Field(ge=1, le=10_000), Whole] = 64
+    """Questions of a worker under way; further ones wait."""
+    waiting: Annotated[int, Field(ge=0, le=1_000_000), Whole] = 4_096
+    """How many may wait; beyond it clients are answered with a temporary error, and come again."""
+
+
+def check_webhooks(webhooks: Webhooks, at: Path) -> Iterator[Finding]:
+    for name in ("connect", "subscribe"):
+        webhook = getattr(webhooks, name)
+        if webhook is not None and webhook.timeout > 4_500:
+            yield (*at, name, "timeout"), "clients wait 5 s for their answer: write 4500ms or less"

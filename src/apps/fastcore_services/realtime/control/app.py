@@ -1,0 +1,62 @@
+"""The Falcon app: what every control plane has, and the tables of all others."""
+
+from typing import TYPE_CHECKING, Any
+
+import falcon
+
+from fastcore_services import control_plane, openapi, pages
+from fastcore_services.audit import AuditTrail
+from fastcore_services.realtime.config import Realtime, load_settings
+from fastcore_services.realtime.control.asking import Workers
+from fastcore_services.realtime.control.channels import ChannelViews
+from fastcore_services.realtime.control.clients import ClientViews
+from fastcore_services.realtime.figures import CHARTED
+from fastcore_services.statistics import statistics
+from fastcore_services.threads import in_thread
+
+if TYPE_CHECKING:
+    from fastcore_services.realtime.service import RealtimeService
+
+
+STATISTICS = (
+    "Lists of one length: how many clients and subscriptions there were, what came and went a second, and how long "
+    "messages took to the last subscriber (seconds; null: there were none)."
+)
+
+
+def create_app(service: "RealtimeService") -> "falcon.App[Any, Any]":
+    workers = Workers(service)
+    return control_plane.create_app(
+        "fastcore realtime: control plane",
+        Plane(service, workers),
+        [
+            *ClientViews(workers).endpoints,
+            *ChannelViews(workers).endpoints,
+            statistics(CHARTED, STATISTICS, lambda: service.history),
+            *pages.endpoints("fastcore_services.realtime.control"),
+        ],
+        loaded=lambda: load_settings(service.file, flags=service.flags),
+        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, in_thread)],
+    )
+
+
+class Plane:
+    """`control_plane.Plane`."""
+
+    def __init__(self, service: "RealtimeService", workers: Workers):
+        self._service, self._workers = service, workers
+        self.settings: Realtime = service.settings
+        self.started = service.started
+
+    def not_ready(self) -> list[str]:
+        if self._service.node is None:
+            return ["no channels in this process: its worker class is not fastcore.worker.FastcoreWorker"]
+        return ["stopping"] if self._service.draining else []
+
+    def status(self) -> dict[str, Any]:
+        told = self._workers.ask("info") if self._service.node is not None else []
+        return {"workers": sorted(told, key=lambda worker: str(worker["name"]))}
+
+    def exposition(self, accept: str | None) -> tuple[str, bytes]:
+        self._workers.node.figures.publish(self._service.fanout)
+        return self._service.metrics.exposition(accept)

@@ -1,0 +1,106 @@
+"""What each worker runs: channels, their clients, the backend's API, and the WSGI callable of the control plane."""
+
+import logging
+import socket
+import time
+from typing import TYPE_CHECKING
+
+import gevent
+import gevent.event
+
+from fastcore.channels import Channels
+from fastcore.fanout import Fanout
+from fastcore.reactor import Reactor
+from fastcore.sharedcache import SharedCache
+from fastcore.worker import FastcoreWorker, wsgi_server
+from fastcore_services import listening
+from fastcore_services.history import History
+from fastcore_services.realtime.config import Flags, Realtime
+from fastcore_services.realtime.control import create_app
+from fastcore_services.realtime.control.reports import Reports
+from fastcore_services.realtime.data.node import Node
+from fastcore_services.realtime.door import Door
+from fastcore_services.realtime.embedded import EmbeddedEngine, Presence
+from fastcore_services.realtime.engine import Engine
+from fastcore_services.realtime.figures import CHARTED, Figures
+from fastcore_services.realtime.front import Front
+from fastcore_services.service_app import ServiceApp
+
+if TYPE_CHECKING:
+    from fastcore_services.realtime.collab.rooms import Rooms
+
+log = logging.getLogger("fastcore.realtime")
+
+
+class RealtimeService:
+    """`fastcore.worker.Service`: started by the worker after fork."""
+
+    succeeds = False
+
+    def __init__(self, settings: Realtime, file: str | None = None, flags: Flags | None = None):
+        self.settings, self.file, self.flags = settings, file, flags
+        self.started = time.time()
+        self.node: Node | None = None
+        self.history: History | None = None
+        self.rooms: Rooms | None = None
+        self.draining = False
+
+    def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
+        settings, memory = self.settings, self.settings.memory
+        self.metrics = worker.metrics
+        history = SharedCache(worker.region, section="history", capacity=memory.history)
+        channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
+        figures = Figures(worker.metrics)
+        self.fanout = Fanout(reactor, channels, latency=figures.latency, compress=settings.compress)
+        engine = self._engine(Presence(worker.region, memory.presence), figures)
+        self.node = Node(settings, self.fanout, engine, figures)
+        Reports(self.node)
+        self.node.start()
+        self.history = History(worker.metrics, CHARTED)
+        self.history.start()
+        door = Door(settings, self.fanout)
+        if settings.collab is not None:
+            from fastcore_services.realtime.collab.rooms import Rooms  # what it needs is an extra
+
+            self.rooms = Rooms(self.node, door, settings.collab)
+        self._server = wsgi_server(worker, reactor, Front(self.node, door, self.rooms))
+        taken = [sock for sock in listeners if listening.is_at(sock, settings.listen)]
+        for listener in taken:
+            self._server.listen(listener)
+        return taken
+
+    def _engine(self, presence: Presence, figures: Figures) -> Engine:
+        if self.settings.redis is None:
+            return EmbeddedEngine(self.fanout, presence)
+        from fastcore_services.realtime.redis import RedisEngine  # what it needs is an extra
+
+        return RedisEngine(self.fanout, self.settings.redis, presence, figures)
+
+    def drain(self) -> None:
+        """No new clients. Those that are here are sent away one by one, so that they do not all come back at once."""
+        self.draining = True
+        self._requests_over = gevent.event.Event()
+        self._server.drain(self._requests_over.set)
+        assert self.node is not None
+        editors = self.rooms.editors if self.rooms is not None else tuple
+        gevent.spawn(self.node.send_away, self.settings.timeouts.drain / 1000 * 2 / 3, editors)
+
+    def drained(self) -> bool:
+        return self._requests_over.is_set() and not self.fanout.stats()["clients"]
+
+    def stop(self) -> None:
+        if self.history is not None:
+            self.history.stop()
+        if self.node is not None:
+            self._server.stop()
+            if self.rooms is not None:
+                self.rooms.stop()
+            self.node.stop()
+
+    def reopen_logs(self) -> None:
+        pass  # all of it goes to standard error
+
+
+class RealtimeApp(ServiceApp[RealtimeService]):
+    def __init__(self, settings: Realtime, file: str | None = None, flags: Flags | None = None):
+        super().__init__(RealtimeService(settings, file, flags), create_app)

@@ -1,0 +1,95 @@
+"""Are the tokens of clients good? Verdicts are remembered: after a cut, all clients come back with the same tokens at
+once."""
+
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from fastcore.cache import LRUCache
+from fastcore_services.realtime.config import Tokens
+from fastcore_services.tokens.config import static_keys
+from fastcore_services.tokens.issuer_http import fetcher
+from fastcore_services.tokens.jwk import Key, KeySet, parse_set
+from fastcore_services.tokens.jwks import RemoteKeys
+from fastcore_services.tokens.jws import Refused, Token, numeric_date, parse
+
+REMEMBERED = 16_384
+
+
+class TokenReader:
+    """waits: whether keys may have to be fetched while a client waits."""
+
+    def __init__(self, settings: Tokens):
+        self._settings = settings
+        self._leeway = settings.leeway / 1000
+        self._own = KeySet(static_keys(settings))
+        self._remote: RemoteKeys | None = None
+        self._known: LRUCache[str, Mapping[str, Any]] = LRUCache(REMEMBERED)
+        if settings.jwks_url is not None:
+            self._remote = RemoteKeys(
+                "realtime",
+                fetcher(settings.jwks_url, settings.jwks_timeout / 1000, settings.jwks_ca_file),
+                lambda data: parse_set(data, settings.algorithms),
+                refresh=settings.jwks_refresh / 1000,
+                interval=settings.jwks_interval / 1000,
+                withdrawn=lambda key: self._known.clear(),
+            )
+            self._remote.start()
+        self.waits = self._remote is not None
+
+    def stop(self) -> None:
+        if self._remote is not None:
+            self._remote.stop()
+
+    def claims(self, text: str) -> Mapping[str, Any]:
+        """Of a token that is good now, though clocks may differ by `leeway`. Raises jws.Refused, whose
+        `reason` is `expired` for one that was."""
+        claims = self._known.get(text)
+        if claims is None:
+            claims = self._verified(text)
+            self._known[text] = claims
+        now = time.time()
+        expires = numeric_date(claims, "exp")  # type: ignore[arg-type]
+        if expires is not None and now >= expires + self._leeway:
+            raise Refused("expired")
+        for name in ("nbf", "iat"):
+            if (numeric_date(claims, name) or 0.0) > now + self._leeway:  # type: ignore[arg-type]
+                raise Refused("early")
+        return claims
+
+    def _verified(self, text: str) -> Mapping[str, Any]:
+        try:
+            token = parse(text.encode())
+        except UnicodeEncodeError:
+            raise Refused("malformed") from None
+        if not self._is_signed(token):
+            raise Refused("signature")
+        claims = token.claims()
+        settings = self._settings
+        if settings.issuer and claims.get("iss") not in settings.issuer:
+            raise Refused("issuer")
+        audience = claims.get("aud")
+        if settings.audience and not set(settings.audience) & set(
+            audience if isinstance(audience, list) else [audience]
+        ):
+            raise Refused("audience")
+        return claims
+
+    def _is_signed(self, token: Token) -> bool:
+        if any(key.verify(token.signed, token.signature) for key in self._fitting(self._own, token)):
+            return True
+        if self._remote is None:
+            return False
+        keys = self._fitting(self._remote.current, token)
+        if not keys and self._remote.fetch():
+            keys = self._fitting(self._remote.current, token)
+        return any(key.verify(token.signed, token.signature) for key in keys)
+
+    @staticmethod
+    def _fitting(keys: KeySet | None, token: Token) -> list[Key]:
+        if keys is None:
+            return []
+        try:
+            return keys.candidates(token.alg, token.kid)
+        except Refused:
+            return []

@@ -1,0 +1,76 @@
+"""The Falcon app: health and figures, and the tables of all others."""
+
+from typing import TYPE_CHECKING, Any
+
+import falcon
+import msgspec
+
+from fastcore_services import control_plane, openapi, pages
+from fastcore_services.audit import AuditTrail
+from fastcore_services.tasks.config import load_settings
+from fastcore_services.tasks.control.access import Access
+from fastcore_services.tasks.control.batches import BatchViews
+from fastcore_services.tasks.control.job_changes import ChangeViews
+from fastcore_services.tasks.control.jobs import JobViews
+from fastcore_services.tasks.control.queues import QueueViews
+from fastcore_services.tasks.control.schedules import ScheduleViews
+from fastcore_services.tasks.control.statistics import StatisticsViews
+from fastcore_services.tasks.control.workers import WorkerViews
+from fastcore_services.threads import in_thread
+
+if TYPE_CHECKING:
+    from fastcore_services.tasks.service import TaskService
+
+PRODUCERS = ("/jobs", "/batches", "/batches/{bid}/commit")
+"""What they push is no change of an operator's."""
+
+
+def create_app(service: "TaskService") -> "falcon.App[Any, Any]":
+    access = Access(service)
+    app = control_plane.create_app(
+        "fastcore tasks: control plane",
+        Plane(service, access),
+        [
+            *QueueViews(access).endpoints,
+            *JobViews(access).endpoints,
+            *ChangeViews(access).endpoints,
+            *WorkerViews(access).endpoints,
+            *ScheduleViews(access).endpoints,
+            *BatchViews(access).endpoints,
+            *StatisticsViews(service).endpoints,
+            *pages.endpoints("fastcore_services.tasks.control"),
+        ],
+        loaded=lambda: load_settings(service.file, flags=service.flags),
+        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, in_thread, but=PRODUCERS)],
+    )
+    # Numbers with more digits than a double has are answered as they were sent.
+    app.resp_options.media_handlers[falcon.MEDIA_JSON] = falcon.media.JSONHandler(dumps=msgspec.json.encode)
+    return app
+
+
+class Plane:
+    """`control_plane.Plane`."""
+
+    def __init__(self, service: "TaskService", access: Access):
+        self._service, self._access = service, access
+        self.settings, self.started = service.settings, service.started
+
+    def not_ready(self) -> list[str]:
+        server = self._service.server
+        if server is None:
+            return ["no broker runs in this process: its worker class is not fastcore.worker.FastcoreWorker"]
+        return [
+            *(["stopping"] if self._service.draining else []),
+            *([f"the store is read-only: {server.carrier.failed}"] if server.carrier.failed else []),
+        ]
+
+    def status(self) -> dict[str, Any]:
+        return {
+            "connections": len(self._access.server.peers),
+            "jobs": self._access.read(lambda store, now: store.counts(now)),
+        }
+
+    def exposition(self, accept: str | None) -> tuple[str, bytes]:
+        failed = bool(self._access.server.carrier.failed)
+        self._access.read(lambda store, now: self._service.figures.publish(now, failed))
+        return self._service.metrics.exposition(accept)

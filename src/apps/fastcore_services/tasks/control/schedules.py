@@ -1,0 +1,120 @@
+"""Schedules: jobs that come by the clock."""
+
+import falcon
+import msgspec
+from msgspec import UNSET, Raw, Struct, UnsetType
+
+from fastcore_services.openapi import Endpoint
+from fastcore_services.tasks.control.access import Access, known, refusal, sent
+from fastcore_services.tasks.core.cron import Schedule as Kept
+from fastcore_services.tasks.core.job import read_job
+from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.store import JobStore
+
+
+class Schedule(Struct, kw_only=True, forbid_unknown_fields=True):
+    """Either `cron` or `every` says when. What GET answers may be sent back: `name`, `last_at` and `next_at` say
+    nothing then."""
+
+    name: str | UnsetType = UNSET
+    job: Raw
+    """Without `jid` and `at`."""
+    cron: str | UnsetType = UNSET
+    """Five fields, as `30 2 * * *`, or @hourly and its like."""
+    tz: str = "UTC"
+    """As Europe/Berlin."""
+    every: int | UnsetType = UNSET
+    """Seconds, counted from 1970 on."""
+    missed: int = 1
+    """Ticks for which no broker was there: so many of the newest are made up for."""
+    paused: bool = False
+    last_at: str | UnsetType = UNSET
+    next_at: str | UnsetType = UNSET
+
+
+class ScheduleViews:
+    def __init__(self, access: Access):
+        self._access = access
+        path, none = "/schedules/{name}", {404: "there is none"}
+        done = {204: "that holds"}
+        self.endpoints = (
+            Endpoint("/schedules", "All, by name.", self.listed, schema=list[Schedule]),
+            Endpoint(path, "One of them.", self.show, schema=Schedule, refusals=none),
+            Endpoint(path, "Makes it or changes it.", self.put, method="PUT", body=Schedule, answers=done),
+            Endpoint(path, "Takes it away.", self.remove, method="DELETE", answers=done, refusals=none),
+            Endpoint(f"{path}/pause", "Its ticks pass.", self.pause, method="PUT", answers=done, refusals=none),
+            Endpoint(f"{path}/pause", "It goes on.", self.resume, method="DELETE", answers=done, refusals=none),
+            Endpoint(f"{path}/run", "Pushes its job now as well.", self.run, method="POST", refusals=none),
+        )
+
+    def listed(self, req: falcon.Request, resp: falcon.Response) -> None:
+        resp.media = self._access.read(lambda store, now: [_told(schedule, now) for schedule in store.schedules()])
+
+    def show(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        resp.media = self._access.read(lambda store, now: _told(_find(store, name), now))
+
+    def put(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        asked = sent(req, Schedule)
+        members = {
+            member: value
+            for member, value in msgspec.structs.asdict(asked).items()
+            if member not in ("last_at", "next_at") and value is not UNSET
+        }
+
+        def do(store: JobStore, now: int) -> None:
+            schedule = msgspec.convert(members | {"name": name}, Kept)
+            schedule.check(now)
+            store.set_schedule(schedule, now)
+
+        try:
+            self._access.change(do)
+        except msgspec.ValidationError as problem:
+            raise falcon.HTTPBadRequest(description=str(problem)) from None
+        resp.status = falcon.HTTP_204
+
+    def remove(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        self._access.change(lambda store, now: known(store.remove_schedule(name) or None, "schedule"))
+        resp.status = falcon.HTTP_204
+
+    def pause(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        self._pause(resp, name, True)
+
+    def resume(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        self._pause(resp, name, False)
+
+    def _pause(self, resp: falcon.Response, name: str, paused: bool) -> None:
+        def do(store: JobStore, now: int) -> None:
+            schedule = msgspec.structs.replace(_find(store, name), paused=paused)
+            store.set_schedule(schedule, now)
+
+        self._access.change(do)
+        resp.status = falcon.HTTP_204
+
+    def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
+        def do(store: JobStore, now: int) -> str:
+            job = read_job(_find(store, name).job_at(now), now)
+            [refused] = store.push([job], now)
+            if refused is not None:
+                raise refusal(refused)
+            return job.jid
+
+        resp.media = {"jid": self._access.change(do)}
+
+
+def _find(store: JobStore, name: str) -> Kept:
+    return known(next((schedule for schedule in store.schedules() if schedule.name == name), None), "schedule")
+
+
+def _told(schedule: Kept, now: int) -> Schedule:
+    next_at = None if schedule.paused else schedule.next(max(now, schedule.last))
+    return Schedule(
+        name=schedule.name,
+        job=schedule.job,
+        cron=schedule.cron or UNSET,
+        tz=schedule.tz,
+        every=schedule.every or UNSET,
+        missed=schedule.missed,
+        paused=schedule.paused,
+        last_at=text_of(schedule.last) if schedule.last else UNSET,
+        next_at=UNSET if next_at is None else text_of(next_at),
+    )

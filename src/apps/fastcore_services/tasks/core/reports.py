@@ -1,0 +1,96 @@
+"""What workers say of jobs they have, and what that makes of a job: decided alike by every store."""
+
+import logging
+from typing import Literal
+
+from msgspec import Raw, Struct
+
+from fastcore_services.tasks.core.job import Failure, Job, policy
+from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.times import TIME_MAX
+
+log = logging.getLogger("fastcore.tasks")
+
+
+class Done(Struct):
+    jid: str
+    token: int | None = None
+    """Of the lease; a report with the token of an earlier one is refused."""
+    result: Raw = Raw(b"")
+    """JSON; kept when the job is tracked or somebody takes it."""
+    ran: float | None = None
+    """Seconds, from who has several jobs at a time: they wait there for each other."""
+
+
+class Failed(Struct):
+    jid: str
+    token: int | None = None
+    errtype: str = "unknown"
+    message: str = ""
+    backtrace: list[str] | None = None
+    retry_in: float | None = None
+    """Seconds until the next try, in place of its policy's."""
+    final: bool = False
+    """Trying again is of no use: it is dead."""
+    crash: bool = False
+    """It ended its process. So many crashes make it dead, whatever its policy."""
+    ran: float | None = None
+
+
+class Released(Struct):
+    """Given back: not done, and nobody's fault."""
+
+    jid: str
+    token: int | None = None
+    delay: float = 0.0
+    """Seconds until it waits again."""
+
+
+class Report(Struct):
+    done: list[Done] = []
+    failed: list[Failed] = []
+    released: list[Released] = []
+
+
+Fate = Literal["waiting", "dead", "gone"]
+
+
+def fail(job: Job, told: Failed, now: int, random: Random, crashes_max: int) -> Fate:
+    """Changes the job as its failure does."""
+    job.failure = Failure.cut(now, told.errtype or "unknown", told.message, told.backtrace)
+    if told.crash:
+        job.crashes += 1
+        job.run_at = now
+        return "dead" if job.crashes >= crashes_max else "waiting"
+    backoff = policy(job)
+    seconds = backoff.wait(job.failures, random) if told.retry_in is None else max(0.0, told.retry_in)
+    job.failures += 1
+    if job.retry == 0:
+        return "gone"
+    run_at = min(now + int(seconds * 1000), TIME_MAX)
+    too_old = backoff.max_age is not None and run_at > job.created + backoff.max_age * 1000
+    if told.final or too_old or job.failures > job.retry:
+        return "dead"
+    job.run_at = run_at
+    return "waiting"
+
+
+def took(told: Done | Failed, claimed: int, now: int) -> float:
+    """Milliseconds that it ran."""
+    return now - claimed if told.ran is None else told.ran * 1000
+
+
+def lost(worker: str) -> Failed:
+    """What is said for a worker that is gone and says nothing."""
+    return Failed("", None, "WorkerLost", f"its worker was lost while it ran: {worker}", crash=True)
+
+
+def not_unique(job: Job, like: str, now: int) -> None:
+    """It follows another job, so that no producer is there to be refused: it is dead, where operators find it."""
+    why = f"it could not follow: a job like it is there: {like}"
+    log.warning("job %s (%s) is dead: %s", job.jid, job.jobtype, why)
+    job.failure, job.died = Failure.cut(now, "NotUnique", why), now
+
+
+def overdue(job: Job) -> Failed:
+    return Failed(job.jid, None, "ReservationExpired", f"not done within the {job.reserve} s it had")

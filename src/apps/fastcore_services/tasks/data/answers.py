@@ -1,0 +1,62 @@
+"""What a verb answers: bytes, or later."""
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec import Struct
+
+from fastcore_services.tasks.core.job import BadJob
+from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
+from fastcore_services.tasks.data.wire import BadRequest, error
+from fastcore_services.tasks.store import Refused
+
+if TYPE_CHECKING:
+    from fastcore_services.tasks.data.commands import Commands
+    from fastcore_services.tasks.data.peer import Peer
+
+
+class Later(Struct, frozen=True, eq=False):
+    """Nothing yet: `again(now)` answers when there is something, `otherwise` is the answer when the time is over."""
+
+    seconds: float
+    again: Callable[[int], bytes | None]
+    otherwise: bytes
+    queues: tuple[str, ...] = ()
+    """Where a job may come from, or:"""
+    jid: str = ""
+    """whose end is waited for."""
+
+
+Answer = bytes | Later
+Command = Callable[["Commands", "Peer", bytes, int], Answer]
+
+
+class _Job(Struct):
+    jid: str
+    args: msgspec.Raw
+
+
+_jobs = msgspec.json.Decoder(_Job | list[_Job]).decode
+
+
+def jids_in(answer: bytes) -> list[str]:
+    """Of the jobs that it gives."""
+    try:
+        found = _jobs(answer.partition(b"\r\n")[2])
+    except msgspec.DecodeError:
+        return []
+    return [job.jid for job in (found if isinstance(found, list) else [found])]
+
+
+def told(problem: BadRequest | BadJob | Refused) -> bytes:
+    return error(str(problem), problem.code if isinstance(problem, Refused) else "ERR")
+
+
+def worker_of(peer: "Peer", queues: Sequence[str] = ()) -> Worker:
+    """Who asks for jobs of these queues. Raises BadRequest."""
+    if peer.worker is None:
+        raise BadRequest("this is for workers: say HELLO with a wid")
+    if len(queues) > QUEUES_MAX:
+        raise BadRequest(f"FETCH takes at most {QUEUES_MAX} queues")
+    return peer.worker

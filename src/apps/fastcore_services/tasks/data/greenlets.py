@@ -1,0 +1,171 @@
+"""Carries out requests for a store that waits for others: a database.
+
+Each connection that has requests gets a greenlet, which carries them out in their order; the store combines what comes
+at the same time. Requests that wait for a job are asked again by one more greenlet, when there may be one.
+"""
+
+import logging
+from collections.abc import Callable
+from contextlib import nullcontext
+from typing import Any
+
+import gevent
+import gevent.event
+import gevent.pool
+
+from fastcore_services.tasks.data import wire
+from fastcore_services.tasks.data.answers import Later, jids_in
+from fastcore_services.tasks.data.commands import Commands
+from fastcore_services.tasks.data.parking import Parked, Parking
+from fastcore_services.tasks.data.peer import Peer
+from fastcore_services.tasks.store import JobStore, StoreFailed
+
+log = logging.getLogger("fastcore.tasks")
+
+LOOK_SECONDS = 1.0  # at the least: how often it is asked whether there is something to do
+
+
+class Greenlets:
+    def __init__(self, store: JobStore, commands: Commands, clock: Callable[[], int]):
+        self.failed = ""
+        """Why the store could not be used the last time; empty: it could."""
+        self.lock = nullcontext()
+        """Such stores can be used by many at the same time."""
+        self._store, self._commands, self._clock = store, commands, clock
+        self._parking = Parking(clock())
+        self._looked = 0
+        """When it was last seen who may be served."""
+        self._news = gevent.event.Event()
+        self._greenlets = gevent.pool.Group()
+        self._stopping = False
+
+    def start(self) -> None:
+        self._store.woken = self.came
+        self._greenlets.spawn(self._tick_forever)
+        self._greenlets.spawn(self._ask_forever)
+
+    def stop(self) -> None:
+        """What is being carried out is answered."""
+        self._stopping = True
+        self._news.set()
+        self._greenlets.join(timeout=5.0)
+
+    # --- what happens ---
+
+    def has_requests(self, peer: Peer) -> None:
+        if not peer.busy:
+            peer.busy = True
+            self._greenlets.spawn(self._serve, peer)
+
+    def came(self) -> None:
+        self._news.set()
+
+    def lost(self, peer: Peer) -> None:
+        self._parking.remove(peer)
+        if peer.worker is not None:
+            self._greenlets.spawn(self._used, self._store.left, peer.worker, self._clock())
+            self._doubt(peer, peer.given)
+
+    def _doubt(self, peer: Peer, answer: bytes) -> None:
+        if peer.worker is not None:
+            for jid in jids_in(answer):
+                self._store.doubt(peer.worker, jid, self._clock())
+
+    def fail(self, why: str) -> None:
+        """For now: a database comes back."""
+        if not self.failed:
+            log.error("the store cannot be used: %s", why)
+        self.failed = why
+
+    def _used(self, method: Callable[..., Any], *arguments: Any) -> Any:
+        """What a method of the store answers, or None when the store cannot be used."""
+        try:
+            answer = method(*arguments)
+        except StoreFailed as failure:
+            self.fail(str(failure))
+            return None
+        if self.failed:
+            log.warning("the store can be used again")
+            self.failed = ""
+        return answer
+
+    # --- carrying out ---
+
+    def _serve(self, peer: Peer) -> None:
+        while peer.requests and not peer.ended:
+            peer.given = b""
+            made = self._used(self._commands.answer_to, peer, peer.requests.popleft(), self._clock())
+            if isinstance(made, Later):
+                if not peer.ended:  # lost while it was asked for: nobody waits
+                    self._parking.add(peer, made, self._clock())
+                    self._news.set()
+                return
+            self._answer(peer, made or wire.error(f"the store cannot be used: {self.failed}", "UNAVAILABLE"))
+            if not peer.greeted:
+                peer.close()
+        peer.busy = False
+
+    def _answer(self, peer: Peer, answer: bytes) -> None:
+        peer.given = answer
+        if peer.ended:
+            self._doubt(peer, answer)
+        peer.answer([answer])
+
+    def _tick_forever(self) -> None:
+        while not self._stopping:
+            due = self._used(self._store.next_at)
+            now = self._clock()
+            if due is not None and due <= now:
+                self._used(self._store.tick, now)
+            if due is None or self.failed:
+                due = now + LOOK_SECONDS * 1000
+            gevent.sleep(min(LOOK_SECONDS, max(0.001, (due - self._clock()) / 1000)))
+
+    def _ask_forever(self) -> None:
+        """Whoever waits is asked again when there may be a job, who has waited for longest first."""
+        while not self._stopping:
+            self._news.wait(self._seconds_to_next())
+            self._news.clear()
+            now = self._looked = self._clock()
+            for jid in list(self._store.ended):
+                self._store.ended.discard(jid)
+                for parked in self._parking.for_end_of(jid):
+                    self._ask(parked)
+            for queue in self._parking.queues():
+                due = self._used(self._store.next_due, [queue], now)
+                if due is not None and due <= now:
+                    for parked in self._parking.at_queue(queue):
+                        self._ask(parked)
+            for parked in self._parking.overdue(now):
+                if not parked.is_asked:
+                    self._unpark(parked, parked.later.otherwise)
+
+    def _seconds_to_next(self) -> float:
+        now = self._clock()
+        times = [self._parking.next_wakeup()]
+        due = self._used(self._store.next_due, self._parking.queues(), now) if len(self._parking) else None
+        if due is not None and due > self._looked:  # those that were due then are being asked for
+            times.append(due / 1000)
+        nearest = min((time for time in times if time is not None), default=now / 1000 + LOOK_SECONDS)
+        return min(LOOK_SECONDS, max(0.0, nearest - now / 1000))
+
+    def _ask(self, parked: Parked) -> None:
+        if not parked.is_asked:
+            parked.is_asked = True
+            self._greenlets.spawn(self._try, parked)
+
+    def _try(self, parked: Parked) -> None:
+        if not self._parking.has(parked):  # lost since: a job would be leased to a worker that is gone
+            return
+        answer = self._used(parked.later.again, self._clock())
+        parked.is_asked = False
+        if answer is not None or parked.is_over:
+            self._unpark(parked, answer or parked.later.otherwise)
+
+    def _unpark(self, parked: Parked, answer: bytes) -> None:
+        if self._parking.has(parked):
+            self._parking.remove(parked.peer)
+            self._answer(parked.peer, answer)
+            self._serve(parked.peer)
+        else:  # lost while the store was asked; its worker may live on by another connection
+            self._doubt(parked.peer, answer)

@@ -1,0 +1,90 @@
+"""One connection: bytes in, requests out; answers in, bytes out."""
+
+import secrets
+from collections import deque
+from typing import TYPE_CHECKING, Any
+
+from fastcore.reactor import Connection, Protocol, WriteState
+from fastcore_services.tasks.core.job import to_json
+from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.data import wire
+from fastcore_services.tasks.data.wire import Lines
+
+if TYPE_CHECKING:
+    from fastcore_services.tasks.data.server import TaskServer
+
+WAITING_MAX = 1000  # requests of one connection that have no answer yet; it is not read meanwhile
+ROUNDS = 4000, 4095
+
+
+class Peer(Protocol):
+    def __init__(self, server: "TaskServer"):
+        self._server = server
+        self._lines = Lines(server.line_bytes)
+        self.requests: deque[bytes] = deque()
+        self.waiting = 0
+        """Requests read whose answer has not been sent."""
+        self.salt = secrets.token_hex(8) if server.password else ""
+        self.rounds = ROUNDS[0] + secrets.randbelow(ROUNDS[1] - ROUNDS[0]) if server.password else 0
+        self.greeted = False
+        self.knows_extensions = False
+        self.worker: Worker | None = None
+        self.given = b""
+        """The answer to its last request. Until it says more it may not have heard it."""
+        self.busy = False
+        """One of its requests is being carried out, or waits for a job: the next ones come after it."""
+        self.ended = False
+        """Nothing more is taken from it."""
+        self._full = False
+
+    def connection_made(self, connection: Connection) -> None:
+        super().connection_made(connection)
+        greeting: dict[str, Any] = {"v": 2, "fastcore": 1, "line_bytes": self._server.line_bytes}
+        if self.salt:
+            greeting |= {"s": self.salt, "i": self.rounds}
+        connection.set_deadline(self._server.hello_seconds)
+        connection.write(wire.simple("HI " + to_json(greeting).decode()))
+
+    def data_received(self, data: bytes) -> None:
+        if self.ended:
+            return
+        lines = self._lines.feed(data)
+        if lines:
+            self.requests.extend(lines)
+            self.waiting += len(lines)
+            if self.waiting > WAITING_MAX and self.connection is not None:
+                self.connection.pause_reading()
+            self._server.carrier.has_requests(self)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self.end()
+        self._server.lost(self)
+
+    def drained(self) -> None:
+        self._full = False
+        self._go_on()
+
+    def answer(self, answers: list[bytes]) -> None:
+        """Sent now: what it says is on the disk."""
+        if self.connection is None or self.connection.closed:
+            return
+        self.waiting -= len(answers)
+        self._full = self.connection.write(b"".join(answers)) is WriteState.FULL
+        self._go_on()
+
+    def end(self) -> None:
+        self.ended = True
+        self.requests.clear()
+
+    def close(self) -> None:
+        self.end()
+        if self.connection is not None:
+            self.connection.close()
+
+    def _go_on(self) -> None:
+        if self.connection is None or self.connection.closed or self.ended:
+            return
+        if self._full or self.waiting > WAITING_MAX:
+            self.connection.pause_reading()
+        else:
+            self.connection.resume_reading()

@@ -1,0 +1,239 @@
+"""What a call makes of jobs, put together as a change."""
+
+from collections.abc import Callable
+
+import msgspec
+
+from fastcore_services.tasks.core import chains, limits, reports
+from fastcore_services.tasks.core.job import Custom, Job, made_job
+from fastcore_services.tasks.core.reports import Failed
+from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.postgres.changes import Change, End, Move, Push
+from fastcore_services.tasks.postgres.lanes import Lanes
+from fastcore_services.tasks.postgres.leases import Lease
+from fastcore_services.tasks.postgres.limits import Account
+from fastcore_services.tasks.postgres.rows import (
+    CANCELLED,
+    DEAD,
+    LEASED,
+    WAITING,
+    Found,
+    encode_job,
+    limit_name,
+    storable,
+)
+from fastcore_services.tasks.store import Rules, Track
+
+_json = msgspec.json.Encoder().encode
+
+
+class Turn:
+    """Used once: `change` is what comes of it."""
+
+    def __init__(self, lanes: Lanes, rules: Rules, now: int, dice: Random, holder: Callable[[bytes, int], str]):
+        """holder: the jid of the job like which no other may be, at that time; empty: none."""
+        self.change = Change()
+        self.ended: list[str] = []
+        """Tracked jobs."""
+        self.reopened: set[str] = set()
+        """Limits in which there may be room."""
+        self.awaited: list[tuple[int, int]] = []
+        """Lanes in which a job waits now, and from when on it is due."""
+        self.now = now
+        self._lanes, self._rules, self._dice = lanes, rules, dice
+        self._holder = holder
+
+    def copy(self) -> "Turn":
+        """To which more can be added."""
+        made = Turn(self._lanes, self._rules, self.now, self._dice, self._holder)
+        made.change.add(self.change)
+        made.ended, made.reopened, made.awaited = [*self.ended], {*self.reopened}, [*self.awaited]
+        return made
+
+    # --- jobs that come ---
+
+    def admit(self, job: Job, *, follows: bool = False) -> None:
+        """follows: nobody is there to be refused. Raises Refused: it has a queue too many."""
+        lane = self._lanes.lane(job.queue, job.priority)
+        push = Push(job.jid, lane.id, job.died or job.run_at, DEAD if job.died else WAITING, encode_job(job))
+        self.change.pushes.append(push)
+        self.awaited.append((lane.id, push.run_at))
+        if job.linked and not job.died:
+            self._link(job, job.options, push, follows)
+
+    def follow(self, job: Job) -> None:
+        """One that comes because of others. Raises as `admit`."""
+        if like := self._alike(job) if job.unique else "":
+            reports.not_unique(job, like, self.now)
+        self.admit(job, follows=True)
+        if job.died:
+            options = job.options
+            self._join(job, options, follows=True)
+            self._count(job.place, options, b"", ended=1)
+            if options.track_seconds:
+                self.ended.append(job.jid)
+
+    def _alike(self, job: Job) -> str:
+        """The jid of another that is like it, when all this is done; empty: none."""
+        for one in self.change.uniques:
+            if one["key"] == job.unique:
+                return str(one["jid"])
+        like = self._holder(job.unique, self.now)
+        return "" if like == job.jid or {"key": job.unique, "jid": like} in self.change.frees else like
+
+    def _join(self, job: Job, options: Custom, follows: bool) -> None:
+        if options.bid and not job.place:
+            self.change.members.append({"jid": job.jid, "bid": storable(options.bid), "follows": follows})
+
+    def _link(self, job: Job, options: Custom, push: Push, follows: bool) -> None:
+        change = self.change
+        if job.unique:
+            until = self.now + (options.unique_for or 0) * 1000
+            unique = {"jid": job.jid, "key": job.unique, "now": self.now, "until": until, "follows": follows}
+            change.uniques.append(unique)
+        self._join(job, options, follows)
+        if options.limit is not None:
+            push.limited = limit_name(job)
+            change.rules.append({"name": push.limited, "rule": _json(options.limit).decode()})
+
+    # --- jobs that end ---
+
+    def done(self, row: Found, result: bytes) -> None:
+        """result: JSON, or empty."""
+        if row.job.linked:
+            options = row.job.options
+            self._unlink(row, "success", result)
+            if options.then:  # which may be like it
+                following = made_job(chains.following(options.then, result or b"null", options.bid), self.now)
+                following.place = _place(row) if options.bid else 0
+                self.follow(following)
+        self._end(row)
+
+    def failed(self, row: Found, told: Failed) -> reports.Fate:
+        job = row.job
+        fate = reports.fail(job, told, self.now, self._dice, self._rules.crashes_max)
+        if row.state == CANCELLED:
+            fate = "gone"
+        if fate == "waiting":
+            self._leave(job)
+            self._move(row, WAITING, job.run_at, changed=True)
+        elif fate == "dead":
+            self.bury(row)
+        else:
+            self.drop(row, "cancelled" if row.state == CANCELLED else "dead")
+        return fate
+
+    def released(self, row: Found, seconds: float) -> None:
+        """It waits again, and nothing has happened."""
+        if row.state == CANCELLED:
+            self.drop(row, "cancelled")
+        else:
+            self._leave(row.job)
+            self._move(row, WAITING, self.now + int(seconds * 1000))
+
+    def bury(self, row: Found) -> None:
+        row.job.died = self.now
+        self._leave(row.job)
+        self._move(row, DEAD, self.now, changed=True)
+        if row.job.linked:
+            self._free(row.job, row.job.options)
+            self._count(_place(row), row.job.options, b"", ended=1)
+
+    def drop(self, row: Found, state: str) -> None:
+        """It is gone; state: what is said of it when it is tracked."""
+        if row.job.linked and not row.job.died:
+            self._unlink(row, state, b"")
+        self._end(row)
+
+    def requeue(self, row: Found) -> None:
+        """One that waits or is dead waits for nothing but its turn."""
+        job = row.job
+        if job.died:
+            job.died = job.failures = job.crashes = 0
+            if job.linked:
+                self._count(_place(row), job.options, b"", ended=-1)
+        job.run_at = job.enqueued = self.now
+        self._move(row, WAITING, self.now, changed=True)
+
+    def _leave(self, job: Job) -> None:
+        """It runs no more, or waits in line no more."""
+        if job.queue in self._lanes.limits:
+            self.reopened.add(f"queue:{job.queue}")
+        if name := limit_name(job):
+            self.reopened.add(name)
+
+    def done_plainly(self, lease: Lease) -> None:
+        """One on which nothing hangs."""
+        if lease.queue in self._lanes.limits:
+            self.reopened.add(f"queue:{lease.queue}")
+        self.change.ends.append(End(lease.jid, LEASED, lease.token))
+
+    def _end(self, row: Found) -> None:
+        self._leave(row.job)
+        self.change.ends.append(End(row.job.jid, row.state, row.token))
+
+    def _move(self, row: Found, state: str, run_at: int | None = None, *, changed: bool = False) -> None:
+        move = Move(row.job.jid, row.state, row.token, state, run_at)
+        if changed:
+            move.failed, move.job = row.job.failures > 0, encode_job(row.job)
+        self.change.moves.append(move)
+        if state == WAITING:
+            self.awaited.append((row.lane, row.run_at if run_at is None else run_at))
+
+    def call_off(self, row: Found) -> None:
+        """Its worker is to give it up."""
+        self._move(row, CANCELLED)
+
+    # --- jobs that were claimed ---
+
+    def start(self, row: Found) -> None:
+        """Its limits let it."""
+        self._move(row, LEASED)
+
+    def count_start(self, account: Account) -> None:
+        """Jobs have started within that limit."""
+        usage, until = account.usage, limits.remembered_until(account.limit, account.usage)
+        used = {"starts": _json(usage.starts).decode(), "until": until, "since": account.since}
+        self.change.starts.append({"name": account.name, "was": account.version, **used})
+
+    def put_back(self, row: Found, state: str) -> None:
+        self._move(row, state)
+
+    # --- what hangs on jobs ---
+
+    def _unlink(self, row: Found, state: str, result: bytes) -> None:
+        job, options = row.job, row.job.options
+        self._free(job, options)
+        if state != "success" or not options.then:  # else its place in the group is the next one's
+            self._count(_place(row), options, result, ended=1, done=int(state == "success"))
+        if seconds := options.track_seconds:
+            self.ended.append(job.jid)
+            told = Track(job.jid, state, updated_at=text_of(self.now))  # type: ignore[arg-type]
+            if state == "success":
+                told.percent = 100
+                told.result = msgspec.Raw(result) if result else None
+            elif job.failure is not None:
+                told.failure = job.told_failure()
+            until = self.now + seconds * 1000
+            self.change.tracks.append({"jid": job.jid, "until": until, "told": _json(told).decode()})
+
+    def free(self, job: Job) -> None:
+        """Others may be like it again."""
+        self.change.frees.append({"key": job.unique, "jid": job.jid})
+
+    def _free(self, job: Job, options: Custom) -> None:
+        if job.unique and options.unique_until != "end":
+            self.free(job)
+
+    def _count(self, place: int, options: Custom, result: bytes, *, ended: int = 0, done: int = 0) -> None:
+        if options.bid:
+            bid = storable(options.bid)
+            self.change.counts.append({"bid": bid, "ended": ended, "done": done})
+            if place:  # else it has none yet
+                self.change.results.append({"bid": bid, "member": place, "result": (result or b"null").decode()})
+
+
+def _place(row: Found) -> int:
+    """In its group: that of the first of those that follow one another."""
+    return row.job.place or row.id

@@ -1,0 +1,47 @@
+"""The section `grpc` of the task queue's settings."""
+
+import importlib.util
+from collections.abc import Iterator
+from typing import Annotated
+
+from pydantic import Field
+
+from fastcore_services.config_base import Finding, Listed, Section
+from fastcore_services.tls import Tls, check_tls
+from fastcore_services.units import Size, SocketAddress, Whole
+from fastcore_services.yaml_source import Path
+
+LIBRARIES = ("grpc", "grpc_health", "grpc_reflection", "google.rpc")
+
+
+class Grpc(Section):
+    listen: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=64)] = ()
+    """Addresses that speak gRPC, as `127.0.0.1:7421`; without any nobody does."""
+    tls: Tls | None = None
+    """Without it calls, and the password in them, can be read on their way."""
+    message_bytes: Annotated[Size, Field(ge=1024, le=1 << 30)] = 16 << 20
+    """A request; longer ones are refused."""
+    calls: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
+    """At a time, workers' streams among them; those beyond it are refused."""
+
+
+def check_grpc(grpc: Grpc, has_password: bool, place: Path) -> Iterator[Finding]:
+    """place: of the section."""
+    if not grpc.listen:
+        return
+    if not all(map(_is_installed, LIBRARIES)):
+        yield (*place, "listen"), "needs gRPC: pip install 'fastcore-services[grpc]'"
+    for number, address in enumerate(grpc.listen):
+        if not address.is_loopback and not has_password:
+            yield (
+                (*place, "listen", number),
+                f"{address} can be reached from other machines, so the broker needs a password, which clients send",
+            )
+    yield from check_tls(grpc.tls, (*place, "tls"))
+
+
+def _is_installed(library: str) -> bool:
+    try:
+        return importlib.util.find_spec(library) is not None
+    except ModuleNotFoundError:
+        return False

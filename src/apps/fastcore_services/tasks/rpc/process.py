@@ -1,0 +1,88 @@
+"""The gRPC server beside the broker's worker, in a process of its own: gRPC's threads and gevent's loop do not mix.
+
+It is a client of the broker like any other, on a socket in a folder that only this user can enter: there it needs no
+certificate. A pipe tells it when the broker ends; workers' leases last over a restart, and their streams come back.
+"""
+
+import json
+import logging
+import shutil
+import socket
+import sys
+from typing import Any
+from urllib.parse import quote
+
+import gevent
+from gevent import subprocess
+
+from fastcore.metrics import Metrics
+from fastcore_services.process_folder import process_folder
+from fastcore_services.tasks.config import Tasks
+from fastcore_services.units import Address
+
+log = logging.getLogger("fastcore.tasks")
+
+BACKLOG = 1024
+LEAD_SECONDS = 1.0  # between looks whether this worker leads
+AGAIN_SECONDS = 2.0  # before a server that ended by itself is started anew
+STOP_SECONDS = 5.0  # it has nothing to wait for
+
+
+class GrpcProcess:
+    """One a machine: it belongs to the worker that leads."""
+
+    def __init__(self, settings: Tasks, metrics: Metrics):
+        self._settings, self._metrics = settings, metrics
+        self._folder = process_folder("fastcore-tasks-")
+        self.socket = socket.socket(socket.AF_UNIX)
+        """Where the broker is to listen as well."""
+        self.socket.bind(f"{self._folder}/broker")
+        self.socket.listen(BACKLOG)
+        self._process: Any = None
+        self._greenlet = gevent.spawn(self._look_after)
+
+    def stop(self) -> None:
+        """After the broker: what its workers have stays theirs then."""
+        self._greenlet.kill()
+        self.socket.close()
+        shutil.rmtree(self._folder, ignore_errors=True)
+        if self._process is not None:
+            self._process.stdin.close()
+            try:
+                self._process.wait(STOP_SECONDS)
+            except subprocess.TimeoutExpired:
+                self._process.kill()
+
+    def _look_after(self) -> None:
+        while True:
+            while not self._metrics.leads():
+                gevent.sleep(LEAD_SECONDS)
+            try:
+                status = self._run()
+            except OSError as error:
+                status = str(error)
+            log.error("the gRPC server ended (%s); another starts in %g s", status, AGAIN_SECONDS)
+            gevent.sleep(AGAIN_SECONDS)
+
+    def _run(self) -> object:
+        """One server, from its start to its end."""
+        self._process = subprocess.Popen([sys.executable, "-m", "fastcore_services.tasks.rpc"], stdin=subprocess.PIPE)
+        told = server_settings(self._settings, self.socket.getsockname())
+        self._process.stdin.write(json.dumps(told).encode() + b"\n")
+        self._process.stdin.flush()
+        return self._process.wait()
+
+
+def server_settings(settings: Tasks, path: str) -> dict[str, Any]:
+    """Of fastcore_services.tasks.rpc.server_config.ServerSettings. path: of the broker's socket."""
+    password = f":{quote(settings.password.get_secret_value(), safe='')}@" if settings.password else ""
+    control = settings.control
+    if control.is_any:
+        control = Address("::1" if ":" in control.host else "127.0.0.1", control.port)
+    return {
+        **settings.grpc.model_dump(mode="json"),
+        "broker": f"unix://{password}{quote(path)}",
+        "control": str(control),
+        "control_token": settings.control_token.get_secret_value() if settings.control_token else None,
+        "line_bytes": settings.limits.line_bytes,
+    }

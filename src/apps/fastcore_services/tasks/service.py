@@ -1,0 +1,125 @@
+"""What the one worker runs: store, broker, raw socket, and the WSGI callable of the control plane."""
+
+import logging
+import os
+import socket
+import sys
+import time
+
+import gevent
+from gunicorn.arbiter import Arbiter
+
+from fastcore import lsm
+from fastcore.reactor import Reactor
+from fastcore.worker import FastcoreWorker
+from fastcore_services import listening
+from fastcore_services.service_app import ServiceApp
+from fastcore_services.tasks.config import Flags, Tasks
+from fastcore_services.tasks.control import create_app
+from fastcore_services.tasks.control.history import History
+from fastcore_services.tasks.data.server import TaskServer, now_ms
+from fastcore_services.tasks.embedded import EmbeddedStore
+from fastcore_services.tasks.figures import Figures
+from fastcore_services.tasks.rpc.process import GrpcProcess
+from fastcore_services.tasks.store import JobStore, Rules, StoreFailed
+from fastcore_services.tls import Secured
+
+log = logging.getLogger("fastcore.tasks")
+
+LEAVING_SECONDS = 5.0  # more than it may take a worker to end
+
+
+class TaskService:
+    """`fastcore.worker.Service`: started by the worker after fork."""
+
+    def __init__(self, settings: Tasks, file: str | None = None, flags: Flags | None = None):
+        self.settings, self.file, self.flags = settings, file, flags
+        self.succeeds = settings.store is None
+        self.started = time.time()
+        self.server: TaskServer | None = None
+        self.history: History | None = None
+        self.grpc: GrpcProcess | None = None
+        self.draining = False
+
+    def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
+        """Ends the process, and with it the master, when the store cannot be used."""
+        settings, limits = self.settings, self.settings.limits
+        rules = Rules(
+            jobs_max=limits.jobs,
+            crashes_max=limits.crashes,
+            dead_days=limits.dead_days,
+            worker_timeout=settings.timeouts.worker,
+        )
+        self._store = self._open_store(rules, is_first=worker.age == 1)
+        self.server = TaskServer(
+            self._store,
+            password=settings.password.get_secret_value() if settings.password else None,
+            line_bytes=limits.line_bytes,
+            hello_seconds=settings.timeouts.hello / 1000,
+            connections=limits.connections,
+            secured=None if settings.tls is None else Secured(settings.tls),
+        )
+        self.metrics = worker.metrics
+        self.figures = Figures(self._store, self.server.demand, worker.metrics, settings.wait / 1000)
+        taken = [sock for sock in listeners if listening.is_at(sock, settings.listen)]
+        if settings.grpc.listen:
+            self.grpc = GrpcProcess(settings, worker.metrics)
+        self.server.start(reactor, [*taken, self.grpc.socket] if self.grpc is not None else taken)
+        self.history = History(self._store, self.server.demand, self.server.carrier.lock, self.server.clock)
+        self.history.start()
+        return taken
+
+    def _open_store(self, rules: Rules, is_first: bool) -> JobStore:
+        """is_first: of this master's workers."""
+        settings = self.settings
+        try:
+            if settings.store is not None:
+                from fastcore_services.tasks.postgres import PostgresStore  # psycopg is an extra
+
+                return PostgresStore(settings.store.get_secret_value(), rules, schema=settings.store_schema)
+            os.makedirs(settings.data, mode=0o700, exist_ok=True)  # noqa: PTH103 (a mode for the parents as well)
+            return self._open_folder(rules, 0.0 if is_first else settings.timeouts.drain / 1000 + LEAVING_SECONDS)
+        except OSError as error:
+            log.critical("data: %s: %s", settings.data, error.strerror or error)
+        except ImportError as error:
+            log.critical("store: %s; pip install 'fastcore-services[postgres]'", error)
+        except StoreFailed as error:
+            log.critical("store: %s", error)
+        sys.exit(Arbiter.WORKER_BOOT_ERROR)  # another try would find the same
+
+    def _open_folder(self, rules: Rules, patience: float) -> EmbeddedStore:
+        """patience: seconds for the worker before, which a reload has told to end."""
+        until = time.monotonic() + patience
+        while True:
+            try:
+                return EmbeddedStore(self.settings.data, rules, now_ms())
+            except lsm.LockedError:
+                if time.monotonic() > until:
+                    raise
+                gevent.sleep(0.02)
+
+    def drain(self) -> None:
+        self.draining = True
+        if self.server is not None:
+            self.server.stop_accepting()
+
+    def drained(self) -> bool:
+        """Connections stay open for as long as workers like: what was answered is on the disk, and that is enough."""
+        return True
+
+    def stop(self) -> None:
+        if self.history is not None:
+            self.history.stop()
+        if self.server is not None:
+            self.server.stop()
+            self._store.close()
+        if self.grpc is not None:
+            self.grpc.stop()
+
+    def reopen_logs(self) -> None:
+        pass  # all of it goes to standard error
+
+
+class TasksApp(ServiceApp[TaskService]):
+    def __init__(self, settings: Tasks, file: str | None = None, flags: Flags | None = None):
+        super().__init__(TaskService(settings, file, flags), create_app)

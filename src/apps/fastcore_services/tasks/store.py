@@ -1,0 +1,253 @@
+"""What every store of jobs does: the broker behind the wire, the control plane and the SDK.
+
+A store holds jobs and carries out what happens to them; what that makes of a job is decided in `core`, alike for all.
+There are two: `embedded` (one process, a directory) and `postgres` (many brokers, a database). One set of tests runs
+over both: tests/support/contracts/tasks_store.py.
+
+`now` is milliseconds since 1970, and comes from the caller. What a method did is durable after the next `sync`; whoever
+answers somebody syncs first. Every method may be called from any greenlet. All raise StoreFailed when the store is out
+of order.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, Literal, Protocol
+
+from msgspec import Struct
+
+from fastcore_services.tasks.core.cron import Schedule
+from fastcore_services.tasks.core.groups import Group
+from fastcore_services.tasks.core.job import BadJob, Job
+from fastcore_services.tasks.core.limits import Limit
+from fastcore_services.tasks.core.reports import Report
+from fastcore_services.tasks.core.workers import Worker, Workers
+from fastcore_services.tasks.counts import Counts
+
+State = Literal["ready", "scheduled", "retries", "leased", "dead"]
+STATES: tuple[State, ...] = ("ready", "scheduled", "retries", "leased", "dead")
+"""`ready`: due; `scheduled`: waits for its time; `retries`: waits after a failure."""
+
+
+class StoreFailed(Exception):
+    """Nothing can be written any more; the text says why, and is for operators."""
+
+
+class Refused(Exception):
+    """`code` is the word the answer begins with: NOTUNIQUE, FULL, STALE, ERR."""
+
+    def __init__(self, code: str, text: str):
+        super().__init__(text)
+        self.code = code
+
+
+class Rules(Struct, frozen=True, kw_only=True):
+    """What the settings say."""
+
+    jobs_max: int = 10_000_000
+    """Waiting or leased; beyond, a push is refused as FULL."""
+    crashes_max: int = 5
+    dead_days: float = 180.0
+    worker_timeout: int = 60_000
+    """Milliseconds."""
+
+
+class QueueFigures(Struct, kw_only=True):
+    name: str
+    ready: int = 0
+    delayed: int = 0
+    held_back: int = 0
+    """Waiting for room in a limit of their own."""
+    leased: int = 0
+    paused: bool = False
+    oldest: int | None = None
+    """Since when the job that is due for longest has been so."""
+    limit: Limit | None = None
+    pushed: int = 0
+    done: int = 0
+    failed: int = 0
+    lost: int = 0
+    """Since this broker started; lost: leases whose worker was gone."""
+    service_seconds: float = 0.0
+    """From claim to report, the mean of late."""
+
+
+class Filter(Struct, kw_only=True, frozen=True):
+    """Which jobs; what is None matters not."""
+
+    jids: frozenset[str] | None = None
+    jobtype: str | None = None
+    queue: str | None = None
+    text: str | None = None
+    """A glob over the job's JSON, as Redis' SCAN MATCH: Faktory calls it regexp."""
+    newest_first: bool = False
+    """Of dead ones: who died last comes first."""
+
+
+class Page(Struct):
+    jobs: list[Job]
+    after: str | None
+    """Where the next page starts; None: there is none."""
+
+
+class Track(Struct, omit_defaults=True):
+    """What is known of a job, also after its end when it is tracked (`custom.track`)."""
+
+    jid: str
+    state: Literal["unknown", "enqueued", "scheduled", "working", "success", "failed", "dead", "cancelled"]
+    percent: int | None = None
+    desc: str | None = None
+    updated_at: str | None = None
+    result: Any = None
+    """JSON (`msgspec.Raw`) when it is done."""
+    failure: dict[str, Any] | None = None
+    wid: str | None = None
+    started_at: str | None = None
+    reserve_until: str | None = None
+    """Of one that runs: who has it, since when, and until when at the latest."""
+
+    @property
+    def is_final(self) -> bool:
+        return self.state in ("success", "dead", "cancelled", "unknown")
+
+
+class JobStore(Protocol):
+    figures: Counts
+    waits: bool
+    """Its methods may wait for others, as for a database: then each caller has a greenlet of its own."""
+    workers: Workers
+    """Who is connected to this broker."""
+    woken: Callable[[], None]
+    """Set by who serves those that wait: called when by another's doing a job may be due sooner, or has ended."""
+    ended: set[str]
+    """Tracked jobs whose end this broker has seen. Who waits for them takes them out."""
+
+    # --- producers ---
+
+    def push(self, jobs: Sequence[Job], now: int) -> list[Refused | None]:
+        """For each job, in their order: None, it is there (also when it was there before: its producer did not hear
+        the answer), or why not."""
+
+    def push_text(self, text: bytes, now: int) -> None:
+        """A job's JSON, in UTF-8. Raises BadJob, Refused. `tasks/pushing.py` has this and the next one."""
+
+    def push_array(self, text: bytes, now: int) -> dict[str, str]:
+        """An array of them: what was not taken, by jid or place, and why. Raises BadJob: it is no array."""
+
+    def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
+        """What was done with each: "cancelled" (it waited, and is gone), "told" (its worker hears of it with its next
+        BEAT; when that fails or is lost the job does not run again), or "unknown"."""
+
+    # --- workers ---
+
+    def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker: ...
+
+    def claim(self, worker: Worker, queues: Sequence[str], n: int, now: int) -> list[bytes]:
+        """Up to n jobs for it, as JSON with the number of the lease (`custom.fencing_token`). The first queue that has
+        one due comes first; in a queue priority, then age. Within all limits. Expired ones are dropped."""
+
+    def report(self, worker: Worker | None, report: Report, now: int) -> dict[str, Refused]:
+        """By jid, what was refused: its lease is over (STALE). One that is not known was done before: no error."""
+
+    def left(self, worker: Worker, now: int, gave_notice: bool = False) -> None:
+        """One of its connections is closed. With the last one, or when it gave notice, it is gone: what it had waits
+        again at once, and but for who gave notice a crash is counted."""
+
+    def doubt(self, worker: Worker, jid: str, now: int) -> None:
+        """A connection of it broke behind the answer that gave it this job: it may not know that it has it. Unless it
+        says something of it before a silent worker would be dead, the job waits again, and nobody is to blame."""
+
+    def beat(self, worker: Worker, now: int, rss_kb: int = 0) -> list[str]:
+        """It lives. Answers which of its jobs are cancelled."""
+
+    # --- time ---
+
+    def next_at(self) -> int | None:
+        """When `tick` has something to do; None: not before something else happens."""
+
+    def tick(self, now: int) -> None:
+        """What is due by the clock: leases that are over, workers not heard of, schedules, the dead to be forgotten."""
+
+    def next_due(self, queues: Iterable[str], now: int) -> int | None:
+        """When there may be a job to claim from one of them; at most `now`: there may be one now."""
+
+    # --- progress, results, groups, schedules ---
+
+    def progress(
+        self, jid: str, percent: int | None, desc: str | None, now: int, reserve_until: int | None = None
+    ) -> None:
+        """Of a job that is leased, as far as anything is said of it; reserve_until: its lease lasts until then."""
+
+    def track(self, jid: str, now: int) -> Track: ...
+
+    def open_group(self, group: Group, now: int) -> None:
+        """Makes it, or opens it for more members. Raises Refused: its callbacks have been pushed."""
+
+    def commit_group(self, bid: str, now: int) -> None:
+        """Raises Refused: there is none."""
+
+    def group(self, bid: str) -> Group | None: ...
+
+    def set_schedule(self, schedule: Schedule, now: int) -> None:
+        """Makes it or changes it; ticks are counted from now on when its times change, or it was paused."""
+
+    def remove_schedule(self, name: str) -> bool: ...
+
+    def schedules(self) -> list[Schedule]: ...
+
+    # --- operators ---
+
+    def queues(self, now: int) -> list[QueueFigures]: ...
+
+    def counts(self, now: int) -> dict[State, int]: ...
+
+    def pause(self, queues: Iterable[str], paused: bool) -> None:
+        """ "*": all there are."""
+
+    def limit_queue(self, queue: str, limit: Limit | None) -> None: ...
+
+    def remove_queues(self, queues: Iterable[str]) -> None:
+        """And the jobs that wait in them."""
+
+    def jobs(self, state: State, chosen: Filter, now: int, after: str | None = None, limit: int = 100) -> Page:
+        """In the order in which they run or, of dead ones, died. It looks at a bounded number of jobs: a page may have
+        fewer than there are, and `after` all the same."""
+
+    def job(self, jid: str) -> Job | None: ...
+
+    def requeue(self, jid: str, now: int) -> bool:
+        """A waiting or dead one waits no longer than for its turn; of a dead one crashes and failures are forgotten."""
+
+    def kill(self, jid: str, now: int) -> bool:
+        """A waiting one is dead."""
+
+    def discard(self, jid: str, now: int) -> bool:
+        """A waiting or dead one is gone."""
+
+    def why(self, jid: str, now: int) -> dict[str, Any] | None:
+        """Why it does not run: `state`, and `reasons`, the first of which is enough. None: there is no such job."""
+
+    def flush(self) -> None:
+        """Every job is gone."""
+
+    # --- life ---
+
+    def sync(self) -> None:
+        """Until everything done so far is durable. Others may go on meanwhile."""
+
+    def close(self) -> None: ...
+
+
+class LocalStore(JobStore, Protocol):
+    """One in this process, which does much at a time for little more than it does one thing."""
+
+    def together(self) -> AbstractContextManager[None]:
+        """What is done inside takes one sync together, unless somebody waits for it before."""
+
+    def push_texts(self, texts: list[bytes], now: int) -> list[BadJob | Refused | None]:
+        """Each for a producer of its own: what it hears, None for yes."""
+
+    def claim_each(self, asked: Sequence[tuple[Worker, tuple[str, ...]]], now: int) -> list[bytes | None]:
+        """A job for each worker from its queues, as `claim`."""
+
+    def report_each(self, told: Sequence[tuple[Worker | None, Report]], now: int) -> list[dict[str, Refused]]:
+        """Of many workers, as `report`."""

@@ -1,3 +1,0 @@
-"""The API for your backend: publish, ask, and decide about clients. PyPI `cent` speaks it."""
-
-from apps.realtime.api.app import create_app as create_app

@@ -1,3 +1,0 @@
-"""The control plane: health, figures, and who is connected."""
-
-from apps.realtime.control.app import create_app as create_app

@@ -1,3 +1,0 @@
-"""Channels of several machines, through Redis."""
-
-from apps.realtime.redis.engine import RedisEngine as RedisEngine
