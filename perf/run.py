@@ -1,7 +1,7 @@
-"""All benchmarks in turn and their tables together: `make bench`, or `python -m perf.run [names] [--readme]`.
+"""Run the benchmarks and collect their tables: `make bench`, or `python -m perf.run [names] [--docs]`.
 
-Each benchmark is a program of its own that prints `what | ours | peer | ratio` lines; here they are collected. One that
-fails is said so at the end and makes the status 1, the others still run.
+Each benchmark is a separate program that prints `what | ours | peer | ratio` lines. If one fails, the others still run,
+the failure is reported at the end, and the exit status is 1.
 """
 
 import argparse
@@ -27,17 +27,17 @@ BENCHES = {
     "resp": ("bench_resp", "RESP", ["--quick"]),
     "hashing": ("bench_hashing", "Hashing", ["--quick"]),
     "wal": ("bench_wal", "Write-ahead log", ["--quick"]),
-    "lsm": ("bench_lsm", "Store", ["--quick"]),
+    "lsm": ("bench_lsm", "LSM store", ["--quick"]),
     "worker": ("load_worker", "WSGI worker", ["--seconds", "1", "--pairs", "1"]),
     "gateway": ("load_gateway", "Gateway", ["--seconds", "1", "--pairs", "1", "--idle", "500"]),
     "http2": ("load_http2", "HTTP/2", ["--seconds", "1", "--pairs", "1"]),
     "policies": ("load_policies", "Gateway policies", ["--seconds", "1", "--pairs", "1"]),
     "reloads": (
         "load_reloads",
-        "Gateway, new settings under traffic",
+        "Gateway, configuration reloads under load",
         ["--seconds", "2", "--pairs", "1", "--reloads", "2", "--routes", "100", "--sockets", "20"],
     ),
-    "overload": ("load_overload", "Gateway, more load than an upstream can bear", ["--seconds", "1", "--pairs", "1"]),
+    "overload": ("load_overload", "Gateway, overloaded upstream", ["--seconds", "1", "--pairs", "1"]),
     "tasks": ("load_tasks", "Task queue, the broker", ["--seconds", "0.5", "--pairs", "1", "--jobs", "20000"]),
     "tasks-python": (
         "load_tasks_end_to_end",
@@ -46,16 +46,17 @@ BENCHES = {
     ),
     "realtime": (
         "load_realtime",
-        "Real-time backend",
+        "Real-time server",
         ["--seconds", "1", "--pairs", "1", "--clients", "500", "--only", "fanout,bursts,stalled"],
     ),
     "keyspace": ("bench_keyspace", "Commands on keys in memory", ["--quick"]),
     "kv": ("load_kv", "Key-value server", ["--requests", "30000", "--pairs", "1"]),
     "kv-cluster": ("load_kv_cluster", "Key-value store, three nodes", ["--seconds", "1", "--pairs", "1"]),
-    "store": ("load_store", "Store, long runs", ["--gigabytes", "0.02", "--log-gigabytes", "0.02", "--no-results"]),
+    "store": ("load_store", "LSM store, long runs", ["--gigabytes", "0.02", "--log-gigabytes", "0.02", "--no-results"]),
     "transfers": ("load_transfers", "Small requests beside large transfers", ["--seconds", "1", "--pairs", "1"]),
 }
-MARKS = ("<!-- figures: written by `python -m perf.run --readme` -->", "<!-- end of figures -->")
+RESULTS_PAGE = ROOT / "docs/benchmarks.md"
+MARKS = ("<!-- results: written by `python -m perf.run --docs` -->", "<!-- end of results -->")
 
 
 def present() -> list[str]:
@@ -88,14 +89,14 @@ def environment() -> dict[str, str]:
 
 
 def table(title: str, lines: list[list[str]]) -> str:
-    """One benchmark as a Markdown table."""
+    """Format the results of one benchmark as a Markdown section with a table."""
     heading, *rest = lines
     rows = ["| " + " | ".join(cell or " " for cell in row) + " |" for row in (heading, ["---"] * 4, *rest)]
-    return f"**{title}**\n\n" + "\n".join(rows)
+    return f"### {title}\n\n" + "\n".join(rows)
 
 
-def write_readme(file: Path, text: str) -> None:
-    """Replace what stands between the two marks. Raises ValueError when they are not there."""
+def replace_results(file: Path, text: str) -> None:
+    """Replace the text between the two `MARKS` in `file`. Raise ValueError if they are missing."""
     begin, end = MARKS
     whole = file.read_text()
     pattern = re.compile(re.escape(begin) + r".*?" + re.escape(end), re.DOTALL)
@@ -107,20 +108,20 @@ def write_readme(file: Path, text: str) -> None:
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description="run the benchmarks and print one table")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"which: {' '.join(present())}; all without")
-    parser.add_argument("--readme", action="store_true", help="also put the tables into README.md")
+    parser.add_argument("--docs", action="store_true", help="also replace all results in docs/benchmarks.md")
     parser.add_argument("--quick", action="store_true", help="shortest runs: shows that it works, measures nothing")
     chosen = parser.parse_args(argv)
     if unknown := set(chosen.names) - set(present()):
         parser.error(f"no benchmark called {', '.join(sorted(unknown))}; there are {' '.join(present())}")
-    if chosen.quick and chosen.readme:
-        parser.error("--quick measures nothing that belongs into README.md")
+    if chosen.quick and chosen.docs:
+        parser.error("--docs cannot be combined with --quick, whose results are not meaningful")
     found = {name: run(name, chosen.quick) for name in chosen.names or present()}
     tables = [table(BENCHES[name][1], lines) for name, lines in found.items() if lines]
     for name, lines in found.items():
         print(f"\n{BENCHES[name][1]}", *(" | ".join(line) for line in lines or [["failed"]]), sep="\n")
-    if chosen.readme and tables:
+    if chosen.docs and tables:
         on = f"Measured {datetime.date.today().isoformat()} on {machine_name()} by `make bench`."
-        write_readme(ROOT / "README.md", "\n\n".join([on, *tables]))
+        replace_results(RESULTS_PAGE, "\n\n".join([on, *tables]))
     failed = [name for name, lines in found.items() if lines is None]
     if failed:
         print(f"failed: {' '.join(failed)}", file=sys.stderr)

@@ -87,20 +87,20 @@ def test_results_of_one_day_stand_side_by_side(tmp_path: Path, monkeypatch: pyte
     assert '"p99_ms": 1.0' in text
 
 
-def test_readme_table(tmp_path: Path) -> None:
-    file = tmp_path / "README.md"
+def test_results_replace_only_the_text_between_the_marks(tmp_path: Path) -> None:
+    file = tmp_path / "benchmarks.md"
     file.write_text(f"before\n{run.MARKS[0]}\nold\n{run.MARKS[1]}\nafter\n")
     text = run.table("Title", [["what", "ours", "peer", "ratio"], ["a", "1", "2", ""]])
-    run.write_readme(file, text)
-    run.write_readme(file, text)
+    run.replace_results(file, text)
+    run.replace_results(file, text)
     assert file.read_text() == (
-        f"before\n{run.MARKS[0]}\n\n**Title**\n\n| what | ours | peer | ratio |\n| --- | --- | --- | --- |\n"
+        f"before\n{run.MARKS[0]}\n\n### Title\n\n| what | ours | peer | ratio |\n| --- | --- | --- | --- |\n"
         f"| a | 1 | 2 |   |\n\n{run.MARKS[1]}\nafter\n"
     )
     file.write_text("no marks")
     with pytest.raises(ValueError, match="marks"):
-        run.write_readme(file, "x")
-    assert run.MARKS[0] in (loadlib.ROOT / "README.md").read_text()
+        run.replace_results(file, "x")
+    assert all(mark in run.RESULTS_PAGE.read_text() for mark in run.MARKS)
 
 
 PERF = """\

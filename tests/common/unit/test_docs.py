@@ -19,6 +19,7 @@ def examples() -> list[pytest.param]:
     return [
         pytest.param(document, text, id=f"{document.parent.name}/{document.name}-{number}")
         for document in DOCUMENTS
+        if document != ROOT / "README.md"  # It configures several services; test_readme.py starts each of them.
         for number, text in enumerate(
             re.findall(r"^```yaml\n(.*?)^```", document.read_text(), re.DOTALL | re.MULTILINE)
         )
@@ -54,7 +55,8 @@ def sessions(document: Path) -> str:
 
 
 @pytest.mark.parametrize("document", [d for d in DOCUMENTS if sessions(d)], ids=lambda path: path.name)
-def test_what_is_typed_answers_as_shown(document: Path) -> None:
+def test_what_is_typed_answers_as_shown(document: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
     session = doctest.DocTestParser().get_doctest(sessions(document), {}, document.name, str(document), 0)
     said: list[str] = []
     runner = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE)
