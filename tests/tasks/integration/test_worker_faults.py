@@ -55,6 +55,22 @@ class TestKilled:
         assert "the last words" in told["backtrace"]
         assert any("in crash" in line for line in told["backtrace"]), "where it was"
 
+    def test_child_is_replaced_on_a_python_without_memfd_and_pidfd(self, start: Start, tmp_path: Path) -> None:
+        """conda-forge builds CPython against an old glibc, so these functions are missing there."""
+        before = (
+            "import os, signal; vars(os).pop('memfd_create', None); vars(os).pop('pidfd_open', None); "
+            "vars(signal).pop('pidfd_send_signal', None)"
+        )
+        gate = tmp_path / "gate"
+        jobs.until.enqueue(str(gate))
+        worker = start(*ONE, "--grace", "100ms", before=before)
+        worker.has(f"begins {gate}")
+        (child,) = worker.children()
+        os.kill(child, signal.SIGKILL)
+        worker.says(f"child {child}: its process was killed by SIGKILL")
+        eventually(lambda: worker.lines().count(f"begins {gate}") == 2, "the job's second attempt")
+        assert worker.stop() == 0, "the supervisor kills the new child, whose job never ends"
+
     def test_a_supervisor_and_its_children_go_with_it(
         self, broker: BrokerProcess, start: Start, tmp_path: Path
     ) -> None:

@@ -8,6 +8,7 @@ a child whose interpreter stands still, and neither needs a lock, nor can die ho
 """
 
 import array
+import ctypes
 import mmap
 import os
 import struct
@@ -19,6 +20,7 @@ SLOTS_MAX = PLACES // 2  # so that jobs can gather whose reports are on their wa
 FREE, PARKED, RUNNING, DONE, ENDED = range(5)
 """DONE: without a result, so a supervisor can report it; ENDED otherwise."""
 
+_MFD_CLOEXEC = 1
 _ENTRY = struct.Struct("Q256p256p")  # p: a length, and up to 255 bytes
 _ENDS = 64
 _STATES = _ENDS + 8 * PLACES
@@ -53,7 +55,11 @@ class Ledger:
 
     @staticmethod
     def create() -> int:
-        fd = os.memfd_create("fastcore-ledger")
+        """Create the shared memory and return its file descriptor."""
+        # Call libc directly: CPython builds that target an old glibc, such as conda-forge's, lack os.memfd_create.
+        fd: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"fastcore-ledger", _MFD_CLOEXEC)
+        if fd < 0:
+            raise OSError(ctypes.get_errno(), f"memfd_create: {os.strerror(ctypes.get_errno())}")
         os.ftruncate(fd, SIZE)
         return fd
 

@@ -1,5 +1,6 @@
 """A child as its supervisor sees it: started, listened to, looked at, and accounted for when it has ended."""
 
+import contextlib
 import logging
 import os
 import secrets
@@ -7,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Sequence
 
@@ -60,6 +62,23 @@ class Ending(Struct, frozen=True):
         return self.verdict.why + (f"; it ran {jobs}{more}" if jobs else "")
 
 
+def _watch_exit(pid: int) -> int:
+    """Return a file descriptor that becomes readable when the child `pid` exits.
+
+    This replaces os.pidfd_open, which some CPython builds and kernels lack. The child is not reaped here, so its pid
+    cannot be reused, and is safe to signal, until `Process.account` reaps it.
+    """
+    read, write = os.pipe()
+
+    def wait() -> None:
+        with contextlib.suppress(ChildProcessError):
+            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        os.close(write)
+
+    threading.Thread(target=wait, name=f"wait-{pid}", daemon=True).start()
+    return read
+
+
 class Process:
     """others: queues that other groups have."""
 
@@ -111,7 +130,7 @@ class Process:
         assert self._process.stderr is not None
         self.stderr = self._process.stderr.fileno()
         os.set_blocking(self.stderr, False)
-        self.exit = os.pidfd_open(self._process.pid)
+        self.exit = _watch_exit(self._process.pid)
         self.ledger, self._pipe = Ledger(memory), Pipe(read, self._write)
         theirs.close()
         os.close(memory)
@@ -162,7 +181,7 @@ class Process:
     def kill(self, verdict: Verdict) -> None:
         if self.killed is None:
             self.killed = verdict
-            signal.pidfd_send_signal(self.exit, signal.SIGKILL)
+            os.kill(self.pid, signal.SIGKILL)
 
     # --- what is seen of it ---
 
@@ -205,13 +224,13 @@ class Process:
         if self._late.get(job.place) != job.token:
             self._late[job.place] = job.token
             keeper.prolong(job.jid, self._cleanup)
-            signal.pidfd_send_signal(self.exit, TIME_OVER)
+            os.kill(self.pid, TIME_OVER)
         elif seconds >= self._cleanup + STACK_SECONDS:
             why = f"it went on for {self._cleanup:g} s after its time was over"
             self.kill(Verdict("HardTimeLimit", why, guilty=job.place))
         elif seconds >= self._cleanup and self._shown != job.token:
             self._shown = job.token
-            signal.pidfd_send_signal(self.exit, SHOW_STACKS)
+            os.kill(self.pid, SHOW_STACKS)
 
     # --- its end ---
 
