@@ -4,12 +4,14 @@ Each child leads a session of its own, so that Ctrl-C in a terminal reaches only
 is ours: first what takes traffic, then what it leans on.
 """
 
+import contextlib
 import os
 import signal
 import socket
 import subprocess
+import sys
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from fastcore_services.exits import OK, UNAVAILABLE, CommandError
@@ -29,6 +31,11 @@ class Child:
     addresses: Sequence[Address] = ()
     environment: Mapping[str, str] = field(default_factory=dict)
     """Beside what this process has."""
+    readyz: Address | None = None
+    """HTTP address to poll until GET /readyz returns a status other than 503. An open port proves little, because
+    gunicorn listens before its workers have started."""
+    pass_fds: Sequence[int] = ()
+    """File descriptors that the child inherits."""
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
 
 
@@ -40,7 +47,7 @@ def run(
     stop_seconds: float,
     replace: bool = False,
 ) -> int:
-    """Starts `children` one after another, calls `started`, waits for a signal or a death, stops them in reverse.
+    """Start `children` in order, call `started` once all are ready, and stop them in reverse after a signal or a death.
 
     Returns the exit status: 0 after a signal. Raises CommandError when a child dies or does not answer within
     `start_seconds`; the others are stopped first. A child that has not ended `stop_seconds` after TERM is killed.
@@ -53,6 +60,8 @@ def run(
             _start(child, before)
             if not _wait_until_up(child, children, start_seconds):
                 return OK
+        if not all(_wait_until_ready(child, children, start_seconds) for child in children):
+            return OK
         started()
         while True:
             told = signal.sigtimedwait(watched, LOOK_SECONDS)
@@ -76,6 +85,7 @@ def _start(child: Child, mask: Iterable[int]) -> None:
         child.command,
         env={**os.environ, **child.environment},
         start_new_session=True,
+        pass_fds=child.pass_fds,
         preexec_fn=lambda: signal.pthread_sigmask(signal.SIG_SETMASK, mask),
     )
 
@@ -97,6 +107,23 @@ def _wait_until_up(child: Child, children: Sequence[Child], seconds: float) -> b
     return True
 
 
+def _wait_until_ready(child: Child, children: Sequence[Child], warn_seconds: float) -> bool:
+    """Return True when the child is ready, or False if a stop signal arrives first.
+
+    There is no deadline, because recovering a large store can take any amount of time.
+    """
+    warn_at = time.monotonic() + warn_seconds
+    while child.readyz is not None and not _is_ready(child.readyz):
+        _refuse_dead(children)
+        if time.monotonic() > warn_at:
+            warn_at += warn_seconds
+            print(f"still waiting for {child.name}; see /readyz at {child.readyz}", file=sys.stderr, flush=True)
+        if signal.sigtimedwait(STOPPING, POLL_SECONDS):
+            return False
+    _refuse_dead(children)
+    return True
+
+
 def _refuse_dead(children: Sequence[Child]) -> None:
     for child in children:
         if child.process is not None and (status := child.process.poll()) is not None:
@@ -104,16 +131,28 @@ def _refuse_dead(children: Sequence[Child]) -> None:
             raise CommandError(f"{child.name} ended ({how})", status if status > 0 else UNAVAILABLE)
 
 
-def _answers(address: Address) -> bool:
+@contextlib.contextmanager
+def _connect(address: Address) -> Iterator[socket.socket]:
     family = socket.AF_UNIX if address.path else socket.AF_INET6 if ":" in address.host else socket.AF_INET
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address.host, address.host)  # noqa: S104
     with socket.socket(family, socket.SOCK_STREAM) as client:
         client.settimeout(1)
-        try:
-            client.connect(address.path or (host, address.port))
-        except OSError:
-            return False
-    return True
+        client.connect(address.path or (host, address.port))
+        yield client
+
+
+def _answers(address: Address) -> bool:
+    with contextlib.suppress(OSError), _connect(address):
+        return True
+    return False
+
+
+def _is_ready(address: Address) -> bool:
+    with contextlib.suppress(OSError), _connect(address) as client, client.makefile("rb") as stream:
+        client.sendall(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        response = stream.read()
+        return response.startswith(b"HTTP/1.") and response[9:12] != b"503"
+    return False
 
 
 def _stop(child: Child, seconds: float) -> None:

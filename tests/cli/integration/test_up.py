@@ -91,6 +91,21 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     assert "Traceback" not in "\n".join(made.lines)
 
 
+@pytest.mark.parametrize("same_address", [True, False])
+def test_second_up_in_the_same_directory_fails_without_writing(up: Up, same_address: bool) -> None:
+    def config_files() -> dict[Path, tuple[int, str]]:
+        return {file: (file.stat().st_mtime_ns, file.read_text()) for file in up.folder.glob("var/*.yaml")}
+
+    before = config_files()
+    front, control = (f"127.0.0.1:{port}" for port in free_ports(2))
+    flags = ["--listen", up.front.removeprefix("http://") if same_address else front, "--control", control]
+    command = [sys.executable, "-m", "fastcore_services.cli", "up", *flags]
+    second = subprocess.run(command, cwd=up.folder, capture_output=True, text=True, timeout=SECONDS)
+    assert second.returncode == 69 and "--var" in second.stderr, second.stderr
+    assert config_files() == before
+    assert up.curl(f"curl {up.front}/echo")[0] == 200
+
+
 def test_a_job_through_the_gateway(up: Up) -> None:
     """Its worker is told that the server is busy, and tries again."""
     status, body = up.curl(up.command("curl --json"))

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_services.commands.up_files import Files
 from fastcore_services.exits import CommandError
 from fastcore_services.supervisor import Child, run
 from fastcore_services.units import Address
@@ -20,6 +21,19 @@ def stop(*_):
     open(log, "a").write(os.path.basename(path) + "\\n"); sys.exit(0)
 signal.signal(signal.SIGTERM, stop)
 while True: signal.pause()
+"""
+SLOW_TO_BE_READY = """
+import signal, socket, sys
+path, log = sys.argv[1:]
+server = socket.socket(socket.AF_UNIX); server.bind(path); server.listen()
+statuses = [503, 503, 200]
+while statuses:
+    with server.accept()[0] as client:
+        if client.recv(1000).startswith(b"GET /readyz "):
+            status = statuses.pop(0)
+            with open(log, "a") as file: print(status, file=file)
+            client.sendall(b"HTTP/1.1 %d -\\r\\nContent-Length: 0\\r\\n\\r\\n" % status)
+signal.pause()
 """
 STUBBORN = "import signal, socket, sys; signal.signal(signal.SIGTERM, signal.SIG_IGN); s = socket.socket(socket.AF_UNIX); s.bind(sys.argv[1]); s.listen(); exec('while True: signal.pause()')"
 
@@ -67,6 +81,31 @@ def test_one_that_does_not_stop_is_killed(tmp_path: Path) -> None:
     stubborn = Child("stubborn", [sys.executable, "-c", STUBBORN, path], [Address("", 0, path)])
     run([stubborn], started=lambda: signal.raise_signal(signal.SIGINT), start_seconds=20, stop_seconds=0.2)
     assert stubborn.process.returncode == -signal.SIGKILL
+
+
+def test_started_is_called_only_after_readyz_stops_returning_503(tmp_path: Path) -> None:
+    path, log = tmp_path / "s", tmp_path / "log"
+    log.touch()
+    address = Address("", 0, str(path))
+    child = Child("slow", [sys.executable, "-c", SLOW_TO_BE_READY, str(path), str(log)], [address], readyz=address)
+    run([child], started=lambda: signal.raise_signal(signal.SIGTERM), start_seconds=20, stop_seconds=10)
+    assert log.read_text().split() == ["503", "503", "200"]
+
+
+def test_child_keeps_an_inherited_lock_after_the_parent_closes_it(tmp_path: Path) -> None:
+    """This protects the files of services that outlive a killed `fastcore up`."""
+    lock = Files(tmp_path).lock()
+
+    def started() -> None:
+        lock.close()
+        with pytest.raises(CommandError, match="--var"):
+            Files(tmp_path).lock()
+        signal.raise_signal(signal.SIGTERM)
+
+    child = listener(tmp_path, "first")
+    child.pass_fds = [lock.fileno()]
+    run([child], started=started, start_seconds=20, stop_seconds=10)
+    Files(tmp_path).lock().close()
 
 
 def test_signals_are_as_before_afterwards(tmp_path: Path) -> None:

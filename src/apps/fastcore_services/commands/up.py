@@ -59,23 +59,28 @@ def run(arguments: argparse.Namespace) -> int:
     except InvalidSettings as error:
         raise CommandError(str(error), CONFIG) from None
     assert settings is not None
-    front = (*settings.listen, settings.control)
-    listening.probe(front)
-    places = Places(*(_free_address(wanted, front) for wanted in Places()))
     files = Files(Path(arguments.var))
-    with_demo = config is None
-    children = _services(places, files)
-    if config is None:
-        config = files.gateway(places.demo, places.realtime, places.tasks_control if is_private(settings) else None)
-        children += _demo(places, files)
-    gateway = _fastcore("gateway", "-c", config, *_passed_on(arguments))
-    children.append(Child("the gateway", gateway, front))
-    return supervisor.run(
-        children,
-        started=lambda: print(greeting(settings, places, files, with_demo), flush=True),
-        start_seconds=START_SECONDS,
-        stop_seconds=settings.timeouts.drain / 1000 + 5,
-    )
+    with files.lock() as lock:
+        front = (*settings.listen, settings.control)
+        listening.probe(front)
+        places = Places(*(_free_address(wanted, front) for wanted in Places()))
+        with_demo = config is None
+        children = _services(places, files)
+        if config is None:
+            tasks = places.tasks_control if is_private(settings) else None
+            config = files.gateway(places.demo, places.realtime, tasks)
+            children += _demo(places, files)
+        gateway = _fastcore("gateway", "-c", config, *_passed_on(arguments))
+        # With the user's own config, readiness can depend on upstreams that we do not start.
+        children.append(Child("the gateway", gateway, front, readyz=settings.control if with_demo else None))
+        for child in children:
+            child.pass_fds = [lock.fileno()]  # The services survive a SIGKILL of this process; so must the lock.
+        return supervisor.run(
+            children,
+            started=lambda: print(greeting(settings, places, files, with_demo), flush=True),
+            start_seconds=START_SECONDS,
+            stop_seconds=settings.timeouts.drain / 1000 + 5,
+        )
 
 
 def _services(places: Places, files: Files) -> list[Child]:
@@ -84,9 +89,14 @@ def _services(places: Places, files: Files) -> list[Child]:
     realtime = _fastcore("realtime", "-c", files.realtime(places.realtime, places.realtime_control))
     kv = _fastcore("kv", "-c", files.kv(places.kv, places.kv_control))
     return [
-        Child("the task queue", tasks, [places.tasks, places.tasks_control]),
-        Child("the real-time backend", realtime, [places.realtime, places.realtime_control]),
-        Child("the key-value store", kv, [places.kv, places.kv_control]),
+        Child("the task queue", tasks, [places.tasks, places.tasks_control], readyz=places.tasks_control),
+        Child(
+            "the real-time backend",
+            realtime,
+            [places.realtime, places.realtime_control],
+            readyz=places.realtime_control,
+        ),
+        Child("the key-value store", kv, [places.kv, places.kv_control], readyz=places.kv_control),
     ]
 
 
@@ -98,8 +108,9 @@ def _demo(places: Places, files: Files) -> list[Child]:
     }
     tasks = {"FASTCORE_TASKS_URL": f"tcp://{places.tasks}"}
     worker = _fastcore("worker", "fastcore_services.demo.tasks:app", "--pool", "threads", "--grace", "5s")
+    demo = _fastcore("demo", "--listen", str(places.demo))
     return [
-        Child("the demo application", _fastcore("demo", "--listen", str(places.demo)), [places.demo], realtime),
+        Child("the demo application", demo, [places.demo], realtime, readyz=places.demo),  # Its 404 counts as ready.
         Child("the worker", worker, environment=tasks),
     ]
 

@@ -1,12 +1,14 @@
 """What `fastcore up` writes under var/: settings that people can read, copy and reload, and the secrets they name."""
 
+import fcntl
 import importlib.util
 import json
 import os
 import secrets
 from pathlib import Path
+from typing import BinaryIO
 
-from fastcore_services.exits import NO_PERMISSION, CommandError
+from fastcore_services.exits import NO_PERMISSION, UNAVAILABLE, CommandError
 from fastcore_services.units import Address
 
 TASK_ROUTES = """\
@@ -55,6 +57,30 @@ class Files:
     def __init__(self, folder: Path):
         self.folder = folder
         self.api_key, self.token_secret = folder / "realtime-api.secret", folder / "realtime-tokens.secret"
+
+    def lock(self) -> BinaryIO:
+        """Lock the directory until the returned file is closed here and in every process that inherited it.
+
+        A running gateway reloads its config file, so a second `fastcore up` must not write to the same directory.
+        """
+        path = self.folder / "up.lock"
+        try:
+            self.folder.mkdir(parents=True, exist_ok=True)
+            file = path.open("ab")
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError:
+                file.close()
+                raise
+        except BlockingIOError:
+            raise CommandError(
+                f"directory {self.folder} is in use by another `fastcore up` or its services: stop them, "
+                "or run a second instance with its own --var, --listen and --control",
+                UNAVAILABLE,
+            ) from None
+        except OSError as error:
+            raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
+        return file
 
     def gateway(self, demo: Address, realtime: Address, tasks: Address | None) -> str:
         """tasks: where the task queue takes jobs by HTTP, if the gateway is to do so as well."""
