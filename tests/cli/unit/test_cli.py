@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -118,6 +119,46 @@ def test_check_schema(service: str, key: str, section: str, capsys: pytest.Captu
     assert schema["additionalProperties"] is False
     assert schema["properties"][key]["description"]
     assert section in schema["$defs"]
+
+
+def test_check_detects_the_service_of_a_valid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    files, places = Files(tmp_path), up.Places()
+    for service, file in (
+        ("kv", files.kv(places.kv, places.kv_control)),
+        ("realtime", files.realtime(places.realtime, places.realtime_control)),
+    ):
+        assert main(["check", "-c", file]) == 0
+        output = capsys.readouterr()
+        assert output.out.startswith(f"{file}: ok as a {service} config") and not output.err
+        assert main(["check", "-c", file, "--service", "gateway"]) == 78
+        assert "--service" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "suggested"),
+    [
+        ("a.yaml", "data: var/x\nwrite: sometimes\n", ["kv"]),  # invalid for every service
+        ("a.yaml", "data: var/x\n", ["tasks", "kv"]),  # valid for two
+        ("a.yaml", "limits: {segment: 16MB, request: 4MB}\n", ["kv"]),  # only top-level keys that the gateway has too
+        ("gateway.yaml", "write: memory\n", ["kv"]),  # named as a gateway file
+        ("a.yaml", GOOD + "data: var/x\n", []),
+        ("a.yaml", "listen: [\n", []),
+    ],
+)
+def test_check_fails_and_suggests_a_service_when_in_doubt(
+    name: str, text: str, suggested: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / name).write_text(text)
+    assert main(["check", "-c", str(tmp_path / name)]) == 78
+    assert re.findall(r"--service (\w+)", capsys.readouterr().err) == suggested
+
+
+def test_check_does_not_detect_the_service_of_the_gateway_variable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    places = up.Places()
+    monkeypatch.setenv("FASTCORE_GATEWAY_CONFIG", Files(tmp_path).kv(places.kv, places.kv_control))
+    assert main(["check"]) == 78
 
 
 def test_check_without_a_file_is_wrong_usage(capsys: pytest.CaptureFixture[str]) -> None:

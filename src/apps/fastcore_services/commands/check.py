@@ -5,6 +5,7 @@ import importlib
 import json
 import os
 import sys
+from pathlib import Path
 from typing import Any
 
 from fastcore_services.commands.common import command
@@ -24,13 +25,15 @@ EXAMPLES = """\
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     parser = command(subparsers, "check", "Check a settings file and print every error with its line.", EXAMPLES)
     parser.add_argument("-c", "--config", metavar="FILE", help="the file (or environment FASTCORE_<SERVICE>_CONFIG)")
-    parser.add_argument("--service", choices=COUNTED, default="gateway", help="whose settings they are (gateway)")
+    parser.add_argument(
+        "--service", choices=COUNTED, help="the service that the file configures (gateway, or detected)"
+    )
     parser.add_argument("--schema", action="store_true", help="print the JSON Schema of the file instead")
     parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> int:
-    service = arguments.service
+    service = arguments.service or "gateway"
     if arguments.schema:
         json.dump(schema(service), sys.stdout, indent=2)
         print()
@@ -38,20 +41,54 @@ def run(arguments: argparse.Namespace) -> int:
     file = arguments.config or os.environ.get(f"FASTCORE_{service.upper()}_CONFIG")
     if not file:
         raise CommandError("name the file: fastcore check -c FILE", USAGE)
-    try:
-        loaded: Loaded[Any] = importlib.import_module(f"fastcore_services.{service}.config").load_settings(file)
-    except FileError as error:
-        raise file_error(error) from None
+    loaded = _load(service, file)
+    detected = hint = ""
+    if loaded.settings is None and arguments.service is None:
+        candidates = _better_matches(loaded, file)
+        valid = [name for name, other in candidates.items() if other.settings is not None]
+        # A broken gateway file must not pass as another service's, so detection needs a top-level key that the gateway
+        # does not have, and no sign that the file is meant for the gateway.
+        is_for_gateway = not arguments.config or "gateway" in Path(file).name.lower()
+        if len(valid) == 1 and _unknown_keys(loaded) and not is_for_gateway:
+            [service] = valid
+            loaded, detected = candidates[service], f" as a {service} config"
+        elif candidates:
+            options = " or ".join(f"--service {name}" for name in candidates)
+            hint = f" as a gateway config; if it is for another service, use {options}"
     for warning in loaded.warnings:
         print(f"warning: {warning}", file=sys.stderr)
     if loaded.settings is None:
         for problem in loaded.problems:
             print(problem, file=sys.stderr)
         count = len(loaded.problems)
-        raise CommandError(f"{file}: {count} error{'s' if count != 1 else ''}", CONFIG)
+        raise CommandError(f"{file}: {count} error{'s' if count != 1 else ''}{hint}", CONFIG)
     counts = ", ".join(f"{len(getattr(loaded.settings, name))} {name}" for name in COUNTED[service])
-    print(f"{file}: ok" + (f" ({counts})" if counts else ""))
+    print(f"{file}: ok{detected}" + (f" ({counts})" if counts else ""))
     return OK
+
+
+def _load(service: str, file: str) -> Loaded[Any]:
+    try:
+        loaded: Loaded[Any] = importlib.import_module(f"fastcore_services.{service}.config").load_settings(file)
+    except FileError as error:
+        raise file_error(error) from None
+    return loaded
+
+
+def _unknown_keys(loaded: Loaded[Any]) -> int:
+    """Count the top-level keys that the service does not have."""
+    return len(loaded.data.keys() - loaded.model.model_fields.keys())
+
+
+def _better_matches(gateway: Loaded[Any], file: str) -> dict[str, Loaded[Any]]:
+    """Return the services that match `file` best, or none if the gateway matches it equally well."""
+
+    def mismatch(loaded: Loaded[Any]) -> tuple[int, int]:
+        return _unknown_keys(loaded), len(loaded.problems)
+
+    others = {name: _load(name, file) for name in COUNTED if name != "gateway"}
+    best = min(map(mismatch, others.values()))
+    return {name: loaded for name, loaded in others.items() if mismatch(loaded) == best < mismatch(gateway)}
 
 
 def schema(service: str) -> dict[str, object]:
