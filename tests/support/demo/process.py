@@ -33,6 +33,7 @@ class DemoProcess:
             ],
             env={
                 **os.environ,
+                "FASTCORE_DEMO_MODULES": "",  # Use the CDN even if the packages have been downloaded.
                 "FASTCORE_REALTIME_API_KEY": KEY,
                 "FASTCORE_REALTIME_TOKEN_SECRET": SECRET,
             },

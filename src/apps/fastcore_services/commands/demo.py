@@ -22,7 +22,9 @@ environment:
   FASTCORE_REALTIME_API_KEY          its api_key, by which this application publishes
   FASTCORE_REALTIME_TOKEN_SECRET     its HS256 key, with which this one says who its users are
   FASTCORE_REALTIME_URL              the backend, if pages reach it at the address they come from (behind a gateway)
-  FASTCORE_DEMO_MODULES              as --modules, also for `fastcore up`"""
+  FASTCORE_DEMO_MODULES              as --modules, also for `fastcore up`; an empty value selects the CDN
+
+To use the demos offline, download their npm packages once: python -m fastcore_services.demo.download"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -33,7 +35,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         "--modules",
         metavar="DIR",
         type=Path,
-        help="a node_modules folder: browsers without internet get scripts of others from there, not from a CDN",
+        help="serve third-party scripts from this node_modules directory (the downloaded packages, or else a CDN)",
     )
     parser.set_defaults(run=run)
 

@@ -1,7 +1,7 @@
-"""JavaScript of others that the pages import.
+"""Third-party JavaScript that the pages import.
 
-It comes from a node_modules folder, or from a CDN: then in the versions, and with the checksums, that `modules.json`
-has. To renew that: `python -m fastcore_services.demo.modules NODE_MODULES`.
+It is served from a local directory (see `download.py`) or loaded from a CDN. `modules.json` pins the versions and
+checksums. To regenerate it: `python -m fastcore_services.demo.modules NODE_MODULES`.
 """
 
 import base64
@@ -39,6 +39,29 @@ class Modules(NamedTuple):
     """Checksums of all files, as browsers compare them."""
 
 
+def pinned() -> Modules:
+    """Return the contents of `modules.json`."""
+    return Modules(**json.loads(resources.files("fastcore_services.demo").joinpath("modules.json").read_text()))
+
+
+def default_directory() -> Path:
+    """Return the directory in which downloaded packages are installed by default."""
+    return Path(sys.prefix, "share/fastcore/demo-modules")
+
+
+def is_current(directory: Path) -> bool:
+    """Return whether `directory` has all pinned packages, with the pinned versions and checksums."""
+    try:
+        return read(directory) == pinned()
+    except (OSError, ValueError, LookupError):
+        return False
+
+
+def checksum(data: bytes) -> str:
+    """Return the Subresource Integrity hash of `data`."""
+    return f"sha384-{base64.b64encode(hashlib.sha384(data).digest()).decode()}"
+
+
 def read(folder: Path) -> Modules:
     """What the entries lead to in a node_modules folder. Raises OSError for what is not there."""
     found = Modules({}, {}, {})
@@ -62,7 +85,7 @@ def _look_into(folder: Path, found: Modules, file: Path) -> None:
     if str(file) in found.integrity:
         return
     data = (folder / file).read_bytes()
-    found.integrity[str(file)] = f"sha384-{base64.b64encode(hashlib.sha384(data).digest()).decode()}"
+    found.integrity[str(file)] = checksum(data)
     for imported in IMPORTS.findall(data.decode()):
         if imported.startswith("."):
             _look_into(folder, found, Path(os.path.normpath(file.parent / imported)))
@@ -88,7 +111,7 @@ def import_map(folder: Path | None) -> tuple[dict[str, dict[str, str]], list[str
     they come from the CDN."""
     if folder is not None:
         return {"imports": {name: LOCAL + file for name, file in read(folder).imports.items()}}, []
-    known = Modules(**json.loads(resources.files("fastcore_services.demo").joinpath("modules.json").read_text()))
+    known = pinned()
 
     def url(file: str) -> str:
         package = _package(file)
@@ -96,7 +119,7 @@ def import_map(folder: Path | None) -> tuple[dict[str, dict[str, str]], list[str
 
     return {
         "imports": {name: url(file) for name, file in known.imports.items()},
-        "integrity": {url(file): checksum for file, checksum in known.integrity.items()},
+        "integrity": {url(file): digest for file, digest in known.integrity.items()},
     }, [f"{CDN}{package}@{version}/" for package, version in known.versions.items()]
 
 

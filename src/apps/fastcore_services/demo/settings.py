@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from fastcore_services.demo.modules import default_directory, is_current
+
 
 @dataclass(frozen=True, slots=True)
 class Settings:
@@ -15,11 +17,13 @@ class Settings:
     connect: str = ""
     """Where pages connect, if not to the address they came from."""
     modules: Path | None = None
-    """A node_modules folder that scripts of others come from instead of a CDN."""
+    """Directory of npm packages to serve third-party scripts from. None: pages load them from a CDN."""
 
 
 def of_environment(environ: Mapping[str, str]) -> Settings:
     """What `fastcore up` passes on, and other starters may."""
     url, key, secret = (environ.get(f"FASTCORE_REALTIME_{name}", "") for name in ("URL", "API_KEY", "TOKEN_SECRET"))
     modules = environ.get("FASTCORE_DEMO_MODULES")
+    if modules is None and is_current(default_directory()):
+        modules = str(default_directory())
     return Settings(url.rstrip("/"), key, secret, modules=Path(modules) if modules else None)

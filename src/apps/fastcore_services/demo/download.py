@@ -1,0 +1,122 @@
+"""Download the npm packages pinned in modules.json, so that the demos work offline. Needs neither Node.js nor npm."""
+
+import argparse
+import contextlib
+import http.client
+import io
+import os
+import re
+import sys
+import tarfile
+import tempfile
+import urllib.error
+import urllib.request
+import zlib
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from fastcore_services.demo import modules
+from fastcore_services.exits import FAILED, OK
+
+DEFAULT_REGISTRY = "https://registry.npmjs.org"
+TIMEOUT_SECONDS = 10  # for each connect and read
+MAX_BYTES = 32 << 20  # of a tarball, and of a file in it
+MARKER = ".fastcore-demo-modules"
+"""Marks a directory that this module created and may therefore replace."""
+METADATA = re.compile(r"package\.json|(licen[cs]e|copying|notice)[\w.-]*", re.IGNORECASE)
+
+
+class DownloadError(Exception):
+    """The packages could not be fetched, verified or installed."""
+
+
+def registry_url() -> str:
+    """Return the registry that npm would use, without credentials or a trailing slash."""
+    urls = [os.environ.get("npm_config_registry"), os.environ.get("NPM_CONFIG_REGISTRY")]  # noqa: SIM112
+    for npmrc in (".npmrc", "~/.npmrc"):
+        with contextlib.suppress(OSError, RuntimeError):  # RuntimeError: the user has no home directory.
+            text = Path(npmrc).expanduser().read_text(errors="replace")
+            urls += re.findall(r"""^\s*registry\s*=\s*["']?([^\s"']+)""", text, re.MULTILINE)[-1:]
+    return re.sub(r"//[^/]*@", "//", next(filter(None, urls), DEFAULT_REGISTRY)).rstrip("/")
+
+
+def fetch_package(registry: str, package: str, pinned: modules.Modules) -> dict[str, bytes]:
+    """Return the package's verified scripts, package.json and licenses, keyed by their path in node_modules.
+
+    Only regular files with expected names are read, so an archive cannot choose where a file is written.
+    """
+    url = f"{registry}/{package}/-/{package.rpartition('/')[2]}-{pinned.versions[package]}.tgz"
+    files = {}
+    try:
+        with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS) as response:  # noqa: S310
+            tarball = response.read(MAX_BYTES)
+        with tarfile.open(fileobj=io.BytesIO(tarball), mode="r:gz") as archive:
+            for member in archive:
+                name = member.name.partition("/")[2]
+                path = f"{package}/{name}"
+                is_needed = path in pinned.integrity or METADATA.fullmatch(name)
+                if is_needed and member.isfile() and (file := archive.extractfile(member)):
+                    files[path] = file.read(MAX_BYTES)
+    except (OSError, ValueError, EOFError, http.client.HTTPException, tarfile.TarError, zlib.error) as error:
+        if isinstance(error, urllib.error.HTTPError):
+            error.close()
+        raise DownloadError(f"{url}: {error}") from None
+    for path, expected in pinned.integrity.items():
+        if path.startswith(f"{package}/") and modules.checksum(files.get(path, b"")) != expected:
+            raise DownloadError(f"{url}: {path} is missing or does not match its checksum in modules.json")
+    return files
+
+
+def install(directory: Path) -> None:
+    """Download all packages into a staging directory, then rename it to `directory`.
+
+    Raises:
+        DownloadError: A package is unavailable or corrupt, or `directory` contains files from another source.
+        OSError: The directory cannot be written.
+    """
+    if directory.exists() and any(directory.iterdir()) and not (directory / MARKER).exists():
+        raise DownloadError(f"{directory} must be empty or have been created by this command")
+    pinned, registry = modules.pinned(), registry_url()
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    with (
+        tempfile.TemporaryDirectory(prefix=f".{directory.name}-", dir=directory.parent) as temporary,
+        ThreadPoolExecutor(len(pinned.versions)) as pool,  # All at once, so an unreachable registry costs one timeout.
+    ):
+        staging = Path(temporary, "new")
+        for files in pool.map(lambda package: fetch_package(registry, package, pinned), pinned.versions):
+            for path, data in files.items():
+                (staging / path).parent.mkdir(parents=True, exist_ok=True)
+                (staging / path).write_bytes(data)
+        if not modules.is_current(staging):
+            raise DownloadError(f"a package.json from {registry} does not match modules.json")
+        (staging / MARKER).touch()
+        with contextlib.suppress(FileNotFoundError):
+            directory.rename(Path(temporary, "old"))
+        staging.rename(directory)
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Install the packages unless they are current, and return the exit status."""
+    parser = argparse.ArgumentParser(prog="python -m fastcore_services.demo.download", description=__doc__)
+    parser.add_argument(
+        "--modules",
+        metavar="DIR",
+        type=Path,
+        default=os.environ.get("FASTCORE_DEMO_MODULES") or modules.default_directory(),
+        help="where to install them (environment FASTCORE_DEMO_MODULES, or %(default)s)",
+    )
+    directory = parser.parse_args(argv).modules.resolve()
+    if modules.is_current(directory):
+        return OK
+    try:
+        install(directory)
+    except (DownloadError, OSError) as error:
+        print(f"warning: the demos will need a CDN; their npm packages were not installed: {error}", file=sys.stderr)
+        return FAILED
+    print(f"Installed the demos' npm packages in {directory}")
+    return OK
+
+
+if __name__ == "__main__":
+    sys.exit(main())
