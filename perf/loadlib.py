@@ -30,7 +30,7 @@ SERVER_CORE = CORES[0]
 LOAD_CORE = CORES[1 % len(CORES)]
 START_SECONDS = 20
 #: What is measured is this tree, whatever is installed.
-SOURCES = {"PYTHONPATH": str(ROOT / "src")}
+SOURCES = {"PYTHONPATH": f"{ROOT}/src:{ROOT}/src/apps"}
 _T = TypeVar("_T")
 
 

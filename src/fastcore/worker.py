@@ -90,11 +90,15 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         its worker_class setting, the first time before it forks."""
         if hasattr(FastcoreWorker, "region"):
             return
-        inherited = _inherited_region()
-        FastcoreWorker.region = inherited or Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
+        cls.use_region(_inherited_region())
         master = os.getpid()
         os.register_at_fork(after_in_child=lambda: _heed_signals(master))
-        processes = None if inherited else int(os.environ.get(REGION_PROCESSES, SLOTS_MAX))
+
+    @classmethod
+    def use_region(cls, existing: Region | None) -> None:
+        """Set `region`, `metrics` and `succession`. Without an existing region, create one."""
+        FastcoreWorker.region = existing or Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
+        processes = None if existing else int(os.environ.get(REGION_PROCESSES, SLOTS_MAX))
         FastcoreWorker.metrics = Metrics(FastcoreWorker.region, slots_max=processes)
         FastcoreWorker.succession = Succession(FastcoreWorker.region)
 
@@ -113,6 +117,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         # Here and not in setup(): the master makes a worker for each fork, with the settings of the day.
         _first_worker_of(cfg)
         self.generation = FastcoreWorker.succession.current()
+        self.prepare()
+
+    def prepare(self) -> None:
+        """Initialize the attributes that GeventWorker lacks."""
         self._told_to_stop = 0
         self.reactor: Reactor | None = None
         self.server: WSGIServer | None = None
@@ -182,11 +190,15 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         if self.service is not None and self.service.succeeds:
             return
         until -= (until - time.monotonic()) / 2
-        while FastcoreWorker.succession.awaited(self.generation):
+        while self.successor_awaited():
             if self._told_to_stop > 1 or time.monotonic() > until:
                 return
             self.notify()
             gevent.sleep(SUCCESSOR_POLL)
+
+    def successor_awaited(self) -> bool:
+        """Return whether a reload has started workers of which none is serving yet."""
+        return FastcoreWorker.succession.awaited(self.generation)
 
     def _drain(self, until: float) -> None:
         idle = gevent.event.Event()

@@ -26,9 +26,12 @@ class ServiceProcess:
         """Set while it is not being killed or started."""
         self.start()
 
+    def command_line(self) -> list[str]:
+        return [sys.executable, "-m", "fastcore_services.cli", self._command, "-c", str(self.file)]
+
     def start(self) -> None:
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "fastcore_services.cli", self._command, "-c", str(self.file)],
+            self.command_line(),
             env={**os.environ, **self._environment},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

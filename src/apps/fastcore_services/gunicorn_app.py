@@ -4,6 +4,7 @@ A service gives a function that reads its settings and one that makes its WSGI c
 it finds problems they are logged and the running settings stay, where gunicorn alone would end the master.
 """
 
+import contextlib
 import gc
 import logging
 import sys
@@ -14,13 +15,17 @@ from typing import Any
 
 from gunicorn.app.base import BaseApplication
 from gunicorn.arbiter import Arbiter
+from gunicorn.errors import HaltServer
 
-from fastcore_services.exits import CONFIG
+from fastcore_services.exits import UNAVAILABLE
 from fastcore_services.settings import InvalidSettings
+from fastcore_services.settings_file import FileError
 from fastcore_services.units import Address
 
 WORKER_CLASS = "fastcore.worker.FastcoreWorker"
 BACKLOG = 4096  # new connections that may queue while every worker is busy; the kernel cuts it to net.core.somaxconn
+BOOT_ERROR_SUFFIX = f"exited with code {Arbiter.WORKER_BOOT_ERROR}."
+LOG_FORMAT = "%(levelname)s %(message)s"
 
 log = logging.getLogger("fastcore")
 
@@ -53,19 +58,11 @@ def service_options(
     }
 
 
-def options_or_exit(make_plan: Callable[[], Plan]) -> dict[str, Any]:
-    """For a service's gunicorn.conf.py: ends the process with every problem said."""
-    try:
-        return dict(make_plan().options)
-    except InvalidSettings as error:
-        print(error, file=sys.stderr)
-        sys.exit(CONFIG)
-
-
 class ServiceApplication(BaseApplication):  # type: ignore[misc]
     """Runs `plan()`; on HUP runs it again. The callable and its settings reach the workers through fork."""
 
-    def __init__(self, plan: Callable[[], Plan]):
+    def __init__(self, plan: Callable[[], Plan], *, single_worker: bool = False):
+        self.single_worker = single_worker
         self._make_plan = plan
         self._plan = plan()
         super().__init__()
@@ -81,7 +78,7 @@ class ServiceApplication(BaseApplication):  # type: ignore[misc]
         """Reads the settings again. False when they have problems: nothing may change then."""
         try:
             self._plan = self._make_plan()
-        except InvalidSettings as error:
+        except (InvalidSettings, FileError) as error:
             log.error("reload refused, the running settings stay:\n%s", error)
             return False
         self.callable = None
@@ -102,3 +99,21 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
     def reload(self) -> None:
         if self.app.accept_reload():
             super().reload()
+
+    def handle_ttin(self) -> None:
+        if self.app.single_worker:  # A second worker would fail to lock the data directory, and stop the master.
+            log.warning("TTIN ignored: this service supports only one worker")
+        else:
+            super().handle_ttin()
+
+    def start(self) -> None:
+        # A worker that cannot start logs the cause itself. gunicorn's own exit code would only confuse.
+        self.log.error_log.addFilter(lambda record: not record.getMessage().endswith(BOOT_ERROR_SUFFIX))
+        super().start()
+
+    def halt(self, reason: str | None = None, exit_status: int = 0) -> None:
+        if exit_status != self.WORKER_BOOT_ERROR:
+            super().halt(reason, exit_status)
+        with contextlib.suppress(SystemExit, HaltServer):
+            super().halt()
+        sys.exit(UNAVAILABLE)

@@ -119,5 +119,5 @@ def is_at(sock: socket.socket, addresses: Iterable[Address]) -> bool:
     """Whether a listening socket is that of one of them."""
     name = sock.getsockname()
     if isinstance(name, str):
-        return any(address.path == name for address in addresses)
+        return any(address.path == str(Path(name).absolute()) for address in addresses)
     return any(not address.path and address.port == name[1] for address in addresses)

@@ -16,13 +16,19 @@ def is_alive(pid: int) -> bool:
     return state not in "ZX"
 
 
-def process_folder(prefix: str, parent: Path | None = None) -> Path:
+def memory_directory() -> Path | None:
+    """Return a writable directory that is backed by memory, or None if there is none."""
+    directory = Path("/dev/shm")  # noqa: S108
+    return directory if directory.is_dir() and os.access(directory, os.W_OK) else None
+
+
+def process_folder(prefix: str, parent: Path | None = None, *, owner: int | None = None) -> Path:
     """A new one that only this user can enter; whoever asks for it removes it in the end. prefix: of its kind. parent:
-    None is where temporary files go. Raises OSError."""
+    None is where temporary files go. owner: the process that it belongs to, by default this one. Raises OSError."""
     parent = parent or Path(tempfile.gettempdir())
     for left in parent.glob(f"{prefix}*"):
         pid = left.name.removeprefix(prefix).partition("-")[0]
         with contextlib.suppress(OSError):
             if pid.isdigit() and left.stat().st_uid == os.geteuid() and not is_alive(int(pid)):
                 shutil.rmtree(left)
-    return Path(tempfile.mkdtemp(prefix=f"{prefix}{os.getpid()}-", dir=parent))
+    return Path(tempfile.mkdtemp(prefix=f"{prefix}{owner or os.getpid()}-", dir=parent))

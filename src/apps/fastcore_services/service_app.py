@@ -4,12 +4,13 @@ tells the worker of the service."""
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
+DIRECTORY_IN_USE = "data: %s: another process is using this directory; stop it or choose another directory"
+
 Running = TypeVar("Running")
 
 
 class ServiceApp(Generic[Running]):
-    """FastcoreWorker asks it for `fastcore_service`; under any other worker class nobody asks, and the control plane
-    says that nothing runs. create_app: makes the control plane when it is first asked for something."""
+    """The worker starts `fastcore_service`. `create_app` builds the control plane on the first request."""
 
     def __init__(self, service: Running, create_app: Callable[[Running], Any]):
         self.fastcore_service = self.service = service

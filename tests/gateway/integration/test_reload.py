@@ -14,7 +14,8 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.gateway.history import MEMORY, PREFIX
+from fastcore_services.gateway.history import PREFIX
+from fastcore_services.process_folder import memory_directory
 from tests.support.gateway.config_api import control, post, put
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, answer, get
@@ -384,12 +385,12 @@ def test_what_a_killed_gateway_left_in_memory_is_taken_away(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path
 ) -> None:
     gateway = start_gateway(ROUTES.format(**targets))
-    (left,) = MEMORY.glob(f"{PREFIX}{gateway.process.pid}-*")
+    (left,) = memory_directory().glob(f"{PREFIX}{gateway.process.pid}-*")
     killed = Gateway(tmp_path, ROUTES.format(**targets))
     assert left.is_dir()
     assert gateway.stop() == 0
     assert not left.exists()
-    (left,) = MEMORY.glob(f"{PREFIX}{killed.process.pid}-*")
+    (left,) = memory_directory().glob(f"{PREFIX}{killed.process.pid}-*")
     assert left.is_dir()  # Checked before the kill, because afterwards any other test's gateway may remove it.
     os.killpg(killed.process.pid, signal.SIGKILL)
     killed.process.wait(SECONDS)

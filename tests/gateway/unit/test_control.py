@@ -11,8 +11,8 @@ from prometheus_client.openmetrics import parser as openmetrics
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.control import create_app
-from fastcore_services.gateway.service import ControlOnly, FixedConfiguration, GatewayApp
 from fastcore_services.settings import Loaded
+from tests.support.gateway.control_stubs import ControlOnly, FixedConfiguration
 
 TEXT = """\
 upstreams:
@@ -63,13 +63,6 @@ def test_readyz_says_why_not() -> None:
     answer = asking.simulate_get("/readyz")
     assert answer.status_code == 503
     assert answer.json == {"status": "not ready", "reasons": ["draining", "upstream hello: no address"]}
-
-
-def test_without_a_data_plane_nothing_is_ready() -> None:
-    gateway = GatewayApp(settings(), FixedConfiguration(load()))
-    answer = falcon.testing.TestClient(gateway, headers={"Host": "localhost"}).simulate_get("/readyz")
-    assert answer.status_code == 503
-    assert "worker class" in answer.json["reasons"][0]
 
 
 def test_metrics_in_both_formats() -> None:

@@ -15,7 +15,7 @@ from fastcore_services.gateway.control import create_app
 from fastcore_services.gateway.limits import RouteLimits
 from fastcore_services.gateway.quota_keeper import pass_on
 from fastcore_services.gateway.routing import limits_of
-from fastcore_services.gateway.service import ControlOnly, FixedConfiguration
+from tests.support.gateway.control_stubs import ControlOnly, FixedConfiguration
 
 ROUTES = """\
 upstreams: {u: {targets: ["a:1"]}}
@@ -276,7 +276,7 @@ def test_who_may_reset() -> None:
     assert asking.simulate_post("/limits/reset", json=body).status_code == 401
     token = {"Authorization": "Bearer s3cret", "Host": "localhost"}
     answer = asking.simulate_post("/limits/reset", json=body, headers=token)
-    assert (answer.status_code, answer.json["detail"]) == (503, "no data plane runs in this process")
+    assert (answer.status_code, answer.json) == (200, {**body, "had_used": False})
     assert client().simulate_post("/limits/reset", body=b'{"name": "one"}').status_code == 415
     form = {"Host": "localhost", "Content-Type": "text/plain"}
     assert client().simulate_post("/limits/reset", body=b'{"name": "one"}', headers=form).status_code == 415

@@ -12,8 +12,9 @@ from fastcore_services.realtime.service import RealtimeApp
 PROGRAM = """\
 import resource
 from fastcore_services.realtime.serving import plan
+from fastcore_services.service_descriptor import Launch
 resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard}))
-connections = plan(None, {{("limits",): ("", {{"connections": 900}})}}).options["worker_connections"]
+connections = plan(Launch(flags={{("limits",): ("", {{"connections": 900}})}})).options["worker_connections"]
 print(connections, *resource.getrlimit(resource.RLIMIT_NOFILE))
 """
 
@@ -32,13 +33,12 @@ def test_there_are_files_for_all_clients(soft: int, hard: int, expected: str) ->
     assert (done.stdout.strip(), done.stderr) == (expected, "")
 
 
-def test_without_its_worker_class_it_says_so() -> None:
-    """As under `gunicorn -k gevent fastcore_services.realtime:app`."""
+def test_control_plane_returns_503_before_the_service_has_started() -> None:
     settings = load_settings(text="", environ={}).settings
     assert settings is not None
     asking = falcon.testing.TestClient(RealtimeApp(settings), headers={"Host": "localhost"})
     ready = asking.simulate_get("/readyz")
-    assert ready.status_code == 503 and "worker class" in ready.json["reasons"][0]
+    assert ready.status_code == 503 and "not started" in ready.json["reasons"][0]
     assert asking.simulate_get("/status").json["workers"] == []
     for path in ("/connections", "/channels", "/channels/a", "/statistics", "/metrics"):
         assert asking.simulate_get(path).status_code == 503, path

@@ -104,7 +104,7 @@ def test_without_a_broker_it_says_so() -> None:
     assert settings is not None
     client = falcon.testing.TestClient(TasksApp(settings), headers={"Host": "localhost"})
     assert client.simulate_get("/livez").status_code == 200
-    assert "worker class" in client.simulate_get("/readyz").json["reasons"][0]
+    assert "not started" in client.simulate_get("/readyz").json["reasons"][0]
     for path in ("/queues", "/workers", "/statistics", "/metrics", "/jobs?state=ready"):
         assert client.simulate_get(path).status_code == 503, path
 

@@ -1,16 +1,10 @@
 """`fastcore gateway`: the API gateway in the foreground."""
 
 import argparse
-import os
 
-from fastcore_services import listening
 from fastcore_services.commands.common import add_service_flags, command, flags
-from fastcore_services.exits import CONFIG, OK, CommandError
-from fastcore_services.gateway.serving import CONFIG_VARIABLE, checked, plan
-from fastcore_services.gunicorn_app import ServiceApplication
-from fastcore_services.readable import file_error
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError
+from fastcore_services.commands.service import run_service
+from fastcore_services.gateway.serving import CONFIG_VARIABLE, SERVICE
 
 EXAMPLES = """\
   fastcore gateway -c gateway.yaml                 listen where the file says, or on 127.0.0.1:8080
@@ -28,19 +22,4 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    # The master changes its folder nowhere, but an upgrade (USR2) may: the name must mean the same file then.
-    file = arguments.config or os.environ.get(CONFIG_VARIABLE)
-    settings_flags = flags(arguments)
-    try:
-        loaded = checked(file, settings_flags)
-        if not listening.is_inherited() and loaded.settings is not None:
-            listening.probe((*loaded.settings.listen, loaded.settings.control))
-        application = ServiceApplication(lambda: plan(file, settings_flags))
-    except FileError as error:
-        raise file_error(error) from None
-    except InvalidSettings as error:
-        raise CommandError(str(error), CONFIG) from None
-    for warning in loaded.warnings:
-        print(f"warning: {warning}", flush=True)
-    application.run()
-    return OK
+    return run_service(SERVICE, arguments.config, flags(arguments))

@@ -1,18 +1,12 @@
 """`fastcore kv`: a node of the key-value store in the foreground."""
 
 import argparse
-import os
 
-from fastcore_services import listening
 from fastcore_services.commands import kv_backup, kv_bench, kv_cluster, kv_remove, kv_setup, kv_status
 from fastcore_services.commands.common import command, flags
-from fastcore_services.exits import CONFIG, OK, CommandError
-from fastcore_services.gunicorn_app import ServiceApplication
-from fastcore_services.kv.config import CONFIG_VARIABLE, checked
-from fastcore_services.kv.serving import addresses, plan
-from fastcore_services.readable import file_error
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError
+from fastcore_services.commands.service import run_service
+from fastcore_services.kv.config import CONFIG_VARIABLE
+from fastcore_services.kv.serving import SERVICE
 
 EXAMPLES = """\
   fastcore kv                              keys in var/kv, for Redis clients on 127.0.0.1:6380
@@ -53,19 +47,8 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    file = arguments.config or os.environ.get(CONFIG_VARIABLE)
     given = dict(flags(arguments))
     for name in ("data", "write", "read"):
         if (value := getattr(arguments, name)) is not None:
             given[(name,)] = (f"--{name}", value)
-    try:
-        settings = checked(file, given).settings
-        if not listening.is_inherited() and settings is not None:
-            listening.probe(addresses(settings))
-        application = ServiceApplication(lambda: plan(file, given))
-    except FileError as error:
-        raise file_error(error) from None
-    except InvalidSettings as error:
-        raise CommandError(str(error), CONFIG) from None
-    application.run()
-    return OK
+    return run_service(SERVICE, arguments.config, given)

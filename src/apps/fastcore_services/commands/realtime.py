@@ -1,17 +1,11 @@
 """`fastcore realtime`: the real-time backend in the foreground."""
 
 import argparse
-import os
 
-from fastcore_services import listening
 from fastcore_services.commands.common import add_service_flags, command, flags
-from fastcore_services.exits import CONFIG, OK, CommandError
-from fastcore_services.gunicorn_app import ServiceApplication
-from fastcore_services.readable import file_error
-from fastcore_services.realtime.config import CONFIG_VARIABLE, checked
-from fastcore_services.realtime.serving import plan
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError
+from fastcore_services.commands.service import run_service
+from fastcore_services.realtime.config import CONFIG_VARIABLE
+from fastcore_services.realtime.serving import SERVICE
 
 EXAMPLES = """\
   fastcore realtime -c realtime.yaml               clients connect to ws://127.0.0.1:8000/connection/websocket
@@ -30,16 +24,4 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    file = arguments.config or os.environ.get(CONFIG_VARIABLE)
-    given = dict(flags(arguments))
-    try:
-        settings = checked(file, given).settings
-        if not listening.is_inherited() and settings is not None:
-            listening.probe((*settings.listen, settings.control))
-        application = ServiceApplication(lambda: plan(file, given))
-    except FileError as error:
-        raise file_error(error) from None
-    except InvalidSettings as error:
-        raise CommandError(str(error), CONFIG) from None
-    application.run()
-    return OK
+    return run_service(SERVICE, arguments.config, flags(arguments))

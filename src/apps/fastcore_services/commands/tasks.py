@@ -1,17 +1,11 @@
 """`fastcore tasks`: the task queue in the foreground."""
 
 import argparse
-import os
 
-from fastcore_services import listening
 from fastcore_services.commands.common import command, flags
-from fastcore_services.exits import CONFIG, OK, CommandError
-from fastcore_services.gunicorn_app import ServiceApplication
-from fastcore_services.readable import file_error
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError
-from fastcore_services.tasks.config import CONFIG_VARIABLE, checked
-from fastcore_services.tasks.serving import plan
+from fastcore_services.commands.service import run_service
+from fastcore_services.tasks.config import CONFIG_VARIABLE
+from fastcore_services.tasks.serving import SERVICE
 
 EXAMPLES = """\
   fastcore tasks                                   jobs in var/tasks, Faktory's protocol on 127.0.0.1:7419
@@ -37,19 +31,8 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    file = arguments.config or os.environ.get(CONFIG_VARIABLE)
     given = dict(flags(arguments))
     for name in ("data", "store", "grpc"):
         if (value := getattr(arguments, name)) is not None:
             given[(name,)] = (f"--{name}", value)
-    try:
-        settings = checked(file, given).settings
-        if not listening.is_inherited() and settings is not None:
-            listening.probe((*settings.listen, settings.control, *settings.grpc.listen))
-        application = ServiceApplication(lambda: plan(file, given))
-    except FileError as error:
-        raise file_error(error) from None
-    except InvalidSettings as error:
-        raise CommandError(str(error), CONFIG) from None
-    application.run()
-    return OK
+    return run_service(SERVICE, arguments.config, given)

@@ -1,13 +1,13 @@
-"""The API gateway. `fastcore gateway` starts it."""
+"""The API gateway. Start it with `fastcore gateway` or `gunicorn -k gevent fastcore_services.gateway:app`."""
 
 from typing import Any
 
 
 def __getattr__(name: str) -> Any:
-    """`app` is made when gunicorn asks for it, so that importing a part of the gateway reads no settings."""
+    """Create `app` on first use, so that importing one module of the service does not import all of it."""
     if name != "app":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from fastcore_services.gateway.serving import from_environment
+    from fastcore_services.gateway.serving import SERVICE
+    from fastcore_services.stock_gunicorn.entry_point import entry_point
 
-    globals()["app"] = app = from_environment.app()
-    return app
+    return entry_point(SERVICE)

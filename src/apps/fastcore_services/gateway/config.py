@@ -1,4 +1,4 @@
-"""Loading of the gateway's settings: the one entry the command, gunicorn.conf.py and tests use.
+"""Loading of the gateway's settings: the one entry the service and the tests use.
 
 loaded = load_settings("gateway.yaml")       or load_settings(text=...)
 if loaded.problems: for problem in loaded.problems: print(problem)      file:line:column: path: message

@@ -18,7 +18,7 @@ from fastcore_services.audit import AuditTrail, details
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.control_auth import AuthViews, Revoker
 from fastcore_services.gateway.control_cache import CacheViews, Store
-from fastcore_services.gateway.control_config import Configuration, ConfigViews, Fixed
+from fastcore_services.gateway.control_config import Configuration, ConfigViews
 from fastcore_services.openapi import Endpoint
 from fastcore_services.threads import in_thread
 
@@ -40,10 +40,6 @@ DRAIN = {
     "properties": {"on": {"type": "boolean", "description": "false: traffic may come again (true)"}},
     "additionalProperties": False,
 }
-
-
-class NoDataPlane(Exception):
-    """What was asked needs one, and in this process there is none."""
 
 
 class Service(Revoker, Store, Protocol):
@@ -78,7 +74,7 @@ class Service(Revoker, Store, Protocol):
 
     def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
         """True if that key had used something. KeyError: no such limit. ValueError: the key is none of this limit.
-        OSError: forgotten here, but Redis, where it is counted, cannot be asked. NoDataPlane."""
+        OSError: forgotten here, but Redis, where it is counted, cannot be asked."""
         ...
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
@@ -177,8 +173,6 @@ class _Control:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         except OSError as error:
             raise falcon.HTTPServiceUnavailable(description=f"forgotten by this machine only: {error}") from None
-        except NoDataPlane as error:
-            raise falcon.HTTPServiceUnavailable(description=str(error)) from None
         resp.media = {"name": name, "key": key, "had_used": had_used}
 
     def drain(self, req: falcon.Request, resp: falcon.Response) -> None:
@@ -186,10 +180,7 @@ class _Control:
         if not isinstance(asked, dict) or set(asked) - {"on"} or type(asked.get("on", True)) is not bool:
             raise falcon.HTTPBadRequest(description='send {"on": true} or {"on": false}')
         details(req).update(on=asked.get("on", True))
-        try:
-            self._configuration.drain(asked.get("on", True))
-        except Fixed as error:
-            raise falcon.HTTPConflict(description=str(error)) from None
+        self._configuration.drain(asked.get("on", True))
         resp.media = {"draining": self._configuration.draining}
 
     def page(self, req: falcon.Request, resp: falcon.Response) -> None:

@@ -33,10 +33,6 @@ CHANGED = {
 T = TypeVar("T")
 
 
-class Fixed(Exception):
-    """Settings do not change in this process."""
-
-
 class Configuration(Protocol):
     """What runs, what ran, and how that changes (see `reloader`)."""
 
@@ -171,7 +167,7 @@ def _told(ask: Callable[[], T]) -> T:
         raise falcon.HTTPUnprocessableEntity(description=str(error)) from None
     except Overtaken as error:
         raise falcon.HTTPPreconditionFailed(description=str(error)) from None
-    except (Fixed, NeedsFile) as error:
+    except NeedsFile as error:
         raise falcon.HTTPConflict(description=str(error)) from None
     except OSError as error:
         raise falcon.HTTPInternalServerError(

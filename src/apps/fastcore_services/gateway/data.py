@@ -32,6 +32,7 @@ from fastcore_services.gateway.tls import ServerSide
 from fastcore_services.gateway.tracing import Tracer
 from fastcore_services.gateway.upstream_set import UpstreamSet
 from fastcore_services.threads import in_thread
+from fastcore_services.units import Address
 
 if TYPE_CHECKING:
     from fastcore_services.gateway.quota_keeper import QuotaKeeper
@@ -326,7 +327,10 @@ class DataPlane:
         name = sock.getsockname()
         if control.path:
             return bool(name != control.path)
-        return isinstance(name, str) or tuple(name[:2]) != (control.host, control.port)
+        if isinstance(name, str) or name[1] != control.port:
+            return True
+        # The hosts cannot be compared when `control` is a name, such as localhost.
+        return Address(name[0], name[1]) in (*self.settings.listen, *self.settings.tls.listen)
 
     def _publish_forever(self) -> None:
         while True:

@@ -25,14 +25,12 @@ from pathlib import Path
 from typing import IO
 
 from fastcore_services.gateway.compiled import PROTOCOL, Compiled
-from fastcore_services.process_folder import is_alive, process_folder
+from fastcore_services.process_folder import is_alive, memory_directory, process_folder
 
 INDEX = "index.json"
 SEEN = "seen"
 DRAINING = "draining"
 RUNNING = "running-"
-#: Memory, where there is such a place: what is kept there ends with the gateway anyway.
-MEMORY = Path("/dev/shm")  # noqa: S108
 PREFIX = "fastcore-gateway-"
 
 
@@ -66,6 +64,9 @@ class History:
             raise PermissionError(1, "must be ours, and closed to everybody else (mode 0700)", str(folder))
         self.folder = folder
         self._parts = itertools.count()
+
+    def __reduce__(self) -> tuple[type["History"], tuple[Path]]:
+        return History, (self.folder,)
 
     def add(self, compiled: Compiled, *, source: str, by: str = "", keep: int) -> Entry:
         """Puts it in force, in all workers that watch."""
@@ -101,7 +102,10 @@ class History:
             data = (self.folder / f"{number:d}.settings").read_bytes()
         except FileNotFoundError:
             raise KeyError(number) from None
-        made: Compiled = pickle.loads(data)  # noqa: S301
+        try:
+            made: Compiled = pickle.loads(data)  # noqa: S301
+        except (ImportError, AttributeError):  # Another release wrote it, with other module or class names.
+            raise KeyError(number) from None
         return made
 
     def saw(self, place: str) -> None:
@@ -165,9 +169,8 @@ class History:
 
 def private_history() -> History:
     """In memory, for as long as this process lives; what killed ones have left is taken away."""
-    parent = MEMORY if MEMORY.is_dir() and os.access(MEMORY, os.W_OK) else None
     owner = os.getpid()
-    history = History(process_folder(PREFIX, parent))
+    history = History(process_folder(PREFIX, memory_directory()))
 
     def remove() -> None:
         if os.getpid() == owner:  # workers inherit what is registered, and end before their master

@@ -29,7 +29,7 @@ class LivePlane:
 
     def drain(self) -> None:
         assert self.reloader is not None
-        self.reloader.stop()  # whoever replaces us follows; what is under way here ends as it began
+        self.reloader.stop_following()
         self.plane.drain()
 
     def drained(self) -> bool:

@@ -74,11 +74,15 @@ class Reloader:
         if self._origin.file is not None and self._plane.settings.reload.watch:
             self._greenlets.append(gevent.spawn(self._watch_file, Path(self._origin.file)))
 
-    def stop(self) -> None:
+    def stop_following(self) -> None:
+        """Apply no more changes. Control requests in flight still need the compiler."""
         for greenlet in self._greenlets:
             greenlet.kill(block=False)
-        self._compiler.stop()
         self._history.stopped()
+
+    def stop(self) -> None:
+        self.stop_following()
+        self._compiler.stop()
 
     # --- for the control plane ---
 

@@ -1,13 +1,13 @@
-"""The key-value store. `fastcore kv` starts it."""
+"""The key-value store. Start it with `fastcore kv` or `gunicorn -k gevent fastcore_services.kv:app`."""
 
 from typing import Any
 
 
 def __getattr__(name: str) -> Any:
-    """`app` is made when gunicorn asks for it, so that importing a part of the store reads no settings."""
+    """Create `app` on first use, so that importing one module of the service does not import all of it."""
     if name != "app":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from fastcore_services.kv.serving import app_from_environment
+    from fastcore_services.kv.serving import SERVICE
+    from fastcore_services.stock_gunicorn.entry_point import entry_point
 
-    globals()["app"] = app = app_from_environment()
-    return app
+    return entry_point(SERVICE)

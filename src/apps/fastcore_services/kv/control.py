@@ -46,7 +46,7 @@ class Plane:
     def not_ready(self) -> list[str]:
         node = self._service.node
         if node is None:
-            return ["no node runs in this process: its worker class is not fastcore.worker.FastcoreWorker"]
+            return ["the service has not started"]
         figures, cluster = node.stats(), self._service.cluster
         trouble = cluster.agent.trouble() if cluster else ""
         is_leaderless = not figures["ready"] and not trouble

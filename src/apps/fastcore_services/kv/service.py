@@ -5,6 +5,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import gevent
@@ -23,7 +24,7 @@ from fastcore_services.kv.figures import CHARTED, Figures
 from fastcore_services.kv.loading import send_clients_away
 from fastcore_services.kv.peer_tls import SecuredPeers
 from fastcore_services.named_files import said
-from fastcore_services.service_app import ServiceApp
+from fastcore_services.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.threads import in_thread
 from fastcore_services.tls import Secured
 
@@ -63,8 +64,12 @@ class KvService:
         if clustered:
             meanwhile.append(gevent.spawn(send_clients_away, clients, tls=self._tls is not None))
         try:
+            Path(self.settings.data).parent.mkdir(parents=True, exist_ok=True)
             self.node = self._open(patience=0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING)
             self.cluster = part(self.settings, self.node) if clustered else None
+        except BlockingIOError:
+            log.critical(DIRECTORY_IN_USE, self.settings.data)
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)
         except OSError as error:
             log.critical("data: %s: %s", self.settings.data, error.strerror or error)
             sys.exit(Arbiter.WORKER_BOOT_ERROR)  # another try would find the same

@@ -1,13 +1,12 @@
-"""From settings to a running gunicorn: the options, and the WSGI callable that also tells which listener is ours."""
+"""How the key-value store is started, by the `fastcore` command or by stock gunicorn."""
 
-import os
+import functools
 from typing import Any
 
-from fastcore_services.gunicorn_app import Plan, options_or_exit, service_options
-from fastcore_services.kv.config import CONFIG_VARIABLE, Flags, Kv, checked
+from fastcore_services.gunicorn_app import Plan, service_options
+from fastcore_services.kv.config import Kv, checked
 from fastcore_services.kv.service import KvApp
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError
+from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.units import Address
 
 CONTROL_CONNECTIONS = 1000
@@ -30,25 +29,19 @@ def gunicorn_options(settings: Kv) -> dict[str, Any]:
     )
 
 
-def plan(file: str | None, flags: Flags | None = None) -> Plan:
-    """Reads the settings and says how to run them. Raises InvalidSettings, also for a file that cannot be read."""
-    try:
-        settings = checked(file, flags).settings
-    except FileError as error:
-        raise InvalidSettings(str(error)) from None
+def plan(launch: Launch) -> Plan:
+    """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
+    settings = checked(launch.file, launch.flags).settings
     assert settings is not None
-    made = settings
-    return Plan(gunicorn_options(made), lambda: KvApp(made, file, flags))
+    return Plan(gunicorn_options(settings), functools.partial(KvApp, settings, launch.file, launch.flags))
 
 
-def app_from_environment() -> KvApp:
-    """Raises InvalidSettings."""
-    file = os.environ.get(CONFIG_VARIABLE)
-    settings = checked(file).settings
-    assert settings is not None
-    return KvApp(settings, file)
-
-
-def options_from_environment() -> dict[str, Any]:
-    """For gunicorn.conf.py."""
-    return options_or_exit(lambda: plan(os.environ.get(CONFIG_VARIABLE)))
+SERVICE = ServiceDescriptor(
+    "kv",
+    checked,
+    addresses,
+    plan,
+    http_setting="control",
+    single_worker=True,
+    connections_setting=("limits", "clients"),
+)

@@ -1,16 +1,17 @@
-"""From settings to a running gunicorn: the options, and the WSGI callable that also tells which listeners are ours."""
+"""How the real-time server is started, by the `fastcore` command or by stock gunicorn."""
 
+import functools
 import os
 import resource
 from typing import Any
 
 from fastcore import channels
-from fastcore_services.gunicorn_app import Plan, options_or_exit, service_options
-from fastcore_services.realtime.config import CONFIG_VARIABLE, Flags, Realtime, checked
+from fastcore_services.gunicorn_app import Plan, service_options
+from fastcore_services.realtime.config import Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError
+from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.shared_region import size_region
+from fastcore_services.units import Address
 
 OTHER_FILES = 256  # of a worker, besides its clients
 
@@ -33,11 +34,15 @@ def within_files(settings: Realtime) -> Realtime:
     return settings.model_copy(update={"limits": limits})
 
 
+def addresses(settings: Realtime) -> tuple[Address, ...]:
+    return (*settings.listen, settings.control)
+
+
 def gunicorn_options(settings: Realtime) -> dict[str, Any]:
     """gunicorn's settings for these of ours."""
     return service_options(
         "realtime",
-        (*settings.listen, settings.control),
+        addresses(settings),
         workers=worker_count(settings),
         connections=settings.limits.connections,
         drain_ms=settings.timeouts.drain,
@@ -53,26 +58,18 @@ def table_bytes(settings: Realtime) -> int:
     return ring + 2 * memory.history + 2 * worker_count(settings) * memory.presence
 
 
-def plan(file: str | None, flags: Flags | None = None) -> Plan:
-    """Reads the settings and says how to run them. Raises InvalidSettings, also for a file that cannot be read."""
-    try:
-        settings = checked(file, flags).settings
-    except FileError as error:
-        raise InvalidSettings(str(error)) from None
+def plan(launch: Launch) -> Plan:
+    """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
+    settings = checked(launch.file, launch.flags).settings
     assert settings is not None
-    made = within_files(settings)
-    size_region(worker_count(made), table_bytes(made))
-    return Plan(gunicorn_options(made), lambda: RealtimeApp(made, file, flags))
+    settings = within_files(settings)
+    size_region(worker_count(settings), table_bytes(settings))
+    return Plan(gunicorn_options(settings), functools.partial(_load, settings, launch))
 
 
-def app_from_environment() -> RealtimeApp:
-    """Raises InvalidSettings."""
-    file = os.environ.get(CONFIG_VARIABLE)
-    settings = checked(file).settings
-    assert settings is not None
-    return RealtimeApp(within_files(settings), file)
+def _load(settings: Realtime, launch: Launch) -> RealtimeApp:
+    # A worker of stock gunicorn does not inherit the raised file limit from the process that made the plan.
+    return RealtimeApp(within_files(settings), launch.file, launch.flags)
 
 
-def options_from_environment() -> dict[str, Any]:
-    """For gunicorn.conf.py."""
-    return options_or_exit(lambda: plan(os.environ.get(CONFIG_VARIABLE)))
+SERVICE = ServiceDescriptor("realtime", checked, addresses, plan, http_setting="listen")

@@ -1,13 +1,13 @@
-"""The task queue. `fastcore tasks` starts it."""
+"""The task queue. Start it with `fastcore tasks` or `gunicorn -k gevent fastcore_services.tasks:app`."""
 
 from typing import Any
 
 
 def __getattr__(name: str) -> Any:
-    """`app` is made when gunicorn asks for it, so that importing a part of the queue reads no settings."""
+    """Create `app` on first use, so that importing one module of the service does not import all of it."""
     if name != "app":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from fastcore_services.tasks.serving import app_from_environment
+    from fastcore_services.stock_gunicorn.entry_point import entry_point
+    from fastcore_services.tasks.serving import SERVICE
 
-    globals()["app"] = app = app_from_environment()
-    return app
+    return entry_point(SERVICE)

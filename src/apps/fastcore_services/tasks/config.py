@@ -1,5 +1,6 @@
 """Settings of the task queue, and how they are loaded."""
 
+import importlib.util
 from collections.abc import Iterator, Mapping
 from pathlib import Path as FilePath
 from typing import Annotated
@@ -107,6 +108,8 @@ def _findings(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
                 yield ("listen", number), message
     if settings.store is not None and not settings.store.get_secret_value().startswith(SCHEMES):
         yield ("store",), "must begin with postgresql://"
+    elif settings.store is not None and importlib.util.find_spec("psycopg") is None:
+        yield ("store",), "PostgreSQL requires the package psycopg: pip install 'fastcore-services[postgres]'"
     if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():
         yield ("data",), f"{settings.data} is no directory"
 

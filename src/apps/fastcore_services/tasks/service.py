@@ -13,7 +13,7 @@ from fastcore import lsm
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker
 from fastcore_services import listening
-from fastcore_services.service_app import ServiceApp
+from fastcore_services.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.tasks.config import Flags, Tasks
 from fastcore_services.tasks.control import create_app
 from fastcore_services.tasks.control.history import History
@@ -79,6 +79,8 @@ class TaskService:
                 return PostgresStore(settings.store.get_secret_value(), rules, schema=settings.store_schema)
             os.makedirs(settings.data, mode=0o700, exist_ok=True)  # noqa: PTH103 (a mode for the parents as well)
             return self._open_folder(rules, 0.0 if is_first else settings.timeouts.drain / 1000 + LEAVING_SECONDS)
+        except lsm.LockedError:
+            log.critical(DIRECTORY_IN_USE, settings.data)
         except OSError as error:
             log.critical("data: %s: %s", settings.data, error.strerror or error)
         except ImportError as error:

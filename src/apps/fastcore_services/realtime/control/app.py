@@ -50,7 +50,7 @@ class Plane:
 
     def not_ready(self) -> list[str]:
         if self._service.node is None:
-            return ["no channels in this process: its worker class is not fastcore.worker.FastcoreWorker"]
+            return ["the service has not started"]
         return ["stopping"] if self._service.draining else []
 
     def status(self) -> dict[str, Any]:

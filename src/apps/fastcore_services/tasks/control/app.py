@@ -58,7 +58,7 @@ class Plane:
     def not_ready(self) -> list[str]:
         server = self._service.server
         if server is None:
-            return ["no broker runs in this process: its worker class is not fastcore.worker.FastcoreWorker"]
+            return ["the service has not started"]
         return [
             *(["stopping"] if self._service.draining else []),
             *([f"the store is read-only: {server.carrier.failed}"] if server.carrier.failed else []),

@@ -1,0 +1,49 @@
+"""The description of a service that both the `fastcore` command and stock gunicorn start it from."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Generic, Literal
+
+from fastcore_services.gunicorn_app import Plan
+from fastcore_services.service_settings import Flags, Model
+from fastcore_services.settings import Loaded
+from fastcore_services.units import Address
+
+
+@dataclass(frozen=True, slots=True)
+class Launch:
+    """One start or reload of a service."""
+
+    file: str | None = None
+    """The config file."""
+    flags: Flags = field(default_factory=dict)
+    """The settings that the command line overrides."""
+    is_reload: bool = False
+    directory: Path | None = None
+    """A private directory that lives as long as the master. None if the calling process is the master."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceDescriptor(Generic[Model]):
+    """How to configure and run one service."""
+
+    name: str
+    checked: Callable[[str | None, Flags | None], Loaded[Model]]
+    """Loads the settings from a file and flags. Raises InvalidSettings or FileError."""
+    addresses: Callable[[Model], Sequence[Address]]
+    """Returns the addresses that the workers listen on."""
+    plan: Callable[[Launch], Plan]
+    """Loads the settings and prepares what the workers share. The result can be pickled. Raises as `checked` does."""
+    http_setting: Literal["listen", "control"]
+    """The setting that gunicorn's `--bind` replaces."""
+    single_worker: bool = False
+    connections_setting: tuple[str, ...] = ("limits", "connections")
+    """The setting that gunicorn's `--worker-connections` replaces."""
+    helper_addresses: Callable[[Model], Sequence[Address]] = lambda settings: ()
+    """Returns the addresses that the service's helper processes bind for themselves."""
+
+    @property
+    def config_variable(self) -> str:
+        """The environment variable that names the config file."""
+        return f"FASTCORE_{self.name.upper()}_CONFIG"

@@ -1,0 +1,272 @@
+"""Each service runs completely under `gunicorn -k gevent -b ADDRESS fastcore_services.<service>:app`."""
+
+import contextlib
+import http.client
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import jwt
+import pytest
+
+from fastcore_services.process_folder import is_alive
+from tests.support.ports import free_ports
+from tests.support.realtime.process import KEY, OPEN, Client
+from tests.support.stock_gunicorn import StockGunicorn, gunicorn_command
+from tests.support.upstream import RawUpstream
+from tests.support.waiting import SECONDS, eventually
+
+SECRET = "a-secret-of-at-least-thirty-two-bytes"
+BURST = 10
+
+Start = Callable[..., StockGunicorn]
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    """Start a service. Afterwards, verify that it stops cleanly and leaves neither a process nor a file."""
+    started: list[StockGunicorn] = []
+
+    def start(service: str, settings: str, control: int, *options: str) -> StockGunicorn:
+        file = tmp_path / f"{service}.yaml"
+        file.write_text(settings)
+        started.append(StockGunicorn(service, file, control, options))
+        return started[-1]
+
+    yield start
+    for server in started:
+        try:
+            keeper = server.keeper()
+            server.process.terminate()
+            server.process.wait(SECONDS)
+            eventually(lambda keeper=keeper: keeper is None or not is_alive(keeper), "the keeper has exited")
+        finally:
+            server.stop()
+        assert not list(Path("/dev/shm").glob(f"fastcore-gunicorn-{server.process.pid}-*"))
+
+
+@pytest.fixture
+def upstream() -> Iterator[RawUpstream]:
+    with contextlib.closing(RawUpstream()) as server:
+        yield server
+
+
+def request(port: int, method: str, path: str, body: object = None, **headers: str) -> tuple[int, bytes]:
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=SECONDS)) as connection:
+        connection.request(method, path, None if body is None else json.dumps(body), headers)
+        response = connection.getresponse()
+        return response.status, response.read()
+
+
+def bearer(user: str) -> dict[str, str]:
+    claims = {"iss": "tests", "aud": "api", "sub": user, "exp": time.time() + 3600}
+    return {"Authorization": f"Bearer {jwt.encode(claims, SECRET, 'HS256')}"}
+
+
+def gateway_settings(directory: Path, control: int, upstream: RawUpstream, more: str = "") -> str:
+    (directory / "secret").write_text(SECRET)
+    return f"""
+control: localhost:{control}
+access_log: "off"
+upstreams: {{app: {{targets: ["127.0.0.1:{upstream.port}"]}}}}
+auth:
+  providers:
+    login: {{jwt: {{issuer: [tests], audience: [api], keys: [{{alg: HS256, file: {directory / "secret"}}}]}}}}
+rate_limits: {{per_user: {{rate: 1, period: 1d, burst: {BURST}, by: user}}}}
+routes:
+  - {{path: /api, upstream: app, auth: login, rate_limits: [per_user]}}
+  - {{path: /open, upstream: app}}
+{more}"""
+
+
+def worker_pid(gateway: StockGunicorn) -> int:
+    """Return the process ID of the worker that accepts the next connection."""
+    return int(gateway.get("/status")["workers"][0]["pid"])
+
+
+def refusal(service: str, directory: Path, settings: str, *options: str) -> str:
+    """Return the output of a start that must fail."""
+    (directory / "refused.yaml").write_text(settings)
+    environment = {**os.environ, f"FASTCORE_{service.upper()}_CONFIG": "refused.yaml"}
+    command = gunicorn_command(service, *options)
+    ended = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=SECONDS)
+    assert ended.returncode in (3, 4) and "Traceback" not in ended.stderr, ended.stderr
+    return ended.stderr
+
+
+@pytest.mark.parametrize("preload", [(), ("--preload",)], ids=["no-preload", "preload"])
+def test_gateway_workers_share_one_rate_limit_across_a_reload(
+    start: Start, upstream: RawUpstream, tmp_path: Path, preload: tuple[str, ...]
+) -> None:
+    port, control = free_ports(2)
+    settings = gateway_settings(tmp_path, control, upstream.serve())
+    gateway = start("gateway", settings, control, "-w", "2", "-b", f"127.0.0.1:{port}", *preload)
+    assert request(port, "GET", "/api")[0] == 401
+    assert request(port, "GET", "/metrics")[0] == 404, "admin endpoints must not be on the public address"
+    statuses = []
+    for worker in gateway.wait_for_workers(2):
+        with gateway.only(worker):
+            statuses += [request(port, "GET", "/api", **bearer("ann"))[0] for _ in range(BURST - 3)]
+    assert statuses == [200] * BURST + [429] * (BURST - 6)
+
+    gateway.file.write_text(settings + "server_name: renamed\n")  # Only new workers can apply this setting.
+    eventually(lambda: gateway.get("/config")["server_name"]["value"] == "renamed", "the new workers serve")
+    gateway.wait_log("Worker exiting", 2)
+    for worker in gateway.wait_for_workers(2):
+        with gateway.only(worker):
+            assert request(port, "GET", "/api", **bearer("ann"))[0] == 429
+    assert request(port, "GET", "/api", **bearer("bob"))[0] == 200
+
+    def counted() -> float:
+        lines = gateway.get("/metrics").splitlines()
+        totals = [line for line in lines if line.startswith("fastcore_gateway_requests_total") and "2xx" in line]
+        return sum(float(line.rpartition(" ")[2]) for line in totals)
+
+    eventually(lambda: counted() == BURST + 1, "the metrics include the requests of all four workers")
+
+
+@pytest.mark.parametrize("stop", [signal.SIGHUP, signal.SIGTERM], ids=["HUP", "TERM"])
+def test_request_in_flight_finishes_after_signal(
+    start: Start, upstream: RawUpstream, tmp_path: Path, stop: signal.Signals
+) -> None:
+    port, control = free_ports(2)
+    gateway = start("gateway", gateway_settings(tmp_path, control, upstream), control, "-b", f"127.0.0.1:{port}")
+    with (
+        contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=SECONDS)) as idle,
+        contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=SECONDS)) as busy,
+    ):
+        idle.request("GET", "/unrouted")
+        idle.getresponse().read()
+        busy.request("GET", "/open")
+        target = upstream.accept()
+        target.read_request()
+        gateway.process.send_signal(stop)
+        assert idle.sock.recv(1) == b"", "a draining worker closes idle connections"
+        target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ndone")
+        assert busy.getresponse().read() == b"done"
+    gateway.wait_log("Worker exiting")
+
+
+def test_old_worker_serves_until_its_successor_is_ready(start: Start, upstream: RawUpstream, tmp_path: Path) -> None:
+    port, control = free_ports(2)
+    os.mkfifo(gate := tmp_path / "gate")
+    hooks = tmp_path / "hooks.py"
+    hooks.write_text(f"def post_fork(server, worker):\n    if worker.age > 1:\n        open({str(gate)!r}).close()\n")
+    settings = gateway_settings(tmp_path, control, upstream.serve())
+    gateway = start("gateway", settings, control, "-b", f"127.0.0.1:{port}", "-c", str(hooks))
+    (old,) = gateway.workers()
+    gateway.process.send_signal(signal.SIGHUP)
+    gateway.wait_log("Booting worker", 2)
+    for _ in range(200):
+        assert request(port, "GET", "/open")[0] == 200
+    assert worker_pid(gateway) == old
+    gate.open("w").close()
+    eventually(lambda: not is_alive(old), "the old worker has exited")
+    assert request(port, "GET", "/open")[0] == 200
+
+
+def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
+    start: Start, upstream: RawUpstream, tmp_path: Path
+) -> None:
+    port, control = free_ports(2)
+    settings = gateway_settings(tmp_path, control, upstream.serve(), "reload: {watch: false}\n")
+    gateway = start("gateway", settings, control, "-b", f"127.0.0.1:{port}")
+    assert [request(port, "GET", "/api", **bearer("ann"))[0] for _ in range(BURST)] == [200] * BURST
+
+    gateway.file.write_text(settings + "nonsense: 1\n")
+    gateway.reload()
+    gateway.wait_log("nonsense: unknown key")
+    assert request(port, "GET", "/api", **bearer("ann"))[0] == 429
+
+    os.kill(gateway.keeper(), signal.SIGKILL)
+    gateway.wait_log("the keeper process died")
+    worker = worker_pid(gateway)
+    os.kill(worker, signal.SIGKILL)
+    eventually(lambda: not is_alive(worker), "the worker is dead")
+    assert request(port, "GET", "/api", **bearer("ann"))[0] == 429
+    assert gateway.get("/readyz")["status"] == "ready"
+
+
+def test_publication_reaches_clients_on_both_workers(start: Start) -> None:
+    port, control = free_ports(2)
+    settings = f"control: 127.0.0.1:{control}\napi_key: {KEY}\n{OPEN}"
+    server = start("realtime", settings, control, "-w", "2", "-b", f"127.0.0.1:{port}")
+    with contextlib.ExitStack() as stack:
+        clients = []
+        for worker in server.wait_for_workers(2):
+            with server.only(worker):
+                clients.append(stack.enter_context(Client(f"ws://127.0.0.1:{port}/connection/websocket", {})))
+                clients[-1].subscribe("news")
+        publication = {"channel": "news", "data": {"text": "hello"}}
+        headers = {"X-API-Key": KEY, "Content-Type": "application/json"}
+        assert request(port, "POST", "/api/publish", publication, **headers)[0] == 200
+        assert [next(client.publications("news"))["data"] for client in clients] == [{"text": "hello"}] * 2
+
+
+def test_job_enqueued_before_a_reload_runs_after_it(start: Start, tmp_path: Path) -> None:
+    port, control = free_ports(2)
+    settings = f"listen: [127.0.0.1:{port}]\ndata: {tmp_path / 'jobs'}\n"
+    broker = start("tasks", settings, control, "-b", f"127.0.0.1:{control}")
+    broker.post("/jobs", {"jid": "sum-1", "jobtype": "add", "args": [2, 3], "custom": {"track": 600}})
+    broker.reload()
+    (tmp_path / "jobs_app.py").write_text(
+        "from fastcore.tasks import App\napp = App()\n@app.task(name='add')\ndef add(a, b):\n    return a + b\n"
+    )
+    command = [sys.executable, "-m", "fastcore_services.cli", "worker", "jobs_app:app", "--pool", "threads"]
+    environment = {**os.environ, "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{port}"}
+    with subprocess.Popen(command, cwd=tmp_path, env=environment) as worker:
+        try:
+            eventually(lambda: broker.get("/jobs/sum-1").get("result") == 5, "the job has run")
+        finally:
+            worker.terminate()
+
+
+def test_key_survives_kill_and_reload_and_a_surplus_worker_stays_idle(start: Start, tmp_path: Path) -> None:
+    port, control = free_ports(2)
+    settings = (
+        f"listen: [127.0.0.1:{port}]\ndata: {tmp_path / 'missing/parent/kv'}\nlimits: {{request: 1MB, segment: 4MB}}\n"
+    )
+    node = start("kv", settings, control, "-b", f"127.0.0.1:{control}")
+
+    def redis_cli(*words: str) -> str:
+        return subprocess.check_output(["redis-cli", "-p", str(port), *words], text=True, timeout=SECONDS).strip()
+
+    assert redis_cli("set", "greeting", "hello") == "OK"
+    node.kill()
+    node.start()
+    assert redis_cli("get", "greeting") == "hello"
+    node.reload()
+    assert redis_cli("get", "greeting") == "hello", "the port must stay open while no worker is running"
+    node.process.send_signal(signal.SIGTTIN)
+    node.wait_log("supports only one worker")
+    assert redis_cli("get", "greeting") == "hello"
+
+
+def test_http_api_off_loopback_requires_the_token(tmp_path: Path) -> None:
+    """The service must refuse before it accepts anything, so binding every interface exposes nothing."""
+    (port,) = free_ports(1)
+    output = refusal("tasks", tmp_path, "", "-b", f"0.0.0.0:{port}")
+    assert "--bind" in output and "control_token" in output
+
+
+@pytest.mark.parametrize(
+    ("service", "settings", "options", "message"),
+    [
+        ("kv", "", ["-w", "2"], "supports only one worker per data directory"),
+        ("realtime", "nonsense: 1\n", ["-w", "2"], "refused.yaml:1:1: nonsense: unknown key"),
+        ("tasks", "pid_file: pid\n", [], "use its --pid option"),
+        ("tasks", "", ["--certfile", "refused.yaml"], "--certfile and --keyfile are not supported"),
+        ("tasks", "", ["-k", "sync"], "must be started with `gunicorn -k gevent"),
+    ],
+    ids=["two workers", "bad setting", "pid file", "TLS", "worker class"],
+)
+def test_unusable_start_is_refused_with_one_message(
+    tmp_path: Path, service: str, settings: str, options: list[str], message: str
+) -> None:
+    (port,) = free_ports(1)
+    assert refusal(service, tmp_path, settings, "-b", f"127.0.0.1:{port}", *options).count(message) == 1

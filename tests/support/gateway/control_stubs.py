@@ -1,0 +1,94 @@
+"""Stand-ins for the data plane and the reloader, for unit tests of the gateway's control plane."""
+
+import os
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from fastcore import __version__
+from fastcore.metrics import Metrics
+from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.history import Entry
+from fastcore_services.gateway.limits import plain_limits
+from fastcore_services.gateway.routing import plain_routes
+from fastcore_services.settings import Loaded, described
+
+
+class ControlOnly:
+    """A data plane that has settings but no traffic."""
+
+    def __init__(self, settings: Gateway):
+        self.settings = settings
+        self.started = time.time()
+
+    def not_ready(self) -> list[str]:
+        return []
+
+    def status(self) -> dict[str, Any]:
+        return {"workers": [{"pid": os.getpid(), "draining": False}]}
+
+    def routes(self) -> list[dict[str, Any]]:
+        return plain_routes(self.settings)
+
+    def upstreams(self) -> list[dict[str, Any]]:
+        return [
+            {
+                "name": name,
+                "balance": upstream.balance,
+                "targets": [
+                    {"address": str(t.address), "weight": t.weight, "health": "unknown"} for t in upstream.targets
+                ],
+            }
+            for name, upstream in self.settings.upstreams.items()
+        ]
+
+    def limits(self) -> dict[str, Any]:
+        return {"limits": plain_limits(self.settings), "table": None}
+
+    def reset_limit(self, name: str, key: Mapping[str, str]) -> bool:
+        return False
+
+    def cache_statistics(self) -> dict[str, Any] | None:
+        return None
+
+    def purge_cache(self, what: dict[str, str], soft: bool) -> bool:
+        return False
+
+    def auth_providers(self) -> list[dict[str, Any]]:
+        return [{"name": name} for name in self.settings.auth.providers]
+
+    def revoke(self, what: dict[str, str], seconds: float | None) -> float | None:
+        return None
+
+    def exposition(self, accept: str | None) -> tuple[str, bytes]:
+        metrics = Metrics(series_max=64, slots_max=1)
+        metrics.gauge("fastcore_build_info", "Workers by version of fastcore", version=__version__).set(1)
+        metrics.gauge("fastcore_start_time_seconds", "When this process started").set(int(self.started))
+        return metrics.exposition(accept)
+
+
+class FixedConfiguration:
+    """A configuration that never changes."""
+
+    number = 0
+
+    def __init__(self, loaded: Loaded[Gateway]):
+        self._loaded = loaded
+
+    def describe(self, number: int | None = None) -> dict[str, Any]:
+        if number:
+            raise KeyError(number)
+        return described(self._loaded)
+
+    def entries(self) -> list[Entry]:
+        return []
+
+    def running(self) -> dict[int, int]:
+        return {}
+
+    def compare(self, before: int, after: int) -> dict[str, dict[str, Any]]:
+        if before or after:
+            raise KeyError(before or after)
+        return {}
+
+    draining = False
