@@ -1,10 +1,15 @@
 """What the models of all services share."""
 
+import ast
 import importlib.util
+import inspect
+import itertools
 import re
+import textwrap
+from collections.abc import Iterator
 from typing import Annotated, Any
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, SecretStr
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, GetJsonSchemaHandler, SecretStr
 
 from fastcore_services.yaml_source import Path
 
@@ -18,7 +23,18 @@ _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 class Section(BaseModel):
     """A mapping in the file: unknown keys are errors, values do not change after loading."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True, use_attribute_docstrings=True)
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    @classmethod
+    def __get_pydantic_json_schema__(cls, core_schema: Any, handler: GetJsonSchemaHandler) -> dict[str, Any]:
+        # pydantic's `use_attribute_docstrings` gives the same result, but parses the source at every start-up.
+        schema = handler(core_schema)
+        properties = handler.resolve_ref_schema(schema).get("properties", {})
+        for base in reversed(cls.__mro__[: cls.__mro__.index(Section)]):
+            for name, text in _attribute_docstrings(base):
+                if (key := cls.model_fields[name].alias or name) in properties:
+                    properties[key]["description"] = text
+        return schema
 
     # Pickled, equal settings are equal bytes in every process (see `compiled`), though sets have another order in each.
     def __getstate__(self) -> dict[Any, Any]:
@@ -27,6 +43,17 @@ class Section(BaseModel):
 
     def __setstate__(self, state: dict[Any, Any]) -> None:
         super().__setstate__({**state, "__pydantic_fields_set__": set(state["__pydantic_fields_set__"])})
+
+
+def _attribute_docstrings(model: type[BaseModel]) -> Iterator[tuple[str, str]]:
+    """Yield the name and docstring of each field that `model` itself declares with a docstring."""
+    (definition,) = ast.parse(textwrap.dedent(inspect.getsource(model))).body
+    assert isinstance(definition, ast.ClassDef)
+    for pair in itertools.pairwise(definition.body):
+        match pair:
+            case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(text))):
+                if name in model.model_fields:
+                    yield name, inspect.cleandoc(text)
 
 
 def listed(value: Any) -> Any:
