@@ -1,4 +1,4 @@
-"""gunicorn worker that serves any WSGI application, or a raw-socket service, on fastcore's reactor.
+"""gunicorn worker that serves a WSGI application, or a raw-socket service, on fastcore's reactor.
 
     gunicorn -k fastcore.worker.FastcoreWorker yourapp:app
 

@@ -2,7 +2,7 @@
 
 The load is `fastcore bench`, one process over kept connections and one with a connection for each request; its accounting
 tells a connection closed between requests (not an error) from one closed under a request (an error). FASTCORE_SIGNALS=full
-runs as often as the figures in the README say: 50 reloads, 5 upgrades, 20 kills.
+runs as often as docs/benchmarks.md reports: 50 reloads, 5 upgrades, 20 kills.
 """
 
 import contextlib

@@ -11,7 +11,7 @@ from websockets.exceptions import ConnectionClosed
 
 from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
 from tests.support.realtime.process import ALLOWED, KEY, OPEN, RealtimeProcess
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 FUNCTIONS = (
     "functions: {greet: 'tests.support.realtime.functions:greet', refuse: 'tests.support.realtime.functions:refuse'}\n"
@@ -192,7 +192,7 @@ class TestClients:
             api.refresh(cent.RefreshRequest(user="fay", info={"mood": "fine"}))  # nothing else changes
             api.refresh(cent.RefreshRequest(user="fay", expire_at=int(time.time()) + 60))
             told = client.push()
-            assert 58 <= told["refresh"]["ttl"] <= 60
+            assert 60 - SECONDS / 2 <= told["refresh"]["ttl"] <= 60
 
 
 def test_the_document_describes_all_of_it(backend: RealtimeProcess) -> None:

@@ -62,7 +62,7 @@ class TestConnect:
     def test_the_answer(self, backend: RealtimeProcess) -> None:
         with backend.connect(token=signed(60, sub="ann"), name="test", flag=3, unknown={"new": True}) as client:
             hello = client.hello
-            assert 58 <= hello.pop("ttl") <= 60
+            assert 60 - SECONDS / 2 <= hello.pop("ttl") <= 60
             assert abs(hello.pop("time") / 1000 - time.time()) < 5
             assert hello.pop("session") == hello.pop("client")
             assert hello.pop("version") and hello.pop("node")

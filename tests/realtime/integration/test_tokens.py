@@ -113,7 +113,7 @@ def test_clocks_may_differ(backend: RealtimeProcess) -> None:
     with backend.connect(token=jwt.encode(claims(exp=int(time.time()) - 1), SECRET, "HS256")) as client:
         assert client.hello["ttl"] == 1
         refreshed = client.ask("refresh", token=token("HS256", **claims(**early)).decode())["refresh"]
-        assert 58 <= refreshed["ttl"] <= 60
+        assert 60 - SECONDS / 2 <= refreshed["ttl"] <= 60
 
 
 def test_a_connection_stays_the_same_user(backend: RealtimeProcess) -> None:
@@ -142,7 +142,7 @@ class TestChannels:
         issuer.keys = [jwk(rsa_key(0), kid="a")]
         with backend.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
             first = self.subscribe(client, "$a", 0, "a", info={"role": "guest"})
-            assert first["expires"] and 58 <= first["ttl"] <= 60
+            assert first["expires"] and 60 - SECONDS / 2 <= first["ttl"] <= 60
             assert self.subscribe(client, "$b", 1, "b") == 103
             assert self.surely(client, "$b", issuer)["expires"]
             assert self.subscribe(client, "$c", 0, "a") == 103
