@@ -31,12 +31,12 @@ class StockGunicorn(ServiceProcess):
         return gunicorn_command(self._command, *self._options)
 
     def workers(self) -> set[int]:
-        return {pid for pid in children(self.process.pid) if "keeper" not in command_line(pid)}
+        return {pid for pid in children(self.process.pid) if "fd_store" not in command_line(pid)}
 
-    def keeper(self) -> int | None:
+    def fd_store(self) -> int | None:
         for process in Path("/proc").glob("[0-9]*"):
             words = command_line(int(process.name)).split()
-            if "fastcore_services.stock_gunicorn.keeper" in words and words[-1] == str(self.process.pid):
+            if "fastcore_services.stock_gunicorn.fd_store" in words and words[-1] == str(self.process.pid):
                 return int(process.name)
         return None
 

@@ -25,7 +25,6 @@ from fastcore_services.units import Address
 WORKER_CLASS = "fastcore.worker.FastcoreWorker"
 BACKLOG = 4096  # new connections that may queue while every worker is busy; the kernel cuts it to net.core.somaxconn
 BOOT_ERROR_SUFFIX = f"exited with code {Arbiter.WORKER_BOOT_ERROR}."
-LOG_FORMAT = "%(levelname)s %(message)s"
 
 log = logging.getLogger("fastcore")
 

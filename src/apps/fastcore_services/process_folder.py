@@ -7,10 +7,20 @@ import tempfile
 from pathlib import Path
 
 
+def process_stat(pid: int) -> list[str]:
+    """Return the fields of /proc/PID/stat from the third, the state, onwards (proc(5)). Raises OSError."""
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
+
+
+def start_ticks(pid: int) -> int:
+    """Return when a process started, in clock ticks since boot. Raises OSError."""
+    return int(process_stat(pid)[19])
+
+
 def is_alive(pid: int) -> bool:
     """Not when it has ended and nobody has asked how, which in a container may stay so: its number is taken still."""
     try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
+        state = process_stat(pid)[0]
     except (FileNotFoundError, ProcessLookupError):
         return False
     return state not in "ZX"

@@ -29,12 +29,12 @@ class ServiceDescriptor(Generic[Model]):
     """How to configure and run one service."""
 
     name: str
-    checked: Callable[[str | None, Flags | None], Loaded[Model]]
+    load_settings: Callable[[str | None, Flags | None], Loaded[Model]]
     """Loads the settings from a file and flags. Raises InvalidSettings or FileError."""
     addresses: Callable[[Model], Sequence[Address]]
     """Returns the addresses that the workers listen on."""
-    plan: Callable[[Launch], Plan]
-    """Loads the settings and prepares what the workers share. The result can be pickled. Raises as `checked` does."""
+    make_plan: Callable[[Launch], Plan]
+    """Loads the settings and prepares what the workers share. The result can be pickled. Raises likewise."""
     http_setting: Literal["listen", "control"]
     """The setting that gunicorn's `--bind` replaces."""
     single_worker: bool = False

@@ -5,6 +5,7 @@ import http.client
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -41,10 +42,10 @@ def start(tmp_path: Path) -> Iterator[Start]:
     yield start
     for server in started:
         try:
-            keeper = server.keeper()
+            fd_store = server.fd_store()
             server.process.terminate()
             server.process.wait(SECONDS)
-            eventually(lambda keeper=keeper: keeper is None or not is_alive(keeper), "the keeper has exited")
+            eventually(lambda pid=fd_store: pid is None or not is_alive(pid), "the fd store has exited")
         finally:
             server.stop()
         assert not list(Path("/dev/shm").glob(f"fastcore-gunicorn-{server.process.pid}-*"))
@@ -183,8 +184,8 @@ def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
     gateway.wait_log("nonsense: unknown key")
     assert request(port, "GET", "/api", **bearer("ann"))[0] == 429
 
-    os.kill(gateway.keeper(), signal.SIGKILL)
-    gateway.wait_log("the keeper process died")
+    os.kill(gateway.fd_store(), signal.SIGKILL)
+    gateway.wait_log("the fd store process died")
     worker = worker_pid(gateway)
     os.kill(worker, signal.SIGKILL)
     eventually(lambda: not is_alive(worker), "the worker is dead")
@@ -245,6 +246,26 @@ def test_key_survives_kill_and_reload_and_a_surplus_worker_stays_idle(start: Sta
     node.process.send_signal(signal.SIGTTIN)
     node.wait_log("supports only one worker")
     assert redis_cli("get", "greeting") == "hello"
+
+
+def test_worker_that_is_stopped_before_it_has_signal_handlers_exits(start: Start, tmp_path: Path) -> None:
+    """gunicorn loses such a signal. After two quick reloads, the stale worker would keep the data directory locked."""
+    port, control = free_ports(2)
+    hooks = tmp_path / "hooks.py"
+    hooks.write_text(
+        "import os\ndef post_fork(server, worker):\n    if worker.age == 1:\n        os.kill(os.getpid(), 15)\n"
+    )
+    settings = f"listen: [127.0.0.1:{port}]\ndata: {tmp_path / 'jobs'}\n"
+    broker = start("tasks", settings, control, "-b", f"127.0.0.1:{control}", "-c", str(hooks))
+    broker.wait_log("Booting worker", 2)
+
+
+def test_start_up_error_goes_to_the_error_log(tmp_path: Path) -> None:
+    port, control = free_ports(2)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        settings = f"listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{taken.getsockname()[1]}\n"
+        refusal("tasks", tmp_path, settings, "-b", f"127.0.0.1:{control}", "--error-logfile", "error.log")
+    assert "is taken" in (tmp_path / "error.log").read_text()
 
 
 def test_http_api_off_loopback_requires_the_token(tmp_path: Path) -> None:

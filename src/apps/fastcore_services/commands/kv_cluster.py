@@ -89,7 +89,7 @@ def greeting(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
     """Where what is, and what to type."""
     lines = ["", f"{len(nodes)} nodes are one cluster.", ""]
     for node, file in zip(nodes, files, strict=True):
-        lines.append(f"  node {node.node}   {node.listen[0]}   its pages http://{node.control}/   settings {file}")
+        lines.append(f"  node {node.node}   {node.listen[0]}   web UI http://{node.control}/   settings {file}")
     port = nodes[0].listen[0].port
     lines += [
         "",

@@ -19,10 +19,10 @@ def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags)
     file = file or os.environ.get(service.config_variable)
     launches = (Launch(file, flags, is_reload=number > 0) for number in itertools.count())
     try:
-        loaded = service.checked(file, flags)
+        loaded = service.load_settings(file, flags)
         if not listening.is_inherited():
             listening.probe([*service.addresses(loaded.settings), *service.helper_addresses(loaded.settings)])
-        application = ServiceApplication(lambda: service.plan(next(launches)), single_worker=service.single_worker)
+        application = ServiceApplication(lambda: service.make_plan(next(launches)), single_worker=service.single_worker)
     except FileError as error:
         raise file_error(error) from None
     except InvalidSettings as error:

@@ -150,13 +150,13 @@ def greeting(settings: Gateway, places: Places, files: Files, with_demo: bool) -
     control, queue, live = url(settings.control), url(places.tasks_control), url(places.realtime)
     lines = ["", "fastcore is up.", ""]
     lines += [f"  gateway        {url(address) or address}" for address in settings.listen]
-    lines += [f"  its pages      {control or settings.control}   /metrics, /readyz, /config"]
+    lines += [f"  web UI         {control or settings.control}   /metrics, /readyz, /config"]
     lines += [f"  task queue     {places.tasks}   Faktory's protocol, and fastcore.tasks"]
-    lines += [f"  its pages      {queue}/   jobs, workers, schedules"]
+    lines += [f"  web UI         {queue}/   jobs, workers, schedules"]
     lines += [f"  real-time      {live}   /connection/websocket for clients, /api/ for backends"]
-    lines += [f"  its pages      {url(places.realtime_control)}/   connections, channels, latency"]
+    lines += [f"  web UI         {url(places.realtime_control)}/   connections, channels, latency"]
     lines += [f"  key-value      {places.kv}   for every Redis client"]
-    lines += [f"  its pages      {url(places.kv_control)}/   figures, slow commands, clients", ""]
+    lines += [f"  web UI         {url(places.kv_control)}/   metrics, slow commands, clients", ""]
     tries = []
     if front and with_demo:
         tries += [f"curl -i {front}/", f"curl {front}/echo?hello=world", f"curl -s {front}/bytes/1000000 | wc -c"]
@@ -176,7 +176,7 @@ def greeting(settings: Gateway, places: Places, files: Files, with_demo: bool) -
         lines += [f"  {front}/editor     one text, many cursors"]
         lines += [f"  {front}/analytics  events as they come", ""]
     if with_demo:
-        lines += [f"See that job fail and come again at {queue}/#/job/mail-1", ""]
+        lines += [f"Watch that job fail and be retried at {queue}/#/job/mail-1", ""]
     return "\n".join([*lines, "Ctrl-C stops everything."])
 
 

@@ -1,11 +1,12 @@
 """The `app` object that gunicorn imports, and the hook that gives it the gevent worker's main loop.
 
 gunicorn has no API through which an application can take over the listening sockets, so this module replaces
-`GeventWorker.run`. It is the only module that reads gunicorn's private state; pyproject.toml bounds the version.
+`GeventWorker.run`. This package relies on gunicorn's internals, so pyproject.toml bounds its version.
 """
 
 import functools
 import inspect
+import signal
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -49,9 +50,14 @@ def _replace_main_loop() -> None:
     def run(worker: GeventWorker) -> None:
         if not isinstance(worker.wsgi, EntryPoint):
             return original(worker)
-        reloads = getattr(_find_caller(Arbiter), "_stats", {}).get("reloads")
-        if reloads is None:
+        master: Any = _find_caller(Arbiter)  # this process's copy, as it was at the fork
+        reloads = getattr(master, "_stats", {}).get("reloads")
+        if reloads is None or not hasattr(master, "SIG_QUEUE"):
             _refuse(f"gunicorn {gunicorn.__version__} is not supported; install the version that fastcore requires")
+        # Right after the fork, the master's handlers are still installed. They queue signals that nothing would read.
+        while not master.SIG_QUEUE.empty():
+            if master.SIG_QUEUE.get_nowait() in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
+                worker.alive = False
         return StockWorker.take_over(worker, worker.wsgi.service, reloads)
 
     GeventWorker.run = run

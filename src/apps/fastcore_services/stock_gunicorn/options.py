@@ -1,5 +1,6 @@
 """Translates gunicorn's options into a service's settings, and rejects the combinations that cannot work."""
 
+import functools
 import logging
 import math
 import socket
@@ -46,16 +47,16 @@ def load_settings(
         flags[("workers",)] = ("--workers", cfg.workers)
     if cfg.worker_connections != cfg.settings["worker_connections"].default:
         flags[service.connections_setting] = ("--worker-connections", cfg.worker_connections)
-    loaded = service.checked(file, flags)
+    loaded = service.load_settings(file, flags)
     if loaded.settings is not None and math.ceil(loaded.settings.timeouts.drain / 1000) > cfg.graceful_timeout:
         # The master kills a worker after this time, so the service must plan its drain within it.
         flags[("timeouts", "drain")] = ("--graceful-timeout", f"{max(1, cfg.graceful_timeout * 1000)}ms")
-        loaded = service.checked(file, flags)
+        loaded = service.load_settings(file, flags)
     if loaded.settings is not None and loaded.settings.pid_file is not None:
         raise InvalidSettings.of([loaded.problem(("pid_file",), "not supported under gunicorn; use its --pid option")])
     for path, (option, value) in flags.items():
-        if path in loaded.document.positions:
-            log.warning("%s: gunicorn's %s (%s) overrides %s", file, option, value, ".".join(path))
+        if path in loaded.document.positions and functools.reduce(dict.get, path, loaded.document.data) != value:
+            log.warning("%s: gunicorn's %s overrides the setting %s", file, option, ".".join(path))
     for warning in loaded.warnings:
         log.warning("%s", warning)
     return loaded, flags
@@ -73,5 +74,7 @@ def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Seq
         raise InvalidSettings("--certfile and --keyfile are not supported; configure TLS in the service's settings")
     if cfg.proxy_protocol not in (False, "off"):
         raise InvalidSettings("--proxy-protocol is not supported")
+    if cfg.max_requests:
+        raise InvalidSettings("--max-requests is not supported, because requests on the data plane are not counted")
     if cfg.protocol != "http":
         raise InvalidSettings(f"--protocol {cfg.protocol} is not supported")

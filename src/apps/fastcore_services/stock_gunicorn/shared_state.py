@@ -16,18 +16,18 @@ from fastcore_services import listening
 from fastcore_services.exits import CommandError
 from fastcore_services.gunicorn_app import BACKLOG, Plan
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.stock_gunicorn.keeper import Deposit
+from fastcore_services.stock_gunicorn.fd_store import StoreContents
 from fastcore_services.stock_gunicorn.options import load_settings
 from fastcore_services.units import Address, parse_address
 
 log = logging.getLogger("fastcore")
 
-BIND_SECONDS = 3.0  # The workers and the keeper of a killed master take up to a second to notice.
+BIND_SECONDS = 3.0  # The workers and the fd store of a killed master take up to a second to notice.
 
 
 @dataclass
 class SharedState:
-    """The state that the keeper holds. A generation is the set of workers forked between two reloads."""
+    """The state that the fd store holds. A generation is the set of workers forked between two reloads."""
 
     directory: str = ""
     """A private directory that is removed when the master exits."""
@@ -45,20 +45,25 @@ class SharedState:
     """The descriptors of the listeners that gunicorn does not own, by address."""
 
     @classmethod
-    def from_deposit(cls, deposit: Deposit) -> Self:
-        if not deposit.data:
+    def from_contents(cls, contents: StoreContents) -> Self:
+        if not contents.data:
             return cls()
-        state = cls(**pickle.loads(deposit.data))  # noqa: S301 (the keeper runs as our user)
-        received = iter(deposit.descriptors)
+        state = cls(**pickle.loads(contents.data))  # noqa: S301 (the fd store runs as our user)
+        received = iter(contents.descriptors)
         state.listeners = {address: next(received) for address in state.listeners}
         state.region = next(received, None)
         return state
 
-    def to_deposit(self) -> Deposit:
-        return Deposit(pickle.dumps(vars(self)), self.directory, self.descriptors())
+    def to_contents(self) -> StoreContents:
+        return StoreContents(pickle.dumps(vars(self)), self.directory, self.descriptors())
 
     def descriptors(self) -> list[int]:
         return [*self.listeners.values(), *([] if self.region is None else [self.region])]
+
+    def close(self) -> None:
+        """Close this process's copies of the descriptors."""
+        for descriptor in self.descriptors():
+            os.close(descriptor)
 
     def load_plan(self) -> Plan:
         plan: Plan = pickle.loads(self.plan)  # noqa: S301
@@ -77,8 +82,11 @@ class SharedState:
         file = os.environ.get(service.config_variable)
         loaded, flags = load_settings(service, file, cfg, bound)
         held = {*self.listeners, *map(str, bound)}
-        _wait_until_free([address for address in service.addresses(loaded.settings) if str(address) not in held])
-        plan = service.plan(Launch(file, flags, is_reload=bool(self.plan), directory=Path(self.directory)))
+        needed = [address for address in service.addresses(loaded.settings) if str(address) not in held]
+        if not self.listeners:  # After the first start, a running helper process has its addresses.
+            needed += service.helper_addresses(loaded.settings)
+        _wait_until_free(needed)
+        plan = service.make_plan(Launch(file, flags, is_reload=bool(self.plan), directory=Path(self.directory)))
         wanted = [address for address in plan.options["bind"] if parse_address(address) not in bound]
         listeners = {address: self.listeners.get(address) or _bind(address, cfg) for address in wanted}
         for descriptor in set(self.listeners.values()) - set(listeners.values()):

@@ -17,41 +17,47 @@ from fastcore import stackchunks
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore_services.exits import CommandError
-from fastcore_services.gunicorn_app import LOG_FORMAT
-from fastcore_services.process_folder import is_alive, memory_directory, process_folder
+from fastcore_services.process_folder import is_alive, memory_directory, process_folder, process_stat, start_ticks
 from fastcore_services.service_descriptor import ServiceDescriptor
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.settings_file import FileError
-from fastcore_services.stock_gunicorn.keeper import Session, start_ticks
+from fastcore_services.stock_gunicorn.fd_store import StoreLock
 from fastcore_services.stock_gunicorn.options import bound_address
 from fastcore_services.stock_gunicorn.shared_state import SharedState
 
 log = logging.getLogger("fastcore")
 
-KEEPER_POLL_SECONDS = 1.0
+STORE_POLL_SECONDS = 1.0
 FORK_SECONDS = 5.0  # A reload forks the new workers and stops the old ones within this time.
 START_ERRORS = (InvalidSettings, FileError, CommandError)
 
 
 class StockWorker(FastcoreWorker):
-    """A `FastcoreWorker` that gets its settings, shared memory and extra listeners from the keeper."""
+    """A `FastcoreWorker` that gets its settings, shared memory and extra listeners from the fd store."""
 
     _state: SharedState
-    _keeper: int
+    _store_pid: int
+    _reloads: int
     _successors: list[int] | None = None
 
     @classmethod
     def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int) -> None:
         """Serve until gunicorn stops `worker`. `reloads` is the master's number of reloads when it forked."""
-        logging.basicConfig(level=worker.log.error_log.level, format=LOG_FORMAT)
+        logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
+        # gunicorn and the user's hooks hold references to this object, so it changes class instead of being replaced.
         worker.__class__ = cls
         worker.prepare()
         worker.init_signals()
         worker._serve(service, reloads)
 
     def _serve(self, service: ServiceDescriptor[Any], reloads: int) -> None:
-        if not self._join(service, reloads):
-            return
+        self._reloads = reloads
+        try:
+            if not self._join(service, reloads):
+                return
+        except OSError as error:
+            log.critical("the %s service cannot start: its fd store process failed: %s", service.name, error)
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)
         plan = self._state.load_plan()
         listeners = {str(bound_address(listener)): listener for listener in self.sockets}
         listeners |= {address: socket.socket(fileno=fd) for address, fd in self._state.listeners.items()}
@@ -64,7 +70,7 @@ class StockWorker(FastcoreWorker):
         self.metrics.claim()
         stackchunks.install()
         self.wsgi = plan.load()
-        gevent.spawn(self._replace_dead_keeper)
+        gevent.spawn(self._watch_store)
         self.run()
         self.metrics.release(os.getpid())  # A stock master has no child_exit hook of ours to do this.
 
@@ -72,31 +78,32 @@ class StockWorker(FastcoreWorker):
         """Join this worker's generation, beginning it if necessary. Return False if the worker must stop instead."""
         announced = False
         while self.alive:
-            with Session(self.ppid) as session:
-                state = SharedState.from_deposit(session.deposit)
+            with StoreLock(self.ppid) as lock:
+                state = SharedState.from_contents(lock.contents)
                 state.workers = [pid for pid in state.workers if is_alive(pid)]
+                if reloads < state.reloads:  # A later reload has already replaced this worker.
+                    return False
                 is_first = reloads > state.reloads
                 is_surplus = service.single_worker and not is_first and bool(state.workers)
                 if not state.failed and not is_surplus:
                     if is_first:
-                        self._begin_generation(session, state, service, reloads)
+                        self._begin_generation(lock, state, service, reloads)
                     self._map_region(state)
                     self.generation = self.succession.begin() if is_first else self.succession.current()
                     state.workers.append(os.getpid())
-                    session.store(state.to_deposit())
-                    self._state, self._keeper = state, session.keeper
+                    lock.replace(state.to_contents())
+                    self._state, self._store_pid = state, lock.store_pid
                     return True
-            for descriptor in state.descriptors():
-                os.close(descriptor)
+            state.close()
             if is_surplus and not announced:
                 log.warning("the %s service supports only one worker; worker %d stays idle", service.name, self.pid)
                 announced = True
             self.notify()
-            self._stopping.wait(KEEPER_POLL_SECONDS)
+            self._stopping.wait(STORE_POLL_SECONDS)
         return False
 
     def _begin_generation(
-        self, session: Session, state: SharedState, service: ServiceDescriptor[Any], reloads: int
+        self, lock: StoreLock, state: SharedState, service: ServiceDescriptor[Any], reloads: int
     ) -> None:
         if not state.directory:
             state.directory = str(process_folder("fastcore-gunicorn-", memory_directory(), owner=self.ppid))
@@ -111,7 +118,7 @@ class StockWorker(FastcoreWorker):
             log.critical("the %s service cannot start:\n%s", service.name, error)
             # The other workers wait to be stopped. A second boot error would crash the master during its shutdown.
             state.failed = True
-            session.store(state.to_deposit())
+            lock.replace(state.to_contents())
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
 
     def _map_region(self, state: SharedState) -> None:
@@ -125,21 +132,32 @@ class StockWorker(FastcoreWorker):
         self.use_region(existing)
         state.region = self.region.fd
 
-    def _replace_dead_keeper(self) -> None:
-        """Without this, the next worker after a `kill -9` of the keeper could not bind the addresses that we hold."""
-        while not self._stopping.wait(KEEPER_POLL_SECONDS):
-            if is_alive(self._keeper):
+    def _watch_store(self) -> None:
+        while not self._stopping.wait(STORE_POLL_SECONDS):
+            if is_alive(self._store_pid) and self.succession.current() == self.generation:
                 continue
-            try:
-                with Session(self.ppid) as session:
-                    self._keeper = session.keeper
-                    for descriptor in session.deposit.descriptors:
-                        os.close(descriptor)
-                    if not session.deposit.data:
-                        session.store(self._state.to_deposit())
-                        log.warning("the keeper process died; process %d replaces it", self._keeper)
-            except OSError as error:
-                log.error("the keeper process died and could not be replaced: %s", error)
+            if self._refresh_state().reloads > self._reloads:  # The TERM of a reload was lost during the fork.
+                self.alive = False
+                self._stopping.set()
+
+    def _refresh_state(self) -> SharedState:
+        """Return the current state, whose descriptors must not be used. Restore it if the fd store was killed.
+
+        Without the restored state, the next worker could not bind the addresses that this one holds.
+        """
+        try:
+            with StoreLock(self.ppid) as lock:
+                self._store_pid = lock.store_pid
+                state = SharedState.from_contents(lock.contents)
+                state.close()
+                if state.plan:
+                    return state
+                lock.replace(self._state.to_contents())
+                log.warning("the fd store process died; process %d replaces it", self._store_pid)
+        except OSError as error:
+            if is_alive(self.ppid):
+                log.error("the fd store process died and could not be replaced: %s", error)
+        return self._state
 
     def successor_awaited(self) -> bool:
         """A stock master does not announce a reload, so look for the workers that it has just forked."""
@@ -150,19 +168,14 @@ class StockWorker(FastcoreWorker):
         return any(is_alive(pid) for pid in self._successors)
 
     def _find_successors(self) -> list[int]:
-        known = {self._keeper, *self._state.workers}
-        with contextlib.suppress(OSError), Session(self.ppid) as session:
-            state = SharedState.from_deposit(session.deposit)
-            for descriptor in state.descriptors():
-                os.close(descriptor)
-            known.update(state.workers)
+        known = {*self._refresh_state().workers, *self._state.workers, self._store_pid}
         recently = (time.clock_gettime(time.CLOCK_BOOTTIME) - FORK_SECONDS) * os.sysconf("SC_CLK_TCK")
         since = max(recently, start_ticks(os.getpid()))
         found = []
         for process in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
-                pid, parent = int(process.name), int((process / "stat").read_text().rpartition(") ")[2].split()[1])
-                if parent == self.ppid and pid not in known and start_ticks(pid) >= since:
+                pid = int(process.name)
+                if int(process_stat(pid)[1]) == self.ppid and pid not in known and start_ticks(pid) >= since:
                     found.append(pid)
         return found
 
@@ -171,6 +184,6 @@ def _inherit_from_previous_master(state: SharedState) -> None:
     """After USR2, share the memory and the listeners of the master that is being replaced."""
     previous = os.environ.get("GUNICORN_PID")
     if previous is not None and is_alive(int(previous)):
-        with Session(int(previous)) as session:
-            inherited = SharedState.from_deposit(session.deposit)
+        with StoreLock(int(previous)) as lock:
+            inherited = SharedState.from_contents(lock.contents)
         state.region, state.listeners = inherited.region, inherited.listeners

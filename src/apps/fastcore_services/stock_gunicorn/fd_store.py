@@ -1,10 +1,10 @@
-"""The keeper: a process that holds file descriptors and one message on behalf of a gunicorn master.
+"""A process that holds file descriptors and one message for a gunicorn master, like systemd's descriptor store.
 
 Shared memory and listening sockets must outlive each worker, so that rate limits survive a reload and clients queue
-instead of being refused. The keeper holds them and exits when the master does. It serves one connection at a time,
-which makes an open `Session` a lock among the workers.
+instead of being refused. The fd store holds them and exits when the master does. It serves one connection at a time,
+which makes a connection a lock among the workers.
 
-The keeper listens on an abstract Unix socket (unix(7)), so no file is left behind. Abstract sockets have no
+The fd store listens on an abstract Unix socket (unix(7)), so no file is left behind. Abstract sockets have no
 permissions; both sides therefore verify that the peer runs as the same user before they exchange anything.
 """
 
@@ -23,46 +23,46 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from fastcore_services.process_folder import is_alive
+from fastcore_services.process_folder import is_alive, start_ticks
 
 DESCRIPTORS_MAX = 253  # SCM_MAX_FD in the kernel
 POLL_SECONDS = 0.05
-SESSION_SECONDS = 120.0  # A stuck worker must not lock the others out forever.
+LOCK_SECONDS = 120.0  # A stuck worker must not lock the others out forever.
 HEADER = struct.Struct("=qQ")  # the sender's process ID and the length of the message
 CREDENTIALS = struct.Struct("=iII")  # struct ucred
 
 
-class Deposit(NamedTuple):
-    """What the keeper holds. It does not interpret `data`, and it removes `directory` when it exits."""
+class StoreContents(NamedTuple):
+    """What the fd store holds. It does not interpret `data`, and it removes `directory` when it exits."""
 
     data: bytes = b""
     directory: str = ""
     descriptors: Sequence[int] = ()
 
 
-class Session:
-    """Exclusive access to the keeper of the master process `master`. Starts a keeper if none is running.
+class StoreLock:
+    """Exclusive access to the fd store of the master process `master`. Starts an fd store if none is running.
 
     Attributes:
-        deposit: What the keeper held when the session began. The descriptors belong to the caller.
-        keeper: The keeper's process ID.
+        contents: What the fd store held when the lock was taken. The descriptors belong to the caller.
+        store_pid: The store's process ID.
 
     Raises:
-        OSError: The keeper cannot be started, has died, or belongs to another user.
+        OSError: The fd store cannot be started, has died, or belongs to another user.
     """
 
     def __init__(self, master: int):
         self._socket = _connect(master)
         try:
             _verify_peer(self._socket)
-            self.keeper, self.deposit = _receive(self._socket)
+            self.store_pid, self.contents = _receive(self._socket)
         except BaseException:
             self._socket.close()
             raise
 
-    def store(self, deposit: Deposit) -> None:
-        """Replace what the keeper holds, at most once per session. The caller keeps its own descriptors."""
-        _send(self._socket, deposit)
+    def replace(self, contents: StoreContents) -> None:
+        """Replace what the fd store holds, at most once. The caller keeps its own descriptors."""
+        _send(self._socket, contents)
 
     def __enter__(self) -> Self:
         return self
@@ -71,52 +71,48 @@ class Session:
         self._socket.close()
 
 
-def start_ticks(pid: int) -> int:
-    """Return when a process started, in clock ticks since boot. Raises OSError if it does not exist."""
-    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()[19])
-
-
 def _connect(master: int) -> socket.socket:
     # Containers can share a network namespace, and process IDs are reused, so the ID alone is not unique.
-    name = f"\0fastcore-keeper-{Path('/proc/self/ns/pid').stat().st_ino}-{master}-{start_ticks(master)}"
-    deadline = time.monotonic() + SESSION_SECONDS
+    name = f"\0fastcore-fd-store-{Path('/proc/self/ns/pid').stat().st_ino}-{master}-{start_ticks(master)}"
+    deadline = time.monotonic() + LOCK_SECONDS
     while time.monotonic() < deadline:
         client = socket.socket(socket.AF_UNIX)
         if client.connect_ex(name) == 0:
             return client
         client.close()
-        _start_keeper(name, master)
-    raise TimeoutError(errno.ETIMEDOUT, f"the keeper process does not accept connections at @{name[1:]}")
+        _start_store(name, master)
+    raise TimeoutError(errno.ETIMEDOUT, f"the fd store process does not accept connections at @{name[1:]}")
 
 
-def _start_keeper(name: str, master: int) -> None:
+def _start_store(name: str, master: int) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         try:
             listener.bind(name)
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise
-            time.sleep(POLL_SECONDS)  # Another worker is starting the keeper.
+            time.sleep(POLL_SECONDS)  # Another worker is starting the fd store.
             return
         listener.listen(socket.SOMAXCONN)
         command = [sys.executable, "-P", "-m", __name__, str(listener.fileno()), str(master)]
-        subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=[listener.fileno()])
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}  # includes gunicorn's --pythonpath
+        subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, pass_fds=[listener.fileno()])
 
 
 def _verify_peer(connection: socket.socket) -> None:
     _, user, _ = CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
     if user != os.geteuid():
-        raise PermissionError(errno.EPERM, f"the keeper's socket is held by user {user}, not by user {os.geteuid()}")
+        raise PermissionError(errno.EPERM, f"the fd store's socket is held by user {user}, not by user {os.geteuid()}")
 
 
-def _send(connection: socket.socket, deposit: Deposit) -> None:
-    message = pickle.dumps((deposit.data, deposit.directory))
-    socket.send_fds(connection, [HEADER.pack(os.getpid(), len(message))], deposit.descriptors)
+def _send(connection: socket.socket, contents: StoreContents) -> None:
+    message = pickle.dumps((contents.data, contents.directory))
+    socket.send_fds(connection, [HEADER.pack(os.getpid(), len(message))], contents.descriptors)
     connection.sendall(message)
 
 
-def _receive(connection: socket.socket) -> tuple[int, Deposit]:
-    """Return the sender's process ID and its deposit. Raises ConnectionError if the peer closes early."""
+def _receive(connection: socket.socket) -> tuple[int, StoreContents]:
+    """Return the sender's process ID and its contents. Raises ConnectionError if the peer closes early."""
     header, descriptors, _, _ = socket.recv_fds(connection, HEADER.size, DESCRIPTORS_MAX)
     try:
         for descriptor in descriptors:
@@ -127,8 +123,8 @@ def _receive(connection: socket.socket) -> tuple[int, Deposit]:
                 message = stream.read(length)
             if len(message) == length:
                 data, directory = pickle.loads(message)  # noqa: S301 (the peer runs as our user)
-                return sender, Deposit(data, directory, descriptors)
-        raise ConnectionResetError(errno.ECONNRESET, "the connection to the keeper process was closed")
+                return sender, StoreContents(data, directory, descriptors)
+        raise ConnectionResetError(errno.ECONNRESET, "the connection to the fd store process was closed")
     except BaseException:
         _close(descriptors)
         raise
@@ -140,15 +136,15 @@ def _close(descriptors: Sequence[int]) -> None:
 
 
 def _serve(listener: socket.socket, master: int) -> None:
-    # Terminals and systemd signal every process of a service. The keeper must stay until the workers have drained.
+    # Terminals and systemd signal every process of a service. The fd store must stay until the workers have drained.
     for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)
     listener.settimeout(POLL_SECONDS)
-    held = Deposit()
+    held = StoreContents()
     while is_alive(master):
-        # This also covers the accept timeout, and a worker that closes its session without storing anything.
+        # This also covers the accept timeout, and a worker that releases its lock without storing anything.
         with contextlib.suppress(OSError), listener.accept()[0] as connection:
-            connection.settimeout(SESSION_SECONDS)
+            connection.settimeout(LOCK_SECONDS)
             _verify_peer(connection)
             _send(connection, held)
             _, replacement = _receive(connection)
