@@ -56,7 +56,7 @@ def _redis_url(value: SecretStr) -> SecretStr:
     if scheme not in ("redis", "rediss", "unix") or not rest:
         raise ValueError("write redis://HOST:PORT/0, rediss://USER:PASSWORD@HOST:PORT/0 (TLS) or unix:///PATH")
     if importlib.util.find_spec("redis") is None:
-        raise ValueError("the package redis is not installed: pip install 'fastcore[redis]'")
+        raise ValueError("the package redis is not installed: pip install 'fastcore-services[redis]'")
     return value
 
 

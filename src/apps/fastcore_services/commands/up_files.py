@@ -78,9 +78,7 @@ class Files:
             f'listen: ["{listen}"]\n'
             f'control: "{control}"\n'
             f"api_key_file: {json.dumps(str(self.api_key))}\n"
-            + _if_installed(
-                f"tokens: {{keys: [{{alg: HS256, file: {json.dumps(str(self.token_secret))}}}]}}", "jwt", "cryptography"
-            )
+            f"tokens: {{keys: [{{alg: HS256, file: {json.dumps(str(self.token_secret))}}}]}}\n"
             + _if_installed(f"collab: {{folder: {json.dumps(str(self.folder / 'collab'))}, clients: write}}", "pycrdt")
             + NAMESPACES,
         )

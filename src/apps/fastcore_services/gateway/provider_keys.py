@@ -6,7 +6,6 @@ from pathlib import Path as FilePath
 from fastcore_services.config_base import Finding
 from fastcore_services.gateway.config_auth import SCOPES_MAX, Auth, Introspection, Provider, RouteAuth
 from fastcore_services.named_files import said
-from fastcore_services.tokens import jwk
 from fastcore_services.tokens.config import check_sources, file_or_variable
 from fastcore_services.yaml_source import Path
 
@@ -16,11 +15,6 @@ def check_provider(name: str, provider: Provider, environ: Mapping[str, str]) ->
     kinds = (provider.jwt, provider.introspection, provider.api_keys, provider.certificates)
     if sum(kind is not None for kind in kinds) != 1:
         yield at, "a provider has one of jwt, introspection, api_keys, certificates"
-    if provider.certificates is not None:
-        try:
-            jwk.check_library()
-        except ValueError as error:
-            yield (*at, "certificates"), str(error)
     if provider.introspection is not None:
         yield from _check_introspection((*at, "introspection"), provider.introspection, environ)
     if provider.jwt is not None:

@@ -107,10 +107,6 @@ def check_sources(at: Path, sources: KeySources, environ: Mapping[str, str]) -> 
     else:
         for reason in skipped:
             yield (*at, "jwks_file" if sources.jwks_file else "jwks"), reason
-    try:
-        jwk.check_library()
-    except ValueError as error:
-        yield at, str(error)
 
 
 def _read_key(key: TokenKey, environ: Mapping[str, str]) -> None:

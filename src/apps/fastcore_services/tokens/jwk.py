@@ -1,13 +1,11 @@
 """Keys, each bound to one algorithm (RFC 8725, section 3.1): what a token says about its algorithm is only compared.
 
-The cryptography is PyJWT's and cryptography's; who has no JWT provider does not need them. Keys are made in the master,
-while settings are loaded, and used in workers. PyJWT must not be imported before that: it imports ssl, which gevent has
-to patch first.
+PyJWT and cryptography verify the signatures. Keys are created in the master, while settings are loaded, and used in
+workers. PyJWT must not be imported before that: it imports ssl, which gevent has to patch first.
 """
 
 import functools
 import hashlib
-import importlib.util
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Any
@@ -58,12 +56,6 @@ class KeySet:
         return fitting
 
 
-def check_library() -> None:
-    """Raises ValueError saying how to get what is missing."""
-    if any(importlib.util.find_spec(name) is None for name in ("jwt", "cryptography")):
-        raise ValueError("JWT needs PyJWT and cryptography: pip install 'fastcore-services[auth]'")
-
-
 @functools.cache
 def load_library() -> dict[str, Any]:
     """PyJWT's algorithms; the first call takes some 50 ms, which a worker spends before it takes requests."""
@@ -93,7 +85,6 @@ def from_secret(secret: bytes, alg: str, kid: str | None = None) -> Key:
 
 def from_pem(pem: bytes, alg: str, kid: str | None = None) -> Key:
     """A public key or certificate. Raises ValueError: none, or not one for this algorithm."""
-    check_library()
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
 
@@ -149,7 +140,6 @@ def parse_set(data: bytes, allowed: Collection[str] = ()) -> tuple[list[Key], li
         raise ValueError("no JWK Set: `keys` is missing")
     if len(listed) > SET_KEYS_MAX:
         raise ValueError(f"the set has {len(listed)} keys; at most {SET_KEYS_MAX} are taken")
-    check_library()
     keys, skipped = [], []
     for place, raw in enumerate(listed):
         try:
