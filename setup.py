@@ -3,19 +3,25 @@
 `cext/` is built once as a static library (setuptools' own build_clib) and linked into each Cython module that uses it.
 Each module gets its own copy of the few functions it calls; that is safe because floor 1 keeps no global state.
 
+FASTCORE_BUILD=toolkit                builds only the toolkit modules that need no system library (see `make toolkit`)
+FASTCORE_MODULES=cache,limiter        builds only these modules and the ones they import
+FASTCORE_MODULES=none                 builds none: for an editable install over modules that are in place already
 FASTCORE_SANITIZE=address,undefined   builds library and modules with these sanitizers (see `make asan`)
 FASTCORE_COVERAGE=1                   builds with Cython line tracing and gcov (see `make cover`)
 FASTCORE_ANNOTATE=1                   writes Cython's annotated HTML beside each .pyx (see `make annotate`)
-FASTCORE_MODULES=cache,limiter        builds these alone, for who works on a few (make build MODULES=cache,limiter)
-FASTCORE_MODULES=none                 builds none: for an editable install over modules that are in place already
 """
 
+import functools
 import os
+import re
+import subprocess
+import sysconfig
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from distutils.ccompiler import CCompiler
 from pathlib import Path
+from typing import NamedTuple
 
-from Cython.Build import cythonize
 from setuptools import Extension, setup
 from setuptools.command.build_clib import build_clib
 from setuptools.command.build_ext import build_ext
@@ -25,14 +31,14 @@ SANITIZE = os.environ.get("FASTCORE_SANITIZE", "")
 COVERAGE = os.environ.get("FASTCORE_COVERAGE") == "1"
 ANNOTATE = os.environ.get("FASTCORE_ANNOTATE") == "1"
 JOBS = len(os.sched_getaffinity(0))
-MODULES = set(filter(None, os.environ.get("FASTCORE_MODULES", "").split(",")))
 
+# -g1: line numbers and function names are all that profilers and backtraces need, and compiling takes less time.
 # -fno-omit-frame-pointer: profilers (perf, py-spy --native) need frames more than the loop needs one register.
 CFLAGS = [
     "-std=gnu11",
     "-D_GNU_SOURCE",
     "-O2",
-    "-g",
+    "-g1",
     "-Wall",
     "-Wextra",
     "-fno-omit-frame-pointer",
@@ -49,42 +55,148 @@ if COVERAGE:
     CFLAGS += ["--coverage", "-DCYTHON_TRACE=1", "-DCYTHON_TRACE_NOGIL=1"]
     LDFLAGS += ["--coverage"]
 
-# What Cython generates is not ours to keep free of these two, and nobody looks at its variables in a debugger: line
-# numbers and names (-g1) are all that profilers read, and compiling takes a quarter less time.
-CYTHON_CFLAGS = [*CFLAGS, "-g1", "-Wno-unused-function", "-Wno-unused-parameter"]
+# The code that Cython generates is not free of these two warnings.
+CYTHON_CFLAGS = [*CFLAGS, "-Wno-unused-function", "-Wno-unused-parameter"]
+# Cython marks its module initialisation code with this macro. That code runs once, and optimising it takes about a
+# tenth of the compile time. clang ignores the attribute.
+CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "-Wno-attributes"]
 
-# As arguments, because those come last: build_ext puts the static library behind `libraries`, and a linker that drops
-# what nobody has asked for yet (--as-needed) would drop zlib, which only the static library calls.
+
+class SystemLibrary(NamedTuple):
+    package: str
+    """The Debian package that provides the headers."""
+    header: str
+    """A header to probe for. Every header in the same directory belongs to this library."""
+    link_names: tuple[str, ...]
+    modules: set[str]
+    """The modules that link it. tests/packaging/test_build.py compares this with the compiled modules."""
+
+
 SYSTEM_LIBRARIES = [
-    "-lpthread",
-    "-lm",
-    "-lz",
-    "-lssl",
-    "-lcrypto",
-    "-lnghttp2",
-    "-lbrotlienc",
-    "-lbrotlidec",
-    "-llua5.1",
+    SystemLibrary("zlib1g-dev", "zlib.h", ("z",), {"fanout", "proxy", "websocket"}),
+    SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"kvcopy", "kvserver", "tls"}),
+    SystemLibrary("libnghttp2-dev", "nghttp2/nghttp2.h", ("nghttp2",), {"proxy", "wsgi"}),
+    SystemLibrary("libbrotli-dev", "brotli/encode.h", ("brotlienc", "brotlidec"), {"proxy"}),
+    SystemLibrary("liblua5.1-0-dev", "lua5.1/lua.h", ("lua5.1",), {"kvserver"}),
 ]
 
-C_SOURCES = sorted(str(path) for path in Path("cext").rglob("*.c") if path.parts[1] not in ("test", "fuzz"))
-C_HEADERS = sorted(map(str, Path("cext").rglob("*.h")))
-
-# Floor 2 is flat; on floor 3 a service's hot handlers lie where they are used.
+# The toolkit's modules, and the hot handlers of the services, which lie where they are used.
 PYX = [*sorted(Path("src/fastcore").glob("*.pyx")), *sorted(Path("src/apps").rglob("*.pyx"))]
 
-extensions = [
-    Extension(
-        ".".join(part for part in pyx.with_suffix("").parts[1:] if part != "apps"),
-        [str(pyx)],
-        include_dirs=["cext/include"],
-        depends=C_HEADERS,
-        extra_compile_args=CYTHON_CFLAGS,
-        extra_link_args=[*LDFLAGS, *SYSTEM_LIBRARIES],
+
+def find_imports(modules: set[str]) -> set[str]:
+    """Return `modules` and the compiled modules that they import or cimport, directly or not."""
+    found, pending = set(), set(modules)
+    while pending:
+        name = pending.pop()
+        found.add(name)
+        stem = next((pyx for pyx in PYX if pyx.stem == name), Path("src/fastcore", name))
+        files = [stem.with_suffix(suffix) for suffix in (".pyx", ".pxd", ".py")]
+        text = "\n".join(file.read_text() for file in files if file.exists())
+        for included in re.findall(r'^include "(.+)"', text, re.MULTILINE):
+            text += "\n" + stem.with_name(included).read_text()
+        pending |= set(re.findall(r"^ *(?:from|c?import) fastcore(?:\.| c?import )(\w+)", text, re.MULTILINE)) - found
+    return found & {pyx.stem for pyx in PYX}
+
+
+def find_libraries(modules: set[str]) -> list[SystemLibrary]:
+    """Return the system libraries that `modules` link."""
+    return [library for library in SYSTEM_LIBRARIES if library.modules & modules]
+
+
+def select_modules() -> set[str]:
+    """Return the modules that FASTCORE_BUILD and FASTCORE_MODULES select. Exit if either has an invalid value."""
+    build = os.environ.get("FASTCORE_BUILD") or "full"
+    if build == "full":
+        available = {pyx.stem for pyx in PYX}
+    elif build == "toolkit":
+        toolkit = [pyx.stem for pyx in PYX if pyx.parent.name == "fastcore"]
+        available = {name for name in toolkit if not find_libraries(find_imports({name}))}
+    else:
+        raise SystemExit(f"error: FASTCORE_BUILD must be 'full' or 'toolkit', not {build!r}")
+    named = {name.strip() for name in os.environ.get("FASTCORE_MODULES", "").split(",")} - {""}
+    if named == {"none"}:
+        return set()
+    if unknown := named - available:
+        raise SystemExit(
+            f"error: FASTCORE_MODULES names modules that the {build} build does not have: "
+            f"{', '.join(sorted(unknown))}. Each name must be one of: {', '.join(sorted(available))}."
+        )
+    return find_imports(named) if named else available
+
+
+@functools.cache
+def find_system_headers(source: Path) -> frozenset[str]:
+    """Return the first path component of each <header> that a C file includes, also through its private headers."""
+    text = source.read_text()
+    found = set(re.findall(r"^#include <([^/>]+)", text, re.MULTILINE))
+    for name in re.findall(r'^#include "(.+?)"', text, re.MULTILINE):
+        if (private := source.parent / name).exists():
+            found |= find_system_headers(private.resolve())
+    return frozenset(found)
+
+
+def omit_sources(sources: list[str], libraries: list[SystemLibrary]) -> list[str]:
+    """Return `sources` without the files that include a header of one of `libraries`."""
+    absent = {library.header.partition("/")[0] for library in libraries}
+    return [source for source in sources if not absent or not absent & find_system_headers(Path(source))]
+
+
+def check_headers(compiler: CCompiler, libraries: list[SystemLibrary]) -> list[SystemLibrary]:
+    """Exit with the names of the missing Debian packages unless the headers of libc, Python and `libraries` are found.
+
+    Returns:
+        The other system libraries whose headers are missing.
+    """
+
+    def has_header(header: str) -> bool:
+        command = [*compiler.compiler_so, f"-I{sysconfig.get_path('include')}", "-E", "-x", "c", "-"]
+        return subprocess.run(command, input=f"#include <{header}>\n".encode(), capture_output=True).returncode == 0
+
+    required = {"stdio.h": "libc6-dev", "Python.h": "python3-dev"}
+    required |= {library.header: library.package for library in libraries}
+    try:
+        missing = {header: package for header, package in required.items() if not has_header(header)}
+    except OSError as error:
+        raise SystemExit(
+            f"error: cannot run the C compiler {compiler.compiler_so[0]}: {error.strerror}. On Debian or Ubuntu:\n"
+            f"    sudo apt-get install gcc {' '.join(required.values())}"
+        ) from None
+    if missing:
+        message = (
+            f"error: missing C headers: {', '.join(missing)}. On Debian or Ubuntu:\n"
+            f"    sudo apt-get install {' '.join(missing.values())}"
+        )
+        if not missing.keys() & {"stdio.h", "Python.h"}:
+            message += "\nTo build only the toolkit modules that need no system library, set FASTCORE_BUILD=toolkit."
+        raise SystemExit(message)
+    return [library for library in SYSTEM_LIBRARIES if library not in libraries and not has_header(library.header)]
+
+
+def translate(extensions: list[Extension]) -> None:
+    """Run Cython on the stale modules, and replace each extension's .pyx with the generated C file."""
+    from Cython.Build import cythonize
+
+    translated = cythonize(
+        extensions,
+        include_path=["src", "src/apps"],
+        nthreads=JOBS,
+        quiet=True,
+        annotate=ANNOTATE,
+        force=ANNOTATE or None,  # an up-to-date .c would be left alone, and no page written
+        compiler_directives={
+            "language_level": 3,
+            "boundscheck": False,
+            "wraparound": False,
+            "initializedcheck": False,
+            "cdivision": True,
+            "auto_pickle": False,  # nothing here is made of plain values; refusing beats half a copy
+            "linetrace": COVERAGE,
+        },
     )
-    for pyx in PYX
-    if not MODULES or pyx.stem in MODULES
-]
+    by_name = {extension.name: extension for extension in translated}
+    for extension in extensions:
+        vars(extension).update(vars(by_name[extension.name]))
 
 
 def is_stale(obj: Path, recipe: str) -> bool:
@@ -127,10 +239,13 @@ def compile_stale(compiler: CCompiler) -> CCompiler:
 
 class BuildClib(build_clib):
     def build_libraries(self, libraries) -> None:
+        absent = check_headers(self.compiler, LIBRARIES)
         compile_stale(self.compiler)
         for name, info in libraries:
+            sources = omit_sources(info["sources"], absent)
+            print(f"Building the C library ({len(sources)} files)", flush=True)
             objects = self.compiler.compile(
-                info["sources"], self.build_temp, include_dirs=info["include_dirs"], extra_postargs=info["cflags"]
+                sources, self.build_temp, include_dirs=info["include_dirs"], extra_postargs=info["cflags"]
             )
             archive = Path(self.build_clib, self.compiler.library_filename(name))
             members = archive.with_suffix(".members")
@@ -159,11 +274,14 @@ class BuildExt(build_ext):
         """build_ext links the static library but, called by itself (--inplace), does not build it."""
         if self.extensions:
             self.run_command("build_clib")
+            print(f"Running Cython ({len(self.extensions)} modules)", flush=True)
+            translate(self.extensions)
         super().run()
 
     def build_extensions(self) -> None:
         compile_stale(self.compiler)
         self.extensions.sort(key=lambda ext: -Path(ext.sources[0]).stat().st_size)  # the longest first
+        self._finished, self._progress_lock = 0, threading.Lock()
         super().build_extensions()
 
     def build_extension(self, ext) -> None:
@@ -172,28 +290,41 @@ class BuildExt(build_ext):
         target = Path(self.get_ext_fullpath(ext.name))
         if target.exists() and target.stat().st_mtime_ns < archive.stat().st_mtime_ns:
             target.unlink()
+        previous = target.stat().st_mtime_ns if target.exists() else None
         super().build_extension(ext)
+        with self._progress_lock:
+            self._finished += 1
+            if target.stat().st_mtime_ns != previous:
+                print(f"[{self._finished}/{len(self.extensions)}] {ext.name}", flush=True)
 
 
-setup(
-    cmdclass={"build_clib": BuildClib, "build_ext": BuildExt, "build_py": BuildPy},
-    libraries=[("fastcore", {"sources": C_SOURCES, "include_dirs": ["cext/include"], "cflags": [*CFLAGS, "-fPIC"]})]
-    if extensions
-    else [],
-    ext_modules=cythonize(
-        extensions,
-        include_path=["src", "src/apps"],
-        nthreads=JOBS,
-        annotate=ANNOTATE,
-        force=ANNOTATE or None,  # an up-to-date .c would be left alone, and no page written
-        compiler_directives={
-            "language_level": 3,
-            "boundscheck": False,
-            "wraparound": False,
-            "initializedcheck": False,
-            "cdivision": True,
-            "auto_pickle": False,  # nothing here is made of plain values; refusing beats half a copy
-            "linetrace": COVERAGE,
-        },
-    ),
-)
+MODULES = select_modules()
+LIBRARIES = find_libraries(MODULES)
+C_SOURCES = sorted(str(path) for path in Path("cext").rglob("*.c") if path.parts[1] not in ("test", "fuzz"))
+C_HEADERS = sorted(map(str, Path("cext").rglob("*.h")))
+
+# These are link arguments because those come last. build_ext puts the static library after `libraries`, so --as-needed
+# would drop a library that only the static library calls.
+LINK_ARGS = [*LDFLAGS, "-Wl,--as-needed", "-lpthread", "-lm"]
+LINK_ARGS += [f"-l{name}" for library in LIBRARIES for name in library.link_names]
+
+EXTENSIONS = [
+    Extension(
+        ".".join(part for part in pyx.with_suffix("").parts[1:] if part != "apps"),
+        [str(pyx)],
+        include_dirs=["cext/include"],
+        depends=C_HEADERS,
+        extra_compile_args=CYTHON_CFLAGS,
+        extra_link_args=LINK_ARGS,
+    )
+    for pyx in PYX
+    if pyx.stem in MODULES
+]
+C_LIBRARY = {"sources": C_SOURCES, "include_dirs": ["cext/include"], "cflags": [*CFLAGS, "-fPIC"]}
+
+if __name__ == "__main__":
+    setup(
+        cmdclass={"build_clib": BuildClib, "build_ext": BuildExt, "build_py": BuildPy},
+        libraries=[("fastcore", C_LIBRARY)] if EXTENSIONS else [],
+        ext_modules=EXTENSIONS,
+    )

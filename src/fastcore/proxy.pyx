@@ -504,7 +504,7 @@ cdef class Proxy:
     cdef int count_route(self, fc_route *r, str route, Upstream upstream) except -1:
         """Cells are looked up once for each name: a table of thousands of routes differs from the next by a few."""
         cdef Histogram histogram
-        cdef uint32_t i
+        cdef int i
         if route not in self.cells:
             self.cells[route] = (*self.status_cells(route), self.duration_cell(route))
         for i in range(FC_STATUS_CLASSES):

@@ -2,13 +2,14 @@
 
 import argparse
 import importlib
+import importlib.util
 import logging
 import sys
 from collections.abc import Sequence
 
 from fastcore import __version__
 from fastcore_services.commands.common import EXIT_STATUSES
-from fastcore_services.exits import FAILED, CommandError
+from fastcore_services.exits import FAILED, UNAVAILABLE, CommandError
 
 EPILOG = f"""\
 first steps:
@@ -26,6 +27,10 @@ a flag wins over the environment, the environment over the file, the file over t
 
 {EXIT_STATUSES}"""
 
+PARTIAL_BUILD = (
+    "this command needs a full build, but only toolkit modules are installed; "
+    "reinstall without FASTCORE_BUILD and FASTCORE_MODULES, or run `make build`"
+)
 
 COMMANDS = (
     "gateway",
@@ -62,12 +67,18 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Runs the command; returns its exit status."""
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
     words = sys.argv[1:] if argv is None else argv
-    arguments = parser(words).parse_args(words)
     try:
+        arguments = parser(words).parse_args(words)
         status: int = arguments.run(arguments)
     except CommandError as error:
         print(f"fastcore: {error}", file=sys.stderr)
         return error.status
+    except ImportError as error:
+        # Every service needs the reactor, and a toolkit-only build does not have it.
+        if not (error.name or "").startswith("fastcore") or importlib.util.find_spec("fastcore.reactor"):
+            raise
+        print(f"fastcore: {PARTIAL_BUILD} ({error})", file=sys.stderr)
+        return UNAVAILABLE
     except BrokenPipeError:  # `fastcore check --schema | head`
         sys.stderr.close()
         return FAILED
