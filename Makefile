@@ -7,8 +7,12 @@ JOBS := $(shell nproc)
 # The tests spend much of their time waiting for servers and timers, so two workers per CPU keep the machine busy.
 TEST_WORKERS ?= $(shell echo $$(($(JOBS) < 8 ? 2 * $(JOBS) : 16)))
 FUZZ_SECONDS ?= 60
-# Names of modules, comma-separated, for who works on a few: make build MODULES=cache,limiter
+# Build only these modules and the ones they import: make build MODULES=cache,limiter
 MODULES ?=
+# The exact versions of all Python packages. `make CONSTRAINTS=` takes the newest that pyproject.toml allows instead.
+CONSTRAINTS ?= constraints.txt
+PIP_INSTALL = $(PY) -m pip install -q --disable-pip-version-check --no-compile
+COMPILE = $(PY) setup.py -q build_clib -b build/cext/release build_ext --inplace
 
 C_FILES := $(shell find cext -name '*.[ch]' -not -path 'cext/test/*' -not -path 'cext/fuzz/*')
 CYTHON_FILES := $(shell find src -name '*.pyx' -o -name '*.px[di]')
@@ -28,17 +32,28 @@ IN_PROCESS_TESTS = tests/*/unit tests/toolkit/integration/test_loadgen.py tests/
 	tests/kv/integration/test_gossip.py tests/kv/integration/test_commands_of_cluster.py
 CEXT = $(MAKE) --no-print-directory -C cext -j$(JOBS) --keep-going --output-sync
 
-# The steps of a tier each use all CPUs, so they must not overlap.
+# The steps of a tier each use all CPUs, so they must not overlap. Only `build` overlaps two steps, in a sub-make.
+ifndef OVERLAP
 .NOTPARALLEL:
-.PHONY: help build run test-fast test test-full lint check-c asan tsan refs fuzz bench annotate cover clean
+endif
+.PHONY: help build toolkit dev run test-fast test test-full lint check-c asan tsan refs fuzz bench annotate cover clean
 .DEFAULT_GOAL := help
 
 help: ## list what make can do
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | awk -F'\t' '{ printf "  make %-10s %s\n", $$1, $$2 }'
 
-build: $(VENV)/bin/fastcore build/extensions.stamp ## make .venv, compile the extensions in place, leave .venv/bin/fastcore
+# pip installs the run-time packages while the extensions compile.
+build: $(VENV)/.installed-build ## create .venv with the run-time packages and compile the extensions in place
+	@$(MAKE) --silent -j2 OVERLAP=1 build/extensions.stamp $(VENV)/.installed-demo
 
+toolkit: $(VENV)/bin/fastcore ## like build, but only the toolkit modules that need no system library
+	@FASTCORE_BUILD=toolkit FASTCORE_MODULES=$(MODULES) $(COMPILE)
+
+dev: build $(VENV)/.installed-test ## build, then install the linters and the packages that the tests need
+
+# The services also start without the demos' npm packages, so a failed download is not an error.
 run: build ## build, then start everything on this machine and say what to try; Ctrl-C stops it
+	@$(PY) -m fastcore_services.demo.download || true
 	@exec $(VENV)/bin/fastcore up
 
 test-fast: lint ## lint, C unit tests, Python unit and property tests (about 3 minutes on two cores)
@@ -57,7 +72,7 @@ test-full: test check-c ## test plus check-c, chaos, leaks, all browser tests, C
 	$(PYTEST_PARALLEL) -m full --ignore-glob '*/chaos/*' --ignore tests/packaging
 	$(PY) -m pytest tests/packaging tests/*/chaos
 
-lint: build ## ruff (lint and format), mypy --strict on src/, stubtest for every .pyi
+lint: dev ## ruff (lint and format), mypy --strict on src/, stubtest for every .pyi
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check .
 	$(VENV)/bin/mypy
@@ -69,7 +84,7 @@ check-c: ## run all C tests with gcc and clang (-Werror), and verify that the si
 	$(CEXT) check VARIANT=clang
 	$(CEXT) check VARIANT=unsafe
 
-asan: build ## C tests and Python unit tests under the address and undefined-behaviour sanitizers
+asan: dev ## C tests and Python unit tests under the address and undefined-behaviour sanitizers
 	$(CEXT) check VARIANT=asan
 	FASTCORE_SANITIZE=address,undefined $(PY) setup.py -q build -b build/asan --build-lib build/asan/lib
 	$(ASAN) $(PY) -m pytest $(IN_PROCESS_TESTS)
@@ -78,7 +93,7 @@ tsan: ## threaded C tests under the thread sanitizer
 	@tools/system-packages build
 	$(CEXT) check VARIANT=tsan
 
-refs: build ## operations done many times leave nothing: references counted by python3-dbg (LEAKS="http shm" for some)
+refs: dev ## operations done many times leave nothing: references counted by python3-dbg (LEAKS="http shm" for some)
 	@tools/system-packages refs
 	tools/refs $(LEAKS)
 
@@ -87,43 +102,61 @@ fuzz: ## build every fuzzer in cext/fuzz and run each for FUZZ_SECONDS (60); new
 	$(CEXT) fuzzers
 	$(MAKE) -C cext fuzz FUZZ_SECONDS=$(FUZZ_SECONDS)
 
-bench: build ## measure against the peers; prints `what | ours | peer | ratio` (see perf/)
+bench: dev $(VENV)/.installed-bench ## measure against the peers; prints `what | ours | peer | ratio` (see perf/)
 	@tools/system-packages bench
 	$(PY) -m perf.run $(BENCH)
 
 annotate: build ## Cython's annotated HTML beside each .pyx: yellow lines enter Python
-	FASTCORE_ANNOTATE=1 $(PY) setup.py -q --name >/dev/null
+	FASTCORE_ANNOTATE=1 FASTCORE_MODULES=$(MODULES) $(COMPILE)
 	@ls src/fastcore/*.html
 
-cover: build ## line coverage: coverage.py for Python, gcov over the C tests for cext
+cover: dev ## line coverage: coverage.py for Python, gcov over the C tests for cext
 	$(PY) -m coverage run -m pytest $(IN_PROCESS_TESTS)
 	$(PY) -m coverage report --skip-covered
 	$(CEXT) check VARIANT=cover
 	$(MAKE) -C cext cover-report
 
 clean: ## remove what the build made; .venv stays, so building again needs no network
-	rm -rf build dist src/*.egg-info
+	rm -rf build dist *.egg-info
 	find src \( -name '*.so' -o -name '*.html' -path '*/fastcore/*' \) -delete
 	for pyx in $$(find src -name '*.pyx'); do rm -f $${pyx%.pyx}.c; done
 
-# Requirements come from pyproject.toml alone: build system, run time, development.
-$(VENV)/.requirements: pyproject.toml
-	@tools/system-packages build
+# install-requirements GROUP...: installs these groups of pyproject.toml (see tools/requirements) and lists them in $@.
+define install-requirements
+@echo "Installing Python packages: $(1)"
+@$(PY) tools/requirements $(1) >$@.txt
+@$(PIP_INSTALL) $(if $(CONSTRAINTS),-c $(CONSTRAINTS)) -r $@.txt
+@mv $@.txt $@
+@touch $@
+endef
+
+$(VENV)/.installed-build: pyproject.toml $(CONSTRAINTS)
+	@PYTHON=$(PYTHON) tools/system-packages $(if $(MODULES)$(filter toolkit,$(MAKECMDGOALS)),compiler,build)
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "fastcore needs Python 3.11 or newer: make PYTHON=/path/to/python3.11 " + " ".join(sys.argv[1:]))' build
-	test -x $(PY) || $(PYTHON) -m venv $(VENV)
-	$(PY) -c 'import tomllib; project = tomllib.load(open("pyproject.toml", "rb")); \
-	    print(*project["build-system"]["requires"], *project["project"]["dependencies"], \
-	          *project["project"]["optional-dependencies"]["dev"], sep="\n")' >$(VENV)/requirements.txt
-	$(PY) -m pip install -q --disable-pip-version-check -r $(VENV)/requirements.txt
-	touch $@
+	@test -x $(PY) || $(PYTHON) -m venv $(VENV)
+	$(call install-requirements,build)
 
-build/extensions.stamp: $(VENV)/.requirements setup.py $(C_FILES) $(CYTHON_FILES)
-	@tools/system-packages build
-	@mkdir -p build
-	FASTCORE_MODULES=$(MODULES) $(PY) setup.py -q build_clib -b build/cext/release build_ext --inplace
-	touch $@
+$(VENV)/.installed-core: $(VENV)/.installed-build
+	$(call install-requirements,core)
 
-# An editable install builds in a folder of its own, so it would compile everything once more: it is told not to.
-$(VENV)/bin/fastcore: $(VENV)/.requirements pyproject.toml | build/extensions.stamp
-	FASTCORE_MODULES=none $(PY) -m pip install -q --disable-pip-version-check --no-build-isolation --no-deps -e .
-	touch $@
+# An editable install builds in a directory of its own, so it would compile everything again without FASTCORE_MODULES.
+$(VENV)/bin/fastcore: $(VENV)/.installed-core
+	@FASTCORE_MODULES=none $(PIP_INSTALL) --no-build-isolation --no-deps -e .
+	@touch $@
+
+$(VENV)/.installed-demo: $(VENV)/bin/fastcore
+	$(call install-requirements,demo)
+
+# Bytecode is written here, once and in parallel, instead of by the first few of the processes that the tests start.
+$(VENV)/.installed-test: $(VENV)/.installed-core
+	$(call install-requirements,all test)
+	@$(PY) -m compileall -qq -j$(JOBS) $(VENV)/lib || true
+
+$(VENV)/.installed-bench: $(VENV)/.installed-test
+	$(call install-requirements,bench)
+
+# A build of some modules leaves no stamp, so that the next complete build still compiles the others.
+build/extensions.stamp: $(VENV)/.installed-build setup.py $(C_FILES) $(CYTHON_FILES)
+	@$(if $(MODULES),,PYTHON=$(PY) tools/system-packages build)
+	@FASTCORE_BUILD=full FASTCORE_MODULES=$(MODULES) $(COMPILE)
+	@$(if $(MODULES),,touch $@)
