@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import fastcore
+from tests.support.installation import PYPROJECT, Installation
 from tests.support.processes import ROOT
 
 PROJECT = Path(__file__).parent / "cimport_project"
@@ -24,6 +25,14 @@ modules = [
 ]
 setup(name="each", py_modules=[], ext_modules=cythonize(modules, compiler_directives={"language_level": 3}))
 """
+
+
+@pytest.fixture(scope="module")
+def installed(built: Path, tmp_path_factory: pytest.TempPathFactory) -> Installation:
+    """Install the wheel with Cython and setuptools, in an environment separate from that of the other tests."""
+    installation = Installation(tmp_path_factory.mktemp("cimport"))
+    installation.install(*built.glob("*.whl"), *PYPROJECT["build-system"]["requires"])
+    return installation
 
 
 def test_the_headers_are_where_get_include_says(installed) -> None:

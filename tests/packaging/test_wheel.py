@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_services.cli import COMMANDS
+from tests.support.installation import SERVICE_CHECKS, Installation
 from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.timeout(900)  # the first of them waits for a whole build
@@ -29,7 +31,6 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
     assert {
         "fastcore/py.typed",
         "fastcore_services/gateway/control_page.html",
-        "fastcore_services/gateway/gunicorn.conf.py",
         "fastcore_services/tasks/rpc/fastcore_tasks_v1.binpb",
         "fastcore_services/tasks/rpc/fastcore_tasks_v1.proto",
         "fastcore_services/tasks/control/page/index.html",
@@ -50,7 +51,7 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
         assert f"fastcore/{module}.c" not in names
 
 
-def test_it_installs_and_runs_without_a_compiler(installed, run, tmp_path: Path) -> None:
+def test_it_installs_and_runs_without_a_compiler(installed: Installation, tmp_path: Path) -> None:
     bare = {"PATH": str(installed.home / "bin"), "HOME": str(tmp_path), "CC": "/nonexistent"}
     modules = [
         "fastcore",
@@ -65,8 +66,24 @@ def test_it_installs_and_runs_without_a_compiler(installed, run, tmp_path: Path)
         cwd=tmp_path,
     )
     assert all(line.startswith(str(installed.home)) for line in imported.splitlines()), imported
-    command = installed.home / "bin/fastcore"
-    assert run(command, "--version", env=bare, cwd=tmp_path).startswith("fastcore ")
+    assert installed.fastcore("--version", env=bare, cwd=tmp_path).startswith("fastcore ")
     settings = tmp_path / "gateway.yaml"
     settings.write_text("upstreams: {u: {targets: [a:1]}}\nroutes: [{path: /, upstream: u}]\n")
-    assert "ok (1 routes, 1 upstreams)" in run(command, "check", "-c", settings, env=bare, cwd=tmp_path)
+    assert "ok (1 routes, 1 upstreams)" in installed.fastcore("check", "-c", settings, env=bare, cwd=tmp_path)
+
+
+def test_wheel_installs_only_our_two_packages(built: Path) -> None:
+    (wheel,) = built.glob("*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        top_level = {name.partition("/")[0] for name in archive.namelist() if ".dist-info/" not in name}
+    assert top_level == {"fastcore", "fastcore_services"}
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_subcommand_prints_help(installed: Installation, command: str) -> None:
+    assert installed.fastcore(command, "--help").startswith(f"usage: fastcore {command}")
+
+
+@pytest.mark.parametrize("service", SERVICE_CHECKS)
+def test_service_serves_a_request(installed: Installation, service: str, tmp_path: Path) -> None:
+    SERVICE_CHECKS[service](installed, tmp_path)

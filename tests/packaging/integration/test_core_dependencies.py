@@ -1,0 +1,52 @@
+"""The command and the services work when only the core dependencies are importable, and leave other packages alone.
+
+This is the cheap form of test_wheel.py: it compiles and downloads nothing.
+"""
+
+from pathlib import Path
+
+import pytest
+
+from fastcore_services.cli import COMMANDS
+from tests.support.installation import SERVICE_CHECKS, Installation
+
+
+@pytest.fixture(scope="module")
+def installation(tmp_path_factory: pytest.TempPathFactory) -> Installation:
+    installation = Installation(tmp_path_factory.mktemp("core"))
+    installation.link_source_tree()
+    return installation
+
+
+def test_extras_and_development_packages_are_not_importable(installation: Installation) -> None:
+    script = "import importlib.util, sys; print(*filter(importlib.util.find_spec, sys.argv[1:]))"
+    names = "gevent", "redis", "grpc", "psycopg", "pycrdt", "pytest", "setuptools", "Cython"
+    assert installation.run("-c", script, *names).split() == ["gevent"]
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_subcommand_prints_help(installation: Installation, command: str) -> None:
+    assert installation.fastcore(command, "--help").startswith(f"usage: fastcore {command}")
+
+
+@pytest.mark.parametrize("service", SERVICE_CHECKS)
+def test_service_serves_a_request(installation: Installation, service: str, tmp_path: Path) -> None:
+    SERVICE_CHECKS[service](installation, tmp_path)
+
+
+@pytest.mark.parametrize("package_type", ["regular", "namespace"])
+def test_project_with_its_own_apps_package_works(installation: Installation, package_type: str, tmp_path: Path) -> None:
+    """Many Django projects have a top-level package named `apps`."""
+    (tmp_path / "apps/shop").mkdir(parents=True)
+    if package_type == "regular":
+        (tmp_path / "apps/__init__.py").touch()
+    (tmp_path / "apps/shop/jobs.py").write_text(
+        "from fastcore.tasks import App\napp = App()\n@app.task\ndef send_invoice() -> None: ...\n"
+    )
+    installation.run("-c", "import apps.shop.jobs, fastcore_services.tasks.testing", cwd=tmp_path)
+
+    with installation.serve("tasks", tmp_path, "data: jobs\n") as (port, _):
+        environ = {**installation.environ, "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{port}"}
+        check = "worker", "--check", "apps.shop.jobs:app"
+        assert "send_invoice" in installation.fastcore(*check, env=environ, cwd=tmp_path)
+        assert "send_invoice" in installation.fastcore(*check, env={**environ, "PYTHONPATH": str(tmp_path)})

@@ -1,0 +1,70 @@
+"""The toolkit builds, installs and runs on a machine without the headers of zlib, OpenSSL, nghttp2, Brotli and Lua."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from fastcore_services.exits import UNAVAILABLE
+from tests.support.installation import Installation, build_environ, hide_headers, run_checked
+from tests.support.processes import ROOT
+
+pytestmark = pytest.mark.timeout(900)
+
+IMPORT = "import importlib, sys\nfor name in sys.argv[1:]: importlib.import_module(f'fastcore.{name}')"
+USE_CACHE = "from fastcore.cache import LRUCache\ncache = LRUCache(1)\ncache['a'] = 7\nprint(cache['a'])"
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Copy the sources. The builds share the copy, so that the C library is compiled once."""
+    source = tmp_path_factory.mktemp("source")
+    shutil.copytree(ROOT / "cext", source / "cext", ignore=shutil.ignore_patterns("test", "fuzz"))
+    shutil.copytree(ROOT / "src", source / "src", ignore=shutil.ignore_patterns("*.c", "*.so", "__pycache__"))
+    for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
+        shutil.copy(ROOT / name, source)
+    # The last -O option wins. Optimisation is irrelevant here and would triple the time.
+    (source / "cc").write_text('#!/bin/sh\nexec cc "$@" -O0\n')
+    (source / "cc").chmod(0o755)
+    return source
+
+
+def install_without_headers(source: Path, directory: Path, **variables: str) -> Installation:
+    for previous in source.glob("build/lib.*"):
+        shutil.rmtree(previous)
+    headers = "zlib.h openssl/ssl.h openssl/evp.h nghttp2/nghttp2.h brotli/encode.h brotli/decode.h lua5.1/lua.h"
+    environ = build_environ(CC=str(source / "cc"), CPATH=hide_headers(source, *headers.split()), **variables)
+    run_checked(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", directory, source, env=environ)
+    installation = Installation(directory / "venv")
+    installation.install(*directory.glob("*.whl"))
+    return installation
+
+
+def compiled_modules(installation: Installation) -> set[str]:
+    return {path.name.partition(".")[0] for path in installation.site.glob("fastcore*/**/*.so")}
+
+
+def test_named_module_is_built_with_the_modules_it_imports(source: Path, tmp_path: Path) -> None:
+    installation = install_without_headers(source, tmp_path, FASTCORE_MODULES="cache")
+    assert compiled_modules(installation) == {"cache", "flight", "sharedcache", "shm"}
+    assert installation.run("-c", USE_CACHE) == "7\n"
+
+
+def test_toolkit_build_has_working_modules_and_refuses_to_start_services(source: Path, tmp_path: Path) -> None:
+    installation = install_without_headers(source, tmp_path, FASTCORE_BUILD="toolkit")
+    modules = compiled_modules(installation)
+    assert {"cache", "hashing", "http", "limiter", "lsm", "raft", "resp", "skiplist", "wal"} <= modules
+    assert not {"proxy", "reactor", "tls", "websocket"} & modules
+    installation.run("-c", IMPORT, *modules)
+    assert installation.run("-c", USE_CACHE) == "7\n"
+    assert installation.fastcore("store", "--help").startswith("usage: fastcore store")
+
+    for service in ("gateway", "tasks", "realtime", "kv", "up"):
+        command = [installation.command, service]
+        done = subprocess.run(
+            command, env=installation.environ, cwd=tmp_path, capture_output=True, text=True, timeout=60
+        )
+        assert done.returncode == UNAVAILABLE and "Traceback" not in done.stderr, done.stderr
+        assert "needs a full build" in done.stderr

@@ -1,0 +1,30 @@
+"""pyproject.toml and constraints.txt are consistent."""
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from tests.support.installation import PYPROJECT, find_distributions
+from tests.support.processes import ROOT
+
+EXTRAS = PYPROJECT["project"]["optional-dependencies"]
+BASE = [*PYPROJECT["build-system"]["requires"], *PYPROJECT["project"]["dependencies"]]
+
+
+def read_constraints() -> dict[str, str]:
+    lines = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if not line.startswith("#")]
+    return {canonicalize_name(name): version for name, version in (line.split("==") for line in lines)}
+
+
+def test_all_is_the_union_of_the_feature_extras() -> None:
+    features = EXTRAS.keys() - {"all", "test", "bench"}
+    assert set(EXTRAS["all"]) == {requirement for name in features for requirement in EXTRAS[name]}
+
+
+def test_each_requirement_is_pinned_to_a_version_that_it_allows() -> None:
+    pinned = read_constraints()
+    for requirement in map(Requirement, [*BASE, *(text for extra in EXTRAS.values() for text in extra)]):
+        assert pinned[canonicalize_name(requirement.name)] in requirement.specifier, requirement
+
+
+def test_indirect_core_dependencies_are_pinned() -> None:
+    assert not find_distributions(BASE).keys() - read_constraints().keys()
