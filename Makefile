@@ -76,7 +76,7 @@ lint: dev ## ruff (lint and format), mypy --strict on src/, stubtest for every .
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check .
 	$(VENV)/bin/mypy
-	$(if $(STUBBED),MYPYPATH=src:src/apps $(PY) -m mypy.stubtest --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
+	$(if $(STUBBED),MYPYPATH=src:src/apps $(PY) -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist tools/stubtest-allow --ignore-unused-allowlist $(STUBBED))
 
 check-c: ## run all C tests with gcc and clang (-Werror), and verify that the simulations detect unsafe changes
 	@tools/system-packages build check
