@@ -43,6 +43,7 @@ CFLAGS = [
     "-Wextra",
     "-fno-omit-frame-pointer",
     "-fvisibility=hidden",
+    "-pipe",
 ]
 LDFLAGS: list[str] = []
 if SANITIZE:
@@ -60,6 +61,8 @@ CYTHON_CFLAGS = [*CFLAGS, "-Wno-unused-function", "-Wno-unused-parameter"]
 # Cython marks its module initialisation code with this macro. That code runs once, and optimising it takes about a
 # tenth of the compile time. clang ignores the attribute.
 CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "-Wno-attributes"]
+# These modules configure code in the C library, which does the per-request work. At -O1 they compile 40% faster.
+CONFIGURING_MODULES = {"disk", "filewatch", "kvcopy", "kvserver", "loadgen", "proxy", "proxylimits", "respload", "tls"}
 
 
 class SystemLibrary(NamedTuple):
@@ -314,7 +317,7 @@ EXTENSIONS = [
         [str(pyx)],
         include_dirs=["cext/include"],
         depends=C_HEADERS,
-        extra_compile_args=CYTHON_CFLAGS,
+        extra_compile_args=[*CYTHON_CFLAGS, *(["-O1"] if pyx.stem in CONFIGURING_MODULES else [])],
         extra_link_args=LINK_ARGS,
     )
     for pyx in PYX
