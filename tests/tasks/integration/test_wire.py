@@ -305,7 +305,7 @@ def test_everything_is_there_after_a_stop_and_after_a_kill(start: Callable[..., 
 
 def test_one_broker_a_directory(start: Callable[..., BrokerProcess], tmp_path: Path) -> None:
     broker = start()
-    with pytest.raises(AssertionError, match="one store has one opener"):
+    with pytest.raises(AssertionError, match="another process is using this directory"):
         BrokerProcess(broker.data)
 
 
