@@ -1,18 +1,23 @@
-"""Tries addresses before anything is forked, so that a taken port is one clear sentence and an exit status.
+"""Verifies a service's addresses before it starts, and assigns gunicorn's listeners to them afterwards.
 
-gunicorn would try five times, a second apart, then exit 1. The sockets made here are closed again and gunicorn makes
-its own: handing them over as fd:// would break HUP with changed addresses and USR2, both of which open by address. What
-slips into the gap meets gunicorn's own error.
+Probing first turns a taken port into one clear message; gunicorn would retry for five seconds and exit with status 1.
+The probe closes its sockets, because handing them over as fd:// would break USR2, and HUP with changed addresses.
 """
 
 import errno
+import logging
 import os
 import socket
+import sys
 from collections.abc import Iterable
 from pathlib import Path
 
+from gunicorn.arbiter import Arbiter
+
 from fastcore_services.exits import NO_INPUT, NO_PERMISSION, UNAVAILABLE, CommandError
 from fastcore_services.units import Address
+
+log = logging.getLogger("fastcore")
 
 
 def probe(addresses: Iterable[Address]) -> None:
@@ -115,9 +120,34 @@ def _listening_inodes(address: Address) -> set[str]:
     return inodes
 
 
-def is_at(sock: socket.socket, addresses: Iterable[Address]) -> bool:
-    """Whether a listening socket is that of one of them."""
-    name = sock.getsockname()
-    if isinstance(name, str):
-        return any(address.path == str(Path(name).absolute()) for address in addresses)
-    return any(not address.path and address.port == name[1] for address in addresses)
+def bound_address(listener: socket.socket) -> Address:
+    """Return the address that a listener is bound to. An abstract Unix socket has a path that starts with `@`."""
+    name = listener.getsockname()
+    if isinstance(name, bytes):
+        return Address("", 0, f"@{os.fsdecode(name[1:])}")
+    return Address("", 0, str(Path(name).absolute())) if isinstance(name, str) else Address(name[0], name[1])
+
+
+def assign(listeners: Iterable[socket.socket], addresses: Iterable[Address]) -> dict[Address, socket.socket]:
+    """Return the listener of each address in a service's settings. Stops the service if they do not correspond.
+
+    The settings decide which addresses need credentials, so a listener must never stand in for an address that is less
+    exposed. Otherwise the hosts may differ: a setting can be a host name, and systemd binds `[::]` for a bare port.
+    """
+    unused = {bound_address(listener): listener for listener in listeners}
+    wanted = sorted(addresses, key=lambda address: (address not in unused, not address.is_loopback))
+    assigned = {}
+    for address in wanted:
+        for bound in sorted(unused, key=lambda bound: bound != address):
+            if (bound.port, bound.path) == (address.port, address.path) and bound.is_loopback >= address.is_loopback:
+                assigned[address] = unused.pop(bound)
+                break
+    if unused or len(assigned) < len(wanted):
+        log.critical(
+            "the inherited sockets do not match the settings (not configured: %s; not inherited: %s); "
+            "restart the service to change its addresses",
+            ", ".join(map(str, unused)) or "none",
+            ", ".join(str(address) for address in wanted if address not in assigned) or "none",
+        )
+        sys.exit(Arbiter.WORKER_BOOT_ERROR)
+    return assigned

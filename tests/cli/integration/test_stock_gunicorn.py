@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -83,6 +84,10 @@ routes:
   - {{path: /api, upstream: app, auth: login, rate_limits: [per_user]}}
   - {{path: /open, upstream: app}}
 {more}"""
+
+
+def kv_settings(directory: Path, listen: str) -> str:
+    return f"listen: ['{listen}']\ndata: {directory / 'data/kv'}\nlimits: {{request: 1MB, segment: 4MB}}\n"
 
 
 def worker_pid(gateway: StockGunicorn) -> int:
@@ -193,6 +198,96 @@ def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
     assert gateway.get("/readyz")["status"] == "ready"
 
 
+def test_idle_worker_waits_for_the_running_one_to_restore_a_killed_fd_store(start: Start, tmp_path: Path) -> None:
+    port, control = free_ports(2)
+    node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}")
+    (running,) = node.workers()
+    node.process.send_signal(signal.SIGTTIN)
+    node.wait_log("supports only one worker")
+    (idle,) = node.workers() - {running}
+    with node.only(idle):
+        os.kill(node.fd_store(), signal.SIGKILL)
+        node.wait_log("waiting for a running worker to restore it")
+    node.wait_log("supports only one worker", 2)
+    assert node.ready()
+
+
+def test_stopping_worker_restores_a_killed_fd_store(start: Start, tmp_path: Path) -> None:
+    port, control = free_ports(2)
+    node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}", "--preload")
+    node.file.write_text("nonsense: 1\n")
+    os.kill(node.fd_store(), signal.SIGKILL)
+    node.reload()
+    node.wait_log("reload refused")
+    assert node.ready()
+
+
+def test_refused_reload_keeps_the_address_that_gunicorn_has_closed(start: Start, tmp_path: Path) -> None:
+    port, control, moved = free_ports(3)
+    options = tmp_path / "options.py"
+    options.write_text(f"bind = '127.0.0.1:{control}'\n")
+    node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-c", str(options))
+    options.write_text(f"bind = '127.0.0.1:{moved}'  # moved\n")
+    node.file.write_text("nonsense: 1\n")
+    node.reload()
+    eventually(node.ready, "the previous address serves again")
+
+
+def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Path) -> None:
+    port, control, grpc = free_ports(3)
+    data = f"data: {tmp_path / 'jobs'}\n"
+    settings = f"{data}listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{grpc}\n"
+    broker = start("tasks", settings, control, "-b", f"127.0.0.1:{control}", "--log-level", "info")
+    broker.wait_log(f"[INFO] gRPC on 127.0.0.1:{grpc}")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        broker.file.write_text(f"{data}listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{taken.getsockname()[1]}\n")
+        broker.reload()
+        broker.wait_log("is taken")
+    broker.wait_log(f"gRPC on 127.0.0.1:{grpc}", 2)
+    broker.file.write_text(f"{data}listen: [0.0.0.0:{port}]\npassword: {SECRET}\n")
+    broker.reload()
+    broker.wait_log("needs a restart")
+    assert broker.ready()
+
+
+def test_bind_address_serves_http_when_it_shares_its_port_with_listen(start: Start, tmp_path: Path) -> None:
+    """Otherwise a public `--bind` would serve RESP, although only a loopback `listen` may go without a password."""
+    (port,) = free_ports(1)
+    node = start("kv", kv_settings(tmp_path, f"127.0.0.2:{port}"), port, "-b", f"127.0.0.1:{port}")
+    assert node.ready()
+    ping = ["redis-cli", "-h", "127.0.0.2", "-p", str(port), "ping"]
+    assert subprocess.check_output(ping, text=True, timeout=SECONDS) == "PONG\n"
+
+
+def test_workers_of_another_user_bind_unix_sockets_and_refuse_changes_that_need_the_master(
+    upstream: RawUpstream,
+) -> None:
+    command = [sys.executable, "-c", "import fastcore_services"]
+    try:
+        subprocess.run(command, user="nobody", cwd="/", check=True, capture_output=True)
+    except (PermissionError, subprocess.CalledProcessError):
+        pytest.skip("needs root, and an installation that the user nobody can read")
+    port, control, kv_control = free_ports(3)
+    with tempfile.TemporaryDirectory() as name, contextlib.ExitStack() as servers:
+        directory = Path(name)
+        directory.chmod(0o777)
+        (file := directory / "kv.yaml").write_text(kv_settings(directory, f"unix:{directory}/resp"))
+        node = StockGunicorn("kv", file, kv_control, ["-b", f"127.0.0.1:{kv_control}", "--user", "nobody"])
+        servers.callback(node.stop)
+        ping = ["redis-cli", "-s", f"{directory}/resp", "ping"]
+        assert subprocess.check_output(ping, text=True, timeout=SECONDS) == "PONG\n"
+
+        settings = gateway_settings(directory, control, upstream.serve())
+        (file := directory / "gateway.yaml").write_text(settings)
+        gateway = StockGunicorn("gateway", file, control, ["-b", f"127.0.0.1:{port}", "--user", "nobody"])
+        servers.callback(gateway.stop)
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", control, timeout=SECONDS)) as admin:
+            admin.request("PUT", "/config", settings + "server_name: renamed\n", {"Content-Type": "application/yaml"})
+            response = admin.getresponse()
+            assert response.status == 409 and f"send HUP to process {gateway.process.pid}" in response.read().decode()
+        assert file.read_text() == settings
+
+
 def test_publication_reaches_clients_on_both_workers(start: Start) -> None:
     port, control = free_ports(2)
     settings = f"control: 127.0.0.1:{control}\napi_key: {KEY}\n{OPEN}"
@@ -229,10 +324,7 @@ def test_job_enqueued_before_a_reload_runs_after_it(start: Start, tmp_path: Path
 
 def test_key_survives_kill_and_reload_and_a_surplus_worker_stays_idle(start: Start, tmp_path: Path) -> None:
     port, control = free_ports(2)
-    settings = (
-        f"listen: [127.0.0.1:{port}]\ndata: {tmp_path / 'missing/parent/kv'}\nlimits: {{request: 1MB, segment: 4MB}}\n"
-    )
-    node = start("kv", settings, control, "-b", f"127.0.0.1:{control}")
+    node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}")
 
     def redis_cli(*words: str) -> str:
         return subprocess.check_output(["redis-cli", "-p", str(port), *words], text=True, timeout=SECONDS).strip()

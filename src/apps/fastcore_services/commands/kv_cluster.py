@@ -11,7 +11,6 @@ from fastcore_services.commands.kv_files import PEERS_SECRET, free_ports, write_
 from fastcore_services.commands.kv_files import write_settings as write_file
 from fastcore_services.exits import CONFIG, CommandError
 from fastcore_services.kv.config import Kv, checked
-from fastcore_services.kv.serving import addresses
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.supervisor import Child
 
@@ -43,13 +42,13 @@ def run(arguments: argparse.Namespace) -> int:
         nodes = [settings for file in files if (settings := checked(str(file)).settings)]
     except InvalidSettings as error:
         raise CommandError(str(error), CONFIG) from None
-    listening.probe(address for node in nodes for address in addresses(node))
+    listening.probe(address for node in nodes for address in node.addresses())
     return supervisor.run(
         [
             Child(
                 f"node {node.node}",
                 [sys.executable, "-m", "fastcore_services.cli", "kv", "-c", str(file)],
-                addresses(node),
+                node.addresses(),
             )
             for node, file in zip(nodes, files, strict=True)
         ],

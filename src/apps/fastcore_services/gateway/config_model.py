@@ -464,3 +464,7 @@ class Gateway(Section):
     """Groups of targets by name."""
     routes: Annotated[tuple[Route, ...], Field(max_length=100_000)] = ()
     """Which requests go to which upstream. A request no route matches is answered 404."""
+
+    def addresses(self) -> tuple[Address, ...]:
+        """Return every address that the workers listen on."""
+        return (*self.listen, *self.tls.listen, self.control)

@@ -18,6 +18,7 @@ from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
+from fastcore_services import listening
 from fastcore_services.gateway.auth import AuthService
 from fastcore_services.gateway.caching import open_cache, purge, statistics
 from fastcore_services.gateway.compiled import Turn, no_turn
@@ -32,7 +33,6 @@ from fastcore_services.gateway.tls import ServerSide
 from fastcore_services.gateway.tracing import Tracer
 from fastcore_services.gateway.upstream_set import UpstreamSet
 from fastcore_services.threads import in_thread
-from fastcore_services.units import Address
 
 if TYPE_CHECKING:
     from fastcore_services.gateway.quota_keeper import QuotaKeeper
@@ -102,12 +102,13 @@ class DataPlane:
         self._put_in_force(settings, no_turn)
         if settings.access_log.path != "off":
             self.proxy.open_log(settings.access_log.path)
-        taken = [sock for sock in listeners if self._is_ours(sock)]
+        assigned = listening.assign(listeners, settings.addresses())
+        taken = [assigned[address] for address in (*settings.listen, *settings.tls.listen)]
         if settings.tls.listen:
             self._tls = ServerSide(
                 settings.tls, settings.http2.protocols(), self._region, self.metrics_registry, PREFIX
             )
-        for number, sock in enumerate(taken):  # in the order of `bind`
+        for number, sock in enumerate(taken):
             self.proxy.listen(sock, self._tls.context if self._tls and number >= len(settings.listen) else None)
         self._publisher = gevent.spawn(self._publish_forever)
         if settings.statsd is not None:
@@ -320,17 +321,6 @@ class DataPlane:
         if not s.enabled:
             return None
         return Http2(s.streams, s.stream_window, s.connection_window, s.control_burst, s.control_rate)
-
-    def _is_ours(self, sock: socket.socket) -> bool:
-        """Everything but the control plane's listener: the data plane's addresses may be wildcards or port 0."""
-        control = self.settings.control
-        name = sock.getsockname()
-        if control.path:
-            return bool(name != control.path)
-        if isinstance(name, str) or name[1] != control.port:
-            return True
-        # The hosts cannot be compared when `control` is a name, such as localhost.
-        return Address(name[0], name[1]) in (*self.settings.listen, *self.settings.tls.listen)
 
     def _publish_forever(self) -> None:
         while True:

@@ -38,8 +38,8 @@ class Overtaken(Exception):
     """Somebody else changed the settings meanwhile."""
 
 
-class NeedsFile(Exception):
-    """The settings need new workers, and those read the settings file."""
+class NeedsReload(Exception):
+    """The settings need new workers, which this worker cannot start with them."""
 
 
 @dataclass(frozen=True, slots=True)

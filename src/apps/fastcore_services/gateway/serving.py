@@ -18,7 +18,6 @@ from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.settings import InvalidSettings, Loaded
 from fastcore_services.settings_file import read_settings
 from fastcore_services.shared_region import size_region
-from fastcore_services.units import Address
 from fastcore_services.yaml_source import Path
 
 SPAN_BYTES = 8 << 20  # for the queue of fastcore.spans
@@ -31,16 +30,11 @@ def cpu_count() -> int:
     return len(os.sched_getaffinity(0))
 
 
-def addresses(settings: Gateway) -> tuple[Address, ...]:
-    """Return the cleartext, TLS and control addresses. The data plane relies on this order."""
-    return (*settings.listen, *settings.tls.listen, settings.control)
-
-
 def gunicorn_options(settings: Gateway) -> dict[str, Any]:
     """Return gunicorn's options for these settings."""
     return service_options(
         "gateway",
-        addresses(settings),
+        settings.addresses(),
         workers=settings.workers or cpu_count(),
         connections=settings.limits.connections,
         drain_ms=settings.timeouts.drain,
@@ -91,4 +85,4 @@ def _record(launch: Launch, compiled: Compiled, settings: Gateway, place: str) -
 
 _private_history = functools.cache(private_history)  # The master keeps one history across its reloads.
 
-SERVICE = ServiceDescriptor("gateway", checked, addresses, plan, http_setting="listen")
+SERVICE = ServiceDescriptor("gateway", checked, Gateway.addresses, plan, http_setting="listen")

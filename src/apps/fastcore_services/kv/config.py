@@ -185,6 +185,10 @@ class Kv(Section):
     def is_clustered(self) -> bool:
         return bool(self.peers or self.join)
 
+    def addresses(self) -> tuple[Address, ...]:
+        """Return every address that the workers listen on."""
+        return (*self.listen, self.control, *([self.peer_listen] if self.is_clustered else []))
+
 
 def _findings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
     has_token = settings.control_token is not None or settings.control_token_file is not None

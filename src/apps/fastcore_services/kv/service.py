@@ -55,9 +55,10 @@ class KvService:
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Ends the process, and with it the master, when the data cannot be used."""
-        clients = [sock for sock in listeners if listening.is_at(sock, self.settings.listen)]
+        assigned = listening.assign(listeners, self.settings.addresses())
+        clients = [assigned[address] for address in self.settings.listen]
         clustered = self.settings.is_clustered
-        peers = [sock for sock in listeners if clustered and listening.is_at(sock, (self.settings.peer_listen,))]
+        peers = [assigned[self.settings.peer_listen]] if clustered else []
         self.metrics = worker.metrics
         use_one_heap()
         meanwhile = [gevent.spawn(_show_life, worker)]

@@ -7,21 +7,15 @@ from fastcore_services.gunicorn_app import Plan, service_options
 from fastcore_services.kv.config import Kv, checked
 from fastcore_services.kv.service import KvApp
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.units import Address
 
 CONTROL_CONNECTIONS = 1000
-
-
-def addresses(settings: Kv) -> tuple[Address, ...]:
-    """All that a node listens on."""
-    return (*settings.listen, settings.control, *([settings.peer_listen] if settings.is_clustered else []))
 
 
 def gunicorn_options(settings: Kv) -> dict[str, Any]:
     """gunicorn's settings for these of ours: one worker, for the store is one process's at a time."""
     return service_options(
         "kv",
-        addresses(settings),
+        settings.addresses(),
         workers=1,
         connections=CONTROL_CONNECTIONS,
         drain_ms=settings.timeouts.drain,
@@ -39,7 +33,7 @@ def plan(launch: Launch) -> Plan:
 SERVICE = ServiceDescriptor(
     "kv",
     checked,
-    addresses,
+    Kv.addresses,
     plan,
     http_setting="control",
     single_worker=True,

@@ -217,6 +217,10 @@ class Realtime(Section):
     memory: Memory = Memory()
     """How much is remembered."""
 
+    def addresses(self) -> tuple[Address, ...]:
+        """Return every address that the workers listen on."""
+        return (*self.listen, self.control)
+
 
 def _findings(settings: Realtime, environ: Mapping[str, str]) -> Iterator[Finding]:
     has_token = settings.control_token is not None or settings.control_token_file is not None

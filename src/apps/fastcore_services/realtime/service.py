@@ -64,7 +64,8 @@ class RealtimeService:
 
             self.rooms = Rooms(self.node, door, settings.collab)
         self._server = wsgi_server(worker, reactor, Front(self.node, door, self.rooms))
-        taken = [sock for sock in listeners if listening.is_at(sock, settings.listen)]
+        assigned = listening.assign(listeners, settings.addresses())
+        taken = [assigned[address] for address in settings.listen]
         for listener in taken:
             self._server.listen(listener)
         return taken

@@ -11,7 +11,6 @@ from fastcore_services.realtime.config import Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.shared_region import size_region
-from fastcore_services.units import Address
 
 OTHER_FILES = 256  # of a worker, besides its clients
 
@@ -34,15 +33,11 @@ def within_files(settings: Realtime) -> Realtime:
     return settings.model_copy(update={"limits": limits})
 
 
-def addresses(settings: Realtime) -> tuple[Address, ...]:
-    return (*settings.listen, settings.control)
-
-
 def gunicorn_options(settings: Realtime) -> dict[str, Any]:
     """gunicorn's settings for these of ours."""
     return service_options(
         "realtime",
-        addresses(settings),
+        settings.addresses(),
         workers=worker_count(settings),
         connections=settings.limits.connections,
         drain_ms=settings.timeouts.drain,
@@ -72,4 +67,4 @@ def _load(settings: Realtime, launch: Launch) -> RealtimeApp:
     return RealtimeApp(within_files(settings), launch.file, launch.flags)
 
 
-SERVICE = ServiceDescriptor("realtime", checked, addresses, plan, http_setting="listen")
+SERVICE = ServiceDescriptor("realtime", checked, Realtime.addresses, plan, http_setting="listen")

@@ -3,9 +3,7 @@
 import functools
 import logging
 import math
-import socket
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 from gunicorn.config import Config
@@ -16,14 +14,6 @@ from fastcore_services.settings import InvalidSettings, Loaded
 from fastcore_services.units import Address
 
 log = logging.getLogger("fastcore")
-
-
-def bound_address(listener: socket.socket) -> Address:
-    """Return a listener's actual address. Unlike the text of `--bind`, this also covers `fd://` and systemd sockets."""
-    name = listener.getsockname()
-    if isinstance(name, bytes):
-        raise InvalidSettings("--bind: abstract Unix sockets are not supported; use a path")
-    return Address("", 0, str(Path(name).absolute())) if isinstance(name, str) else Address(name[0], name[1])
 
 
 def load_settings(
@@ -70,6 +60,8 @@ def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Seq
         )
     if service.http_setting == "control" and len(bound) != 1:
         raise InvalidSettings(f"--bind: the {service.name} service has one HTTP address, but {len(bound)} were given")
+    if any(address.path.startswith("@") for address in bound):
+        raise InvalidSettings("--bind: abstract Unix sockets are not supported; use a path")
     if cfg.is_ssl:
         raise InvalidSettings("--certfile and --keyfile are not supported; configure TLS in the service's settings")
     if cfg.proxy_protocol not in (False, "off"):

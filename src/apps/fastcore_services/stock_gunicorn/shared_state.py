@@ -1,5 +1,6 @@
 """What the workers of one stock gunicorn master share, and how the first worker of a generation prepares it."""
 
+import itertools
 import logging
 import os
 import pickle
@@ -13,7 +14,8 @@ from gunicorn.config import Config
 from gunicorn.sock import create_sockets
 
 from fastcore_services import listening
-from fastcore_services.exits import CommandError
+from fastcore_services.addresses import collide
+from fastcore_services.exits import UNAVAILABLE, CommandError
 from fastcore_services.gunicorn_app import BACKLOG, Plan
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.stock_gunicorn.fd_store import StoreContents
@@ -37,6 +39,8 @@ class SharedState:
     """The pickled `Plan` of that generation. It stays pickled because a reload may bring new code."""
     workers: list[int] = field(default_factory=list)
     """The process IDs of that generation."""
+    helper_addresses: Sequence[Address] = ()
+    """The addresses that the helper processes of that generation bind for themselves."""
     failed: bool = False
     """A worker has reported that the service cannot start, and the master is shutting down."""
     region: int | None = None
@@ -81,17 +85,36 @@ class SharedState:
         """
         file = os.environ.get(service.config_variable)
         loaded, flags = load_settings(service, file, cfg, bound)
-        held = {*self.listeners, *map(str, bound)}
-        needed = [address for address in service.addresses(loaded.settings) if str(address) not in held]
-        if not self.listeners:  # After the first start, a running helper process has its addresses.
-            needed += service.helper_addresses(loaded.settings)
-        _wait_until_free(needed)
+        held = [*map(parse_address, self.listeners), *bound, *self.helper_addresses]
+        helper_addresses = service.helper_addresses(loaded.settings)
+        needed = [
+            address for address in (*service.addresses(loaded.settings), *helper_addresses) if address not in held
+        ]
+        try:
+            _wait_until_free(needed)
+        except CommandError:
+            if self.plan:
+                _reject_changed_host(needed, held)
+            raise
         plan = service.make_plan(Launch(file, flags, is_reload=bool(self.plan), directory=Path(self.directory)))
         wanted = [address for address in plan.options["bind"] if parse_address(address) not in bound]
         listeners = {address: self.listeners.get(address) or _bind(address, cfg) for address in wanted}
         for descriptor in set(self.listeners.values()) - set(listeners.values()):
             os.close(descriptor)
-        self.listeners, self.plan = listeners, pickle.dumps(plan)
+        self.listeners, self.helper_addresses, self.plan = listeners, helper_addresses, pickle.dumps(plan)
+
+    def bind_missing(self, cfg: Config, bound: Sequence[Address]) -> None:
+        """Bind the running addresses that gunicorn gave up in a refused reload. Raises CommandError if one is taken."""
+        for address in self.load_plan().options["bind"]:
+            if address not in self.listeners and parse_address(address) not in bound:
+                listening.probe([parse_address(address)])
+                self.listeners[address] = _bind(address, cfg)
+
+
+def _reject_changed_host(needed: Sequence[Address], held: Sequence[Address]) -> None:
+    for new, old in itertools.product(needed, held):
+        if collide(new, old):
+            raise CommandError(f"changing {old} to {new} needs a restart, because the addresses overlap", UNAVAILABLE)
 
 
 def _wait_until_free(addresses: Sequence[Address]) -> None:
@@ -108,9 +131,13 @@ def _wait_until_free(addresses: Sequence[Address]) -> None:
 def _bind(address: str, master_cfg: Config) -> int:
     """Bind with gunicorn's own code, so that the socket has the same options as under the `fastcore` command."""
     cfg = Config()
-    for name, value in {"bind": [address], "backlog": BACKLOG, "umask": master_cfg.umask}.items():
+    owner = {"user": os.geteuid(), "group": os.getegid()}  # of a Unix socket; the default is the master's user
+    for name, value in {"bind": [address], "backlog": BACKLOG, "umask": master_cfg.umask, **owner}.items():
         cfg.set(name, value)
-    (listener,) = create_sockets(cfg, log)
+    try:
+        (listener,) = create_sockets(cfg, log)
+    except SystemExit:  # gunicorn has logged the reason.
+        raise CommandError(f"cannot listen on {address}", UNAVAILABLE) from None
     log.info("Also listening at: %s", address)
     descriptor: int = listener.sock.detach()
     os.set_inheritable(descriptor, False)

@@ -17,17 +17,18 @@ from fastcore import stackchunks
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore_services.exits import CommandError
+from fastcore_services.listening import bound_address
 from fastcore_services.process_folder import is_alive, memory_directory, process_folder, process_stat, start_ticks
 from fastcore_services.service_descriptor import ServiceDescriptor
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.settings_file import FileError
 from fastcore_services.stock_gunicorn.fd_store import StoreLock
-from fastcore_services.stock_gunicorn.options import bound_address
 from fastcore_services.stock_gunicorn.shared_state import SharedState
 
 log = logging.getLogger("fastcore")
 
 STORE_POLL_SECONDS = 1.0
+RESTORE_SECONDS = 10.0  # How long a new worker waits for a running one to refill a killed fd store.
 FORK_SECONDS = 5.0  # A reload forks the new workers and stops the old ones within this time.
 START_ERRORS = (InvalidSettings, FileError, CommandError)
 
@@ -61,9 +62,6 @@ class StockWorker(FastcoreWorker):
         plan = self._state.load_plan()
         listeners = {str(bound_address(listener)): listener for listener in self.sockets}
         listeners |= {address: socket.socket(fileno=fd) for address, fd in self._state.listeners.items()}
-        if missing := [address for address in plan.options["bind"] if address not in listeners]:
-            log.critical("the running settings need %s, which gunicorn no longer binds", ", ".join(missing))
-            sys.exit(Arbiter.WORKER_BOOT_ERROR)
         self.sockets: list[socket.socket] = [listeners[address] for address in plan.options["bind"]]
         for name in ("worker_connections", "graceful_timeout"):
             self.cfg.set(name, plan.options[name])
@@ -76,31 +74,50 @@ class StockWorker(FastcoreWorker):
 
     def _join(self, service: ServiceDescriptor[Any], reloads: int) -> bool:
         """Join this worker's generation, beginning it if necessary. Return False if the worker must stop instead."""
-        announced = False
+        announced = ""
+        restore_deadline = time.monotonic() + RESTORE_SECONDS
         while self.alive:
             with StoreLock(self.ppid) as lock:
                 state = SharedState.from_contents(lock.contents)
                 state.workers = [pid for pid in state.workers if is_alive(pid)]
                 if reloads < state.reloads:  # A later reload has already replaced this worker.
                     return False
-                is_first = reloads > state.reloads
-                is_surplus = service.single_worker and not is_first and bool(state.workers)
-                if not state.failed and not is_surplus:
-                    if is_first:
+                if state.failed:
+                    obstacle = ""  # Another worker has logged the error.
+                elif not state.plan and time.monotonic() < restore_deadline and self._may_have_predecessor():
+                    obstacle = "the fd store process is empty; waiting for a running worker to restore it"
+                else:
+                    if reloads > state.reloads:
                         self._begin_generation(lock, state, service, reloads)
-                    self._map_region(state)
-                    self.generation = self.succession.begin() if is_first else self.succession.current()
-                    state.workers.append(os.getpid())
+                    obstacle = self._try_to_enter(state, service)
                     lock.replace(state.to_contents())
-                    self._state, self._store_pid = state, lock.store_pid
-                    return True
+                    if not obstacle:
+                        self._state, self._store_pid = state, lock.store_pid
+                        return True
             state.close()
-            if is_surplus and not announced:
-                log.warning("the %s service supports only one worker; worker %d stays idle", service.name, self.pid)
-                announced = True
+            if obstacle and obstacle != announced:
+                log.warning("worker %d stays idle: %s", self.pid, announced := obstacle)
             self.notify()
             self._stopping.wait(STORE_POLL_SECONDS)
         return False
+
+    def _may_have_predecessor(self) -> bool:
+        """Return whether an older worker may be serving. It would hold the addresses and the running settings."""
+        is_initial = self._reloads == 0 and self.age <= self.cfg.workers
+        return not is_initial and any(started <= start_ticks(os.getpid()) for started in self._siblings().values())
+
+    def _try_to_enter(self, state: SharedState, service: ServiceDescriptor[Any]) -> str:
+        """Add this worker to `state`. Return the reason if it must wait, and otherwise an empty string."""
+        if service.single_worker and state.workers:
+            return f"the {service.name} service supports only one worker"
+        try:
+            state.bind_missing(self.cfg, [bound_address(listener) for listener in self.sockets])
+        except CommandError as error:
+            return f"the running settings need an address that gunicorn has closed: {error}"
+        self._map_region(state)
+        self.generation = self.succession.current() if state.workers else self.succession.begin()
+        state.workers.append(os.getpid())
+        return ""
 
     def _begin_generation(
         self, lock: StoreLock, state: SharedState, service: ServiceDescriptor[Any], reloads: int
@@ -159,6 +176,11 @@ class StockWorker(FastcoreWorker):
                 log.error("the fd store process died and could not be replaced: %s", error)
         return self._state
 
+    def _await_successor(self, until: float) -> None:
+        if not is_alive(self._store_pid):  # `_watch_store` has stopped, and the successor needs the running settings.
+            self._refresh_state()
+        super()._await_successor(until)
+
     def successor_awaited(self) -> bool:
         """A stock master does not announce a reload, so look for the workers that it has just forked."""
         if self._successors is None:
@@ -171,12 +193,16 @@ class StockWorker(FastcoreWorker):
         known = {*self._refresh_state().workers, *self._state.workers, self._store_pid}
         recently = (time.clock_gettime(time.CLOCK_BOOTTIME) - FORK_SECONDS) * os.sysconf("SC_CLK_TCK")
         since = max(recently, start_ticks(os.getpid()))
-        found = []
+        return [pid for pid, started in self._siblings().items() if pid not in known and started >= since]
+
+    def _siblings(self) -> dict[int, int]:
+        """Return the start time, in clock ticks, of each of the master's other children."""
+        found = {}
         for process in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
                 pid = int(process.name)
-                if int(process_stat(pid)[1]) == self.ppid and pid not in known and start_ticks(pid) >= since:
-                    found.append(pid)
+                if int(process_stat(pid)[1]) == self.ppid and pid != os.getpid() and is_alive(pid):
+                    found[pid] = start_ticks(pid)
         return found
 
 

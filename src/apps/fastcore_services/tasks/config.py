@@ -90,6 +90,10 @@ class Tasks(Section):
     limits: Limits = Limits()
     """Bounds, each with what happens beyond it."""
 
+    def addresses(self) -> tuple[Address, ...]:
+        """Return every address that the workers listen on."""
+        return (*self.listen, self.control)
+
 
 def _findings(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
     has_token = settings.control_token is not None or settings.control_token_file is not None

@@ -7,18 +7,13 @@ from fastcore_services.gunicorn_app import Plan, service_options
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.tasks.config import Tasks, checked
 from fastcore_services.tasks.service import TasksApp
-from fastcore_services.units import Address
-
-
-def addresses(settings: Tasks) -> tuple[Address, ...]:
-    return (*settings.listen, settings.control)
 
 
 def gunicorn_options(settings: Tasks) -> dict[str, Any]:
     """gunicorn's settings for these of ours: one worker, for the store is one process's at a time."""
     return service_options(
         "tasks",
-        addresses(settings),
+        settings.addresses(),
         workers=1,
         connections=settings.limits.connections,
         drain_ms=settings.timeouts.drain,
@@ -36,7 +31,7 @@ def plan(launch: Launch) -> Plan:
 SERVICE = ServiceDescriptor(
     "tasks",
     checked,
-    addresses,
+    Tasks.addresses,
     plan,
     http_setting="control",
     single_worker=True,

@@ -23,6 +23,7 @@ from fastcore_services.units import Address
 log = logging.getLogger("fastcore.tasks")
 
 BACKLOG = 1024
+LOG_LINE_BYTES = 8192
 LEAD_SECONDS = 1.0  # between looks whether this worker leads
 AGAIN_SECONDS = 2.0  # before a server that ended by itself is started anew
 STOP_SECONDS = 5.0  # it has nothing to wait for
@@ -66,11 +67,23 @@ class GrpcProcess:
 
     def _run(self) -> object:
         """One server, from its start to its end."""
-        self._process = subprocess.Popen([sys.executable, "-m", "fastcore_services.tasks.rpc"], stdin=subprocess.PIPE)
+        command = [sys.executable, "-m", "fastcore_services.tasks.rpc"]
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE)
         told = server_settings(self._settings, self.socket.getsockname())
         self._process.stdin.write(json.dumps(told).encode() + b"\n")
         self._process.stdin.flush()
+        while line := self._process.stderr.readline(LOG_LINE_BYTES):
+            _forward(line.decode(errors="replace").rstrip())
         return self._process.wait()
+
+
+def _forward(line: str) -> None:
+    """Copy a line of the server's output to our log. The server starts its log records with their level."""
+    name, _, message = line.partition(" ")
+    if level := logging.getLevelNamesMapping().get(name):
+        log.log(level, "%s", message)
+    else:
+        log.error("%s", line)
 
 
 def server_settings(settings: Tasks, path: str) -> dict[str, Any]:
