@@ -3,12 +3,15 @@
 This is the cheap form of test_wheel.py: it compiles and downloads nothing.
 """
 
+import re
 from pathlib import Path
 
 import pytest
 
 from fastcore_services.cli import COMMANDS
-from tests.support.installation import SERVICE_CHECKS, Installation
+from tests.support.installation import SERVICE_CHECKS, Installation, request
+from tests.support.processes import ROOT
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module")
@@ -50,3 +53,17 @@ def test_project_with_its_own_apps_package_works(installation: Installation, pac
         check = "worker", "--check", "apps.shop.jobs:app"
         assert "send_invoice" in installation.fastcore(*check, env=environ, cwd=tmp_path)
         assert "send_invoice" in installation.fastcore(*check, env={**environ, "PYTHONPATH": str(tmp_path)})
+
+
+def test_helper_processes_do_not_import_from_the_working_directory(installation: Installation, tmp_path: Path) -> None:
+    """`python -m` would put that directory first on the path, where a user's file can shadow a standard module."""
+    for name in ("email", "logging", "random"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('imported from the working directory')\n")
+    settings = "workers: 1\nupstreams: {a: {targets: ['127.0.0.1:1']}}\nroutes: [{path: /before, upstream: a}]\n"
+    with installation.serve("gateway", tmp_path, settings) as (port, _):
+        config = tmp_path / "gateway.yaml"
+        config.write_text(config.read_text().replace("/before", "/after"))
+        eventually(lambda: request(port, "/before")[0] == 404, "the changed route to be applied")
+
+    sources = [path for path in (ROOT / "src").rglob("*.py") if re.search('executable,(?! "-P")', path.read_text())]
+    assert not sources, "start Python with -P"

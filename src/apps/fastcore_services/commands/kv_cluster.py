@@ -47,7 +47,7 @@ def run(arguments: argparse.Namespace) -> int:
         [
             Child(
                 f"node {node.node}",
-                [sys.executable, "-m", "fastcore_services.cli", "kv", "-c", str(file)],
+                [sys.executable, "-P", "-m", "fastcore_services.cli", "kv", "-c", str(file)],
                 node.addresses(),
             )
             for node, file in zip(nodes, files, strict=True)

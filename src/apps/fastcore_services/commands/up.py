@@ -2,6 +2,8 @@
 
 import argparse
 import os
+import shlex
+import shutil
 import socket
 import sys
 from collections.abc import Sequence
@@ -116,7 +118,7 @@ def _demo(places: Places, files: Files) -> list[Child]:
 
 
 def _fastcore(*arguments: str) -> list[str]:
-    return [sys.executable, "-m", "fastcore_services.cli", *arguments]
+    return [sys.executable, "-P", "-m", "fastcore_services.cli", *arguments]
 
 
 def _passed_on(arguments: argparse.Namespace) -> list[str]:
@@ -168,7 +170,10 @@ def greeting(settings: Gateway, places: Places, files: Files, with_demo: bool) -
     tries.append(f"curl -H \"X-API-Key: $(cat {files.api_key})\" --json '{MESSAGE}' {live}/api/publish")
     tries.append(f"redis-cli -p {places.kv.port} set greeting hello")
     if front:
-        tries.append(f"fastcore bench {front}/")
+        command = (
+            "fastcore" if shutil.which("fastcore") else shlex.quote(str(Path(sys.executable).with_name("fastcore")))
+        )
+        tries.append(f"{command} bench {front}/")
     lines += ["Try:", *(f"  {line}" for line in tries), ""]
     if front and with_demo:
         lines += ["Open in two windows:"]

@@ -69,7 +69,8 @@ class Compiler:
     def _exchange(self, question: object) -> Any:
         if self._process is None or self._process.poll() is not None:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "fastcore_services.gateway.compiler"],
+                [sys.executable, "-P", "-m", "fastcore_services.gateway.compiler"],
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},  # Hooks must resolve as they do here.
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
             )

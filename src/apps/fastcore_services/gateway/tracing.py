@@ -86,7 +86,7 @@ class Tracer:
             "service_name": settings.service_name,
         }
         process: Any = subprocess.Popen(
-            [sys.executable, "-m", "fastcore_services.gateway.span_exporter"],
+            [sys.executable, "-P", "-m", "fastcore_services.gateway.span_exporter"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             pass_fds=[self._region.fd],

@@ -125,7 +125,7 @@ class Process:
         )
         # gevent must patch the standard library before anything is imported.
         patched = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []
-        command = [sys.executable, "-m", *patched, MODULE, msgspec.json.encode(order).decode()]
+        command = [sys.executable, "-P", "-m", *patched, MODULE, msgspec.json.encode(order).decode()]
         self._process = subprocess.Popen(command, stderr=subprocess.PIPE, pass_fds=fds, start_new_session=True)
         assert self._process.stderr is not None
         self.stderr = self._process.stderr.fileno()

@@ -67,7 +67,7 @@ class GrpcProcess:
 
     def _run(self) -> object:
         """One server, from its start to its end."""
-        command = [sys.executable, "-m", "fastcore_services.tasks.rpc"]
+        command = [sys.executable, "-P", "-m", "fastcore_services.tasks.rpc"]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE)
         told = server_settings(self._settings, self.socket.getsockname())
         self._process.stdin.write(json.dumps(told).encode() + b"\n")
