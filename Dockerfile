@@ -4,7 +4,10 @@ RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev z
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
-RUN python -m venv /opt/fastcore && /opt/fastcore/bin/pip install --no-cache-dir -c constraints.txt '.[all]'
+# Constraints do not apply to pip's isolated build environment, so the pinned build requirements are installed first.
+RUN python tools/requirements build >build.txt && pip install --no-cache-dir -c constraints.txt -r build.txt \
+    && pip wheel --no-cache-dir --no-build-isolation --no-deps --wheel-dir dist .
+RUN python -m venv /opt/fastcore && /opt/fastcore/bin/pip install --no-cache-dir -c constraints.txt "$(ls dist/*.whl)[all]"
 
 FROM python:3.11-slim-bookworm
 RUN apt-get update && apt-get install -y --no-install-recommends zlib1g libssl3 libnghttp2-14 libbrotli1 liblua5.1-0 \

@@ -14,6 +14,7 @@ FASTCORE_ANNOTATE=1                   writes Cython's annotated HTML beside each
 import functools
 import os
 import re
+import shutil
 import subprocess
 import sysconfig
 import threading
@@ -72,7 +73,7 @@ class SystemLibrary(NamedTuple):
     """A header to probe for. Every header in the same directory belongs to this library."""
     link_names: tuple[str, ...]
     modules: set[str]
-    """The modules that link it. tests/packaging/test_build.py compares this with the compiled modules."""
+    """The modules that link it. test_build_options.py compares this with the compiled modules."""
 
 
 SYSTEM_LIBRARIES = [
@@ -263,6 +264,9 @@ class BuildPy(build_py):
     """Puts the C headers into the package, where fastcore.get_include() finds them."""
 
     def run(self) -> None:
+        # setuptools would put every file of an earlier build into the wheel, including deleted and renamed modules.
+        if "bdist_wheel" in self.distribution.commands:
+            shutil.rmtree(self.build_lib, ignore_errors=True)
         super().run()
         if not self.editable_mode:
             self.copy_tree("cext/include", str(Path(self.build_lib, "fastcore/include")))

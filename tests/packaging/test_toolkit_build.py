@@ -3,6 +3,7 @@
 import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -32,8 +33,6 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def install_without_headers(source: Path, directory: Path, **variables: str) -> Installation:
-    for previous in source.glob("build/lib.*"):
-        shutil.rmtree(previous)
     headers = "zlib.h openssl/ssl.h openssl/evp.h nghttp2/nghttp2.h brotli/encode.h brotli/decode.h lua5.1/lua.h"
     environ = build_environ(CC=str(source / "cc"), CPATH=hide_headers(source, *headers.split()), **variables)
     run_checked(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", directory, source, env=environ)
@@ -47,7 +46,11 @@ def compiled_modules(installation: Installation) -> set[str]:
 
 
 def test_named_module_is_built_with_the_modules_it_imports(source: Path, tmp_path: Path) -> None:
+    stale = source / f"build/lib.{sysconfig.get_platform()}-{sys.implementation.cache_tag}/stale.py"
+    stale.parent.mkdir(parents=True, exist_ok=True)
+    stale.touch()
     installation = install_without_headers(source, tmp_path, FASTCORE_MODULES="cache")
+    assert (stale.parent / "fastcore").is_dir() and not (installation.site / stale.name).exists()
     assert compiled_modules(installation) == {"cache", "flight", "sharedcache", "shm"}
     assert installation.run("-c", USE_CACHE) == "7\n"
 
@@ -59,6 +62,7 @@ def test_toolkit_build_has_working_modules_and_refuses_to_start_services(source:
     assert not {"proxy", "reactor", "tls", "websocket"} & modules
     installation.run("-c", IMPORT, *modules)
     assert installation.run("-c", USE_CACHE) == "7\n"
+    assert "not available in a toolkit-only build" in installation.fastcore("--help")
     assert installation.fastcore("store", "--help").startswith("usage: fastcore store")
 
     for service in ("gateway", "tasks", "realtime", "kv", "up"):

@@ -58,9 +58,20 @@ def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
     )
     made.add_argument("--version", action="version", version=f"fastcore {__version__}")
     subparsers = made.add_subparsers(metavar="COMMAND", required=True)
-    for name in words[:1] if words and words[0] in COMMANDS else COMMANDS:
-        importlib.import_module(f"fastcore_services.commands.{name.replace('-', '_')}").add(subparsers)
+    is_named = bool(words) and words[0] in COMMANDS
+    for name in words[:1] if is_named else COMMANDS:
+        try:
+            importlib.import_module(f"fastcore_services.commands.{name.replace('-', '_')}").add(subparsers)
+        except ImportError as error:
+            if is_named or not _is_caused_by_partial_build(error):
+                raise
+            subparsers.add_parser(name, help="not available in a toolkit-only build")
     return made
+
+
+def _is_caused_by_partial_build(error: ImportError) -> bool:
+    # Every service needs the reactor, and a toolkit-only build does not have it.
+    return (error.name or "").startswith("fastcore") and not importlib.util.find_spec("fastcore.reactor")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -74,8 +85,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         print(f"fastcore: {error}", file=sys.stderr)
         return error.status
     except ImportError as error:
-        # Every service needs the reactor, and a toolkit-only build does not have it.
-        if not (error.name or "").startswith("fastcore") or importlib.util.find_spec("fastcore.reactor"):
+        if not _is_caused_by_partial_build(error):
             raise
         print(f"fastcore: {PARTIAL_BUILD} ({error})", file=sys.stderr)
         return UNAVAILABLE

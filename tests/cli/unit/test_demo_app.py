@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 
 import falcon.testing
 import pytest
@@ -48,7 +49,8 @@ def test_it_says_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     assert refused.status_code == 503 and "FASTCORE_REALTIME_TOKEN_SECRET" in refused.json["detail"]
     refused = client.simulate_get("/rooms")
     assert refused.status_code == 503 and "FASTCORE_REALTIME_URL" in refused.json["detail"]
-    monkeypatch.setattr("fastcore_services.demo.app.NEEDED", ("no_such_package",))
+    monkeypatch.setitem(sys.modules, "datasketches", None)
     client = falcon.testing.TestClient(create_app(Settings()))
-    assert "pip install" in client.simulate_post("/people", json={"name": "Ann"}).json["detail"]
+    assert "pip install datasketches" in client.simulate_post("/views", json={}).json["detail"]
+    assert "FASTCORE_REALTIME_URL" in client.simulate_get("/rooms").json["detail"], "the chat does not need it"
     assert client.simulate_get("/echo").status_code == 200

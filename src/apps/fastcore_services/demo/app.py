@@ -7,11 +7,10 @@ from typing import Any
 import falcon
 
 from fastcore_services import problems
-from fastcore_services.demo import pages
+from fastcore_services.demo import chat, pages
 from fastcore_services.demo.arrivals import Bytes, Echo, Slow
+from fastcore_services.demo.backend import Backend, BackendError
 from fastcore_services.demo.settings import Settings
-
-NEEDED = "jwt", "datasketches"
 
 
 def create_app(settings: Settings) -> "falcon.App[Any, Any]":
@@ -21,17 +20,6 @@ def create_app(settings: Settings) -> "falcon.App[Any, Any]":
     app.add_route("/bytes/{size:int(min=0)}", Bytes())
     app.add_route("/slow", Slow())
     pages.add_routes(app, settings)
-    if any(importlib.util.find_spec(name) is None for name in NEEDED):
-        app.add_sink(_missing, r"/(people|rooms|views)")
-    else:
-        _add_uses(app, settings)
-    return app
-
-
-def _add_uses(app: "falcon.App[Any, Any]", settings: Settings) -> None:
-    from fastcore_services.demo import chat, visitors
-    from fastcore_services.demo.analytics import Analytics
-    from fastcore_services.demo.backend import Backend, BackendError
 
     def refuse(req: falcon.Request, resp: falcon.Response, error: Exception, params: dict[str, Any]) -> None:
         raise falcon.HTTPServiceUnavailable(description=str(error))
@@ -41,6 +29,17 @@ def _add_uses(app: "falcon.App[Any, Any]", settings: Settings) -> None:
     app.add_route("/people", chat.People(backend))
     app.add_route("/rooms", chat.Rooms(backend))
     app.add_route("/rooms/{room}/messages", chat.Messages(backend))
+    if importlib.util.find_spec("datasketches") is None:
+        app.add_sink(_analytics_unavailable, "/views")
+    else:
+        _add_analytics(app, backend, settings)
+    return app
+
+
+def _add_analytics(app: "falcon.App[Any, Any]", backend: Backend, settings: Settings) -> None:
+    from fastcore_services.demo import visitors
+    from fastcore_services.demo.analytics import Analytics
+
     analytics = Analytics(backend)
     app.add_route("/views", analytics)
     if settings.api:
@@ -48,5 +47,5 @@ def _add_uses(app: "falcon.App[Any, Any]", settings: Settings) -> None:
         visitors.start(analytics.take)
 
 
-def _missing(req: falcon.Request, resp: falcon.Response, **_: str) -> None:
-    raise falcon.HTTPServiceUnavailable(description="this demo needs pip install 'fastcore-services[demo]'")
+def _analytics_unavailable(req: falcon.Request, resp: falcon.Response, **_: str) -> None:
+    raise falcon.HTTPServiceUnavailable(description="the analytics demo needs a package: pip install datasketches")
