@@ -13,6 +13,7 @@ from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.postgres import PostgresStore
+from fastcore_services.tasks.postgres.membership import Membership
 from fastcore_services.tasks.store import JobStore, Refused, Rules
 from tests.support.contracts.tasks_bench import Bench, S
 from tests.support.postgres_server import PostgresServer
@@ -49,7 +50,9 @@ class Brokers:
 
 
 @pytest.fixture
-def brokers(server: PostgresServer) -> Iterator[Brokers]:
+def brokers(server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> Iterator[Brokers]:
+    # Leases follow the database's clock, so the real time between two brokers' starts would skew the simulated clocks.
+    monkeypatch.setattr(Membership, "at", lambda self, now: now)
     brokers = Brokers(server)
     yield brokers
     for store in brokers.opened:
@@ -146,6 +149,7 @@ def test_a_broker_that_is_killed_is_missed(brokers: Brokers) -> None:
     killed.push("c", custom={"limit": {"key": "k", "concurrency": 1}})
     assert killed.all_taken() == ["a", "b"]
     for _ in range(LEASE * 2 - 1):
+        other.store.next_due(["default"], other.now)  # A waiting worker makes the broker discover new queues.
         other.later(1)
         assert other.fetch() is None
     other.later(3)
