@@ -6,6 +6,8 @@ PY := $(VENV)/bin/python
 JOBS := $(shell nproc)
 # The tests spend much of their time waiting for servers and timers, so two workers per CPU keep the machine busy.
 TEST_WORKERS ?= $(shell echo $$(($(JOBS) < 8 ? 2 * $(JOBS) : 16)))
+# Unit tests do not wait, so more workers than CPUs would only repeat the collection.
+UNIT_TEST_WORKERS = $(shell echo $$((($(TEST_WORKERS) + 1) / 2)))
 FUZZ_SECONDS ?= 60
 # Build only these modules and the ones they import: make build MODULES=cache,limiter
 MODULES ?=
@@ -58,7 +60,7 @@ run: build ## build, then start everything on this machine and say what to try; 
 
 test-fast: lint ## lint, C unit tests, Python unit and property tests (about 3 minutes on two cores)
 	$(CEXT) check-unit VARIANT=release
-	$(PYTEST_PARALLEL) tests/*/unit
+	$(PYTEST_PARALLEL) -n $(UNIT_TEST_WORKERS) tests/*/unit
 
 # The storage crash simulation is three times slower under ASan, so it is shortened here. check-c runs it in full.
 test: lint ## test-fast plus integration tests, and all C tests and the fuzz corpus under sanitizers (15 minutes)
