@@ -4,6 +4,7 @@ Probing first turns a taken port into one clear message; gunicorn would retry fo
 The probe closes its sockets, because handing them over as fd:// would break USR2, and HUP with changed addresses.
 """
 
+import contextlib
 import errno
 import logging
 import os
@@ -128,26 +129,40 @@ def bound_address(listener: socket.socket) -> Address:
     return Address("", 0, str(Path(name).absolute())) if isinstance(name, str) else Address(name[0], name[1])
 
 
-def assign(listeners: Iterable[socket.socket], addresses: Iterable[Address]) -> dict[Address, socket.socket]:
-    """Return the listener of each address in a service's settings. Stops the service if they do not correspond.
+def assign(listeners: Iterable[socket.socket], addresses: Iterable[Address]) -> dict[socket.socket, Address]:
+    """Return the configured address that each listener serves. Stops the service if a listener serves none.
 
-    The settings decide which addresses need credentials, so a listener must never stand in for an address that is less
-    exposed. Otherwise the hosts may differ: a setting can be a host name, and systemd binds `[::]` for a bare port.
+    Listeners and settings can disagree when the sockets come from systemd or from a master that is being upgraded.
     """
     unused = {bound_address(listener): listener for listener in listeners}
-    wanted = sorted(addresses, key=lambda address: (address not in unused, not address.is_loopback))
     assigned = {}
-    for address in wanted:
-        for bound in sorted(unused, key=lambda bound: bound != address):
-            if (bound.port, bound.path) == (address.port, address.path) and bound.is_loopback >= address.is_loopback:
-                assigned[address] = unused.pop(bound)
-                break
-    if unused or len(assigned) < len(wanted):
+    unmatched = []
+    for address in addresses:
+        if listener := unused.pop(address, None):
+            assigned[listener] = address
+        else:
+            unmatched.append(address)
+    for address in sorted(unmatched, key=lambda address: not address.is_loopback):
+        if substitute := _find_substitute(address, unused):
+            assigned[unused.pop(substitute)] = address
+        else:
+            log.error("%s is not served: systemd or the previous master passed no socket for it", address)
+    if unused:
         log.critical(
-            "the inherited sockets do not match the settings (not configured: %s; not inherited: %s); "
-            "restart the service to change its addresses",
-            ", ".join(map(str, unused)) or "none",
-            ", ".join(str(address) for address in wanted if address not in assigned) or "none",
+            "systemd or the previous master passed a socket that the settings do not name: %s",
+            ", ".join(map(str, unused)),
         )
         sys.exit(Arbiter.WORKER_BOOT_ERROR)
     return assigned
+
+
+def _find_substitute(address: Address, bound: Iterable[Address]) -> Address | None:
+    """Return the bound address for a setting that is spelled differently, such as a host name or another wildcard."""
+    candidates = [other for other in bound if address.port and other.port == address.port]
+    if address.is_loopback:  # Such an address needs no credentials, so a public socket must not serve it.
+        candidates = [other for other in candidates if other.is_loopback]
+    if len(candidates) > 1:
+        with contextlib.suppress(OSError):
+            host = socket.gethostbyname(address.host)
+            candidates.sort(key=lambda other: other.host != host)
+    return candidates[0] if candidates else None

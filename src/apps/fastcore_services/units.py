@@ -3,6 +3,7 @@
 import ipaddress
 import re
 from dataclasses import dataclass
+from pathlib import PurePath
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, PlainSerializer, WithJsonSchema
@@ -116,7 +117,7 @@ def parse_address(value: Any) -> Address:
             raise ValueError(f"{value!r}: the path of a unix socket starts with /")
         if len(path.encode()) > 107:
             raise ValueError(f"{value!r}: the path of a unix socket has at most 107 bytes (sun_path)")
-        return Address("", 0, path)
+        return Address("", 0, str(PurePath(path)))
     host, colon, port_text = value.rpartition(":")
     if not colon or not port_text:
         raise ValueError(f"{value!r} has no port: {how}")

@@ -22,27 +22,29 @@ def listener(text: str) -> Any:
         {"localhost:1": "127.0.0.1:1", "192.0.2.1:1": "192.0.2.1:1"},
         {"example.org:1": "192.0.2.1:1", "localhost:1": "127.0.0.1:1"},
         {"localhost:1": "127.0.0.1:1", "127.0.0.2:1": "127.0.0.2:1"},
+        {"myhost:1": "127.0.1.1:1", "localhost:1": "127.0.0.1:1"},
         {"0.0.0.0:1": "[::]:1"},
+        {"unix:/run//./a": "unix:/run/a"},
     ],
 )
 @pytest.mark.parametrize("order", [list, reversed])
-def test_each_address_gets_its_listener(expected: dict[str, str], order: Any) -> None:
+def test_each_address_gets_its_listener(expected: dict[str, str], order: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("socket.gethostbyname", {"localhost": "127.0.0.1"}.get)
     assigned = assign([listener(text) for text in order(expected.values())], map(parse_address, expected))
-    assert {str(address): found.text for address, found in assigned.items()} == expected
+    assert {found.text: address for found, address in assigned.items()} == {
+        bound: parse_address(configured) for configured, bound in expected.items()
+    }
 
 
-@pytest.mark.parametrize(
-    ("bound", "configured", "message"),
-    [
-        (["0.0.0.0:1"], ["127.0.0.1:1"], "not configured: 0.0.0.0:1; not inherited: 127.0.0.1:1"),
-        (["0.0.0.0:1", "127.0.0.1:2"], ["127.0.0.1:2"], "not configured: 0.0.0.0:1; not inherited: none"),
-        (["127.0.0.1:2"], ["127.0.0.1:1", "127.0.0.1:2"], "not configured: none; not inherited: 127.0.0.1:1"),
-    ],
-)
-def test_mismatch_stops_the_service(
-    bound: list[str], configured: list[str], message: str, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.parametrize("configured", ["127.0.0.1:1", "localhost:1", "0.0.0.0:2", "unix:/run/a"])
+def test_listener_without_a_setting_stops_the_service(configured: str, caplog: pytest.LogCaptureFixture) -> None:
     with pytest.raises(SystemExit) as stopped:
-        assign(map(listener, bound), map(parse_address, configured))
+        assign([listener("0.0.0.0:1")], [parse_address(configured)])
     assert stopped.value.code == Arbiter.WORKER_BOOT_ERROR
-    assert message in caplog.text
+    assert "the settings do not name: 0.0.0.0:1" in caplog.text
+
+
+def test_address_without_a_listener_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    served, missing = parse_address("0.0.0.0:1"), parse_address("127.0.0.1:2")
+    assert list(assign([listener(str(served))], [served, missing]).values()) == [served]
+    assert "127.0.0.1:2 is not served" in caplog.text

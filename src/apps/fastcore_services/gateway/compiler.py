@@ -69,8 +69,7 @@ class Compiler:
     def _exchange(self, question: object) -> Any:
         if self._process is None or self._process.poll() is not None:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "fastcore_services.gateway.compiler"],
-                env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},  # Hooks must resolve as they do here.
+                [sys.executable, "-P", "-m", "fastcore_services.gateway.compiler", *sys.path],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
             )
@@ -100,6 +99,8 @@ def answer(what: str, text: str, file: str | None, flags: Flags | None) -> objec
 
 
 def main() -> None:
+    # Hooks must resolve as they do in the worker. Its path is applied after our imports, which it could shadow.
+    sys.path[:] = sys.argv[1:]
     os.nice(NICE)
     questions, answers = sys.stdin.buffer, sys.stdout.buffer
     with contextlib.suppress(EOFError, KeyboardInterrupt):

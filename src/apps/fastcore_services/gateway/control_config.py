@@ -8,7 +8,7 @@ from typing import Any, Protocol, TypeVar
 import falcon
 
 from fastcore_services.audit import details
-from fastcore_services.gateway.history import Entry, NeedsReload, Overtaken
+from fastcore_services.gateway.history import Entry, NeedsReloadError, Overtaken
 from fastcore_services.openapi import Endpoint
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.yaml_source import Bounds
@@ -167,7 +167,7 @@ def _told(ask: Callable[[], T]) -> T:
         raise falcon.HTTPUnprocessableEntity(description=str(error)) from None
     except Overtaken as error:
         raise falcon.HTTPPreconditionFailed(description=str(error)) from None
-    except NeedsReload as error:
+    except NeedsReloadError as error:
         raise falcon.HTTPConflict(description=str(error)) from None
     except OSError as error:
         raise falcon.HTTPInternalServerError(

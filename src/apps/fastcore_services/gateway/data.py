@@ -103,13 +103,13 @@ class DataPlane:
         if settings.access_log.path != "off":
             self.proxy.open_log(settings.access_log.path)
         assigned = listening.assign(listeners, settings.addresses())
-        taken = [assigned[address] for address in (*settings.listen, *settings.tls.listen)]
+        taken = [sock for sock, address in assigned.items() if address != settings.control]
         if settings.tls.listen:
             self._tls = ServerSide(
                 settings.tls, settings.http2.protocols(), self._region, self.metrics_registry, PREFIX
             )
-        for number, sock in enumerate(taken):
-            self.proxy.listen(sock, self._tls.context if self._tls and number >= len(settings.listen) else None)
+        for sock in taken:
+            self.proxy.listen(sock, self._tls.context if self._tls and assigned[sock] in settings.tls.listen else None)
         self._publisher = gevent.spawn(self._publish_forever)
         if settings.statsd is not None:
             self._statsd = StatsdPush(settings.statsd, self.metrics_registry)

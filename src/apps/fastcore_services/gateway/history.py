@@ -38,8 +38,8 @@ class Overtaken(Exception):
     """Somebody else changed the settings meanwhile."""
 
 
-class NeedsReload(Exception):
-    """The settings need new workers, which this worker cannot start with them."""
+class NeedsReloadError(Exception):
+    """The change needs new workers, but there is no config file to read or the master cannot be signalled."""
 
 
 @dataclass(frozen=True, slots=True)

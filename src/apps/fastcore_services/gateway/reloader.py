@@ -27,7 +27,7 @@ from fastcore_services.gateway.compiler import Compiler
 from fastcore_services.gateway.config_live import at_start_only
 from fastcore_services.gateway.config_model import Route
 from fastcore_services.gateway.data import PREFIX, DataPlane
-from fastcore_services.gateway.history import Entry, NeedsReload, Overtaken
+from fastcore_services.gateway.history import Entry, NeedsReloadError, Overtaken
 from fastcore_services.gateway.origin import Origin
 from fastcore_services.gateway.turns import Turns
 from fastcore_services.named_files import place_of
@@ -89,8 +89,8 @@ class Reloader:
     def put(self, text: str, *, by: str, save: bool = True, expect: int | None = None) -> dict[str, Any]:
         """Check it, save it in the settings file, put it in force in all workers.
 
-        Raises InvalidSettings, Overtaken, NeedsReload, and OSError when something could not be written or the check
-        broke; nothing has changed then.
+        Raises InvalidSettings, Overtaken, NeedsReloadError, or OSError if a write or the check failed. Nothing has
+        changed after an error.
         """
         return self._change(text, "put", by, save, expect)
 
@@ -139,7 +139,7 @@ class Reloader:
         needs = at_start_only(self._plane.settings, compiled.general_settings())
         file = self._origin.file if save else None
         if needs and file is None:
-            raise NeedsReload(f"new workers are needed for {', '.join(needs)}, and they read the settings file")
+            raise NeedsReloadError(f"new workers are needed for {', '.join(needs)}, and they read the settings file")
         if needs:
             _verify_master_can_be_signalled(needs)
         with in_thread(self._history.change):
@@ -229,7 +229,7 @@ class Reloader:
                 self._start_workers(needs)
             else:
                 self._add(compiled, "file", "")
-        except (InvalidSettings, FileError, NeedsReload) as error:
+        except (InvalidSettings, FileError, NeedsReloadError) as error:
             self._rejected.inc()
             log.error("settings refused, the running ones stay:\n%s", error)
         except OSError as error:
@@ -288,11 +288,11 @@ class Reloader:
 
 
 def _verify_master_can_be_signalled(needs: list[str]) -> None:
-    """Raise NeedsReload if the master runs as another user, as it does under `gunicorn --user`."""
+    """Raise NeedsReloadError if the master runs as another user, as it does under `gunicorn --user`."""
     try:
         os.kill(os.getppid(), 0)
     except PermissionError:
-        raise NeedsReload(
+        raise NeedsReloadError(
             f"changing {', '.join(needs)} needs new workers, and the master runs as another user; "
             f"make the change in the config file and send HUP to process {os.getppid()}"
         ) from None

@@ -56,9 +56,9 @@ class KvService:
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Ends the process, and with it the master, when the data cannot be used."""
         assigned = listening.assign(listeners, self.settings.addresses())
-        clients = [assigned[address] for address in self.settings.listen]
+        clients = [sock for sock, address in assigned.items() if address in self.settings.listen]
         clustered = self.settings.is_clustered
-        peers = [assigned[self.settings.peer_listen]] if clustered else []
+        peers = [sock for sock, address in assigned.items() if clustered and address == self.settings.peer_listen]
         self.metrics = worker.metrics
         use_one_heap()
         meanwhile = [gevent.spawn(_show_life, worker)]

@@ -65,7 +65,7 @@ class RealtimeService:
             self.rooms = Rooms(self.node, door, settings.collab)
         self._server = wsgi_server(worker, reactor, Front(self.node, door, self.rooms))
         assigned = listening.assign(listeners, settings.addresses())
-        taken = [assigned[address] for address in settings.listen]
+        taken = [sock for sock, address in assigned.items() if address in settings.listen]
         for listener in taken:
             self._server.listen(listener)
         return taken

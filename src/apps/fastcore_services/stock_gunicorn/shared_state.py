@@ -85,11 +85,11 @@ class SharedState:
         """
         file = os.environ.get(service.config_variable)
         loaded, flags = load_settings(service, file, cfg, bound)
-        held = [*map(parse_address, self.listeners), *bound, *self.helper_addresses]
+        held = [*map(parse_address, self.listeners), *bound]
+        needed = [address for address in service.addresses(loaded.settings) if address not in held]
         helper_addresses = service.helper_addresses(loaded.settings)
-        needed = [
-            address for address in (*service.addresses(loaded.settings), *helper_addresses) if address not in held
-        ]
+        # The running helper processes release their addresses before the new ones start.
+        needed += [new for new in helper_addresses if not any(collide(new, old) for old in self.helper_addresses)]
         try:
             _wait_until_free(needed)
         except CommandError:
@@ -109,6 +109,7 @@ class SharedState:
             if address not in self.listeners and parse_address(address) not in bound:
                 listening.probe([parse_address(address)])
                 self.listeners[address] = _bind(address, cfg)
+                log.warning("gunicorn cannot bind %s again; to revert --bind, restart instead of sending HUP", address)
 
 
 def _reject_changed_host(needed: Sequence[Address], held: Sequence[Address]) -> None:

@@ -85,7 +85,7 @@ class StockWorker(FastcoreWorker):
                 if state.failed:
                     obstacle = ""  # Another worker has logged the error.
                 elif not state.plan and time.monotonic() < restore_deadline and self._may_have_predecessor():
-                    obstacle = "the fd store process is empty; waiting for a running worker to restore it"
+                    obstacle = "the fd store is empty; waiting for a running worker to restore it"
                 else:
                     if reloads > state.reloads:
                         self._begin_generation(lock, state, service, reloads)
@@ -112,8 +112,8 @@ class StockWorker(FastcoreWorker):
             return f"the {service.name} service supports only one worker"
         try:
             state.bind_missing(self.cfg, [bound_address(listener) for listener in self.sockets])
-        except CommandError as error:
-            return f"the running settings need an address that gunicorn has closed: {error}"
+        except CommandError:
+            return "the reload that changed --bind was refused, and the previous address is not free yet"
         self._map_region(state)
         self.generation = self.succession.current() if state.workers else self.succession.begin()
         state.workers.append(os.getpid())

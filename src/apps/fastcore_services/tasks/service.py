@@ -62,7 +62,7 @@ class TaskService:
         self.metrics = worker.metrics
         self.figures = Figures(self._store, self.server.demand, worker.metrics, settings.wait / 1000)
         assigned = listening.assign(listeners, settings.addresses())
-        taken = [assigned[address] for address in settings.listen]
+        taken = [sock for sock, address in assigned.items() if address in settings.listen]
         if settings.grpc.listen:
             self.grpc = GrpcProcess(settings, worker.metrics)
         self.server.start(reactor, [*taken, self.grpc.socket] if self.grpc is not None else taken)
