@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import redis
+from redis.exceptions import ClusterDownError, MovedError, TryAgainError
 
 from tests.support.browser import Browser
 from tests.support.kv.cluster import KvCluster
@@ -45,6 +47,18 @@ def press(browser: Browser, text: str, within: str) -> None:
     browser.press("Enter")
 
 
+def run_slow_script(client: redis.Redis) -> None:
+    """Put a long line in the node's slow log. The node redirects the script while it leads no group."""
+
+    def is_accepted() -> bool:
+        try:
+            return bool(client.eval(BUSY, 0, HOSTILE))
+        except (MovedError, TryAgainError, ClusterDownError):
+            return False
+
+    eventually(is_accepted, "the node to lead a group", 60)
+
+
 def test_a_node_is_drained_and_comes_back(browser: Browser, cluster: KvCluster) -> None:
     browser.wait_for("All copies are where they belong.")
     press(browser, "Drain…", "tr[data-key='3']")
@@ -72,7 +86,7 @@ def test_copies(browser: Browser, cluster: KvCluster) -> None:
 
 def test_what_clients_say_is_text(browser: Browser, cluster: KvCluster) -> None:
     with cluster.nodes[1].client(client_name=HOSTILE.replace(" ", "/")) as client:
-        client.eval(BUSY, 0, HOSTILE)
+        run_slow_script(client)
         go(browser, "slow")
         browser.wait_for(HOSTILE)
         go(browser, "clients")
@@ -89,7 +103,7 @@ def test_what_clients_say_is_text(browser: Browser, cluster: KvCluster) -> None:
 @pytest.mark.full
 def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, cluster: KvCluster) -> None:
     with cluster.nodes[1].client() as client:
-        client.eval(BUSY, 0, HOSTILE)  # Puts a long line in the slow log.
+        run_slow_script(client)
     browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
     wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
     try:
