@@ -43,8 +43,6 @@ levels levels_of(const client *c, fc_slice key)
 
 /* --- sessions ----------------------------------------------------------------------------------------------------- */
 
-static uint64_t shard_has(const shard *sh) { return sh->ahead > sh->decided ? sh->ahead : sh->decided; }
-
 /* What a node has only grows, so a connection never sees it go back. `seen` is what the client was told by others. */
 static bool remember(client *c, uint32_t number, uint64_t index)
 {
@@ -65,7 +63,7 @@ static bool remember(client *c, uint32_t number, uint64_t index)
 source session_source(client *c, const shard *sh)
 {
     uint64_t now = fc_loop_now_ms(c->s->loop);
-    bool holds = sh->number >= c->seen_room || c->seen[sh->number] <= shard_has(sh);
+    bool holds = sh->number >= c->seen_room || c->seen[sh->number] <= shard_visible_index(sh);
     if (holds)
         c->session_until_ms = 0;
     else if (!c->session_until_ms)
@@ -80,7 +78,7 @@ static void put_seen(client *c)
     char one[40];
     fc_grow_init(&text, SIZE_MAX / 2);
     FOR_SHARDS(c->s, sh) {
-        uint64_t told = sh->number < c->seen_room ? c->seen[sh->number] : 0, index = shard_has(sh);
+        uint64_t told = sh->number < c->seen_room ? c->seen[sh->number] : 0, index = shard_visible_index(sh);
         index = told > index ? told : index;
         fc_grow_add(&text, one,
                     (size_t)snprintf(one, sizeof one, "%s%u:%llu", text.len ? "," : "", sh->number,

@@ -165,5 +165,7 @@ uint64_t shard_past_ms(shard *sh);
 fc_call shard_call(shard *sh);
 /* Has it applied only what is decided? */
 static inline bool shard_is_settled(const shard *sh) { return sh->ahead <= sh->decided; }
+/* The index of the last applied entry. A write at the level `local` is applied before it is committed. */
+static inline uint64_t shard_visible_index(const shard *sh) { return shard_is_settled(sh) ? sh->decided : sh->ahead; }
 
 #endif

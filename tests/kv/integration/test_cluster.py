@@ -212,6 +212,21 @@ def test_who_was_away_catches_up_and_few_refuse(cluster: KvCluster) -> None:
         assert client.get("last") == "one"
 
 
+def test_wait_counts_only_replicas_that_have_a_local_write(cluster: KvCluster) -> None:
+    cluster.start()
+    leader, followers = cluster.leader(), cluster.followers()
+    with leader.client() as client:
+        client.set("replicated", 1)
+        assert client.wait(2, int(SECONDS * 1000)) == 2
+        client.execute_command("CONSISTENCY", "WRITE", "local")
+        for node in followers:
+            os.killpg(node.process.pid, signal.SIGKILL)
+        client.set("not replicated", 1)
+        assert client.wait(1, 100) == 0
+    for node in cluster.nodes.values():
+        node.kill()
+
+
 def test_what_was_lost_is_nowhere(cluster: KvCluster) -> None:
     """A write that its leader alone had (`local`) is gone when another leads, also from the old leader's memory."""
     cluster.start()
@@ -219,7 +234,7 @@ def test_what_was_lost_is_nowhere(cluster: KvCluster) -> None:
     with leader.client() as client:
         client.execute_command("CONSISTENCY", "WRITE", "local")
         client.set("kept", "by all")
-        eventually(lambda: client.wait(2, 100) == 2, "the others have it")
+        assert client.wait(2, int(SECONDS * 1000)) == 2
         for node in followers:
             os.killpg(node.process.pid, signal.SIGKILL)
         client.set("lost", "here alone")
