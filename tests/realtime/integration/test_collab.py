@@ -13,9 +13,17 @@ import jwt
 import pytest
 from pycrdt import Doc, Text
 from websockets.exceptions import ConnectionClosed
-from websockets.sync.client import connect
+from websockets.sync.client import ClientConnection, connect
 
-from fastcore_services.realtime.collab.protocol import STEP1, STEP2, UPDATE, awareness_message, denial, sync_message
+from fastcore_services.realtime.collab.protocol import (
+    LIFE_SIGN,
+    STEP1,
+    STEP2,
+    UPDATE,
+    awareness_message,
+    denial,
+    sync_message,
+)
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.realtime.process import RealtimeProcess
 from tests.support.realtime.webhook_backend import Operator
@@ -53,6 +61,13 @@ def backend(start: Start) -> RealtimeProcess:
 def spacious(start: Start) -> RealtimeProcess:
     """With the limits that everybody has."""
     return start()
+
+
+def receive(connection: ClientConnection) -> str | bytes:
+    """Return the next message other than the keepalive, which the server can send at any moment."""
+    while (message := connection.recv(SECONDS)) == LIFE_SIGN:
+        pass
+    return message
 
 
 def url(backend: RealtimeProcess) -> str:
@@ -280,7 +295,7 @@ def test_a_room_has_so_many_editors(backend: RealtimeProcess) -> None:
         for editor in everybody:
             with contextlib.suppress(ConnectionClosed):
                 editor.send(sync_message(STEP1, b"\0"))  # so that each hears something
-        assert any(b"too many" in editor.recv(SECONDS) for editor in everybody)
+        assert any(b"too many" in receive(editor) for editor in everybody)
 
 
 # --- what no editor says ----------------------------------------------------------------------------------------------
@@ -308,8 +323,8 @@ def test_what_no_editor_says_closes_who_says_it(backend: RealtimeProcess, messag
                 hostile.recv(SECONDS)
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 4400
         witness.send(sync_message(STEP1, b"\0"))
-        assert witness.recv(SECONDS)[:2] == bytes((0, STEP1))
-        assert witness.recv(SECONDS) == sync_message(STEP2, b"\0\0")  # nothing of it was kept
+        assert receive(witness)[:2] == bytes((0, STEP1))
+        assert receive(witness) == sync_message(STEP2, b"\0\0")  # nothing of it was kept
 
 
 def test_an_update_that_makes_the_library_panic_hurts_nobody_else(backend: RealtimeProcess) -> None:
@@ -323,8 +338,8 @@ def test_an_update_that_makes_the_library_panic_hurts_nobody_else(backend: Realt
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 4400
     with connect(f"{url(backend)}/panic") as witness:
         witness.send(sync_message(STEP1, b"\0"))
-        assert witness.recv(SECONDS)[:2] == bytes((0, STEP1))
-        assert b"abc" in witness.recv(SECONDS)
+        assert receive(witness)[:2] == bytes((0, STEP1))
+        assert b"abc" in receive(witness)
     assert backend.workers() == workers
 
 
@@ -332,5 +347,5 @@ def test_a_message_over_the_limit_is_refused(backend: RealtimeProcess) -> None:
     with connect(f"{url(backend)}/long") as editor:
         editor.send(sync_message(UPDATE, b"x" * 70_000))
         with pytest.raises(ConnectionClosed) as closed:
-            editor.recv(SECONDS)
+            receive(editor)
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 1009
