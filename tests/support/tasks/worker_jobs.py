@@ -67,6 +67,14 @@ def hold_interpreter(seconds: int) -> None:
 
 
 @app.task
+def hold_interpreter_until_opened(fifo: str) -> None:
+    """Hold the GIL until another process opens `fifo` for writing."""
+    note("holds")
+    os.close(ctypes.PyDLL(None).open(fifo.encode(), os.O_RDONLY))
+    note("held")
+
+
+@app.task
 def crash() -> None:
     print("the last words", file=sys.stderr, flush=True)
     ctypes.string_at(0)

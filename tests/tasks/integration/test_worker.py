@@ -1,5 +1,6 @@
 """`fastcore worker` against a real broker: what it runs, in what, for how long, and how it ends."""
 
+import os
 import re
 import signal
 from collections import Counter
@@ -119,17 +120,19 @@ def test_a_queue_may_have_processes_of_its_own(broker: BrokerProcess, start: Sta
     assert of["quick 1"] == of["quick 2"] != of["quick 3"] == of["quick 4"]
 
 
-def test_a_long_job_does_not_hold_back_short_ones(broker: BrokerProcess, start: Start) -> None:
+def test_a_long_job_does_not_hold_back_short_ones(broker: BrokerProcess, start: Start, tmp_path: Path) -> None:
     """They were fetched with it, for all jobs before were short; and it does not even let other threads of its process
     run, which could give them back."""
     jobs.quick.enqueue_many([(n,) for n in range(2000)])
-    jobs.hold_interpreter.enqueue(4)
+    os.mkfifo(gate := tmp_path / "gate")
+    jobs.hold_interpreter_until_opened.enqueue(str(gate))
     jobs.quick.enqueue_many([(n,) for n in range(2000, 2400)])
     worker = start("--concurrency", "2")
+    expected = {"holds", *(f"quick {n}" for n in range(2400))}
+    eventually(lambda: expected <= set(worker.lines()), "the short jobs to run beside the long one", 60)
+    assert "held" not in worker.lines()
+    gate.open("w").close()
     done(broker)
-    lines = worker.lines()
-    behind = [lines.index(f"quick {n}") for n in range(2000, 2400)]
-    assert lines.index("holds") < max(behind) < lines.index("held"), "all of them ran meanwhile"
 
 
 class TestTimeLimits:
