@@ -86,6 +86,10 @@ SYSTEM_LIBRARIES = [
 
 # The toolkit's modules, and the hot handlers of the services, which lie where they are used.
 PYX = [*sorted(Path("src/fastcore").glob("*.pyx")), *sorted(Path("src/apps").rglob("*.pyx"))]
+# Cython generates this module. It holds the support code (function objects, argument parsing, memoryviews) that would
+# otherwise be compiled into every module again.
+CYTHON_SUPPORT = "fastcore._cython_support"
+CYTHON_SUPPORT_SOURCE = Path("build/cython/_cython_support.c")
 
 
 def find_imports(modules: set[str]) -> set[str]:
@@ -181,9 +185,11 @@ def translate(extensions: list[Extension]) -> None:
     """Run Cython on the stale modules, and replace each extension's .pyx with the generated C file."""
     from Cython.Build import cythonize
 
+    CYTHON_SUPPORT_SOURCE.parent.mkdir(parents=True, exist_ok=True)
     translated = cythonize(
         extensions,
         include_path=["src", "src/apps"],
+        shared_utility_qualified_name=CYTHON_SUPPORT,
         nthreads=JOBS,
         quiet=True,
         annotate=ANNOTATE,
@@ -327,6 +333,12 @@ EXTENSIONS = [
     for pyx in PYX
     if pyx.stem in MODULES
 ]
+if EXTENSIONS:
+    EXTENSIONS.append(
+        Extension(
+            CYTHON_SUPPORT, [str(CYTHON_SUPPORT_SOURCE)], extra_compile_args=CYTHON_CFLAGS, extra_link_args=LDFLAGS
+        )
+    )
 C_LIBRARY = {"sources": C_SOURCES, "include_dirs": ["cext/include"], "cflags": [*CFLAGS, "-fPIC"]}
 
 if __name__ == "__main__":

@@ -51,7 +51,7 @@ def test_named_module_is_built_with_the_modules_it_imports(source: Path, tmp_pat
     stale.touch()
     installation = install_without_headers(source, tmp_path, FASTCORE_MODULES="cache")
     assert (stale.parent / "fastcore").is_dir() and not (installation.site / stale.name).exists()
-    assert compiled_modules(installation) == {"cache", "flight", "sharedcache", "shm"}
+    assert compiled_modules(installation) == {"_cython_support", "cache", "flight", "sharedcache", "shm"}
     assert installation.run("-c", USE_CACHE) == "7\n"
 
 
