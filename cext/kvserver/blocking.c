@@ -170,6 +170,7 @@ static void ask(client *c)
     if (!b || !batch_add_retry(b, c, w->command, (fc_slice){w->args.p, w->args.len}))
         return;
     w->asked = true;
+    c->written_groups |= group_bit(w->at);
     client_expects(c, w->at);
     shard_propose_soon(w->at);
 }

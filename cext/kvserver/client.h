@@ -78,6 +78,8 @@ struct client {
     uint64_t *seen; /* of each group's log, by number: what it has been told by other nodes */
     uint32_t seen_room;
     uint64_t session_until_ms; /* this node is to have that; 0: it has */
+    uint64_t written_groups;   /* for WAIT: bit (number % 64) of each group that may hold an uncommitted write */
+    bool writes_in_doubt;      /* this node has lost leadership of one of those groups */
     struct wait_point *wait_for; /* WAIT: NULL, it is not under way */
     uint32_t wait_count;
     uint64_t wait_until_ms; /* 0: any time */

@@ -204,6 +204,7 @@ bool gather(client *c, shard *sh, const fc_command *command, item_kind kind, con
     client_expects(c, sh);
     if (is_logged(command)) {
         b->write = b->write < write ? b->write : write;
+        c->written_groups |= group_bit(sh);
         ask_waiting(s, command, args, argc);
     }
     shard_propose_soon(sh);

@@ -224,7 +224,7 @@ static void wait_replicas(client *c, const fc_slice *args, uint32_t argc)
     else if (timeout < 0)
         PUT_ERROR(&c->s->out, "ERR timeout is negative");
     else
-        fc_resp_put_integer(&c->s->out, c->s->host ? replicas_having(c) : 0);
+        put_wait_reply(c);
     replicas_waited(c);
 }
 

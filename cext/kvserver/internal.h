@@ -165,10 +165,14 @@ void available_told(server *s, uint64_t from, fc_slice text);
 
 /* --- wait.c ------------------------------------------------------------------------------------------------------- */
 
-/* How many other nodes have what the client has written, and is there reason to wait for more? */
-uint32_t replicas_having(const client *c);
+/* Replies with the number of other nodes that have the client's writes, or with an error if that is unknown. */
+void put_wait_reply(client *c);
+/* Whether WAIT with these arguments must block. */
 bool replicas_lag(client *c, const fc_slice *args);
 void replicas_waited(client *c); /* it is over */
+static inline uint64_t group_bit(const shard *sh) { return UINT64_C(1) << sh->number % 64; }
+/* Makes the next WAIT fail for each client that wrote to this group, because only a leader can count replicas. */
+void wait_leadership_lost(const shard *sh);
 
 /* --- groups.c ----------------------------------------------------------------------------------------------------- */
 

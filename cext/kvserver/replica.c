@@ -89,8 +89,10 @@ static void on_led_by(void *owner, uint64_t leader)
         sh->astray = true;
         fc_raft_group_astray(r->group);
     }
-    if (led)
+    if (led) {
+        wait_leadership_lost(sh);
         unblock_all(sh, UNBLOCKED);
+    }
     uint64_t first;
     if (leader == s->settings.id && !sh->error)
         ask(sh, &first);
@@ -261,6 +263,8 @@ void replica_drop(shard *sh)
     if (sh->replica.group)
         fc_raft_host_forget(s->host, RAFT_NUMBER(sh));
     sh->error = -ENOENT; /* whatever is on its way finds nobody */
+    if (sh->replica.leads)
+        wait_leadership_lost(sh);
     sh->replica.leads = false;
     sh->replica.leader = 0;
     replica_end(sh);

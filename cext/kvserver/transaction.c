@@ -90,6 +90,7 @@ static void carry_out(client *c, shard *sh, const batch *commands, bool at_once,
         batch_run_transaction(sh, b);
     } else {
         b->write = b->write < write ? b->write : write;
+        c->written_groups |= group_bit(sh);
         client_expects(c, sh);
         ask_all_waiting(s, commands);
         shard_propose_soon(sh);

@@ -34,8 +34,8 @@ static uint32_t having(const shard *sh, uint64_t index)
     return count;
 }
 
-/* Of the group that fewest have. */
-uint32_t replicas_having(const client *c)
+/* The smallest replica count among the groups. */
+static uint32_t replicas_having(const client *c)
 {
     uint32_t least = UINT32_MAX;
     for (uint32_t i = 0; i < c->wait_count; i++) {
@@ -46,12 +46,42 @@ uint32_t replicas_having(const client *c)
     return least == UINT32_MAX ? 0 : least;
 }
 
+static bool all_committed(const client *c)
+{
+    for (uint32_t i = 0; i < c->wait_count; i++) {
+        const shard *sh = c->s->shards[c->wait_for[i].number];
+        if (!sh || !sh->replica.leads || sh->decided < c->wait_for[i].index)
+            return false;
+    }
+    return c->wait_count > 0;
+}
+
+void put_wait_reply(client *c)
+{
+    if (c->writes_in_doubt)
+        PUT_ERROR(&c->s->out, "UNKNOWN This node lost leadership after the connection wrote to it. "
+                              "Verify or repeat those writes at the new leader");
+    else
+        fc_resp_put_integer(&c->s->out, replicas_having(c));
+    if (all_committed(c))
+        c->written_groups = 0;
+    c->writes_in_doubt = false;
+}
+
+void wait_leadership_lost(const shard *sh)
+{
+    for (client *c = sh->s->clients; c; c = c->next) {
+        if (c->written_groups & group_bit(sh))
+            c->writes_in_doubt = true;
+    }
+}
+
 bool replicas_lag(client *c, const fc_slice *args)
 {
     int64_t wanted, patience_ms;
     if (!c->s->host || !arg_number(args[1], &wanted) || !arg_number(args[2], &patience_ms) || patience_ms < 0)
         return false;
-    if (!c->wait_for && !begin(c, patience_ms))
+    if (c->writes_in_doubt || (!c->wait_for && !begin(c, patience_ms)))
         return false;
     return c->wait_count && replicas_having(c) < wanted &&
            (!c->wait_until_ms || fc_loop_now_ms(c->s->loop) < c->wait_until_ms);

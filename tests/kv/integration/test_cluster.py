@@ -258,6 +258,9 @@ def test_what_was_lost_is_nowhere(cluster: KvCluster) -> None:
 
         eventually(follows, "it follows")
         assert client.get("lost") is None and client.get("kept") == "by all"
+        with pytest.raises(redis.ResponseError, match=r"UNKNOWN .* lost leadership"):
+            client.wait(2, 100)
+        assert client.wait(0, 100) == 0, "the error is reported once"
 
 
 def test_a_node_that_loads_sends_clients_away(tmp_path: Path) -> None:
