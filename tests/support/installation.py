@@ -114,11 +114,17 @@ class Installation:
         port, control = free_ports(2)
         config, log = directory / f"{service}.yaml", directory / f"{service}.log"
         config.write_text(f"listen: ['127.0.0.1:{port}']\ncontrol: '127.0.0.1:{control}'\n{settings}")
+        with self.start([self.command, service, "-c", config], log, control, {"SECRET": SECRET}):
+            yield port, control
+
+    @contextlib.contextmanager
+    def start(self, command: list[str | Path], log: Path, control: int, variables: dict[str, str]) -> Iterator[None]:
+        """Run a server in the directory of `log`. Yield once the port `control` reports that it is ready."""
         with log.open("w") as output:
             process = subprocess.Popen(
-                [self.command, service, "-c", config],
-                env={**self.environ, "SECRET": SECRET},
-                cwd=directory,
+                command,
+                env=self.environ | variables,
+                cwd=log.parent,
                 stdout=output,
                 stderr=output,
                 start_new_session=True,
@@ -131,8 +137,8 @@ class Installation:
             return False
 
         try:
-            eventually(is_ready, f"{service} to be ready")
-            yield port, control
+            eventually(is_ready, f"{log.stem} to be ready")
+            yield
             process.terminate()
             assert process.wait(SECONDS) == 0 and "Traceback" not in log.read_text(), log.read_text()
         finally:

@@ -10,7 +10,9 @@ import pytest
 
 from fastcore_services.cli import COMMANDS
 from tests.support.installation import SERVICE_CHECKS, Installation, request
+from tests.support.ports import free_ports
 from tests.support.processes import ROOT
+from tests.support.stock_gunicorn import gunicorn_command
 from tests.support.waiting import eventually
 
 
@@ -67,3 +69,20 @@ def test_helper_processes_do_not_import_from_the_working_directory(installation:
 
     sources = [path for path in (ROOT / "src").rglob("*.py") if re.search('executable,(?! "-P")', path.read_text())]
     assert not sources, "start Python with -P"
+
+
+def test_helper_processes_find_packages_on_gunicorns_pythonpath(installation: Installation, tmp_path: Path) -> None:
+    """The interpreter has no packages of its own, as after `pip install --target`."""
+    bare = Installation(tmp_path / "bare")
+    (bare.site / "gunicorn").symlink_to(installation.site / "gunicorn")
+    port, control = free_ports(2)
+    config = tmp_path / "gateway.yaml"
+    config.write_text(
+        f"control: '127.0.0.1:{control}'\n"
+        "upstreams: {a: {targets: ['127.0.0.1:1']}}\nroutes: [{path: /before, upstream: a}]\n"
+    )
+    command = gunicorn_command("gateway", "--pythonpath", str(installation.site), "-b", f"127.0.0.1:{port}")
+    environ = {"FASTCORE_GATEWAY_CONFIG": str(config)}
+    with bare.start([bare.python, "-m", "gunicorn", *command[1:]], tmp_path / "gateway.log", control, environ):
+        config.write_text(config.read_text().replace("/before", "/after"))
+        eventually(lambda: request(port, "/before")[0] == 404, "the changed route to be applied")

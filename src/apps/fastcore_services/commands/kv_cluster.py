@@ -1,7 +1,6 @@
 """`fastcore kv cluster`: several nodes of the key-value store on this machine, to try and to test with."""
 
 import argparse
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -10,6 +9,7 @@ from fastcore_services.commands.common import command
 from fastcore_services.commands.kv_files import PEERS_SECRET, free_ports, write_secret
 from fastcore_services.commands.kv_files import write_settings as write_file
 from fastcore_services.exits import CONFIG, CommandError
+from fastcore_services.helper_process import helper_command
 from fastcore_services.kv.config import Kv, checked
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.supervisor import Child
@@ -47,7 +47,7 @@ def run(arguments: argparse.Namespace) -> int:
         [
             Child(
                 f"node {node.node}",
-                [sys.executable, "-P", "-m", "fastcore_services.cli", "kv", "-c", str(file)],
+                helper_command("fastcore_services.cli", "kv", "-c", str(file)),
                 node.addresses(),
             )
             for node, file in zip(nodes, files, strict=True)

@@ -16,6 +16,7 @@ from fastcore_services.commands.up_files import Files
 from fastcore_services.exits import CONFIG, CommandError
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.serving import CONFIG_VARIABLE, checked
+from fastcore_services.helper_process import helper_command
 from fastcore_services.readable import file_error
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.settings_file import FileError
@@ -118,7 +119,7 @@ def _demo(places: Places, files: Files) -> list[Child]:
 
 
 def _fastcore(*arguments: str) -> list[str]:
-    return [sys.executable, "-P", "-m", "fastcore_services.cli", *arguments]
+    return helper_command("fastcore_services.cli", *arguments)
 
 
 def _passed_on(arguments: argparse.Namespace) -> list[str]:

@@ -18,6 +18,7 @@ from gevent import subprocess
 
 from fastcore_services.gateway.compiled import PROTOCOL, Compiled, Flags, compile_text
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.helper_process import helper_command, helper_environment
 from fastcore_services.settings import InvalidSettings, described
 
 ANSWER_SECONDS = 60.0
@@ -69,7 +70,8 @@ class Compiler:
     def _exchange(self, question: object) -> Any:
         if self._process is None or self._process.poll() is not None:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "fastcore_services.gateway.compiler", *sys.path],
+                helper_command("fastcore_services.gateway.compiler", *sys.path),
+                env=helper_environment(),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
             )

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import logging
-import sys
 from typing import Any
 
 import gevent
@@ -14,6 +13,7 @@ from fastcore.proxy import Proxy
 from fastcore.shm import Region, RegionError
 from fastcore.spans import SpanQueue
 from fastcore_services.gateway.config_tracing import Tracing
+from fastcore_services.helper_process import helper_command, helper_environment
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -86,7 +86,8 @@ class Tracer:
             "service_name": settings.service_name,
         }
         process: Any = subprocess.Popen(
-            [sys.executable, "-P", "-m", "fastcore_services.gateway.span_exporter"],
+            helper_command("fastcore_services.gateway.span_exporter"),
+            env=helper_environment(),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             pass_fds=[self._region.fd],

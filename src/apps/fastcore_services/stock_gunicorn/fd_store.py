@@ -23,6 +23,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Self
 
+from fastcore_services.helper_process import helper_command, helper_environment
 from fastcore_services.process_folder import is_alive, start_ticks
 
 DESCRIPTORS_MAX = 253  # SCM_MAX_FD in the kernel
@@ -94,9 +95,8 @@ def _start_store(name: str, master: int) -> None:
             time.sleep(POLL_SECONDS)  # Another worker is starting the fd store.
             return
         listener.listen(socket.SOMAXCONN)
-        command = [sys.executable, "-P", "-m", __name__, str(listener.fileno()), str(master)]
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}  # includes gunicorn's --pythonpath
-        subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, pass_fds=[listener.fileno()])
+        command = helper_command(__name__, str(listener.fileno()), str(master))
+        subprocess.Popen(command, env=helper_environment(), stdin=subprocess.DEVNULL, pass_fds=[listener.fileno()])
 
 
 def _verify_peer(connection: socket.socket) -> None:

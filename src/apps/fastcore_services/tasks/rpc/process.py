@@ -8,7 +8,6 @@ import json
 import logging
 import shutil
 import socket
-import sys
 from typing import Any
 from urllib.parse import quote
 
@@ -16,6 +15,7 @@ import gevent
 from gevent import subprocess
 
 from fastcore.metrics import Metrics
+from fastcore_services.helper_process import helper_command, helper_environment
 from fastcore_services.process_folder import process_folder
 from fastcore_services.tasks.config import Tasks
 from fastcore_services.units import Address
@@ -67,8 +67,10 @@ class GrpcProcess:
 
     def _run(self) -> object:
         """One server, from its start to its end."""
-        command = [sys.executable, "-P", "-m", "fastcore_services.tasks.rpc"]
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE)
+        command = helper_command("fastcore_services.tasks.rpc")
+        self._process = subprocess.Popen(
+            command, env=helper_environment(), stdin=subprocess.PIPE, stderr=subprocess.PIPE
+        )
         told = server_settings(self._settings, self.socket.getsockname())
         self._process.stdin.write(json.dumps(told).encode() + b"\n")
         self._process.stdin.flush()
