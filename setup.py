@@ -181,6 +181,15 @@ def check_headers(compiler: CCompiler, libraries: list[SystemLibrary]) -> list[S
     return [library for library in SYSTEM_LIBRARIES if library not in libraries and not has_header(library.header)]
 
 
+def remove_incompatible_modules() -> None:
+    """Delete in-place modules from another Cython version, which could not import the new support module."""
+    from Cython import __version__
+
+    if CYTHON_SUPPORT_SOURCE.exists() and f"Cython {__version__} " not in CYTHON_SUPPORT_SOURCE.read_text()[:100]:
+        for pyx in PYX:
+            pyx.with_suffix(sysconfig.get_config_var("EXT_SUFFIX")).unlink(missing_ok=True)
+
+
 def translate(extensions: list[Extension]) -> None:
     """Run Cython on the stale modules, and replace each extension's .pyx with the generated C file."""
     from Cython.Build import cythonize
@@ -287,6 +296,8 @@ class BuildExt(build_ext):
         """build_ext links the static library but, called by itself (--inplace), does not build it."""
         if self.extensions:
             self.run_command("build_clib")
+            if self.inplace:
+                remove_incompatible_modules()
             print(f"Running Cython ({len(self.extensions)} modules)", flush=True)
             translate(self.extensions)
         super().run()
