@@ -57,8 +57,8 @@ if COVERAGE:
     CFLAGS += ["--coverage", "-DCYTHON_TRACE=1", "-DCYTHON_TRACE_NOGIL=1"]
     LDFLAGS += ["--coverage"]
 
-# The code that Cython generates is not free of these two warnings.
-CYTHON_CFLAGS = [*CFLAGS, "-Wno-unused-function", "-Wno-unused-parameter"]
+# The code that Cython generates is not free of these warnings. The last one appears with Python 3.15.
+CYTHON_CFLAGS = [*CFLAGS, "-Wno-unused-function", "-Wno-unused-parameter", "-Wno-missing-field-initializers"]
 # Cython marks its module initialisation code with this macro. That code runs once, and optimising it takes about a
 # tenth of the compile time. clang ignores the attribute.
 CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "-Wno-attributes"]
