@@ -337,7 +337,7 @@ EXTENSIONS = [
         ".".join(part for part in pyx.with_suffix("").parts[1:] if part != "apps"),
         [str(pyx)],
         include_dirs=["cext/include"],
-        depends=C_HEADERS,
+        depends=[*C_HEADERS, "setup.py"],
         extra_compile_args=[*CYTHON_CFLAGS, *(["-O1"] if pyx.stem in CONFIGURING_MODULES else [])],
         extra_link_args=LINK_ARGS,
     )
@@ -347,7 +347,11 @@ EXTENSIONS = [
 if EXTENSIONS:
     EXTENSIONS.append(
         Extension(
-            CYTHON_SUPPORT, [str(CYTHON_SUPPORT_SOURCE)], extra_compile_args=CYTHON_CFLAGS, extra_link_args=LDFLAGS
+            CYTHON_SUPPORT,
+            [str(CYTHON_SUPPORT_SOURCE)],
+            depends=["setup.py"],
+            extra_compile_args=CYTHON_CFLAGS,
+            extra_link_args=LDFLAGS,
         )
     )
 C_LIBRARY = {"sources": C_SOURCES, "include_dirs": ["cext/include"], "cflags": [*CFLAGS, "-fPIC"]}
