@@ -22,6 +22,14 @@ def helper_environment() -> dict[str, str]:
     path = [
         entry
         for entry in INITIAL_SYS_PATH
-        if Path(entry).resolve() == PACKAGE_ROOT.resolve() or Path(entry).resolve() != Path().resolve()
+        if _is_working_directory(PACKAGE_ROOT) or not _is_working_directory(Path(entry))
     ]
     return {**os.environ, "PYTHONPATH": os.pathsep.join(path)}
+
+
+def _is_working_directory(path: Path) -> bool:
+    # Unlike resolve(), samefile() also works after the working directory has been deleted.
+    try:
+        return path.samefile(".")
+    except OSError:
+        return False
