@@ -78,7 +78,8 @@ static bool on_transport(fc_conn *c, uint32_t events)
         finish_connect(c);
     if (c->dead || c->connecting)
         return false;
-    c->readable = c->transport->ops->pull(c);
+    /* Never cleared here: the owner sets it to be called for input that is already in its own buffer. */
+    c->readable |= c->transport->ops->pull(c);
     if (c->out.len || c->over_high || c->cut_short)
         on_writable(c);
     if (!c->dead && c->finishing && c->writable)
@@ -88,15 +89,16 @@ static bool on_transport(fc_conn *c, uint32_t events)
 
 void fc_conn_event(fc_conn *c, uint32_t events)
 {
-    if (events & (EPOLLIN | EPOLLRDHUP | EPOLLHUP | EPOLLERR))
-        c->readable = true;
     if (events & (EPOLLRDHUP | EPOLLHUP))
         c->peer_closed = true;
     if (FC_UNLIKELY(c->transport != NULL)) {
         if (!on_transport(c, events))
             return;
-    } else if ((events & WRITABLE) && (!c->writable || c->out.len || c->connecting)) {
-        on_writable(c);
+    } else {
+        if (events & (EPOLLIN | EPOLLRDHUP | EPOLLHUP | EPOLLERR))
+            c->readable = true;
+        if ((events & WRITABLE) && (!c->writable || c->out.len || c->connecting))
+            on_writable(c);
     }
     if (c->dead)
         return;

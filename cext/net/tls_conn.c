@@ -130,9 +130,9 @@ static int tls_connect(fc_conn *c)
     return rc;
 }
 
-static bool tls_pull(fc_conn *c)
+/* Return whether tls_recv has something to report: data, the end of the stream or an error. */
+static bool has_input(tls_conn *t)
 {
-    tls_conn *t = of(c);
     char one;
     size_t got;
     if (t->error || t->ended)
@@ -143,6 +143,13 @@ static bool tls_pull(fc_conn *c)
     return there;
 }
 
+static bool tls_pull(fc_conn *c)
+{
+    /* The event may announce new bytes, and OpenSSL does not read the socket while it still holds a record. */
+    of(c)->drained = false;
+    return has_input(of(c));
+}
+
 static ssize_t tls_recv(fc_conn *c, void *p, size_t n)
 {
     tls_conn *t = of(c);
@@ -151,7 +158,8 @@ static ssize_t tls_recv(fc_conn *c, void *p, size_t n)
         return t->error;
     ERR_clear_error();
     if (SSL_read_ex(t->ssl, p, n, &got) == 1) {
-        c->readable = !t->drained || SSL_has_pending(t->ssl);
+        /* Pending bytes may be a partial record or a session ticket, which must not count as input. */
+        c->readable = (!t->drained || SSL_has_pending(t->ssl)) && has_input(t);
         note_handshake(t);
         return (ssize_t)got;
     }

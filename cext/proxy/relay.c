@@ -460,8 +460,12 @@ static void on_read(fc_lease *lease)
             return;
         }
         ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_room(ex->in) - CHUNK_ROOM);
-        if (n == -EAGAIN && !ex->deaf)
+        if (n == -EAGAIN && !ex->deaf) {
+            /* The previous read filled the buffer exactly, so the encoder was not flushed after it. */
+            if (ex->encoder && ex->state == EX_RELAY && ex->reply_framing != FC_BODY_LENGTH && !relay(ex))
+                return;
             break;
+        }
         if (n <= 0) {
             exchange_lost(ex, n == 0 && !ex->deaf);
             return;

@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <netinet/in.h>
 #include <stdlib.h>
+#include <sys/epoll.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -250,6 +251,43 @@ static void test_pause(void)
     p.a.held = false;
     fc_conn_resume(&p.a.conn);
     UNTIL(&p, p.a.got == 1000000);
+    part(&p);
+    finish(&p);
+}
+
+/* Records that arrive while OpenSSL still holds an earlier one are read without a further epoll event. */
+static void test_records_arriving_separately(void)
+{
+    fc_tls_options c = client_options(), s = server_options();
+    pair p;
+    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
+    join(&p, "server.test", 1, 0);
+    UNTIL(&p, p.b.got == 1);
+    fc_conn_pause(&p.b.conn);
+    for (int i = 0; i < 3; i++) {
+        p.a.to_send += 100;
+        pump(&p.a);
+        fc_loop_run(p.loop, 20, BUDGET);
+    }
+    fc_conn_resume(&p.b.conn);
+    UNTIL(&p, p.b.got == 301);
+    part(&p);
+    finish(&p);
+}
+
+/* An owner with input in its own buffer sets `readable`. An event that brings no data must not cancel that read. */
+static void test_event_keeps_requested_read(void)
+{
+    fc_tls_options c = client_options(), s = server_options();
+    pair p;
+    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
+    join(&p, "server.test", 1, 0);
+    UNTIL(&p, p.b.got == 1);
+    p.b.held = true; /* The next read callback pauses the connection. */
+    p.b.conn.readable = true;
+    fc_conn_again(&p.b.conn);
+    fc_conn_event(&p.b.conn, EPOLLOUT);
+    UNTIL(&p, p.b.conn.paused);
     part(&p);
     finish(&p);
 }
@@ -561,6 +599,8 @@ int main(void)
     make_identity(&expired_id, "expired", "DNS:server.test", &authority, -60);
     test_bytes();
     test_pause();
+    test_records_arriving_separately();
+    test_event_keeps_requested_read();
     test_files();
     test_ends();
     test_quiet();
