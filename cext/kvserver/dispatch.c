@@ -308,6 +308,22 @@ static fc_slice *args_of(client *c)
     return args;
 }
 
+static bool has_prefix(fc_slice text, const char *prefix)
+{
+    size_t n = strlen(prefix);
+    return text.n >= n && strncasecmp(text.p, prefix, n) == 0;
+}
+
+static bool is_http_word(fc_slice name) { return arg_is(name, "post") || has_prefix(name, "host:"); }
+
+/* Recognises an invalid command that is really part of an HTTP request head. Each line of the request's body would
+ * parse as an inline command, so a web page or a forged server-side request could run commands. Redis checks for
+ * `POST` and `Host:`; the request line also gives away other methods, before any header is read. */
+static bool is_http(const fc_slice *args, uint32_t argc)
+{
+    return is_http_word(args[0]) || (argc == 3 && has_prefix(args[2], "http/"));
+}
+
 /* An error has its place among the answers. False: it has to wait for those before it. */
 static bool refuse(client *c, const fc_command *command, const char *why, const fc_slice *args, uint32_t argc)
 {
@@ -316,6 +332,11 @@ static bool refuse(client *c, const fc_command *command, const char *why, const 
     if (c->unanswered) {
         client_hold(c, HELD_ORDER);
         return false;
+    }
+    if ((!command || !fits(command, argc)) && is_http(args, argc)) {
+        c->s->stats.http_requests++;
+        client_close_soon(c);
+        return true;
     }
     if (!command)
         put_unknown(out, args, argc);
@@ -393,7 +414,7 @@ static bool carry_out(client *c, const fc_command *command, fc_slice *args, uint
     const own_command *own = own_of(command);
     const char *why = NULL;
     if (FC_UNLIKELY(s->available != NULL) && c->authenticated && (c->protocol > 2 || !subscriptions(c)) &&
-        is_available(s, command, args, argc))
+        is_available(s, command, args, argc) && !is_http_word(args[0]))
         return run_available(c, args, argc);
     if (FC_UNLIKELY(!command || !fits(command, argc) || (why = why_not(c, command, own ? own->flags : 0, args, argc))))
         return refuse(c, command, why, args, argc);

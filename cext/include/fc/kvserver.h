@@ -122,6 +122,7 @@ typedef struct fc_kv_stats {
     uint64_t log_bytes, syncs, sync_ns;
     uint64_t waiting;       /* bytes of requests that wait for the log */
     uint64_t peers_waiting; /* bytes for other nodes that have not been sent */
+    uint64_t http_requests; /* connections closed because they sent HTTP to the RESP port */
     uint64_t slow;          /* commands that SLOWLOG has been told of */
     int error;      /* writes are refused because of it: -errno, or one of fc/wal.h */
     int copy_error; /* of the last copy: -errno; the log grows until one succeeds */

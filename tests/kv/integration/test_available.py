@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -15,7 +16,7 @@ import redis
 from fastcore_services.cli import main
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 SETTINGS = """
 available:
@@ -24,6 +25,7 @@ available:
   - {prefix: 'tags:', kind: set}
   - {prefix: 'views:', kind: counter}
   - {prefix: 'sure:', kind: register, r: 2, w: 2}
+  - {prefix: '/', kind: register}
 """
 
 
@@ -43,6 +45,12 @@ def only(cluster: KvCluster, *running: int) -> None:
     """The others stand still: what they would hear waits in the network."""
     for number, node in cluster.nodes.items():
         os.killpg(node.process.pid, signal.SIGCONT if number in running else signal.SIGSTOP)
+
+
+def test_http_request_whose_path_looks_like_a_leaderless_key_closes_the_connection(cluster: KvCluster) -> None:
+    with socket.create_connection(("127.0.0.1", cluster.nodes[1].port), SECONDS) as sock:
+        sock.sendall(b"POST /page HTTP/1.1\r\n\r\nPING\r\n")
+        assert sock.recv(100) == b""
 
 
 def test_both_sides_of_a_partition_write(cluster: KvCluster) -> None:

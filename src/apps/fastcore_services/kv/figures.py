@@ -1,5 +1,6 @@
 """The node's figures for Prometheus: counted in C, and put into the registry when somebody asks."""
 
+import logging
 import time
 from collections import Counter
 
@@ -10,6 +11,8 @@ from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.cluster.view import ClusterView, view
 from fastcore_services.kv.config import Limits
 from fastcore_services.kv.trouble import has_failed
+
+log = logging.getLogger("fastcore.kv")
 
 PREFIX = "fastcore_kv"
 CHARTED = Columns(
@@ -27,6 +30,7 @@ TOTALS = {
     "connections": ("connections", "Connections of clients"),
     "refused": ("refused_connections", "Connections beyond limits.clients"),
     "too_slow": ("slow_clients", "Clients closed because more than limits.output waited for them"),
+    "http_requests": ("http_connections", "Connections closed because they sent HTTP to the RESP port"),
     "bytes_in": ("received_bytes", "Bytes of requests"),
     "bytes_out": ("sent_bytes", "Bytes of replies"),
     "entries": ("log_entries", "Entries of the log: all writes of one turn"),
@@ -103,6 +107,12 @@ class Figures:
     def count(self) -> None:
         """Of this node alone, which is quick."""
         stats = self._node.stats()
+        if (closed := stats["http_requests"] - self._told["http_requests"]) > 0:
+            log.warning(
+                "closed %d connection(s) that sent HTTP to the RESP port: either a client uses the wrong port, or this"
+                " is a cross-protocol attack through a browser or a forged server-side request",
+                closed,
+            )
         for key, counter in self._totals.items():
             before = self._told[key] if self._told[key] <= stats[key] else 0  # CONFIG RESETSTAT
             counter.inc(stats[key] - before)
