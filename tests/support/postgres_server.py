@@ -123,7 +123,9 @@ class PostgresServer:
         """As it was when it was made: that takes a tenth of the time."""
         with psycopg.connect(self.dsn, options=f"-c search_path={schema}") as connection:
             rows = connection.execute(
-                "SELECT tablename FROM pg_tables WHERE schemaname = %s AND tablename <> 'migrations'", (schema,)
+                "SELECT tablename FROM pg_tables WHERE schemaname = %s"
+                " AND tablename NOT IN ('migrations', 'notification_channel')",
+                (schema,),
             ).fetchall()
             if rows:
                 tables = ", ".join(name for (name,) in rows)

@@ -24,12 +24,13 @@ def server() -> Iterator[PostgresServer]:
 
 
 class Application:
-    """Connections of somebody who may do nothing but call `push`."""
+    """Connections of a role whose only privilege is the documented grant on `push`."""
 
     def __init__(self, server: PostgresServer, schema: str):
         self._dsn = f"{server.dsn} user=app_{schema}"
         self.schema = schema
         server.run(f"CREATE ROLE app_{schema} LOGIN")
+        server.run(f"GRANT EXECUTE ON FUNCTION {schema}.push(text[]) TO app_{schema}")
         self.connections: list[psycopg.Connection[Any]] = []
 
     def connect(self) -> "psycopg.Connection[Any]":

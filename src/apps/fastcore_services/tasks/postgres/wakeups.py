@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 import psycopg
 from msgspec import Struct
+from psycopg import sql
 
 from fastcore_services.tasks.postgres.connections import Connections, Row
 from fastcore_services.tasks.postgres.membership import Membership
@@ -43,6 +44,7 @@ class Wakeups:
     def __init__(self, db: Connections, membership: Membership, hear: Callable[[News], None]):
         """hear: called from a greenlet of its own with what other brokers tell."""
         self._db, self._membership, self._hear = db, membership, hear
+        [(self._channel,)] = db.run("SELECT name FROM fastcore.notification_channel")
         self._lock = threading.Lock()
         self._lanes: dict[int, int] = {}
         self._ended: list[str] = []
@@ -76,7 +78,7 @@ class Wakeups:
         text = msgspec.json.encode(news).decode()
         if len(text) > BYTES_MAX:
             text = msgspec.json.encode(News(news.broker, is_all=False)).decode()
-        self._db.run("SELECT fastcore.tell(%s, %s)", (self._db.schema, text))
+        self._db.run("SELECT fastcore.tell(%s, %s)", (self._channel, text))
 
     def _tell(self) -> None:
         while not self._closing.is_set():
@@ -96,7 +98,7 @@ class Wakeups:
                 if not _is_direct(connection):
                     log.info("the database is behind a pooler, where nobody is notified: brokers ask for news instead")
                     return
-                connection.execute(self._db.in_schema("LISTEN fastcore"))
+                connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(self._channel)))
                 self.listens = True
                 if self._closing.is_set():  # `close` may have looked before
                     return

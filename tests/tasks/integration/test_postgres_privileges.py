@@ -1,0 +1,78 @@
+"""A database role without grants can neither enqueue jobs nor observe or disturb the brokers."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import psycopg
+import pytest
+
+from fastcore_services.tasks.postgres import PostgresStore, migrations
+from fastcore_services.tasks.postgres.connections import Connections
+from tests.support.contracts.tasks_bench import Bench
+from tests.support.postgres_server import PostgresServer
+from tests.support.waiting import eventually
+
+JOB = '{"jid": "a", "jobtype": "t", "args": []}'
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[PostgresServer]:
+    server = PostgresServer()
+    server.run("CREATE ROLE analyst LOGIN")
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def analyst(server: PostgresServer) -> "Iterator[psycopg.Connection[Any]]":
+    with psycopg.connect(f"{server.dsn} user=analyst", autocommit=True) as connection:
+        yield connection
+
+
+def open_broker(server: PostgresServer, schema: str = "fastcore") -> Bench:
+    return Bench(lambda rules, clock: PostgresStore(server.dsn, rules, schema=schema, clock=clock))
+
+
+@pytest.fixture
+def broker(server: PostgresServer) -> Iterator[Bench]:
+    bench = open_broker(server)
+    yield bench
+    bench.store.close()
+
+
+def test_role_without_a_grant_cannot_push(broker: Bench, analyst: "psycopg.Connection[Any]") -> None:
+    with pytest.raises(psycopg.errors.InsufficientPrivilege, match="function push"):
+        analyst.execute("SELECT fastcore.push(%s)", [[JOB]])
+
+
+def test_no_function_lends_its_owners_privileges_to_every_role(broker: Bench, server: PostgresServer) -> None:
+    functions = server.run(
+        "SELECT proname FROM pg_proc WHERE pronamespace = 'fastcore'::regnamespace AND prosecdef"
+        " AND has_function_privilege('analyst', oid, 'EXECUTE')"
+    )
+    assert functions == []
+
+
+def test_upgrade_revokes_push_from_every_role(
+    server: PostgresServer, analyst: "psycopg.Connection[Any]", monkeypatch: pytest.MonkeyPatch
+) -> None:
+    previous_release = migrations.known_migrations()[:2]
+    with monkeypatch.context() as patch:
+        patch.setattr(migrations, "known_migrations", lambda: previous_release)
+        migrations.migrate(Connections(server.dsn, "upgraded"))
+    analyst.execute("SELECT upgraded.push(%s)", [[JOB]])
+    open_broker(server, "upgraded").store.close()
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        analyst.execute("SELECT upgraded.push(%s)", [[JOB]])
+
+
+def test_role_without_a_grant_cannot_reach_the_notification_channel(
+    broker: Bench, server: PostgresServer, analyst: "psycopg.Connection[Any]"
+) -> None:
+    eventually(lambda: broker.store.health()["is_notified"], "the broker listens")
+    statements = "SELECT query FROM pg_stat_activity WHERE starts_with(query, 'LISTEN')"
+    [(listen,)] = server.run(statements)
+    assert len(listen.split()[1]) >= 32, "the channel's name can be guessed"
+    assert analyst.execute(statements).fetchall() == []
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        analyst.execute("SELECT * FROM fastcore.notification_channel")
