@@ -1,6 +1,5 @@
 """A job as it is sent: a call of a task that somebody else will make."""
 
-import itertools
 import os
 from collections.abc import Sequence
 from datetime import UTC, datetime
@@ -22,23 +21,12 @@ class Job(Struct, omit_defaults=True, kw_only=True):
     """Shared by jobs of a task that differ in nothing here: who changes it copies it first."""
 
 
-class _Ids:
-    """96 bits of chance for a process, and a count: as unlikely to meet as a UUID, and ten times cheaper."""
+def new_jid() -> str:
+    """Return a job id of 96 random bits, in hexadecimal.
 
-    def __init__(self) -> None:
-        self.start()
-
-    def start(self) -> None:
-        self._process = os.urandom(12).hex()
-        self._count = itertools.count(1)
-
-    def new(self) -> str:
-        return f"{self._process}{next(self._count):x}"
-
-
-_ids = _Ids()
-new_jid = _ids.new
-os.register_at_fork(after_in_child=_ids.start)
+    Applications hand ids to browsers for status polling, so one id must reveal nothing about another.
+    """
+    return os.urandom(12).hex()
 
 
 def time_text(moment: datetime | float) -> str:

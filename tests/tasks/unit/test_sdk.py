@@ -72,6 +72,17 @@ def wire(app: App) -> Iterator[Recorder]:
 # --- on the wire ---
 
 
+def test_job_ids_cannot_be_guessed_from_earlier_ones(app: App, wire: Recorder) -> None:
+    @app.task
+    def mail() -> None: ...
+
+    ids = [mail.enqueue().id for _ in range(200)]
+    # A counter, a timestamp or a per-process prefix would keep some digits constant.
+    variety = [len(set(digits)) for digits in zip(*ids, strict=False)]
+    assert len(variety) >= 24
+    assert min(variety) > 8
+
+
 def test_a_plain_call_is_a_plain_job(app: App, wire: Recorder) -> None:
     @app.task
     def mail(to: str, body: str = "", *, cc: str = "") -> None: ...

@@ -7,10 +7,10 @@ import falcon
 import msgspec
 from msgspec import Raw
 
+from fastcore.tasks.job import new_jid
 from fastcore_services.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, body, only, pieces, refusal
 from fastcore_services.tasks.control.job_documents import ListedJob, SentJob, Taken, WholeJob, listed_job, whole_job
-from fastcore_services.tasks.core.chains import new_jid
 from fastcore_services.tasks.core.job import BadJob, Job, read_job, to_json
 from fastcore_services.tasks.store import STATES, Filter, JobStore, Page, State
 

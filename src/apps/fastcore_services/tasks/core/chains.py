@@ -1,9 +1,9 @@
 """Jobs that follow one another: `custom.then` of a job are those that come when it is done."""
 
-import secrets
-
 import msgspec
 from msgspec import Raw
+
+from fastcore.tasks.job import new_jid
 
 _members = msgspec.json.Decoder(dict[str, Raw]).decode
 _encode = msgspec.json.encode
@@ -42,7 +42,3 @@ def takes_result(job: bytes) -> bool:
     members = _members(job)
     custom = _members(members["custom"]) if "custom" in members else {}
     return bytes(custom.get("takes_result", b"")) == b"true"
-
-
-def new_jid() -> str:
-    return secrets.token_hex(12)

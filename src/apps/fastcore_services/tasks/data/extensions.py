@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 from msgspec import Meta, Raw, Struct
 
+from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core import chains
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
@@ -141,7 +142,7 @@ def batch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
 
 def new_group(told: Batch, now: int) -> Group:
     """Raises BadRequest."""
-    group = Group(f"b-{chains.new_jid()}", now, told.description)
+    group = Group(f"b-{new_jid()}", now, told.description)
     for name in ("complete", "success"):
         if callback := bytes(getattr(told, name)):
             try:

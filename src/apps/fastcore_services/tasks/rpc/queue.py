@@ -8,7 +8,7 @@ import grpc
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore_services.tasks.core.chains import new_jid
+from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.rpc.broker import Broker
 from fastcore_services.tasks.rpc.frames import filled
 from fastcore_services.tasks.rpc.jobs import sent

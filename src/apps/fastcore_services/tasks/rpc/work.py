@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import grpc
 import msgspec
 
-from fastcore_services.tasks.core.chains import new_jid
+from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core.job import NAME_MAX
 from fastcore_services.tasks.rpc.frames import filled
 from fastcore_services.tasks.rpc.inbox import Inbox
