@@ -182,19 +182,18 @@ bool exchange_authenticate(fc_exchange *ex)
 bool exchange_claims_field(const fc_route_table *table, fc_slice name)
 {
     for (uint32_t i = 0; i < table->claimed_len; i++)
-        if (fc_auth_same_field(table->claimed[i], name))
+        if (fc_header_name_same(table->claimed[i], name))
             return true;
     return false;
 }
 
-bool exchange_withholds(const fc_exchange *ex, const fc_http1_field *field)
+bool exchange_withholds(const fc_exchange *ex, fc_http_field id, fc_slice name)
 {
     const fc_route_auth *auth = ex->route->auth;
-    fc_slice name = fc_http_slice(ex->req, field->name);
     for (uint32_t i = 0; i < auth->providers_len; i++) {
         const fc_auth_provider *p = auth->providers[i];
-        if (!p->forward && ((p->source == FC_AUTH_BEARER && field->id == FC_FIELD_AUTHORIZATION) ||
-                            (p->source == FC_AUTH_HEADER && fc_auth_same_field(p->name, name))))
+        if (!p->forward && ((p->source == FC_AUTH_BEARER && id == FC_FIELD_AUTHORIZATION) ||
+                            (p->source == FC_AUTH_HEADER && fc_header_name_same(p->name, name))))
             return true;
     }
     return false;
@@ -205,7 +204,7 @@ bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name)
     const fc_route_auth *auth = ex->route->auth;
     for (uint32_t i = 0; i < auth->providers_len; i++) {
         const fc_auth_provider *p = auth->providers[i];
-        if (!p->forward && p->source == FC_AUTH_QUERY && p->name.n == name.n && memcmp(p->name.p, name.p, name.n) == 0)
+        if (!p->forward && p->source == FC_AUTH_QUERY && fc_query_equals(name, p->name))
             return true;
     }
     return false;
@@ -217,7 +216,7 @@ void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query)
     bool first = true;
     for (bool more = true; more;) {
         fc_slice name, value;
-        size_t n = fc_auth_parameter(query, &name, &value);
+        size_t n = fc_query_parameter(query, &name, &value);
         if (!exchange_withholds_parameter(ex, name)) {
             fc_text_put(out, first ? "?" : "&", 1);
             fc_text_put(out, query.p, n);
@@ -234,10 +233,10 @@ size_t exchange_hide_secrets(const fc_route_table *table, fc_slice query, char *
     fc_text out = fc_text_at(room, room_len);
     while (query.n) {
         fc_slice name, value;
-        size_t n = fc_auth_parameter(query, &name, &value);
+        size_t n = fc_query_parameter(query, &name, &value);
         bool secret = false;
         for (uint32_t i = 0; i < table->secret_parameters_len; i++)
-            secret |= table->secret_parameters[i].n == name.n && memcmp(table->secret_parameters[i].p, name.p, name.n) == 0;
+            secret |= fc_query_equals(name, table->secret_parameters[i]);
         if (secret) {
             fc_text_slice(&out, name);
             FC_TEXT_LIT(&out, "=***");

@@ -4,6 +4,8 @@
 #include <strings.h>
 
 #include "fc/auth.h"
+#include "fc/header_name.h"
+#include "fc/query.h"
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
@@ -42,48 +44,18 @@ static fc_auth_found bearer(fc_slice value, fc_slice *token)
     return is_token68(*token) && token->n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;
 }
 
-bool fc_auth_same_field(fc_slice a, fc_slice b)
-{
-    if (a.n != b.n)
-        return false;
-    for (size_t i = 0; i < a.n; i++) {
-        char x = a.p[i], y = b.p[i];
-        x = x == '_' ? '-' : x >= 'A' && x <= 'Z' ? (char)(x | 0x20) : x;
-        y = y == '_' ? '-' : y >= 'A' && y <= 'Z' ? (char)(y | 0x20) : y;
-        if (x != y)
-            return false;
-    }
-    return true;
-}
-
-size_t fc_auth_parameter(fc_slice query, fc_slice *name, fc_slice *value)
-{
-    const char *end = memchr(query.p, '&', query.n);
-    size_t n = end ? (size_t)(end - query.p) : query.n;
-    const char *equals = memchr(query.p, '=', n);
-    size_t name_len = equals ? (size_t)(equals - query.p) : n;
-    *name = (fc_slice){query.p, name_len};
-    *value = equals ? (fc_slice){equals + 1, n - name_len - 1} : (fc_slice){query.p + n, 0};
-    return n;
-}
-
 /* Unreserved characters: a key we make has no others, so that no decoding decides which key it is. */
 static bool is_plain(fc_slice s) { return is_token68(s) && !memchr(s.p, '+', s.n) && !memchr(s.p, '/', s.n); }
 
 static fc_auth_found in_query(fc_slice wanted, fc_slice query, fc_slice *credential)
 {
     unsigned seen = 0;
-    while (query.n) {
-        fc_slice name, value;
-        size_t n = fc_auth_parameter(query, &name, &value);
-        if (name.n == wanted.n && memcmp(name.p, wanted.p, name.n) == 0) {
+    fc_slice name, value;
+    while (fc_query_next(&query, &name, &value))
+        if (fc_query_equals(name, wanted)) {
             seen++;
             *credential = value;
         }
-        n += n < query.n;
-        query.p += n;
-        query.n -= n;
-    }
     if (!seen)
         return FC_AUTH_ABSENT;
     return seen == 1 && is_plain(*credential) && credential->n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND
@@ -106,7 +78,7 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
             fc_auth_found this = bearer(value, credential);
             found = this == FC_AUTH_ABSENT ? found : this;
         } else {
-            if (!fc_auth_same_field(at(base, f->name), provider->name))
+            if (!fc_header_name_same(at(base, f->name), provider->name))
                 continue;
             *credential = value;
             found = is_visible(value) && value.n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;

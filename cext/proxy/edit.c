@@ -24,7 +24,7 @@ static fc_slice claim_of(const fc_exchange *ex, fc_slice name)
         if (!end || !colon || colon > end)
             break;
         fc_slice line_name = {lines.p, (size_t)(colon - lines.p)};
-        if (fc_auth_same_field(line_name, name))
+        if (fc_header_name_same(line_name, name))
             return (fc_slice){colon + 2, (size_t)(end - colon - 2)};
         lines.n -= (size_t)(end + 2 - lines.p);
         lines.p = end + 2;
@@ -120,9 +120,11 @@ void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *val
 
 /* --- fields ------------------------------------------------------------------------------------------------------ */
 
-static bool same_name(fc_slice a, fc_slice b, bool exact)
+static bool is_named(const fc_edits *edits, const fc_edit *e, fc_slice name)
 {
-    return a.n == b.n && (exact ? memcmp(a.p, b.p, a.n) : strncasecmp(a.p, b.p, a.n)) == 0;
+    if (edits->target == FC_EDIT_QUERY)
+        return fc_query_equals(name, e->name);
+    return name.n == e->name.n && strncasecmp(name.p, e->name.p, name.n) == 0;
 }
 
 fc_fate exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_slice *renamed)
@@ -130,8 +132,13 @@ fc_fate exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_s
     fc_fate fate = FC_FATE_KEEP;
     for (uint32_t i = 0; i < edits->len; i++) {
         const fc_edit *e = &edits->edits[i];
-        if (!same_name(e->name, name, edits->exact))
+        if (!is_named(edits, e, name)) {
+            /* The upstream could mistake another spelling for the header that is removed, renamed or set. */
+            if (edits->target == FC_EDIT_REQUEST_HEADERS && e->kind <= FC_EDIT_SET && fate == FC_FATE_KEEP &&
+                fc_header_name_same(name, e->name))
+                fate = FC_FATE_DROP;
             continue;
+        }
         *seen |= 1ull << i;
         if (e->kind == FC_EDIT_REMOVE || e->kind == FC_EDIT_SET)
             return FC_FATE_DROP;
@@ -141,6 +148,13 @@ fc_fate exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_s
         }
     }
     return fate;
+}
+
+fc_fate exchange_request_header_fate(const fc_route *route, fc_slice name)
+{
+    uint64_t seen = 0;
+    fc_slice renamed;
+    return route->request_edits ? exchange_edit(route->request_edits, name, &seen, &renamed) : FC_FATE_KEEP;
 }
 
 void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edits, uint64_t seen,
@@ -207,7 +221,7 @@ void exchange_put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edi
     uint64_t seen = 0;
     while (more) {
         fc_slice name, value, renamed = {NULL, 0};
-        size_t n = fc_auth_parameter(query, &name, &value);
+        size_t n = fc_query_parameter(query, &name, &value);
         fc_slice rest = {name.p + name.n, n - name.n};
         bool withheld = ex->route->auth && exchange_withholds_parameter(ex, name);
         fc_fate fate = exchange_edit(edits, name, &seen, &renamed);

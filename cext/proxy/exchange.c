@@ -420,6 +420,11 @@ static void on_request(fc_http_req *req)
         problem_answer(ex, PROBLEM_METHOD, "this server takes neither CONNECT nor TRACE", "Allow: GET, HEAD\r\n");
         return;
     }
+    const char *invalid = exchange_check_request(req);
+    if (invalid) {
+        problem_answer(ex, PROBLEM_BAD_REQUEST, invalid, NULL);
+        return;
+    }
     if (last_hop(req)) {
         problem_options(ex);
         return;

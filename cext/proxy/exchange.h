@@ -3,7 +3,9 @@
 #define FC_PROXY_EXCHANGE_H
 
 #include "fc/auth.h"
+#include "fc/header_name.h"
 #include "fc/proxy.h"
+#include "fc/query.h"
 #include "fc/text.h"
 
 /* An X-Request-Id of a trusted proxy is taken up to this length; UUIDs and ULIDs are shorter. */
@@ -104,7 +106,7 @@ static inline fc_slice exchange_scheme(const fc_http_req *req)
 fc_slice exchange_field(const fc_http_req *req, fc_slice name);
 fc_slice exchange_cookie(const fc_http_req *req, fc_slice name);
 fc_slice exchange_query(const fc_http_req *req, fc_slice name);
-/* The same, but empty also when there are several. */
+/* The same, but also empty if the name is repeated in any spelling. A cookie value is trimmed and unquoted. */
 fc_slice exchange_only_field(const fc_http_req *req, fc_slice name);
 fc_slice exchange_only_cookie(const fc_http_req *req, fc_slice name);
 fc_slice exchange_only_query(const fc_http_req *req, fc_slice name);
@@ -114,11 +116,18 @@ fc_slice exchange_host(const fc_http_req *req, char lower[FC_HOST_MAX]);
 
 /* The number in Max-Forwards; false without a valid one. */
 bool exchange_max_forwards(const fc_http_req *req, uint64_t *hops);
-/* X_Forwarded_For reaches CGI and WSGI applications under the same name as X-Forwarded-For. */
-bool exchange_shadows_forwarding(fc_slice name);
+/* Return whether a header or trailer from the client is forwarded, before the route's transforms are applied. */
+bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name);
+/* Return whether ordinary clients may not send this header: Forwarded, X-Forwarded-*, X-Real-IP, Proxy and the like. */
+bool exchange_is_restricted_header(fc_http_field id, fc_slice name);
 
 /* Does the peer belong to the proxies whose word is taken? */
 bool exchange_believes(const fc_http_req *req);
+
+/* --- request_check.c ---------------------------------------------------------------------------------------------- */
+
+/* Return why the method, host or a header name must be rejected with 400, or NULL. */
+const char *exchange_check_request(const fc_http_req *req);
 
 /* --- trace.c; REQUIRES: tracing is on ------------------------------------------------------------------------------ */
 
@@ -191,6 +200,8 @@ typedef enum fc_fate { FC_FATE_KEEP, FC_FATE_DROP, FC_FATE_RENAME } fc_fate;
 
 /* What becomes of a field or parameter that came; `seen` gathers which edits met theirs. */
 fc_fate exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_slice *renamed);
+/* Return what the route's transforms do with a request header of this name. */
+fc_fate exchange_request_header_fate(const fc_route *route, fc_slice name);
 /* Fields that are set, added, or missed. match NULL: there are no parameters. */
 void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edits, uint64_t seen,
                         const fc_router_match *match);
@@ -353,7 +364,7 @@ bool exchange_authenticate(fc_exchange *ex);
 /* Does a provider of this table write this field? Then clients may not, on any route. */
 bool exchange_claims_field(const fc_route_table *table, fc_slice name);
 /* Is this the credential of a provider that keeps it from the upstream? The route has such. */
-bool exchange_withholds(const fc_exchange *ex, const fc_http1_field *field);
+bool exchange_withholds(const fc_exchange *ex, fc_http_field id, fc_slice name);
 bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name);
 /* "?" and the query without such credentials; nothing when nothing is left. */
 void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query);

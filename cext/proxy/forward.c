@@ -266,13 +266,21 @@ static bool trailer_allowed(uint32_t id)
     }
 }
 
+/* Some servers merge trailers into the headers, so a request trailer must pass the same rules as a header. */
+static bool forwards_request_trailer(const fc_exchange *ex, fc_http_field id, fc_slice name)
+{
+    return exchange_forwards_header(ex, id, name) && exchange_request_header_fate(ex->route, name) == FC_FATE_KEEP;
+}
+
 int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, const fc_http1_head *trailers)
 {
+    bool to_upstream = to != &ex->req->conn->conn;
     int rc = put_framing(ex, to, "0\r\n", 3);
     for (uint32_t i = 0; rc == 0 && trailers && i < trailers->fields_len; i++) {
         const fc_http1_field *f = &trailers->fields[i];
         fc_slice name = {base + f->name.off, f->name.len};
-        if (!trailer_allowed(f->id) || exchange_shadows_forwarding(name) || exchange_claims_field(ex->table, name))
+        if (!trailer_allowed(f->id) || exchange_is_restricted_header(f->id, name) || exchange_claims_field(ex->table, name) ||
+            (to_upstream && !forwards_request_trailer(ex, f->id, name)))
             continue;
         if ((rc = fc_conn_write_copy(to, name.p, name.n)) == 0 && (rc = put_framing(ex, to, ": ", 2)) == 0 &&
             (rc = fc_conn_write_copy(to, base + f->value.off, f->value.len)) == 0)

@@ -9,9 +9,14 @@
 
 /* --- which fields go on ------------------------------------------------------------------------------------------ */
 
-enum { GO = 0, HOP, FORWARDING, OURS };
+enum {
+    GO = 0,
+    HOP,        /* hop-by-hop (RFC 9110 7.6.1) or framing */
+    FORWARDING, /* accepted from trusted proxies only */
+    OURS,       /* written by the gateway */
+    UNSAFE,     /* never accepted from a client */
+};
 
-/* HOP: RFC 9110 7.6.1 and what frames a message. FORWARDING: believed from trusted peers only. OURS: written below. */
 static const uint8_t request_fate[FC_FIELD_COUNT] = {
     [FC_FIELD_CONNECTION] = HOP,        [FC_FIELD_KEEP_ALIVE] = HOP,
     [FC_FIELD_PROXY_CONNECTION] = HOP,  [FC_FIELD_TE] = HOP,
@@ -20,7 +25,7 @@ static const uint8_t request_fate[FC_FIELD_COUNT] = {
     [FC_FIELD_HOST] = OURS,             [FC_FIELD_MAX_FORWARDS] = OURS,
     [FC_FIELD_FORWARDED] = FORWARDING,  [FC_FIELD_X_FORWARDED_FOR] = FORWARDING,
     [FC_FIELD_X_REAL_IP] = FORWARDING,  [FC_FIELD_X_FORWARDED_HOST] = FORWARDING,
-    [FC_FIELD_X_REQUEST_ID] = FORWARDING,
+    [FC_FIELD_X_REQUEST_ID] = OURS,
     [FC_FIELD_X_FORWARDED_PROTO] = FORWARDING, [FC_FIELD_X_FORWARDED_PORT] = FORWARDING,
 };
 
@@ -33,11 +38,11 @@ static const uint8_t reply_fate[FC_FIELD_COUNT] = {
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
-/* Is this field named by Connection, and so meant for us alone? Routing, identity and framing cannot be removed that way
- * (RFC 9110 7.6.1: not to be listed; the attack is to make a proxy strip what the next hop trusts). */
-static bool named_by_connection(const char *base, const fc_http1_head *head, const fc_http1_field *field)
+/* Return whether the Connection header of `head` marks this header as hop-by-hop. Routing, identity and framing headers
+ * cannot be removed that way (RFC 9110 7.6.1), or a client could make the proxy strip what the next hop trusts. */
+static bool named_by_connection(const char *base, const fc_http1_head *head, fc_http_field id, fc_slice name)
 {
-    switch (field->id) {
+    switch (id) {
     case FC_FIELD_HOST:
     case FC_FIELD_AUTHORIZATION:
     case FC_FIELD_COOKIE:
@@ -53,7 +58,6 @@ static bool named_by_connection(const char *base, const fc_http1_head *head, con
     default:
         break;
     }
-    fc_slice name = at(base, field->name);
     for (uint32_t i = 0; i < head->fields_len; i++)
         if (head->fields[i].id == FC_FIELD_CONNECTION) {
             fc_slice list = at(base, head->fields[i].value);
@@ -63,14 +67,68 @@ static bool named_by_connection(const char *base, const fc_http1_head *head, con
     return false;
 }
 
-bool exchange_shadows_forwarding(fc_slice name)
+#define IS_NAME(name, literal) ((name).n == sizeof(literal) - 1 && memcmp((name).p, literal, (name).n) == 0)
+
+/* Classify a request header that the parser has no id for. */
+static uint8_t classify_other(fc_slice name, bool plain)
 {
-    char folded[20];
-    if (name.n < 9 || name.n > 17 || (name.p[0] | 0x20) != 'x' || !memchr(name.p, '_', name.n))
+    char buffer[32], first = name.p[0] | 0x20;
+    if (plain && !memchr("xpct-", first, 5)) /* most headers: no name that matters below starts like this */
+        return GO;
+    fc_slice folded = {buffer, fc_header_name_fold(name, buffer, sizeof buffer)};
+    /* Proxy becomes HTTP_PROXY (httpoxy). IIS and several PHP frameworks let the other two replace the path. */
+    if (IS_NAME(folded, "proxy") || IS_NAME(folded, "x-original-url") || IS_NAME(folded, "x-rewrite-url"))
+        return UNSAFE;
+    /* gunicorn copies these into the WSGI environment when they come from a local proxy. */
+    if (!plain && (IS_NAME(folded, "script-name") || IS_NAME(folded, "path-info") || IS_NAME(folded, "remote-user")))
+        return UNSAFE;
+    /* A trusted proxy replaces the usual spelling only, so any other spelling comes from its client. */
+    if (fc_http_field_id(folded.p, folded.n) != FC_FIELD_OTHER)
+        return UNSAFE;
+    if (folded.n > 12 && memcmp(folded.p, "x-forwarded-", 12) == 0)
+        return plain ? FORWARDING : UNSAFE;
+    return GO;
+}
+
+bool exchange_is_restricted_header(fc_http_field id, fc_slice name)
+{
+    uint8_t fate = id == FC_FIELD_OTHER ? classify_other(name, fc_header_name_is_plain(name)) : request_fate[id];
+    return fate == FORWARDING || fate == UNSAFE;
+}
+
+/* Return whether the route renames this header or reads an API key from it, in exactly this spelling. */
+static bool route_expects(const fc_route *route, fc_slice name)
+{
+    for (uint32_t i = 0; route->auth && i < route->auth->providers_len; i++) {
+        const fc_auth_provider *p = route->auth->providers[i];
+        if (p->source == FC_AUTH_HEADER && p->name.n == name.n && strncasecmp(p->name.p, name.p, name.n) == 0)
+            return true;
+    }
+    return exchange_request_header_fate(route, name) == FC_FATE_RENAME;
+}
+
+bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name)
+{
+    const fc_http_req *req = ex->req;
+    const fc_proxy_settings *settings = &proxy_of(req)->settings;
+    bool plain = id != FC_FIELD_OTHER || fc_header_name_is_plain(name);
+    switch (id == FC_FIELD_OTHER ? classify_other(name, plain) : request_fate[id]) {
+    case GO:
+        if (!plain && !settings->underscores_in_headers && !route_expects(ex->route, name))
+            return false;
+        if (req->head.connection_names && named_by_connection(req->base, &req->head, id, name))
+            return false;
+        break;
+    case FORWARDING: /* put_forwarding writes X-Forwarded-For, with the peer appended. */
+        if (!exchange_believes(req) || (id == FC_FIELD_X_FORWARDED_FOR && settings->x_forwarded))
+            return false;
+        break;
+    default:
         return false;
-    for (size_t i = 0; i < name.n; i++)
-        folded[i] = name.p[i] == '_' ? '-' : name.p[i];
-    return strncasecmp(folded, "x-forwarded-", 12) == 0 || (name.n == 9 && strncasecmp(folded, "x-real-ip", 9) == 0);
+    }
+    if (ex->table->claimed_len && exchange_claims_field(ex->table, name))
+        return false;
+    return !ex->route->auth || !exchange_withholds(ex, id, name);
 }
 
 static void put_field(fc_text *out, const char *base, const fc_http1_field *field)
@@ -147,7 +205,12 @@ fc_addr exchange_client(const fc_http_req *req)
     return client;
 }
 
-static void put_forwarding(fc_text *out, const fc_http_req *req, bool believed)
+#define ROUTE_KEEPS(route, literal)                                                                                    \
+    (!(route)->request_edits ||                                                                                        \
+     exchange_request_header_fate((route), (fc_slice){(literal), sizeof(literal) - 1}) == FC_FATE_KEEP)
+
+/* Write the forwarding headers, except those that the route sets or removes. */
+static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route *route, bool believed)
 {
     const fc_proxy *proxy = proxy_of(req);
     const fc_http1_head *head = &req->head;
@@ -155,6 +218,7 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, bool believed)
     size_t peer_len = fc_addr_text(&req->conn->peer, peer);
     bool has_host = false, has_proto = false;
     if (proxy->settings.x_forwarded) {
+        char *line = out->p;
         FC_TEXT_LIT(out, "X-Forwarded-For: ");
         for (uint32_t i = 0; believed && i < head->fields_len; i++) {
             const fc_http1_field *f = &head->fields[i];
@@ -167,18 +231,20 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, bool believed)
         }
         fc_text_put(out, peer, peer_len);
         FC_TEXT_LIT(out, "\r\n");
-        if (!has_proto) {
+        if (!ROUTE_KEEPS(route, "X-Forwarded-For"))
+            out->p = line;
+        if (!has_proto && ROUTE_KEEPS(route, "X-Forwarded-Proto")) {
             FC_TEXT_LIT(out, "X-Forwarded-Proto: ");
             fc_text_slice(out, exchange_scheme(req));
             FC_TEXT_LIT(out, "\r\n");
         }
-        if (!has_host && head->authority.len) {
+        if (!has_host && head->authority.len && ROUTE_KEEPS(route, "X-Forwarded-Host")) {
             FC_TEXT_LIT(out, "X-Forwarded-Host: ");
             fc_text_slice(out, at(req->base, head->authority));
             FC_TEXT_LIT(out, "\r\n");
         }
     }
-    if (proxy->settings.forwarded) {
+    if (proxy->settings.forwarded && ROUTE_KEEPS(route, "Forwarded")) {
         bool v6 = req->conn->peer.is_ip && !req->conn->peer.is_v4;
         FC_TEXT_LIT(out, "Forwarded: for=");
         if (v6)
@@ -335,30 +401,10 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     uint64_t seen = 0;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
-        switch (request_fate[f->id]) {
-        case FORWARDING:
-            if (f->id == FC_FIELD_X_REQUEST_ID) {
-                if (believed)
-                    take_request_id(ex, at(req->base, f->value));
-                continue;
-            }
-            /* With x_forwarded we write For ourselves; the others pass from trusted peers. */
-            if (!believed || (f->id == FC_FIELD_X_FORWARDED_FOR && proxy->settings.x_forwarded))
-                continue;
-            break;
-        case GO:
-            has_via |= f->id == FC_FIELD_VIA;
-            if (f->id == FC_FIELD_OTHER && !believed && exchange_shadows_forwarding(at(req->base, f->name)))
-                continue;
-            break;
-        default:
-            continue;
-        }
-        if (head->connection_names && named_by_connection(req->base, head, f))
-            continue;
-        if (ex->table->claimed_len && exchange_claims_field(ex->table, at(req->base, f->name)))
-            continue;
-        if (route->auth && exchange_withholds(ex, f))
+        has_via |= f->id == FC_FIELD_VIA;
+        if (f->id == FC_FIELD_X_REQUEST_ID && believed)
+            take_request_id(ex, at(req->base, f->value));
+        if (!exchange_forwards_header(ex, f->id, at(req->base, f->name)))
             continue;
         if (validating && exchange_is_condition(at(req->base, f->name)))
             continue;
@@ -377,7 +423,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
         exchange_put_edits(&out, ex, route->request_edits, seen, match);
     if (has_via && count_hops(proxy, req) >= proxy->settings.hops_max)
         return 508;
-    put_forwarding(&out, req, believed);
+    put_forwarding(&out, req, route, believed);
     if (ex->identity_fields.n)
         fc_text_slice(&out, ex->identity_fields);
     FC_TEXT_LIT(&out, "Via: ");
@@ -482,7 +528,7 @@ static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head
         const fc_http1_field *f = &head->fields[i];
         if (reply_fate[f->id] && !(f->id == FC_FIELD_TRAILER && keep_trailer))
             continue;
-        if (head->connection_names && named_by_connection(base, head, f))
+        if (head->connection_names && named_by_connection(base, head, f->id, at(base, f->name)))
             continue;
         has_date |= f->id == FC_FIELD_DATE;
         if (own_cors && is_cors(at(base, f->name)))
@@ -556,7 +602,8 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
 
 bool exchange_reply_goes_on(const char *base, const fc_http1_head *head, const fc_http1_field *field)
 {
-    return !reply_fate[field->id] && !(head->connection_names && named_by_connection(base, head, field));
+    return !reply_fate[field->id] &&
+           !(head->connection_names && named_by_connection(base, head, field->id, at(base, field->name)));
 }
 
 void exchange_build_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, fc_text *out)

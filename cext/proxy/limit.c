@@ -2,7 +2,7 @@
  * rules are in fc/limit.h. */
 #include "exchange.h"
 
-/* A query value longer than this is counted by its bytes as sent. */
+/* Only this many decoded bytes of a query or cookie value are part of the key. */
 #define DECODED_MAX 4096
 /* A request asks so often; units it asked for go to whoever comes first. */
 #define ROUNDS_MAX 3
@@ -39,7 +39,7 @@ struct scratch {
 static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const fc_limit_part *part, struct scratch *s)
 {
     const fc_http_req *req = ex->req;
-    fc_slice value;
+    fc_slice value = {NULL, 0};
     switch (part->by) {
     case FC_LIMIT_IP:
         s->client = exchange_client(req);
@@ -50,17 +50,19 @@ static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const f
     case FC_LIMIT_ROUTE:
         return ex->route->name;
     case FC_LIMIT_HOST:
-        return exchange_host(req, s->host);
+        value = exchange_host(req, s->host);
+        value.n -= value.n && value.p[value.n - 1] == '.';
+        return value;
     case FC_LIMIT_HEADER:
         return exchange_only_field(req, part->name);
     case FC_LIMIT_COOKIE:
-        return exchange_only_cookie(req, part->name);
+        value = exchange_only_cookie(req, part->name);
+        break;
     case FC_LIMIT_QUERY:
+        value = exchange_only_query(req, part->name);
         break;
     }
-    value = exchange_only_query(req, part->name);
-    size_t n;
-    return fc_limit_decode(value, s->decoded, sizeof s->decoded, &n) ? (fc_slice){s->decoded, n} : value;
+    return (fc_slice){s->decoded, fc_query_decode(value, s->decoded, sizeof s->decoded)};
 }
 
 /* Values are hashed one by one, because the scratch holds one of a kind. */

@@ -14,31 +14,6 @@ void fc_limit_mask(const fc_limit *limit, fc_addr *client)
     }
 }
 
-static int hex(char c)
-{
-    if (c >= '0' && c <= '9')
-        return c - '0';
-    c |= 0x20;
-    return c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
-}
-
-bool fc_limit_decode(fc_slice value, char *out, size_t room, size_t *len)
-{
-    size_t n = 0;
-    for (size_t i = 0; i < value.n; i++, n++) {
-        char c = value.p[i] == '+' ? ' ' : value.p[i];
-        if (c == '%' && value.n - i > 2 && hex(value.p[i + 1]) >= 0 && hex(value.p[i + 2]) >= 0) {
-            c = (char)(hex(value.p[i + 1]) << 4 | hex(value.p[i + 2]));
-            i += 2;
-        }
-        if (n == room)
-            return false;
-        out[n] = c;
-    }
-    *len = n;
-    return true;
-}
-
 uint64_t fc_limit_print(const fc_limit *limit, const uint64_t *hashes)
 {
     uint64_t words[1 + FC_LIMIT_PARTS_MAX] = {limit->scope};

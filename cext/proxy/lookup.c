@@ -13,81 +13,87 @@ fc_slice exchange_field(const fc_http_req *req, fc_slice name)
     return (fc_slice){NULL, 0};
 }
 
-/* "name=value" among parts separated by `sep`, blanks before a part skipped. */
-static fc_slice find_pair(fc_slice text, char sep, fc_slice name)
+fc_slice exchange_only_field(const fc_http_req *req, fc_slice name)
 {
-    const char *p = text.p, *end = text.p + text.n;
-    while (p < end) {
-        while (p < end && (*p == ' ' || *p == sep))
-            p++;
-        const char *stop = memchr(p, sep, (size_t)(end - p));
-        if (!stop)
-            stop = end;
-        if ((size_t)(stop - p) > name.n && p[name.n] == '=' && memcmp(p, name.p, name.n) == 0)
-            return (fc_slice){p + name.n + 1, (size_t)(stop - p) - name.n - 1};
-        p = stop;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < req->head.fields_len; i++)
+        count += fc_header_name_same(fc_http_slice(req, req->head.fields[i].name), name);
+    return count == 1 ? exchange_field(req, name) : (fc_slice){NULL, 0};
+}
+
+/* Upstreams strip Unicode white space from cookie names and values, and no valid cookie has bytes outside ASCII. */
+static bool is_padding(char c) { return (uint8_t)c <= ' ' || (uint8_t)c >= 0x80; }
+
+static fc_slice trimmed(const char *p, const char *end)
+{
+    while (p < end && is_padding(*p))
+        p++;
+    while (p < end && is_padding(end[-1]))
+        end--;
+    return (fc_slice){p, (size_t)(end - p)};
+}
+
+/* Return the number of cookies with this name, and store the first one's value. */
+static uint32_t find_cookies(const fc_http_req *req, fc_slice name, fc_slice *first)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < req->head.fields_len; i++) {
+        if (req->head.fields[i].id != FC_FIELD_COOKIE)
+            continue;
+        fc_slice text = fc_http_slice(req, req->head.fields[i].value);
+        for (const char *p = text.p, *end = p + text.n, *stop; p < end; p = stop + (stop < end)) {
+            if (!(stop = memchr(p, ';', (size_t)(end - p))))
+                stop = end;
+            const char *equals = memchr(p, '=', (size_t)(stop - p));
+            fc_slice found = trimmed(p, equals ? equals : p);
+            if (equals && found.n == name.n && memcmp(found.p, name.p, name.n) == 0 && count++ == 0)
+                *first = (fc_slice){equals + 1, (size_t)(stop - equals - 1)};
+        }
     }
-    return (fc_slice){NULL, 0};
+    return count;
+}
+
+/* Return the number of query parameters with this name, and store the first one's value, still encoded. */
+static uint32_t find_parameters(const fc_http_req *req, fc_slice name, fc_slice *first)
+{
+    uint32_t count = 0;
+    fc_slice query = fc_http_slice(req, req->head.query), found, value;
+    while (fc_query_next(&query, &found, &value))
+        if (fc_query_equals(found, name) && count++ == 0)
+            *first = value;
+    return count;
 }
 
 fc_slice exchange_cookie(const fc_http_req *req, fc_slice name)
 {
-    for (uint32_t i = 0; i < req->head.fields_len; i++) {
-        if (req->head.fields[i].id != FC_FIELD_COOKIE)
-            continue;
-        fc_slice found = find_pair(fc_http_slice(req, req->head.fields[i].value), ';', name);
-        if (found.p)
-            return found;
-    }
-    return (fc_slice){NULL, 0};
+    fc_slice value = {NULL, 0};
+    find_cookies(req, name, &value);
+    return value;
 }
 
 fc_slice exchange_query(const fc_http_req *req, fc_slice name)
 {
-    return find_pair(fc_http_slice(req, req->head.query), '&', name);
-}
-
-fc_slice exchange_only_field(const fc_http_req *req, fc_slice name)
-{
-    fc_slice found = {NULL, 0};
-    for (uint32_t i = 0; i < req->head.fields_len; i++) {
-        const fc_http1_field *f = &req->head.fields[i];
-        if (f->name.len != name.n || strncasecmp(req->base + f->name.off, name.p, name.n) != 0)
-            continue;
-        if (found.p)
-            return (fc_slice){NULL, 0};
-        found = fc_http_slice(req, f->value);
-    }
-    return found;
-}
-
-/* Is there a pair of that name behind `found`, which is part of `text`? */
-static bool again(fc_slice text, fc_slice found, char sep, fc_slice name)
-{
-    const char *behind = found.p + found.n;
-    return find_pair((fc_slice){behind, (size_t)(text.p + text.n - behind)}, sep, name).p != NULL;
+    fc_slice value = {NULL, 0};
+    find_parameters(req, name, &value);
+    return value;
 }
 
 fc_slice exchange_only_cookie(const fc_http_req *req, fc_slice name)
 {
-    fc_slice found = {NULL, 0};
-    for (uint32_t i = 0; i < req->head.fields_len; i++) {
-        if (req->head.fields[i].id != FC_FIELD_COOKIE)
-            continue;
-        fc_slice text = fc_http_slice(req, req->head.fields[i].value), one = find_pair(text, ';', name);
-        if (!one.p)
-            continue;
-        if (found.p || again(text, one, ';', name))
-            return (fc_slice){NULL, 0};
-        found = one;
-    }
-    return found;
+    fc_slice value;
+    if (find_cookies(req, name, &value) != 1)
+        return (fc_slice){NULL, 0};
+    value = trimmed(value.p, value.p + value.n);
+    if (value.n < 2 || value.p[0] != '"' || value.p[value.n - 1] != '"')
+        return value;
+    /* Python decodes backslash escapes between the quotes, and other upstreams do not. */
+    return memchr(value.p, '\\', value.n) ? (fc_slice){NULL, 0} : (fc_slice){value.p + 1, value.n - 2};
 }
 
 fc_slice exchange_only_query(const fc_http_req *req, fc_slice name)
 {
-    fc_slice text = fc_http_slice(req, req->head.query), found = find_pair(text, '&', name);
-    return found.p && again(text, found, '&', name) ? (fc_slice){NULL, 0} : found;
+    fc_slice value;
+    return find_parameters(req, name, &value) == 1 ? value : (fc_slice){NULL, 0};
 }
 
 fc_slice exchange_host(const fc_http_req *req, char lower[FC_HOST_MAX])

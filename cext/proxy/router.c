@@ -1,6 +1,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/query.h"
 #include "router_table.h"
 
 /* --- scratch ---------------------------------------------------------------------------------------------------- */
@@ -105,66 +106,22 @@ static bool header_holds(const cond *c, const fc_router_request *q, fc_router_sc
     return c->test == FC_COND_ABSENT;
 }
 
-static int hex_value(char c)
-{
-    if (c >= '0' && c <= '9')
-        return c - '0';
-    c |= 0x20;
-    return c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
-}
-
-/* WHATWG URL 5.1, application/x-www-form-urlencoded: '+' is a space, a '%' without two digits stands for itself. */
-static char next_decoded(const char **p, const char *end)
-{
-    char c = *(*p)++;
-    if (c == '+')
-        return ' ';
-    if (c != '%' || end - *p < 2)
-        return c;
-    int high = hex_value((*p)[0]), low = hex_value((*p)[1]);
-    if (high < 0 || low < 0)
-        return c;
-    *p += 2;
-    return (char)(high << 4 | low);
-}
-
-static bool is_decoded(fc_slice want, const char *p, const char *end)
-{
-    size_t i = 0;
-    while (p < end)
-        if (i == want.n || next_decoded(&p, end) != want.p[i++])
-            return false;
-    return i == want.n;
-}
-
-static bool query_value_holds(const cond *c, const char *p, const char *end, fc_router_scratch *s)
+static bool query_value_holds(const cond *c, fc_slice value, fc_router_scratch *s)
 {
     if (c->test == FC_COND_EQUALS)
-        return is_decoded(c->value, p, end);
+        return fc_query_equals(value, c->value);
     if (c->test != FC_COND_REGEX)
         return true;
-    size_t n = 0;
-    while (p < end) {
-        if (n == s->path_max)
-            return false;
-        s->query_value[n++] = next_decoded(&p, end);
-    }
-    return value_holds(c, s->query_value, n, s->regex);
+    size_t n = fc_query_decode(value, s->query_value, s->path_max + 1);
+    return n <= s->path_max && value_holds(c, s->query_value, n, s->regex);
 }
 
 static bool query_holds(const cond *c, fc_slice query, fc_router_scratch *s)
 {
-    const char *p = query.p, *end = query.n > 0 ? p + query.n : p;
-    while (p < end) {
-        const char *stop = memchr(p, '&', (size_t)(end - p));
-        stop = stop != NULL ? stop : end;
-        const char *equals = memchr(p, '=', (size_t)(stop - p));
-        const char *name_end = equals != NULL ? equals : stop;
-        if (stop > p && is_decoded(c->name, p, name_end)
-            && query_value_holds(c, equals != NULL ? equals + 1 : stop, stop, s))
+    fc_slice name, value;
+    while (fc_query_next(&query, &name, &value))
+        if (fc_query_equals(name, c->name) && query_value_holds(c, value, s))
             return c->test != FC_COND_ABSENT;
-        p = stop < end ? stop + 1 : end;
-    }
     return c->test == FC_COND_ABSENT;
 }
 

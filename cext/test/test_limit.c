@@ -1,5 +1,6 @@
 /* A limit's keys and the bytes of its fields. */
 #include "fc/limit.h"
+#include "fc/query.h"
 
 #include <string.h>
 
@@ -64,9 +65,8 @@ static void test_prints(void)
 static bool decodes(const char *from, const char *to)
 {
     char out[16];
-    size_t n;
-    return fc_limit_decode((fc_slice){from, strlen(from)}, out, sizeof out, &n) && n == strlen(to) &&
-           memcmp(out, to, n) == 0;
+    size_t n = fc_query_decode((fc_slice){from, strlen(from)}, out, sizeof out);
+    return n == strlen(to) && memcmp(out, to, n) == 0;
 }
 
 static void test_decoding(void)
@@ -74,7 +74,7 @@ static void test_decoding(void)
     CHECK(decodes("", "") && decodes("abc", "abc") && decodes("a+b%20c", "a b c") && decodes("%41%6a%6A", "Ajj"));
     CHECK(decodes("%", "%") && decodes("%4", "%4") && decodes("%zz", "%zz") && decodes("100%", "100%"));
     CHECK(decodes("%2541", "%41")); /* once */
-    CHECK(decodes("0123456789abcdef", "0123456789abcdef") && !decodes("0123456789abcdefg", "0123456789abcdefg"));
+    CHECK(decodes("0123456789abcdef", "0123456789abcdef") && decodes("0123456789abcdefg", "0123456789abcdef"));
     CHECK(decodes("%30%31%32%33%34%35%36%37%38%39abcdef", "0123456789abcdef"));
 }
 

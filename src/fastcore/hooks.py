@@ -14,12 +14,14 @@ How a message is framed (Content-Length, Transfer-Encoding, Connection and their
 stays the gateway's. A body is there if the route asks for bodies, and may then be replaced by another.
 """
 
+import functools
 import json
+import re
 from collections.abc import Iterable, Iterator, MutableMapping
 from http import HTTPStatus
 from typing import Any
 
-__all__ = ["Answer", "Headers", "Request", "Response"]
+__all__ = ["Answer", "Headers", "Request", "Response", "fold_header_name"]
 
 #: Who frames the message, and where it goes: not a function's to see or to change.
 FRAMING = frozenset(
@@ -36,6 +38,15 @@ FRAMING = frozenset(
     }
 )
 _TOKEN = frozenset("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
+_PUNCTUATION = re.compile(r"[^a-z0-9]+")
+
+
+def fold_header_name(name: str) -> str:
+    """Return the form in which request header names are compared: `X_User` and `X.User` both give `x-user`.
+
+    CGI and WSGI servers cannot tell such names apart. This is the rule of cext/include/fc/header_name.h.
+    """
+    return _PUNCTUATION.sub("-", name.lower()).strip("-")
 
 
 def _checked(name: str, value: str) -> tuple[str, str]:
@@ -52,12 +63,14 @@ class Headers(MutableMapping[str, str]):
     """Fields in their order, by name in any letter case. What stands there several times is joined by commas when it is
     read, and `all` has each; setting replaces all of them. Raises ValueError for what cannot stand in a head."""
 
+    _fold = staticmethod(str.lower)
+
     def __init__(self, fields: Iterable[tuple[str, str]] = ()):
         self._fields = [_checked(name, value) for name, value in fields]
 
     def all(self, name: str) -> list[str]:
-        folded = name.lower()
-        return [value for key, value in self._fields if key.lower() == folded]
+        folded = self._fold(name)
+        return [value for key, value in self._fields if self._fold(key) == folded]
 
     def add(self, name: str, value: str) -> None:
         """Besides those that are there."""
@@ -74,8 +87,8 @@ class Headers(MutableMapping[str, str]):
 
     def __setitem__(self, name: str, value: str) -> None:
         field = _checked(name, value)
-        folded = name.lower()
-        places = [place for place, (key, _) in enumerate(self._fields) if key.lower() == folded]
+        folded = self._fold(name)
+        places = [place for place, (key, _) in enumerate(self._fields) if self._fold(key) == folded]
         if places:
             self._fields[places[0]] = field
             self._fields = [item for place, item in enumerate(self._fields) if place not in places[1:]]
@@ -83,8 +96,8 @@ class Headers(MutableMapping[str, str]):
             self._fields.append(field)
 
     def __delitem__(self, name: str) -> None:
-        folded = name.lower()
-        kept = [field for field in self._fields if field[0].lower() != folded]
+        folded = self._fold(name)
+        kept = [field for field in self._fields if self._fold(field[0]) != folded]
         if len(kept) == len(self._fields):
             raise KeyError(name)
         self._fields = kept
@@ -93,17 +106,25 @@ class Headers(MutableMapping[str, str]):
         return isinstance(name, str) and bool(self.all(name))
 
     def __iter__(self) -> Iterator[str]:
-        return iter(dict.fromkeys(name.lower() for name, _ in self._fields))
+        return iter({self._fold(name): name.lower() for name, _ in self._fields}.values())
 
     def __len__(self) -> int:
-        return len({name.lower() for name, _ in self._fields})
+        return len({self._fold(name) for name, _ in self._fields})
 
     def __repr__(self) -> str:
         return f"Headers({self._fields!r})"
 
 
+class _RequestHeaders(Headers):
+    """Request headers. Reading, setting or deleting a name applies to all of its spellings (`fold_header_name`)."""
+
+    _fold = staticmethod(functools.lru_cache(maxsize=256)(fold_header_name))
+
+
 class _Message:
     """A head as text, and a body that may be missing. headers: what a function may see of the fields."""
+
+    _headers_type = Headers
 
     def __init__(self, head: bytes, body: bytes | None):
         lines = head.decode("latin-1").removesuffix("\r\n\r\n").split("\r\n")
@@ -112,7 +133,7 @@ class _Message:
         self._framing = [field for field in fields if field[0].lower() in FRAMING]
         self._chunked = any(name.lower() == "transfer-encoding" for name, _ in self._framing)
         self._has_length = any(name.lower() == "content-length" for name, _ in self._framing)
-        self.headers = Headers(field for field in fields if field[0].lower() not in FRAMING)
+        self.headers = self._headers_type(field for field in fields if field[0].lower() not in FRAMING)
         self._came = self.headers.fields(), body
         self._body = body
 
@@ -154,6 +175,8 @@ class _Message:
 class Request(_Message):
     """A request as its target would get it. method is read-only; path (with its percent-encoding) and query (None:
     none) may be changed. client: its address; user: who asks, as authentication found out, or None."""
+
+    _headers_type = _RequestHeaders
 
     def __init__(self, head: bytes, body: bytes | None = None, *, client: str = "", user: str | None = None):
         super().__init__(head, body)

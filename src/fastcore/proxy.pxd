@@ -189,10 +189,14 @@ cdef extern from "fc/edit.h" nogil:
         fc_slice name
         fc_value value
         bint secure_only
+    ctypedef enum fc_edit_target:
+        FC_EDIT_REQUEST_HEADERS
+        FC_EDIT_RESPONSE_HEADERS
+        FC_EDIT_QUERY
     ctypedef struct fc_edits:
         const fc_edit *edits
         uint32_t len, room, dynamic
-        bint exact
+        fc_edit_target target
     ctypedef struct fc_origin:
         fc_slice text, after
         bint pattern
@@ -358,7 +362,7 @@ cdef extern from "fc/proxy.h" nogil:
         const char *name
         const fc_net *trusted
         uint32_t trusted_len
-        bint x_forwarded, forwarded
+        bint x_forwarded, forwarded, underscores_in_headers
         uint32_t hops_max
         bint log_subject
         uint32_t coders_max

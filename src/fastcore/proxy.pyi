@@ -285,6 +285,7 @@ class Proxy:
         trusted: Iterable[object] = (),
         x_forwarded: bool = True,
         forwarded: bool = False,
+        underscores_in_headers: bool = False,
         hops_max: int = 10,
         log_sample: float = 1.0,
         log_subject: bool = False,

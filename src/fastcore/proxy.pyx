@@ -323,6 +323,7 @@ cdef class Proxy:
     cdef QuotaLine quotas
 
     def __init__(self, Reactor reactor, *, name="fastcore", trusted=(), x_forwarded=True, forwarded=False,
+                 underscores_in_headers=False,
                  hops_max=10, log_sample=1.0, log_subject=False, lenient=0, header_bytes=32768, headers=100, url_bytes=8192, body_bytes=0,
                  body_rate_min=0, requests_per_connection=0, connections=65536, buffer_bytes=131072, header_timeout=10.0,
                  idle_timeout=75.0, body_timeout=30.0, write_timeout=30.0, drain_idle=1.0, http2=None, compressions=1000):
@@ -358,6 +359,7 @@ cdef class Proxy:
         settings.name = name_bytes
         settings.x_forwarded = x_forwarded
         settings.forwarded = forwarded
+        settings.underscores_in_headers = underscores_in_headers
         settings.hops_max = _count(hops_max, "hops_max")
         settings.log_sample = log_sample
         settings.log_subject = log_subject

@@ -98,7 +98,7 @@ cdef class _Changes:
         out.parts_len = len(parts)
         return 0
 
-    cdef const fc_edits *edits(self, object asked, bint exact=False) except? NULL:
+    cdef const fc_edits *edits(self, object asked, fc_edit_target target) except? NULL:
         """NULL for none."""
         cdef fc_edits *edits
         cdef fc_edit *made
@@ -120,7 +120,7 @@ cdef class _Changes:
                 edits.dynamic += made[i].value.parts[k].kind != FC_VALUE_LITERAL
         edits.edits = made
         edits.len = len(asked)
-        edits.exact = exact
+        edits.target = target
         return edits
 
     cdef const fc_cors *cors(self, object asked) except? NULL:

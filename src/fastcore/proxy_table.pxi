@@ -153,9 +153,9 @@ cdef class _Table:
             self.kept.append(upstream)
             r.upstream = upstream.handle
         r.fixed = self.changes.fixed(spec.fixed)
-        r.request_edits = self.changes.edits(spec.request_edits)
-        r.query_edits = self.changes.edits(spec.query_edits, True)
-        r.reply_edits = self.changes.edits(spec.reply_edits)
+        r.request_edits = self.changes.edits(spec.request_edits, FC_EDIT_REQUEST_HEADERS)
+        r.query_edits = self.changes.edits(spec.query_edits, FC_EDIT_QUERY)
+        r.reply_edits = self.changes.edits(spec.reply_edits, FC_EDIT_RESPONSE_HEADERS)
         r.cors = self.changes.cors(spec.cors)
         r.cache = self.changes.policy(spec.cache)
         r.coding = self.changes.coding(spec.coding)

@@ -62,10 +62,6 @@ typedef struct fc_auth_provider {
 /* Only in what the head holds: a credential in a body or a trailer is none. */
 fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
                            fc_slice *credential);
-/* Field names that CGI and WSGI cannot tell apart: any letter case, '_' for '-'. */
-bool fc_auth_same_field(fc_slice a, fc_slice b);
-/* Length of the parameter at the start of a query, without its '&'; *value is what follows its '='. */
-size_t fc_auth_parameter(fc_slice query, fc_slice *name, fc_slice *value);
 
 /* --- verdicts ------------------------------------------------------------------------------------------------------ */
 

@@ -63,13 +63,20 @@ typedef struct fc_edit {
     bool secure_only; /* over TLS only: Strict-Transport-Security */
 } fc_edit;
 
+/* What the edits apply to, which decides how names are compared. */
+typedef enum fc_edit_target {
+    FC_EDIT_REQUEST_HEADERS,  /* fc/header_name.h */
+    FC_EDIT_RESPONSE_HEADERS, /* ignoring letter case */
+    FC_EDIT_QUERY,            /* fc/query.h */
+} fc_edit_target;
+
 /* Of fields, or of query parameters. Removing and renaming see what came; setting, adding and defaults come after. */
 typedef struct fc_edits {
     const fc_edit *edits;
     uint32_t len;     /* at most FC_EDITS_MAX */
     uint32_t room;    /* bytes that names and literals take at the most */
     uint32_t dynamic; /* parts whose length the request decides */
-    bool exact;       /* names have a letter case: parameters have, fields have not */
+    fc_edit_target target;
 } fc_edits;
 
 /* --- CORS (the Fetch standard, 3.2) ------------------------------------------------------------------------------- */

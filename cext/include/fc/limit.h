@@ -96,8 +96,6 @@ typedef struct fc_limit_use {
 
 /* The address with all behind the limit's prefix cleared. */
 void fc_limit_mask(const fc_limit *limit, fc_addr *client);
-/* %XX and '+' of a query value, into `room` bytes. False: it does not fit. */
-bool fc_limit_decode(fc_slice value, char *out, size_t room, size_t *len);
 /* The key of the values whose hashes these are, one for each part. Never 0. */
 uint64_t fc_limit_print(const fc_limit *limit, const uint64_t *hashes);
 

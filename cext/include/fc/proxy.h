@@ -226,6 +226,7 @@ typedef struct fc_proxy_settings {
     const fc_net *trusted;       /* peers whose forwarding fields are believed */
     uint32_t trusted_len;
     bool x_forwarded, forwarded; /* which fields we write (RFC 7239 for the second) */
+    bool underscores_in_headers; /* forward request headers whose names have punctuation other than '-' */
     uint32_t hops_max;           /* answers 508 when Via names us this often */
     bool log_subject;            /* the log says who asked */
     uint32_t coders_max;         /* bodies that may be compressed or unpacked at one time; others are sent as they are */

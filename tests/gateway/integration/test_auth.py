@@ -175,7 +175,7 @@ def test_credentials_stay_here_and_out_of_the_log(gateway: Gateway, upstream: Ra
         "?keys=1",
         "?a=key=1",
         "?akey=1",
-        "?%6Bey=1",
+        "?%6Beys=1",
         "?=key",
         "?a?b",
     ],

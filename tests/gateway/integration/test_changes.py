@@ -333,7 +333,7 @@ def test_their_lines_in_the_log(gateway: Gateway, ask: Ask) -> None:
         ("path: /", "a route needs one of upstream, split, redirect, respond"),
         ("path: /, upstream: u, respond: x", "upstream already answers"),
         ("path: /, upstream: u, request_headers: {set: {Host: x}}", "Host: the gateway itself writes this field"),
-        ("path: /, upstream: u, request_headers: {set: {X-Forwarded-For: x}}", "itself writes"),
+        ("path: /, upstream: u, request_headers: {set: {X-Request-Id: x}}", "itself writes"),
         ("path: /, upstream: u, response_headers: {remove: content-length}", "itself writes"),
         (
             'path: /, upstream: u, request_headers: {set: {A: "{nonsense}"}}',

@@ -18,6 +18,11 @@ def move(request: Request) -> None:
     request.path, request.query = "/moved" + request.path, "a=1&b=%20"
 
 
+def set_tenant(request: Request) -> None:
+    request.headers["X-Tenant"] = "good"
+    request.headers.pop("X-Internal", None)
+
+
 def look(request: Request) -> None:
     """Changes nothing."""
 

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
+from fastcore.hooks import fold_header_name
 from fastcore_services.config_base import FieldToken, Listed, Name, Section
 from fastcore_services.gateway.config_tls import CertificateAuth
 from fastcore_services.tokens.config import KeySources, issuer_url
@@ -31,7 +32,7 @@ def _scope(value: str) -> str:
 
 
 def _claim_field(value: str) -> str:
-    if _RESERVED.fullmatch(value.replace("_", "-")):
+    if _RESERVED.fullmatch(fold_header_name(value)):
         raise ValueError(f"{value!r} has a meaning of its own; choose a name like X-User")
     return value
 

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
 from fastcore import proxy as engine
+from fastcore.hooks import fold_header_name
 from fastcore.proxy import VALUE_PARTS, Edit, Fixed, Part
 from fastcore_services.config_base import FieldToken, Finding, Listed, Section, short_for
 from fastcore_services.named_files import read, said
@@ -20,8 +21,10 @@ BODY_BYTES_MAX = 256 * 1024
 #: What frames, routes or accounts for a message: fields that are written by the gateway alone.
 _OURS = re.compile(
     r"(?i)connection|content-length|transfer-encoding|te|trailer|upgrade|keep-alive|proxy-connection|via|host|expect|"
-    r"forwarded|x-forwarded-.*|x-real-ip|x-request-id|max-forwards"
+    r"x-request-id|max-forwards"
 )
+#: The gateway writes these unless a route sets or removes them. Any other transform would duplicate them.
+_FORWARDING = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 _NAMED = ("param", "query", "header", "cookie", "claim")
 _PLACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")
 _ORIGIN = re.compile(r"[a-z][a-z0-9+.-]*://(?:\*\.)?[a-z0-9.-]+(?::[0-9]{1,5})?|null")
@@ -65,7 +68,7 @@ def _template(value: str) -> str:
 
 
 def _changeable(value: str) -> str:
-    if _OURS.fullmatch(value):
+    if _OURS.fullmatch(fold_header_name(value)):
         raise ValueError(f"{value}: the gateway itself writes this field")
     return value
 
@@ -261,6 +264,12 @@ def check_changes(
         values: dict[str, str] = getattr(changes, key)
         for name, value in values.items():
             yield from check_parts((*at, key, name), parts_of(value), in_answer, usable)
+    if isinstance(changes, FieldChanges) and not in_answer:
+        others = {"add": changes.add, "default": changes.default, "rename": (*changes.rename, *changes.rename.values())}
+        for key, names in others.items():
+            for name in names:
+                if fold_header_name(name) in _FORWARDING:
+                    yield (*at, key), f"{name} is written by the gateway and must be changed with set or remove"
     if len(edits_of(changes)) > EDITS_MAX:
         yield at, f"more than {EDITS_MAX} changes"
 

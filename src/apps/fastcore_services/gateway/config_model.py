@@ -431,6 +431,9 @@ class Gateway(Section):
     """Networks whose `Forwarded` and `X-Forwarded-*` are believed and extended, as in 10.0.0.0/8."""
     forwarded: Forwarded = Forwarded()
     """Which fields tell targets about the client."""
+    underscores_in_headers: bool = False
+    """Forward request headers whose names contain `_`, `.` or other punctuation than `-`. They are dropped by default,
+    as in nginx, because WSGI and CGI servers read `X_User` as `X-User`."""
     timeouts: Timeouts = Timeouts()
     """Deadlines, each with its reason below."""
     limits: Limits = Limits()

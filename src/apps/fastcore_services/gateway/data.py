@@ -75,6 +75,7 @@ class DataPlane:
             trusted=settings.trusted_proxies,
             x_forwarded=settings.forwarded.x_forwarded,
             forwarded=settings.forwarded.forwarded,
+            underscores_in_headers=settings.underscores_in_headers,
             log_sample=settings.access_log.sample,
             log_subject=settings.access_log.subject,
             header_bytes=settings.limits.header_bytes,

@@ -1,0 +1,41 @@
+#include "fc/header_name.h"
+
+static bool is_alphanumeric(char c) { return (uint8_t)((c | 0x20) - 'a') < 26 || (uint8_t)(c - '0') < 10; }
+
+/* Return the next byte of the folded name, or 0 at its end. Setting bit 0x20 does not change a digit. */
+static inline char next_folded(fc_slice name, size_t *at)
+{
+    size_t start = *at;
+    while (*at < name.n && !is_alphanumeric(name.p[*at]))
+        ++*at;
+    if (*at == name.n)
+        return 0;
+    return *at > start && start > 0 ? '-' : (char)(name.p[(*at)++] | 0x20);
+}
+
+bool fc_header_name_same(fc_slice a, fc_slice b)
+{
+    for (size_t in_a = 0, in_b = 0;;) {
+        char c = next_folded(a, &in_a);
+        if (c != next_folded(b, &in_b))
+            return false;
+        if (!c)
+            return true;
+    }
+}
+
+size_t fc_header_name_fold(fc_slice name, char *out, size_t cap)
+{
+    size_t n = 0, at = 0;
+    while (n < cap && (out[n] = next_folded(name, &at)))
+        n++;
+    return n;
+}
+
+bool fc_header_name_is_plain(fc_slice name)
+{
+    for (size_t i = 0; i < name.n; i++)
+        if (!is_alphanumeric(name.p[i]) && name.p[i] != '-')
+            return false;
+    return true;
+}

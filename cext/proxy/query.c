@@ -1,0 +1,52 @@
+#include "fc/query.h"
+
+#include <string.h>
+
+#include "percent.h"
+
+size_t fc_query_parameter(fc_slice query, fc_slice *name, fc_slice *value)
+{
+    const char *end = memchr(query.p, '&', query.n);
+    size_t n = end ? (size_t)(end - query.p) : query.n;
+    const char *equals = memchr(query.p, '=', n);
+    size_t name_len = equals ? (size_t)(equals - query.p) : n;
+    *name = (fc_slice){query.p, name_len};
+    *value = equals ? (fc_slice){equals + 1, n - name_len - 1} : (fc_slice){query.p + n, 0};
+    return n;
+}
+
+bool fc_query_next(fc_slice *query, fc_slice *name, fc_slice *value)
+{
+    if (!query->n)
+        return false;
+    size_t n = fc_query_parameter(*query, name, value);
+    n += n < query->n;
+    query->p += n;
+    query->n -= n;
+    return true;
+}
+
+static char next_decoded(fc_slice text, size_t *at)
+{
+    int escaped = percent_escape_at(text, *at);
+    char c = text.p[*at];
+    *at += escaped < 0 ? 1 : 3;
+    return escaped >= 0 ? (char)escaped : c == '+' ? ' ' : c;
+}
+
+bool fc_query_equals(fc_slice encoded, fc_slice plain)
+{
+    size_t n = 0;
+    for (size_t at = 0; at < encoded.n; n++)
+        if (n == plain.n || next_decoded(encoded, &at) != plain.p[n])
+            return false;
+    return n == plain.n;
+}
+
+size_t fc_query_decode(fc_slice encoded, char *out, size_t cap)
+{
+    size_t n = 0;
+    for (size_t at = 0; at < encoded.n && n < cap; n++)
+        out[n] = next_decoded(encoded, &at);
+    return n;
+}

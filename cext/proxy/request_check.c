@@ -1,0 +1,47 @@
+/* Requests that are valid HTTP, but that the gateway and an upstream could read differently. */
+#include "exchange.h"
+
+#define HOST_NAME_BYTES_MAX 255u /* RFC 1035 2.3.4 */
+
+/* Django, Flask and Falcon convert the method to upper case, whereas routes compare it exactly (RFC 9110 9.1). */
+static bool has_lower_case(fc_slice method)
+{
+    for (size_t i = 0; i < method.n; i++)
+        if (method.p[i] >= 'a' && method.p[i] <= 'z')
+            return true;
+    return false;
+}
+
+/* The parser accepts any reg-name of RFC 3986. Upstreams strip repeated dots, and split X-Forwarded-Host at commas. */
+static bool is_valid_host(fc_slice authority)
+{
+    if (authority.n && authority.p[0] == '[') /* The parser has validated the IPv6 address. */
+        return true;
+    char previous = '.';
+    for (size_t i = 0; i < authority.n && authority.p[i] != ':'; previous = authority.p[i++]) {
+        char c = authority.p[i];
+        bool in_label = (uint8_t)((c | 0x20) - 'a') < 26 || (uint8_t)(c - '0') < 10 || c == '-' || c == '_';
+        if (i == HOST_NAME_BYTES_MAX || !(in_label || (c == '.' && previous != '.')))
+            return false;
+    }
+    return true;
+}
+
+static bool imitates_framing(fc_slice name)
+{
+    static const fc_slice length = {"content-length", 14}, coding = {"transfer-encoding", 17};
+    return name.n >= length.n && (fc_header_name_same(name, length) || fc_header_name_same(name, coding));
+}
+
+const char *exchange_check_request(const fc_http_req *req)
+{
+    const fc_http1_head *head = &req->head;
+    if (head->method_id == FC_METHOD_OTHER && has_lower_case(fc_http_slice(req, head->method)))
+        return "the method must be in upper case";
+    if (!is_valid_host(fc_http_slice(req, head->authority)))
+        return "the host must be a domain name or an IP address";
+    for (uint32_t i = 0; i < head->fields_len; i++)
+        if (head->fields[i].id == FC_FIELD_OTHER && imitates_framing(fc_http_slice(req, head->fields[i].name)))
+            return "a header name must not be another spelling of Content-Length or Transfer-Encoding";
+    return NULL;
+}

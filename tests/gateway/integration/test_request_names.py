@@ -1,0 +1,224 @@
+"""No spelling of a method, host, header name or query name escapes the rule that names it."""
+
+import hashlib
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from fastcore_services.gateway.config import load_settings
+from tests.support.gateway import http2_frames
+from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.support.http1 import Message, Wire, get
+from tests.support.upstream import ANSWER, RawUpstream
+
+TRUSTED = "127.0.0.2"
+SETTINGS = """\
+access_log: "off"
+underscores_in_headers: {underscores}
+trusted_proxies: [{trusted}]
+hooks: {{folder: "{hooks}"}}
+auth:
+  providers:
+    header_key: {{api_keys: {{header: api_key, keys: [{key}]}}, forward: true}}
+    query_key: {{api_keys: {{query: key, keys: [{key}]}}, forward: false}}
+rate_limits:
+  query: {{rate: 2, period: 1h, by: ["query:k"]}}
+  cookie: {{rate: 2, period: 1h, by: ["cookie:k"]}}
+  host: {{rate: 2, period: 1h, by: [host]}}
+upstreams: {{u: {{targets: ["{address}"]}}}}
+routes:
+  - path: /headers
+    upstream: u
+    request_headers:
+      set: {{X-Tenant: good}}
+      remove: [X-Internal]
+      rename: {{legacy_token: X-Token}}
+      default: {{X-Default: ours}}
+  - path: /forwarding
+    upstream: u
+    request_headers:
+      set: {{X-Real-IP: "{{client.ip}}", X-Forwarded-Prefix: /app, X-Forwarded-Port: "443", X-Forwarded-Proto: https}}
+      remove: [X-Forwarded-For]
+  - path: /query
+    upstream: u
+    request_query: {{set: {{tenant: good}}, remove: [debug, "a[b]"], rename: {{q: query}}, default: {{page: "1"}}}}
+  - {{path: /hook, upstream: u, hooks: {{on_request: "hook_functions:set_tenant"}}}}
+  - {{path: /header-key, upstream: u, auth: header_key}}
+  - {{path: /query-key, upstream: u, auth: query_key}}
+  - {{path: /limit/query, upstream: u, rate_limits: [query]}}
+  - {{path: /limit/cookie, upstream: u, rate_limits: [cookie]}}
+  - {{path: /limit/host, upstream: u, rate_limits: [host]}}
+  - {{path: /, upstream: u}}
+"""
+
+
+class Proxy:
+    """A gateway, and the requests that reach its upstream."""
+
+    def __init__(self, start: Callable[..., Gateway], *, underscores: bool):
+        self.requests: list[Message] = []
+        self.upstream = RawUpstream().serve(self._record)
+        key = f"{{sha256: {hashlib.sha256(b'secret').hexdigest()}, subject: ann}}"
+        values = {"trusted": TRUSTED, "hooks": HOOKS_DIRECTORY, "key": key, "address": self.upstream.address}
+        self.gateway = start(SETTINGS.format(underscores=str(underscores).lower(), **values))
+
+    def _record(self, wire: Wire) -> None:
+        while True:
+            self.requests.append(wire.read_request())
+            wire.send(ANSWER)
+
+    def forward(self, request: bytes, source: str = "") -> Message:
+        """Send a request and return it as the upstream received it."""
+        with self.gateway.connect(source) as client:
+            client.send(request)
+            assert client.read_response().status == 200
+        return self.requests[-1]
+
+
+@pytest.fixture(scope="module")
+def proxy(one_gateway: Callable[..., Gateway]) -> Iterator[Proxy]:
+    made = Proxy(one_gateway, underscores=False)
+    yield made
+    made.upstream.close()
+
+
+@pytest.fixture(scope="module")
+def lenient_proxy(one_gateway: Callable[..., Gateway]) -> Iterator[Proxy]:
+    made = Proxy(one_gateway, underscores=True)
+    yield made
+    made.upstream.close()
+
+
+def forged(request: Message) -> list[str]:
+    return [name for name, value in (*request.fields, *request.trailers) if "evil" in value]
+
+
+@pytest.mark.parametrize("method", ["delete", "Get", "pURGE", "trace"])
+def test_method_with_lower_case_letters_is_rejected(proxy: Proxy, method: str) -> None:
+    assert proxy.gateway.ask(get("/", method=method)).status == 400
+
+
+@pytest.mark.parametrize(
+    "host", ["priv.test..", "priv.test..:80", ".priv.test", "priv..test", "x,priv.test", "a;b", "a." * 130 + "test"]
+)
+def test_malformed_host_is_rejected(proxy: Proxy, host: str) -> None:
+    assert proxy.gateway.ask(get("/", f"Host: {host}")).status == 400
+    assert proxy.gateway.ask(get(f"http://{host}/")).status == 400
+    with http2_frames.Client(proxy.gateway.connect()) as client:
+        assert client.answer(client.ask(http2_frames.request(authority=host))).status == 400
+
+
+@pytest.mark.parametrize("host", ["A.test.", "a.test.:80", "my_service:8000", "[::1]:80", "10.0.0.1"])
+def test_valid_host_is_forwarded(proxy: Proxy, host: str) -> None:
+    assert proxy.forward(get("/", f"Host: {host}"))["host"] == host
+
+
+@pytest.mark.parametrize("name", ["SCRIPT_NAME", "X_Custom", "X.Custom", "X~Custom"])
+def test_header_name_with_other_punctuation_is_dropped_by_default(proxy: Proxy, name: str) -> None:
+    assert forged(proxy.forward(get("/", f"{name}: evil"))) == []
+    with http2_frames.Client(proxy.gateway.connect()) as client:
+        assert client.get("/", (name.lower(), "evil")).status == 200
+    assert forged(proxy.requests[-1]) == []
+
+
+def test_underscore_header_that_the_route_names_is_kept(proxy: Proxy) -> None:
+    assert proxy.forward(get("/headers", "Legacy_Token: t"))["x-token"] == "t"
+    assert proxy.forward(get("/header-key", "api_key: secret"))["api_key"] == "secret"
+
+
+def test_opt_in_forwards_only_harmless_underscore_headers(lenient_proxy: Proxy) -> None:
+    names = ["X_Custom", "SCRIPT_NAME", "PATH_INFO", "X_Forwarded_For", "X_Forwarded_Ssl", "X.Real.IP", "X_Request_Id"]
+    for source in ("", TRUSTED):
+        assert forged(lenient_proxy.forward(get("/", *(f"{name}: evil" for name in names)), source)) == ["X_Custom"]
+
+
+@pytest.mark.parametrize(
+    "name", ["Transfer_Encoding", "Content_Length", "Transfer--Encoding", "content---length", "Content.Length_"]
+)
+def test_framing_look_alike_is_rejected(proxy: Proxy, lenient_proxy: Proxy, name: str) -> None:
+    for gateway in (proxy.gateway, lenient_proxy.gateway):
+        assert gateway.ask(get("/", f"{name}: 5")).status == 400
+
+
+@pytest.mark.parametrize("path", ["/headers", "/hook"])
+def test_set_and_remove_apply_to_every_spelling(proxy: Proxy, lenient_proxy: Proxy, path: str) -> None:
+    names = ["X-Tenant", "X_Tenant", "x.tenant", "X--Tenant", "X-Internal", "X_Internal", "X-Internal-"]
+    for one in (proxy, lenient_proxy):
+        request = one.forward(get(path, *(f"{name}: evil" for name in names)))
+        assert (forged(request), request["x-tenant"]) == ([], "good")
+
+
+def test_connection_header_cannot_remove_headers_that_the_gateway_sets(proxy: Proxy) -> None:
+    request = proxy.forward(get("/headers", "X-Default: evil", "Connection: X-Tenant, X-Default, X-Forwarded-For"))
+    assert (request["x-tenant"], request["x-default"], request["x-forwarded-for"]) == ("good", "ours", "127.0.0.1")
+
+
+def test_trailers_follow_the_rules_for_headers(proxy: Proxy) -> None:
+    names = ["X-Tenant", "X-Internal", "X_Custom", "X-Forwarded-Prefix", "Proxy", "X-Request-Id", "Content--Length"]
+    trailers = "".join(f"{name}: evil\r\n" for name in names) + "X-Checksum: 1\r\n"
+    request = get("/headers", "Transfer-Encoding: chunked", method="POST") + f"0\r\n{trailers}\r\n".encode()
+    for source in ("", TRUSTED):
+        assert proxy.forward(request, source).trailers == [("X-Checksum", "1")]
+
+
+@pytest.mark.parametrize("suffix", ["Prefix", "Ssl", "Scheme", "Protocol", "Client-Cert", "Port", "Anything-Else"])
+def test_forwarding_header_is_accepted_from_trusted_proxies_only(proxy: Proxy, suffix: str) -> None:
+    name = f"X-Forwarded-{suffix}"
+    assert forged(proxy.forward(get("/", f"{name}: evil"))) == []
+    assert proxy.forward(get("/", f"{name}: 1", f"Connection: {name}"), TRUSTED)[name] == "1"
+
+
+@pytest.mark.parametrize("name", ["Proxy", "X-Original-URL", "X-Rewrite-URL"])
+def test_proxy_and_url_override_headers_are_never_forwarded(proxy: Proxy, name: str) -> None:
+    for source in ("", TRUSTED):
+        assert forged(proxy.forward(get("/", f"{name}: evil"), source)) == []
+
+
+def test_route_can_set_and_remove_forwarding_headers(proxy: Proxy) -> None:
+    names = ["X-Real-IP", "X-Forwarded-Prefix", "X-Forwarded-Port", "X-Forwarded-Proto", "X-Forwarded-For"]
+    request = proxy.forward(get("/forwarding", *(f"{name}: evil" for name in names)), TRUSTED)
+    assert [request[name] for name in names] == [TRUSTED, "/app", "443", "https", None]
+
+
+@pytest.mark.parametrize(
+    ("transform", "message"),
+    [
+        ("add: {X-Forwarded-For: a}", "must be changed with set or remove"),
+        ("rename: {X-A: Forwarded}", "must be changed with set or remove"),
+        ("set: {Content_Length: '1'}", "the gateway itself writes"),
+    ],
+)
+def test_transform_that_would_duplicate_a_gateway_header_is_rejected(transform: str, message: str) -> None:
+    text = (
+        f"upstreams: {{u: {{targets: ['a:1']}}}}\nroutes: [{{path: /, upstream: u, request_headers: {{{transform}}}}}]"
+    )
+    assert message in str(*load_settings(text=text, environ={}).problems)
+
+
+def test_query_transforms_compare_decoded_names(proxy: Proxy) -> None:
+    request = proxy.forward(get("/query?%74enant=evil&d%65bug=1&debu%67&a%5Bb%5d=1&%71=x&p%61ge=2&%2574enant=%41"))
+    assert request.target == "/query?query=x&p%61ge=2&%2574enant=%41&tenant=good"
+
+
+def test_api_key_under_an_encoded_name_is_found_and_withheld(proxy: Proxy) -> None:
+    assert proxy.forward(get("/query-key?%6bey=secret&a=1")).target == "/query-key?a=1"
+    assert proxy.gateway.ask(get("/query-key?key=secret&%6bey=other")).status == 400
+
+
+LONG = "v" * 5000
+
+
+@pytest.mark.parametrize(
+    "requests",
+    [
+        [get(f"/limit/query?k={n}&{second}") for n, second in enumerate(["%6b=victim", "%6B=victim", "k", "%6b"])],
+        [get(f"/limit/query?{query}") for query in ("k=a+b", "%6b=a%20b", "k=%61+b", "%6B=a+%62")],
+        [get(f"/limit/query?k={LONG[:n]}%76{LONG[n:]}") for n in range(4)],
+        [get("/limit/cookie", f"Cookie: {cookie}") for cookie in ("k=v", 'k="v"', "k = v ; a=1", "k=%76")],
+        [get("/limit/cookie", f"Cookie: k={n}; k =victim") for n in range(4)],
+        [get("/limit/host", f"Host: {host}") for host in ("b.test", "b.test.", "B.test:1", "B.TEST.:2")],
+    ],
+    ids=["repeated name", "encoded value", "long value", "cookie value", "repeated cookie", "host"],
+)
+def test_spellings_of_a_rate_limit_key_share_one_quota(proxy: Proxy, requests: list[bytes]) -> None:
+    assert [proxy.gateway.ask(request).status for request in requests] == [200, 200, 429, 429]
