@@ -61,14 +61,15 @@ def _handler(methods: Methods, name: str) -> openapi.Handler:
 
 
 class KeyGuard:
-    """Falcon middleware. Without a key in the settings nobody gets in."""
+    """Falcon middleware that requires the API key. If no key is configured, every request is rejected.
+
+    The check runs after routing and ignores the path, because Falcon routes `//api/info` like `/api/info`.
+    """
 
     def __init__(self, key: str | None):
         self._key = key.encode() if key else None
 
-    def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
-        if not req.path.startswith("/api/"):
-            return
+    def process_resource(self, req: falcon.Request, resp: falcon.Response, resource: object, params: object) -> None:
         if self._key is None:
             raise falcon.HTTPUnauthorized(description="set api_key: without it the API is closed")
         given = req.get_header("X-API-Key") or req.get_param("api_key") or ""
