@@ -66,7 +66,8 @@ static bool equal(fc_slice a, fc_slice b)
     return a.n == b.n && memcmp(a.p, b.p, a.n) == 0;
 }
 
-/* Names of protocols are compared letter for letter (RFC 6455 11.3.4). */
+/* Subprotocol names are case-sensitive (RFC 6455 11.3.4). A server treats an empty list as no offer: the grammar forbids
+ * it, but centrifuge-python before 0.7 sends one. */
 static fc_ws_refusal read_protocols(fc_ws_handshake *h, const char *p, size_t n)
 {
     const char *end = p + n;
@@ -84,7 +85,7 @@ static fc_ws_refusal read_protocols(fc_ws_handshake *h, const char *p, size_t n)
                 known = true;
             }
     }
-    if (bad || !any || (h->options->accept && !known))
+    if (bad || (h->options->accept && !known))
         return FC_WS_BAD_PROTOCOLS;
     return FC_WS_AGREED;
 }

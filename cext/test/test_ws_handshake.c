@@ -182,7 +182,7 @@ static void test_requests(void)
     CHECK(h.protocol.n == 9 && memcmp(h.protocol.p, "superchat", 9) == 0);
     CHECK(verdict(-1, (pair){"Sec-WebSocket-Protocol", "Chat"}, &h) == FC_WS_AGREED && h.protocol.p == NULL);
     CHECK(verdict(-1, (pair){"Sec-WebSocket-Protocol", "a b"}, &h) == FC_WS_BAD_PROTOCOLS);
-    CHECK(verdict(-1, (pair){"Sec-WebSocket-Protocol", ""}, &h) == FC_WS_BAD_PROTOCOLS);
+    CHECK(verdict(-1, (pair){"Sec-WebSocket-Protocol", ""}, &h) == FC_WS_AGREED && h.protocol.p == NULL);
     CHECK(verdict(-1, (pair){"Sec-WebSocket-Extensions", ";"}, &h) == FC_WS_BAD_EXTENSIONS);
 }
 
@@ -207,6 +207,7 @@ static void test_responses(void)
         {-1, {"Sec-WebSocket-Protocol", "chat"}, FC_WS_AGREED},
         {-1, {"Sec-WebSocket-Protocol", "chat, superchat"}, FC_WS_BAD_PROTOCOLS},
         {-1, {"Sec-WebSocket-Protocol", "mqtt"}, FC_WS_BAD_PROTOCOLS},
+        {-1, {"Sec-WebSocket-Protocol", ""}, FC_WS_BAD_PROTOCOLS},
         {-1, {"Sec-WebSocket-Extensions", "permessage-deflate"}, FC_WS_BAD_EXTENSIONS},
     };
     for (unsigned c = 0; c < FC_ARRAY_LEN(cases); c++) {

@@ -3,7 +3,6 @@
 import contextlib
 from collections.abc import Sequence
 from typing import Any
-from urllib.parse import urlsplit
 
 from fastcore.fanout import Client, Fanout, Manner
 from fastcore.limiter import RateLimiter
@@ -90,5 +89,6 @@ class Door:
         allowed = self._settings.origins
         if origin is None or "*" in allowed or origin in allowed:
             return
-        if urlsplit(origin).netloc.lower() != environ.get("HTTP_HOST", "").lower():
+        authority = origin.partition("://")[2].lower()
+        if not authority or authority != environ.get("HTTP_HOST", "").lower():
             raise TurnedAway("403 Forbidden", f"pages of {origin} may not connect; see `origins`")
