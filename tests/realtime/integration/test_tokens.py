@@ -37,7 +37,7 @@ def backend(tmp_path_factory: pytest.TempPathFactory, issuer: Issuer) -> Iterato
         keys.append(f"{{alg: {alg}, file: {folder / alg}}}")
     settings = f"""\
 tokens: {{issuer: '{ISSUER}', audience: [other, {AUDIENCE}], leeway: 5s, keys: [{", ".join(keys)}]}}
-subscription_tokens: {{jwks_url: '{issuer.url}', jwks_interval: 100ms, leeway: 0s}}
+subscription_tokens: {{jwks_url: '{issuer.url}', jwks_interval: 100ms, leeway: 2m}}
 channels: {{{ALLOWED}}}
 """
     running = RealtimeProcess(folder, settings, workers=1)
@@ -146,7 +146,7 @@ class TestChannels:
             assert self.subscribe(client, "$b", 1, "b") == 103
             assert self.surely(client, "$b", issuer)["expires"]
             assert self.subscribe(client, "$c", 0, "a") == 103
-            assert self.subscribe(client, "$c", 1, "b", exp=int(time.time()) - 5) == 109
+            assert self.subscribe(client, "$c", 1, "b", exp=int(time.time()) - 121) == 109
             assert "expires" not in self.subscribe(client, "$c", 1, "b", expire_at=0)
 
     def test_another_way_than_the_namespace(self, backend: RealtimeProcess, issuer: Issuer) -> None:
@@ -168,11 +168,11 @@ class TestChannels:
             assert present["chan_info"] == "after"
 
     def test_they_end(self, backend: RealtimeProcess, issuer: Issuer) -> None:
-        """25 s are given for a new token; these are over."""
+        """The token is accepted because of `leeway`, and its 25 s grace period is already over."""
         with backend.connect(token=jwt.encode(claims(), SECRET, "HS256")) as client:
-            self.surely(client, "$ends", issuer, expire_at=int(time.time()) - 26)
+            self.surely(client, "$ends", issuer, exp=int(time.time()) - 26)
             assert client.push() == {
                 "channel": "$ends",
                 "unsubscribe": {"code": 2501, "reason": "subscription expired"},
             }
-            assert client.ask("presence_stats", channel="$ends")["presence_stats"]["num_clients"] == 0
+            assert backend.api("presence_stats", channel="$ends")["num_clients"] == 0

@@ -3,12 +3,10 @@
 import itertools
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from fastcore_services.realtime.config import ChannelOptions, load_settings
 from fastcore_services.realtime.core.codes import Refused
-from fastcore_services.realtime.core.rules import HISTORY, PRESENCE, PUBLISH, SUBSCRIBE, Right, Rules, may
+from fastcore_services.realtime.core.rules import Action, Rules
 
 SETTINGS = """
 user_channels: personal
@@ -72,21 +70,41 @@ def test_namespaces(rules: Rules) -> None:
     ],
 )
 def test_who_may_subscribe_without_a_token(rules: Rules, channel: str, user: str, expected: int) -> None:
-    assert code(rules.check_subscribe, channel, rules.options(channel), user, False) == expected
+    assert rules.allows("subscribe", channel, rules.options(channel), user, False) == (expected == 0)
 
 
 def test_a_webhook_decides_about_what_nobody_reserved(rules: Rules) -> None:
-    for channel, expected in (("news", 0), ("$news", 103), ("teams:x#ann", 103), ("personal#ann", 103)):
-        assert code(rules.check_subscribe, channel, rules.options(channel), "bob", True) == expected
+    options = ChannelOptions(subscribe_webhook=True, allow_user_limited_channels=True)
+    for channel, expected in (("news", True), ("$news", False), ("teams:x#ann", False), ("personal#ann", False)):
+        assert rules.allows("subscribe", channel, options, "bob", False) == expected
 
 
-@given(st.sampled_from([SUBSCRIBE, PUBLISH, HISTORY, PRESENCE]), st.tuples(*[st.booleans()] * 3))
-def test_rights(right: Right, allowed: tuple[bool, bool, bool]) -> None:
-    for_client, for_subscriber, for_anonymous = allowed
-    names = {right.client: for_client, right.anonymous: for_anonymous}
-    if right.subscriber is not None:
-        names[right.subscriber] = for_subscriber
-    options = ChannelOptions(**names)  # type: ignore[arg-type]
-    for user, is_subscribed in itertools.product(("", "ann"), (False, True)):
-        has_right = for_client or (for_subscriber and is_subscribed and right.subscriber is not None)
-        assert may(right, options, user, is_subscribed) == (has_right and (bool(user) or for_anonymous))
+#: The users that may use each kind of channel without a subscription. The empty name is an anonymous client.
+OPEN_TO = {"news": {"", "ann", "bob"}, "$news": set(), "$x#ann": set(), "x#eve,ann": {"ann"}, "personal#ann": {"ann"}}
+FLAGS = (False, True)
+
+
+@pytest.mark.parametrize("action", ["publish", "history", "presence", "join_leave"])
+def test_permission_matrix(rules: Rules, action: Action) -> None:
+    setting = "presence" if action == "join_leave" else action
+    others = {name: True for name in ChannelOptions.model_fields if name.startswith("allow_")}
+    for for_client, for_subscriber, for_anonymous in itertools.product(FLAGS, repeat=3):
+        own = {"client": for_client, "subscriber": for_subscriber, "anonymous": for_anonymous}
+        options = ChannelOptions.model_validate(
+            {**others, "join_leave": True, **{f"allow_{setting}_for_{whom}": value for whom, value in own.items()}}
+        )
+        for channel, user, is_subscribed in itertools.product(OPEN_TO, ("", "ann", "bob"), FLAGS):
+            granted = (for_client or for_subscriber) if is_subscribed else (for_client and user in OPEN_TO[channel])
+            assert rules.allows(action, channel, options, user, is_subscribed) == (
+                granted and (bool(user) or for_anonymous)
+            ), (own, channel, user, is_subscribed)
+
+
+@pytest.mark.parametrize(
+    ("action", "setting"),
+    [("recovery", "allow_recovery"), ("positioning", "allow_positioning"), ("join_leave", "join_leave")],
+)
+def test_subscribe_flag_requires_its_setting(rules: Rules, action: Action, setting: str) -> None:
+    for channel, is_on in itertools.product(OPEN_TO, FLAGS):
+        options = ChannelOptions.model_validate({setting: is_on, "allow_presence_for_subscriber": True})
+        assert rules.allows(action, channel, options, "bob", True) == is_on

@@ -212,6 +212,27 @@ class EngineContract:
                 assert last.api("presence_stats", channel="room") == {"num_clients": 1, "num_users": 1}
         eventually(lambda: last.api("presence_stats", channel="room")["num_clients"] == 0, "nobody is there")
 
+    def test_presence_stats_count_a_user_once_across_workers(self, machines: Machines) -> None:
+        users = ["ann", "", 'a","client":"b', "ann", "a", "", "ann", "ann"]
+        with contextlib.ExitStack() as held:
+            clients = [
+                held.enter_context(machine.connect(token=signed(sub=user, channels=["counted"])))
+                for user, machine in zip(users, itertools.cycle(machines))
+            ]
+            clients[0].ask("refresh", token=signed(sub="ann", info="changed"))
+            for number, client in enumerate(clients):
+                expected = {"num_clients": len(users[number:]), "num_users": len(set(users[number:]))}
+                assert machines[0].api("presence_stats", channel="counted") == expected
+                client.ask("unsubscribe", channel="counted")
+            assert machines[-1].api("presence_stats", channel="counted") == {"num_clients": 0, "num_users": 0}
+
+    def test_unsubscribe_with_empty_channel_ends_all_subscriptions(self, machines: Machines) -> None:
+        with machines[0].connect(token=signed(sub="zoe", channels=["assigned"])) as client:
+            client.subscribe("chosen")
+            machines[-1].api("unsubscribe", user="zoe", channel="")
+            ended = {push["channel"]: push["unsubscribe"]["code"] for push in (client.push(), client.push())}
+            assert ended == {"assigned": 2000, "chosen": 2000}
+
     def test_orders_reach_all_workers(self, machines: Machines) -> None:
         first, last = machines[0], machines[-1]
         clients = [machine.connect(token=signed(sub="eve")) for machine in machines for _ in range(2)]

@@ -7,6 +7,7 @@ from typing import Any
 
 from fastcore.cache import LRUCache
 from fastcore_services.realtime.config import Tokens
+from fastcore_services.realtime.core.claims import check_not_expired
 from fastcore_services.tokens.config import static_keys
 from fastcore_services.tokens.issuer_http import fetcher
 from fastcore_services.tokens.jwk import Key, KeySet, parse_set
@@ -42,8 +43,13 @@ class TokenReader:
             self._remote.stop()
 
     def claims(self, text: str) -> Mapping[str, Any]:
-        """Of a token that is good now, though clocks may differ by `leeway`. Raises jws.Refused, whose
-        `reason` is `expired` for one that was."""
+        """Return the claims of a token that is valid now. `leeway` applies to `exp`, `nbf` and `iat`.
+
+        Raises:
+            jws.Refused: The token is invalid. Its `reason` is `expired` if `exp` has passed.
+            codes.Refused: `expire_at` has passed.
+            ValueError: `expire_at` or `subs` is malformed.
+        """
         claims = self._known.get(text)
         if claims is None:
             claims = self._verified(text)
@@ -55,6 +61,7 @@ class TokenReader:
         for name in ("nbf", "iat"):
             if (numeric_date(claims, name) or 0.0) > now + self._leeway:  # type: ignore[arg-type]
                 raise Refused("early")
+        check_not_expired(claims, now)
         return claims
 
     def _verified(self, text: str) -> Mapping[str, Any]:

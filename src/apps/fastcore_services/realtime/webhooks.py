@@ -14,7 +14,6 @@ from fastcore_services.realtime.config_webhooks import Webhook, Webhooks
 from fastcore_services.realtime.core import claims, permits
 from fastcore_services.realtime.core.claims import Grant, Identity
 from fastcore_services.realtime.core.codes import (
-    EXPIRED,
     INTERNAL,
     TOO_MANY_REQUESTS,
     Dismissed,
@@ -79,8 +78,9 @@ class Asker:
         return self._ask(self._settings.subscribe, question, headers, claims.grant)
 
     def may_edit(self, question: Question, headers: Mapping[str, str]) -> Permit:
-        """The same."""
-        return self._ask(self._settings.collab, question, headers, permits.by_answer)
+        """Call the collab webhook. Raises like `who_is`."""
+        user = question.get("user", "")
+        return self._ask(self._settings.collab, question, headers, lambda result: permits.by_answer(result, user))
 
     def _ask(
         self,
@@ -89,6 +89,7 @@ class Asker:
         headers: Mapping[str, str],
         understand: Callable[[Mapping[str, Any]], Meaning],
     ) -> Meaning:
+        """Call a webhook and validate its reply. Only a well-formed, unexpired `result` grants anything."""
         assert webhook is not None, "the settings were checked"
         body = self._post(webhook, question, headers)
         try:
@@ -97,13 +98,13 @@ class Asker:
                 raise Refused(ErrorCode(answer.error.code, answer.error.message, answer.error.temporary))
             if answer.disconnect is not None:
                 raise Dismissed(Farewell(answer.disconnect.code, answer.disconnect.reason))
-            meaning = understand(answer.result or {})
+            if answer.result is None:
+                raise ValueError("one of result, error and disconnect is required")
+            claims.check_not_expired(answer.result, time.time())
+            return understand(answer.result)
         except (ValueError, RecursionError) as error:
-            log.error("webhook %s: the answer makes no sense: %s", webhook.url, error)
+            log.error("webhook %s: invalid reply: %s", webhook.url, error)
             raise Refused(INTERNAL) from None
-        if 0 < meaning.expires <= time.time():
-            raise Refused(EXPIRED)
-        return meaning
 
     def _post(self, webhook: Webhook, question: Question, headers: Mapping[str, str]) -> bytes:
         """Waiting for a place counts: after his own five seconds the client does not listen any more."""

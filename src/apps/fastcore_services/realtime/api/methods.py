@@ -1,5 +1,6 @@
 """What the API's methods do. Each answers its `result` as JSON, or raises Refused."""
 
+import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -32,10 +33,10 @@ class Methods:
         table = {
             "publish": Method("To all subscribers of a channel.", requests.Publish, self.publish),
             "broadcast": Method("The same to many channels.", requests.Broadcast, self.broadcast),
-            "subscribe": Method("A user's clients get a channel.", requests.Subscribe, self._order("subscribe")),
-            "unsubscribe": Method("They have it no more.", requests.Unsubscribe, self._order("unsubscribe")),
+            "subscribe": Method("A user's clients get a channel.", requests.Subscribe, self.subscribe),
+            "unsubscribe": Method("They have it no more.", requests.Unsubscribe, self.unsubscribe),
             "disconnect": Method("Send a user's clients away.", requests.Disconnect, self.disconnect),
-            "refresh": Method("For how long they may stay.", requests.Refresh, self._order("refresh")),
+            "refresh": Method("For how long they may stay.", requests.Refresh, self.refresh),
             "presence": Method("Who is in a channel.", requests.Channel, self.presence),
             "presence_stats": Method("How many they are.", requests.Channel, self.presence_stats),
             "history": Method("What was published to a channel.", requests.History, self.history),
@@ -78,6 +79,8 @@ class Methods:
         return self._publish(request.channel, _entry(request), request)
 
     def broadcast(self, request: requests.Broadcast) -> bytes:
+        if not request.channels:
+            raise ValueError("channels must not be empty")
         entry = _entry(request)
         answers = []
         for channel in request.channels:
@@ -143,6 +146,34 @@ class Methods:
 
     # --- clients ---
 
+    def subscribe(self, request: requests.Subscribe) -> bytes:
+        details = msgspec.to_builtins(request)
+        claims.check_not_expired(details, time.time())
+        options = claims.grant(details).applied_to(self._node.rules.options(request.channel))
+        needs_history = request.recover_since is not None or options.force_recovery or options.force_positioning
+        if needs_history and not options.history_size:
+            raise Refused(codes.NOT_AVAILABLE)
+        return self._order("subscribe", request)
+
+    def unsubscribe(self, request: requests.Unsubscribe) -> bytes:
+        if request.channel:
+            self._node.rules.options(request.channel)
+        return self._order("unsubscribe", request)
+
+    def refresh(self, request: requests.Refresh) -> bytes:
+        if request.expired or (request.expire_at and request.expire_at <= time.time()):
+            expired = requests.Farewell(*codes.CONNECTION_EXPIRED)
+            return self.disconnect(
+                requests.Disconnect(
+                    user=request.user, client=request.client, session=request.session, disconnect=expired
+                )
+            )
+        if request.expire_at is None and request.info is None:
+            raise ValueError("one of expired, expire_at and info is required")
+        if request.expire_at is not None and self._selects_editors(request):
+            self._node.order("collab_refresh", user=request.user, expire_at=request.expire_at)
+        return self._order("refresh", request)
+
     def disconnect(self, request: requests.Disconnect) -> bytes:
         farewell = request.disconnect
         if farewell is None or not farewell.code:
@@ -150,24 +181,22 @@ class Methods:
             farewell = requests.Farewell(codes.FORCE_DISCONNECT.code, reason)
         if not 3000 <= farewell.code <= 4999:
             raise ValueError("disconnect.code: 3000 to 4999")
-        if request.user and self._node.settings.collab is not None:
+        if self._selects_editors(request):
             self._node.order("collab_disconnect", user=request.user, code=farewell.code, reason=farewell.reason)
-        return self._order("disconnect")(msgspec.structs.replace(request, disconnect=farewell))
+        return self._order("disconnect", msgspec.structs.replace(request, disconnect=farewell))
 
-    def _order(self, kind: str) -> Callable[[Any], bytes]:
-        """All workers are told, and carry it out (`fastcore_services.realtime.data.orders`)."""
+    def _selects_editors(self, request: requests.Disconnect | requests.Refresh) -> bool:
+        """Return whether the request applies to a user's collaboration connections, which have no client id."""
+        return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
 
-        def carry_out(request: Any) -> bytes:
-            if channel := getattr(request, "channel", ""):
-                self._node.rules.options(channel)
-            if not (request.user or request.client or request.session):
-                raise ValueError("neither user nor client")
-            details = msgspec.to_builtins(request)
-            claims.grant(details)  # what is wrong with it is said here, not in the workers
-            self._node.order(kind, **details)
-            return b"{}"
-
-        return carry_out
+    def _order(self, kind: str, request: requests.ClientSelector) -> bytes:
+        """Send a control command to all workers, which execute it (`fastcore_services.realtime.data.orders`)."""
+        if not (request.user or request.client or request.session):
+            raise ValueError("user or client is required")
+        if request.client and request.session and request.client != request.session:
+            raise ValueError("client and session must name the same connection")
+        self._node.order(kind, **msgspec.to_builtins(request))
+        return b"{}"
 
     def batch(self, request: requests.Batch) -> bytes:
         """One after the other, also when `parallel` is asked for: none waits for anything but the store of channels."""
@@ -177,7 +206,7 @@ class Methods:
         for command in request.commands:
             name, body = next(iter(command.items()), ("", msgspec.Raw(b"{}")))
             try:
-                if name == "batch":
+                if name == "batch" or len(command) > 1:
                     raise Refused(codes.BAD_REQUEST)
                 replies.append(b'{"%s":%s}' % (name.encode(), self._carry_out(name, body)))
             except Refused as refused:

@@ -30,8 +30,8 @@ class Broadcast(_Publication, frozen=True, kw_only=True):
     channels: list[str]
 
 
-class _User(Struct, frozen=True, kw_only=True):
-    """His clients everywhere, or one of them. Who connected without a user can only be told by `client`."""
+class ClientSelector(Struct, frozen=True, kw_only=True):
+    """Selects all clients of `user`, or the one client with the id `client` or `session`."""
 
     user: str = ""
     client: str = ""
@@ -43,7 +43,7 @@ class Since(Struct, frozen=True):
     epoch: str = ""
 
 
-class Subscribe(_User, frozen=True, kw_only=True):
+class Subscribe(ClientSelector, frozen=True, kw_only=True):
     channel: str
     info: Any = None
     b64info: str | None = None
@@ -54,8 +54,9 @@ class Subscribe(_User, frozen=True, kw_only=True):
     override: dict[str, Any] | None = None
 
 
-class Unsubscribe(_User, frozen=True, kw_only=True):
-    channel: str
+class Unsubscribe(ClientSelector, frozen=True, kw_only=True):
+    channel: str = ""
+    """Empty means all channels."""
 
 
 class Farewell(Struct, frozen=True):
@@ -64,13 +65,13 @@ class Farewell(Struct, frozen=True):
     reason: str = ""
 
 
-class Disconnect(_User, frozen=True, kw_only=True):
+class Disconnect(ClientSelector, frozen=True, kw_only=True):
     whitelist: list[str] = []
     """Clients that may stay."""
     disconnect: Farewell | None = None
 
 
-class Refresh(_User, frozen=True, kw_only=True):
+class Refresh(ClientSelector, frozen=True, kw_only=True):
     expired: bool = False
     """They end now."""
     expire_at: int | None = None

@@ -56,6 +56,8 @@ class Gate:
             return permits.by_token(self._node.tokens.claims(token), room, self._settings.clients)
         except BadToken as bad:
             raise Denied(UNAUTHORIZED, OVER if bad.reason == "expired" else "invalid token") from None
+        except Refused:
+            raise Denied(UNAUTHORIZED, OVER) from None
         except ValueError as error:
             raise Denied(UNAUTHORIZED, f"invalid token: {error}") from None
 

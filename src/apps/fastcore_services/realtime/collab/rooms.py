@@ -51,6 +51,7 @@ class Rooms:
         node.fanout.listen(WHO, self._asked)
         node.on_order("collab_remove", self._remove)
         node.on_order("collab_disconnect", self._disconnect)
+        node.on_order("collab_refresh", self._refresh)
         self._care = gevent.spawn(self._take_care)
 
     def stop(self) -> None:
@@ -119,6 +120,11 @@ class Rooms:
         for editor in self.editors():
             if editor.permit.user == details["user"]:
                 editor.refuse(FORBIDDEN if 3500 <= code < 4000 else code, details["reason"])
+
+    def _refresh(self, details: Mapping[str, Any]) -> None:
+        for editor in self.editors():
+            if editor.permit.user == details["user"]:
+                editor.permit = editor.permit._replace(expires=details["expire_at"])
 
     # --- what ends ---
 

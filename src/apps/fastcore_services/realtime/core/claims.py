@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from fastcore_services.realtime.config import ChannelOptions
+from fastcore_services.realtime.core.codes import EXPIRED, Refused
 from fastcore_services.realtime.core.messages import encode, one_line
 from fastcore_services.tokens.jws import Refused as BadToken
 from fastcore_services.tokens.jws import numeric_date
@@ -44,7 +45,9 @@ class Identity(NamedTuple):
 
 
 def identity(claims: Said) -> Identity:
-    """Of a connection token."""
+    """Read a connection token. A `channel` claim marks a subscription token, which is rejected (RFC 8725 3.12)."""
+    if "channel" in claims:
+        raise ValueError("a connection token must not have a channel claim")
     return Identity(
         user=_text(claims, "sub"),
         info=json_of(claims, "info"),
@@ -55,7 +58,9 @@ def identity(claims: Said) -> Identity:
 
 
 def introduction(answer: Said) -> Identity:
-    """Of the connect webhook's answer."""
+    """Read the connect webhook's result, which must name a user. An empty name requests an anonymous connection."""
+    if answer.get("user") is None:
+        raise ValueError("result.user is required")
     return Identity(
         user=_text(answer, "user"),
         info=json_of(answer, "info"),
@@ -76,6 +81,13 @@ def channel_token(claims: Said, channel: str, user: str, client: str) -> Grant |
 def grant(given: Said) -> Grant:
     """Of a webhook or the API."""
     return Grant(json_of(given, "info"), json_of(given, "data"), _seconds(given, "expire_at") or 0, _overrides(given))
+
+
+def check_not_expired(given: Said, now: float) -> None:
+    """Raise Refused (error 110) if `expire_at` has passed, at the top level or in one of `subs`."""
+    for part in (given, *_subs(given).values()):
+        if 0 < (_seconds(part, "expire_at") or 0) <= now:
+            raise Refused(EXPIRED)
 
 
 def json_of(given: Said, name: str) -> bytes:
@@ -103,10 +115,14 @@ def _channels(given: Said) -> Mapping[str, Grant]:
     names = given.get("channels") or []
     if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
         raise ValueError("channels: a list of names")
+    return {**{name: Grant() for name in names}, **{name: grant(one) for name, one in _subs(given).items()}}
+
+
+def _subs(given: Said) -> Mapping[str, Said]:
     subs = given.get("subs") or {}
     if not isinstance(subs, Mapping) or not all(isinstance(one, Mapping) for one in subs.values()):
         raise ValueError("subs: an object of objects, by channel")
-    return {**{name: Grant() for name in names}, **{name: grant(one) for name, one in subs.items()}}
+    return subs
 
 
 def _expiry(claims: Said) -> int:
@@ -120,7 +136,9 @@ def _seconds(given: Said, name: str) -> int | None:
         seconds = numeric_date(dict(given), name) if given.get(name) is not None else None
     except BadToken:
         raise ValueError(f"{name}: seconds since 1970") from None
-    return None if seconds is None else int(seconds)
+    if seconds is None:
+        return None
+    return max(1, int(seconds)) if seconds else 0  # Only an exact 0 means "never"; 0.5 and -1 are in the past.
 
 
 def _overrides(given: Said) -> Mapping[str, bool]:

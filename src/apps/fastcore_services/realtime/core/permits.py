@@ -29,9 +29,9 @@ def by_token(claims: Mapping[str, Any], room: str, otherwise: Access) -> Permit:
     return Permit(_access(access), who.user, who.expires)
 
 
-def by_answer(answer: Mapping[str, Any]) -> Permit:
-    """Of the collab webhook."""
-    who = introduction(answer)
+def by_answer(answer: Mapping[str, Any], user: str) -> Permit:
+    """Read the collab webhook's result. `user`, from the editor's token, applies unless the result names one."""
+    who = introduction({**answer, "user": user} if answer.get("user") is None else answer)
     return Permit(_access(answer.get("access", "none")), who.user, who.expires)
 
 

@@ -1,33 +1,15 @@
 """Which channel is whose: names, namespaces, and what a client may do without being asked for more."""
 
-from typing import NamedTuple
+from typing import Literal
 
 from fastcore import regex
 from fastcore_services.realtime.config import ChannelOptions, Realtime
-from fastcore_services.realtime.core.codes import (
-    BAD_REQUEST,
-    LIMIT_EXCEEDED,
-    PERMISSION_DENIED,
-    UNKNOWN_CHANNEL,
-    Refused,
-)
+from fastcore_services.realtime.core.codes import BAD_REQUEST, LIMIT_EXCEEDED, UNKNOWN_CHANNEL, Refused
 
 PRIVATE = "$"
 USERS = "#"
 
-
-class Right(NamedTuple):
-    """Settings that allow something: to every client, to subscribers, and whether to those without a user as well."""
-
-    client: str
-    subscriber: str | None
-    anonymous: str
-
-
-SUBSCRIBE = Right("allow_subscribe_for_client", None, "allow_subscribe_for_anonymous")
-PUBLISH = Right("allow_publish_for_client", "allow_publish_for_subscriber", "allow_publish_for_anonymous")
-HISTORY = Right("allow_history_for_client", "allow_history_for_subscriber", "allow_history_for_anonymous")
-PRESENCE = Right("allow_presence_for_client", "allow_presence_for_subscriber", "allow_presence_for_anonymous")
+Action = Literal["subscribe", "publish", "history", "presence", "join_leave", "recovery", "positioning"]
 
 
 def parts(channel: str) -> tuple[str | None, str]:
@@ -63,26 +45,41 @@ class Rules:
             raise Refused(BAD_REQUEST)
         return options
 
-    def check_subscribe(self, channel: str, options: ChannelOptions, user: str, is_asked: bool) -> None:
-        """Whether a client may subscribe who has no token for the channel. is_asked: a webhook decides about those that
-        are not reserved for somebody. Raises Refused."""
+    def allows(self, action: Action, channel: str, options: ChannelOptions, user: str, is_subscribed: bool) -> bool:
+        """Return whether a client may perform `action` in `channel`. Every channel permission is decided here.
+
+        "subscribe" means subscribing without a token; with `subscribe_webhook`, the webhook must then agree too.
+        "presence" includes `presence_stats`. `user` is empty for an anonymous client.
+        """
+        if not is_subscribed and not self._is_open_to(channel, options, user):
+            return False
+        match action:
+            case "subscribe":
+                if options.subscribe_webhook or self._listed_users(channel, options) is not None:
+                    return True
+            case "join_leave":
+                return options.join_leave and self.allows("presence", channel, options, user, is_subscribed)
+            case "recovery":
+                return options.allow_recovery
+            case "positioning":
+                return options.allow_positioning
+        if not user and not getattr(options, f"allow_{action}_for_anonymous"):
+            return False
+        if is_subscribed and action != "subscribe" and getattr(options, f"allow_{action}_for_subscriber"):
+            return True
+        return bool(getattr(options, f"allow_{action}_for_client"))
+
+    def _is_open_to(self, channel: str, options: ChannelOptions, user: str) -> bool:
+        """Return False for a private channel, and for a user-limited or personal channel of other users."""
         if channel.startswith(PRIVATE):
-            raise Refused(PERMISSION_DENIED)
+            return False
+        users = self._listed_users(channel, options)
+        return users is None or (bool(user) and user in users)
+
+    def _listed_users(self, channel: str, options: ChannelOptions) -> list[str] | None:
+        """Return the users that a personal or user-limited channel is reserved for, and None for other channels."""
         if self._personal is not None and channel.startswith(self._personal):
-            is_his = channel == f"{self._personal}{user}"  # whatever the namespace allows
-        elif options.allow_user_limited_channels and USERS in channel:
-            is_his = user in channel.rpartition(USERS)[2].split(",")
-        else:
-            if not is_asked and not may(SUBSCRIBE, options, user, False):
-                raise Refused(PERMISSION_DENIED)
-            return
-        if not user or not is_his:
-            raise Refused(PERMISSION_DENIED)
-
-
-def may(right: Right, options: ChannelOptions, user: str, is_subscribed: bool) -> bool:
-    if not user and not getattr(options, right.anonymous):
-        return False
-    if getattr(options, right.client):
-        return True
-    return is_subscribed and right.subscriber is not None and bool(getattr(options, right.subscriber))
+            return [channel.removeprefix(self._personal)]  # This applies whatever the namespace allows.
+        if options.allow_user_limited_channels and USERS in channel:
+            return channel.rpartition(USERS)[2].split(",")
+        return None

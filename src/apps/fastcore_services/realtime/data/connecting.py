@@ -61,12 +61,13 @@ def _identify(session: "Session", request: ConnectRequest) -> Identity:
     node = session.node
     if request.token:
         return _by_token(session, request.token)
+    who = Identity()
     if node.settings.webhooks.connect is not None:
         about = question(session.id, name=request.name, version=request.version, data=request.data)
-        return node.webhooks.who_is(about, session.headers)
-    if node.settings.anonymous:
-        return Identity()
-    raise Dismissed(codes.BAD_COMMAND)  # credentials not found
+        who = node.webhooks.who_is(about, session.headers)
+    if not who.user and not node.settings.anonymous:
+        raise Dismissed(codes.BAD_COMMAND)  # credentials not found
+    return who
 
 
 def _by_token(session: "Session", token: str) -> Identity:
@@ -114,7 +115,7 @@ def refresh(session: "Session", request: RefreshRequest) -> bytes:
     who = _by_token(session, request.token)
     if who.user != session.user:
         raise Dismissed(codes.INVALID_TOKEN)
-    session.expires = who.expires
+    session.expires, session.meta = who.expires, who.meta or session.meta
     session.note_expiry()
     change_info(session, who.info)
     return encode(RefreshResult(session.id, __version__, expires=bool(who.expires), ttl=seconds_left(who.expires)))

@@ -110,11 +110,11 @@ class Node:
         self.users.remove(session)
 
     def chosen(self, user: str, client: str) -> "Iterable[Session]":
-        """Of this worker: the clients of a user, or if `client` is not empty that one if it is his."""
+        """Return this worker's sessions that match both `user` and `client`. One of the two may be empty."""
         if not client:
             return self.users.of(user)
         session = self.sessions.get(client)
-        return () if session is None or session.user != user else (session,)
+        return () if session is None or user not in ("", session.user) else (session,)
 
     def send_away(self, seconds: float, others: "Callable[[], Iterable[Guest]]" = tuple) -> None:
         """All, in at most so long, and otherwise no faster than DEPARTURES a second: others have to take them. Then

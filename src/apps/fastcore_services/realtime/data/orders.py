@@ -5,6 +5,7 @@ import resource
 import time
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
 from fastcore import __version__
@@ -35,13 +36,16 @@ class Orders:
 
     def _subscribe(self, details: Details) -> None:
         since = details["recover_since"]
-        position = {"recover": True, "recoverable": True, **since} if since else {}
+        request, given = SubscribeRequest(), grant(details)
+        if since:  # The backend does not need the permission that clients need for recovery.
+            request = SubscribeRequest(recover=True, **since)
+            given = given._replace(override={"force_recovery": True, **given.override})
         for session in self._chosen(details):
-            session.do(_subscribe, session, details["channel"], SubscribeRequest(**position), grant(details))
+            session.do(_subscribe, session, details["channel"], request, given)
 
     def _unsubscribe(self, details: Details) -> None:
         for session in self._chosen(details):
-            session.do(_unsubscribe, session, details["channel"])
+            subscribing.revoke(session, details["channel"])
 
     def _disconnect(self, details: Details) -> None:
         said = details["disconnect"]
@@ -52,24 +56,19 @@ class Orders:
 
     def _refresh(self, details: Details) -> None:
         for session in self._chosen(details):
-            if details["expired"]:
-                session.dismiss(codes.CONNECTION_EXPIRED)
-            else:
-                session.do(_refresh, session, details["expire_at"], json_of(details, "info"))
+            session.do(_refresh, session, details["expire_at"], json_of(details, "info"))
 
     def _chosen(self, details: Details) -> "Iterable[Session]":
         """A session's id is that of its client: nobody here has one without the other."""
         return self._node.chosen(details["user"], details["client"] or details["session"])
 
     def _channels(self, details: Details) -> dict[str, int]:
-        """Clients of this worker by channel. pattern: of which one `*` stands for anything."""
-        before, star, after = str(details.get("pattern") or "*").partition("*")
+        """Return this worker's number of subscribers by channel, for the channels that match the glob `pattern`."""
+        pattern = details.get("pattern")
         found: Counter[str] = Counter()
         for session in self._node.sessions.values():
             found.update(session.subscriptions.keys())
-        if not star:
-            return {before: found[before]} if before in found else {}
-        return {name: count for name, count in found.items() if name.startswith(before) and name.endswith(after)}
+        return {name: count for name, count in found.items() if not pattern or fnmatchcase(name, pattern)}
 
     def _info(self, details: Details) -> dict[str, Any]:
         sessions = self._node.sessions
@@ -115,11 +114,6 @@ def _subscribe(session: "Session", channel: str, request: SubscribeRequest, give
     for publication in result.publications:
         session.push(channel, "pub", bytes(publication))
     session.begin_following()
-
-
-def _unsubscribe(session: "Session", channel: str) -> None:
-    if (subscription := session.subscriptions.get(channel)) is not None:
-        subscribing.end(session, subscription, codes.UNSUBSCRIBED_BY_SERVER)
 
 
 def _refresh(session: "Session", expires: int | None, info: bytes) -> None:

@@ -29,18 +29,18 @@ log = logging.getLogger("fastcore.realtime")
 _info = msgspec.json.Decoder(ClientInfo)
 
 
-def _options(session: "Session", channel: str, right: rules.Right, *, is_on: str = "") -> "ChannelOptions":
-    """Raises Refused: the channel has no such thing (`is_on` names the setting), or not for him."""
+def _options(session: "Session", channel: str, action: rules.Action, *, is_on: str = "") -> "ChannelOptions":
+    """Return the channel's options. Raises Refused if the setting `is_on` is off, or if `action` is not allowed."""
     options = session.node.rules.options(channel)
     if is_on and not getattr(options, is_on):
         raise Refused(codes.NOT_AVAILABLE)
-    if not rules.may(right, options, session.user, channel in session.subscriptions):
+    if not session.node.rules.allows(action, channel, options, session.user, channel in session.subscriptions):
         raise Refused(codes.PERMISSION_DENIED)
     return options
 
 
 def publish(session: "Session", request: PublishRequest) -> bytes:
-    options = _options(session, request.channel, rules.PUBLISH)
+    options = _options(session, request.channel, "publish")
     data = one_line(bytes(request.data))
     if not data:
         raise Refused(codes.BAD_REQUEST)
@@ -51,7 +51,7 @@ def publish(session: "Session", request: PublishRequest) -> bytes:
 
 
 def presence(session: "Session", request: ChannelRequest) -> bytes:
-    _options(session, request.channel, rules.PRESENCE, is_on="presence")
+    _options(session, request.channel, "presence", is_on="presence")
     return b'{"presence":%s}' % presence_object(session.node.engine.present(request.channel))
 
 
@@ -60,7 +60,7 @@ def presence_object(present: dict[str, bytes]) -> bytes:
 
 
 def presence_stats(session: "Session", request: ChannelRequest) -> bytes:
-    _options(session, request.channel, rules.PRESENCE, is_on="presence")
+    _options(session, request.channel, "presence", is_on="presence")
     return encode(stats_of(session.node.engine.present(request.channel)))
 
 
@@ -69,7 +69,7 @@ def stats_of(present: dict[str, bytes]) -> dict[str, int]:
 
 
 def history(session: "Session", request: HistoryRequest) -> bytes:
-    options = _options(session, request.channel, rules.HISTORY, is_on="history_size")
+    options = _options(session, request.channel, "history", is_on="history_size")
     most = session.node.settings.limits.history
     limit = most if request.limit < 0 else min(request.limit, most)
     since = Position(request.since.offset, request.since.epoch) if request.since is not None else None

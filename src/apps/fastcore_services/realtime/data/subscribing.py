@@ -1,6 +1,7 @@
 """Into channels and out of them: rights, recovery, and what others see of it."""
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 from fastcore_services.realtime.config import ChannelOptions
@@ -54,7 +55,8 @@ def _granted(session: "Session", request: SubscribeRequest, options: ChannelOpti
     node = session.node
     if request.token:
         return _by_token(session, request.channel, request.token)
-    node.rules.check_subscribe(request.channel, options, session.user, options.subscribe_webhook)
+    if not node.rules.allows("subscribe", request.channel, options, session.user, False):
+        raise Refused(codes.PERMISSION_DENIED)
     if not options.subscribe_webhook:
         return Grant()
     about = question(session.id, user=session.user, channel=request.channel, data=request.data, meta=Raw(session.meta))
@@ -87,8 +89,10 @@ def enter(
     any part of it fails he is out again."""
     node = session.node
     options = grant.applied_to(node.rules.options(channel))
-    recoverable = options.force_recovery or (request.recoverable and options.allow_recovery)
-    positioned = recoverable or options.force_positioning or (request.positioned and options.allow_positioning)
+    allows = partial(node.rules.allows, channel=channel, options=options, user=session.user, is_subscribed=True)
+    recoverable = options.force_recovery or (request.recoverable and allows("recovery"))
+    positioned = recoverable or options.force_positioning or (request.positioned and allows("positioning"))
+    join_leave = options.force_push_join_leave or (request.join_leave and allows("join_leave"))
     by_stream = recoverable and request.recover and options.force_recovery_mode == "stream"
     since = Position(request.offset, request.epoch) if by_stream else None
     place = _begin(session, channel, options, since)
@@ -112,7 +116,7 @@ def enter(
             node.figures.recoveries[str(result.recovered).lower()].inc()
         if request.recover and recoverable and not result.recovered and request.flag & REJECT_UNRECOVERED:
             raise Refused(codes.UNRECOVERABLE_POSITION)
-        _be_seen(session, subscription, request)
+        _be_seen(session, subscription, join_leave)
     except Exception:
         _leave(session, subscription)
         raise
@@ -141,13 +145,13 @@ def _give_latest(
     return place._replace(position=position)
 
 
-def _be_seen(session: "Session", subscription: Subscription, request: SubscribeRequest) -> None:
-    options = subscription.options
-    if options.force_push_join_leave or (request.join_leave and options.join_leave):
+def _be_seen(session: "Session", subscription: Subscription, join_leave: bool) -> None:
+    """Add the client to the channel's presence. With `join_leave`, it also receives join and leave events."""
+    if join_leave:
         place = _begin(session, joins_channel(subscription.channel), PLAIN)
         subscription.joins = place.slot
         session.follow(place)
-    if options.presence:
+    if subscription.options.presence:
         show(session, subscription)
         subscription.is_present = True
         _tell(session, subscription, "join")
@@ -218,9 +222,31 @@ def unsubscribe(session: "Session", request: ChannelRequest) -> bytes:
 
 
 def end(session: "Session", subscription: Subscription, farewell: Farewell) -> None:
-    """By us. From now on he gets nothing more of the channel."""
-    session.client.leave(subscription.slot)
+    """End a subscription from the server's side. Delivery stops at once, even if the session has work queued."""
+    _stop_delivery(session, subscription)
     session.do(_end, session, subscription, farewell)
+
+
+def revoke(session: "Session", channel: str) -> None:
+    """End the subscription to `channel` as `end` does, including one in progress. An empty name means all channels."""
+    for subscription in _selected(session, channel):
+        _stop_delivery(session, subscription)
+    session.do(_revoke, session, channel)
+
+
+def _revoke(session: "Session", channel: str) -> None:
+    for subscription in _selected(session, channel):
+        _end(session, subscription, codes.UNSUBSCRIBED_BY_SERVER)
+
+
+def _selected(session: "Session", channel: str) -> list[Subscription]:
+    return [subscription for name, subscription in session.subscriptions.items() if channel in ("", name)]
+
+
+def _stop_delivery(session: "Session", subscription: Subscription) -> None:
+    session.client.leave(subscription.slot)
+    if subscription.joins is not None:
+        session.client.leave(subscription.joins)
 
 
 def _end(session: "Session", subscription: Subscription, farewell: Farewell) -> None:

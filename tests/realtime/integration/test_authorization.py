@@ -1,0 +1,292 @@
+"""Access control fails closed: token kinds, expiry, channel permissions, the API key and the handshake."""
+
+import contextlib
+import http.client
+import json
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import connect
+
+from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
+from tests.support.realtime.process import ALLOWED, Client, RealtimeProcess
+from tests.support.realtime.webhook_backend import Operator
+from tests.support.waiting import SECONDS
+
+HANDSHAKE = {
+    "Connection": "Upgrade",
+    "Upgrade": "websocket",
+    "Sec-WebSocket-Version": "13",
+    "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ==",
+}
+
+
+@pytest.fixture(scope="module")
+def webhooks() -> Iterator[Operator]:
+    with contextlib.closing(Operator()) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory, webhooks: Operator) -> Iterator[RealtimeProcess]:
+    directory = tmp_path_factory.mktemp("realtime")
+    hooks = ", ".join(f"{kind}: {{url: '{webhooks.url}/{kind}', timeout: 4s}}" for kind in ("connect", "subscribe"))
+    settings = f"""{TOKENS}\
+user_channels: personal
+webhooks: {{{hooks}, collab: {{url: '{webhooks.url}/collab', timeout: 4s}}}}
+collab: {{folder: {directory}/documents}}
+channels: {{{ALLOWED}, allow_user_limited_channels: true}}
+namespaces:
+  hooked: {{subscribe_webhook: true}}
+  hidden: {{presence: true, join_leave: true, allow_subscribe_for_client: true}}
+"""
+    running = RealtimeProcess(directory, settings, workers=1, environment=ENVIRONMENT)
+    yield running
+    running.stop()
+
+
+@pytest.fixture(autouse=True)
+def _allow_everything(webhooks: Operator) -> None:
+    webhooks.says = {
+        "/connect": {"result": {"user": "ann"}},
+        "/subscribe": {"result": {}},
+        "/collab": {"result": {"access": "write"}},
+    }
+
+
+def close_code(closed: ConnectionClosed) -> int:
+    assert closed.rcvd is not None
+    return closed.rcvd.code
+
+
+def outcome(client: Client, kind: str, **request: Any) -> int:
+    """Return the command's error code, the close code that it causes, or 0 for success."""
+    try:
+        return int(client.ask(kind, **request).get("error", {"code": 0})["code"])
+    except ConnectionClosed as closed:
+        return close_code(closed)
+
+
+def connect_outcome(server: RealtimeProcess, **request: Any) -> int:
+    with connect(server.url) as ws:
+        ws.send(json.dumps({"id": 1, "connect": request}))
+        try:
+            return int(json.loads(ws.recv(SECONDS)).get("error", {"code": 0})["code"])
+        except ConnectionClosed as closed:
+            return close_code(closed)
+
+
+@contextlib.contextmanager
+def editor(server: RealtimeProcess, token: str = "") -> Iterator[Any]:
+    with connect(f"ws://127.0.0.1:{server.port}/collab/plans?token={token}") as ws:
+        yield ws
+
+
+def editor_outcome(ws: Any) -> int:
+    """Request the document. Return 0 if it arrives, and the close code otherwise."""
+    with contextlib.suppress(ConnectionClosed):
+        ws.send(b"\0\0\1\0")
+    try:
+        while not ws.recv(SECONDS).startswith(b"\0\1"):
+            pass
+    except ConnectionClosed as closed:
+        return close_code(closed)
+    return 0
+
+
+def token_outcome(server: RealtimeProcess, command: str, token: str) -> int:
+    """Present `token` in `command` as the user ann, for the channel $news where the command names one."""
+    if command == "connect":
+        return connect_outcome(server, token=token)
+    if command == "collab":
+        with editor(server, token) as ws:
+            return editor_outcome(ws)
+    with server.connect(token=signed(sub="ann")) as client:
+        if command == "sub_refresh":
+            client.subscribe("$news", token=signed(sub="ann", channel="$news"))
+        return outcome(client, command, channel="$news", token=token)
+
+
+CONNECTION_COMMANDS = ("connect", "refresh", "collab")
+SUBSCRIPTION_COMMANDS = ("subscribe", "sub_refresh")
+
+
+class TestTokens:
+    @pytest.mark.parametrize("command", [*CONNECTION_COMMANDS, *SUBSCRIPTION_COMMANDS])
+    def test_token_of_the_other_kind_is_rejected(self, server: RealtimeProcess, command: str) -> None:
+        right, wrong = signed(sub="ann"), signed(sub="ann", channel="$news")
+        if command in SUBSCRIPTION_COMMANDS:
+            right, wrong = wrong, right
+        assert token_outcome(server, command, right) == 0
+        assert token_outcome(server, command, wrong) == (4401 if command == "collab" else 3500)
+
+    @pytest.mark.parametrize("command", [*CONNECTION_COMMANDS, *SUBSCRIPTION_COMMANDS])
+    def test_past_expire_at_is_rejected_at_once(self, server: RealtimeProcess, command: str) -> None:
+        claims = {"channel": "$news"} if command in SUBSCRIPTION_COMMANDS else {}
+        for expire_at in (time.time() - 1000, time.time() - 1, 0.5, -1):
+            token = signed(sub="ann", expire_at=expire_at, **claims)
+            assert token_outcome(server, command, token) == (4401 if command == "collab" else 110)
+
+    def test_expired_server_side_subscription_fails_the_connect(self, server: RealtimeProcess) -> None:
+        assert connect_outcome(server, token=signed(sub="ann", subs={"$news": {"expire_at": 1}})) == 110
+
+    @pytest.mark.parametrize("user", ["bob", None])
+    def test_refresh_cannot_change_the_user(self, server: RealtimeProcess, user: str | None) -> None:
+        assert token_outcome(server, "refresh", signed(sub=user)) == 3500
+        assert token_outcome(server, "sub_refresh", signed(sub=user, channel="$news")) == 3500
+
+    def test_webhook_receives_the_refreshed_meta(self, server: RealtimeProcess, webhooks: Operator) -> None:
+        with server.connect(token=signed(sub="ann", meta={"role": "admin"})) as client:
+            client.ask("refresh", token=signed(sub="ann", meta={"role": "guest"}))
+            client.subscribe("hooked:x")
+        assert webhooks.asked[-1][1]["meta"] == {"role": "guest"}
+
+
+class TestWebhooks:
+    @pytest.mark.parametrize(
+        "reply", [{"detail": "not authenticated"}, {"allowed": False}, {"result": None}, {}, {"result": False}], ids=str
+    )
+    def test_reply_without_result_grants_nothing(self, server: RealtimeProcess, webhooks: Operator, reply: Any) -> None:
+        webhooks.says = dict.fromkeys(webhooks.says, reply)
+        assert connect_outcome(server) == 100
+        with server.connect(token=signed(sub="ann")) as client:
+            assert outcome(client, "subscribe", channel="hooked:x") == 100
+        with editor(server) as ws:
+            assert editor_outcome(ws) == 4503
+
+    @pytest.mark.parametrize(("result", "code"), [({}, 100), ({"user": None}, 100), ({"user": ""}, 3501)], ids=str)
+    def test_connect_result_without_user_is_rejected(
+        self, server: RealtimeProcess, webhooks: Operator, result: Any, code: int
+    ) -> None:
+        webhooks.says["/connect"] = {"result": result}
+        assert connect_outcome(server) == code
+
+    @pytest.mark.parametrize("expire_at", [1, 0.5, -1])
+    def test_past_expire_at_is_rejected_at_once(
+        self, server: RealtimeProcess, webhooks: Operator, expire_at: float
+    ) -> None:
+        for reply in webhooks.says.values():
+            reply["result"]["expire_at"] = expire_at
+        assert connect_outcome(server) == 110
+        with server.connect(token=signed(sub="ann")) as client:
+            assert outcome(client, "subscribe", channel="hooked:x") == 110
+        with editor(server) as ws:
+            assert editor_outcome(ws) == 4403
+
+
+class TestChannelPermissions:
+    @pytest.mark.parametrize("command", ["publish", "history", "presence", "presence_stats"])
+    def test_client_wide_permission_excludes_restricted_channels(self, server: RealtimeProcess, command: str) -> None:
+        with server.connect(token=signed(sub="ann")) as client:
+            for channel in ("$secret", "team#bob,eve", "personal#bob"):
+                assert outcome(client, command, channel=channel, data=1) == 103
+            client.subscribe("$secret", token=signed(sub="ann", channel="$secret"))
+            for channel in ("$secret", "team#bob,ann", "personal#ann", "public"):
+                assert outcome(client, command, channel=channel, data=1) == 0
+
+    def test_join_leave_requires_the_presence_permission(self, server: RealtimeProcess) -> None:
+        with (
+            server.connect(token=signed(sub="ann")) as subscriber,
+            server.connect(token=signed(channels=["hidden:x"]), subs={"hidden:x": {"join_leave": True}}) as assigned,
+            server.connect(token=signed(sub="bob")) as bob,
+        ):
+            subscriber.subscribe("hidden:x", join_leave=True)
+            bob.subscribe("hidden:x")
+            server.api("publish", channel="hidden:x", data=1)
+            assert subscriber.push() == assigned.push() == {"channel": "hidden:x", "pub": {"data": 1}}
+
+
+class TestServerApi:
+    @pytest.mark.parametrize("path", ["/api/info", "//api/info", "///api/info", "/%2Fapi/info", "/%61pi/info"])
+    def test_every_spelling_of_a_path_requires_the_key(self, server: RealtimeProcess, path: str) -> None:
+        assert status(server, "POST", path, {"Content-Type": "application/json"}, b"{}") == 401
+
+    @pytest.mark.parametrize(
+        ("method", "request_", "code"),
+        [
+            ("subscribe", {"user": "ann", "channel": ""}, 107),
+            ("subscribe", {"user": "ann", "channel": "a", "expire_at": 1}, 110),
+            ("subscribe", {"user": "ann", "channel": "hidden:a", "recover_since": {"offset": 1}}, 108),
+            ("subscribe", {"user": "ann", "channel": "hidden:a", "override": {"force_recovery": {"value": True}}}, 108),
+            ("disconnect", {"client": "one", "session": "another"}, 107),
+            ("refresh", {"user": "ann"}, 107),
+            ("broadcast", {"channels": [], "data": 1}, 107),
+        ],
+        ids=str,
+    )
+    def test_request_that_cannot_take_effect_is_an_error(
+        self, server: RealtimeProcess, method: str, request_: Any, code: int
+    ) -> None:
+        assert server.call(method, request_).get("error", {}).get("code") == code
+
+    def test_batch_command_with_two_methods_is_an_error(self, server: RealtimeProcess) -> None:
+        (reply,) = server.call("batch", {"commands": [{"info": {}, "disconnect": {"user": "ann"}}]})["replies"]
+        assert reply["error"]["code"] == 107
+
+    def test_client_id_alone_selects_an_authenticated_client(self, server: RealtimeProcess) -> None:
+        with server.connect(token=signed(sub="ann")) as client, pytest.raises(ConnectionClosed) as closed:
+            server.api("disconnect", client=client.hello["client"])
+            client.push()
+        assert close_code(closed.value) == 3503
+
+    def test_refresh_to_a_past_time_disconnects_at_once(self, server: RealtimeProcess) -> None:
+        with server.connect(token=signed(sub="ann")) as client, pytest.raises(ConnectionClosed) as closed:
+            server.api("refresh", user="ann", expire_at=int(time.time()) - 1)
+            client.push()
+        assert close_code(closed.value) == 3005
+
+    @pytest.mark.parametrize(
+        ("method", "request_", "code"), [("disconnect", {}, 4403), ("refresh", {"expired": True}, 3005)]
+    )
+    def test_revoking_a_user_closes_its_editors(
+        self, server: RealtimeProcess, method: str, request_: Any, code: int
+    ) -> None:
+        with editor(server, signed(sub="eve")) as ws:
+            server.api(method, user="eve", client="another-connection", **request_)
+            server.api("info")  # Control commands run in order.
+            assert editor_outcome(ws) == 0
+            server.api(method, user="eve", **request_)
+            server.api("info")
+            assert editor_outcome(ws) == code
+
+    def test_channel_pattern_may_have_several_wildcards(self, server: RealtimeProcess) -> None:
+        with server.connect(token=signed(channels=["glob-a-1", "glob-b-1"])):
+            assert set(server.api("channels", pattern="gl*-a-*")["channels"]) == {"glob-a-1"}
+
+
+def status(server: RealtimeProcess, method: str, path: str, headers: dict[str, Any], body: bytes | None = None) -> int:
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", server.port, timeout=SECONDS)) as connection:
+        connection.request(method, path, body, headers)
+        return connection.getresponse().status
+
+
+class TestHandshake:
+    @pytest.mark.parametrize("path", ["/connection/websocket", "/collab/plans"])
+    @pytest.mark.parametrize("origin", ["http://[", "http://]", "http://[x]", "//[", "://", "", "http://\xe9"])
+    def test_malformed_origin_is_forbidden(self, server: RealtimeProcess, path: str, origin: str) -> None:
+        assert status(server, "GET", path, {**HANDSHAKE, "Origin": origin}) == 403
+
+    def test_empty_subprotocol_header_is_ignored(self, server: RealtimeProcess) -> None:
+        assert status(server, "GET", "/connection/websocket", {**HANDSHAKE, "Sec-WebSocket-Protocol": ""}) == 101
+
+    @given(
+        path=st.sampled_from(["/connection/websocket", "/collab/plans", "/collab/%ff", "/collab/"]),
+        query=st.sampled_from(["", "?", "?token=%ff", "?token=%00&&=", "?format=%"]),
+        headers=st.dictionaries(
+            st.sampled_from(
+                [*HANDSHAKE, "Origin", "Host", "Cookie", "Sec-WebSocket-Protocol", "Sec-WebSocket-Extensions"]
+            ),
+            st.text('[]:/,;="@% \tax1\x80\xff', max_size=12),
+            max_size=2,
+        ),
+    )
+    @example(path="/collab/plans", query="", headers={"Cookie": "\xff"})
+    def test_malformed_header_is_never_a_server_error(
+        self, server: RealtimeProcess, path: str, query: str, headers: dict[str, str]
+    ) -> None:
+        assert status(server, "GET", path + query, {**HANDSHAKE, **headers}) < 500
