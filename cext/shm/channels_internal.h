@@ -22,7 +22,7 @@ typedef struct fc_channels_slot {
     uint32_t epoch; /* 0: the slot is free */
     uint32_t version_epoch;
     uint64_t version;
-    char pad[8];
+    uint64_t history_until_ms; /* When the latest publication in the history expires. */
 } channels_slot;
 
 /* What the owner of the lock does to a slot and the ring, complete once `is_set` is. To do it twice is to do it once,
@@ -70,7 +70,8 @@ int channels_lock(const fc_channels *c); /* 0, or FC_CHANNELS_EBUSY */
 void channels_unlock(const fc_channels *c);
 void channels_commit(const fc_channels *c, const channels_intent *next);
 channels_slot *channels_find(const fc_channels *c, const uint64_t id[2]); /* NULL: there is no such channel */
-channels_slot *channels_make(const fc_channels *c, const uint64_t id[2]); /* NULL: no room */
+/* Creates a channel, evicting another if necessary. Returns NULL if the table is full. */
+channels_slot *channels_make(const fc_channels *c, const uint64_t id[2], uint64_t now_ms, bool is_publishing);
 /* slot: NULL is allowed. */
 void channels_position(const fc_channels *c, const channels_slot *s, fc_channels_position *where);
 

@@ -118,6 +118,8 @@ static int publish(const fc_channels *c, channels_slot *s, const fc_publication 
                             .version = p->version ? p->version : s->version,
                             .version_epoch = p->version ? p->version_epoch : s->version_epoch};
     s->used_ms = now_ms;
+    if (counts)
+        s->history_until_ms = now_ms + p->history_ms;
     if (__atomic_load_n(&s->readers, __ATOMIC_ACQUIRE)) {
         next.written = append(c, &next, p, offset, number, &payload);
         if (counts)
@@ -143,7 +145,7 @@ int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, 
     if (rc < 0)
         return rc;
     channels_slot *s = channels_find(c, id);
-    if (!s && ((p->history && c->history) || p->version) && !(s = channels_make(c, id)))
+    if (!s && ((p->history && c->history) || p->version) && !(s = channels_make(c, id, now_ms, true)))
         rc = FC_CHANNELS_EFULL;
     bool is_old = s && p->version && s->version >= p->version && s->version_epoch == p->version_epoch;
     if (s && !is_old && (rc = publish(c, s, p, now_ms)) == 0)
@@ -162,7 +164,7 @@ int fc_channels_move(fc_channels *c, fc_slice name, uint64_t offset, uint32_t ep
     if (rc < 0)
         return rc;
     channels_slot *s = channels_find(c, id);
-    if (!s && !(s = channels_make(c, id)))
+    if (!s && !(s = channels_make(c, id, now_ms, false)))
         rc = FC_CHANNELS_EFULL;
     if (s)
         s->used_ms = now_ms;

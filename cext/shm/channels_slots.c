@@ -6,6 +6,7 @@
  * they can still fail at 63%, so two more buckets take the overflow and keep the table usable up to 75%. */
 #define CHOICES 2u
 #define BUCKETS (2u * CHOICES)
+#define HISTORY_RESERVE (BUCKETS * WAYS / 4u) /* Candidate slots in which subscriptions cannot evict history. */
 
 static void carry_out(const fc_channels *c)
 {
@@ -55,23 +56,20 @@ channels_slot *channels_find(const fc_channels *c, const uint64_t id[2])
     return NULL;
 }
 
-/* Returns a free slot in the emptier of buckets `first` and `first + 1`, or else their least recently used slot without
- * subscribers. Returns NULL if all their slots have subscribers. */
-static channels_slot *choose(const fc_channels *c, const uint64_t id[2], uint32_t first)
+static bool has_subscribers(const channels_slot *s) { return __atomic_load_n(&s->readers, __ATOMIC_ACQUIRE) != 0; }
+
+/* Returns a free slot in the emptier of buckets `first` and `first + 1`, or NULL if both are full. */
+static channels_slot *find_free(const fc_channels *c, const uint64_t id[2], uint32_t first)
 {
-    channels_slot *free = NULL, *oldest = NULL;
+    channels_slot *free = NULL;
     uint32_t most = 0;
     for (uint32_t no = first; no < first + CHOICES; no++) {
         channels_slot *bucket = bucket_of(c, id, no), *last = NULL;
         uint32_t n = 0;
         for (channels_slot *s = bucket; s < bucket + WAYS; s++) {
-            if (__atomic_load_n(&s->readers, __ATOMIC_ACQUIRE))
-                continue;
-            if (!s->epoch) {
+            if (!s->epoch && !has_subscribers(s)) {
                 last = s;
                 n++;
-            } else if (!oldest || s->used_ms < oldest->used_ms) {
-                oldest = s;
             }
         }
         if (n > most) {
@@ -79,7 +77,30 @@ static channels_slot *choose(const fc_channels *c, const uint64_t id[2], uint32_
             free = last;
         }
     }
-    return free ? free : oldest;
+    return free;
+}
+
+/* Returns the least recently used slot without subscribers, preferring those without unexpired history. Returns NULL if
+ * the only candidates are `reserve` or fewer slots with history. */
+static channels_slot *find_victim(const fc_channels *c, const uint64_t id[2], uint64_t now_ms, uint32_t reserve)
+{
+    channels_slot *empty = NULL, *with_history = NULL;
+    uint32_t histories = 0;
+    for (uint32_t no = 0; no < BUCKETS; no++) {
+        channels_slot *bucket = bucket_of(c, id, no);
+        for (channels_slot *s = bucket; s < bucket + WAYS; s++) {
+            if (has_subscribers(s))
+                continue;
+            bool has_history = s->top && s->history_until_ms > now_ms;
+            channels_slot **oldest = has_history ? &with_history : &empty;
+            histories += has_history;
+            if (!*oldest || s->used_ms < (*oldest)->used_ms)
+                *oldest = s;
+        }
+    }
+    if (empty)
+        return empty;
+    return histories > reserve ? with_history : NULL;
 }
 
 static void begin_epoch(const fc_channels *c, const channels_slot *s)
@@ -91,15 +112,18 @@ static void begin_epoch(const fc_channels *c, const channels_slot *s)
     channels_commit(c, &next);
 }
 
-channels_slot *channels_make(const fc_channels *c, const uint64_t id[2])
+channels_slot *channels_make(const fc_channels *c, const uint64_t id[2], uint64_t now_ms, bool is_publishing)
 {
-    channels_slot *s = choose(c, id, 0);
+    uint32_t reserve = is_publishing ? 0 : HISTORY_RESERVE;
+    channels_slot *s = find_free(c, id, 0);
+    if (!s)
+        s = find_free(c, id, CHOICES);
+    if (!s)
+        s = find_victim(c, id, now_ms, reserve);
     if (!s) {
         channels_bury(c);
-        s = choose(c, id, 0);
+        s = find_victim(c, id, now_ms, reserve);
     }
-    if (!s)
-        s = choose(c, id, CHOICES);
     if (!s)
         return NULL;
     uint32_t page = (uint32_t)(s - c->slots) / CHANNELS_PAGE_SLOTS;
@@ -107,6 +131,7 @@ channels_slot *channels_make(const fc_channels *c, const uint64_t id[2])
     __atomic_store_n(&s->epoch, 0, __ATOMIC_RELEASE); /* whoever dies here leaves a free channels_slot */
     s->id[0] = id[0];
     s->id[1] = id[1];
+    s->history_until_ms = 0;
     begin_epoch(c, s);
     return s;
 }
@@ -145,7 +170,7 @@ int fc_channels_enter(fc_channels *c, fc_slice name, uint64_t now_ms, fc_channel
         return rc;
     channels_slot *s = channels_find(c, id);
     if (!s)
-        s = channels_make(c, id);
+        s = channels_make(c, id, now_ms, false);
     if (s) {
         s->used_ms = now_ms;
         __atomic_or_fetch(&s->readers, 1ull << c->reader, __ATOMIC_RELEASE);

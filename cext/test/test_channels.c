@@ -218,6 +218,40 @@ static void test_capacity_with_many_hash_keys(void)
     }
 }
 
+/* Subscriptions to new channels do not evict history, whether they are released or held until the table is full. */
+static void test_subscriptions_keep_history(void)
+{
+    static const fc_channels_options wide = {.ring = 65536, .channels = 1024};
+    world w;
+    open_over(&w, &wide);
+    fc_channels_position kept = say(&w.c, S("real"), S("x"), HISTORY), where;
+    CHECK(fc_channels_join(&w.c) == 0);
+    for (uint32_t i = 0; i < 20 * wide.channels; i++) {
+        CHECK(enter_number(&w.c, i, &where) == 0);
+        fc_channels_exit(&w.c, where.slot);
+    }
+    for (uint32_t i = 0; i < 2 * wide.channels; i++)
+        enter_number(&w.c, i, &where);
+    CHECK(fc_channels_look(&w.c, S("real"), NOW, &where) == 0 && where.epoch == kept.epoch && where.offset == 1);
+    close_world(&w);
+}
+
+/* A table that is full of history still accepts subscribers and publications. */
+static void test_history_does_not_block_new_channels(void)
+{
+    static const fc_channels_options wide = {.ring = 65536, .channels = 1024};
+    world w;
+    open_over(&w, &wide);
+    memset(&w.c.head->key, 0, sizeof w.c.head->key); /* A fixed key makes the test repeatable. */
+    fc_channels_position where;
+    for (uint32_t i = 0; i < 4 * wide.channels; i++)
+        say(&w.c, (fc_slice){(const char *)&i, sizeof i}, S("x"), HISTORY);
+    CHECK(fc_channels_join(&w.c) == 0);
+    for (uint32_t i = 0; i < wide.channels / 2; i++)
+        CHECK(enter_number(&w.c, i, &where) == 0);
+    close_world(&w);
+}
+
 /* Three quarters of the slots find room; those with subscribers stay; what only dead processes held is free. */
 static void test_full_table(void)
 {
@@ -583,6 +617,8 @@ int main(void)
     test_wrap_around();
     test_capacity_with_many_hash_keys();
     test_full_table();
+    test_subscriptions_keep_history();
+    test_history_does_not_block_new_channels();
     test_waking();
     test_no_wake_is_lost();
     step_through(act_publish, "news", "publish to subscribers");

@@ -22,9 +22,10 @@
  *  1. Records are written under the lock, and seen once `written` has been moved past them by one release store. `kept`
  *     is moved on before old ones are overwritten: who has copied a record and finds it behind `kept` has copied
  *     nothing.
- *  2. A slot with a bit in `readers` keeps its channel. Others make room for new channels, the longest unused first;
- *     such a channel begins again in a new epoch. Three quarters of the slots can have subscribers at a time; beyond,
- *     some channels find no room.
+ *  2. A slot with a bit in `readers` keeps its channel. Other channels can be evicted, and then restart in a new epoch:
+ *     first those without unexpired history, and within each group the least recently used. A subscription never evicts
+ *     history from the last quarter of its candidate slots. Three quarters of the slots can have subscribers at a time,
+ *     and about half if all other slots hold history; beyond that, some new channels are rejected.
  *  3. The owner of the lock may die at any instruction. He writes down what becomes of the slot and the ring, then does
  *     it (`intent`); whoever takes the lock next does it again. A publication is there whole, with its offset and its
  *     version, or never was.

@@ -279,6 +279,14 @@ def test_hostile_updates_are_refused_and_do_no_harm(tmp_path: Path) -> None:
     documents.close()
 
 
+def test_departed_awareness_ids_count_towards_the_limit_until_they_expire() -> None:
+    awareness = Awareness(1000)
+    entries = [Entry(person, 1, state) for person in range(1000) for state in (b"{}", b"null")]
+    assert len(awareness.hear(entries, ANN, 0)) == 2 * 64
+    awareness.expire(SILENT_SECONDS + 1)
+    assert awareness.hear([Entry(5000, 1, b"{}")], ANN, SILENT_SECONDS + 1)
+
+
 def test_json_of_awareness_is_passed_on_as_it_came() -> None:
     state = json.dumps({"name": "Zoë 😀"}, ensure_ascii=False).encode()
     (heard,) = Awareness(1000).hear([Entry(1, 1, state)], ANN, 0)

@@ -126,8 +126,10 @@ class Talk:
         self.session.message(json.dumps(line).encode(), False)
 
     def settle(self) -> None:
-        """Everything that has begun is done."""
+        """Wait until all queued work is done, including commands that wait for their next time slice."""
         gevent.idle()
+        while self.session._work is not None:
+            gevent.sleep(0.001)
 
     # --- what may happen to him ---
 
@@ -215,9 +217,11 @@ def test_all_agree_in_the_end(waits: bool, fails: list[bool], steps: list[tuple[
 def test_what_failed_half_way_can_be_tried_again() -> None:
     talk = Talk(False, [False, False, True])  # he is in, and hears who comes, and cannot be seen
     talk.subscribe("a")
+    talk.settle()
     assert talk.client.said[-1]["error"]["temporary"]
     talk.check()
     talk.subscribe("a")
+    talk.settle()
     assert talk.channels() == {"a"}
     talk.check()
     talk.node.stop()

@@ -13,6 +13,7 @@ from fastcore_services.realtime.config_redis import Redis
 from fastcore_services.realtime.engine import EngineFailed
 from fastcore_services.realtime.figures import Figures
 from fastcore_services.realtime.redis import topics as module
+from fastcore_services.realtime.redis.scripts import RENEW
 from fastcore_services.realtime.redis.topics import REPLAYED, Topics
 
 KEY = b"fastcore{:news}"
@@ -180,3 +181,25 @@ def test_a_channel_without_clients_is_left(
     assert link.next()[1] == ("UNSUBSCRIBE", KEY)
     ring.clients = 1
     opened(topics, link)  # it is subscribed to again
+
+
+def test_unused_topics_are_dropped_early_when_there_are_many(
+    topics: Topics, link: Link, ring: Ring, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "OPENED_MAX", 10)
+    monkeypatch.setattr(link, "send", lambda *command, answered=bool: gevent.spawn(answered, 1))
+    topics._topics_max, ring.clients = 10, 0
+    for number in range(200):
+        assert topics.open(f"invented-{number}").key in topics._topics
+        assert len(topics._topics) < 30
+
+
+def test_epoch_without_publications_is_renewed_while_it_has_subscribers(
+    topics: Topics, link: Link, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "ROUND_SECONDS", 0.002)
+    opened(topics, link, offset=0)
+    topics._is_round_due.set()
+    _, (_, script, _, key, lifetime) = link.next()
+    assert (script, key) == (RENEW.sha, KEY + b":meta")
+    assert lifetime > 2 * module.RENEW_SECONDS * 1000

@@ -49,7 +49,7 @@ class ChannelOptions(Section):
     presence: bool = False
     """Who is there can be asked."""
     join_leave: bool = False
-    """Clients who ask for it are told who comes and goes."""
+    """Subscribers can request join and leave events, if an `allow_presence_*` setting applies to them."""
     force_push_join_leave: bool = False
     """All are told."""
     history_size: Annotated[int, Field(ge=0, le=1_000_000), Whole] = 0
@@ -154,7 +154,8 @@ class Memory(Section):
     history: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
     """Publications that are kept. When it is full, those that nobody asked for lately go; who needs them is told."""
     channels: Annotated[int, Field(ge=64, le=1 << 26), Whole, AfterValidator(_power_of_two)] = 1 << 17
-    """Channels with subscribers or history. Three quarters of them may have subscribers at a time."""
+    """Channels with subscribers or history. Three quarters of them may have subscribers at a time, or about half if the
+    rest have history. Channels without unexpired history are evicted first."""
     presence: Annotated[Size, Field(ge=1 << 16, le=1 << 36)] = 16 << 20
     """Who is where, for each worker: some 200 bytes for a client in a channel."""
 

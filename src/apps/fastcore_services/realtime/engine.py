@@ -87,6 +87,9 @@ class Engine(Protocol):
     def present(self, channel: str) -> dict[str, bytes]:
         """Client id and ClientInfo of everybody there."""
 
+    def presence_stats(self, channel: str) -> tuple[int, int]:
+        """Return the numbers of clients and of distinct users in the channel, without reading its members."""
+
     def tell(self, message: bytes) -> None:
         """To all workers of all machines, this one included: `heard`."""
 

@@ -1,6 +1,7 @@
 """What each worker runs: channels, their clients, the backend's API, and the WSGI callable of the control plane."""
 
 import logging
+import os
 import socket
 import time
 from typing import TYPE_CHECKING
@@ -20,7 +21,7 @@ from fastcore_services.realtime.control import create_app
 from fastcore_services.realtime.control.reports import Reports
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.door import Door
-from fastcore_services.realtime.embedded import EmbeddedEngine, Presence
+from fastcore_services.realtime.embedded import EmbeddedEngine, Presence, PresenceCounts
 from fastcore_services.realtime.engine import Engine
 from fastcore_services.realtime.figures import CHARTED, Figures
 from fastcore_services.realtime.front import Front
@@ -30,6 +31,18 @@ if TYPE_CHECKING:
     from fastcore_services.realtime.collab.rooms import Rooms
 
 log = logging.getLogger("fastcore.realtime")
+
+SKIPLIST_BYTES_MAX = 32 << 30
+
+
+def worker_count(settings: Realtime) -> int:
+    """Return the configured number of workers, or else the number of CPUs that this process may use."""
+    return settings.workers or len(os.sched_getaffinity(0))
+
+
+def counts_bytes(settings: Realtime) -> int:
+    """Return the size of the presence counters, which need less space than the presence tables that they count."""
+    return min(worker_count(settings) * settings.memory.presence, SKIPLIST_BYTES_MAX)
 
 
 class RealtimeService:
@@ -52,7 +65,7 @@ class RealtimeService:
         channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
         figures = Figures(worker.metrics)
         self.fanout = Fanout(reactor, channels, latency=figures.latency, compress=settings.compress)
-        engine = self._engine(Presence(worker.region, memory.presence), figures)
+        engine = self._engine(worker, figures)
         self.node = Node(settings, self.fanout, engine, figures)
         Reports(self.node)
         self.node.start()
@@ -70,9 +83,10 @@ class RealtimeService:
             self._server.listen(listener)
         return taken
 
-    def _engine(self, presence: Presence, figures: Figures) -> Engine:
+    def _engine(self, worker: FastcoreWorker, figures: Figures) -> Engine:
+        presence = Presence(worker.region, self.settings.memory.presence)
         if self.settings.redis is None:
-            return EmbeddedEngine(self.fanout, presence)
+            return EmbeddedEngine(self.fanout, presence, PresenceCounts(worker.region, counts_bytes(self.settings)))
         from fastcore_services.realtime.redis import RedisEngine  # what it needs is an extra
 
         return RedisEngine(self.fanout, self.settings.redis, presence, figures)

@@ -1,23 +1,17 @@
 """How the real-time server is started, by the `fastcore` command or by stock gunicorn."""
 
 import functools
-import os
 import resource
 from typing import Any
 
 from fastcore import channels
 from fastcore_services.gunicorn_app import Plan, service_options
 from fastcore_services.realtime.config import Realtime, checked
-from fastcore_services.realtime.service import RealtimeApp
+from fastcore_services.realtime.service import RealtimeApp, counts_bytes, worker_count
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.shared_region import size_region
 
 OTHER_FILES = 256  # of a worker, besides its clients
-
-
-def worker_count(settings: Realtime) -> int:
-    """CPUs this process may use, which in a container is less than the machine has."""
-    return settings.workers or len(os.sched_getaffinity(0))
 
 
 def within_files(settings: Realtime) -> Realtime:
@@ -50,7 +44,7 @@ def table_bytes(settings: Realtime) -> int:
     where. In a reload there are twice as many workers for a while."""
     memory = settings.memory
     ring = channels.section_size(ring=memory.ring, channels=memory.channels)
-    return ring + 2 * memory.history + 2 * worker_count(settings) * memory.presence
+    return ring + 2 * memory.history + 2 * worker_count(settings) * memory.presence + counts_bytes(settings)
 
 
 def plan(launch: Launch) -> Plan:

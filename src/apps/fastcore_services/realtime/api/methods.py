@@ -11,7 +11,7 @@ from fastcore_services.realtime.core import claims, codes
 from fastcore_services.realtime.core.codes import ErrorCode, Refused
 from fastcore_services.realtime.core.messages import UNSET, ClientInfo, encode, one_line
 from fastcore_services.realtime.core.publications import Entry, Position
-from fastcore_services.realtime.data.questions import history_object, presence_object, run_function, stats_of
+from fastcore_services.realtime.data.questions import history_object, presence_object, run_function, stats_object
 from fastcore_services.realtime.engine import EngineFailed
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ class Methods:
 
     def presence_stats(self, request: requests.Channel) -> bytes:
         self._options(request.channel, "presence")
-        return encode(stats_of(self._node.engine.present(request.channel)))
+        return stats_object(*self._node.engine.presence_stats(request.channel))
 
     def history(self, request: requests.History) -> bytes:
         options = self._options(request.channel, "history_size")

@@ -14,6 +14,7 @@ from fastcore_services.realtime.collab.protocol import Malformed, Reader, awaren
 SILENT_SECONDS = 30.0  # after which editors take others for gone; they repeat themselves every 15 s
 GONE = b"null"
 NAMES_MAX = 64  # numbers of one editor: tabs of a browser may share a connection
+ENTRIES_MAX = 10_000  # In one update from an editor, which may repeat everything that it has received.
 
 
 class Entry(NamedTuple):
@@ -37,10 +38,13 @@ class Person:
         self.at = at
 
 
-def read_entries(update: bytes) -> list[Entry]:
-    """Raises Malformed."""
+def read_entries(update: bytes, limit: int | None = None) -> list[Entry]:
+    """Parse an awareness update. Raises Malformed, also for more than `limit` entries."""
     reader = Reader(update)
-    return [Entry(reader.number(), reader.number(), reader.block()) for _ in range(reader.number())]
+    count = reader.number()
+    if limit is not None and count > limit:
+        raise Malformed(f"an awareness update must not have more than {limit} entries")
+    return [Entry(reader.number(), reader.number(), reader.block()) for _ in range(count)]
 
 
 class Awareness:
@@ -55,11 +59,18 @@ class Awareness:
         himself, also when he is back on a new connection while the old one has not yet been given up. Raises Malformed
         for what other editors could not read."""
         news = []
+        owned: int | None = None  # Includes recent departures, or an editor could add and remove ids without bound.
         for entry in entries:
             person = self._people.get(entry.person)
             if person is None:
-                if entry.state == GONE or (editor is not None and len(self.names(editor)) >= NAMES_MAX):
+                if entry.state == GONE:
                     continue
+                if editor is not None:
+                    if owned is None:
+                        owned = sum(other.editor is editor for other in self._people.values())
+                    if owned >= NAMES_MAX:
+                        continue
+                    owned += 1
                 self._check(entry)
                 self._people[entry.person] = Person(entry, editor, now)
             elif entry.clock > person.entry.clock:
@@ -98,11 +109,15 @@ class Awareness:
         gone = [self._people[name].entry._replace(state=GONE) for name in self.names(editor)]
         return self.hear(gone, editor, 0.0)
 
-    def present(self, now: float) -> list[Entry]:
-        """What those who are here said last. Who has said nothing for long is forgotten."""
+    def expire(self, now: float) -> None:
+        """Remove the entries that have not been renewed for SILENT_SECONDS."""
         for name, person in list(self._people.items()):
             if now - person.at > SILENT_SECONDS:
                 del self._people[name]
+
+    def present(self, now: float) -> list[Entry]:
+        """Return the latest entry of everyone in the room."""
+        self.expire(now)
         return [person.entry for person in self._people.values() if person.entry.state != GONE]
 
     def present_here(self, now: float) -> list[Entry]:

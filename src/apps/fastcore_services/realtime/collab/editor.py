@@ -9,7 +9,7 @@ import gevent
 
 from fastcore.fanout import Client
 from fastcore_services.realtime.collab import awareness
-from fastcore_services.realtime.collab.awareness import read_entries
+from fastcore_services.realtime.collab.awareness import ENTRIES_MAX, read_entries
 from fastcore_services.realtime.collab.protocol import (
     AWARENESS,
     QUERY_AWARENESS,
@@ -26,6 +26,7 @@ from fastcore_services.realtime.collab.store import Full
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import Farewell
 from fastcore_services.realtime.core.permits import Permit
+from fastcore_services.realtime.data.time_slice import TimeSlice
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.collab.room import Room
@@ -43,12 +44,13 @@ class Editor:
     """What `fastcore.fanout.Client` tells of the connection. A message that needs the document is carried out in a
     greenlet, and until then he is not read from: that is all there is of queues."""
 
-    __slots__ = ("_has_spoken", "_is_warned", "_rooms", "client", "permit", "room")
+    __slots__ = ("_has_spoken", "_is_warned", "_rooms", "_time_slice", "client", "permit", "room")
 
     def __init__(self, rooms: "Rooms", room: "Room", permit: Permit):
         self.client: Client
         self.room, self.permit = room, permit
         self._rooms = rooms
+        self._time_slice = TimeSlice()
         self._has_spoken = False
         """Of himself."""
         self._is_warned = False
@@ -58,23 +60,28 @@ class Editor:
     def message(self, data: bytes, is_binary: bool) -> None:
         if self._has_spoken and data in self.room.echoes:
             return
+        began = time.monotonic()
         try:
             if not is_binary:
                 raise Malformed("Yjs speaks in binary messages")
             messages = list(read_messages(data))
-            if all(message.kind == AWARENESS for message in messages):
+            if [message.kind for message in messages] in ([], [AWARENESS]) and not self._time_slice.is_used_up:
                 for message in messages:
                     self._speak(message.body)
                 return
         except Malformed as error:
             self.refuse(MALFORMED, str(error))
             return
+        finally:
+            self._time_slice.charge(began)
         self.client.pause()
         gevent.spawn(self._carry_out, messages)
 
     def _carry_out(self, messages: Sequence[Message]) -> None:
         try:
+            self._time_slice.yield_if_used_up()
             for kind, step, body in messages:
+                began = time.monotonic()
                 if kind == SYNC and step == STEP1:
                     self._tell_missing(body)
                 elif kind == SYNC:
@@ -83,6 +90,10 @@ class Editor:
                     self._speak(body)
                 elif kind == QUERY_AWARENESS:
                     self._tell_who_is_here()
+                self._time_slice.charge(began)
+                self._time_slice.yield_if_used_up()
+                if self.client.closing:
+                    break
         except Malformed as error:
             self.refuse(MALFORMED, str(error))
         except Full as error:
@@ -96,7 +107,7 @@ class Editor:
     def _speak(self, update: bytes) -> None:
         if self.client.closing:
             return
-        entries = read_entries(update)
+        entries = read_entries(update, ENTRIES_MAX)
         self.room.tell_of(self.room.awareness.hear(entries, self, time.monotonic(), is_first=not self._has_spoken))
         self._has_spoken = True
 

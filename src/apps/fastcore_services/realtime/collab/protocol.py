@@ -10,6 +10,7 @@ SYNC, AWARENESS, AUTH, QUERY_AWARENESS = range(4)
 STEP1, STEP2, UPDATE = range(3)
 
 NUMBER_MAX = 2**53 - 1  # JavaScript's
+MESSAGES_MAX = 256  # In one WebSocket message; y-websocket sends one at a time.
 
 
 class Malformed(ValueError):
@@ -75,9 +76,11 @@ class Message(NamedTuple):
 
 
 def read_messages(data: bytes) -> Iterator[Message]:
-    """One WebSocket message may hold several. Kinds that nobody knows end it, as their length is not known either."""
+    """Parse the messages in one WebSocket message. Raises Malformed for an unknown type, or more than MESSAGES_MAX."""
     reader = Reader(data)
-    while reader:
+    for _ in range(MESSAGES_MAX):
+        if not reader:
+            return
         kind = reader.number()
         if kind == SYNC:
             step = reader.number()
@@ -90,6 +93,8 @@ def read_messages(data: bytes) -> Iterator[Message]:
             yield Message(kind, 0, b"")
         else:
             raise Malformed(f"no message has type {kind}")
+    if reader:
+        raise Malformed(f"a WebSocket message must not contain more than {MESSAGES_MAX} messages")
 
 
 def sync_message(step: int, body: bytes) -> bytes:

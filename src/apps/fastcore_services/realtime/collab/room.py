@@ -69,6 +69,7 @@ class Room:
     def show_life(self) -> None:
         """To those who say nothing of themselves, and so do not hear themselves either."""
         self.echoes.clear()
+        self.awareness.expire(time.monotonic())
         for editor in self.editors - self.awareness.editors():
             editor.client.send(LIFE_SIGN, binary=True)
 

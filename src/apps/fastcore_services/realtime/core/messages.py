@@ -107,6 +107,10 @@ class ClientInfo(Struct, frozen=True, omit_defaults=True):
     chan_info: Raw | UnsetType = UNSET
 
 
+CLIENT_FIELD = b',"client":"'
+"""In an encoded ClientInfo, the bytes before the first occurrence identify the user. Quotes in a name are escaped."""
+
+
 class SubscribeResult(Struct, omit_defaults=True):
     expires: bool = False
     ttl: int = 0

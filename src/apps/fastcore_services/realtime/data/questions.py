@@ -61,11 +61,11 @@ def presence_object(present: dict[str, bytes]) -> bytes:
 
 def presence_stats(session: "Session", request: ChannelRequest) -> bytes:
     _options(session, request.channel, "presence", is_on="presence")
-    return encode(stats_of(session.node.engine.present(request.channel)))
+    return stats_object(*session.node.engine.presence_stats(request.channel))
 
 
-def stats_of(present: dict[str, bytes]) -> dict[str, int]:
-    return {"num_clients": len(present), "num_users": len({_info.decode(info).user for info in present.values()})}
+def stats_object(clients: int, users: int) -> bytes:
+    return b'{"num_clients":%d,"num_users":%d}' % (clients, users)
 
 
 def history(session: "Session", request: HistoryRequest) -> bytes:

@@ -1,9 +1,10 @@
 """One client: his commands, carried out one after the other, and what he is told."""
 
 import logging
+import time
 import uuid
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 import gevent
@@ -24,6 +25,7 @@ from fastcore_services.realtime.core.messages import (
 )
 from fastcore_services.realtime.data import connecting, questions, subscribing
 from fastcore_services.realtime.data.subscription import Subscription
+from fastcore_services.realtime.data.time_slice import TimeSlice
 from fastcore_services.realtime.engine import EngineFailed, Place
 
 if TYPE_CHECKING:
@@ -58,7 +60,9 @@ class Session:
 
     __slots__ = (
         "_answers",
+        "_commands",
         "_follows",
+        "_time_slice",
         "_work",
         "client",
         "expires",
@@ -96,6 +100,9 @@ class Session:
         """When something of his ends, of the connection and its subscriptions; 0: nothing does."""
         self.subscriptions: dict[str, Subscription] = {}
         self._answers: list[bytes] = []
+        self._commands: deque[Command] | None = None
+        """Received commands that have not been executed yet."""
+        self._time_slice = TimeSlice()
         self._follows: list[tuple[int, int, int]] = []
         self._work: deque[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
 
@@ -143,44 +150,55 @@ class Session:
         if is_binary:
             self.dismiss(codes.INAPPROPRIATE_PROTOCOL)
             return
+        began = time.monotonic()
         try:
             commands = read_commands(data)
         except ValueError as error:
             log.debug("client %s: %s", self.id, error)
             self.dismiss(codes.BAD_COMMAND)
             return
-        if self.node.waits:
+        self._time_slice.charge(began)
+        if self._commands is not None:
+            self._commands += commands
+            return
+        self._commands = deque(commands)
+        if self.node.waits or self._work is not None:
             self.client.pause()
-        self.do(self._carry_out, iter(commands))
+        self.do(self._execute, self._commands)
 
-    def _carry_out(self, commands: Iterator[Command]) -> None:
-        """As many as he takes the answers of. A short message can ask for more than there is memory."""
+    def _execute(self, commands: deque[Command]) -> None:
+        """Execute commands until the time slice is used up or too many replies are unread. The rest run later."""
         size = 0
         try:
-            for command in commands:
-                answer = self._answer(command)
+            while commands and not self._time_slice.is_used_up and self.client.unread <= UNREAD_BYTES:
+                began = time.monotonic()
+                answer = self._answer(commands.popleft())
                 if answer:
                     self._answers.append(answer)
                     size += len(answer)
                 if size > UNREAD_BYTES:
                     self.say()
                     size = 0
-                if self.client.unread > UNREAD_BYTES:
-                    break
+                self._time_slice.charge(began)
             self.say()
         except Dismissed as dismissed:
+            commands.clear()
             self.say()
             self.dismiss(dismissed.farewell)
-        if self.client.unread > UNREAD_BYTES:
+        if not self.client.closing and (commands or self.client.unread > UNREAD_BYTES):
             self.client.pause()
-            self._do_next(self._go_on_when_read, commands)
+            self._do_next(self._continue_later, commands)
         else:
+            self._commands = None
             self.client.resume()
 
-    def _go_on_when_read(self, commands: Iterator[Command]) -> None:
-        while self.client.unread and not self.client.closing:
-            gevent.sleep(LOOK_SECONDS)
-        self._carry_out(commands)
+    def _continue_later(self, commands: deque[Command]) -> None:
+        """Wait for the next time slice and for the client to read. Queued work, such as a revocation, runs first."""
+        self._time_slice.yield_if_used_up()
+        if self.client.unread > UNREAD_BYTES:
+            while self.client.unread and not self.client.closing:
+                gevent.sleep(LOOK_SECONDS)
+        self.do(self._execute, commands)
 
     def _answer(self, command: Command) -> bytes:
         """Empty: there is none."""

@@ -2,3 +2,4 @@
 
 from fastcore_services.realtime.embedded.engine import EmbeddedEngine as EmbeddedEngine
 from fastcore_services.realtime.embedded.presence import Presence as Presence
+from fastcore_services.realtime.embedded.presence_counts import PresenceCounts as PresenceCounts

@@ -10,6 +10,7 @@ from fastcore.skiplist import SkipListFull
 from fastcore_services.realtime.config import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
 from fastcore_services.realtime.embedded.presence import Presence
+from fastcore_services.realtime.embedded.presence_counts import PresenceCounts
 from fastcore_services.realtime.engine import EngineFailed, Gone, Place
 
 EVERYBODY = "\x00workers"  # no client's channel has such a name
@@ -19,19 +20,26 @@ SAME_FOR = 300.0  # seconds that an idempotency key is remembered
 class EmbeddedEngine:
     waits = False
 
-    def __init__(self, fanout: Fanout, presence: Presence):
+    def __init__(self, fanout: Fanout, presence: Presence, counts: PresenceCounts):
         self._fanout = fanout
         self._channels: Channels = fanout.channels
         self._history = fanout.channels.history or SharedCache(fanout.channels.region, section="history")
-        self._presence = presence
+        self._presence, self._counts = presence, counts
 
     def start(self, heard: Callable[[bytes], None], gap: Callable[[int], None], gone: Gone) -> None:
         self._fanout.on_gap = gap
         self._fanout.listen(EVERYBODY, heard)
-        for channel, _, info in self._presence.left_behind():
-            gone(channel, info)
+        for entries in self._presence.left_behind():
+            for channel, client, info in entries:
+                self._counts.remove(channel, client, info)
+                gone(channel, info)
+            for channel in {channel for channel, _, _ in entries}:
+                self._counts.recount(channel)
 
     def stop(self) -> None:
+        for entry in self._presence.mine():
+            self._counts.remove(*entry)
+        self._counts.close()
         self._presence.close()
 
     # --- publishing ---
@@ -144,14 +152,26 @@ class EmbeddedEngine:
 
     # --- presence ---
 
+    # A counted client is always in this worker's presence table, so that a successor can remove it after a crash.
+
     def enter(self, channel: str, client: str, info: bytes) -> None:
+        is_new = self._presence.info(channel, client) is None
         try:
             self._presence.enter(channel, client, info)
+            if is_new:
+                self._counts.add(channel, client, info)
         except SkipListFull:
+            if is_new:
+                self.leave(channel, client)
             raise EngineFailed("memory.presence is full") from None
 
     def leave(self, channel: str, client: str) -> None:
-        self._presence.leave(channel, client)
+        if (info := self._presence.info(channel, client)) is not None:
+            self._counts.remove(channel, client, info)
+            self._presence.leave(channel, client)
 
     def present(self, channel: str) -> dict[str, bytes]:
         return self._presence.present(channel)
+
+    def presence_stats(self, channel: str) -> tuple[int, int]:
+        return self._counts.get(channel)

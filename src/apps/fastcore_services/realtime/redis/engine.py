@@ -176,6 +176,9 @@ class RedisEngine:
     def present(self, channel: str) -> dict[str, bytes]:
         return self._presence.present(channel)
 
+    def presence_stats(self, channel: str) -> tuple[int, int]:
+        return self._presence.stats(channel)
+
 
 def _carry_out(orders: "gevent.queue.Queue[bytes]", heard: Callable[[bytes], None]) -> None:
     """One after the other. They may have to wait for answers, which a call from the fan-out must not."""

@@ -3,7 +3,7 @@ there: so a machine that dies is forgotten."""
 
 import logging
 from collections.abc import Iterable
-from itertools import groupby
+from itertools import chain, groupby
 from operator import itemgetter
 from typing import Any
 
@@ -33,7 +33,7 @@ class SharedPresence:
 
     def start(self, gone: Gone) -> None:
         self._gone = gone
-        left = self._table.left_behind()
+        left = list(chain.from_iterable(self._table.left_behind()))
         self._leave(left)
         self._mourn((channel, info) for channel, _, info in left)
         self._greenlet = gevent.spawn(self._say_again)
@@ -70,8 +70,16 @@ class SharedPresence:
             found.pop(client, None)
         return {client.decode(): info for client, info in found.items()}
 
+    def stats(self, channel: str) -> tuple[int, int]:
+        """Return the numbers of clients and users, after removing the clients whose entries have expired."""
+        while True:
+            clients, users, expired = self._topics.ask(channel, *scripts.STATS.call(self._keys(channel)))
+            self._mourn((channel, info) for info in expired)
+            if not expired:
+                return clients, users
+
     def _keys(self, channel: str) -> list[bytes]:
-        return [self._topics.key(channel, ":present"), self._topics.key(channel, ":until")]
+        return [self._topics.key(channel, kind) for kind in (":present", ":until", ":users")]
 
     def _mourn(self, left: Iterable[tuple[str, bytes]]) -> None:
         for channel, info in left:

@@ -9,6 +9,7 @@ cluster; the colon behind the first makes that true for any name.
     fastcore{:news}:key:K      position of the publication with the idempotency key K
     fastcore{:news}:present    hash: client id to ClientInfo
     fastcore{:news}:until      sorted set: client ids by the millisecond until which they count
+    fastcore{:news}:users      hash: number of present clients by user
 
 What is published is preceded by a line: offset, epoch and patience, as in `57 1f0a93c2 0`.
 """
@@ -16,8 +17,12 @@ What is published is preceded by a line: offset, epoch and patience, as in `57 1
 import hashlib
 from typing import NamedTuple
 
+from fastcore_services.realtime.core.messages import CLIENT_FIELD
+
 META_SECONDS = 30 * 24 * 3600
 """When a channel's publications have expired, its offsets go on for so long; then it begins a new epoch."""
+UNUSED_SECONDS = 60
+"""The lifetime of an epoch without publications, unless subscribers renew it. Clients can invent channel names."""
 
 
 class Script(NamedTuple):
@@ -30,7 +35,7 @@ class Script(NamedTuple):
 
 
 _SHARED = f"""
-local META_MS = {META_SECONDS * 1000}
+local META_MS, UNUSED_MS = {META_SECONDS * 1000}, {UNUSED_SECONDS * 1000}
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 -- The stream itself expires after its last publication; those before it go here.
@@ -100,7 +105,7 @@ if not epoch then
   if fresh == '' then return {'0', '', {}} end
   epoch = fresh
   redis.call('HSET', KEYS[1], 'epoch', epoch, 'offset', 0)
-  redis.call('PEXPIRE', KEYS[1], META_MS)
+  redis.call('PEXPIRE', KEYS[1], UNUSED_MS)
   redis.call('DEL', KEYS[2])
 end
 local found = {}
@@ -112,31 +117,58 @@ return {offset, epoch, found}
 """
 )
 
-# KEYS: present, until. ARGV: for how many milliseconds they count, then each client and its ClientInfo. Answer:
-# ClientInfo of those whose time was over: nobody has said goodbye for them, and they are forgotten now.
-ENTER = _script(
-    """
-for i = 2, #ARGV, 2 do
-  redis.call('HSET', KEYS[1], ARGV[i], ARGV[i + 1])
-  redis.call('ZADD', KEYS[2], now + ARGV[1], ARGV[i])
+# KEYS: meta. ARGV: the least number of milliseconds for which the epoch is kept.
+RENEW = _script("""
+if redis.call('PTTL', KEYS[1]) < tonumber(ARGV[1]) then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
+""")
+
+# Functions of the scripts whose KEYS are present, until and users.
+_PRESENCE = f"""
+local function count_user(info, step)
+  local user = string.sub(info, 1, string.find(info, '{CLIENT_FIELD.decode()}', 1, true) or 0)
+  if redis.call('HINCRBY', KEYS[3], user, step) <= 0 then redis.call('HDEL', KEYS[3], user) end
 end
-redis.call('PEXPIRE', KEYS[1], ARGV[1])
-redis.call('PEXPIRE', KEYS[2], ARGV[1])
-local gone = {}
-for _, client in ipairs(redis.call('ZRANGEBYSCORE', KEYS[2], '-inf', now, 'LIMIT', 0, 1000)) do
-  gone[#gone + 1] = redis.call('HGET', KEYS[1], client)
+local function remove(client)
+  local info = redis.call('HGET', KEYS[1], client)
+  if info then count_user(info, -1) end
   redis.call('HDEL', KEYS[1], client)
   redis.call('ZREM', KEYS[2], client)
+  return info
 end
-return gone
+local function remove_expired()
+  local removed = {{}}
+  for _, client in ipairs(redis.call('ZRANGEBYSCORE', KEYS[2], '-inf', now, 'LIMIT', 0, 1000)) do
+    removed[#removed + 1] = remove(client) or nil
+  end
+  return removed
+end
+"""
+
+# ARGV: the entries' lifetime in milliseconds, then each client and its ClientInfo. Returns the ClientInfo of the
+# expired entries that it removed.
+ENTER = _script(
+    _PRESENCE
+    + """
+for i = 2, #ARGV, 2 do
+  if redis.call('HSET', KEYS[1], ARGV[i], ARGV[i + 1]) == 1 then count_user(ARGV[i + 1], 1) end
+  redis.call('ZADD', KEYS[2], now + ARGV[1], ARGV[i])
+end
+for _, key in ipairs(KEYS) do redis.call('PEXPIRE', key, ARGV[1]) end
+return remove_expired()
 """
 )
 
-# KEYS: present, until. ARGV: clients.
-LEAVE = _script("""
-redis.call('HDEL', KEYS[1], unpack(ARGV))
-return redis.call('ZREM', KEYS[2], unpack(ARGV))
-""")
+# ARGV: clients.
+LEAVE = _script(_PRESENCE + "for _, client in ipairs(ARGV) do remove(client) end")
+
+# Returns the numbers of clients and users, and the ClientInfo of the expired entries that it removed.
+STATS = _script(
+    _PRESENCE
+    + """
+local removed = remove_expired()
+return {redis.call('HLEN', KEYS[1]), redis.call('HLEN', KEYS[3]), removed}
+"""
+)
 
 # KEYS: present, until. Answer: clients and their ClientInfo in turn, and those of them whose time is over.
 PRESENT = _script(
@@ -145,4 +177,4 @@ return {redis.call('HGETALL', KEYS[1]), redis.call('ZRANGEBYSCORE', KEYS[2], '-i
 """
 )
 
-SCRIPTS = (PUBLISH, READ, ENTER, LEAVE, PRESENT)
+SCRIPTS = (PUBLISH, READ, RENEW, ENTER, LEAVE, STATS, PRESENT)

@@ -2,6 +2,7 @@
 its fan-out follows it as on a machine without Redis: order, slow clients and gaps are the same."""
 
 import logging
+import math
 import secrets
 import time
 from contextlib import suppress
@@ -26,6 +27,8 @@ log = logging.getLogger("fastcore.realtime")
 
 AGAIN_SECONDS = 1.0  # between attempts for channels that are not heard
 ROUND_SECONDS = 15.0  # between looks at all of them: what nobody here subscribes to in two of them is left
+OPENED_MAX = 4096  # New topics that start a round early, so that invented channel names cannot accumulate.
+RENEW_SECONDS = 600.0  # The least interval between renewals of an epoch without publications.
 TOGETHER = 256  # channels that are asked for before we wait for answers
 REPLAYED = 300  # publications of a channel that we make up for; beyond, its subscribers recover by themselves
 OFFSET_MAX = 1 << 62
@@ -45,8 +48,10 @@ class Topic:
         "link",
         "name",
         "offset",
+        "renew_at",
         "stays",
         "trouble",
+        "waiters",
     )
 
     def __init__(self, channel: str, key: bytes, name: str, history_ttl: int, *, stays: bool):
@@ -61,6 +66,9 @@ class Topic:
         self.is_open = gevent.event.Event()
         """What is heard follows the offset."""
         self.is_idle = False
+        self.waiters = 0
+        """Calls of `Topics.open` that have not returned yet."""
+        self.renew_at = math.inf
         self.trouble: object = "no answer"
         """Why it is not open."""
 
@@ -76,6 +84,8 @@ class Topics:
         self._unheard: set[Topic] = set()
         """What should be heard and is not."""
         self._is_time_to_mend = gevent.event.Event()
+        self._is_round_due = gevent.event.Event()
+        self._topics_max = OPENED_MAX
         self.is_connected_anew = gevent.event.Event()
         """To a Redis that may have forgotten everything."""
         self.servers = connect(settings, self)
@@ -108,17 +118,24 @@ class Topics:
         numbered. stays: also without clients."""
         key = self.key(channel)
         topic = self._topics.get(key)
+        is_new = topic is None
         if topic is None:
-            topic = Topic(channel, key, self.name(channel), history_ttl, stays=stays)
-            self._topics[key] = topic
-            self.servers.home(key).await_connection()
-            try:
-                self._listen(topic)
-            except EngineFailed as error:
-                self._lose(topic, error)
-                raise
+            topic = self._topics[key] = Topic(channel, key, self.name(channel), history_ttl, stays=stays)
+            if len(self._topics) > self._topics_max:
+                self._is_round_due.set()
         topic.is_idle = False
-        if not topic.is_open.wait(self._timeout):
+        topic.waiters += 1
+        try:
+            if is_new:
+                self.servers.home(key).await_connection()
+                self._listen(topic)
+            is_open = topic.is_open.wait(self._timeout)
+        except EngineFailed as error:
+            self._lose(topic, error)
+            raise
+        finally:
+            topic.waiters -= 1
+        if not is_open:
             home = self.servers.home(key)
             kind = EngineFailed if home.is_up else EngineAway
             raise kind(f"Redis at {home.name}: {topic.trouble}")
@@ -209,6 +226,7 @@ class Topics:
         if isinstance(answer, Exception):
             self._lose(topic, answer)
         elif topic.is_confirmed:
+            topic.renew_at = time.monotonic() + ROUND_SECONDS  # The epoch may be new, with a short lifetime.
             offset, epoch, missed = int(answer[0]), int(answer[1], 16), answer[2]
             if epoch == topic.epoch and len(missed) == offset - since:
                 for number, entry in enumerate(missed, since + 1):
@@ -248,14 +266,17 @@ class Topics:
         gevent.wait(waiting, timeout=self._timeout)
 
     def _leave_idle(self) -> None:
-        """Later than at once: who comes back finds the channel open, and to leave costs nobody's time."""
+        """Unsubscribe from topics that had no clients in two rounds. The delay lets a returning client reuse one."""
         while True:
-            gevent.sleep(ROUND_SECONDS)
+            self._is_round_due.wait(ROUND_SECONDS)
+            used = 0
             for number, topic in enumerate(list(self._topics.values())):
                 if number % 1000 == 999:
-                    gevent.sleep(0.01)  # others of the worker get their turn
-                if topic.stays or self._has_clients(topic):
+                    gevent.sleep(0.01)  # Let the worker serve its clients.
+                if topic.stays or topic.waiters or self._has_clients(topic):
                     topic.is_idle = False
+                    used += 1
+                    self._renew_epoch(topic)
                 elif topic.is_idle:
                     del self._topics[topic.key]
                     self._unheard.discard(topic)
@@ -263,6 +284,19 @@ class Topics:
                         self.servers.home(topic.key).send(self.servers.unsubscribe, topic.key)
                 else:
                     topic.is_idle = True
+                    self._renew_epoch(topic)
+            self._topics_max = len(self._topics) + max(OPENED_MAX, used)
+            self._is_round_due.clear()
+
+    def _renew_epoch(self, topic: Topic) -> None:
+        """Keep the epoch of a channel without publications for at least `history_ttl` after its subscribers leave."""
+        now = time.monotonic()
+        if topic.history_ttl and not topic.offset and now >= topic.renew_at:
+            interval = max(RENEW_SECONDS, topic.history_ttl / 1000)
+            lifetime = int((2 * interval + scripts.UNUSED_SECONDS) * 1000)
+            with suppress(EngineFailed):
+                self.servers.home(topic.key).send(*scripts.RENEW.call([self.key(topic.channel, ":meta")], lifetime))
+                topic.renew_at = now + interval
 
     def _has_clients(self, topic: Topic) -> bool:
         try:

@@ -1,0 +1,119 @@
+"""The number of clients and distinct users in each channel, so that `presence_stats` does not read the members.
+
+A user's clients can be spread over several workers, so all workers write one table, under its writer lock. Keys are
+concatenated digests:
+
+    channel                  the two counts
+    channel, user, client    one member; a user is present if any key has its prefix
+
+Adding or removing a member changes two keys. If a worker dies between the two, its successor recounts the channel.
+"""
+
+import struct
+from collections import deque
+from collections.abc import Iterator
+from hashlib import blake2b
+
+import gevent
+
+from fastcore.shm import Region
+from fastcore.skiplist import SharedSkipList, SkipListFull
+from fastcore_services.realtime.core.messages import CLIENT_FIELD
+
+SECTION = "presence-counts"
+CHANNEL_BYTES, USER_BYTES, CLIENT_BYTES = 16, 8, 8
+COUNTS = struct.Struct("II")
+LOCK_SECONDS = 0.1  # A worker that is stopped while it holds the lock must not stop the others.
+RETRY_SECONDS = 1.0
+PENDING_MAX = 100_000
+FILL_MAX = 0.9  # Updating the counts allocates memory, so a removal needs free space too.
+
+
+class PresenceCounts:
+    """size: bytes of the table. It is ignored if the table exists, because a reload can change the worker count."""
+
+    def __init__(self, region: Region, size: int):
+        existing = region.sections().get(SECTION)
+        self._size = size if existing is None else existing.size
+        self._table: SharedSkipList[bytes] = SharedSkipList(region, SECTION, self._size, key=bytes)
+        self._pending: deque[tuple[bytes, bool | None]] = deque()
+        """Changes that wait for the lock: a member and whether it is present, or a channel to recount and None."""
+        self._retry: gevent.Greenlet[[], None] | None = None
+
+    def get(self, channel: str) -> tuple[int, int]:
+        """Return the channel's numbers of clients and users."""
+        return self._counts(_digest(channel.encode(), CHANNEL_BYTES))
+
+    def add(self, channel: str, client: str, info: bytes) -> None:
+        """Count a client, unless it is counted already. `info` is its encoded ClientInfo. Raises SkipListFull."""
+        if self._table.nbytes > self._size * FILL_MAX or len(self._pending) >= PENDING_MAX:
+            raise SkipListFull
+        self._submit(_member(channel, client, info), True)
+
+    def remove(self, channel: str, client: str, info: bytes) -> None:
+        self._submit(_member(channel, client, info), False)
+
+    def recount(self, channel: str) -> None:
+        """Recompute the channel's counts from its members."""
+        self._submit(_digest(channel.encode(), CHANNEL_BYTES), None)
+
+    def close(self) -> None:
+        if self._retry is not None:
+            self._retry.kill()
+        self._table.close()
+
+    def _submit(self, key: bytes, is_present: bool | None) -> None:
+        self._pending.append((key, is_present))
+        if self._retry is None:
+            self._flush()
+
+    def _flush(self) -> None:
+        self._retry = None
+        try:
+            self._table.become_writer(timeout=LOCK_SECONDS)
+        except TimeoutError:
+            self._retry = gevent.spawn_later(RETRY_SECONDS, self._flush)
+            return
+        try:
+            while self._pending:
+                key, is_present = self._pending.popleft()
+                if is_present is None:
+                    users = [member[:-CLIENT_BYTES] for member in self._members(key)]
+                    self._store(key, len(users), len(set(users)))
+                elif is_present != (key in self._table):
+                    self._change(key, is_present)
+        finally:
+            self._table.release_writer()
+
+    def _change(self, member: bytes, is_present: bool) -> None:
+        channel, step = member[:CHANNEL_BYTES], 1 if is_present else -1
+        if is_present:
+            self._table[member] = b""
+        else:
+            del self._table[member]
+        has_other_client = any(other != member for other in self._members(member[:-CLIENT_BYTES]))
+        clients, users = self._counts(channel)
+        self._store(channel, clients + step, users if has_other_client else users + step)
+
+    def _members(self, prefix: bytes) -> Iterator[bytes]:
+        last = prefix.ljust(CHANNEL_BYTES + USER_BYTES + CLIENT_BYTES, b"\xff")
+        return self._table.irange(prefix, last, inclusive=(False, True))
+
+    def _counts(self, channel: bytes) -> tuple[int, int]:
+        packed = self._table.get(channel)
+        return (0, 0) if packed is None else COUNTS.unpack(packed)
+
+    def _store(self, channel: bytes, clients: int, users: int) -> None:
+        if clients > 0:
+            self._table[channel] = COUNTS.pack(clients, max(users, 1))
+        else:
+            self._table.pop(channel, None)
+
+
+def _member(channel: str, client: str, info: bytes) -> bytes:
+    user = info.partition(CLIENT_FIELD)[0]
+    return _digest(channel.encode(), CHANNEL_BYTES) + _digest(user, USER_BYTES) + _digest(client.encode(), CLIENT_BYTES)
+
+
+def _digest(name: bytes, size: int) -> bytes:
+    return blake2b(name, digest_size=size).digest()

@@ -1,0 +1,131 @@
+"""One client cannot monopolise a worker or evict the state of other channels, with either engine."""
+
+import contextlib
+import json
+import os
+import signal
+from collections.abc import Iterator
+
+import pytest
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import connect
+
+from fastcore_services.realtime.collab.protocol import awareness_message
+from tests.support.realtime.process import OPEN, RealtimeProcess
+from tests.support.redis_server import RedisServer
+from tests.support.waiting import SECONDS
+
+SETTINGS = f"{OPEN}memory: {{channels: 256}}\n"
+COMMANDS = 1000
+
+
+@pytest.fixture(scope="module")
+def embedded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
+    directory = tmp_path_factory.mktemp("embedded")
+    collab = f"collab: {{folder: {directory}/documents, anonymous: read}}\n"
+    running = RealtimeProcess(directory, SETTINGS + collab, workers=1)
+    yield running
+    running.stop()
+
+
+@pytest.fixture(scope="module")
+def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+    with contextlib.closing(RedisServer(tmp_path_factory.mktemp("redis"))) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def with_redis(tmp_path_factory: pytest.TempPathFactory, redis: RedisServer) -> Iterator[RealtimeProcess]:
+    running = RealtimeProcess(tmp_path_factory.mktemp("with-redis"), f"{SETTINGS}redis: '{redis.url}'\n", workers=1)
+    yield running
+    running.stop()
+
+
+@pytest.fixture(params=["embedded", "with_redis"])
+def server(request: pytest.FixtureRequest) -> RealtimeProcess:
+    running: RealtimeProcess = request.getfixturevalue(request.param)
+    return running
+
+
+@contextlib.contextmanager
+def stopped(server: RealtimeProcess) -> Iterator[None]:
+    """Stop the worker, so that everything sent meanwhile is ready at the same moment when it continues."""
+    (worker,) = server.workers()
+    os.kill(worker, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(worker, signal.SIGCONT)
+
+
+@pytest.mark.parametrize("per_frame", [COMMANDS, 1])
+def test_pipelined_commands_do_not_delay_another_client(server: RealtimeProcess, per_frame: int) -> None:
+    channel = f"p{per_frame}"
+    commands = [f'{{"id":{n + 2},"publish":{{"channel":"{channel}","data":0}}}}' for n in range(COMMANDS)]
+    with server.connect() as greedy, server.connect() as other:
+        with stopped(server):
+            for begin in range(0, COMMANDS, per_frame):
+                greedy.socket.send("\n".join(commands[begin : begin + per_frame]))
+            other.socket.send(json.dumps({"id": 2, "history": {"channel": channel}}))
+        assert other._line()["history"]["offset"] < COMMANDS
+        assert [greedy._line() for _ in commands] == [{"id": n + 2, "publish": {}} for n in range(COMMANDS)]
+
+
+def test_pipelined_commands_do_not_delay_a_revocation(server: RealtimeProcess) -> None:
+    server.call("batch", {"commands": [{"publish": {"channel": "revoked", "data": "x" * 1000}}] * 300})
+    command = '{"id":9,"history":{"channel":"revoked","limit":-1}}'
+    with connect(server.url, max_size=None, max_queue=1, compression=None, close_timeout=0) as ws:
+        ws.send('{"id":1,"connect":{}}\n{"id":2,"subscribe":{"channel":"revoked"}}')
+        client = json.loads(str(ws.recv(SECONDS)).partition("\n")[0])["connect"]["client"]
+        ws.send("\n".join([command] * COMMANDS))
+        ws.recv(SECONDS)
+        server.api("unsubscribe", client=client, channel="revoked")
+        replies = 0
+        while not (message := str(ws.recv(SECONDS))).startswith('{"push"'):
+            replies += message.count('{"id":9,')
+        assert "unsubscribe" in json.loads(message)["push"]
+        assert replies < COMMANDS / 2
+
+
+def test_invented_channels_do_not_evict_history_or_presence(server: RealtimeProcess) -> None:
+    channels = [f"real-{n}" for n in range(20)]
+    published = [server.api("publish", channel=channel, data=channel) for channel in channels]
+    with server.connect() as member, server.connect() as greedy:
+        member.subscribe("occupied")
+        for batch in range(4):
+            commands = [
+                json.dumps({"id": 9, kind: {"channel": f"invented-{batch}-{n}"}})
+                for n in range(400)
+                for kind in ("subscribe", "unsubscribe")
+            ]
+            greedy.socket.send("\n".join(commands))
+            assert not [reply for _ in commands if "error" in (reply := greedy._line())]
+        for channel, position in zip(channels, published, strict=True):
+            history = server.api("history", channel=channel, limit=1)
+            assert history == {"publications": [{"data": channel, "offset": 1}], **position}
+        assert server.api("presence_stats", channel="occupied")["num_clients"] == 1
+        member.subscribe("new")
+
+
+def test_invented_channels_leave_only_short_lived_keys_in_redis(
+    with_redis: RealtimeProcess, redis: RedisServer
+) -> None:
+    with with_redis.connect() as client:
+        client.subscribe("unused")
+        client.ask("unsubscribe", channel="unused")
+        keys = redis.client().keys("fastcore{:unused}*")
+        assert keys and all(0 < redis.client().ttl(key) <= 60 for key in keys)
+        client.ask("publish", channel="unused", data=1)
+        assert redis.client().ttl("fastcore{:unused}:meta") > 24 * 3600
+
+
+@pytest.mark.parametrize(
+    "frame", [b"\x03" * 100_000, awareness_message([b"\x01\x01\x04null"] * 100_000)], ids=["messages", "awareness"]
+)
+def test_editor_frame_with_too_many_items_is_rejected(embedded: RealtimeProcess, frame: bytes) -> None:
+    with connect(f"ws://127.0.0.1:{embedded.port}/collab/room") as ws, pytest.raises(ConnectionClosed) as closed:
+        ws.send(frame)
+        ws.send(b"\0\0\1\0")
+        while not bytes(ws.recv(SECONDS, decode=False)).startswith(b"\0\1"):
+            pass
+    assert closed.value.rcvd is not None and closed.value.rcvd.code == 4400

@@ -1,0 +1,115 @@
+"""The embedded engine's presence counters agree with the members, also when other workers die or stop."""
+
+import contextlib
+import os
+import signal
+from collections.abc import Callable, Iterator
+from unittest.mock import MagicMock
+
+import gevent
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from fastcore.shm import Region
+from fastcore_services.realtime.core.messages import ClientInfo, encode
+from fastcore_services.realtime.embedded import EmbeddedEngine, Presence, PresenceCounts, presence_counts
+from fastcore_services.realtime.engine import EngineFailed
+from tests.support.waiting import SECONDS
+
+SIZE = 1 << 16
+
+
+def new_engine(region: Region, presence_bytes: int = SIZE) -> EmbeddedEngine:
+    return EmbeddedEngine(MagicMock(), Presence(region, presence_bytes), PresenceCounts(region, SIZE))
+
+
+def enter(engine: EmbeddedEngine, channel: str, user: str, client: str) -> None:
+    engine.enter(channel, client, encode(ClientInfo(user, client)))
+
+
+@contextlib.contextmanager
+def stopped_worker(work: Callable[[], object]) -> Iterator[None]:
+    """Run `work` in a child process, which then stops. The child is killed on exit."""
+    if (pid := os.fork()) == 0:
+        try:
+            _held = work()
+            os.kill(os.getpid(), signal.SIGSTOP)
+        finally:
+            os._exit(1)
+    assert os.WIFSTOPPED(os.waitpid(pid, os.WUNTRACED)[1])
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)
+
+
+@given(st.lists(st.tuples(st.booleans(), st.sampled_from("xy"), st.sampled_from(["", "a", "b"]), st.integers(0, 2))))
+def test_counts_match_a_model(steps: list[tuple[bool, str, str, int]]) -> None:
+    with contextlib.ExitStack() as held:
+        engine = new_engine(Region(1 << 20))
+        held.callback(engine.stop)
+        members: dict[str, dict[str, str]] = {"x": {}, "y": {}}
+        for is_entering, channel, user, number in steps:
+            client = f"{user}{number}"
+            if is_entering:
+                enter(engine, channel, user, client)
+                members[channel][client] = user
+            else:
+                engine.leave(channel, client)
+                members[channel].pop(client, None)
+            for name, users in members.items():
+                assert engine.presence_stats(name) == (len(users), len(set(users.values())))
+
+
+@pytest.mark.parametrize("presence_bytes", [SIZE, 8 * SIZE], ids=["presence table", "counters"])
+def test_full_table_rejects_the_client_and_stays_consistent(presence_bytes: int) -> None:
+    engine, count = new_engine(Region(1 << 20), presence_bytes), 0
+    with pytest.raises(EngineFailed):
+        while True:
+            enter(engine, "x", "ann", str(count))
+            count += 1
+    assert engine.presence_stats("x") == (count, 1) and len(engine.present("x")) == count
+    for number in range(count):
+        engine.leave("x", str(number))
+    assert engine.presence_stats("x") == (0, 0)
+    engine.stop()
+
+
+def test_successor_removes_the_clients_of_every_dead_worker() -> None:
+    region, gone = Region(1 << 20), MagicMock()
+
+    def work(user: str, dies_while_counting: bool) -> EmbeddedEngine:
+        engine = new_engine(region)
+        enter(engine, "x", user, f"{user}-1")
+        if dies_while_counting:
+            engine._counts._store = lambda *counts: os.kill(os.getpid(), signal.SIGSTOP)  # type: ignore[method-assign]
+        enter(engine, "x", "eve", f"{user}-2")
+        return engine
+
+    with stopped_worker(lambda: work("ann", False)):
+        with stopped_worker(lambda: work("bob", False)), stopped_worker(lambda: work("cat", True)):
+            pass
+        successor = new_engine(region)
+        successor.start(MagicMock(), MagicMock(), gone)
+        assert gone.call_count == 4
+        assert set(successor.present("x")) == {"ann-1", "ann-2"}
+        assert successor.presence_stats("x") == (2, 2)
+        successor.stop()
+
+
+def test_changes_are_applied_after_a_stopped_worker_releases_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(presence_counts, "LOCK_SECONDS", 0.001)
+    monkeypatch.setattr(presence_counts, "RETRY_SECONDS", 0.001)
+    engine = new_engine(Region(1 << 20))
+    enter(engine, "x", "ann", "1")
+    with stopped_worker(engine._counts._table.become_writer):
+        engine.leave("x", "1")
+        enter(engine, "x", "bob", "2")
+        enter(engine, "x", "bob", "3")
+        assert engine.presence_stats("x") == (1, 1)
+    with gevent.Timeout(SECONDS):
+        while engine.presence_stats("x") != (2, 1):
+            gevent.sleep(0.001)
+    engine.stop()
