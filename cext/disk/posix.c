@@ -54,7 +54,7 @@ static int wrap(fc_disk *d, int fd, fc_file **out)
 static int posix_open(fc_disk *d, const char *name, int mode, fc_file **out)
 {
     int flags = mode == FC_FILE_READ ? O_RDONLY : O_RDWR | (mode == FC_FILE_CREATE ? O_CREAT | O_EXCL : 0);
-    int fd = openat(dir_of(d), name, flags | O_CLOEXEC, 0644);
+    int fd = openat(dir_of(d), name, flags | O_CLOEXEC, 0600);
     return fd < 0 ? -errno : wrap(d, fd, out);
 }
 
@@ -75,7 +75,7 @@ static int posix_remove(fc_disk *d, const char *name)
 
 static int posix_make_dir(fc_disk *d, const char *name)
 {
-    return mkdirat(dir_of(d), name, 0755) < 0 && errno != EEXIST ? -errno : 0;
+    return mkdirat(dir_of(d), name, 0700) < 0 && errno != EEXIST ? -errno : 0;
 }
 
 static int posix_remove_dir(fc_disk *d, const char *name)
@@ -110,6 +110,8 @@ static int posix_list(fc_disk *d, const char *name, fc_disk_name_fn fn, void *ct
 
 static int posix_sync_dir(fc_disk *d, const char *name)
 {
+    if (!*name) /* Needs no new descriptor, so it cannot fail with EMFILE. */
+        return result(fsync(dir_of(d)));
     int fd = open_dir(d, name);
     if (fd < 0)
         return -errno;
@@ -122,7 +124,7 @@ static int posix_sync_dir(fc_disk *d, const char *name)
  * another descriptor of the file does not give them up. */
 static int posix_lock(fc_disk *d, const char *name, fc_file **out)
 {
-    int fd = openat(dir_of(d), name, O_RDWR | O_CREAT | O_CLOEXEC, 0644);
+    int fd = openat(dir_of(d), name, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd < 0)
         return -errno;
     struct flock whole = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
@@ -290,7 +292,7 @@ static int sync_parent(int dir)
 
 int fc_disk_open(const char *path, bool create, fc_disk **out)
 {
-    bool made = create && mkdir(path, 0755) == 0;
+    bool made = create && mkdir(path, 0700) == 0;
     if (create && !made && errno != EEXIST)
         return -errno;
     int dir = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);

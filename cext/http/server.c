@@ -1,20 +1,20 @@
 /* Accepting, draining and stopping. What happens on one connection is in http_conn.c. */
 #include <errno.h>
-#include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
-#include <sys/socket.h>
-#include <unistd.h>
 
 #include "conn_internal.h"
+#include "fc/accept.h"
 
 /* Connections accepted per event: enough to empty a burst quickly, few enough to spread it over the workers that were
  * woken with us. */
 #define ACCEPT_BATCH 16
 /* Out of descriptors or memory: wait this long before accepting again. The kernel's queue holds the clients meanwhile. */
 #define ACCEPT_BACKOFF_MS 100
+
+static const char REJECTION[] = "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\n"
+                                "Content-Type: text/plain\r\nContent-Length: 21\r\n\r\ntoo many connections\n";
 
 typedef struct fc_http_listener {
     fc_io io;
@@ -76,25 +76,41 @@ static void on_retry(fc_timer *timer, void *ctx)
     listener_watch(FC_CONTAINER_OF(timer, fc_http_listener, retry), true);
 }
 
+/* Close the oldest connection that has no request in progress, as nginx does when it runs out of connections. */
+static bool evict_idle(fc_http_server *server)
+{
+    fc_http_conn *oldest = NULL;
+    for (fc_http_conn *c = server->conns; c; c = c->next)
+        if (!c->conn.dead && (c->state == FC_HTTP_HEAD || c->state == FC_HTTP_LINGER))
+            oldest = c;
+    if (!oldest)
+        return false;
+    fc_http_conn_kill(oldest, FC_HTTP_SHUTDOWN);
+    server->loop->stats.rejected++;
+    return true;
+}
+
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
     (void)events;
     fc_http_listener *l = FC_CONTAINER_OF(io, fc_http_listener, io);
     fc_http_server *server = l->server;
-    for (int i = 0; i < ACCEPT_BATCH; i++) {
-        if (server->stats.open >= server->settings.connections_max) {
+    const char *rejection = l->securer ? NULL : REJECTION;
+    /* An admin listener takes one connection per event, so that a health check is read before a flood can evict it. */
+    for (int i = 0; i < (server->admin ? 1 : ACCEPT_BATCH); i++) {
+        if (!server->admin && server->stats.open >= server->settings.connections_max) {
             listener_watch(l, false); /* fc_http_server_left turns it on again */
             return;
         }
-        struct sockaddr_storage sa;
-        socklen_t len = sizeof sa;
-        int fd = accept4(io->fd, (struct sockaddr *)&sa, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
+        bool full = server->admin && server->stats.open >= fc_fd_share() && !evict_idle(server);
+        fc_addr peer;
+        int fd = fc_accept(loop, io->fd, server->admin ? FC_FD_ADMIN : FC_FD_CLIENT, rejection, &peer);
+        if (fd == -ECONNABORTED)
+            continue;
+        if (fd == -EAGAIN)
+            return;
         if (fd < 0) {
-            if (errno == EINTR || errno == ECONNABORTED)
-                continue;
-            if (errno == EAGAIN)
-                return;
-            server->accept_errno = errno;
+            server->accept_errno = -fd;
             server->stats.accept_errors++;
             listener_watch(l, false);
             fc_loop_timer(loop, &l->retry, fc_loop_now_ms(loop) + ACCEPT_BACKOFF_MS);
@@ -102,12 +118,8 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
         }
         server->accept_errno = 0;
         server->stats.accepted++;
-        int one = 1;
-        if (sa.ss_family != AF_UNIX)
-            setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
-        fc_addr peer = fc_addr_from((struct sockaddr *)&sa);
-        if (fc_http_conn_start(server, fd, &peer, l->securer) < 0)
-            close(fd);
+        if (full || fc_http_conn_start(server, fd, &peer, l->securer) < 0)
+            fc_reject(loop, fd, rejection);
     }
 }
 

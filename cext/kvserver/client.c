@@ -30,12 +30,19 @@ static void on_sent(fc_conn *conn)
         fc_loop_later(c->s->loop, &c->turn);
 }
 
-/* Nothing was heard for long. Who waits for a key or has subscribed is silent by right, as in Redis. */
+/* Close a client that is idle or has not authenticated in time. As in Redis, blocked clients and subscribers are not idle. */
 static void on_timeout(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
     uint32_t idle_ms = c->s->settings.idle_ms;
     uint64_t now = fc_loop_now_ms(c->s->loop);
+    if (c->auth_deadline_ms && !c->closing) {
+        if (now >= c->auth_deadline_ms)
+            client_close(c);
+        else
+            fc_conn_deadline(conn, c->auth_deadline_ms);
+        return;
+    }
     if (!idle_ms && !c->closing)
         return;
     if (c->closing || (!c->unanswered && !c->waiting && !subscriptions(c) && now >= c->heard_ms + idle_ms))
@@ -93,6 +100,13 @@ void client_limits(client *c)
         .bytes_max = max,
         .inline_max = 65536u,
     };
+    if (c->authenticated) {
+        c->auth_deadline_ms = 0;
+    } else if (!c->auth_deadline_ms && c->s->settings.auth_ms) { /* RESET must not extend a running deadline. */
+        c->auth_deadline_ms = fc_loop_now_ms(c->s->loop) + c->s->settings.auth_ms;
+        if (!c->conn.deadline_ms || c->auth_deadline_ms < c->conn.deadline_ms)
+            fc_conn_deadline(&c->conn, c->auth_deadline_ms);
+    }
 }
 
 int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
@@ -109,7 +123,6 @@ int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     c->next_turn = 1;
     c->read = c->write = -1;
     fc_resp_request_init(&c->request, &FC_RESP_REQUEST_LIMITS);
-    client_limits(c);
     fc_grow_init(&c->in, (size_t)s->settings.request_bytes + HELD_IN_BYTES + IN_BYTES);
     fc_grow_init(&c->watched, s->settings.request_bytes);
     int error = fc_conn_open(&c->conn, s->loop, fd, &conn_ops);
@@ -123,6 +136,7 @@ int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     c->since_ms = c->heard_ms = fc_loop_now_ms(s->loop);
     if (s->settings.idle_ms)
         fc_conn_deadline(&c->conn, c->heard_ms + s->settings.idle_ms);
+    client_limits(c);
     c->prev = s->last_client;
     *(s->last_client ? &s->last_client->next : &s->clients) = c;
     s->last_client = c;

@@ -75,6 +75,7 @@ struct client {
     joined joined[ROSTERS];
     const fc_command *last;
     uint64_t since_ms, heard_ms;
+    uint64_t auth_deadline_ms; /* 0: authenticated, or no deadline is configured */
     uint64_t *seen; /* of each group's log, by number: what it has been told by other nodes */
     uint32_t seen_room;
     uint64_t session_until_ms; /* this node is to have that; 0: it has */

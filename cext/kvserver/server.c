@@ -12,6 +12,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "fc/accept.h"
 #include "internal.h"
 
 #define IN_BYTES 65536u
@@ -254,40 +255,30 @@ static void on_retry(fc_timer *timer, void *ctx)
     fc_loop_rewatch(ctx, &FC_CONTAINER_OF(timer, listener, retry)->io, EPOLLIN);
 }
 
-static void refuse(int fd)
-{
-    static const char why[] = "-ERR max number of clients reached\r\n";
-    (void)!send(fd, why, sizeof why - 1, MSG_NOSIGNAL | MSG_DONTWAIT);
-    close(fd);
-}
-
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
 {
     (void)events;
     listener *l = FC_CONTAINER_OF(io, listener, io);
     server *s = l->s;
+    const char *rejection = l->securer ? NULL : "-ERR max number of clients reached\r\n";
+    uint64_t rejected = loop->stats.rejected;
     for (int i = 0; i < ACCEPT_BATCH; i++) {
-        struct sockaddr_storage from;
-        socklen_t n = sizeof from;
-        int fd = accept4(io->fd, (struct sockaddr *)&from, &n, SOCK_NONBLOCK | SOCK_CLOEXEC), one = 1;
-        if (fd < 0 && (errno == EINTR || errno == ECONNABORTED))
+        fc_addr peer;
+        int fd = fc_accept(loop, io->fd, FC_FD_CLIENT, rejection, &peer);
+        if (fd == -ECONNABORTED)
             continue;
         if (fd < 0) {
-            if (errno != EAGAIN) {
+            if (fd != -EAGAIN) {
                 fc_loop_rewatch(loop, io, 0);
                 fc_loop_timer(loop, &l->retry, fc_loop_now_ms(loop) + ACCEPT_BACKOFF_MS);
             }
-            return;
+            break;
         }
-        fc_addr peer = fc_addr_from((struct sockaddr *)&from);
-        if (from.ss_family != AF_UNIX)
-            setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
         s->stats.connections++;
-        if (s->stats.clients >= s->settings.clients_max || client_open(s, fd, &peer, l->securer) < 0) {
-            s->stats.refused++;
-            refuse(fd);
-        }
+        if (s->stats.clients >= s->settings.clients_max || client_open(s, fd, &peer, l->securer) < 0)
+            fc_reject(loop, fd, rejection);
     }
+    s->stats.refused += loop->stats.rejected - rejected;
 }
 
 int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)

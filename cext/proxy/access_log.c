@@ -1,4 +1,5 @@
 /* One JSON object a line; the schema is in the gateway's PROTOCOL.md. Written into the log's buffer, never to the disk. */
+#include <ctype.h>
 #include <time.h>
 
 #include "exchange.h"
@@ -8,6 +9,7 @@
 #define TARGET_MAX 1024
 #define METHOD_MAX 64
 #define AGENT_MAX 256
+#define SUFFIX_MIN 5 /* A secret parameter of this length also matches longer names: "token" covers "access_token". */
 
 /* Bytes that JSON cannot carry as they are. Bytes above 0x7F pass when they are valid UTF-8 and become \u00XX otherwise:
  * a log line is UTF-8 whatever a client sends. */
@@ -99,14 +101,61 @@ static fc_slice clip(fc_slice s, size_t max)
     return (fc_slice){s.p, s.n < max ? s.n : max};
 }
 
+static int hex_value(unsigned char digit) { return digit <= '9' ? digit - '0' : (digit | 0x20) - 'a' + 10; }
+
+/* Return the byte at *at, percent-decoded, and advance *at. */
+static unsigned char next_decoded(fc_slice text, size_t *at)
+{
+    const unsigned char *p = (const unsigned char *)text.p + *at;
+    bool encoded = *p == '%' && text.n - *at > 2 && isxdigit(p[1]) && isxdigit(p[2]);
+    *at += encoded ? 3 : 1;
+    return encoded ? (unsigned char)(hex_value(p[1]) << 4 | hex_value(p[2])) : *p;
+}
+
+/* Compare from the end, ignoring case and punctuation in `secret`. `name` holds only lowercase letters and digits. */
+static bool matches_secret(fc_slice name, fc_slice secret)
+{
+    size_t left = name.n;
+    for (size_t i = secret.n; i-- > 0;) {
+        unsigned char c = (unsigned char)secret.p[i];
+        if (isalnum(c) && (!left || name.p[--left] != tolower(c)))
+            return false;
+    }
+    return !left || name.n - left >= SUFFIX_MIN;
+}
+
+static bool is_secret(const fc_route_table *table, fc_slice name)
+{
+    for (uint32_t i = 0; i < table->secret_parameters_len; i++)
+        if (matches_secret(name, table->secret_parameters[i]))
+            return true;
+    return false;
+}
+
+/* Log the query with the values of secret parameters masked. Names match in any spelling that an application might
+ * accept, and also inside a URL that is itself a value. */
 static void put_query(const fc_exchange *ex, fc_text *out)
 {
-    char shown[TARGET_MAX];
-    fc_slice query = fc_http_slice(ex->req, ex->req->head.query);
+    fc_slice query = clip(fc_http_slice(ex->req, ex->req->head.query), TARGET_MAX);
     const fc_route_table *table = ex->table ? ex->table : proxy_of(ex->req)->table; /* a refused head has none yet */
-    if (table && table->secret_parameters_len)
-        query = (fc_slice){shown, exchange_hide_secrets(table, query, shown, sizeof shown)};
-    put_string(out, clip(query, TARGET_MAX));
+    char shown[TARGET_MAX + sizeof "%3D***"], name[TARGET_MAX];
+    fc_text masked = fc_text_at(shown, sizeof shown);
+    size_t name_len = 0;
+    for (size_t at = 0; at < query.n && fc_text_len(&masked) < TARGET_MAX;) {
+        size_t begin = at;
+        unsigned char c = next_decoded(query, &at);
+        fc_text_put(&masked, query.p + begin, at - begin);
+        if (c == '=' && table && is_secret(table, (fc_slice){name, name_len})) {
+            FC_TEXT_LIT(&masked, "***");
+            while (at < query.n && query.p[at] != '&')
+                at++;
+        }
+        if (isalnum(c))
+            name[name_len++] = (char)tolower(c);
+        else if (c == '=' || c == '&' || c == ';' || c == '?')
+            name_len = 0;
+    }
+    put_string(out, clip((fc_slice){shown, fc_text_len(&masked)}, TARGET_MAX));
 }
 
 static void put_request(fc_exchange *ex, fc_text *out)

@@ -227,29 +227,3 @@ void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query)
         query.n -= n + more;
     }
 }
-
-size_t exchange_hide_secrets(const fc_route_table *table, fc_slice query, char *room, size_t room_len)
-{
-    fc_text out = fc_text_at(room, room_len);
-    while (query.n) {
-        fc_slice name, value;
-        size_t n = fc_query_parameter(query, &name, &value);
-        bool secret = false;
-        for (uint32_t i = 0; i < table->secret_parameters_len; i++)
-            secret |= fc_query_equals(name, table->secret_parameters[i]);
-        if (secret) {
-            fc_text_slice(&out, name);
-            FC_TEXT_LIT(&out, "=***");
-        } else {
-            size_t left = (size_t)(out.end - out.p);
-            fc_text_put(&out, query.p, n < left ? n : left);
-        }
-        if (n < query.n) {
-            FC_TEXT_LIT(&out, "&");
-            n++;
-        }
-        query.p += n;
-        query.n -= n;
-    }
-    return fc_text_len(&out);
-}

@@ -368,8 +368,6 @@ bool exchange_withholds(const fc_exchange *ex, fc_http_field id, fc_slice name);
 bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name);
 /* "?" and the query without such credentials; nothing when nothing is left. */
 void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query);
-/* The query for the log, without values of parameters that carry credentials; cut to the room. Its length. */
-size_t exchange_hide_secrets(const fc_route_table *table, fc_slice query, char *room, size_t room_len);
 
 /* --- cached*.c: the response cache (cached.h) ------------------------------------------------------------------------ */
 

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/accept.h"
 #include "upstream_internal.h"
 
 typedef struct fc_trunk {
@@ -142,6 +143,8 @@ static const fc_conn_ops conn_ops = {
 static int connect_trunk(fc_endpoint *e, fc_trunk **made)
 {
     const fc_upstream_settings *s = &e->upstream->settings;
+    if (!fc_fd_available(e->upstream->loop, FC_FD_UPSTREAM))
+        return -EMFILE;
     fc_trunk *t = calloc(1, sizeof *t);
     if (!t)
         return -ENOMEM;

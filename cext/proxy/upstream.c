@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/accept.h"
 #include "fc/hash.h"
 #include "upstream_internal.h"
 
@@ -123,6 +124,8 @@ static int begin(fc_endpoint *e, fc_upconn *c)
 {
     if (e->upstream->settings.h2)
         return fc_trunk_open(e, c, &conn_ops);
+    if (!fc_fd_available(e->upstream->loop, FC_FD_UPSTREAM))
+        return -EMFILE;
     int rc = fc_conn_connect(&c->conn, e->upstream->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops);
     if (rc == 0)
         e->connects++;

@@ -10,6 +10,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "fc/accept.h"
 #include "fc/hash.h"
 #include "internal.h"
 
@@ -101,19 +102,21 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     listener *l = FC_CONTAINER_OF(io, listener, io);
     host *h = l->h;
     for (int i = 0; i < ACCEPT_BATCH; i++) {
-        int fd = accept4(io->fd, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC), one = 1;
-        if (fd < 0 && (errno == EINTR || errno == ECONNABORTED))
+        fc_addr peer;
+        int fd = fc_accept(loop, io->fd, FC_FD_PEER, NULL, &peer);
+        if (fd == -ECONNABORTED)
             continue;
         if (fd < 0) {
-            if (errno != EAGAIN) {
+            if (fd != -EAGAIN) {
                 fc_loop_rewatch(loop, io, 0);
                 fc_loop_timer(loop, &l->retry, now_of(h) + ACCEPT_BACKOFF_MS);
             }
             return;
         }
-        setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
-        if (h->strangers >= STRANGERS_MAX)
+        if (h->strangers >= STRANGERS_MAX || h->strangers >= fc_fd_share()) {
             link_make_room(h);
+            loop->stats.rejected++;
+        }
         if (link_accept(h, fd) < 0) {
             h->stats.refused++;
             close(fd);

@@ -49,6 +49,7 @@ int fc_region_create(fc_region *r, uint64_t size)
     int fd = memfd_create("fastcore-region", MFD_CLOEXEC | MFD_ALLOW_SEALING);
     if (fd < 0)
         return FC_REGION_ESYS;
+    (void)fchmod(fd, 0600); /* The default is 0777. /proc already restricts access, so a failure does no harm. */
     if (ftruncate(fd, (off_t)size) != 0 || fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL) != 0 ||
         map(r, fd, size) != 0) {
         close(fd);

@@ -138,10 +138,11 @@ int store_append_edit(fc_store *s, const fc_edit *edit)
         return store_fail(s, -EIO);
     if (s->manifest_full || fc_manifest_bytes(s->manifest) > STORE_MANIFEST_BYTES_MAX + 2 * s->manifest_first) {
         int error = begin_anew(s);
-        if (error == -ENOSPC && !s->manifest_full)
+        bool transient = error == -ENOSPC || error == -EMFILE || error == -ENFILE;
+        if (transient && !s->manifest_full)
             error = 0; /* the old one will do */
         if (error < 0)
-            return error == -ENOSPC ? error : store_fail(s, error);
+            return transient ? -ENOSPC : store_fail(s, error);
     }
     return append(s, edit);
 }

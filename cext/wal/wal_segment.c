@@ -2,9 +2,43 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "fc/unsafe.h"
 #include "wal_internal.h"
+
+#define DESCRIPTOR_RETRY_US 10000
+
+/* Return whether to repeat a call that failed with `error`, after a pause. A call that found no free file descriptor has
+ * neither written nor synced anything, so repeating it is safe. Writers wait meanwhile, as they do for a slow disk. */
+static bool await_descriptor(fc_wal *w, int error)
+{
+    if (error != -EMFILE && error != -ENFILE)
+        return false;
+    usleep(DESCRIPTOR_RETRY_US);
+    pthread_mutex_lock(&w->lock);
+    bool retry = w->options.threaded && !w->closing;
+    pthread_mutex_unlock(&w->lock);
+    return retry;
+}
+
+static int open_file(fc_wal *w, const char *name, int mode, fc_file **out)
+{
+    int error;
+    do
+        error = fc_disk_file(w->disk, name, mode, out);
+    while (await_descriptor(w, error));
+    return error;
+}
+
+static int sync_directory(fc_wal *w)
+{
+    int error;
+    do
+        error = fc_disk_sync_dir(w->disk, "");
+    while (await_descriptor(w, error));
+    return error;
+}
 
 int wal_segment_add(fc_wal *w, wal_extent e)
 {
@@ -26,7 +60,7 @@ static int make_zeros(fc_wal *w, const char *name)
     fc_file *file;
     int error = fc_disk_remove(w->disk, name);
     if (error == 0 || error == -ENOENT)
-        error = fc_disk_file(w->disk, name, FC_FILE_CREATE, &file);
+        error = open_file(w, name, FC_FILE_CREATE, &file);
     if (error == 0) {
         error = fc_file_allocate(file, w->options.segment_bytes);
         fc_file_close(file);
@@ -100,7 +134,7 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
         return error;
     wal_name(name, e.base);
     wal_encode_segment(header, e);
-    error = fc_disk_file(w->disk, spare, FC_FILE_WRITE, out);
+    error = open_file(w, spare, FC_FILE_WRITE, out);
     if (error < 0)
         return error;
     error = fc_file_write(*out, header, sizeof header, 0);
@@ -110,7 +144,7 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
         error = fc_disk_rename(w->disk, spare, name);
     if (error == 0) {
         spare_is_used(w, spare);
-        error = FC_UNSAFE(FC_UNSAFE_LOG_FOLDER_NOT_SYNCED) ? 0 : fc_disk_sync_dir(w->disk, "");
+        error = FC_UNSAFE(FC_UNSAFE_LOG_FOLDER_NOT_SYNCED) ? 0 : sync_directory(w);
     }
     if (error < 0)
         fc_file_close(*out);
@@ -140,7 +174,7 @@ int wal_segment_get(fc_wal *w, wal_extent e, fc_file **out)
     wal_name(name, e.base);
     int error = check_alive(w);
     if (error == 0)
-        error = i > 0 ? fc_disk_file(w->disk, name, FC_FILE_WRITE, &file) : make_segment(w, e, &file);
+        error = i > 0 ? open_file(w, name, FC_FILE_WRITE, &file) : make_segment(w, e, &file);
     if (error < 0)
         return error;
     pthread_mutex_lock(&w->lock);
@@ -221,7 +255,7 @@ static int give_back_oldest(fc_wal *w)
     int error = recycle ? fc_disk_rename(w->disk, name, WAL_SPARE) : fc_disk_remove(w->disk, name);
     if (error < 0)
         return error;
-    error = fc_disk_sync_dir(w->disk, "");
+    error = sync_directory(w);
     pthread_mutex_lock(&w->lock);
     if (error < 0)
         wal_fail(w, error);

@@ -46,7 +46,8 @@ cdef extern from "fc/wheel.h" nogil:
 
 cdef extern from "fc/loop.h" nogil:
     ctypedef struct fc_loop_stats:
-        uint64_t wakeups, batches, events, timers, budget_exhausted
+        uint64_t wakeups, batches, events, timers, budget_exhausted, rejected, accept_errors
+        int accept_errno
 
     ctypedef struct fc_loop:
         bint running
@@ -184,7 +185,7 @@ cdef extern from "fc/http_server.h" nogil:
         void *app
         fc_http_settings settings
         fc_http_stats stats
-        bint draining
+        bint draining, admin
         int accept_errno
         void (*drained)(fc_http_server *server) noexcept
 

@@ -131,7 +131,7 @@ cdef extern from "fc/kvserver.h" nogil:
         fc_kv_write write
         uint32_t clients_max, request_bytes
         uint64_t output_bytes, memory_bytes
-        uint32_t idle_ms
+        uint32_t auth_ms, idle_ms
         uint64_t segment_bytes, copy_log_bytes
         uint32_t copy_every_ms, slow_us, slow_kept
         uint16_t port

@@ -35,6 +35,7 @@ class Node:
         output_bytes: int = ...,
         memory_bytes: int = 0,
         idle: float = 0,
+        auth_timeout: float = 10,
         segment_bytes: int = ...,
         copy_log_bytes: int = ...,
         copy_every: float = 300,

@@ -136,6 +136,7 @@ cdef class Node:
     request_bytes: of one request, and of one transaction. output_bytes: that may wait for a client who does not read.
     memory_bytes: of keys and values; beyond it what may need more is refused. 0: any.
     idle: seconds after which silent clients are closed. 0: never.
+    auth_timeout: seconds within which a client must authenticate, if there is a password. 0: no deadline.
     segment_bytes: the log takes room in such pieces, or larger ones if a request may need them.
     copy_log_bytes: how far the log may grow before a copy of all is made. copy_every: seconds between copies, without a
     log.
@@ -158,7 +159,7 @@ cdef class Node:
     """
 
     def __init__(self, path, *, str write="flushed", uint32_t clients_max=10_000, uint32_t request_bytes=16 << 20,
-                 uint64_t output_bytes=256 << 20, uint64_t memory_bytes=0, double idle=0,
+                 uint64_t output_bytes=256 << 20, uint64_t memory_bytes=0, double idle=0, double auth_timeout=10,
                  uint64_t segment_bytes=64 << 20, uint64_t copy_log_bytes=64 << 20, double copy_every=300,
                  double slow=0.01, uint32_t slow_kept=128, str host="", uint16_t port=6380, password=None,
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), told=None,
@@ -181,6 +182,7 @@ cdef class Node:
         settings.request_bytes = request_bytes
         settings.output_bytes = output_bytes
         settings.memory_bytes = memory_bytes
+        settings.auth_ms = <uint32_t>(auth_timeout * 1000)
         settings.idle_ms = <uint32_t>(idle * 1000)
         settings.segment_bytes = segment_bytes
         settings.copy_log_bytes = copy_log_bytes

@@ -135,6 +135,10 @@ cdef class Store(Writer):
         self.waits.log.core.generation = core.generation
         self.waits.log.core.threaded = core.threaded
         self.waits.log.core.place = core.place
+        hub = current_hub() if core.threaded else None
+        if hub is not None:  # Each needs a file descriptor, and none may be free at the first wait.
+            self.waits.station_of(hub)
+            self.waits.log.station_of(hub)
 
     # --- keyspaces
 

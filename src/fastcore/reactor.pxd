@@ -44,6 +44,7 @@ cdef class Server:
     cdef object factory, drained_callback
     cdef Context tls          # or None
     cdef set connections
+    cdef bytes rejection      # or None
     cdef uint32_t high, low
     cdef readonly Py_ssize_t connections_max
     cdef readonly bint draining

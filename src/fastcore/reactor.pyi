@@ -7,7 +7,7 @@ from typing_extensions import Buffer, disjoint_base
 
 from fastcore.tls import ServerContext
 
-__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "WriteState"]
+__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "WriteState", "descriptor_share"]
 
 class WriteState(IntEnum):
     SENT = 0
@@ -76,6 +76,7 @@ class Server:
         high: int = ...,
         low: int = ...,
         tls: ServerContext | None = None,
+        rejection: bytes | None = None,
     ) -> None: ...
     def __len__(self) -> int: ...
     @property
@@ -89,3 +90,5 @@ class Server:
     def stop_accepting(self) -> None: ...
     def drain(self, drained: Callable[[], object] | None = None) -> None: ...
     def close(self) -> None: ...
+
+def descriptor_share() -> int: ...

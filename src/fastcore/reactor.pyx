@@ -24,29 +24,17 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore.cnet cimport *
 
-__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "WriteState"]
+__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "WriteState", "descriptor_share"]
 
 cdef extern from "<sys/epoll.h>" nogil:
     uint32_t EPOLLIN
 
-cdef extern from "<sys/socket.h>" nogil:
-    ctypedef unsigned int socklen_t
-    cdef struct sockaddr:
-        int sa_family
-    cdef struct sockaddr_storage:
-        int ss_family
-    int accept4(int fd, sockaddr *addr, socklen_t *len, int flags)
-    int SOCK_NONBLOCK, SOCK_CLOEXEC, AF_UNIX
-    int setsockopt(int fd, int level, int name, const void *value, socklen_t len)
-
-cdef extern from "<netinet/in.h>" nogil:
-    int IPPROTO_TCP
-
-cdef extern from "<netinet/tcp.h>" nogil:
-    int TCP_NODELAY
-
-cdef extern from "fc/addr.h" nogil:
-    fc_addr fc_addr_from(const sockaddr *sa)
+cdef extern from "fc/accept.h" nogil:
+    ctypedef enum fc_fd_use:
+        FC_FD_CLIENT
+    uint32_t fc_fd_share()
+    int fc_accept(fc_loop *loop, int listener, fc_fd_use use, const char *rejection, fc_addr *peer)
+    void fc_reject(fc_loop *loop, int fd, const char *rejection)
 
 cdef extern from "<errno.h>" nogil:
     int c_errno "errno"
@@ -134,12 +122,13 @@ cdef class Reactor:
         return t
 
     def stats(self):
-        """Counters since the start: wakeups, batches, events, timers, budget_exhausted; and buffers_mapped and
-        buffers_in_use, in bytes."""
+        """Counters since the start: wakeups, batches, events, timers, budget_exhausted, rejected (connections) and
+        accept_errors; accept_errno of the last such error; and buffers_mapped and buffers_in_use, in bytes."""
         cdef fc_loop_stats s = self.loop.stats
         return {"wakeups": s.wakeups, "batches": s.batches, "events": s.events, "timers": s.timers,
                 "budget_exhausted": s.budget_exhausted, "buffers_mapped": fc_bufpool_mapped(self.loop.bufs),
-                "buffers_in_use": fc_bufpool_in_use(self.loop.bufs)}
+                "buffers_in_use": fc_bufpool_in_use(self.loop.bufs), "rejected": s.rejected,
+                "accept_errors": s.accept_errors, "accept_errno": s.accept_errno}
 
     cdef void sync_clock(self) noexcept:
         """Between turns the loop's clock stands still; what is set from outside counts from now."""
@@ -429,11 +418,13 @@ cdef class Server:
 
     connections_max: beyond it clients wait in the kernel's queue. high, low: see Connection. tls: a
     fastcore.tls.ServerContext; protocols see plain bytes, and a client that fails its handshake is lost to them.
+    rejection: the protocol's error for excess clients. With it, clients beyond connections_max are rejected instead of
+    queued. A client that would take a reserved file descriptor is always rejected (see descriptor_share).
     The socket is made non-blocking and stays the caller's: close it after drain() or close().
     """
 
     def __init__(self, Reactor reactor not None, sock, factory, *, connections_max=65536, high=256 * 1024, low=64 * 1024,
-                 Context tls=None):
+                 Context tls=None, bytes rejection=None):
         if not 0 <= low < high:
             raise ValueError(f"need 0 <= low < high, not low={low}, high={high}")
         if connections_max < 1:
@@ -444,6 +435,7 @@ cdef class Server:
         self.factory = factory
         self.connections = set()
         self.connections_max = connections_max
+        self.rejection = rejection
         self.high = high
         self.low = low
         self.tls = tls
@@ -516,31 +508,31 @@ cdef class Server:
 cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil:
     cdef Server server = <Server>(<OwnedIo *>io).owner
     cdef Connection c
-    cdef sockaddr_storage sa
-    cdef socklen_t len_
-    cdef int fd, i, error, one = 1
+    cdef int fd, i, error
     cdef fc_addr peer
     cdef char text[64]
+    cdef const char *rejection = NULL
+    if server.rejection is not None and server.tls is None:
+        rejection = server.rejection
     for i in range(ACCEPT_BATCH):
         if server.draining:
             return
-        if len(server.connections) >= server.connections_max:
+        full = len(server.connections) >= server.connections_max
+        if full and server.rejection is None:
             server.pause_accepting(True)
             return
-        len_ = sizeof(sa)
-        fd = accept4(io.fd, <sockaddr *>&sa, &len_, SOCK_NONBLOCK | SOCK_CLOEXEC)
+        fd = fc_accept(loop, io.fd, FC_FD_CLIENT, rejection, &peer)
+        if fd == -errno.ECONNABORTED:
+            continue
         if fd < 0:
-            if c_errno in (errno.EINTR, errno.ECONNABORTED):
-                continue
-            if c_errno != errno.EAGAIN:
+            if fd != -errno.EAGAIN:
                 server.pause_accepting(True)
                 server.retry = server.reactor.call_later(ACCEPT_BACKOFF, server._retry_accepting)
             return
-        peername = ""
-        if sa.ss_family != AF_UNIX:
-            setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one))
-            peer = fc_addr_from(<sockaddr *>&sa)
-            peername = (text[:fc_addr_text(&peer, text)].decode("ascii"), <int>peer.port)
+        if full:
+            fc_reject(loop, fd, rejection)
+            continue
+        peername = (text[:fc_addr_text(&peer, text)].decode("ascii"), <int>peer.port) if peer.port else ""
         c = Connection.__new__(Connection)
         try:
             open_connection(c, server.reactor, fd, server.factory(), server.high, server.low, peername)
@@ -556,6 +548,11 @@ cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil
                 on_broken(&c.box.conn, error)
                 continue
         c.begin()
+
+
+def descriptor_share():
+    """Return 1/16 of the limit on open files, at most 1,024. Client connections leave four such shares free."""
+    return fc_fd_share()
 
 
 def _running_asyncio_loop():

@@ -34,6 +34,7 @@ from gunicorn.http.wsgi import base_environ
 from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore import stackchunks
+from fastcore.descriptors import RejectionReporter, raise_file_limit
 from fastcore.metrics import SLOTS_MAX, Metrics
 from fastcore.reactor import Reactor
 from fastcore.shm import DEFAULT_SIZE, Region, RegionError
@@ -166,15 +167,19 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.reactor.start()
         listeners: list[socket.socket] = list(self.sockets)
         self.service = getattr(self.wsgi, "fastcore_service", None)
+        if self.service is not None:  # A plain WSGI application may use select(2), which needs low descriptors.
+            raise_file_limit()
+        rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
         taken = self.service.start(self, self.reactor, listeners) if self.service is not None else []
         ours = [listener for listener in listeners if listener not in taken]
         if ours:
             self.server = wsgi_server(self, self.reactor)
             for listener in ours:
-                self.server.listen(listener)
+                self.server.listen(listener, admin=self.service is not None)
         FastcoreWorker.succession.serves(self.generation)
         while self.alive:
             self.notify()
+            rejections.report()
             self._stopping.wait(1.0)
         until = time.monotonic() + self.cfg.graceful_timeout
         try:

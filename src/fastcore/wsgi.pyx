@@ -170,8 +170,11 @@ cdef class WSGIServer:
         s.out_low = out_low
         self.settings = s
 
-    def listen(self, sock):
-        """Accept from a listening socket, which is made non-blocking and must stay open until `drain` or `stop`."""
+    def listen(self, sock, *, bint admin=False):
+        """Accept from a listening socket, which is made non-blocking and must stay open until `drain` or `stop`.
+
+        admin: The listener serves health checks. It has file descriptors of its own, which other clients cannot use up.
+        """
         cdef Listener l = Listener.__new__(Listener)
         sock.setblocking(False)
         name = sock.getsockname()
@@ -187,6 +190,7 @@ cdef class WSGIServer:
             l.template["SERVER_PORT"] = str(name[1])
         fc_http_server_init(&l.http, self.reactor.loop, &OPS, <void *>l, &self.settings)
         l.http.drained = on_drained
+        l.http.admin = admin
         cdef int rc = fc_http_server_listen(&l.http, sock.fileno(), NULL)
         if rc < 0:
             raise OSError(-rc, f"cannot watch the listening socket {name!r}: {os.strerror(-rc)}")

@@ -87,6 +87,7 @@ typedef struct fc_kv_settings {
     uint32_t request_bytes;  /* of one request, and of one transaction */
     uint64_t output_bytes;   /* that wait for a client who does not read; beyond it he is closed */
     uint64_t memory_bytes;   /* of keys and values; beyond it what may need more is refused; 0: any */
+    uint32_t auth_ms;        /* a client that has not authenticated within this time is closed; 0: never */
     uint32_t idle_ms;        /* clients of whom nothing is heard for so long are closed; 0: never */
     uint64_t segment_bytes;  /* the log takes room in such pieces, or larger ones if a request may need them; a quarter of
                               * one may wait for the disk */

@@ -57,6 +57,9 @@ typedef struct fc_loop_stats {
     uint64_t events;
     uint64_t timers;
     uint64_t budget_exhausted;
+    uint64_t rejected;      /* connections closed because of a connection or descriptor limit (fc/accept.h) */
+    uint64_t accept_errors; /* failed calls of accept(2) */
+    int accept_errno;       /* the error of the last one */
 } fc_loop_stats;
 
 struct fc_loop {

@@ -172,12 +172,11 @@ def test_upload_to_a_target_that_reads_in_bursts(gateway: Gateway, bulk: RawUpst
 def test_idle_connections_are_cheap(gateway: Gateway) -> None:
     """10,000, or what the descriptor limit allows (at least 2,000): each has had an answer and waits for more."""
     limit, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = 10_000 if hard == resource.RLIM_INFINITY else min(10_000, hard - 1_000)
+    wanted = 10_000 if hard == resource.RLIM_INFINITY else min(10_000, hard * 3 // 4 - 1_000)
     if wanted < 2_000:
         pytest.skip(f"the descriptor limit is {hard}")
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(limit, wanted + 1_000), hard))
     worker = gateway.worker
-    resource.prlimit(worker, resource.RLIMIT_NOFILE, (wanted + 1_000, hard))
     before = gateway.resident(worker)
     with contextlib.ExitStack() as held:
         clients = [held.enter_context(gateway.connect()) for _ in range(wanted)]

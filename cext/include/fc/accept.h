@@ -1,0 +1,39 @@
+/* fc/accept.h - accepting connections without using up the process's file descriptors.
+ *
+ * The kernel always assigns the lowest free descriptor number, so a limit on the numbers that a kind of connection may
+ * hold reserves the higher ones for everything else. This needs no counters, covers all listeners of the process, and
+ * still holds after a socket was handed to another component. With a share of 1/16 of RLIMIT_NOFILE (at most 1,024):
+ *
+ *   0 ............................ limit - 4 shares ........ limit - 2 shares ........ limit - 1 share ........ limit
+ *   | clients and everything else | upstream connections and | admin and peer           | only storage, logs      |
+ *   |                             | the users to the right   | connections, and storage | and helper processes    |
+ *
+ * An admin or peer listener must also keep at most one share of unauthenticated connections, so that it cannot take the
+ * place of clients or upstream connections.
+ */
+#ifndef FC_ACCEPT_H
+#define FC_ACCEPT_H
+
+#include "fc/addr.h"
+#include "fc/loop.h"
+
+/* What a descriptor is used for. The value is the number of shares that it must leave free. */
+typedef enum fc_fd_use { FC_FD_CLIENT = 4, FC_FD_UPSTREAM = 2, FC_FD_ADMIN = 1, FC_FD_PEER = 1 } fc_fd_use;
+
+/* Return the size of one share at the current limit; at least 1. */
+uint32_t fc_fd_share(void);
+
+/* Return whether the next descriptor that the process opens may be used in this way. */
+bool fc_fd_available(const fc_loop *loop, fc_fd_use use);
+
+/* Accept one connection as a non-blocking socket with TCP_NODELAY. If it would take a reserved descriptor, reject it
+ * with `rejection`. Returns the socket, or:
+ *   -ECONNABORTED  this connection was rejected or has gone; more may be waiting
+ *   -EAGAIN        none is waiting
+ *   another error  such as -EMFILE. The listener stays readable, so the caller must stop watching it for a while. */
+int fc_accept(fc_loop *loop, int listener, fc_fd_use use, const char *rejection, fc_addr *peer);
+
+/* Send `rejection` unless it is NULL, close the accepted socket, and count it in the loop's statistics. */
+void fc_reject(fc_loop *loop, int fd, const char *rejection);
+
+#endif
