@@ -17,6 +17,9 @@ from tests.support.waiting import SECONDS, eventually
 class ServiceProcess:
     """`fastcore <command> -c <file>`, whose control plane is on the port `control`; `start` again after `kill`."""
 
+    token = ""
+    """The bearer token for the control plane, if it needs one."""
+
     def __init__(self, command: str, file: Path, control: int, environment: dict[str, str] | None = None):
         """environment: of its process, besides this one's."""
         self.file, self.control = file, control
@@ -61,9 +64,13 @@ class ServiceProcess:
             return False
 
     def get(self, path: str) -> Any:
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.control}{path}", timeout=SECONDS) as answer:
+        request = urllib.request.Request(f"http://127.0.0.1:{self.control}{path}", headers=self._authorization())
+        with urllib.request.urlopen(request, timeout=SECONDS) as answer:  # noqa: S310
             body = answer.read().decode()
         return json.loads(body) if "json" in answer.headers["content-type"] else body
+
+    def _authorization(self) -> dict[str, str]:
+        return {"Authorization": f"Bearer {self.token}"} if self.token else {}
 
     def post(self, path: str, sent: Any) -> Any:
         return self.ask("POST", path, sent)
@@ -72,7 +79,7 @@ class ServiceProcess:
         request = urllib.request.Request(
             f"http://127.0.0.1:{self.control}{path}",
             None if sent is None else json.dumps(sent).encode(),
-            {"Content-Type": "application/json"},
+            {"Content-Type": "application/json", **self._authorization()},
             method=method,
         )
         with urllib.request.urlopen(request, timeout=SECONDS) as answer:  # noqa: S310

@@ -9,7 +9,7 @@ from pydantic import SecretStr
 
 from fastcore import __version__
 from fastcore.metrics import OPENMETRICS
-from fastcore_services import openapi, problems
+from fastcore_services import background, openapi, problems
 from fastcore_services.control_guard import Guard
 from fastcore_services.openapi import Endpoint
 from fastcore_services.settings import Loaded, described
@@ -60,11 +60,14 @@ def create_app(
     """title: of the API's description. endpoints: what the service has of its own. loaded: reads the settings for
     /config, where the service has no such endpoint of its own. outer: middleware around the guard."""
 
+    def not_ready() -> list[str]:
+        return [*plane.not_ready(), *background.failures()]
+
     def livez(req: falcon.Request, resp: falcon.Response) -> None:
         resp.media = {"status": "alive"}
 
     def readyz(req: falcon.Request, resp: falcon.Response) -> None:
-        reasons = plane.not_ready()
+        reasons = not_ready()
         resp.media = {"status": "not ready" if reasons else "ready"}
         if reasons:
             resp.status = falcon.HTTP_503
@@ -79,7 +82,7 @@ def create_app(
         resp.media = {
             "version": __version__,
             "uptime_seconds": round(max(0.0, time.time() - plane.started), 3),
-            "ready": not plane.not_ready(),
+            "ready": not not_ready(),
             **plane.status(),
         }
 

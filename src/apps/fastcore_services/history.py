@@ -10,6 +10,7 @@ from typing import NamedTuple
 import gevent
 
 from fastcore.metrics import HistogramValue, Metrics
+from fastcore_services import background
 
 LATENCIES = {"median": 0.5, "p99": 0.99}
 NONE = float("nan")  # null in JSON
@@ -83,7 +84,7 @@ class History:
         self._greenlet: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
-        self._greenlet = gevent.spawn(self._look_forever)
+        self._greenlet = background.spawn(self._look_forever)
 
     def stop(self) -> None:
         if self._greenlet is not None:

@@ -11,10 +11,10 @@ from fastcore_services.realtime.service import RealtimeApp
 
 PROGRAM = """\
 import resource
-from fastcore_services.realtime.serving import plan
-from fastcore_services.service_descriptor import Launch
+from fastcore_services.realtime.config import Realtime
+from fastcore_services.realtime.serving import within_files
 resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard}))
-connections = plan(Launch(flags={{("limits",): ("", {{"connections": 900}})}})).options["worker_connections"]
+connections = within_files(Realtime(limits={{"connections": 900}})).limits.connections
 print(connections, *resource.getrlimit(resource.RLIMIT_NOFILE))
 """
 
@@ -22,9 +22,8 @@ print(connections, *resource.getrlimit(resource.RLIMIT_NOFILE))
 @pytest.mark.parametrize(
     ("soft", "hard", "expected"),
     [
-        (300, 2000, "900 1156 2000"),  # raised as far as needed
-        (1500, 2000, "900 1500 2000"),
-        (300, 1000, "744 1000 1000"),  # raised as far as possible, and kept to
+        (300, 2000, "900 2000 2000"),
+        (300, 1000, "658 1000 1000"),
     ],
 )
 def test_there_are_files_for_all_clients(soft: int, hard: int, expected: str) -> None:

@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import falcon
 from msgspec import Meta, Struct
 
+from fastcore_services import background
 from fastcore_services.demo.backend import Backend, BackendError
 from fastcore_services.demo.bodies import read
 from fastcore_services.demo.windows import Summary, Window, Windows
@@ -63,7 +64,7 @@ class Analytics:
         resp.status, resp.media = falcon.HTTP_202, {"taken": taken, "refused": len(views) - taken}
 
     def start(self) -> None:
-        threading.Thread(target=self._publish, name="windows", daemon=True).start()
+        threading.Thread(target=background.run_restarting, args=[self._publish], name="windows", daemon=True).start()
         atexit.register(self._forget)
 
     def _forget(self) -> None:

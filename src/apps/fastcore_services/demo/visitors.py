@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from math import pi, sin
 
+from fastcore_services import background
 from fastcore_services.demo.analytics import View
 
 PAGES = "/", "/shoes", "/search", "/hats", "/basket", "/coats", "/checkout", "/socks", "/about", "/returns", "/jobs"
@@ -18,7 +19,7 @@ TOLD_LATE = 0.02  # of the views, as by phones in a tunnel
 
 def start(take: Callable[[list[View]], object]) -> None:
     """take: gets some views a few times a second, for ever."""
-    threading.Thread(target=_visit, args=[take], name="visitors", daemon=True).start()
+    threading.Thread(target=background.run_restarting, args=[_visit, take], name="visitors", daemon=True).start()
 
 
 def _visit(take: Callable[[list[View]], object]) -> None:

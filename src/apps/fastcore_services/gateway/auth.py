@@ -24,6 +24,7 @@ from fastcore.proxy import Authenticator, Credential, Proxy
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
+from fastcore_services import background
 from fastcore_services.gateway.bystander import Bystander
 from fastcore_services.gateway.certificate_judge import CertificateJudge
 from fastcore_services.gateway.config_auth import Jwt, Provider, RouteAuth
@@ -99,7 +100,7 @@ class AuthService:
         self.authenticator = Authenticator(reactor, self.verified, self.refused, self._line.set, pending=self._pending)
         proxy.use_auth(self.authenticator)
         self._beside = Bystander(self._verdict, self._heard)
-        self._greenlet = gevent.spawn(self._run)
+        self._greenlet = background.spawn_critical(self._run)
         self._started = True
         for known in self._providers.values():
             if known.remote:

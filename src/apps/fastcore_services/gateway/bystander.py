@@ -14,6 +14,8 @@ from typing import Generic, TypeVar
 import gevent
 from gevent.monkey import get_original
 
+from fastcore_services import background
+
 Question = TypeVar("Question")
 Answer = TypeVar("Answer")
 
@@ -31,7 +33,7 @@ class Bystander(Generic[Question, Answer]):
         self._rung = gevent.get_hub().loop.async_()
         self._rung.start(self._deliver)
         # Not threading.Thread: under gevent's patches starting it waits for a greenlet's event that nobody sets.
-        get_original("_thread", "start_new_thread")(self._run, ())
+        get_original("_thread", "start_new_thread")(background.run_critical, (self._run,))
 
     def ask(self, question: Question) -> None:
         self._questions.put((question,))

@@ -18,7 +18,7 @@ from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
-from fastcore_services import listening
+from fastcore_services import background, listening
 from fastcore_services.gateway.auth import AuthService
 from fastcore_services.gateway.caching import open_cache, purge, statistics
 from fastcore_services.gateway.compiled import Turn, no_turn
@@ -111,7 +111,7 @@ class DataPlane:
             )
         for sock in taken:
             self.proxy.listen(sock, self._tls.context if self._tls and assigned[sock] in settings.tls.listen else None)
-        self._publisher = gevent.spawn(self._publish_forever)
+        self._publisher = background.spawn(self._publish_forever)
         if settings.statsd is not None:
             self._statsd = StatsdPush(settings.statsd, self.metrics_registry)
         return taken

@@ -65,7 +65,6 @@ class Figures:
         self._totals: dict[tuple[Upstream | None, str, str], int] = {}
         self._counters: dict[tuple[str, str, str], Counter] = {}
         self._endpoint_gauges: dict[tuple[str, str, str], Gauge] = {}
-        self._accept_errno = 0
         self._log_failed = False
         self.gauges = {name: metrics.gauge(f"{prefix}_{name}", text) for name, text in GAUGES.items()}
         metrics.gauge("fastcore_build_info", "Workers by version of fastcore", version=__version__).set(1)
@@ -128,13 +127,6 @@ class Figures:
         for member in self._upstreams:
             if member.reporter:
                 member.reporter.report()
-        number = self._proxy.stats()["accept_errno"]
-        if number != self._accept_errno:
-            self._accept_errno = number
-            if number:
-                log.error("cannot accept connections: %s; clients wait in the kernel's queue", os.strerror(number))
-            else:
-                log.warning("accepting connections again")
         lines = self._proxy.log_stats()
         failing = bool(lines and lines["last_errno"])
         if failing != self._log_failed:

@@ -13,6 +13,7 @@ import gevent
 
 from fastcore.proxy import Endpoint, Upstream
 from fastcore.resilience import Breaker, Health, Outlier, RetryBudget
+from fastcore_services import background
 from fastcore_services.gateway import config_health as model
 from fastcore_services.gateway.config_model import Upstream as UpstreamModel
 from fastcore_services.gateway.health_look import CheckFailed, look
@@ -90,7 +91,7 @@ class Checker:
         self._due = {name: due for name, due in self._due.items() if name in self._targets}
 
     def start(self) -> None:
-        self._loop = gevent.spawn(self._run)
+        self._loop = background.spawn(self._run)
 
     def stop(self) -> None:
         """Another worker may lead at once."""

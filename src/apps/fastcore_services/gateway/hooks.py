@@ -14,6 +14,7 @@ from fastcore.hooks import Answer, Request, Response
 from fastcore.metrics import Metrics
 from fastcore.proxy import HookCall, Proxy, RouteHooks
 from fastcore.reactor import Reactor
+from fastcore_services import background
 from fastcore_services.gateway.config_hooks import Hooks, HookSettings, find
 from fastcore_services.gateway.config_json import JsonChanges
 from fastcore_services.gateway.config_model import Route
@@ -51,7 +52,7 @@ class HookRunner:
         self._line = gevent.event.Event()
         self._hooks = engine.Hooks(reactor, self._line.set, waiting=settings.waiting)
         proxy.use_hooks(self._hooks)
-        self._greenlet = gevent.spawn(self._run)
+        self._greenlet = background.spawn(self._run)
 
     def stop(self) -> None:
         self._greenlet.kill(block=False)

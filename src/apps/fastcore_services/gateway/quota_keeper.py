@@ -24,6 +24,7 @@ from fastcore.proxy import Proxy
 from fastcore.proxylimits import CAPACITY, Question, QuotaLine
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
+from fastcore_services import background
 from fastcore_services.gateway.config_redis import Redis
 from fastcore_services.gateway.quota_script import NS, forget, grant
 
@@ -56,7 +57,7 @@ class QuotaKeeper:
         self._gone = metrics.gauge(f"{prefix}_limit_redis_gone", "Workers that cannot ask Redis for limits")
         self._asked = metrics.counter(f"{prefix}_limit_redis_questions", "Keys that Redis was asked for")
         self._failed = metrics.counter(f"{prefix}_limit_redis_failures", "Questions to Redis that failed")
-        self._greenlet = gevent.spawn(self._run)
+        self._greenlet = background.spawn(self._run)
 
     def stop(self) -> None:
         self._greenlet.kill(block=False)

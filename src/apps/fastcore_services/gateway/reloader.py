@@ -22,6 +22,7 @@ from gevent.socket import wait_read
 
 from fastcore.filewatch import FolderWatch
 from fastcore.metrics import Metrics
+from fastcore_services import background
 from fastcore_services.gateway.compiled import Compiled
 from fastcore_services.gateway.compiler import Compiler
 from fastcore_services.gateway.config_live import at_start_only
@@ -70,9 +71,9 @@ class Reloader:
         watch = FolderWatch(self._history.folder)
         self._history.runs(self.number)
         _settle()
-        self._greenlets = [gevent.spawn(self._follow, watch)]
+        self._greenlets = [background.spawn(self._follow, watch)]
         if self._origin.file is not None and self._plane.settings.reload.watch:
-            self._greenlets.append(gevent.spawn(self._watch_file, Path(self._origin.file)))
+            self._greenlets.append(background.spawn(self._watch_file, Path(self._origin.file)))
 
     def stop_following(self) -> None:
         """Apply no more changes. Control requests in flight still need the compiler."""

@@ -13,6 +13,7 @@ import gevent
 import gevent.event
 
 from fastcore.proxy import Endpoint
+from fastcore_services import background
 from fastcore_services.gateway.config_model import Upstream
 from fastcore_services.units import Address
 
@@ -71,7 +72,7 @@ class Resolver:
         if self.settled.is_set() or not self._replaces:
             self._publish()
         if any(not is_numeric(target.address) for target in self._upstream.targets):
-            self._greenlet = gevent.spawn(self._run)
+            self._greenlet = background.spawn(self._run)
 
     def stop(self) -> None:
         if self._greenlet is not None:

@@ -6,6 +6,7 @@ import gevent
 
 from fastcore.metrics import Metrics
 from fastcore.statsd import Flusher
+from fastcore_services import background
 from fastcore_services.gateway.config_statsd import Statsd
 from fastcore_services.threads import in_thread
 
@@ -20,7 +21,7 @@ class StatsdPush:
             metrics, host=address.host, port=address.port, prefix=settings.prefix, ipv6=":" in address.host
         )
         self._failed = ""
-        self._greenlet = gevent.spawn(self._run)
+        self._greenlet = background.spawn(self._run)
 
     def stop(self) -> None:
         self._greenlet.kill(block=False)

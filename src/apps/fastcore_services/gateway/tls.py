@@ -11,6 +11,7 @@ from fastcore.metrics import Gauge, Metrics
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
 from fastcore.tls import ServerContext, certificate_end
+from fastcore_services import background
 from fastcore_services.gateway.config_tls import Tls, UpstreamTls
 from fastcore_services.named_files import place_of, said
 from fastcore_services.threads import in_thread
@@ -39,7 +40,7 @@ class ServerSide:
         certificates, others = settings.context_settings(self._secret, protocols)
         self.context = ServerContext(certificates, **others)
         self._ends = self._ends_of(certificates)
-        self._greenlet = gevent.spawn(self._watch)
+        self._greenlet = background.spawn(self._watch)
 
     def stop(self) -> None:
         self._greenlet.kill(block=False)

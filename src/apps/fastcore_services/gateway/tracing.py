@@ -12,6 +12,7 @@ from fastcore.metrics import Metrics
 from fastcore.proxy import Proxy
 from fastcore.shm import Region, RegionError
 from fastcore.spans import SpanQueue
+from fastcore_services import background
 from fastcore_services.gateway.config_tracing import Tracing
 from fastcore_services.helper_process import helper_command, helper_environment
 
@@ -40,7 +41,7 @@ class Tracer:
                 log.error("tracing: %s; nothing is exported until the next start", error)
         proxy.use_tracing(queue, sample=settings.sample, trust=settings.trust)
         if queue is not None:
-            self._greenlet = gevent.spawn(self._look_after)
+            self._greenlet = background.spawn(self._look_after)
 
     def stop(self) -> None:
         """The exporter sends what is left, and ends; it has FLUSH_SECONDS for that."""

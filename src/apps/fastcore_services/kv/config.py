@@ -51,6 +51,8 @@ class Timeouts(Section):
     idle: Duration = 0
     """Clients of whom nothing is heard for so long are closed, but not those that wait for a key or have subscribed.
     0: never."""
+    auth: Timeout = 10_000
+    """If a password is set, a client that has not authenticated within this time is disconnected."""
     drain: Timeout = 10_000
     """When stopping: answers that wait for the disk."""
     linger: Annotated[Duration, Field(le=100)] = 2
@@ -65,7 +67,7 @@ class Timeouts(Section):
 
 class Limits(Section):
     clients: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
-    """Connections beyond it are told so and closed."""
+    """Maximum number of clients. Further ones receive an error and are closed. The limit on open files can lower it."""
     request: Annotated[Size, AfterValidator(_request)] = 16 << 20
     """A request, and a transaction; longer ones are refused. Redis allows 512MB: the log then takes room in pieces of
     more than twice that."""

@@ -28,7 +28,7 @@ TOTALS = {
     "errors": ("refused_commands", "Commands that were refused before they ran"),
     "slow": ("slow_commands", "Commands that took longer than slow.over"),
     "connections": ("connections", "Connections of clients"),
-    "refused": ("refused_connections", "Connections beyond limits.clients"),
+    "refused": ("refused_connections", "Connections rejected because of limits.clients or the limit on open files"),
     "too_slow": ("slow_clients", "Clients closed because more than limits.output waited for them"),
     "http_requests": ("http_connections", "Connections closed because they sent HTTP to the RESP port"),
     "bytes_in": ("received_bytes", "Bytes of requests"),

@@ -10,6 +10,9 @@ from socket import MSG_DONTWAIT, socket
 
 import gevent
 from gevent import select
+from gevent.pool import Pool
+
+from fastcore.reactor import descriptor_share
 
 LOADING = b"-LOADING this node reads its keys back: others answer for them meanwhile\r\n"
 PATIENCE = 0.5
@@ -18,13 +21,14 @@ FIRST_WORD = 0.1
 """Seconds for a client's request to come: closed before that, he would hear a reset instead of the answer."""
 
 
-def send_clients_away(listeners: Sequence[socket], *, tls: bool) -> None:
+def send_clients_away(listeners: Sequence[socket], tls: bool) -> None:
     """Until its greenlet is killed. Who expects TLS is closed without a word."""
     gevent.sleep(PATIENCE)
+    rejecting = Pool(descriptor_share())  # Loading the keys needs file descriptors too.
     while True:
         for listener in select.select(listeners, [], [])[0]:
             try:
-                gevent.spawn(_send_away, listener.accept()[0], b"" if tls else LOADING)
+                rejecting.spawn(_send_away, listener.accept()[0], b"" if tls else LOADING)
             except OSError:  # no descriptors are left, until some have been sent away
                 gevent.sleep(FIRST_WORD)
 

@@ -14,7 +14,7 @@ from gunicorn.arbiter import Arbiter
 from fastcore.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker
-from fastcore_services import listening
+from fastcore_services import background, listening
 from fastcore_services.history import History
 from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.clustered import client_address, identity, part
@@ -23,6 +23,7 @@ from fastcore_services.kv.control import create_app
 from fastcore_services.kv.figures import CHARTED, Figures
 from fastcore_services.kv.loading import send_clients_away
 from fastcore_services.kv.peer_tls import SecuredPeers
+from fastcore_services.kv.storage_errors import log_storage_errors
 from fastcore_services.named_files import said
 from fastcore_services.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.threads import in_thread
@@ -52,6 +53,7 @@ class KvService:
         self._tls = None if settings.tls is None else Secured(settings.tls)
         self._peer_tls = None if settings.peer_tls is None else SecuredPeers(settings.peer_tls)
         self._looking: Any = None
+        self._error_log: Any = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Ends the process, and with it the master, when the data cannot be used."""
@@ -61,9 +63,9 @@ class KvService:
         peers = [sock for sock, address in assigned.items() if clustered and address == self.settings.peer_listen]
         self.metrics = worker.metrics
         use_one_heap()
-        meanwhile = [gevent.spawn(_show_life, worker)]
+        meanwhile = [background.spawn(_show_life, worker)]
         if clustered:
-            meanwhile.append(gevent.spawn(send_clients_away, clients, tls=self._tls is not None))
+            meanwhile.append(background.spawn(send_clients_away, clients, self._tls is not None))
         try:
             Path(self.settings.data).parent.mkdir(parents=True, exist_ok=True)
             self.node = self._open(patience=0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING)
@@ -86,7 +88,8 @@ class KvService:
         for sock in clients:
             self.node.listen(sock, self._tls.context if self._tls and sock.family != socket.AF_UNIX else None)
         self.history.start()
-        self._looking = gevent.spawn(_look_at_certificates, [one for one in (self._tls, self._peer_tls) if one])
+        self._looking = background.spawn(_look_at_certificates, [one for one in (self._tls, self._peer_tls) if one])
+        self._error_log = background.spawn(log_storage_errors, self.node, self.settings.data)
         return [*clients, *peers]
 
     def _told(self, sender: int, text: bytes) -> None:
@@ -120,6 +123,8 @@ class KvService:
             self.history.stop()
         if self._looking is not None:
             self._looking.kill(block=False)
+        if self._error_log is not None:
+            self._error_log.kill(block=False)
         if self.cluster is not None:
             self.cluster.stop()
         if self.node is not None:
@@ -161,6 +166,7 @@ def open_node(settings: Kv, told: Callable[[int, bytes], None], tls: SecuredPeer
         output_bytes=limits.output,
         memory_bytes=limits.memory,
         idle=settings.timeouts.idle / 1000,
+        auth_timeout=settings.timeouts.auth / 1000,
         segment_bytes=limits.segment,
         copy_log_bytes=settings.copies.log,
         copy_every=settings.copies.every / 1000,

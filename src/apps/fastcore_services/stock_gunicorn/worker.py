@@ -9,13 +9,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-import gevent
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore import stackchunks
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
+from fastcore_services import background
 from fastcore_services.exits import CommandError
 from fastcore_services.listening import bound_address
 from fastcore_services.process_folder import is_alive, memory_directory, process_folder, process_stat, start_ticks
@@ -68,7 +68,7 @@ class StockWorker(FastcoreWorker):
         self.metrics.claim()
         stackchunks.install()
         self.wsgi = plan.load()
-        gevent.spawn(self._watch_store)
+        background.spawn(self._watch_store)
         self.run()
         self.metrics.release(os.getpid())  # A stock master has no child_exit hook of ours to do this.
 

@@ -38,7 +38,8 @@ class Timeouts(Section):
 
 class Limits(Section):
     connections: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
-    """Connections beyond it are closed at once."""
+    """Maximum number of connections to each address of `listen`. Further ones receive `-UNAVAILABLE` and are closed.
+    The limit on open files can lower it."""
     line_bytes: Size = 1 << 20
     """A request, that is a job or a batch of them; longer ones are refused and end their connection."""
     jobs: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 10_000_000

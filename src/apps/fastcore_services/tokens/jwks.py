@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 import gevent
 
+from fastcore_services import background
 from fastcore_services.tokens.issuer_http import Fetch
 from fastcore_services.tokens.jwk import Key, KeySet
 
@@ -45,7 +46,7 @@ class RemoteKeys:
         self._loop: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
-        self._loop = gevent.spawn(self._run)
+        self._loop = background.spawn(self._run)
 
     def stop(self) -> None:
         for greenlet in (self._loop, self._flight):

@@ -10,6 +10,7 @@ import gevent
 from gevent import socket
 from gevent.event import AsyncResult, Event
 
+from fastcore_services import background
 from fastcore_services.kv.cluster.agent import CALM, Agent
 from fastcore_services.kv.cluster.commands import Command
 from fastcore_services.kv.cluster.host import Host
@@ -60,7 +61,7 @@ class Running:
         """What the record says is there when it returns: groups are open, and clients can be told who has what."""
         self.agent.turn(time.monotonic())
         self._gossip.start()
-        self._greenlets = [gevent.spawn(self._run), gevent.spawn(self._links.run)]
+        self._greenlets = [background.spawn(self._run), background.spawn(self._links.run)]
 
     def retire(self) -> None:
         """This node is to lead nothing any more."""

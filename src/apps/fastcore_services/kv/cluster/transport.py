@@ -11,6 +11,7 @@ import gevent
 from gevent import socket
 from gevent.pool import Pool
 
+from fastcore_services import background
 from fastcore_services.kv.cluster.membership import Action, Address, Changed, Membership, Message, Send
 from fastcore_services.kv.cluster.sealing import seal, unseal
 from fastcore_services.kv.cluster.state import NODES_MAX
@@ -64,7 +65,7 @@ class Gossip:
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 
     def start(self) -> None:
-        self._greenlets = [gevent.spawn(self._tick), gevent.spawn(self._receive)]
+        self._greenlets = [background.spawn(self._tick), background.spawn(self._receive)]
 
     def leave(self) -> None:
         """Tells that this member goes. It still answers."""

@@ -11,6 +11,7 @@ import gevent
 
 from fastcore.channels import ChannelsError
 from fastcore.fanout import Client
+from fastcore_services import background
 from fastcore_services.realtime.collab.editor import BUSY, FAILED, FORBIDDEN, REMOVED, UNAUTHORIZED, Editor, refuse
 from fastcore_services.realtime.collab.gate import OVER, Denied, Gate
 from fastcore_services.realtime.collab.keeper import Keeper
@@ -52,7 +53,7 @@ class Rooms:
         node.on_order("collab_remove", self._remove)
         node.on_order("collab_disconnect", self._disconnect)
         node.on_order("collab_refresh", self._refresh)
-        self._care = gevent.spawn(self._take_care)
+        self._care = background.spawn(self._take_care)
 
     def stop(self) -> None:
         self._care.kill()

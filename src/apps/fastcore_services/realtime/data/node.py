@@ -18,6 +18,7 @@ import msgspec
 
 from fastcore.fanout import Fanout, Manner
 from fastcore.limiter import RateLimiter
+from fastcore_services import background
 from fastcore_services.realtime.config import Realtime
 from fastcore_services.realtime.core.codes import SHUTDOWN, STALE, Farewell
 from fastcore_services.realtime.core.rules import Rules
@@ -82,7 +83,7 @@ class Node:
 
     def start(self) -> None:
         self.engine.start(self._heard, self.missed, partial(subscribing.tell_left, self))
-        self._care = gevent.spawn(self._take_care)
+        self._care = background.spawn(self._take_care)
 
     def stop(self) -> None:
         if self._care is not None:

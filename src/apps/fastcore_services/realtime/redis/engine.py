@@ -8,6 +8,7 @@ import gevent.queue
 
 from fastcore.channels import ChannelsError
 from fastcore.fanout import Client, Fanout
+from fastcore_services import background
 from fastcore_services.realtime.config import ChannelOptions
 from fastcore_services.realtime.config_redis import Redis
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
@@ -38,7 +39,7 @@ class RedisEngine:
         self._fanout.on_gap = gap
         orders: gevent.queue.Queue[bytes] = gevent.queue.Queue(ORDERS)
         self._fanout.listen(self._topics.name(EVERYBODY), orders.put_nowait)
-        self._orders = gevent.spawn(_carry_out, orders, heard)
+        self._orders = background.spawn(_carry_out, orders, heard)
         try:
             self._topics.open(EVERYBODY, stays=True)
         except EngineFailed as error:

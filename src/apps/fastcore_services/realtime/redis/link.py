@@ -22,6 +22,7 @@ from redis.retry import Retry
 
 from fastcore.resp import PushNotification
 from fastcore.resp_redis import Packer, Parser
+from fastcore_services import background
 from fastcore_services.realtime.engine import EngineAway, EngineFailed
 from fastcore_services.realtime.redis.scripts import SCRIPTS
 
@@ -87,7 +88,7 @@ class Link:
         self._unanswered: deque[tuple[Answered, tuple[Any, ...]]] = deque()
         self._has_work = gevent.event.Event()
         self._came = gevent.event.Event()
-        self._greenlet = gevent.spawn(self._run)
+        self._greenlet = background.spawn(self._run)
 
     def close(self) -> None:
         self._greenlet.kill()
@@ -140,7 +141,7 @@ class Link:
             writer, came = None, math.inf
             try:
                 self._connection.connect()
-                writer, came = gevent.spawn(self._write), time.monotonic()
+                writer, came = background.spawn_critical(self._write), time.monotonic()
                 self._begin()
                 log.info("connected to Redis at %s", self.name)
                 self._read()

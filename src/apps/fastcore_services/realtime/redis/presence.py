@@ -11,6 +11,7 @@ import gevent
 import gevent.event
 
 from fastcore.skiplist import SkipListFull
+from fastcore_services import background
 from fastcore_services.realtime.embedded.presence import Presence
 from fastcore_services.realtime.engine import EngineFailed, Gone
 from fastcore_services.realtime.redis import scripts
@@ -36,7 +37,7 @@ class SharedPresence:
         left = list(chain.from_iterable(self._table.left_behind()))
         self._leave(left)
         self._mourn((channel, info) for channel, _, info in left)
-        self._greenlet = gevent.spawn(self._say_again)
+        self._greenlet = background.spawn(self._say_again)
 
     def stop(self) -> None:
         self._greenlet.kill()

@@ -15,6 +15,7 @@ import redis
 
 from fastcore.channels import ChannelsError
 from fastcore.fanout import Fanout
+from fastcore_services import background
 from fastcore_services.realtime.config_redis import Redis
 from fastcore_services.realtime.core.messages import push
 from fastcore_services.realtime.engine import EngineAway, EngineFailed
@@ -89,7 +90,7 @@ class Topics:
         self.is_connected_anew = gevent.event.Event()
         """To a Redis that may have forgotten everything."""
         self.servers = connect(settings, self)
-        self._greenlets = [gevent.spawn(self._mend), gevent.spawn(self._leave_idle)]
+        self._greenlets = [background.spawn(self._mend), background.spawn(self._leave_idle)]
 
     def close(self) -> None:
         gevent.killall(self._greenlets)

@@ -11,6 +11,7 @@ import gevent
 from msgspec import Struct
 
 from fastcore.metrics import HistogramValue
+from fastcore_services import background
 from fastcore_services.tasks.demand import Demand
 from fastcore_services.tasks.store import JobStore, QueueFigures, StoreFailed
 
@@ -109,7 +110,7 @@ class History:
         self._greenlet: Any = None
 
     def start(self) -> None:
-        self._greenlet = gevent.spawn(self._look_forever)
+        self._greenlet = background.spawn(self._look_forever)
 
     def stop(self) -> None:
         if self._greenlet is not None:

@@ -13,6 +13,7 @@ import gevent
 import gevent.event
 import gevent.pool
 
+from fastcore_services import background
 from fastcore_services.tasks.data import wire
 from fastcore_services.tasks.data.answers import Later, jids_in
 from fastcore_services.tasks.data.commands import Commands
@@ -41,8 +42,8 @@ class Greenlets:
 
     def start(self) -> None:
         self._store.woken = self.came
-        self._greenlets.spawn(self._tick_forever)
-        self._greenlets.spawn(self._ask_forever)
+        self._greenlets.spawn(background.run_restarting, self._tick_forever)
+        self._greenlets.spawn(background.run_restarting, self._ask_forever)
 
     def stop(self) -> None:
         """What is being carried out is answered."""

@@ -9,6 +9,7 @@ from typing import Any, cast
 import gevent
 
 from fastcore.reactor import Reactor, Server
+from fastcore_services import background
 from fastcore_services.named_files import said
 from fastcore_services.tasks.data.commands import Commands
 from fastcore_services.tasks.data.greenlets import Greenlets
@@ -20,6 +21,7 @@ from fastcore_services.tls import Secured
 
 log = logging.getLogger("fastcore.tasks")
 
+REJECTION = b"-UNAVAILABLE too many connections\r\n"
 LOOK_SECONDS = 5.0  # between two looks at the certificate's file
 
 
@@ -57,9 +59,10 @@ class TaskServer:
     def start(self, reactor: Reactor, listeners: list[socket.socket]) -> None:
         for sock in listeners:
             tls = self._secured.context if self._secured is not None and sock.family != socket.AF_UNIX else None
-            self._servers.append(Server(reactor, sock, self._peer, connections_max=self._connections, tls=tls))
+            server = Server(reactor, sock, self._peer, connections_max=self._connections, tls=tls, rejection=REJECTION)
+            self._servers.append(server)
         if self._secured is not None:
-            self._looking = gevent.spawn(self._look_at_certificates, self._secured)
+            self._looking = background.spawn(self._look_at_certificates, self._secured)
         self.carrier.start()
 
     def stop_accepting(self) -> None:

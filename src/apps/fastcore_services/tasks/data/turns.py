@@ -13,6 +13,7 @@ import gevent
 import gevent.event
 import gevent.lock
 
+from fastcore_services import background
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import wire
 from fastcore_services.tasks.data.answers import Answer, Later, jids_in
@@ -47,7 +48,10 @@ class Turns:
         self._stopping = False
 
     def start(self) -> None:
-        self._greenlets = [gevent.spawn(self._carry_out_forever), gevent.spawn(self._open_gate_forever)]
+        self._greenlets = [
+            background.spawn_critical(self._carry_out_forever),
+            background.spawn_critical(self._open_gate_forever),
+        ]
 
     def stop(self) -> None:
         """Answers that wait for the disk are sent."""

@@ -16,6 +16,7 @@ import psycopg
 from msgspec import Struct
 from psycopg import sql
 
+from fastcore_services import background
 from fastcore_services.tasks.postgres.connections import Connections, Row
 from fastcore_services.tasks.postgres.membership import Membership
 from fastcore_services.tasks.store import StoreFailed
@@ -50,7 +51,10 @@ class Wakeups:
         self._ended: list[str] = []
         self._something, self._closing = threading.Event(), threading.Event()
         self.listens = False
-        self._threads = [threading.Thread(target=target, daemon=True) for target in (self._listen, self._tell)]
+        self._threads = [
+            threading.Thread(target=background.run_restarting, args=[loop], daemon=True)
+            for loop in (self._listen, self._tell)
+        ]
 
     def start(self) -> None:
         for thread in self._threads:

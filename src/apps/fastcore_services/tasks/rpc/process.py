@@ -15,6 +15,7 @@ import gevent
 from gevent import subprocess
 
 from fastcore.metrics import Metrics
+from fastcore_services import background
 from fastcore_services.helper_process import helper_command, helper_environment
 from fastcore_services.process_folder import process_folder
 from fastcore_services.tasks.config import Tasks
@@ -40,7 +41,7 @@ class GrpcProcess:
         self.socket.bind(f"{self._folder}/broker")
         self.socket.listen(BACKLOG)
         self._process: Any = None
-        self._greenlet = gevent.spawn(self._look_after)
+        self._greenlet = background.spawn_critical(self._look_after)
 
     def stop(self) -> None:
         """After the broker: what its workers have stays theirs then."""

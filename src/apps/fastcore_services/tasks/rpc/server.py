@@ -10,7 +10,9 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
+from fastcore.descriptors import raise_file_limit
 from fastcore.tasks.address import read_address
+from fastcore_services import background
 from fastcore_services.tasks.rpc.admin import Admin
 from fastcore_services.tasks.rpc.broker import Broker
 from fastcore_services.tasks.rpc.control import Control
@@ -37,6 +39,9 @@ OPTIONS = {
     "grpc.http2.max_pings_without_data": 0,
     # Clients may do the same; more often than that is taken for an attack.
     "grpc.http2.min_ping_interval_without_data_ms": 5_000,
+    # Connections that send no calls must not hold their descriptors for ever.
+    "grpc.server_handshake_timeout_ms": 10_000,
+    "grpc.max_connection_idle_ms": 75_000,
     "grpc.so_reuseport": 0,  # a second server on an address is a mistake
 }
 
@@ -53,6 +58,8 @@ class Server:
         control = settings.control or Address(address.host or "127.0.0.1", CONTROL_PORT)
         served = {"Queue": self._queue, "Admin": Admin(Control(control, token))}
         options = {**OPTIONS, "grpc.max_receive_message_length": settings.message_bytes}
+        # Each client may also need a connection to the broker, and some descriptors are needed for other purposes.
+        options["grpc.max_allowed_incoming_connections"] = raise_file_limit() * 3 // 8 // len(settings.listen)
         self._server = grpc.aio.server(options=list(options.items()), maximum_concurrent_rpcs=settings.calls)
         self._server.add_generic_rpc_handlers(
             [handler_of(pb.services[name], service, address.password) for name, service in served.items()]
@@ -78,6 +85,7 @@ class Server:
         addresses = ", ".join(map(str, self._settings.listen))
         log.info("gRPC on %s, for the broker at %s", addresses, self._broker.place.address)
         self._watching = asyncio.create_task(self._watch())
+        self._watching.add_done_callback(background.exit_if_failed)
 
     async def _watch(self) -> None:
         """Health is whether the broker answers."""

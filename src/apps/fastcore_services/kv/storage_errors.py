@@ -1,0 +1,33 @@
+"""Logs why a node's storage failed. The node runs in C and only records error codes."""
+
+import errno
+import logging
+import os
+
+import gevent
+
+from fastcore.kvserver import Node
+
+log = logging.getLogger("fastcore.kv")
+
+POLL_SECONDS = 0.5
+MESSAGES = {
+    "error": (logging.CRITICAL, "the store is read-only until the node is restarted"),
+    "available_error": (logging.CRITICAL, "the leaderless keys are read-only until the node is restarted"),
+    "copy_error": (logging.ERROR, "the last snapshot failed, so the write-ahead log cannot be truncated"),
+}
+"""By key of `Node.stats`."""
+
+
+def log_storage_errors(node: Node, directory: str) -> None:
+    """Log each new storage error once. Does not return."""
+    logged = dict.fromkeys(MESSAGES, 0)
+    while True:
+        stats = node.stats()
+        for key, (level, message) in MESSAGES.items():
+            code = abs(stats[key])
+            if code and code != logged[key]:
+                reason = os.strerror(code) if code in errno.errorcode else f"storage error {code}"
+                log.log(level, "data: %s: %s: %s", directory, message, reason)
+            logged[key] = code
+        gevent.sleep(POLL_SECONDS)
