@@ -37,8 +37,8 @@ class Succession:
             self._words[SERVING] = generation
 
     def awaited(self, generation: int) -> bool:
-        """Are there successors of this generation that do not serve yet, and somebody who forks them?"""
-        return self._words[CURRENT] > generation >= self._words[SERVING] and _runs(self._words[MASTER])
+        """Return whether a live master has begun a later generation, of which no worker is serving yet."""
+        return self._words[CURRENT] > max(generation, self._words[SERVING]) and _runs(self._words[MASTER])
 
 
 def _runs(pid: int) -> bool:

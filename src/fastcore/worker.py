@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import ipaddress
+import mmap
 import os
 import signal
 import socket
@@ -63,7 +64,7 @@ class Service(Protocol):
         """Begin to serve on those of the listeners it wants, and return them."""
 
     def drain(self) -> None:
-        """Accept no more, and finish what is under way."""
+        """Stop accepting, and finish the work in flight. Unless `succeeds` is set, the listeners are closed next."""
 
     def drained(self) -> bool:
         """Has everything been finished?"""
@@ -127,6 +128,12 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.server: WSGIServer | None = None
         self.service: Service | None = None
         self._stopping = gevent.event.Event()
+        self._started = mmap.mmap(-1, 1)  # The master and the worker share this flag across the fork.
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the worker has begun to accept connections."""
+        return bool(self._started[0])
 
     # --- in the worker ---
 
@@ -176,7 +183,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self.server = wsgi_server(self, self.reactor)
             for listener in ours:
                 self.server.listen(listener, admin=self.service is not None)
-        FastcoreWorker.succession.serves(self.generation)
+        self._announce_start()
         while self.alive:
             self.notify()
             rejections.report()
@@ -188,6 +195,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         finally:
             if self.service is not None:
                 self.service.stop()
+
+    def _announce_start(self) -> None:
+        self._started[0] = 1
+        FastcoreWorker.succession.serves(self.generation)
 
     def _await_successor(self, until: float) -> None:
         """Serve on while the reload that replaces us has nobody who does. No longer than half the time left, so that
@@ -211,6 +222,10 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self.server.drain(idle.set)
         if self.service is not None:
             self.service.drain()
+        if self.service is None or not self.service.succeeds:
+            # Otherwise an address removed by a reload would stay taken, and queue connections that nobody accepts.
+            for listener in self.sockets:
+                listener.close()
         while (left := until - time.monotonic()) > 0:
             self.notify()
             waiting_for_service = self.service is not None and not self.service.drained()

@@ -1,40 +1,21 @@
 """gunicorn as a library: one application class for every service of the `fastcore` command.
 
-A service gives a function that reads its settings and one that makes its WSGI callable. HUP calls the first again; when
-it finds problems they are logged and the running settings stay, where gunicorn alone would end the master.
+A service supplies a function that reads its settings and returns a `Plan`. HUP calls it again; see `arbiter`.
 """
 
-import contextlib
 import gc
-import logging
-import sys
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 from gunicorn.app.base import BaseApplication
-from gunicorn.arbiter import Arbiter
-from gunicorn.errors import HaltServer
 
-from fastcore_services.exits import UNAVAILABLE
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError
+from fastcore_services.arbiter import ServiceArbiter
+from fastcore_services.listening import BACKLOG
+from fastcore_services.plan import Plan
 from fastcore_services.units import Address
 
 WORKER_CLASS = "fastcore.worker.FastcoreWorker"
-BACKLOG = 4096  # new connections that may queue while every worker is busy; the kernel cuts it to net.core.somaxconn
-BOOT_ERROR_SUFFIX = f"exited with code {Arbiter.WORKER_BOOT_ERROR}."
-
-log = logging.getLogger("fastcore")
-
-
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """How to run a service: gunicorn's settings, and the WSGI callable each worker makes after the fork."""
-
-    options: Mapping[str, Any]
-    load: Callable[[], Any]
 
 
 def service_options(
@@ -62,57 +43,25 @@ class ServiceApplication(BaseApplication):  # type: ignore[misc]
 
     def __init__(self, plan: Callable[[], Plan], *, single_worker: bool = False):
         self.single_worker = single_worker
-        self._make_plan = plan
-        self._plan = plan()
+        self.make_plan = plan
+        self.plan = plan()
         super().__init__()
 
     def load_config(self) -> None:
-        for name, value in self._plan.options.items():
+        for name, value in self.plan.options.items():
             self.cfg.set(name, value)
 
     def load(self) -> Any:
-        return self._plan.load()
+        return self.plan.load()
 
-    def accept_reload(self) -> bool:
-        """Reads the settings again. False when they have problems: nothing may change then."""
-        try:
-            self._plan = self._make_plan()
-        except (InvalidSettings, FileError) as error:
-            log.error("reload refused, the running settings stay:\n%s", error)
-            return False
-        self.callable = None
-        return True
+    def use_plan(self, plan: Plan) -> None:
+        """Replace `plan` and `cfg`. Unlike gunicorn's `reload`, this raises instead of exiting on an invalid option."""
+        self.plan = plan
+        self.load_default_config()
+        self.load_config()
 
     def run(self) -> None:
         # Everything imported so far lives as long as the process. Without this, each new worker's first garbage
         # collection would traverse those objects and thereby copy the pages that it shares with the master.
         gc.freeze()
         ServiceArbiter(self).run()
-
-
-class ServiceArbiter(Arbiter):  # type: ignore[misc]
-    """gunicorn's master, but a reload with wrong settings replaces no worker: connections and pools stay."""
-
-    app: ServiceApplication
-
-    def reload(self) -> None:
-        if self.app.accept_reload():
-            super().reload()
-
-    def handle_ttin(self) -> None:
-        if self.app.single_worker:  # A second worker would fail to lock the data directory, and stop the master.
-            log.warning("TTIN ignored: this service supports only one worker")
-        else:
-            super().handle_ttin()
-
-    def start(self) -> None:
-        # A worker that cannot start logs the cause itself. gunicorn's own exit code would only confuse.
-        self.log.error_log.addFilter(lambda record: not record.getMessage().endswith(BOOT_ERROR_SUFFIX))
-        super().start()
-
-    def halt(self, reason: str | None = None, exit_status: int = 0) -> None:
-        if exit_status != self.WORKER_BOOT_ERROR:
-            super().halt(reason, exit_status)
-        with contextlib.suppress(SystemExit, HaltServer):
-            super().halt()
-        sys.exit(UNAVAILABLE)

@@ -6,17 +6,24 @@ The probe closes its sockets, because handing them over as fd:// would break USR
 
 import contextlib
 import errno
+import itertools
 import logging
 import os
 import socket
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
+from typing import Any
 
 from gunicorn.arbiter import Arbiter
+from gunicorn.config import Config
+from gunicorn.sock import create_sockets
 
+from fastcore_services.addresses import collide
 from fastcore_services.exits import NO_INPUT, NO_PERMISSION, UNAVAILABLE, CommandError
 from fastcore_services.units import Address
+
+BACKLOG = 4096  # new connections that may queue while every worker is busy; the kernel cuts it to net.core.somaxconn
 
 log = logging.getLogger("fastcore")
 
@@ -33,6 +40,32 @@ def probe(addresses: Iterable[Address]) -> None:
     finally:
         for listener in held:
             listener.close()
+
+
+def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:
+    """Raise CommandError unless a running service that listens on `held` can bind the rest of `wanted`."""
+    added = [address for address in wanted if address not in held]
+    try:
+        probe(added)
+    except CommandError:
+        for new, old in itertools.product(added, held):
+            if collide(new, old):
+                message = f"changing {old} to {new} needs a restart, because the addresses overlap"
+                raise CommandError(message, UNAVAILABLE) from None
+        raise
+
+
+def bind(address: Address, umask: int) -> Any:
+    """Return a gunicorn listener with the same options as those bound at start. Raises CommandError."""
+    cfg = Config()
+    owner = {"user": os.geteuid(), "group": os.getegid()}  # of a Unix socket; the default is the master's user
+    for name, value in {"bind": [str(address)], "backlog": BACKLOG, "umask": umask, **owner}.items():
+        cfg.set(name, value)
+    try:
+        (listener,) = create_sockets(cfg, log)
+    except SystemExit:  # gunicorn has logged the reason.
+        raise CommandError(f"cannot listen on {address}", UNAVAILABLE) from None
+    return listener
 
 
 def is_inherited() -> bool:
@@ -102,6 +135,11 @@ def _by_whom(address: Address) -> str:
         except OSError:
             continue
     return ""
+
+
+def is_listening(address: Address, inode: int) -> bool:
+    """Return whether any process still holds the listener on `address` that had this inode."""
+    return str(inode) in _listening_inodes(address)
 
 
 def _listening_inodes(address: Address) -> set[str]:

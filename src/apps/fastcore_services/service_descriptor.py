@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic, Literal
 
-from fastcore_services.gunicorn_app import Plan
+from fastcore_services.plan import Plan
 from fastcore_services.service_settings import Flags, Model
 from fastcore_services.settings import Loaded
 from fastcore_services.units import Address
@@ -32,7 +32,7 @@ class ServiceDescriptor(Generic[Model]):
     load_settings: Callable[[str | None, Flags | None], Loaded[Model]]
     """Loads the settings from a file and flags. Raises InvalidSettings or FileError."""
     addresses: Callable[[Model], Sequence[Address]]
-    """Returns the addresses that the workers listen on."""
+    """Returns the addresses that must be free for a start, including those of helper processes."""
     make_plan: Callable[[Launch], Plan]
     """Loads the settings and prepares what the workers share. The result can be pickled. Raises likewise."""
     http_setting: Literal["listen", "control"]
@@ -40,8 +40,6 @@ class ServiceDescriptor(Generic[Model]):
     single_worker: bool = False
     connections_setting: tuple[str, ...] = ("limits", "connections")
     """The setting that gunicorn's `--worker-connections` replaces."""
-    helper_addresses: Callable[[Model], Sequence[Address]] = lambda settings: ()
-    """Returns the addresses that the service's helper processes bind for themselves."""
 
     @property
     def config_variable(self) -> str:

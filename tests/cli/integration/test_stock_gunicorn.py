@@ -222,7 +222,9 @@ def test_stopping_worker_restores_a_killed_fd_store(start: Start, tmp_path: Path
     assert node.ready()
 
 
-def test_refused_reload_keeps_the_address_that_gunicorn_has_closed(start: Start, tmp_path: Path) -> None:
+def test_refused_reload_keeps_the_address_that_gunicorn_has_closed_until_bind_is_reverted(
+    start: Start, tmp_path: Path
+) -> None:
     port, control, moved = free_ports(3)
     options = tmp_path / "options.py"
     options.write_text(f"bind = '127.0.0.1:{control}'\n")
@@ -231,6 +233,23 @@ def test_refused_reload_keeps_the_address_that_gunicorn_has_closed(start: Start,
     node.file.write_text("nonsense: 1\n")
     node.reload()
     eventually(node.ready, "the previous address serves again")
+    options.write_text(f"bind = '127.0.0.1:{control}'  # reverted again\n")
+    node.reload()
+    node.wait_log("Booting worker", 3)
+    eventually(node.ready, "gunicorn has bound the previous address")
+
+
+def test_reload_is_rolled_back_if_the_new_worker_cannot_start(start: Start, tmp_path: Path) -> None:
+    port, control, moved = free_ports(3)
+    settings = f"listen: [127.0.0.1:{port}]\ndata: {tmp_path / 'jobs'}\n"
+    broker = start("tasks", settings, control, "-b", f"127.0.0.1:{control}")
+    broker.post("/jobs", {"jid": "kept", "jobtype": "add", "args": []})
+    broker.file.write_text(f"listen: [127.0.0.1:{moved}]\nstore: postgresql:///jobs?host={tmp_path}\n")
+    broker.reload()
+    broker.wait_log("a worker failed to start")
+    assert broker.get("/jobs/kept")
+    socket.create_connection(("127.0.0.1", port)).close()
+    socket.create_server(("127.0.0.1", moved)).close()
 
 
 def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Path) -> None:

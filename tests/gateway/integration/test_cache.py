@@ -505,19 +505,19 @@ def test_a_confirmation_that_forbids_storing(gateway: Gateway, origin: Origin) -
         assert origin.asked("/forbids") == count
 
 
-def test_a_cache_that_comes_by_a_reload_and_finds_no_room(
-    start_gateway: Callable[..., Gateway], origin: Origin
-) -> None:
+def test_reload_adds_a_cache_but_refuses_to_resize_it(start_gateway: Callable[..., Gateway], origin: Origin) -> None:
     text = f'upstreams: {{u: {{targets: ["{origin.upstream.address}"]}}}}\nroutes: [{{path: /, upstream: u%s}}]\n'
     gateway = start_gateway(text % "")
     origin.at("/late", "Cache-Control: max-age=100")
+    gateway.write(text % ", cache: true")
+    gateway.wait_log("number 2 in force")
+    gateway.write(text % ", cache: {max_body: 4MB}")
+    gateway.wait_log("raising cache.max_body above")
     gateway.write("cache: {memory: 2GB}\n" + text % ", cache: true")
-    gateway.process.send_signal(signal.SIGHUP)
-    gateway.wait_log("nothing is stored until the next start")
-    eventually(lambda: gateway.get("/readyz")[0] == 200)
+    gateway.wait_log("changing cache.memory needs a restart")
     for _ in range(2):
         assert ask(gateway, "/late").status == 200
-    assert origin.asked("/late") == 2
+    assert origin.asked("/late") == 1
 
 
 def test_routes_without_a_cache(gateway: Gateway, origin: Origin) -> None:

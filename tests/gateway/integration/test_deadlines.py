@@ -568,9 +568,8 @@ routes: [{{path: /bad, upstream: bad}}, {{path: /, upstream: good}}]
         ready=False,
     )
     gateway.wait_log("Listening at")
-    status, body = gateway.get("/readyz")
-    assert status == 503
-    assert "nowhere.invalid:80" in body["reasons"][0]
+    assert gateway.get("/readyz")[0] == 200, "every replica would leave its load balancer at once"
+    gateway.wait_log("upstream bad: nowhere.invalid:80")
     got = gateway.ask(get("/bad"))
     assert (got.status, got.problem["type"]) == (503, "urn:fastcore:problem:no-target")
     assert gateway.access_of("/bad")["error"] == "no_target"

@@ -334,10 +334,9 @@ def test_a_reload_keeps_what_did_not_change(start_gateway: Callable[..., Gateway
     assert [gateway.ask(get("/kept")).status for _ in range(3)] == [200, 200, 429]
     assert [gateway.ask(get("/")).status for _ in range(2)] == [200, 429]
     old = {gateway.worker for _ in range(20)}
-    gateway.write(settings(serving, KEPT % 3, KEPT_ROUTES, "rate_limit_keys: 200000"))
+    gateway.write(settings(serving, KEPT % 3, KEPT_ROUTES))
     gateway.process.send_signal(signal.SIGHUP)
     eventually(lambda: gateway.worker not in old and len(gateway.get("/limits")[1]["limits"]) == 2, "new workers")
-    gateway.wait_log("the table has room for 65536 keys until the next restart")
     eventually(lambda: sum("Worker exiting" in line for line in gateway.log) >= 2, "the old ones left")
     assert gateway.ask(get("/kept")).status == 429
     assert [gateway.ask(get("/")).status for _ in range(4)] == [200, 200, 200, 429]

@@ -152,12 +152,53 @@ def test_settings_that_need_new_workers(gateway: Gateway, targets: dict[str, str
     assert "new workers are needed for server_name" in told["detail"]
     before = children(gateway.process.pid)
     status, told = put(gateway, settings)
-    assert (status, told) == (200, {"in_force": False, "new_workers_for": ["server_name"], "saved": True})
-    # One that is being replaced may still answer on the control plane, with the settings it began with.
-    eventually(lambda: before.isdisjoint(children(gateway.process.pid)), "the old workers gone")
-    eventually(lambda: in_force(gateway) == 2)
+    assert (status, told["in_force"], told["new_workers_for"], told["saved"]) == (200, True, ["server_name"], True)
+    assert len(told["workers"]) == 2 and before.isdisjoint(map(int, told["workers"]))
+    assert in_force(gateway) == 2
     got = eventually(lambda: control(gateway, "GET", "/config")[1].get("server_name"))
     assert (got["value"], got["origin"]) == ("other", f"{gateway.file}:4:1")
+
+
+@pytest.mark.parametrize(
+    ("setting", "reason"),
+    [
+        ("pid_file: /nonexistent/gateway.pid", "pid_file: /nonexistent doesn't exist"),
+        (
+            "hooks: {folder: %(folder)s}\nroutes: [{path: /, upstream: a, hooks: {on_request: 'picky:run'}}]",
+            "failed to start",
+        ),
+    ],
+    ids=["refused by the master", "worker fails"],
+)
+def test_put_reports_a_failed_reload_and_restores_the_file(
+    gateway: Gateway, targets: dict[str, str], tmp_path: Path, setting: str, reason: str
+) -> None:
+    # A hook that passes validation, but ends any worker that loads it.
+    (tmp_path / "picky.py").write_text(
+        f"import os\ndef __getattr__(name):\n    if os.getppid() == {gateway.process.pid}:\n"
+        "        os._exit(1)\n    return lambda request: None\n"
+    )
+    text, workers = gateway.file.read_text(), children(gateway.process.pid)
+    status, told = put(gateway, f"upstreams: {{a: {{targets: ['{targets['c']}']}}}}\n" + setting % {"folder": tmp_path})
+    assert status == 422 and reason in told["detail"]
+    assert gateway.file.read_text() == text
+    eventually(lambda: children(gateway.process.pid) == workers, "only the old workers are left")
+    assert (in_force(gateway), body(gateway, "/first")) == (1, b"a")
+    assert put(gateway, "server_name: other\n" + ROUTES.format(**targets))[0] == 200
+
+
+def test_unusable_upstreams_added_by_reload_leave_the_gateway_ready(
+    gateway: Gateway, targets: dict[str, str], make_upstream: Callable[..., RawUpstream]
+) -> None:
+    added = (
+        "unknown: {targets: ['nowhere.invalid:80']}, "
+        f"silent: {{targets: ['{make_upstream().address}'], health_check: {{timeout: 1m, interval: 2m}}}}, "
+    )
+    settings = ROUTES.format(**targets).replace("upstreams: {", "upstreams: {" + added)
+    for more in ("", "server_name: other\n"):
+        assert put(gateway, more + settings + "  - {path: /unknown, upstream: unknown}\n")[0] == 200
+        assert gateway.get("/readyz")[0] == 200
+        assert (gateway.ask(get("/unknown")).status, body(gateway, "/first")) == (503, b"a")
 
 
 def test_history_comparison_and_rollback(gateway: Gateway, targets: dict[str, str]) -> None:

@@ -11,7 +11,8 @@ from fastcore_services.commands.common import command
 from fastcore_services.demo import modules
 from fastcore_services.demo.settings import Settings, of_environment
 from fastcore_services.exits import NO_INPUT, OK, USAGE, CommandError
-from fastcore_services.gunicorn_app import WORKER_CLASS, Plan, ServiceApplication
+from fastcore_services.gunicorn_app import WORKER_CLASS, ServiceApplication
+from fastcore_services.plan import Plan
 from fastcore_services.units import parse_address
 
 EXAMPLES = """\

@@ -17,11 +17,15 @@ TAG_SLOTS = 1 << 18  # 4 MB; tags that share a slot are purged together
 URL_MAX = 8192
 HEAD_BYTES = 64 << 10  # of an answer, beside its body
 SHARDS = 16
+ITEM_MAX_BYTES = 1 << 30
 
 
 def open_cache(settings: Gateway, region: Region, turn: Turn) -> SharedCache | None:
-    """The cache of all workers, where a route wants one; None also when the region, which is made at the start, has no
-    room for it. A reload keeps what an earlier start made."""
+    """Return the cache that all workers share, or None if no route caches or shared memory has no space for it.
+
+    Raises:
+        ValueError: The cache exists already, and a route's `max_body` exceeds the entry size that it was created with.
+    """
     largest = 0
     for route in settings.routes:
         largest = max(largest, route.cache.max_body) if route.cache else largest
@@ -30,19 +34,21 @@ def open_cache(settings: Gateway, region: Region, turn: Turn) -> SharedCache | N
         return None
     memory = settings.cache.memory
     item = largest + HEAD_BYTES
+    if SECTION in region.sections():
+        cache = SharedCache(region, section=SECTION)
+        if item > cache.item_max:
+            raise ValueError(f"raising cache.max_body above {cache.item_max - HEAD_BYTES} bytes needs a restart")
+        return cache
+    shards = max(1, min(SHARDS, memory // (3 * item)))  # An entry must fit into half of a shard.
+    item_max = max(item, min(memory // (3 * shards), ITEM_MAX_BYTES))  # Leave a margin for reloads.
     try:
         return SharedCache(
-            region,
-            section=SECTION,
-            capacity=memory,
-            item_max=item,
-            shards=max(1, min(SHARDS, memory // (3 * item))),  # an entry fits into half of one
-            tag_slots=TAG_SLOTS,
+            region, section=SECTION, capacity=memory, item_max=item_max, shards=shards, tag_slots=TAG_SLOTS
         )
     except ValueError:
         if SECTION not in region.sections():
             raise
-        return SharedCache(region, section=SECTION)
+        return SharedCache(region, section=SECTION)  # Another worker has just created it.
     except RegionError as error:
         log.error("cache: %s; nothing is stored until the next start", error)
         return None

@@ -35,6 +35,8 @@ LIVE = frozenset(
         "reload.keep",
     }
 )
+#: What only a restart can change: the sizes of the tables in shared memory, and the location of the config history.
+RESTART_ONLY = ("cache.memory", "auth.memory", "rate_limit_keys", "reload.directory")
 
 
 def at_start_only(old: Gateway, new: Gateway) -> list[str]:

@@ -446,7 +446,7 @@ class Gateway(Section):
     """Where limits with `shared` are counted."""
     rate_limit_keys: TableKeys = DEFAULT_KEYS
     """Keys (clients, users ...) that all limits together can remember at one time; one that has used nothing needs no
-    room. Changes at a restart only: a reload keeps the table."""
+    room. A new size needs a restart."""
     auth: Auth = Auth()
     """Who vouches for clients. Nothing is asked of anybody unless a route says so."""
     cache: Cache = Cache()

@@ -24,7 +24,8 @@ ROLLBACK = {
     "additionalProperties": False,
 }
 CHANGED = {
-    200: "in force in all workers, or new workers start for it",
+    200: "active in all workers",
+    202: "not yet active in all workers, so the outcome is unknown; see /config/history",
     409: "it needs new workers and no file was to be saved, or settings cannot change in this process",
     412: "another configuration is in force than If-Match names",
     422: "refused; every problem stands in detail, and nothing has changed",
@@ -134,8 +135,7 @@ class ConfigViews:
         by = req.env.get("REMOTE_ADDR", "?")
         expect = _expected(req)
         details(req).update(save=save, before=self._configuration.number)
-        resp.media = _told(lambda: self._configuration.put(text, by=by, save=save, expect=expect))
-        details(req).update({key: resp.media[key] for key in ("number", "new_workers_for") if key in resp.media})
+        _respond_to_change(req, resp, lambda: self._configuration.put(text, by=by, save=save, expect=expect))
 
     def roll_back(self, req: falcon.Request, resp: falcon.Response) -> None:
         asked = req.get_media()
@@ -144,8 +144,14 @@ class ConfigViews:
             raise falcon.HTTPBadRequest(description='send {"number": 12}')
         by = req.env.get("REMOTE_ADDR", "?")
         details(req).update(to=number, save=save, before=self._configuration.number)
-        resp.media = _told(lambda: self._configuration.roll_back(number, by=by, save=save))
-        details(req).update({key: resp.media[key] for key in ("number", "new_workers_for") if key in resp.media})
+        _respond_to_change(req, resp, lambda: self._configuration.roll_back(number, by=by, save=save))
+
+
+def _respond_to_change(req: falcon.Request, resp: falcon.Response, change: Callable[[], dict[str, Any]]) -> None:
+    result = _told(change)
+    resp.media = result
+    resp.status = falcon.HTTP_OK if result["in_force"] else falcon.HTTP_ACCEPTED
+    details(req).update({key: result[key] for key in ("number", "new_workers_for") if key in result})
 
 
 def _expected(req: falcon.Request) -> int | None:

@@ -96,6 +96,7 @@ class DataPlane:
         if settings.tracing is not None:
             self._tracer = Tracer(settings.tracing, self.proxy, self._region, self.metrics_registry, PREFIX)
         self._shares_health = False
+        self._is_starting = worker.generation == 1
         self._upstreams = UpstreamSet(self.proxy, self.metrics_registry, PREFIX)
         self._routes = RouteMaker()
         self._figures = Figures(self.proxy, self._upstreams, self.metrics_registry, PREFIX)
@@ -123,6 +124,7 @@ class DataPlane:
         nothing has changed then.
         """
         before = self.settings
+        self._is_starting = False
         self._publish()
         self._put_in_force(settings, turn)
         self.settings = settings
@@ -167,15 +169,9 @@ class DataPlane:
     # --- the control plane's view ---
 
     def not_ready(self) -> list[str]:
+        """Return why this worker should get no traffic. A failed upstream is no reason: other routes still work."""
         reasons = ["draining: this worker takes no new connections"] if self.proxy.draining else []
-        for member in self._upstreams:
-            if not member.engine.endpoints():
-                names = ", ".join(member.resolver.unresolved)
-                detail = "; ".join(member.resolver.errors.values()) or "looking it up"
-                reasons.append(f"upstream {member.engine.name} has no address yet: {names} ({detail})")
-            if member.checker and (unknown := member.checker.unknown()):
-                reasons.append(f"upstream {member.engine.name}: not checked yet: {', '.join(unknown)}")
-        return reasons
+        return reasons + self._pending_first_checks()
 
     def status(self) -> dict[str, Any]:
         return {
@@ -232,11 +228,21 @@ class DataPlane:
 
     # --- inside ---
 
+    def _pending_first_checks(self) -> list[str]:
+        """Return the upstreams whose first health checks the gateway's start is waiting for. Reloads never wait."""
+        pending = [
+            f"upstream {member.engine.name}: not checked yet: {', '.join(unknown)}"
+            for member in (self._upstreams if self._is_starting else ())
+            if member.checker and (unknown := member.checker.unknown())
+        ]
+        self._is_starting = bool(pending)
+        return pending
+
     def _put_in_force(self, settings: Gateway, turn: Turn) -> None:
         """Everything new is made first; what can fail comes before what cannot."""
         if any(map(engine_health, settings.upstreams.values())):
             self._share_health()
-        if self.cache is None and (cache := open_cache(settings, self._region, turn)) is not None:
+        if (cache := open_cache(settings, self._region, turn)) is not None and self.cache is None:
             self.cache = cache
             self.proxy.use_cache(cache)
         limits = self._limits.followed(settings)
@@ -246,8 +252,7 @@ class DataPlane:
             self._follow_auth(settings)
         members = self._upstreams.prepare(settings, turn)
         try:
-            if turn is not no_turn:  # at the start there is nothing to serve meanwhile: /readyz says who is missing
-                self._upstreams.await_names(members, NAMES_SECONDS)
+            self._upstreams.await_names(members, NAMES_SECONDS)
             router = in_thread(router_of(settings, turn).build)
             made = self._routes.make(
                 settings,
@@ -328,6 +333,7 @@ class DataPlane:
             gevent.sleep(PUBLISH_SECONDS)
             self._limits.reclaim()
             self._upstreams.touch()
+            self._pending_first_checks()
             self.proxy.sweep()
             self._publish()
             self._figures.report(self.settings)

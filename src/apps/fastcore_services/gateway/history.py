@@ -5,6 +5,7 @@
     <folder>/running-4711   the number that worker 4711 runs
     <folder>/draining       there while no more traffic is to come
     <folder>/seen           what tells the settings file as it was last read from a changed one
+    <folder>/refusal        why the master refused the last reload
 
 The folder is ours alone (0700), because settings hold secrets and because compiled ones are unpickled. All calls touch
 files: they belong into a thread where the folder may lie on a disk.
@@ -30,6 +31,7 @@ from fastcore_services.process_folder import is_alive, memory_directory, process
 INDEX = "index.json"
 SEEN = "seen"
 DRAINING = "draining"
+REFUSAL = "refusal"
 RUNNING = "running-"
 PREFIX = "fastcore-gateway-"
 
@@ -81,6 +83,13 @@ class History:
                 (self.folder / f"{gone}.settings").unlink(missing_ok=True)
         return entry
 
+    def activate(self, compiled: Compiled, *, source: str, by: str = "") -> Entry:
+        """Add `compiled` unless it is the active configuration already, and return its entry."""
+        current = self.current()
+        if current is not None and current.digest == compiled.digest:
+            return current
+        return self.add(compiled, source=source, by=by, keep=compiled.general_settings().reload.keep)
+
     def change(self) -> IO[bytes]:
         """Nobody else brings new settings, from when this returns until the answer is closed."""
         return self._lock("change")
@@ -117,6 +126,20 @@ class History:
             return (self.folder / SEEN).read_text()
         except FileNotFoundError:
             return ""
+
+    def record_refusal(self, reason: str) -> None:
+        """Leave the reason for a refused reload for the worker that requested it. Never raises."""
+        with contextlib.suppress(OSError):
+            self._write(REFUSAL, reason.encode())
+
+    def take_refusal(self) -> str | None:
+        """Return and delete the recorded reason, if there is one."""
+        try:
+            reason = (self.folder / REFUSAL).read_text()
+        except FileNotFoundError:
+            return None
+        (self.folder / REFUSAL).unlink()
+        return reason
 
     # --- no more traffic ---
 

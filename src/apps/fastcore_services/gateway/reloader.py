@@ -1,9 +1,8 @@
-"""How one worker comes to new settings: it follows what the history says is in force, and puts there what comes from
-the settings file or from the control plane.
+"""Applies configuration changes in one worker. They come from the config file, the control plane or the history.
 
-Whoever brings settings has them checked by a process beside (`compiler`), and adds them to the history; that is the
-moment they are decided. The kernel tells every worker, each puts them in force between two rounds of its loop, and says
-so in the history. Settings that running workers cannot follow are the master's: it reads the file and starts new ones.
+The worker that receives a change validates it in a helper process (`compiler`), applies it to itself, and only then
+adds it to the history, from which the other workers take it. For a change that needs new workers it sends HUP to the
+master, which reads the config file and either adds the entry or records why it refused.
 """
 
 import contextlib
@@ -13,25 +12,29 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import gevent
+import gevent.lock
 from gevent.socket import wait_read
 
 from fastcore.filewatch import FolderWatch
 from fastcore.metrics import Metrics
-from fastcore_services import background
+from fastcore.shm import RegionError
+from fastcore_services import background, listening
+from fastcore_services.exits import CommandError
 from fastcore_services.gateway.compiled import Compiled
 from fastcore_services.gateway.compiler import Compiler
-from fastcore_services.gateway.config_live import at_start_only
+from fastcore_services.gateway.config_live import RESTART_ONLY, at_start_only
 from fastcore_services.gateway.config_model import Route
 from fastcore_services.gateway.data import PREFIX, DataPlane
 from fastcore_services.gateway.history import Entry, NeedsReloadError, Overtaken
 from fastcore_services.gateway.origin import Origin
 from fastcore_services.gateway.turns import Turns
 from fastcore_services.named_files import place_of
+from fastcore_services.plan import values_of, verify_unchanged
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.settings_file import FileError, read_settings
 from fastcore_services.threads import in_thread
@@ -39,6 +42,7 @@ from fastcore_services.threads import in_thread
 log = logging.getLogger("fastcore.gateway")
 
 FOLLOW_SECONDS = 5.0  # that a change waits for all workers before it is answered
+RELOAD_SECONDS = 60.0  # How long a change waits for the master to commit or refuse a reload.
 LOOK_SECONDS = 5.0  # between looks at the file where the kernel tells nothing, as on a network's file system
 RETRY_SECONDS = 1.0
 CONTROL = ("control_token", "control_hosts", "audit_log")  # what the control plane is made of
@@ -60,6 +64,8 @@ class Reloader:
         self._tried = self.number
         self._known: dict[bytes, Route] = origin.known
         self._greenlets: list[Any] = []
+        self._applying = gevent.lock.RLock()
+        self._is_following = False
         self._changes = metrics.counter(f"{PREFIX}_config_changes", "Configurations this worker put in force")
         self._failures = metrics.counter(f"{PREFIX}_config_failures", "Configurations a worker could not put in force")
         self._rejected = metrics.counter(
@@ -71,12 +77,14 @@ class Reloader:
         watch = FolderWatch(self._history.folder)
         self._history.runs(self.number)
         _settle()
+        self._is_following = True
         self._greenlets = [background.spawn(self._follow, watch)]
         if self._origin.file is not None and self._plane.settings.reload.watch:
             self._greenlets.append(background.spawn(self._watch_file, Path(self._origin.file)))
 
     def stop_following(self) -> None:
         """Apply no more changes. Control requests in flight still need the compiler."""
+        self._is_following = False
         for greenlet in self._greenlets:
             greenlet.kill(block=False)
         self._history.stopped()
@@ -132,54 +140,124 @@ class Reloader:
 
     def _change(self, text: str, source: str, by: str, save: bool, expect: int | None) -> dict[str, Any]:
         began = time.monotonic()
+        file = Path(self._origin.file).resolve() if save and self._origin.file is not None else None
         try:
             compiled = self._compiler.compile(text)
+            with in_thread(self._history.change):
+                current = self._history.current()
+                if expect is not None and current and expect != current.number:
+                    raise Overtaken(f"number {current.number} is in force, not {expect}")
+                needs = self._verify_change(compiled, has_file=file is not None)
+                with self._saved(file, text):
+                    entry = self._reload_master(compiled, needs) if needs else self._apply(compiled, source, by)
         except InvalidSettings:
             self._rejected.inc()
             raise
-        needs = at_start_only(self._plane.settings, compiled.general_settings())
-        file = self._origin.file if save else None
-        if needs and file is None:
-            raise NeedsReloadError(f"new workers are needed for {', '.join(needs)}, and they read the settings file")
-        if needs:
-            _verify_master_can_be_signalled(needs)
-        with in_thread(self._history.change):
-            current = self._history.current()
-            if expect is not None and current and expect != current.number:
-                raise Overtaken(f"number {current.number} is in force, not {expect}")
-            if file is not None:
-                in_thread(_replace, Path(file).resolve(), text)
-            if needs:
-                self._start_workers(needs)
-                return {"in_force": False, "new_workers_for": needs, "saved": True}
-            entry = self._add(compiled, source, by)
+        result = {"saved": file is not None, **({"new_workers_for": needs} if needs else {})}
+        if entry is None:
+            return {"in_force": False, **result}
         decided = time.monotonic()
         running = self._await_workers(entry.number)
         return {
-            "in_force": True,
+            "in_force": all(number >= entry.number for number in running.values()),
             "number": entry.number,
-            "saved": file is not None,
+            **result,
             "workers": {str(pid): number for pid, number in running.items()},
             "checked_ms": round((decided - began) * 1000, 1),
             "spread_ms": round((time.monotonic() - decided) * 1000, 1),
         }
 
-    def _add(self, compiled: Compiled, source: str, by: str) -> Entry:
-        """REQUIRES: the history's `change` is ours."""
-        if self._origin.file is not None:
-            in_thread(self._history.saw, place_of(self._origin.file))
-        current = self._history.current()
-        if current is not None and current.digest == compiled.digest:
-            return current
-        keep = compiled.general_settings().reload.keep
-        entry: Entry = in_thread(self._history.add, compiled, source=source, by=by, keep=keep)
-        for warning in compiled.warnings:
-            log.warning("%s", warning)
+    def _active(self) -> Compiled:
+        """Return the active configuration. This worker may still run an older one."""
+        try:
+            return in_thread(self._history.load, (self._history.current() or self._origin.entry).number)
+        except KeyError:  # Another release wrote the entry.
+            return self._origin.compiled
+
+    def _verify_change(self, compiled: Compiled, *, has_file: bool) -> list[str]:
+        """Return the changed settings that need new workers. Raises InvalidSettings or NeedsReloadError.
+
+        The master would refuse the same changes, but a stock gunicorn master replaces the workers even then.
+        """
+        old, new = self._active().general_settings(), compiled.general_settings()
+        needs = at_start_only(old, new)
+        if needs:
+            verify_unchanged(values_of(old, RESTART_ONLY), values_of(new, RESTART_ONLY))
+            if not has_file:
+                raise NeedsReloadError(
+                    f"new workers are needed for {', '.join(needs)}, and they read the settings file"
+                )
+            _verify_master_can_be_signalled(needs)
+            try:
+                listening.probe_added(new.addresses(), old.addresses())
+            except CommandError as error:
+                raise InvalidSettings(str(error)) from None
+        return needs
+
+    @contextlib.contextmanager
+    def _saved(self, file: Path | None, text: str) -> Iterator[None]:
+        """Write `text` to the config file, if one is given, and restore the previous text if the block fails."""
+        previous = in_thread(_replace, file, text.encode()) if file is not None else None
+        try:
+            yield
+        except Exception:
+            if file is not None and previous is not None:
+                in_thread(_replace, file, previous)
+                in_thread(self._history.saw, place_of(str(file)))
+            raise
+
+    def _apply(self, compiled: Compiled, source: str, by: str) -> Entry:
+        """Apply a change in this worker, and then publish it to the others. The caller holds the history's change lock.
+
+        Raises:
+            InvalidSettings, OSError: The change cannot be applied or recorded. The previous settings stay.
+        """
+        with self._applying:
+            previous = self._active()
+            is_applied = False
+            if self._is_following and previous.digest != compiled.digest:
+                try:
+                    is_applied = self._switch_to(compiled)
+                except (ValueError, RegionError) as error:
+                    raise InvalidSettings(str(error)) from None
+            try:
+                if self._origin.file is not None:
+                    in_thread(self._history.saw, place_of(self._origin.file))
+                entry = in_thread(self._history.activate, compiled, source=source, by=by)
+            except OSError:
+                if is_applied:
+                    self._switch_to(previous)
+                raise
+            if is_applied:
+                self._now_running(entry)
+        if previous.digest != compiled.digest:
+            for warning in compiled.warnings:
+                log.warning("%s", warning)
         return entry
 
     def _start_workers(self, needs: list[str]) -> None:
         log.info("settings: new workers start for %s", ", ".join(needs))
         os.kill(os.getppid(), signal.SIGHUP)
+
+    def _reload_master(self, compiled: Compiled, needs: list[str]) -> Entry | None:
+        """Have the master reload the config file. Return the new entry, or None if the outcome is not known in time.
+
+        Raises:
+            InvalidSettings: The master refused the reload.
+        """
+        checked = self._history.current()
+        self._history.take_refusal()
+        self._start_workers(needs)
+        until = time.monotonic() + RELOAD_SECONDS
+        while time.monotonic() < until:
+            gevent.sleep(RUNNING_POLL)
+            if (reason := self._history.take_refusal()) is not None:
+                raise InvalidSettings(reason)
+            if (entry := self._history.current()) != checked:
+                checked = entry
+                if self._active().text == compiled.text:  # Otherwise it comes from an earlier HUP.
+                    return entry
+        return None
 
     def _await_workers(self, number: int) -> dict[int, int]:
         """What each worker runs, once all run this; or after FOLLOW_SECONDS."""
@@ -225,11 +303,10 @@ class Reloader:
                 log.warning("settings: %s is empty; the running ones stay", file)
                 return
             compiled = self._compiler.compile(text)
-            if needs := at_start_only(self._plane.settings, compiled.general_settings()):
-                _verify_master_can_be_signalled(needs)
+            if needs := self._verify_change(compiled, has_file=True):
                 self._start_workers(needs)
             else:
-                self._add(compiled, "file", "")
+                self._apply(compiled, "file", "")
         except (InvalidSettings, FileError, NeedsReloadError) as error:
             self._rejected.inc()
             log.error("settings refused, the running ones stay:\n%s", error)
@@ -241,8 +318,9 @@ class Reloader:
     def _follow(self, watch: FolderWatch) -> None:
         while True:
             try:
-                if self._catch_up():
-                    continue
+                with self._applying:
+                    if self._catch_up():
+                        continue
             except OSError as error:
                 log.error("settings: %s; tried again", error)
                 gevent.sleep(RETRY_SECONDS)
@@ -269,22 +347,31 @@ class Reloader:
         return True
 
     def _put_in_force(self, entry: Entry) -> None:
+        if self._switch_to(in_thread(self._history.load, entry.number)):
+            self._now_running(entry)
+        else:
+            log.info("settings: number %d is for new workers", entry.number)
+
+    def _switch_to(self, compiled: Compiled) -> bool:
+        """Serve with `compiled`. Return False, and change nothing, if that needs a new worker."""
         turn = Turns(TURN_SECONDS)
-        compiled: Compiled = in_thread(self._history.load, entry.number)
         turn.begin()
         settings, known = compiled.settings(self._known, turn)
-        if needs := at_start_only(self._plane.settings, settings):
-            log.info("settings: number %d is for new workers (%s)", entry.number, ", ".join(needs))
-            return
         before = self._plane.settings
+        if at_start_only(before, settings):
+            return False
         self._plane.follow(settings, turn)
         self._known = known
         _settle()
-        self.number = entry.number
-        self._changes.inc()
         if any(getattr(before, name) != getattr(settings, name) for name in CONTROL):
             self._changed()
-        self._history.runs(entry.number)
+        return True
+
+    def _now_running(self, entry: Entry) -> None:
+        self.number = self._tried = entry.number
+        self._changes.inc()
+        if self._is_following:
+            self._history.runs(entry.number)
         log.info("settings: number %d in force (%s)", entry.number, entry.source)
 
 
@@ -306,19 +393,21 @@ def _settle() -> None:
     gc.freeze()
 
 
-def _replace(file: Path, text: str) -> None:
-    """All of the new text or all of the old, also after a loss of power; the file keeps its permissions."""
+def _replace(file: Path, content: bytes) -> bytes | None:
+    """Replace the file atomically, keeping its permissions. Return its previous content, if it existed."""
+    previous = file.read_bytes() if file.exists() else None
     part = file.with_name(f".{file.name}.{os.getpid()}")
     try:
-        with part.open("w") as stream:
+        with part.open("wb") as stream:
             if file.exists():
                 os.fchmod(stream.fileno(), file.stat().st_mode & 0o7777)
             else:
                 os.fchmod(stream.fileno(), 0o600)
-            stream.write(text)
+            stream.write(content)
             stream.flush()
             os.fsync(stream.fileno())
         part.replace(file)
     except BaseException:
         part.unlink(missing_ok=True)
         raise
+    return previous

@@ -1,7 +1,7 @@
 """Names of targets to addresses, again and again, without ever stopping traffic.
 
 One greenlet per upstream that has names. A look-up that fails leaves the last good answer in force; until the first
-good one the upstream has no endpoints and the gateway answers 503 for it and is not ready.
+good one the upstream has no endpoints and the gateway responds with 503 on its routes.
 """
 
 import logging

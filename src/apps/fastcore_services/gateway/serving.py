@@ -1,19 +1,22 @@
 """How the API gateway is started, by the `fastcore` command or by stock gunicorn."""
 
+import contextlib
 import functools
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path as FilePath
 from typing import Any
 
 from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.config_live import RESTART_ONLY
 from fastcore_services.gateway.config_model import Gateway
-from fastcore_services.gateway.history import Entry, History, private_history
+from fastcore_services.gateway.history import History, private_history
 from fastcore_services.gateway.origin import Origin
 from fastcore_services.gateway.service import GatewayApp
-from fastcore_services.gunicorn_app import Plan, service_options
+from fastcore_services.gunicorn_app import service_options
 from fastcore_services.named_files import place_of, said
+from fastcore_services.plan import Plan, values_of
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.settings import InvalidSettings, Loaded
 from fastcore_services.settings_file import read_settings
@@ -43,9 +46,8 @@ def gunicorn_options(settings: Gateway) -> dict[str, Any]:
 
 
 def table_bytes(settings: Gateway) -> int:
-    """What the workers share: the tables the settings size, twice for what is beside their contents."""
-    spans = SPAN_BYTES if settings.tracing is not None and settings.tracing.export is not None else 0
-    return 2 * settings.cache.memory + 2 * settings.auth.memory + spans
+    """Return the size of the shared tables, doubled for their overhead. It includes those that a reload may add."""
+    return 2 * settings.cache.memory + 2 * settings.auth.memory + SPAN_BYTES
 
 
 def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]] | None = None) -> Loaded[Gateway]:
@@ -63,24 +65,36 @@ def plan(launch: Launch) -> Plan:
     compiled = compile_text(read_settings(file) if file else "", file, flags)
     settings, known = compiled.settings({}, no_turn)
     size_region(settings.workers or cpu_count(), table_bytes(settings))
-    origin = Origin(file, flags, *_record(launch, compiled, settings, place), compiled, settings, known)
-    return Plan(gunicorn_options(settings), functools.partial(GatewayApp, origin))
-
-
-def _record(launch: Launch, compiled: Compiled, settings: Gateway, place: str) -> tuple[History, Entry]:
-    """Make these settings the active entry of the config history."""
     directory = FilePath(settings.reload.directory) if settings.reload.directory else launch.directory
-    try:
+    with _history_errors():
         history = History(directory) if directory else _private_history()
-        entry = history.current()
-        if entry is None or entry.digest != compiled.digest:
-            entry = history.add(compiled, source="reload" if launch.is_reload else "start", keep=settings.reload.keep)
         history.saw(place)
-        if not launch.is_reload:
+        # The workers of a reload start under the current entry. They follow the new one once it is committed.
+        entry = history.current() if launch.is_reload else None
+        if entry is None:
+            entry = history.activate(compiled, source="start")
             history.drain(False)  # An earlier gateway with the same directory may have left the marker.
+    return Plan(
+        gunicorn_options(settings),
+        functools.partial(GatewayApp, Origin(file, flags, history, entry, compiled, settings, known)),
+        restart_only=values_of(settings, RESTART_ONLY),
+        on_commit=functools.partial(_record_reload, history, compiled, place),
+        on_refusal=history.record_refusal,
+    )
+
+
+def _record_reload(history: History, compiled: Compiled, place: str) -> None:
+    with _history_errors():
+        history.saw(place)
+        history.activate(compiled, source="reload")
+
+
+@contextlib.contextmanager
+def _history_errors() -> Iterator[None]:
+    try:
+        yield
     except OSError as error:
         raise InvalidSettings(f"reload.directory: {said(error)}") from None
-    return history, entry
 
 
 _private_history = functools.cache(private_history)  # The master keeps one history across its reloads.

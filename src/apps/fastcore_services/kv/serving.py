@@ -3,9 +3,10 @@
 import functools
 from typing import Any
 
-from fastcore_services.gunicorn_app import Plan, service_options
+from fastcore_services.gunicorn_app import service_options
 from fastcore_services.kv.config import Kv, checked
 from fastcore_services.kv.service import KvApp
+from fastcore_services.plan import Plan, values_of
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 
 CONTROL_CONNECTIONS = 1000
@@ -27,7 +28,8 @@ def plan(launch: Launch) -> Plan:
     """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
-    return Plan(gunicorn_options(settings), functools.partial(KvApp, settings, launch.file, launch.flags))
+    load = functools.partial(KvApp, settings, launch.file, launch.flags)
+    return Plan(gunicorn_options(settings), load, values_of(settings, ["data"]), exclusive=True)
 
 
 SERVICE = ServiceDescriptor(

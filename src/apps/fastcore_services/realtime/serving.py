@@ -6,14 +6,16 @@ from typing import Any
 from fastcore import channels
 from fastcore.descriptors import raise_file_limit
 from fastcore.reactor import descriptor_share
-from fastcore_services.gunicorn_app import Plan, service_options
-from fastcore_services.realtime.config import Realtime, checked
+from fastcore_services.gunicorn_app import service_options
+from fastcore_services.plan import Plan, values_of
+from fastcore_services.realtime.config import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes, worker_count
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.shared_region import size_region
 
 OTHER_FILES = 32  # A worker has about this many open files before the first client connects.
 OTHER_SHARES = 5  # The reactor reserves four shares of the descriptors, and one more is left for API requests.
+RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]
 
 
 def within_files(settings: Realtime) -> Realtime:
@@ -38,10 +40,11 @@ def gunicorn_options(settings: Realtime) -> dict[str, Any]:
 
 def table_bytes(settings: Realtime) -> int:
     """What the workers share: publications on their way, those that are kept with what is beside them, and who is
-    where. In a reload there are twice as many workers for a while."""
+    where. A reload may raise the number of workers, and doubles it for a while. Untouched pages cost no memory."""
     memory = settings.memory
     ring = channels.section_size(ring=memory.ring, channels=memory.channels)
-    return ring + 2 * memory.history + 2 * worker_count(settings) * memory.presence + counts_bytes(settings)
+    presence = 2 * max(WORKERS_MAX, worker_count(settings)) * memory.presence
+    return ring + 2 * memory.history + presence + counts_bytes(settings)
 
 
 def plan(launch: Launch) -> Plan:
@@ -49,7 +52,9 @@ def plan(launch: Launch) -> Plan:
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
     size_region(worker_count(settings), table_bytes(settings))
-    return Plan(gunicorn_options(settings), functools.partial(_load, settings, launch))
+    return Plan(
+        gunicorn_options(settings), functools.partial(_load, settings, launch), values_of(settings, RESTART_ONLY)
+    )
 
 
 def _load(settings: Realtime, launch: Launch) -> RealtimeApp:

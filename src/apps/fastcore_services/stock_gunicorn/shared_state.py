@@ -1,22 +1,19 @@
 """What the workers of one stock gunicorn master share, and how the first worker of a generation prepares it."""
 
-import itertools
 import logging
 import os
 import pickle
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
 from gunicorn.config import Config
-from gunicorn.sock import create_sockets
 
 from fastcore_services import listening
-from fastcore_services.addresses import collide
-from fastcore_services.exits import UNAVAILABLE, CommandError
-from fastcore_services.gunicorn_app import BACKLOG, Plan
+from fastcore_services.exits import CommandError
+from fastcore_services.plan import Plan, verify_unchanged
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.stock_gunicorn.fd_store import StoreContents
 from fastcore_services.stock_gunicorn.options import load_settings
@@ -36,17 +33,23 @@ class SharedState:
     reloads: int = -1
     """How many reloads the master had done when it forked the newest generation."""
     plan: bytes = b""
-    """The pickled `Plan` of that generation. It stays pickled because a reload may bring new code."""
+    """The running `Plan`. It stays pickled because a reload may bring new code."""
+    pending_plan: bytes = b""
+    """The `Plan` of the newest generation, until one of its workers has started or has failed to start."""
     workers: list[int] = field(default_factory=list)
-    """The process IDs of that generation."""
+    """The process IDs of the newest generation."""
     helper_addresses: Sequence[Address] = ()
-    """The addresses that the helper processes of that generation bind for themselves."""
+    """`Plan.helper_addresses` of the running plan."""
+    restart_only: Mapping[str, Any] = field(default_factory=dict)
+    """`Plan.restart_only` of the running plan."""
     failed: bool = False
     """A worker has reported that the service cannot start, and the master is shutting down."""
     region: int | None = None
     """The descriptor of the shared memory region."""
     listeners: dict[str, int] = field(default_factory=dict)
     """The descriptors of the listeners that gunicorn does not own, by address."""
+    borrowed: set[str] = field(default_factory=set)
+    """Those of their addresses that belong to a previous `--bind`."""
 
     @classmethod
     def from_contents(cls, contents: StoreContents) -> Self:
@@ -70,11 +73,12 @@ class SharedState:
             os.close(descriptor)
 
     def load_plan(self) -> Plan:
-        plan: Plan = pickle.loads(self.plan)  # noqa: S301
+        """Return the plan of the newest generation."""
+        plan: Plan = pickle.loads(self.pending_plan or self.plan)  # noqa: S301
         return plan
 
     def configure(self, service: ServiceDescriptor[Any], cfg: Config, bound: Sequence[Address]) -> None:
-        """Read the settings, and bind the addresses that are new. After an error, the state is unchanged.
+        """Read the settings, and bind the addresses that are new. After an error, the running plan stays.
 
         Args:
             bound: The addresses that gunicorn listens on.
@@ -86,36 +90,55 @@ class SharedState:
         file = os.environ.get(service.config_variable)
         loaded, flags = load_settings(service, file, cfg, bound)
         held = [*map(parse_address, self.listeners), *bound]
-        needed = [address for address in service.addresses(loaded.settings) if address not in held]
-        helper_addresses = service.helper_addresses(loaded.settings)
-        # The running helper processes release their addresses before the new ones start.
-        needed += [new for new in helper_addresses if not any(collide(new, old) for old in self.helper_addresses)]
-        try:
-            _wait_until_free(needed)
-        except CommandError:
-            if self.plan:
-                _reject_changed_host(needed, held)
-            raise
+        if not self.plan:
+            _wait_until_free([address for address in service.addresses(loaded.settings) if address not in held])
         plan = service.make_plan(Launch(file, flags, is_reload=bool(self.plan), directory=Path(self.directory)))
-        wanted = [address for address in plan.options["bind"] if parse_address(address) not in bound]
-        listeners = {address: self.listeners.get(address) or _bind(address, cfg) for address in wanted}
-        for descriptor in set(self.listeners.values()) - set(listeners.values()):
-            os.close(descriptor)
-        self.listeners, self.helper_addresses, self.plan = listeners, helper_addresses, pickle.dumps(plan)
+        if self.plan:
+            verify_unchanged(self.restart_only, plan.restart_only)
+            listening.probe_added([*plan.addresses, *plan.added_helper_addresses(self.helper_addresses)], held)
+        for address in plan.addresses:
+            if address not in held:
+                self._bind(address, cfg)
+        self.pending_plan = pickle.dumps(plan)
+        if not self.plan:
+            self.commit()
+
+    def commit(self) -> None:
+        """Make the pending plan the running one."""
+        plan = self.load_plan()
+        self.plan, self.pending_plan = self.pending_plan, b""
+        self.helper_addresses, self.restart_only = plan.helper_addresses, plan.restart_only
+        self.close_unused_listeners()
+
+    def roll_back(self, reason: str) -> None:
+        """Discard the pending plan and the listeners that were bound for it, and report the refused reload."""
+        self.pending_plan = b""
+        self.close_unused_listeners()
+        self.load_plan().refuse_reload(reason)
+
+    def close_unused_listeners(self) -> None:
+        """Close the listeners that the newest generation does not serve."""
+        for address in self.listeners.keys() - set(self.load_plan().options["bind"]):
+            os.close(self.listeners.pop(address))
 
     def bind_missing(self, cfg: Config, bound: Sequence[Address]) -> None:
         """Bind the running addresses that gunicorn gave up in a refused reload. Raises CommandError if one is taken."""
-        for address in self.load_plan().options["bind"]:
-            if address not in self.listeners and parse_address(address) not in bound:
-                listening.probe([parse_address(address)])
-                self.listeners[address] = _bind(address, cfg)
-                log.warning("gunicorn cannot bind %s again; to revert --bind, restart instead of sending HUP", address)
+        for address in self.load_plan().addresses:
+            if str(address) not in self.listeners and address not in bound:
+                listening.probe([address])
+                self._bind(address, cfg)
+                self.borrowed.add(str(address))
 
+    def return_borrowed(self) -> None:
+        """Close the listeners of `bind_missing`, so that gunicorn can bind their addresses again."""
+        for address in self.borrowed & self.listeners.keys():
+            os.close(self.listeners.pop(address))
+        self.borrowed = set()
 
-def _reject_changed_host(needed: Sequence[Address], held: Sequence[Address]) -> None:
-    for new, old in itertools.product(needed, held):
-        if collide(new, old):
-            raise CommandError(f"changing {old} to {new} needs a restart, because the addresses overlap", UNAVAILABLE)
+    def _bind(self, address: Address, cfg: Config) -> None:
+        descriptor = self.listeners[str(address)] = listening.bind(address, cfg.umask).sock.detach()
+        os.set_inheritable(descriptor, False)
+        log.info("Also listening at: %s", address)
 
 
 def _wait_until_free(addresses: Sequence[Address]) -> None:
@@ -127,19 +150,3 @@ def _wait_until_free(addresses: Sequence[Address]) -> None:
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.1)
-
-
-def _bind(address: str, master_cfg: Config) -> int:
-    """Bind with gunicorn's own code, so that the socket has the same options as under the `fastcore` command."""
-    cfg = Config()
-    owner = {"user": os.geteuid(), "group": os.getegid()}  # of a Unix socket; the default is the master's user
-    for name, value in {"bind": [address], "backlog": BACKLOG, "umask": master_cfg.umask, **owner}.items():
-        cfg.set(name, value)
-    try:
-        (listener,) = create_sockets(cfg, log)
-    except SystemExit:  # gunicorn has logged the reason.
-        raise CommandError(f"cannot listen on {address}", UNAVAILABLE) from None
-    log.info("Also listening at: %s", address)
-    descriptor: int = listener.sock.detach()
-    os.set_inheritable(descriptor, False)
-    return descriptor

@@ -6,6 +6,7 @@ import os
 import socket
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,20 +18,20 @@ from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore_services import background
 from fastcore_services.exits import CommandError
-from fastcore_services.listening import bound_address
+from fastcore_services.listening import bound_address, is_listening
+from fastcore_services.plan import START_ERRORS, WORKER_FAILED
 from fastcore_services.process_folder import is_alive, memory_directory, process_folder, process_stat, start_ticks
 from fastcore_services.service_descriptor import ServiceDescriptor
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError
 from fastcore_services.stock_gunicorn.fd_store import StoreLock
 from fastcore_services.stock_gunicorn.shared_state import SharedState
+from fastcore_services.units import Address
 
 log = logging.getLogger("fastcore")
 
 STORE_POLL_SECONDS = 1.0
+MASTER_POLL_SECONDS = 0.25
 RESTORE_SECONDS = 10.0  # How long a new worker waits for a running one to refill a killed fd store.
 FORK_SECONDS = 5.0  # A reload forks the new workers and stops the old ones within this time.
-START_ERRORS = (InvalidSettings, FileError, CommandError)
 
 
 class StockWorker(FastcoreWorker):
@@ -59,10 +60,24 @@ class StockWorker(FastcoreWorker):
         except OSError as error:
             log.critical("the %s service cannot start: its fd store process failed: %s", service.name, error)
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
+        try:
+            self._run_plan()
+        except BaseException:
+            if self.has_started or not self._state.pending_plan:
+                raise
+            self._abandon_reload()
+        self.metrics.release(os.getpid())  # A stock master has no child_exit hook of ours to do this.
+
+    def _run_plan(self) -> None:
         plan = self._state.load_plan()
+        self._state.close_unused_listeners()
         listeners = {str(bound_address(listener)): listener for listener in self.sockets}
         listeners |= {address: socket.socket(fileno=fd) for address, fd in self._state.listeners.items()}
-        self.sockets: list[socket.socket] = [listeners[address] for address in plan.options["bind"]]
+        self.sockets: list[socket.socket] = [listeners.pop(address) for address in plan.options["bind"]]
+        for unserved in listeners.values():  # A refused reload has changed --bind.
+            with unserved:
+                inode = os.fstat(unserved.fileno()).st_ino
+                background.spawn(self._watch_master_listener, bound_address(unserved), inode)
         for name in ("worker_connections", "graceful_timeout"):
             self.cfg.set(name, plan.options[name])
         self.metrics.claim()
@@ -70,7 +85,46 @@ class StockWorker(FastcoreWorker):
         self.wsgi = plan.load()
         background.spawn(self._watch_store)
         self.run()
-        self.metrics.release(os.getpid())  # A stock master has no child_exit hook of ours to do this.
+
+    @contextlib.contextmanager
+    def _edit_state(self) -> Iterator[SharedState]:
+        """Lock the fd store, and store the changes made to its state."""
+        with StoreLock(self.ppid) as lock, contextlib.closing(SharedState.from_contents(lock.contents)) as state:
+            yield state
+            lock.replace(state.to_contents())
+
+    def _announce_start(self) -> None:
+        """Commit the reload if this is the first of its workers to start."""
+        if started := self._state.pending_plan:
+            with self._edit_state() as state:
+                if state.pending_plan == started:
+                    state.load_plan().on_commit()
+                    state.commit()
+                elif state.plan and state.plan != started:  # Another worker has rolled it back.
+                    self.alive = False
+            self._state.commit()
+        if self.alive:
+            super()._announce_start()
+
+    def _abandon_reload(self) -> None:
+        """Roll back the reload whose settings this worker failed to start with. Its replacement uses the old ones."""
+        if not isinstance(sys.exception(), SystemExit):  # Otherwise the service has logged the cause.
+            log.error("cannot start with the new settings: %r", sys.exception())
+        with self._edit_state() as state:
+            if state.pending_plan == self._state.pending_plan:
+                state.roll_back(WORKER_FAILED)
+
+    def _watch_master_listener(self, address: Address, inode: int) -> None:
+        """Stop once the master closes the listener that nobody serves, which means that --bind has changed again.
+
+        The master may want its previous address back. It exits unless it can bind it within five seconds.
+        """
+        while not self._stopping.wait(MASTER_POLL_SECONDS):
+            if not is_listening(address, inode):
+                with self._edit_state() as state:
+                    state.return_borrowed()
+                self.alive = False
+                self._stopping.set()
 
     def _join(self, service: ServiceDescriptor[Any], reloads: int) -> bool:
         """Join this worker's generation, beginning it if necessary. Return False if the worker must stop instead."""
@@ -130,7 +184,7 @@ class StockWorker(FastcoreWorker):
             state.configure(service, self.cfg, [bound_address(listener) for listener in self.sockets])
         except START_ERRORS as error:
             if state.plan:
-                log.error("reload refused, the running settings stay:\n%s", error)
+                state.roll_back(str(error))
                 return
             log.critical("the %s service cannot start:\n%s", service.name, error)
             # The other workers wait to be stopped. A second boot error would crash the master during its shutdown.

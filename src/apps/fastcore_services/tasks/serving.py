@@ -3,7 +3,8 @@
 import functools
 from typing import Any
 
-from fastcore_services.gunicorn_app import Plan, service_options
+from fastcore_services.gunicorn_app import service_options
+from fastcore_services.plan import Plan
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.tasks.config import Tasks, checked
 from fastcore_services.tasks.service import TasksApp
@@ -25,15 +26,21 @@ def plan(launch: Launch) -> Plan:
     """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
-    return Plan(gunicorn_options(settings), functools.partial(TasksApp, settings, launch.file, launch.flags))
+    is_embedded = settings.store is None
+    return Plan(
+        gunicorn_options(settings),
+        functools.partial(TasksApp, settings, launch.file, launch.flags),
+        restart_only={"data": settings.data} if is_embedded else {},
+        helper_addresses=settings.grpc.listen,
+        exclusive=is_embedded,
+    )
 
 
 SERVICE = ServiceDescriptor(
     "tasks",
     checked,
-    Tasks.addresses,
+    lambda settings: (*settings.addresses(), *settings.grpc.listen),
     plan,
     http_setting="control",
     single_worker=True,
-    helper_addresses=lambda settings: settings.grpc.listen,
 )
