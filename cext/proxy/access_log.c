@@ -3,6 +3,7 @@
 #include <time.h>
 
 #include "exchange.h"
+#include "fc/query.h"
 
 /* Path and query are cut to TARGET_MAX each, and an escaped byte takes six: every line fits. */
 #define LINE_BYTES (24u * 1024u)
@@ -101,15 +102,16 @@ static fc_slice clip(fc_slice s, size_t max)
     return (fc_slice){s.p, s.n < max ? s.n : max};
 }
 
-static int hex_value(unsigned char digit) { return digit <= '9' ? digit - '0' : (digit | 0x20) - 'a' + 10; }
-
 /* Return the byte at *at, percent-decoded, and advance *at. */
 static unsigned char next_decoded(fc_slice text, size_t *at)
 {
     const unsigned char *p = (const unsigned char *)text.p + *at;
     bool encoded = *p == '%' && text.n - *at > 2 && isxdigit(p[1]) && isxdigit(p[2]);
+    char decoded = (char)*p;
+    if (encoded)
+        fc_query_decode((fc_slice){text.p + *at, 3}, &decoded, 1);
     *at += encoded ? 3 : 1;
-    return encoded ? (unsigned char)(hex_value(p[1]) << 4 | hex_value(p[2])) : *p;
+    return (unsigned char)decoded;
 }
 
 /* Compare from the end, ignoring case and punctuation in `secret`. `name` holds only lowercase letters and digits. */

@@ -72,6 +72,7 @@ def _sync(path: Path) -> None:
 def _copy(source: Path, target: Path, told: Callable[[int], None]) -> None:
     """Bytes and time of the last change; synced under another name first, so that the name stands for all of it."""
     made = target.with_name(target.name + ".new")
+    made.touch(0o600)
     with source.open("rb") as reader, made.open("wb") as writer:
         while data := reader.read(COPY_BYTES):
             writer.write(data)
@@ -168,7 +169,7 @@ def backup(store: Store, path: Where, *, progress: Progress | None = None) -> Ba
         raise ValueError("a store on a simulated disk has no files to back up")
     root, leaving = Path(path), Path(os.fsdecode(store.path)) / LEAVING
     if not root.is_dir():
-        root.mkdir()
+        root.mkdir(0o700)
         _sync(root.absolute().parent)
     with _locked(root):
         shutil.rmtree(leaving, ignore_errors=True)  # a crash's
@@ -185,7 +186,7 @@ def _is_table(name: str) -> bool:
 
 def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Backup:
     shared = root / TABLES
-    shared.mkdir(exist_ok=True)
+    shared.mkdir(0o700, exist_ok=True)
     tables, missing = [], []
     for table in sorted(entry for entry in source.iterdir() if _is_table(entry.name)):
         size = table.stat().st_size
@@ -213,12 +214,13 @@ def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Bac
 def _write_list(root: Path, number: int, source: Path, content: dict[str, Any]) -> None:
     made = root / f"{number}.new"
     shutil.rmtree(made, ignore_errors=True)
-    made.mkdir()
+    made.mkdir(0o700)
     others = sorted(entry for entry in source.iterdir() if entry.is_file() and not _is_table(entry.name))
     content["files"] = [entry.name for entry in others]
     for entry in others:
         _copy(entry, made / entry.name, lambda n: None)
     file = made / LIST
+    file.touch(0o600)
     file.write_text(json.dumps({**content, "checksum": _checksum(content)}, indent=1) + "\n")
     _sync(file)
     _sync(made)
@@ -252,7 +254,7 @@ def restore(
     content = _read(root, number or numbers[-1])
     made = goal.with_name(goal.name + ".restoring")
     shutil.rmtree(made, ignore_errors=True)
-    made.mkdir(parents=True)
+    made.mkdir(0o700, parents=True)
     try:
         _fill(root, number or numbers[-1], content, made, progress)
         if verify:

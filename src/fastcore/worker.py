@@ -21,10 +21,12 @@ import mmap
 import os
 import signal
 import socket
+import stat
 import sys
 import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, ClassVar, Protocol
 
 import gevent
@@ -179,6 +181,9 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
         taken = self.service.start(self, self.reactor, listeners) if self.service is not None else []
         ours = [listener for listener in listeners if listener not in taken]
+        if self.service is not None:
+            for listener in ours:
+                _restrict_to_owner(listener, self.log)
         if ours:
             self.server = wsgi_server(self, self.reactor)
             for listener in ours:
@@ -341,6 +346,24 @@ def request_hooks(
             cfg.post_request(worker, request, environ, response)
 
     return before if has_pre else None, after if has_post or logs else None
+
+
+def _restrict_to_owner(listener: socket.socket, log: Any) -> None:
+    """Change the mode of a Unix socket to 0600 if every user may connect to it, which is gunicorn's default."""
+    name = listener.getsockname()
+    if not isinstance(name, str):
+        return
+    try:
+        if not Path(name).stat().st_mode & stat.S_IWOTH:
+            return
+        Path(name).chmod(0o600)
+    except OSError as error:
+        log.warning("cannot restrict the admin socket %s to its owner: %s", name, error.strerror)
+        return
+    listener.setblocking(False)
+    with contextlib.suppress(OSError):
+        while True:  # Any user may have opened the connections that are already waiting.
+            listener.accept()[0].close()
 
 
 def _heed_signals(master: int) -> None:

@@ -8,6 +8,7 @@ import re
 import textwrap
 from collections.abc import Iterator
 from typing import Annotated, Any
+from urllib.parse import SplitResult, urlsplit
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, GetJsonSchemaHandler, SecretStr
 
@@ -78,10 +79,35 @@ def _plain_name(value: str) -> str:
     return value
 
 
+def check_url_syntax(url: str) -> None:
+    """Raise ValueError, without quoting `url`, if a character in it should have been percent-encoded.
+
+    A parser would take part of such a password for the host, port or path, and show it in its error messages.
+    """
+    rest = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])  # Query values may contain "@".
+    if re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url) or re.search(r"[/?#@].*@", rest):
+        raise ValueError("spaces, and the characters % @ / ? # in a user name or password, must be percent-encoded")
+
+
+def split_url(url: str) -> SplitResult:
+    """Parse a URL that may contain secrets. Raises ValueError, without quoting it."""
+    try:
+        parts = urlsplit(url)
+        parts.port  # noqa: B018 (validates the port)
+    except ValueError:
+        raise ValueError("the URL's host or port is invalid; a password in it must be percent-encoded") from None
+    if not url.isprintable() or " " in url:
+        raise ValueError("spaces and control characters in a URL must be percent-encoded")
+    return parts
+
+
 def _redis_url(value: SecretStr) -> SecretStr:
     scheme, _, rest = value.get_secret_value().partition("://")
     if scheme not in ("redis", "rediss", "unix") or not rest:
         raise ValueError("write redis://HOST:PORT/0, rediss://USER:PASSWORD@HOST:PORT/0 (TLS) or unix:///PATH")
+    split_url(value.get_secret_value())
+    if scheme != "unix":
+        check_url_syntax(value.get_secret_value())
     if importlib.util.find_spec("redis") is None:
         raise ValueError("the package redis is not installed: pip install 'fastcore-services[redis]'")
     return value

@@ -10,7 +10,7 @@ from pydantic import SecretStr
 from fastcore import __version__
 from fastcore.metrics import OPENMETRICS
 from fastcore_services import background, openapi, problems
-from fastcore_services.control_guard import Guard
+from fastcore_services.control_guard import DataPlaneAuth, Guard
 from fastcore_services.openapi import Endpoint
 from fastcore_services.settings import Loaded, described
 from fastcore_services.units import Address
@@ -56,9 +56,11 @@ def create_app(
     *,
     loaded: Callable[[], Loaded[Any]] | None = None,
     outer: Sequence[Any] = (),
+    data_plane: DataPlaneAuth | None = None,
 ) -> "falcon.App[Any, Any]":
     """title: of the API's description. endpoints: what the service has of its own. loaded: reads the settings for
-    /config, where the service has no such endpoint of its own. outer: middleware around the guard."""
+    /config, where the service has no such endpoint of its own. outer: middleware around the guard. data_plane: the
+    credentials that clients need, if any."""
 
     def not_ready() -> list[str]:
         return [*plane.not_ready(), *background.failures()]
@@ -113,7 +115,7 @@ def create_app(
     settings = plane.settings
     token = settings.control_token.get_secret_value() if settings.control_token else None
     open_paths = [endpoint.path for endpoint in table if not endpoint.needs_token]
-    guard = Guard(token, settings.control, settings.control_hosts, open_paths)
+    guard = Guard(token, settings.control, settings.control_hosts, open_paths, data_plane)
     app: falcon.App[Any, Any] = falcon.App(middleware=[*outer, guard])
     problems.install(app)
     openapi.add_routes(app, table)

@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar, Union, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
 
-from fastcore_services import yaml_source
+from fastcore_services import masking, yaml_source
 from fastcore_services.yaml_source import Document, Path, Position, Problem, dotted
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -98,6 +98,9 @@ def load(
     if not isinstance(data, dict):
         loaded.problems.append(loaded.problem((), "the file must be a mapping of settings, as in `listen: [...]`"))
         data = {}
+    if masking.MASK in text:
+        message = "this is the mask that /config shows in place of a secret; write the real value"
+        loaded.problems.extend(loaded.problem(path, message) for path in _masked_values(data))
     loaded.data = _copied(data)
     _apply_environment(loaded, prefix, environ or {})
     for path, (flag, value) in (flags or {}).items():
@@ -110,6 +113,14 @@ def load(
     else:
         loaded.settings = settings if not loaded.problems else None
     return loaded
+
+
+def _masked_values(data: Any, path: Path = ()) -> Iterator[Path]:
+    if isinstance(data, dict | list):
+        for key, value in data.items() if isinstance(data, dict) else enumerate(data):
+            yield from _masked_values(value, (*path, key))
+    elif isinstance(data, str) and masking.is_masked(data):
+        yield path
 
 
 def _copied(data: dict[str, Any]) -> dict[str, Any]:
@@ -207,7 +218,7 @@ def _in_plain_words(kind: str, message: str, value: Any, context: Mapping[str, A
             return "expected a list"
         case "string_type":
             plain = isinstance(value, bool | int | float)
-            return f'expected a string; write "{value}" in quotes' if plain else "expected a string"
+            return "expected a string; write the value in quotes" if plain else "expected a string"
         case "int_type" | "int_parsing" | "int_from_float":
             return f"expected a whole number, not {value!r}"
         case "float_type" | "float_parsing":
@@ -234,7 +245,7 @@ def described(loaded: Loaded[Any]) -> dict[str, Any]:
     out: dict[str, Any] = {}
     if loaded.settings is None:
         return out
-    plain = loaded.settings.model_dump(mode="json")
+    plain = masking.dump(loaded.settings)
     for path in _leaves(plain):
         value = _at(plain, path)
         out[dotted(path)] = {"value": value, "origin": loaded.origin(path)}

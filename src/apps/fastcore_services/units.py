@@ -111,6 +111,8 @@ def parse_address(value: Any) -> Address:
         raise ValueError(f"an address is a string: {how}")
     if "://" in value:
         raise ValueError(f"{value!r} is a URL: {how}, without a scheme")
+    if "@" in value and not value.startswith("unix:"):
+        raise ValueError(f"an address must not contain a user name or password: {how}")
     if value.startswith("unix:"):
         path = value.removeprefix("unix:")
         if not path.startswith("/"):

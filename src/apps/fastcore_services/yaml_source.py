@@ -17,6 +17,8 @@ from typing import Any
 from ruamel.yaml import YAML, events
 from ruamel.yaml.error import MarkedYAMLError, YAMLError
 
+from fastcore_services import masking
+
 Path = tuple[str | int, ...]
 
 
@@ -46,7 +48,7 @@ class Problem:
 
     def __str__(self) -> str:
         parts = [str(self.position) if self.position else self.source, dotted(self.path), self.message]
-        return ": ".join(part for part in parts if part)
+        return masking.mask_text(": ".join(part for part in parts if part))
 
 
 def dotted(path: Path) -> str:
@@ -196,7 +198,7 @@ class _Reader:
 
     def tagged(self, event: Any, path: Path) -> None:
         if event.tag is not None and str(event.tag) not in ("!", "tag:yaml.org,2002:str"):
-            self.problem(event, path, f"tags are not allowed here: {event.tag}")
+            self.problem(event, path, "tags are not allowed here; quote a value that starts with !")
 
     def scalar(self, event: Any) -> None:
         self.count(event)
@@ -246,7 +248,7 @@ class _Reader:
             self.refuse(event, self.stack[-1].path, "a key must be a plain string")
         path = self.next_path()
         if event.anchor not in self.anchors:
-            self.refuse(event, path, f"*{event.anchor} names no anchor above")
+            self.refuse(event, path, "this alias names no anchor above; quote a value that starts with *")
         value = self.anchors[event.anchor]
         if any(entry.value is value for entry in self.stack):
             self.refuse(event, path, f"*{event.anchor} contains itself")

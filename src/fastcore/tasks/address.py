@@ -28,7 +28,11 @@ def read_address(url: str | None, tls: ssl.SSLContext | None = None) -> Address:
     """url: None is FASTCORE_TASKS_URL, else tcp://127.0.0.1:7419. tls: what certificates are judged by, if not by those
     the system trusts. Raises ValueError."""
     url = url or os.environ.get("FASTCORE_TASKS_URL") or f"tcp://127.0.0.1:{PORT}"
-    parts = urlsplit(url)
+    try:
+        parts = urlsplit(url)
+        port = parts.port or PORT
+    except ValueError:  # Its message may quote a part of the password.
+        raise ValueError(f"the host or port of the broker's URL is invalid: {_masked(url)}") from None
     if parts.scheme not in SCHEMES or not (parts.path if parts.scheme == "unix" else parts.hostname):
         raise ValueError(
             f"a broker's URL is as tcp://:password@host:7419, with tls:// or unix:///path, not {_masked(url)}"
@@ -36,7 +40,7 @@ def read_address(url: str | None, tls: ssl.SSLContext | None = None) -> Address:
     if "tls" in parts.scheme and tls is None:
         tls = ssl.create_default_context()
     path = unquote(parts.path) if parts.scheme == "unix" else ""
-    return Address(parts.hostname or "", parts.port or PORT, path, unquote(parts.password or ""), tls)
+    return Address(parts.hostname or "", port, path, unquote(parts.password or ""), tls)
 
 
 def _masked(url: str) -> str:

@@ -100,7 +100,6 @@ def test_settings_that_are_not_saved_last_until_the_next_start(gateway: Gateway,
         ("routes: [{path: /x, upstream: nobody}]\n", "gateway-{port}.yaml:4:21: routes[0].upstream: "),
         ("routes: [\n", "gateway-{port}.yaml:5:1: "),
         ("routs: []\n", "gateway-{port}.yaml:4:1: routs: unknown key; did you mean routes?"),
-        ("access_log: /nowhere/log\n", "access_log.path: /nowhere/log: No such file or directory"),
     ],
 )
 def test_settings_that_are_refused_change_nothing(gateway: Gateway, settings: str, problem: str) -> None:
@@ -171,20 +170,23 @@ def test_settings_that_need_new_workers(gateway: Gateway, targets: dict[str, str
     ids=["refused by the master", "worker fails"],
 )
 def test_put_reports_a_failed_reload_and_restores_the_file(
-    gateway: Gateway, targets: dict[str, str], tmp_path: Path, setting: str, reason: str
+    start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path, setting: str, reason: str
 ) -> None:
+    base, token = "control_token: secret\n", {"Authorization": "Bearer secret"}  # Paths and hooks need a token.
+    gateway = start_gateway(base + ROUTES.format(**targets))
     # A hook that passes validation, but ends any worker that loads it.
     (tmp_path / "picky.py").write_text(
         f"import os\ndef __getattr__(name):\n    if os.getppid() == {gateway.process.pid}:\n"
         "        os._exit(1)\n    return lambda request: None\n"
     )
     text, workers = gateway.file.read_text(), children(gateway.process.pid)
-    status, told = put(gateway, f"upstreams: {{a: {{targets: ['{targets['c']}']}}}}\n" + setting % {"folder": tmp_path})
+    changed = f"{base}upstreams: {{a: {{targets: ['{targets['c']}']}}}}\n" + setting % {"folder": tmp_path}
+    status, told = put(gateway, changed, **token)
     assert status == 422 and reason in told["detail"]
     assert gateway.file.read_text() == text
     eventually(lambda: children(gateway.process.pid) == workers, "only the old workers are left")
-    assert (in_force(gateway), body(gateway, "/first")) == (1, b"a")
-    assert put(gateway, "server_name: other\n" + ROUTES.format(**targets))[0] == 200
+    assert (gateway.get("/config/history", **token)[1]["in_force"], body(gateway, "/first")) == (1, b"a")
+    assert put(gateway, f"{base}server_name: other\n" + ROUTES.format(**targets), **token)[0] == 200
 
 
 def test_unusable_upstreams_added_by_reload_leave_the_gateway_ready(
@@ -203,14 +205,16 @@ def test_unusable_upstreams_added_by_reload_leave_the_gateway_ready(
 
 def test_history_comparison_and_rollback(gateway: Gateway, targets: dict[str, str]) -> None:
     settings = "control_token: first-secret\n" + ROUTES.format(**{**targets, "a": targets["c"]})
-    assert put(gateway, settings)[0] == 200
+    gateway.write(settings)  # Only the file can set the first token.
     token = {"Authorization": "Bearer first-secret"}
     eventually(lambda: control(gateway, "GET", "/config/history")[0] == 401)
     found = control(gateway, "GET", "/config/history", **token)[1]
     assert found["in_force"] == 2
+    status, told = put(gateway, f"{settings}access_log: /nowhere/log\n", **token)
+    assert status == 422 and "access_log.path: /nowhere/log: No such file or directory" in told["detail"]
     assert [(each["number"], each["source"], each["by"], each["routes"]) for each in found["configurations"]] == [
         (1, "start", "", 2),
-        (2, "put", "127.0.0.1", 2),
+        (2, "file", "", 2),
     ]
     status, told, _ = control(gateway, "GET", "/config/compare?from=1&to=2", **token)
     assert status == 200
@@ -232,7 +236,9 @@ def test_history_comparison_and_rollback(gateway: Gateway, targets: dict[str, st
     assert post(gateway, "/config/rollback", number=9)[0] == 404
     for wrong in ({}, {"number": "1"}, {"number": 1, "safe": True}, {"number": True}):
         assert post(gateway, "/config/rollback", **wrong)[0] == 400, wrong
-    assert control(gateway, "GET", "/config/history")[1]["configurations"][-1]["source"] == "rollback to 1"
+    last = control(gateway, "GET", "/config/history")[1]["configurations"][-1]
+    assert (last["source"], last["by"]) == ("rollback to 1", "127.0.0.1")
+    assert post(gateway, "/config/rollback", number=2)[0] == 403
 
 
 def test_only_the_last_are_remembered(start_gateway: Callable[..., Gateway], targets: dict[str, str]) -> None:

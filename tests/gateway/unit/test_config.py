@@ -110,7 +110,7 @@ routes:
     [
         ("{upstream: hello}", "3:5: routes[0]: a route needs one of path, exact, template, regex"),
         ("{path: /}", "3:5: routes[0]: a route needs one of upstream, split, redirect, respond"),
-        ("{path: /, upstream: 5}", '3:15: routes[0].upstream: expected a string; write "5" in quotes'),
+        ("{path: /, upstream: 5}", "3:15: routes[0].upstream: expected a string; write the value in quotes"),
         ("{path: /a b, upstream: hello}", "3:6: routes[0].path: '/a b': a path has no spaces"),
         (
             "{path: /, upstream: hello, methods: get}",

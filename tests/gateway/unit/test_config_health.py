@@ -93,7 +93,7 @@ def test_numbers() -> None:
         ),
         ("retries: {budget: {percent: 101}}", "4:24: upstreams.u.retries.budget.percent: "),
         ("retries: {budget: {burst: 0}}", "4:24: upstreams.u.retries.budget.burst: "),
-        ("health_check: {path: health}", "4:20: upstreams.u.health_check.path: 'health': a path starts with /"),
+        ("health_check: {path: health}", "4:20: upstreams.u.health_check.path: a path starts with /"),
         ("health_check: {path: '/a b'}", "4:20: upstreams.u.health_check.path: "),
         ('health_check: {path: "/a\\r\\nX: 1"}', "4:20: upstreams.u.health_check.path: "),
         ('health_check: {host: "a\\r\\nX: 1"}', "4:20: upstreams.u.health_check.host: "),

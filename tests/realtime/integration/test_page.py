@@ -28,6 +28,7 @@ def browser(backend: RealtimeProcess, tmp_path_factory: pytest.TempPathFactory) 
     made = Browser(tmp_path_factory.mktemp("browser"))
     made.open(f"http://127.0.0.1:{backend.control}/")
     made.wait_for("Latency to the last subscriber")
+    made.run(f"sessionStorage.setItem('token', {backend.token!r})")
     yield made
     complaints = made.complaints
     made.close()

@@ -16,8 +16,10 @@ def test_the_tour(tmp_path: Path) -> None:
     tour = Tour("docs/realtime/index.md", tmp_path, {"127.0.0.1:8000": port, "127.0.0.1:8001": control}, settings)
 
     def get(path: str) -> Any:
+        headers = {"Authorization": "Bearer the-key-of-your-backend"}
+        request = urllib.request.Request(f"http://{control}{path}", headers=headers)
         try:
-            with urllib.request.urlopen(f"http://{control}{path}", timeout=SECONDS) as answer:
+            with urllib.request.urlopen(request, timeout=SECONDS) as answer:  # noqa: S310
                 return json.load(answer)
         except OSError:
             return None

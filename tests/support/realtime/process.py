@@ -34,6 +34,8 @@ OPEN = f"anonymous: true\nchannels: {{{ALLOWED}}}\n"
 class RealtimeProcess(ServiceProcess):
     """settings: YAML; by default everybody may do everything."""
 
+    token = KEY
+
     def __init__(
         self, folder: Path, settings: str = OPEN, *, workers: int = 2, environment: dict[str, str] | None = None
     ):

@@ -63,7 +63,7 @@ def write_settings(folder: Path, count: int) -> list[Path]:
     """A file for each node, with ports that are free now and stay its own."""
     if not 1 <= count <= NODES_MAX:
         raise CommandError(f"--nodes: 1 to {NODES_MAX}", CONFIG)
-    folder.mkdir(parents=True, exist_ok=True)
+    folder.mkdir(0o700, parents=True, exist_ok=True)
     secret = write_secret(folder / PEERS_SECRET)
     ports = free_ports("127.0.0.1", 3 * count)
     peers = [f"{i + 1}=127.0.0.1:{ports[3 * i + 2]}" for i in range(count)]

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from fastcore_services.commands.common import flags
+from fastcore_services.control_guard import bearer_header
 from fastcore_services.exits import CONFIG, FAILED, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.view import ClusterView
 from fastcore_services.kv.config import CONFIG_VARIABLE, checked
@@ -48,7 +49,7 @@ class Control:
             raise CommandError(str(error), CONFIG) from None
         assert settings is not None
         self._address = settings.control
-        self._token = settings.control_token
+        self._token = settings.control_token or settings.password
 
     def cluster(self) -> ClusterView:
         return msgspec.convert(self.ask("GET", "/cluster"), ClusterView, str_keys=True)
@@ -57,7 +58,7 @@ class Control:
         """The answer's document. Raises CommandError with what the node says."""
         headers = {"Content-Type": "application/json", "Host": "localhost"}
         if self._token:
-            headers["Authorization"] = f"Bearer {self._token.get_secret_value()}"
+            headers["Authorization"] = bearer_header(self._token.get_secret_value())
         try:
             with closing(_connected(self._address)) as connection:
                 connection.request(method, path, json.dumps(sent or {}) if method == "POST" else None, headers)

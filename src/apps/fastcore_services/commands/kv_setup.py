@@ -100,7 +100,7 @@ def _new_folder(name: str) -> Path:
     folder = Path(name)
     if (folder / "kv.yaml").exists():
         raise CommandError(f"{folder} has a node already: name another folder by --dir", CONFIG)
-    folder.mkdir(parents=True, exist_ok=True)
+    folder.mkdir(0o700, parents=True, exist_ok=True)
     return folder
 
 

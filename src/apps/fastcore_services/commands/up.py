@@ -157,7 +157,9 @@ def greeting(settings: Gateway, places: Places, files: Files, with_demo: bool) -
     lines += [f"  task queue     {places.tasks}   Faktory's protocol, and fastcore.tasks"]
     lines += [f"  web UI         {queue}/   jobs, workers, schedules"]
     lines += [f"  real-time      {live}   /connection/websocket for clients, /api/ for backends"]
-    lines += [f"  web UI         {url(places.realtime_control)}/   connections, channels, latency"]
+    lines += [
+        f"  web UI         {url(places.realtime_control)}/   connections, channels, latency (token: {files.api_key})"
+    ]
     lines += [f"  key-value      {places.kv}   for every Redis client"]
     lines += [f"  web UI         {url(places.kv_control)}/   metrics, slow commands, clients", ""]
     tries = []

@@ -6,10 +6,10 @@ change is known by its bytes and costs nothing.
 """
 
 import hashlib
+import os
 import pickle
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from pathlib import Path as FilePath
 from typing import Any
 
 from fastcore_services.gateway.config import load_settings
@@ -78,6 +78,6 @@ def _try_log(path: str) -> None:
     if path in ("off", "-"):
         return
     try:
-        FilePath(path).open("ab").close()
+        os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640))
     except OSError as error:
         raise InvalidSettings(f"access_log.path: {path}: {error.strerror}") from None

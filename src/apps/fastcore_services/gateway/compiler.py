@@ -16,8 +16,10 @@ import gevent.event
 import gevent.lock
 from gevent import subprocess
 
+from fastcore_services import masking
 from fastcore_services.gateway.compiled import PROTOCOL, Compiled, Flags, compile_text
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.gateway.privileged_settings import check_unprivileged
 from fastcore_services.helper_process import helper_command, helper_environment
 from fastcore_services.settings import InvalidSettings, described
 
@@ -40,6 +42,10 @@ class Compiler:
         made: Compiled = self._ask("compile", text)
         return made
 
+    def check_unprivileged(self, text: str, active_text: str) -> None:
+        """Raise TokenRequiredError if replacing `active_text` by `text` needs a token, and otherwise as `compile`."""
+        self._ask("check_unprivileged", (text, active_text))
+
     def describe(self, text: str) -> dict[str, Any]:
         """What stands at each path, secrets masked, and where it comes from. Raises as `compile`."""
         found: dict[str, Any] = self._ask("describe", text)
@@ -52,7 +58,7 @@ class Compiler:
         if self._process is not None:
             self._process.kill()
 
-    def _ask(self, what: str, text: str) -> Any:
+    def _ask(self, what: str, text: Any) -> Any:
         with self._line:
             if self._end is not None:
                 self._end.kill(block=False)
@@ -91,8 +97,11 @@ class Compiler:
             process.wait()
 
 
-def answer(what: str, text: str, file: str | None, flags: Flags | None) -> object:
+def answer(what: str, text: Any, file: str | None, flags: Flags | None) -> object:
     try:
+        if what == "check_unprivileged":
+            check_unprivileged(*text)
+            return None
         if what == "compile":
             return compile_text(text, file, flags)
         return described(load_settings(file, text=text, flags=flags))
@@ -103,6 +112,7 @@ def answer(what: str, text: str, file: str | None, flags: Flags | None) -> objec
 def main() -> None:
     # Hooks must resolve as they do in the worker. Its path is applied after our imports, which it could shadow.
     sys.path[:] = sys.argv[1:]
+    masking.mask_logs()
     os.nice(NICE)
     questions, answers = sys.stdin.buffer, sys.stdout.buffer
     with contextlib.suppress(EOFError, KeyboardInterrupt):

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
 from fastcore.hooks import fold_header_name
+from fastcore_services import masking
 from fastcore_services.config_base import FieldToken, Listed, Name, Section
 from fastcore_services.gateway.config_tls import CertificateAuth
 from fastcore_services.tokens.config import KeySources, issuer_url
@@ -76,7 +77,7 @@ class Jwt(KeySources):
 
 
 class Introspection(Section):
-    url: Annotated[str, AfterValidator(issuer_url)]
+    url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl]
     """The authorization server's introspection endpoint. https; http on this machine only."""
     client_id: Annotated[str, Field(min_length=1)]
     """Who we are to it (HTTP Basic, RFC 6749, section 2.3.1)."""
@@ -105,7 +106,7 @@ class Introspection(Section):
 
 
 class ApiKey(Section):
-    sha256: Annotated[str, AfterValidator(_digest)]
+    sha256: Annotated[str, AfterValidator(_digest), masking.Secret]
     """SHA-256 of the key in hex; `fastcore api-key` makes a key and this."""
     subject: Annotated[str, Field(min_length=1, max_length=256)]
     """Whose key it is."""

@@ -11,8 +11,10 @@ from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 from fastcore import proxy as engine
 from fastcore.hooks import fold_header_name
 from fastcore.proxy import VALUE_PARTS, Edit, Fixed, Part
+from fastcore_services import masking
 from fastcore_services.config_base import FieldToken, Finding, Listed, Section, short_for
 from fastcore_services.named_files import read, said
+from fastcore_services.secret_references import expand_references
 from fastcore_services.units import Duration, Whole
 from fastcore_services.yaml_source import Path
 
@@ -27,6 +29,7 @@ _OURS = re.compile(
 _FORWARDING = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 _NAMED = ("param", "query", "header", "cookie", "claim")
 _PLACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")
+_PLACEHOLDER_TYPO = re.compile(r"[a-z_.]{0,24}")
 _ORIGIN = re.compile(r"[a-z][a-z0-9+.-]*://(?:\*\.)?[a-z0-9.-]+(?::[0-9]{1,5})?|null")
 
 
@@ -42,7 +45,7 @@ def parts_of(text: str) -> tuple[Part, ...]:
         if found[0] in ("{{", "}}"):
             literal += found[0][0]
         elif found[1] is None:
-            raise ValueError(f"{text!r}: a brace has no partner; {{{{ and }}}} stand for themselves")
+            raise ValueError("a brace has no partner; {{ and }} stand for themselves")
         else:
             if literal:
                 parts.append(Part("literal", literal))
@@ -59,12 +62,22 @@ def _place(name: str) -> Part:
     if name in VALUE_PARTS and name not in ("literal", *_NAMED):
         return Part(name)
     known = [*(one for one in VALUE_PARTS if one not in ("literal", *_NAMED)), *(f"{one}.NAME" for one in _NAMED)]
-    raise ValueError(f"{{{name}}} is nothing that can be inserted; known: {', '.join(known)}")
+    shown = name if _PLACEHOLDER_TYPO.fullmatch(name) else "..."  # The braces may be part of a secret.
+    raise ValueError(f"{{{shown}}} is nothing that can be inserted; known: {', '.join(known)}")
 
 
 def _template(value: str) -> str:
     parts_of(value)
     return value
+
+
+def _with_references(value: str) -> str:
+    return _template(expand_references(value, is_template=True))
+
+
+def _mask_literals(value: str) -> str:
+    """Return a template that only has placeholders, such as `{user}`, as it is. Any other text may be a secret."""
+    return masking.MASK if any(part.kind == "literal" and part.text for part in parts_of(value)) else value
 
 
 def _changeable(value: str) -> str:
@@ -80,17 +93,20 @@ def _origin(value: str) -> str:
 
 
 Template = Annotated[str, Field(max_length=4096), AfterValidator(_template)]
+SecretTemplate = Annotated[
+    str, Field(max_length=4096), AfterValidator(_with_references), masking.masked_by(_mask_literals)
+]
 FieldName = Annotated[FieldToken, AfterValidator(_changeable)]
 ParameterName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_.~\[\]-]{1,64}$")]
 Origin = Annotated[str, AfterValidator(_origin)]
 
 
 class FieldChanges(Section):
-    set: dict[FieldName, Template] = {}
+    set: dict[FieldName, SecretTemplate] = {}
     """Fields that stand instead of all that came under their name. One whose value comes out empty is left out."""
-    add: dict[FieldName, Template] = {}
+    add: dict[FieldName, SecretTemplate] = {}
     """Fields beside those that came."""
-    default: dict[FieldName, Template] = {}
+    default: dict[FieldName, SecretTemplate] = {}
     """Fields for messages that have none of their name."""
     remove: Annotated[tuple[FieldName, ...], Listed] = ()
     """Fields that go no further."""
@@ -99,11 +115,11 @@ class FieldChanges(Section):
 
 
 class ParameterChanges(Section):
-    set: dict[ParameterName, Template] = {}
+    set: dict[ParameterName, SecretTemplate] = {}
     """Parameters that stand instead of all that came under their name. What is inserted is percent-encoded."""
-    add: dict[ParameterName, Template] = {}
+    add: dict[ParameterName, SecretTemplate] = {}
     """Parameters beside those that came."""
-    default: dict[ParameterName, Template] = {}
+    default: dict[ParameterName, SecretTemplate] = {}
     """Parameters for queries that have none of their name."""
     remove: Annotated[tuple[ParameterName, ...], Listed] = ()
     """Parameters that go no further."""

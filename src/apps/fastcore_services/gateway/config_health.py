@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from fastcore.proxy import Adaptive as EngineAdaptive
+from fastcore_services import masking
 from fastcore_services.config_base import Finding, Listed, Section
 from fastcore_services.units import Duration, Timeout, Whole
 from fastcore_services.yaml_source import Path
@@ -49,7 +50,7 @@ def _interval(value: int) -> int:
 
 def _check_path(value: str) -> str:
     if not isinstance(value, str) or not _REQUEST_PATH.fullmatch(value):
-        raise ValueError(f"{value!r}: a path starts with / and has no spaces and no '#'")
+        raise ValueError("a path starts with / and has no spaces and no '#'")
     return value
 
 
@@ -61,7 +62,7 @@ def _check_host(value: str) -> str:
 
 Status = Annotated[str, BeforeValidator(_status)]
 RetryCondition = Annotated[str, BeforeValidator(_retry_condition)]
-RequestPath = Annotated[str, BeforeValidator(_check_path)]
+RequestPath = Annotated[str, BeforeValidator(_check_path), masking.SecretUrl]
 HostText = Annotated[str, BeforeValidator(_check_host)]
 Row = Annotated[int, Field(ge=0, le=1000), Whole]
 Results = Annotated[int, Field(ge=1, le=1000), Whole]

@@ -5,6 +5,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, Field
 
+from fastcore_services import masking
 from fastcore_services.config_base import Finding, Listed, Section
 from fastcore_services.gateway.config_hooks import BODY_MAX
 from fastcore_services.units import Size
@@ -32,7 +33,7 @@ class JsonChanges(Section):
     """These places go; one that is not there is none the less gone."""
     rename: Annotated[dict[Pointer, str], Field(max_length=1000)] = {}
     """New names of members, as in `{/user/mail: email}`. One of that name is replaced."""
-    set: Annotated[dict[Pointer, Any], Field(max_length=1000)] = {}
+    set: Annotated[dict[Pointer, Annotated[Any, masking.Secret]], Field(max_length=1000)] = {}
     """Values of any kind. Objects on the way are made; `-` is behind the last member of an array."""
     max_bytes: Annotated[Size, Field(ge=1, le=BODY_MAX)] = 1 << 20
     """Bodies are gathered up to this; larger requests are answered 413, larger answers 500."""

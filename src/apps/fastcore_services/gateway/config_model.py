@@ -20,6 +20,7 @@ from pydantic import (
     WithJsonSchema,
 )
 
+from fastcore_services import masking
 from fastcore_services.config_base import FieldToken, Listed, Name, Section, field_token, short_for
 from fastcore_services.gateway.config_auth import Auth, RouteAuthOrName
 from fastcore_services.gateway.config_cache import Cache, RouteCacheOrTrue
@@ -256,9 +257,9 @@ class Upstream(Section):
 
 
 class Condition(Section):
-    equals: str | None = None
+    equals: Annotated[str, masking.Secret] | None = None
     """The value, byte for byte. A plain string instead of a mapping means this."""
-    prefix: str | None = None
+    prefix: Annotated[str, masking.Secret] | None = None
     """How the value starts."""
     regex: Regex | None = None
     """Linear-time regular expression the whole value must match."""
@@ -361,7 +362,7 @@ class Route(Section):
     """Answer by yourself: a text, or a mapping."""
     request_headers: FieldChanges | None = None
     """Changes to header fields before the request is sent on. Values are templates: `{user}`, `{client.ip}`,
-    `{param.NAME}`, `{header.NAME}` and others."""
+    `{param.NAME}`, `{header.NAME}` and others. `{env.NAME}` and `{file.PATH}` insert a secret."""
     request_query: ParameterChanges | None = None
     """Changes to the query before the request is sent on."""
     response_headers: FieldChanges | None = None

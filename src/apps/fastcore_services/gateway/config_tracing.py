@@ -3,29 +3,37 @@
 import importlib.util
 from collections.abc import Iterator
 from typing import Annotated
-from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, SecretStr
 
-from fastcore_services.config_base import FieldToken, Finding, Section
+from fastcore_services import masking
+from fastcore_services.config_base import FieldToken, Finding, Section, split_url
+from fastcore_services.secret_references import expand_references
 from fastcore_services.units import Timeout
 
 LIBRARY = "opentelemetry.exporter.otlp.proto.http"
 
 
 def _url(value: str) -> str:
-    parts = urlsplit(value)
+    parts = split_url(value)
     if parts.scheme not in ("http", "https") or not parts.netloc or not parts.path.strip("/"):
-        raise ValueError(f"{value!r} is no OTLP/HTTP address: write http://127.0.0.1:4318/v1/traces")
+        raise ValueError("this is no OTLP/HTTP address: write http://127.0.0.1:4318/v1/traces")
     return value
 
 
+def _header_value(value: SecretStr) -> SecretStr:
+    text = expand_references(value.get_secret_value()).strip()
+    if not (text.isascii() and text.isprintable()):  # The HTTP client would log the value when it rejects it.
+        raise ValueError("a header value must consist of printable ASCII characters")
+    return SecretStr(text)
+
+
 class Tracing(Section):
-    export: Annotated[str, AfterValidator(_url)] | None = None
+    export: Annotated[str, AfterValidator(_url), masking.SecretUrl] | None = None
     """Where spans go, by OTLP over HTTP: `http://127.0.0.1:4318/v1/traces`. Without it the context is passed on, the
     access log has the trace's id, and nothing else is kept."""
-    export_headers: dict[FieldToken, SecretStr] = {}
-    """Fields of the exporter's requests, for collectors that ask for a key."""
+    export_headers: dict[FieldToken, Annotated[SecretStr, AfterValidator(_header_value)]] = {}
+    """Headers of the exporter's requests, such as an API key. Values may contain `{env.NAME}` and `{file.PATH}`."""
     export_every: Timeout = 1_000
     """Longest time a finished span waits."""
     export_timeout: Timeout = 10_000

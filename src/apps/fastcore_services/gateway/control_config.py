@@ -9,6 +9,7 @@ import falcon
 
 from fastcore_services.audit import details
 from fastcore_services.gateway.history import Entry, NeedsReloadError, Overtaken
+from fastcore_services.gateway.privileged_settings import TokenRequiredError
 from fastcore_services.openapi import Endpoint
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.yaml_source import Bounds
@@ -26,6 +27,7 @@ ROLLBACK = {
 CHANGED = {
     200: "active in all workers",
     202: "not yet active in all workers, so the outcome is unknown; see /config/history",
+    403: "the change involves files, the environment or code, and no control_token is set",
     409: "it needs new workers and no file was to be saved, or settings cannot change in this process",
     412: "another configuration is in force than If-Match names",
     422: "refused; every problem stands in detail, and nothing has changed",
@@ -169,6 +171,8 @@ def _told(ask: Callable[[], T]) -> T:
         return ask()
     except KeyError as error:
         raise falcon.HTTPNotFound(description=f"configuration {error.args[0]} is not remembered") from None
+    except TokenRequiredError as error:
+        raise falcon.HTTPForbidden(description=str(error)) from None
     except InvalidSettings as error:
         raise falcon.HTTPUnprocessableEntity(description=str(error)) from None
     except Overtaken as error:

@@ -18,7 +18,7 @@ from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
-from fastcore_services import background, listening
+from fastcore_services import background, listening, masking
 from fastcore_services.gateway.auth import AuthService
 from fastcore_services.gateway.caching import open_cache, purge, statistics
 from fastcore_services.gateway.compiled import Turn, no_turn
@@ -269,7 +269,7 @@ class DataPlane:
                 made,
                 limits.engine,
                 claimed=self.auth.claimed if self.auth else (),
-                secret_parameters=self.auth.secret_parameters if self.auth else (),
+                secret_parameters=[*masking.SECRET_PARAMETERS, *(self.auth.secret_parameters if self.auth else ())],
                 turn=turn,
             )
         except BaseException:

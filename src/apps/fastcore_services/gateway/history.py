@@ -179,13 +179,16 @@ class History:
     # --- inside ---
 
     def _lock(self, name: str) -> IO[bytes]:
-        lock = (self.folder / f"{name}.lock").open("wb")
+        path = self.folder / f"{name}.lock"
+        path.touch(0o600)
+        lock = path.open("wb")
         fcntl.flock(lock, fcntl.LOCK_EX)
         return lock
 
     def _write(self, name: str, data: bytes) -> None:
         """All of it under that name, or nothing."""
         part = self.folder / f".{name}.{os.getpid()}.{next(self._parts)}"
+        part.touch(0o600)
         part.write_bytes(data)
         part.replace(self.folder / name)
 

@@ -11,6 +11,7 @@ from typing import Any
 from fastcore.metrics import Metrics
 from fastcore.proxylimits import OUTCOMES, Limits
 from fastcore.shm import Region
+from fastcore_services import masking
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.routing import limits_of, route_name
 
@@ -23,7 +24,7 @@ def plain_limits(settings: Gateway) -> list[dict[str, Any]]:
     return [
         {
             "name": name,
-            **limit.model_dump(mode="json", exclude_defaults=True),
+            **masking.dump(limit, exclude_defaults=True),
             "routes": [route for route, names in routes if name in names],
         }
         for name, limit in settings.rate_limits.items()

@@ -142,6 +142,8 @@ class Reloader:
         began = time.monotonic()
         file = Path(self._origin.file).resolve() if save and self._origin.file is not None else None
         try:
+            if self._plane.settings.control_token is None:
+                self._compiler.check_unprivileged(text, self._active().text)
             compiled = self._compiler.compile(text)
             with in_thread(self._history.change):
                 current = self._history.current()

@@ -15,6 +15,7 @@ from fastcore.proxy import RouteAuth as EngineAuth
 from fastcore.proxy import RouteHooks as EngineHooks
 from fastcore.resilience import Retry
 from fastcore.router import RouterBuilder
+from fastcore_services import masking
 from fastcore_services.gateway.config_auth import RouteAuth
 from fastcore_services.gateway.config_changes import edits_of
 from fastcore_services.gateway.config_health import Retries, numbers
@@ -39,7 +40,7 @@ def route_name(index: int, route: Route) -> str:
 def plain_routes(settings: Gateway) -> list[dict[str, Any]]:
     """The route table as plain data, in file order; only what is not default."""
     return [
-        {"name": route_name(index, route), **route.model_dump(mode="json", exclude_defaults=True, exclude={"name"})}
+        {"name": route_name(index, route), **masking.dump(route, exclude_defaults=True, exclude={"name"})}
         for index, route in enumerate(settings.routes)
     ]
 

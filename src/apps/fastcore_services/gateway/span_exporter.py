@@ -24,6 +24,7 @@ from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, Trace
 from fastcore import __version__
 from fastcore.shm import Region
 from fastcore.spans import Span, SpanQueue
+from fastcore_services import masking
 
 BATCH = 512
 SCOPE = InstrumentationScope("fastcore.gateway", __version__)
@@ -108,6 +109,7 @@ def _line() -> bytes:
 
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # of a terminal: the workers tell us when it is over
+    masking.mask_logs()
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s spans: %(message)s")
     if not (line := _line()):
         return  # the worker was stopped or killed before it said what to do

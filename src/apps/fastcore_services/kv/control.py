@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 import falcon
 
 from fastcore_services import control_plane, pages
+from fastcore_services.control_guard import data_plane_auth
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.control_cluster import ClusterViews
 from fastcore_services.kv.control_node import NodeViews
@@ -33,6 +34,7 @@ def create_app(service: "KvService") -> "falcon.App[Any, Any]":
             *pages.endpoints("fastcore_services.kv"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
+        data_plane=data_plane_auth(service.settings.password, service.settings.tls),
     )
 
 

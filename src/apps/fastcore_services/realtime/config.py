@@ -170,7 +170,8 @@ class Realtime(Section):
     control: SocketAddress = Address("127.0.0.1", 8001)
     """Address of the control plane: health, metrics, pages."""
     control_token: SecretStr | None = None
-    """Bearer token of the control plane; required when `control` is reachable from other machines."""
+    """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
+    `api_key` serves as the token for everything but monitoring."""
     control_token_file: str | None = None
     """File that holds the token, as secret stores mount them."""
     control_hosts: Annotated[tuple[str, ...], Listed] = ()

@@ -2,24 +2,24 @@
 
 from collections.abc import Iterator
 from typing import Annotated
-from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field
 
-from fastcore_services.config_base import FieldToken, Finding, Listed, Section, short_for
+from fastcore_services import masking
+from fastcore_services.config_base import FieldToken, Finding, Listed, Section, short_for, split_url
 from fastcore_services.units import Timeout, Whole
 from fastcore_services.yaml_source import Path
 
 
 def _url(value: str) -> str:
-    parts = urlsplit(value)
-    if parts.scheme not in ("http", "https") or not parts.hostname or parts.username:
-        raise ValueError(f"{value!r} is no address to ask: write https://backend.example/path")
+    parts = split_url(value)
+    if parts.scheme not in ("http", "https") or not parts.hostname or "@" in parts.netloc:
+        raise ValueError("must be an HTTP URL without a user name, as in https://backend.example/path")
     return value
 
 
 class Webhook(Section):
-    url: Annotated[str, AfterValidator(_url)]
+    url: Annotated[str, AfterValidator(_url), masking.SecretUrl]
     """Where the question is sent, as POST with JSON."""
     timeout: Timeout = 1_000
     """For the whole answer. Clients wait 5 s for theirs."""

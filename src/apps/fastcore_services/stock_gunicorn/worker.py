@@ -16,7 +16,7 @@ from gunicorn.workers.ggevent import GeventWorker
 from fastcore import stackchunks
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
-from fastcore_services import background
+from fastcore_services import background, masking
 from fastcore_services.exits import CommandError
 from fastcore_services.listening import bound_address, is_listening
 from fastcore_services.plan import START_ERRORS, WORKER_FAILED
@@ -45,6 +45,8 @@ class StockWorker(FastcoreWorker):
     @classmethod
     def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int) -> None:
         """Serve until gunicorn stops `worker`. `reloads` is the master's number of reloads when it forked."""
+        masking.mask_logs()
+        masking.mask_greenlet_errors()
         logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
         # gunicorn and the user's hooks hold references to this object, so it changes class instead of being replaced.
         worker.__class__ = cls

@@ -8,7 +8,7 @@ from typing import Annotated
 from pydantic import AfterValidator, Field, SecretStr
 
 from fastcore_services.addresses import check_addresses, collide
-from fastcore_services.config_base import Finding, Listed, Section, short_for
+from fastcore_services.config_base import Finding, Listed, Section, check_url_syntax, short_for
 from fastcore_services.service_settings import Flags as Flags
 from fastcore_services.service_settings import ServiceSettings
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
@@ -24,6 +24,12 @@ def _longer_than_a_fetch(milliseconds: int) -> int:
     if milliseconds < 3000:
         raise ValueError("a FETCH that waits takes 2 s: write 3s or more")
     return milliseconds
+
+
+def _store_url(url: SecretStr) -> SecretStr:
+    if url.get_secret_value().startswith(SCHEMES):
+        check_url_syntax(url.get_secret_value())
+    return url
 
 
 class Timeouts(Section):
@@ -58,7 +64,8 @@ class Tasks(Section):
     control: SocketAddress = Address("127.0.0.1", 7420)
     """Address of the control plane: health, metrics, queues."""
     control_token: SecretStr | None = None
-    """Bearer token of the control plane; required when `control` is reachable from other machines."""
+    """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
+    `password` serves as the token for everything but monitoring."""
     control_token_file: str | None = None
     """File that holds the token, as secret stores mount them."""
     control_hosts: Annotated[tuple[str, ...], Listed] = ()
@@ -68,7 +75,7 @@ class Tasks(Section):
     One JSON object a line, on the disk before the change is answered."""
     data: Annotated[str, Field(min_length=1)] = "var/tasks"
     """Directory of the jobs; made when it is not there. One broker has it at a time."""
-    store: SecretStr | None = None
+    store: Annotated[SecretStr, AfterValidator(_store_url)] | None = None
     """`postgresql://user@host/database`: the jobs are there and not in `data`, and any number of brokers may share
     them. What it leaves out comes from the environment and files of libpq (PGPASSWORD, ~/.pgpass)."""
     store_schema: Annotated[str, Field(pattern=r"^[A-Za-z_][A-Za-z0-9_]{0,62}$")] = "fastcore"

@@ -8,11 +8,11 @@ import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path as FilePath
 from typing import Annotated, Any, Literal
-from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, PrivateAttr, WithJsonSchema
 
-from fastcore_services.config_base import Finding, Listed, Section
+from fastcore_services import masking
+from fastcore_services.config_base import Finding, Listed, Section, split_url
 from fastcore_services.named_files import read, said
 from fastcore_services.tokens import jwk
 from fastcore_services.tokens.jws import Refused, base64url
@@ -26,9 +26,9 @@ Algorithm = Literal[
 
 
 def issuer_url(value: str) -> str:
-    parts = urlsplit(value)
-    if parts.scheme not in ("https", "http") or not parts.hostname or parts.username or parts.fragment:
-        raise ValueError(f"{value!r} is no URL of an issuer: write https://issuer.example/path")
+    parts = split_url(value)
+    if parts.scheme not in ("https", "http") or not parts.hostname or "@" in parts.netloc or parts.fragment:
+        raise ValueError("this is no URL of an issuer: write https://issuer.example/path")
     if parts.scheme == "http" and not parse_address(f"{_bracketed(parts.hostname)}:80").is_loopback:
         raise ValueError(f"{value!r}: whoever can change the answer on its way can make tokens; use https")
     return value
@@ -56,11 +56,11 @@ class TokenKey(Section):
 class KeySources(Section):
     keys: Annotated[tuple[TokenKey, ...], Field(max_length=64)] = ()
     """Keys that do not change."""
-    jwks: Annotated[dict[str, Any], WithJsonSchema({"type": "object"})] | None = None
+    jwks: Annotated[dict[str, Any], WithJsonSchema({"type": "object"}), masking.Secret] | None = None
     """A JWK Set (RFC 7517) of public keys."""
     jwks_file: str | None = None
     """File with a JWK Set."""
-    jwks_url: Annotated[str, AfterValidator(issuer_url)] | None = None
+    jwks_url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl] | None = None
     """Where the issuer publishes its JWK Set. https; http on this machine only. Redirects are not followed."""
     jwks_ca_file: str | None = None
     """Certificates to verify that server by, in PEM, instead of the system's."""

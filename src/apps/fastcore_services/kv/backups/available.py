@@ -82,6 +82,7 @@ def has_keys(store: Store) -> bool:
 def save(store: Store, prefix: str, kind: str, file: Path, written: Callable[[int, float], object]) -> Space:
     """written: told of the bytes so far, and which share of all they are. Raises OSError and ReplyError."""
     count = 0
+    file.touch(0o600)
     with file.open("wb") as writer:
         for done, names in enumerate(_names(store, prefix), 1):
             for place in set(names.values()):

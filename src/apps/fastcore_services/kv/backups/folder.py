@@ -82,6 +82,7 @@ def sync(path: Path) -> None:
 def write_list(folder: Path, backup: Backup) -> None:
     content = msgspec.to_builtins(backup)
     made = folder / f"{LIST}.new"
+    made.touch(0o600)
     made.write_text(json.dumps({**content, "checksum": _checksum(content)}, indent=1) + "\n")
     sync(made)
     made.rename(folder / LIST)

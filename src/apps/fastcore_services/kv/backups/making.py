@@ -15,7 +15,7 @@ LOOK_SECONDS = 0.05
 
 def make(store: Store, folder: Path, progress: Progress = lambda done, total: None) -> Backup:
     """folder: made if it is absent; what has files is refused. Raises OSError and ReplyError."""
-    folder.mkdir(parents=True, exist_ok=True)
+    folder.mkdir(0o700, parents=True, exist_ok=True)
     if any(folder.iterdir()):
         raise FileExistsError(errno.EEXIST, "the folder has files already: a backup gets one of its own", str(folder))
     created = time.time()
@@ -72,6 +72,7 @@ def _copy(store: Store, slot: int, folder: Path, progress: _Share) -> Group:
 
 def _read(connection: Connection, file: Path, group: Group, progress: _Share) -> None:
     done = 0
+    file.touch(0o600)
     with file.open("wb") as writer:
         while done < group.bytes:
             done += writer.write(connection.ask("BACKUP", "READ", done, PART))

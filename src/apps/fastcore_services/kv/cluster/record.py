@@ -40,7 +40,7 @@ def load(folder: Path) -> Record | None:
 def begin(folder: Path, node: int) -> Record:
     """For a new directory. node: 0: one is drawn."""
     record = Record(node or secrets.choice(IDS), secrets.token_hex(8))
-    folder.mkdir(parents=True, exist_ok=True)
+    folder.mkdir(0o700, parents=True, exist_ok=True)
     save(folder, record)
     return record
 
@@ -48,6 +48,7 @@ def begin(folder: Path, node: int) -> Record:
 def save(folder: Path, record: Record) -> None:
     """All of it or nothing, on the disk. Blocks for that. Raises OSError."""
     new = folder / f"{NAME}.new"
+    new.touch(0o600)
     with new.open("wb") as file:
         file.write(msgspec.json.encode(record))
         file.flush()

@@ -68,6 +68,7 @@ class Store:
 
     def __init__(self, folder: str, limits: CollabLimits):
         Path(folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+        (Path(folder) / FILE).touch(0o600)  # SQLite gives its other files the same mode.
         self._limits, self._worker = limits, os.getpid()
         self._db = sqlite3.connect(Path(folder) / FILE, timeout=BUSY_SECONDS, isolation_level=None)
         self._db.execute("PRAGMA journal_mode = WAL")

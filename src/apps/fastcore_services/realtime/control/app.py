@@ -6,6 +6,7 @@ import falcon
 
 from fastcore_services import control_plane, openapi, pages
 from fastcore_services.audit import AuditTrail
+from fastcore_services.control_guard import DataPlaneAuth, data_plane_auth
 from fastcore_services.realtime.config import Realtime, load_settings
 from fastcore_services.realtime.control.asking import Workers
 from fastcore_services.realtime.control.channels import ChannelViews
@@ -36,8 +37,16 @@ def create_app(service: "RealtimeService") -> "falcon.App[Any, Any]":
             *pages.endpoints("fastcore_services.realtime.control"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
+        data_plane=_data_plane_auth(service.settings),
         outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, in_thread)],
     )
+
+
+def _data_plane_auth(settings: Realtime) -> DataPlaneAuth | None:
+    webhooks = settings.webhooks
+    if settings.tokens or settings.subscription_tokens or webhooks.connect or webhooks.subscribe or webhooks.collab:
+        return DataPlaneAuth(settings.api_key)
+    return data_plane_auth(settings.api_key, getattr(settings, "tls", None))
 
 
 class Plane:

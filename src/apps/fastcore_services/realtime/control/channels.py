@@ -6,6 +6,7 @@ import falcon
 import msgspec
 from msgspec import Struct
 
+from fastcore_services import masking
 from fastcore_services.audit import details
 from fastcore_services.openapi import Endpoint
 from fastcore_services.realtime.control.asking import PAGING, Workers, limit_of, link_next, only
@@ -102,7 +103,7 @@ class ChannelViews:
                 channel=channel,
                 clients=figures.clients,
                 rate=figures.rate,
-                settings=options.model_dump(mode="json", exclude_defaults=True),
+                settings=masking.dump(options, exclude_defaults=True),
                 offset=position.offset,
                 epoch=position.epoch,
                 publications=[msgspec.json.decode(one) for one in latest],

@@ -7,6 +7,7 @@ import msgspec
 
 from fastcore_services import control_plane, openapi, pages
 from fastcore_services.audit import AuditTrail
+from fastcore_services.control_guard import data_plane_auth
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.control.access import Access
 from fastcore_services.tasks.control.batches import BatchViews
@@ -41,6 +42,7 @@ def create_app(service: "TaskService") -> "falcon.App[Any, Any]":
             *pages.endpoints("fastcore_services.tasks.control"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
+        data_plane=data_plane_auth(service.settings.password, service.settings.tls),
         outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, in_thread, but=PRODUCERS)],
     )
     # Numbers with more digits than a double has are answered as they were sent.

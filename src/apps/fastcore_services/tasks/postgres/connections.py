@@ -41,11 +41,15 @@ class Missed(Exception):
 
 class Connections:
     def __init__(self, dsn: str, schema: str = "fastcore", most: int = 8):
-        """Raises ValueError: schema is no name that needs no care."""
+        """Raises ValueError if `schema` would need quoting, and StoreFailed if `dsn` is malformed."""
         if not re.fullmatch("[A-Za-z_][A-Za-z0-9_]{0,62}", schema):
             raise ValueError(f"schema: {schema!r} must be a letter and at most 62 letters, digits and _")
         self.schema = schema
-        self._conninfo = make_conninfo("", **(PATIENCE | {"application_name": "fastcore"} | conninfo_to_dict(dsn)))
+        try:
+            options = conninfo_to_dict(dsn)
+        except (psycopg.Error, ValueError):  # libpq's message quotes the malformed part, which may be the password.
+            raise StoreFailed("the connection string is malformed or has an unknown parameter") from None
+        self._conninfo = make_conninfo("", **(PATIENCE | {"application_name": "fastcore"} | options))
         self._free: list[psycopg.Connection[Row]] = []
         self._places = threading.BoundedSemaphore(most)
         self.failure = ""

@@ -8,6 +8,7 @@ from urllib.parse import parse_qs, quote, urlencode, urlsplit
 
 import msgspec
 
+from fastcore_services.control_guard import bearer_header
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.refusals import Refused
 from fastcore_services.units import Address
@@ -63,7 +64,7 @@ class Control:
         connection = http.client.HTTPConnection(address.host or "localhost", address.port, timeout=SECONDS)
         headers = {"Content-Type": "application/json"}  # also where nothing is sent: no foreign page's form can say it
         if self._token:
-            headers["Authorization"] = f"Bearer {self._token}"
+            headers["Authorization"] = bearer_header(self._token)
         try:
             if address.path:
                 connection.sock = socket.socket(socket.AF_UNIX)

@@ -56,6 +56,8 @@ class Server:
         self._queue = Queue(self._broker)
         token = settings.control_token.get_secret_value() if settings.control_token else ""
         control = settings.control or Address(address.host or "127.0.0.1", CONTROL_PORT)
+        if not token and control.is_loopback:  # The broker accepts its password if it has no control_token.
+            token = address.password
         served = {"Queue": self._queue, "Admin": Admin(Control(control, token))}
         options = {**OPTIONS, "grpc.max_receive_message_length": settings.message_bytes}
         # Each client may also need a connection to the broker, and some descriptors are needed for other purposes.

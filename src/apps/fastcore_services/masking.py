@@ -1,0 +1,104 @@
+"""Keeps secrets out of admin responses, error messages, logs and tracebacks.
+
+A setting declares that it is secret by its type: `SecretStr`, or a type annotated with `Secret` or `SecretUrl`. `dump`
+masks those. Log messages and errors have no types, so `mask_text` finds credentials in them by their syntax.
+"""
+
+import logging
+import re
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from typing import Any
+
+from pydantic import BaseModel, SerializationInfo, SerializerFunctionWrapHandler, WrapSerializer
+
+MASK = "**********"  # pydantic shows a SecretStr like this.
+SECRET_PARAMETERS = (
+    *("token", "secret", "password", "passwd", "pwd", "apikey", "accesskey", "key"),
+    *("signature", "sig", "credential", "credentials", "authorization", "auth", "jwt"),
+)
+"""Query parameters that the gateway's access log masks. Names of five letters or more also match as suffixes."""
+
+_WORD = re.compile(r'[^\s"]+')
+_QUERY = re.compile(r"\?[\w%.~\[\]-]{1,128}[=&]")
+_HOST = re.compile(r"(\[[^]]*]|[^:/?@]*)(:\d+)?([/?]|$)")
+_CREDENTIAL = re.compile(r"""((?i:password) ?= ?|\b(?:Bearer|Basic) (?=[\w.~+/=-]{8}))('(?:[^'\\]|\\.)*'|[^\s"'&]+)""")
+_CLOSING_PUNCTUATION = "\\':,;)"
+_MASKED = re.compile(rf"(?:^|[=?&]){re.escape(MASK)}(?:$|&)|://{re.escape(MASK)}@")
+
+
+def mask_url(url: str) -> str:
+    """Mask the user information and the query values of a URL or request target, which may be malformed."""
+    scheme, separator, rest = url.partition("://")
+    if separator and "?" not in scheme and "@" in rest and not _HOST.match(rest):
+        before_query = rest.partition("?")[0]
+        url = f"{scheme}://{MASK}{rest[(before_query if '@' in before_query else rest).rindex('@') :]}"
+    base, _, query = url.partition("?")
+    if not query:
+        return url
+    parameters = (parameter.partition("=") for parameter in query.split("&"))
+    return f"{base}?" + "&".join(f"{name}={MASK}" if value.strip("=") else MASK for name, _, value in parameters)
+
+
+def mask_text(text: str) -> str:
+    """Mask the credentials in URLs, in keyword connection strings and after `Bearer` or `Basic`."""
+    return _CREDENTIAL.sub(rf"\1{MASK}", _WORD.sub(_mask_word, text))
+
+
+def _mask_word(found: re.Match[str]) -> str:
+    word = found[0].rstrip(_CLOSING_PUNCTUATION)
+    return mask_url(word) + found[0][len(word) :] if "://" in word or _QUERY.search(word) else found[0]
+
+
+def is_masked(value: str) -> bool:
+    """Return whether `value` looks like the output of this module, and so has lost its secret."""
+    return MASK in value and _MASKED.search(value) is not None
+
+
+def masked_by(mask: Callable[[Any], Any]) -> WrapSerializer:
+    """Return the annotation for a setting that `dump` passes through `mask`. Other serializations are unaffected."""
+
+    def serialize(value: Any, default: SerializerFunctionWrapHandler, info: SerializationInfo) -> Any:
+        return mask(value) if info.context == MASK else default(value)
+
+    return WrapSerializer(serialize)
+
+
+Secret = masked_by(lambda value: MASK)
+SecretUrl = masked_by(mask_url)
+
+
+def dump(settings: BaseModel, **options: Any) -> dict[str, Any]:
+    """Return `settings` as JSON data with the secrets masked. `options` are those of `model_dump`."""
+    return settings.model_dump(mode="json", context=MASK, **options)
+
+
+class _MaskedRecord(logging.LogRecord):
+    def __init__(self, *args: Any, **kwargs: Any):
+        super().__init__(*args, **kwargs)
+        if self.exc_info:  # A formatter uses this text instead of formatting the exception itself.
+            self.exc_text = mask_text("".join(traceback.format_exception(*self.exc_info))).rstrip()
+
+    def getMessage(self) -> str:
+        return mask_text(super().getMessage())
+
+
+def mask_logs() -> None:
+    """Mask all log records of this process and its forks, including gunicorn's, and all uncaught exceptions."""
+    logging.setLogRecordFactory(_MaskedRecord)
+    sys.excepthook = _print_exception
+    threading.excepthook = lambda raised: _print_exception(raised.exc_type, raised.exc_value, raised.exc_traceback)
+
+
+def mask_greenlet_errors() -> None:
+    """Mask the exceptions that end greenlets. gevent's own report would also show each greenlet's arguments."""
+    from gevent.hub import Hub  # Most commands do not need gevent.
+
+    Hub.print_exception = lambda hub, context, *exc_info: _print_exception(*exc_info)  # type: ignore[method-assign]
+
+
+def _print_exception(kind: Any, error: Any, trace: Any) -> None:
+    if kind is not SystemExit:
+        print(mask_text("".join(traceback.format_exception(kind, error, trace))), end="", file=sys.stderr, flush=True)

@@ -1,0 +1,154 @@
+"""Masking of secrets in text and validation errors, and the admin port's rules without a token."""
+
+import importlib
+import re
+import subprocess
+import sys
+
+import falcon.testing
+import pytest
+
+from fastcore_services.control_guard import DataPlaneAuth, Guard
+from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.privileged_settings import PRIVILEGED_KEY, TokenRequiredError, check_unprivileged
+from fastcore_services.masking import MASK, mask_text
+from fastcore_services.units import Address
+from tests.support.waiting import SECONDS
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("webhook https://a.example/x?k=S&S: refused", "webhook https://a.example/x?k=*&*: refused"),
+        ("'redis://u:S@h:1/0' and redis://:S/S?S@S@h", "'redis://*@h:1/0' and redis://*@h"),
+        ("https://a.example/x?mail=S@S", "https://a.example/x?mail=*"),
+        ('"GET /room?%74oken=S HTTP/1.1"', '"GET /room?%74oken=* HTTP/1.1"'),
+        ("host=h password='S \\' S' user=u PASSWORD = S", "host=h password=* user=u PASSWORD = *"),
+        ("Authorization: Bearer SSSSSSSS", "Authorization: Bearer *"),
+        ("did you mean x? '(?P<id>a?)' http://h:1/@me", "did you mean x? '(?P<id>a?)' http://h:1/@me"),
+    ],
+)
+def test_credentials_in_text_are_masked(text: str, expected: str) -> None:
+    assert mask_text(text) == expected.replace("*", MASK)
+
+
+ROUTE = "upstreams: {a: {targets: 'h:1'}}\nroutes: [{path: /, upstream: a, request_headers: {set: {A: %s}}}]"
+
+
+@pytest.mark.parametrize(
+    ("service", "text"),
+    [
+        *(("tasks", f"store: 'postgresql://u:{bad}@h/db'") for bad in ("CANARY%", "a@CANARY", "CANARY/a", "a CANARY")),
+        ("tasks", "store: host=h password=CANARY"),
+        *(("kv", f"password: {bad}") for bad in ("*CANARY", "!CANARY", "7654321", "[CANARY]", '"CANARY')),
+        *(("realtime", f"redis: {{urls: 'redis://:{bad}@h'}}") for bad in ("CANARY/a", "7654321#a", "[CANARY")),
+        *(
+            ("realtime", f"webhooks: {{connect: '{bad}'}}")
+            for bad in (
+                "http://u:CANARY@h",
+                "u:CANARY@h",
+                "htp://h?CANARY",
+                "http://h/?k=a CANARY",
+                "http://u:CANARY/@h",
+            )
+        ),
+        *(("gateway", ROUTE % bad) for bad in ("'CANARY{'", "'a{CANARY}'", "7654321", '"CANARY\\n"', "'{env.UNSET}'")),
+        ("gateway", "upstreams: {a: {targets: 'http://u:CANARY@h'}}"),
+        ("gateway", "upstreams: {a: {targets: 'u:CANARY@h:1'}}"),
+        ("gateway", "upstreams: {a: {targets: 'h:1', health_check: {path: 'x?k=a CANARY'}}}"),
+        ("gateway", "tracing: {export: 'http://u:CANARY@h?k=CANARY'}"),
+        ("gateway", "tracing: {export: 'u:CANARY@h'}"),
+        ("gateway", 'tracing: {export_headers: {A: "a\\nCANARY"}}'),
+        ("gateway", "auth: {providers: {a: {jwt: {issuer: a, audience: a, jwks_url: 'http://h.example?k=CANARY'}}}}"),
+    ],
+)
+def test_validation_errors_do_not_quote_secrets(service: str, text: str) -> None:
+    problems = importlib.import_module(f"fastcore_services.{service}.config").load_settings(text=text).problems
+    assert problems
+    assert not re.search("CANARY|7654321", "\n".join(map(str, problems)))
+
+
+def test_tracebacks_are_masked() -> None:
+    program = """\
+import logging, threading, gevent
+from fastcore_services import masking
+masking.mask_logs()
+masking.mask_greenlet_errors()
+def fail(argument=None):
+    raise OSError("redis://:" + "canary".upper() + "@h")
+gevent.spawn(fail, "canary".upper()).join()
+thread = threading.Thread(target=fail)
+thread.start()
+thread.join()
+try:
+    fail()
+except OSError:
+    logging.exception("failed")
+fail()
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=SECONDS, check=False)
+    assert done.stderr.count(f"OSError: redis://{MASK}@h") == 4
+    assert "CANARY" not in done.stderr
+
+
+ACTIVE = """\
+access_log: /var/log/access
+upstreams: {api: {targets: 'api:1'}, web: {targets: 'web:1'}}
+auth: {providers: {a: {introspection: {url: 'https://issuer', client_secret_file: /secret}}}}
+routes:
+  - {path: /api, upstream: api, request_headers: {set: {A: '{env.KEY}'}}}
+  - {path: /page, respond: {file: /page.html}, auth: a}
+"""
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        ACTIVE.replace("api:1", "evil:1"),
+        ACTIVE.replace("request_headers", "response_headers"),
+        ACTIVE.replace("https://issuer", "https://evil"),
+        ACTIVE.replace(", auth: a}", "}"),
+        ACTIVE.replace("/var/log/access", "{path: /etc/cron.d/x}"),
+        ACTIVE.replace("web:1", "web:1, unix:/run/docker.sock"),
+        ACTIVE + '  - {path: /x, respond: x, response_headers: {set: {A: "\\x7bfile./etc/shadow}"}}}',
+        ACTIVE + "  - {path: /x, upstream: web, hooks: {on_response: 'os:system'}}",
+        *(f"{key}: /x" for key in ("audit_log", "pid_file", "control_token", "control_token_file")),
+        "reload: {directory: /x}",
+        "auth: {revocations: /x}",
+        "auth: {providers: {headers: {jwt: {keys: [{alg: HS256, env: KEY}]}}}}",
+        "upstreams: {set: {targets: 'h:1', tls: {authorities: /x}}}",
+        "tls: {certificates: [{file: /x, key: /y}]}",
+        "tracing: {export_headers: {A: '{env.KEY}'}}",
+        "redis: {url: 'rediss://h?ssl_keyfile=/x'}",
+    ],
+)
+def test_change_that_involves_local_resources_needs_a_token(text: str) -> None:
+    with pytest.raises(TokenRequiredError):
+        check_unprivileged(text, ACTIVE)
+
+
+def test_other_changes_need_no_token() -> None:
+    route = "  - {path: /new, upstream: web, request_query: {set: {file: x}}, respond: {json: {key: '{{env.X}}'}}}\n"
+    check_unprivileged(ACTIVE.replace("web:1", "web:2").replace("routes:\n", f"routes:\n{route}"), ACTIVE)
+    check_unprivileged("access_log: '-'", ACTIVE)
+
+
+def test_every_setting_that_names_a_file_is_privileged() -> None:
+    schema = Gateway.model_json_schema()
+    unprotected = {
+        name
+        for model in (schema, *schema["$defs"].values())
+        for name, field in model.get("properties", {}).items()
+        if "'string'" in str(field)
+        and re.search(r"(?i)\b(file|PEM|directory|folder|environment|module)\b", field.get("description", ""))
+        and not PRIVILEGED_KEY.fullmatch(name)
+    }
+    # The two logs and references in header values have rules of their own.
+    assert unprotected == {"path", "audit_log", "export_headers", "content_type"}
+
+
+def test_admin_port_only_serves_monitoring_if_clients_authenticate_without_a_shared_password() -> None:
+    guard = Guard(None, Address("127.0.0.1", 1), (), ["/readyz"], DataPlaneAuth(None))
+    client = falcon.testing.TestClient(falcon.App(middleware=[guard]), headers={"Host": "localhost"})
+    statuses = [client.simulate_get(path).status_code for path in ("/readyz", "/metrics", "/channels")]
+    assert statuses == [404, 404, 403]
