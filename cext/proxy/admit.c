@@ -22,7 +22,7 @@ void exchange_admit_end(fc_exchange *ex)
     fc_adaptive *a = ex->route->upstream->adaptive;
     uint64_t now = exchange_loop(ex)->now_ns, since = ex->admitted_ns;
     ex->admitted_ns = 0;
-    if (ex->first_byte_ns > since)
+    if (ex->latency_ns && ex->first_byte_ns > since)
         fc_adaptive_release(a, now, ex->first_byte_ns - since, ex->status == 503);
     else if (ex->upstream_failed)
         fc_adaptive_release(a, now, now - since, true);

@@ -91,20 +91,11 @@ static void cut(fc_exchange *ex, enum problem problem)
 
 void exchange_cut(fc_exchange *ex) { cut(ex, PROBLEM_UPSTREAM_CLOSED); }
 
-/* What the upstream is to blame for; the rest is our own. */
-static bool blames(enum problem problem)
-{
-    return problem == PROBLEM_BAD_ANSWER || problem == PROBLEM_UPSTREAM_CLOSED || problem == PROBLEM_SEND_TIMEOUT ||
-           problem == PROBLEM_FIRST_BYTE_TIMEOUT || problem == PROBLEM_TOTAL_TIMEOUT;
-}
-
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
-    if (ex->lease.conn && blames(problem))
-        fc_lease_told(&ex->lease, FC_OUTCOME_FAILURE);
+    ex->upstream_failed = exchange_report_error(ex, problem);
     if (ex->lease.conn)
-        fc_lease_release(&ex->lease, false, 0, true);
-    ex->upstream_failed = true;
+        fc_lease_release(&ex->lease, false, 0, ex->upstream_failed);
     if (ex->answered) {
         cut(ex, problem);
         return;
@@ -144,6 +135,8 @@ void exchange_drained(fc_exchange *ex)
     if (!ex->lease.conn || !exchange_upstream(ex)->paused || ex->state == EX_HOOK)
         return;
     exchange_watch(ex, ex->state == EX_TUNNEL ? ex->route->tunnel_idle_ms : ex->route->between_bytes_ms);
+    if (ex->state == EX_AWAIT && ex->request_done)
+        fc_lease_resume(&ex->lease);
     fc_conn_resume(exchange_upstream(ex));
 }
 

@@ -38,7 +38,7 @@ struct fc_exchange {
     bool upstream_reusable;
     bool reply_trailers;    /* the reply's last chunk is behind us */
     bool finished;
-    bool upstream_failed;   /* no proper answer came of the try at it */
+    bool upstream_failed;   /* The exchange ended with an error that counts against the upstream. */
     uint8_t interims;       /* 1xx passed on so far */
     uint8_t reply_framing;  /* how the upstream frames it */
     uint16_t status;
@@ -48,7 +48,8 @@ struct fc_exchange {
     uint64_t hash;          /* for consistent hashing */
     size_t out_mark;        /* request bytes still queued when the upstream's deadline was last moved */
     uint64_t leased_ns, first_byte_ns;
-    uint64_t admitted_ns;   /* holds a place of adaptive concurrency since; 0: none */
+    uint64_t latency_ns;    /* From the end of the request to the response head; 0 if the client determined it. */
+    uint64_t admitted_ns;   /* Start of the adaptive concurrency sample; 0 if the exchange holds no permit. */
     fc_timer total;
     fc_task flush;          /* request bytes are sent once per batch */
     fc_buf *req_mem;        /* what `flush` lives in, held while it is queued */
@@ -224,9 +225,9 @@ void exchange_preflight(fc_exchange *ex, fc_slice method);
 
 /* Is it a gRPC call? Over HTTP/2 only. */
 bool exchange_is_grpc(const fc_http_req *req);
-/* The rest REQUIRE ex->grpc. The time it gives itself, in ms; 0: it says nothing. */
+/* Return the grpc-timeout of any request in ms, or 0 if it has none. */
 uint32_t exchange_grpc_timeout(const fc_http_req *req);
-/* The lines in which a call learns what has come of it: one of our problems, or 0. */
+/* The rest REQUIRE ex->grpc. The lines in which a call learns what has come of it: one of our problems, or 0. */
 void exchange_grpc_fields(fc_exchange *ex, enum problem problem, const char *detail, fc_text *out);
 /* See what the upstream says has come of it: in its head, or its trailers. */
 void exchange_grpc_look(fc_exchange *ex, const char *base, const fc_http1_head *fields);
@@ -452,6 +453,16 @@ void exchange_pass_fin(fc_exchange *ex);
 /* The upstream must do something within this time; 0: it need not. */
 void exchange_watch(fc_exchange *ex, uint32_t in_ms);
 int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, const fc_http1_head *trailers);
+
+/* --- outcome.c: what counts against the upstream ------------------------------------------------------------------- */
+
+/* Return whether the upstream caused `problem`, rather than the client or the gateway. */
+bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem);
+/* Record a failed attempt if the upstream caused `problem`, and return whether it did. */
+bool exchange_report_error(fc_exchange *ex, enum problem problem);
+/* Record the final response head and set ex->latency_ns. Return false if the client may have caused the status. */
+bool exchange_report_status(fc_exchange *ex, uint32_t status);
+
 /* --- retry.c: the same request at another endpoint ------------------------------------------------------------------ */
 
 /* True: it is on its way again, or has ended; the exchange must not be touched further. */

@@ -47,8 +47,11 @@ static void flush_or_pause(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
     flush_request(ex);
-    if (!ex->finished && ex->lease.conn && fc_conn_full(exchange_upstream(ex)))
-        fc_http_pause(req);
+    if (ex->finished || !ex->lease.conn || !fc_conn_full(exchange_upstream(ex)))
+        return;
+    if (ex->state == EX_AWAIT)
+        fc_lease_resume(&ex->lease);
+    fc_http_pause(req);
 }
 
 /* --- the lease --------------------------------------------------------------------------------------------------- */
@@ -85,6 +88,7 @@ void exchange_on_ready(fc_lease *lease)
         flush_request(ex);
     } else {
         exchange_watch(ex, ex->route->between_bytes_ms);
+        fc_lease_suspend(lease);
         flush_later(ex);
         fc_http_resume(req);
     }
@@ -318,6 +322,8 @@ void exchange_on_body_end(fc_http_req *req, const char *base, const fc_http1_hea
 void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_head *trailers)
 {
     ex->request_done = true;
+    if (ex->admitted_ns && !ex->first_byte_ns) /* The duration of the upload is not the upstream's latency. */
+        ex->admitted_ns = exchange_loop(ex)->now_ns;
     if (ex->collecting && !ex->hook->response) { /* trailers do not go on with a body that is made anew */
         exchange_hook_body_end(ex);
         return;
@@ -333,8 +339,10 @@ void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_hea
             return;
         }
     }
-    if (ex->state == EX_AWAIT)
+    if (ex->state == EX_AWAIT) {
         exchange_watch(ex, ex->route->first_byte_ms);
+        fc_lease_resume(&ex->lease);
+    }
     flush_request(ex);
 }
 

@@ -206,7 +206,7 @@ void exchange_hook_body_end(fc_exchange *ex)
 {
     if (ex->hook->response) { /* its connection is free while the function works */
         bool clean = ex->upstream_reusable && ex->request_done && !ex->deaf && ex->pos == (ex->in ? ex->in->used : 0);
-        fc_lease_release(&ex->lease, clean, ex->first_byte_ns - ex->leased_ns, false);
+        fc_lease_release(&ex->lease, clean, ex->latency_ns, false);
         exchange_drop_input(ex);
     }
     submit(ex);

@@ -72,8 +72,9 @@ static void fail(mirror *m)
 {
     count(m->proxy, FC_CELL_MIRRORS_FAILED, 1);
     if (m->lease.conn) {
-        fc_lease_told(&m->lease, FC_OUTCOME_FAILURE);
-        fc_lease_release(&m->lease, false, 0, true);
+        if (m->whole) /* Otherwise the target may have given up on a stalled upload. */
+            fc_lease_told(&m->lease, FC_OUTCOME_FAILURE);
+        fc_lease_release(&m->lease, false, 0, m->whole);
     }
     end(m);
 }
@@ -134,6 +135,8 @@ static void on_ready(fc_lease *lease)
         drop(m);
         return;
     }
+    if (!m->whole)
+        fc_lease_suspend(lease);
     watch(m, m->whole ? m->route->first_byte_ms : 0);
     flush(m);
 }
@@ -169,8 +172,12 @@ void exchange_mirror_body_end(fc_exchange *ex)
         drop(m);
         return;
     }
-    if (flush(m) && m->ready)
-        watch(m, m->route->first_byte_ms);
+    if (!flush(m) || !m->ready)
+        return;
+    watch(m, m->route->first_byte_ms);
+    fc_lease_resume(&m->lease);
+    if (!m->begun)
+        m->leased_ns = m->lease.started_ns;
 }
 
 void exchange_mirror_leave(fc_exchange *ex)
@@ -187,7 +194,7 @@ void exchange_mirror_leave(fc_exchange *ex)
 static void complete(mirror *m, bool clean)
 {
     count(m->proxy, FC_CELL_MIRRORS_ANSWERED, 1);
-    fc_lease_release(&m->lease, clean && m->reusable && m->whole, m->first_byte_ns - m->leased_ns, false);
+    fc_lease_release(&m->lease, clean && m->reusable && m->whole, m->whole ? m->first_byte_ns - m->leased_ns : 0, false);
     end(m);
 }
 
@@ -247,7 +254,8 @@ static bool take_head(mirror *m)
         m->in->used = (uint32_t)rest;
         return rest == 0 || take_head(m);
     }
-    fc_lease_told_status(&m->lease, head.status);
+    if (m->whole)
+        fc_lease_told_status(&m->lease, head.status);
     m->first_byte_ns = m->lease.conn->conn.loop->now_ns;
     m->begun = true;
     m->framing_in = head.framing;

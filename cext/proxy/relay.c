@@ -22,7 +22,7 @@ static fc_exchange *of(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_excha
 static void end_upstream(fc_exchange *ex)
 {
     bool clean = ex->upstream_reusable && ex->request_done && !ex->deaf && ex->pos == (ex->in ? ex->in->used : 0);
-    fc_lease_release(&ex->lease, clean, ex->first_byte_ns - ex->leased_ns, false);
+    fc_lease_release(&ex->lease, clean, ex->latency_ns, false);
     if (ex->cache && exchange_cache_storing(ex))
         exchange_cache_commit(ex);
 }
@@ -482,6 +482,7 @@ static void on_read(fc_lease *lease)
         if (fc_http_full(ex->req) || (ex->unpack && exchange_unpack_waits(ex))) {
             /* The client is slow: stop here, and let it have the time it needs. */
             fc_conn_pause(from);
+            fc_lease_suspend(lease);
             exchange_watch(ex, 0);
         }
     }
@@ -492,8 +493,11 @@ static void on_read(fc_lease *lease)
 static void on_drain(fc_lease *lease)
 {
     fc_exchange *ex = of(lease);
-    if (ex->state == EX_AWAIT)
+    if (ex->state == EX_AWAIT) {
         exchange_watch(ex, ex->route->between_bytes_ms);
+        if (!ex->request_done)
+            fc_lease_suspend(lease);
+    }
     if (ex->unpack_request)
         exchange_unpack_request_drained(ex);
     else

@@ -51,27 +51,25 @@ bool exchange_retry_lost(fc_exchange *ex)
     bool stale = silent && ex->state == EX_AWAIT &&
                  (fc_upconn_reused(ex->lease.conn) || fc_h2_refused(&ex->lease.conn->conn));
     if (silent && repeatable(ex)) {
-        if (stale && fc_upstream_may_retry(ex->route->upstream)) {
+        /* If the client stalled until the upstream closed, the retry must not use up the budget of other clients. */
+        if (stale && (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_upstream_may_retry(ex->route->upstream))) {
             send_again(ex, false, true, false);
             return true;
         }
-        if (!stale && ex->route->retry.on & FC_RETRY_RESET) {
-            fc_lease_told(&ex->lease, FC_OUTCOME_FAILURE);
-            return elsewhere(ex, false);
-        }
+        if (!stale && ex->route->retry.on & FC_RETRY_RESET)
+            return exchange_report_error(ex, PROBLEM_UPSTREAM_CLOSED) && elsewhere(ex, false);
     }
     return false;
 }
 
 bool exchange_retry_timeout(fc_exchange *ex)
 {
-    fc_lease_told(&ex->lease, FC_OUTCOME_FAILURE);
-    return repeatable(ex) && ex->route->retry.on & FC_RETRY_TIMEOUT && (!ex->in || ex->in->used == ex->pos) &&
-           elsewhere(ex, false);
+    return exchange_report_error(ex, PROBLEM_FIRST_BYTE_TIMEOUT) && repeatable(ex) &&
+           ex->route->retry.on & FC_RETRY_TIMEOUT && (!ex->in || ex->in->used == ex->pos) && elsewhere(ex, false);
 }
 
 bool exchange_retry_status(fc_exchange *ex, uint32_t status, bool reusable)
 {
-    fc_lease_told_status(&ex->lease, status);
-    return fc_status_has(&ex->route->retry.statuses, status) && repeatable(ex) && elsewhere(ex, reusable);
+    return exchange_report_status(ex, status) && fc_status_has(&ex->route->retry.statuses, status) && repeatable(ex) &&
+           elsewhere(ex, reusable);
 }

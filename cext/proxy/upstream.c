@@ -88,8 +88,10 @@ static void lease_let_go(fc_upconn *c, uint64_t latency_ns, bool failed)
     fc_endpoint *e = c->endpoint;
     fc_lease_forget_endpoint(c->lease, e);
     uint64_t now = c->conn.loop->now_ns;
-    if (!latency_ns) /* given up before an answer: it took at least this long, which is not as good as nothing */
+    if (!latency_ns && c->lease->started_ns) /* Abandoned before a response, which would have taken at least this long. */
         latency_ns = now - c->lease->started_ns;
+    else if (!latency_ns && e->index >= 0) /* There is no sample, so repeat the current estimate. */
+        latency_ns = (uint64_t)fc_balancer_latency_ns(e->upstream->balancer, (uint32_t)e->index, now);
     c->lease->conn = NULL;
     c->lease = NULL;
     e->in_use--;

@@ -215,6 +215,32 @@ void fc_lease_forget_upstream(fc_lease *lease)
         tell_upstream(lease, FC_OUTCOME_NONE);
 }
 
+void fc_lease_suspend(fc_lease *lease)
+{
+    lease->started_ns = 0;
+    fc_lease_forget_endpoint(lease, lease->conn->endpoint);
+    fc_lease_forget_upstream(lease);
+}
+
+static void take_trial(fc_lease *lease, uint8_t trial, const fc_breaker_settings *s, fc_health_cell *cell)
+{
+    if (!(lease->trials & trial) && fc_breaker_used(s) &&
+        fc_health_ask(s, cell, now_of(lease->upstream)) == FC_BREAKER_TRIAL)
+        lease->trials |= trial;
+}
+
+void fc_lease_resume(fc_lease *lease)
+{
+    fc_upstream_health *h = lease->upstream->health;
+    fc_endpoint *e = lease->conn->endpoint;
+    lease->started_ns = lease->upstream->loop->now_ns;
+    if (!h || lease->told)
+        return;
+    take_trial(lease, TRIAL_UPSTREAM, &h->settings.upstream_breaker, h->cell);
+    if (e->index >= 0)
+        take_trial(lease, TRIAL_ENDPOINT, &h->settings.target_breaker, e->cell);
+}
+
 /* --- retries ------------------------------------------------------------------------------------------------------- */
 
 void fc_upstream_count_request(fc_upstream *u)

@@ -134,7 +134,7 @@ struct fc_lease {
     uint64_t since_ms;   /* waiting since */
     uint64_t hash;       /* for consistent hashing */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
-    uint64_t started_ns;
+    uint64_t started_ns; /* Since when the attempt has been waiting for the endpoint; 0 while it is not. */
     uint32_t attempts;   /* connections taken or tried so far */
     uint8_t trials;      /* places of half-open breakers it holds */
     bool told;           /* what this try came to is known already */
@@ -180,6 +180,11 @@ void fc_upstream_touch(fc_upstream *u);
 /* What the leased connection's try came to; only the first call for a try counts. */
 void fc_lease_told(fc_lease *lease, fc_outcome outcome);
 void fc_lease_told_status(fc_lease *lease, uint32_t status);
+/* The attempt is waiting for its client. Give up its half-open trials, so that a stalled client cannot hold them, and do
+ * not count the time as the endpoint's latency. Both functions REQUIRE a leased connection. */
+void fc_lease_suspend(fc_lease *lease);
+/* The attempt is waiting for the endpoint again. It becomes a trial if a half-open breaker has room for one. */
+void fc_lease_resume(fc_lease *lease);
 /* Until a breaker that stands in the way lets something through; 0: none is known to. */
 uint64_t fc_upstream_wait_ms(const fc_upstream *u);
 /* A request for the upstream's retry budget, and a retry from it. */

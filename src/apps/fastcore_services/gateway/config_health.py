@@ -79,6 +79,13 @@ def numbers(statuses: Iterable[str]) -> tuple[int, ...]:
     return tuple(sorted(found))
 
 
+def failure_numbers(statuses: Iterable[str]) -> tuple[int, ...]:
+    """Return the codes that count as upstream failures. 501 and 505 count only if they are listed by number, because
+    any client can provoke them with an unknown method or protocol version."""
+    listed = tuple(statuses)
+    return tuple(code for code in numbers(listed) if code not in (501, 505) or str(code) in listed)
+
+
 #: Keys of a check that do not concern its type.
 WITHOUT_EFFECT = {
     "http": ("service",),

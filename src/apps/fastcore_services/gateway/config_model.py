@@ -249,7 +249,8 @@ class Upstream(Section):
     target_breaker: Breaker | None = None
     """The same for each target by itself: requests go to the others."""
     failure_statuses: Annotated[tuple[Status, ...], Listed] = ("5xx",)
-    """Answers that count as failures for `outlier` and the breakers; failed connects, resets and timeouts always do."""
+    """Statuses that count as failures for `outlier` and the breakers, besides failed connects, resets and timeouts.
+    `5xx` excludes 501 and 505, which any client can provoke."""
     panic_percent: Percent = 30
     """With a smaller share of targets neither unhealthy nor ejected than this, all are used; 0: never."""
     slow_start: Duration = 0

@@ -36,7 +36,7 @@ def engine_health(upstream: UpstreamModel) -> Health | None:
         breaker=_breaker(upstream.breaker) if upstream.breaker else None,
         target_breaker=_breaker(upstream.target_breaker) if upstream.target_breaker else None,
         budget=RetryBudget(budget.percent, budget.per_second, budget.burst) if budget else None,
-        failures=model.numbers(upstream.failure_statuses),
+        failures=model.failure_numbers(upstream.failure_statuses),
         panic_percent=upstream.panic_percent,
         slow_start=upstream.slow_start / 1000,
     )

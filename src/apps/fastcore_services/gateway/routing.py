@@ -18,7 +18,7 @@ from fastcore.router import RouterBuilder
 from fastcore_services import masking
 from fastcore_services.gateway.config_auth import RouteAuth
 from fastcore_services.gateway.config_changes import edits_of
-from fastcore_services.gateway.config_health import Retries, numbers
+from fastcore_services.gateway.config_health import Retries, failure_numbers
 from fastcore_services.gateway.config_model import Condition, Gateway, Rewrite, Route
 from fastcore_services.yaml_source import Path
 
@@ -309,5 +309,5 @@ def reply_edits(settings: Gateway, route: Route) -> tuple[Edit, ...]:
 
 def _retry(retries: Retries, any_method: bool) -> Retry:
     words = [word for word in retries.on if not word[0].isdigit()]
-    statuses = numbers(word for word in retries.on if word[0].isdigit())
+    statuses = failure_numbers(word for word in retries.on if word[0].isdigit())
     return Retry(on=tuple(words), statuses=statuses, any_method=any_method)

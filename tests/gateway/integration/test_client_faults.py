@@ -1,0 +1,258 @@
+"""Delays and errors that a client causes do not count against the upstream, so they cannot harm other clients."""
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from tests.support.gateway import http2_frames as h2
+from tests.support.gateway.process import Gateway
+from tests.support.http1 import Wire, answer, get
+from tests.support.upstream import RawUpstream
+from tests.support.waiting import eventually
+
+BREAKERS = ("breaker", "target_breaker")
+CANCEL = 8
+GRPC = ("content-type", "application/grpc")
+TIMES = 12  # The adaptive limit changes only after ten samples.
+
+
+def serve(wire: Wire) -> None:
+    """Behave as the last segment of the path says."""
+    while True:
+        request = wire.read_head()
+        action = request.target.rpartition("/")[2]
+        if action == "close":  # as an upstream does when its own timeout for the upload expires
+            return
+        if action.isdigit():
+            wire.send(answer(b"", "Connection: close", status=f"{action} Error"))
+        elif action == "large":
+            wire.send(answer(b"x" * (8 << 20)))
+        elif action != "hang":
+            if request["expect"]:
+                wire.send(b"HTTP/1.1 100 Continue\r\n\r\n")
+            wire.read_body(request, False)
+            wire.send(answer())
+            continue
+        wire.read_rest()
+        return
+
+
+def upload(path: str, method: str = "PUT") -> bytes:
+    """Return the head of a request whose body of two bytes is still to come."""
+    return get(path, "Content-Length: 2", method=method)
+
+
+def begin_upload(client: Wire, path: str) -> None:
+    """Send a request head, and return once the upstream is waiting for the body."""
+    client.send(get(path, "Content-Length: 2", "Expect: 100-continue", method="PUT"))
+    assert client.read_head().status in (100, 504)  # On a busy machine, the route's deadline may come first.
+
+
+def repeat_http1(gateway: Gateway, request: bytes, status: int) -> None:
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(gateway.connect()) for _ in range(TIMES)]
+        for client in clients:
+            client.send(request)
+        assert [client.read_response().status for client in clients] == [status] * TIMES
+
+
+def grpc_deadline(gateway: Gateway, route: str) -> None:
+    with h2.Client(gateway.connect()) as client:
+        for _ in range(TIMES):
+            stream = client.ask(h2.request(f"{route}/hang", GRPC, ("grpc-timeout", "20m"), method="POST"))
+            assert client.answer(stream)["grpc-status"] == "4"
+
+
+def forwarded_deadline(gateway: Gateway, route: str) -> None:
+    repeat_http1(gateway, get(f"{route}/504", "grpc-timeout: 1n"), 504)
+
+
+def stalled_upload(gateway: Gateway, route: str) -> None:
+    repeat_http1(gateway, upload(f"{route}/ok") + b"x", 504)
+
+
+def stalled_http2_upload(gateway: Gateway, route: str) -> None:
+    with h2.Client(gateway.connect()) as client:
+        for stream in [client.ask(h2.request(f"{route}/ok", method="POST"), ends=False) for _ in range(TIMES)]:
+            assert client.answer(stream).status == 504
+
+
+def upload_that_ends_just_before_the_deadline(gateway: Gateway, route: str) -> None:
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(gateway.connect()) for _ in range(TIMES)]
+        for client in clients:
+            client.send(upload(f"{route}/hang"))
+        eventually(lambda: gateway.figures()["active_requests"] == TIMES or clients[0].pending(), "the uploads began")
+        time.sleep(0.3)  # This is the client's misbehaviour, not a wait for an event.
+        for client in clients:
+            with contextlib.suppress(OSError):
+                client.send(b"xx")
+
+
+def upstream_closes_stalled_upload(gateway: Gateway, route: str) -> None:
+    assert gateway.ask(get(f"{route}/ok")).status == 200  # One upload finds a pooled connection.
+    repeat_http1(gateway, upload(f"{route}/close"), 502)
+
+
+def upstream_rejects_stalled_upload(gateway: Gateway, route: str) -> None:
+    repeat_http1(gateway, upload(f"{route}/503"), 503)
+
+
+def unknown_method(gateway: Gateway, route: str) -> None:
+    repeat_http1(gateway, get(f"{route}/501", method="QUERY"), 501)
+
+
+def malformed_body(gateway: Gateway, route: str) -> None:
+    repeat_http1(gateway, get(f"{route}/ok", "Transfer-Encoding: chunked", method="POST") + b"1\r\nx\r\nzz\r\n", 400)
+
+
+def slow_reader(gateway: Gateway, route: str) -> None:
+    with contextlib.ExitStack() as stack:
+        for client in [stack.enter_context(gateway.connect(receive_buffer=4096)) for _ in range(2)]:
+            client.send(get(f"{route}/large"))
+            assert client.read_head().status == 200
+        gateway.quiet()
+
+
+def resets(gateway: Gateway, route: str) -> None:
+    with h2.Client(gateway.connect()) as client:
+        for _ in range(TIMES):
+            stream = client.ask(h2.request(f"{route}/ok", method="POST"), ends=False)
+            client.send(h2.RST_STREAM, 0, stream, CANCEL.to_bytes(4, "big"))
+            with gateway.connect() as other:
+                begin_upload(other, f"{route}/ok")
+                other.reset()
+
+
+def wait_for_upstream_that_closes(gateway: Gateway, route: str) -> None:
+    assert gateway.ask(get(f"{route}/close")).status == 502
+
+
+def wait_for_hanging_upstream(gateway: Gateway, route: str) -> None:
+    assert gateway.ask(get(f"{route}/hang")).status == 504
+
+
+def post_to_hanging_upstream(gateway: Gateway, route: str) -> None:
+    assert gateway.ask(upload(f"{route}/hang", "POST") + b"xx").status == 504
+
+
+def grpc_call_with_a_long_deadline(gateway: Gateway, route: str) -> None:
+    with h2.Client(gateway.connect()) as client:
+        client.answer(client.ask(h2.request(f"{route}/hang", GRPC, ("grpc-timeout", "1H"), method="POST")))
+
+
+def upload_that_the_upstream_does_not_read(gateway: Gateway, route: str) -> None:
+    with contextlib.suppress(OSError), gateway.connect() as client:
+        client.send(get(f"{route}/", f"Content-Length: {64 << 20}", method="POST") + bytes(64 << 20))
+
+
+Behaviour = Callable[[Gateway, str], None]
+CLIENT_FAULTS: list[Behaviour] = [
+    grpc_deadline,
+    forwarded_deadline,
+    stalled_upload,
+    stalled_http2_upload,
+    upload_that_ends_just_before_the_deadline,
+    upstream_closes_stalled_upload,
+    upstream_rejects_stalled_upload,
+    unknown_method,
+    malformed_body,
+    slow_reader,
+    resets,
+]
+UPSTREAM_FAULTS: list[Behaviour] = [
+    wait_for_upstream_that_closes,
+    wait_for_hanging_upstream,
+    post_to_hanging_upstream,
+    grpc_call_with_a_long_deadline,
+    upload_that_the_upstream_does_not_read,
+]
+PROTECTIONS = """
+    breaker: {failures: 1, open: 1h}
+    target_breaker: {failures: 1, open: 1h}
+    outlier: {failures: 1, max_percent: 100}
+    adaptive: {initial: 100, window: 10ms, tolerance: 10}
+    retries: {attempts: 1, on: [reset, timeout, 5xx], budget: {percent: 0, per_second: 1, burst: 1}}"""
+
+
+@pytest.fixture(scope="module")
+def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
+    """Each behaviour has a route and an upstream of its own name."""
+    first, second, deaf = RawUpstream().serve(serve), RawUpstream().serve(serve), RawUpstream()
+    upstreams = {
+        **{each.__name__: f"[{first.address}, {second.address}]{PROTECTIONS}" for each in CLIENT_FAULTS},
+        **{each.__name__: f"[{first.address}]{PROTECTIONS}" for each in UPSTREAM_FAULTS},
+        upload_that_the_upstream_does_not_read.__name__: f"[{deaf.address}]{PROTECTIONS}",
+        "shadow": f"[{first.address}]{PROTECTIONS}",
+        "plain": f"[{first.address}]",
+        **{
+            kind: f"[{first.address}]\n    {kind}: {{failures: 1, open: 100ms, trial_timeout: 1h}}" for kind in BREAKERS
+        },
+    }
+    yield one_gateway(
+        "timeouts: {total: 600ms}\nupstreams:\n"
+        + "".join(f"  {name}:\n    targets: {rest}\n" for name, rest in upstreams.items())
+        + "routes:\n  - {path: /mirrored, upstream: plain, mirror: shadow}\n"
+        + "".join(
+            f"  - {{path: /{name}, upstream: {name}{', timeouts: {total: 0}' if name in BREAKERS else ''}}}\n"
+            for name in upstreams
+        )
+    )
+    for upstream in (first, second, deaf):
+        upstream.close()
+
+
+def state_of(gateway: Gateway, name: str) -> Any:
+    return next(upstream for upstream in gateway.get("/upstreams")[1] if upstream["name"] == name)
+
+
+@pytest.mark.parametrize("misbehave", CLIENT_FAULTS, ids=lambda behaviour: behaviour.__name__)
+def test_client_fault_does_not_count_against_the_upstream(gateway: Gateway, misbehave: Behaviour) -> None:
+    name = misbehave.__name__
+    misbehave(gateway, f"/{name}")
+    gateway.quiet()
+    state, metrics = state_of(gateway, name), gateway.figures()
+    assert state["breaker"] == "closed" and state["adaptive"]["limit"] >= 100
+    assert [(target["breaker"], target["health"]) for target in state["targets"]] == [("closed", "up")] * 2
+    assert metrics[f'upstream_denied_total{{upstream="{name}"}}'] == metrics["upstream_retries_total"] == 0
+    assert gateway.ask(get(f"/{name}/ok")).status == 200
+
+
+@pytest.mark.parametrize("send", UPSTREAM_FAULTS, ids=lambda behaviour: behaviour.__name__)
+def test_upstream_fault_opens_the_breaker(gateway: Gateway, send: Behaviour) -> None:
+    def is_open() -> bool:  # On a busy machine, the gateway itself may use up too much of one request's time.
+        send(gateway, f"/{send.__name__}")
+        gateway.quiet()
+        return bool(state_of(gateway, send.__name__)["breaker"] == "open")
+
+    eventually(is_open, "the breaker is open")
+
+
+def test_stalled_upload_does_not_count_against_the_mirror(gateway: Gateway) -> None:
+    upstream_closes_stalled_upload(gateway, "/mirrored")
+    upstream_rejects_stalled_upload(gateway, "/mirrored")
+    assert state_of(gateway, "shadow")["breaker"] == "closed"
+
+
+@pytest.mark.parametrize("kind", BREAKERS)
+def test_stalled_upload_does_not_hold_the_trial_of_a_half_open_breaker(gateway: Gateway, kind: str) -> None:
+    def view() -> Any:
+        state = state_of(gateway, kind)
+        return (state if kind == "breaker" else state["targets"][0])["breaker"]
+
+    def make_half_open() -> None:
+        assert gateway.ask(get(f"/{kind}/500")).status == 500
+        eventually(lambda: view() == "half_open", "the breaker is half-open")
+
+    make_half_open()
+    with gateway.connect() as stalled:
+        begin_upload(stalled, f"/{kind}/ok")
+        assert gateway.ask(get(f"/{kind}/ok")).status == 200
+        assert view() == "closed"
+
+    make_half_open()
+    assert gateway.ask(upload(f"/{kind}/ok") + b"xx").status == 200
+    assert view() == "closed", "a complete upload is a trial"
