@@ -20,7 +20,7 @@ static uint64_t lay_out(fc_cache *c, const fc_cache_options *o)
     c->block_log2 = (uint32_t)__builtin_ctz(o->block);
     c->buckets = c->blocks / BUCKET_BLOCKS + 1;
     /* Key and metadata are padded to 8, so two parts may take 14 bytes more than they have. */
-    uint64_t longest = sizeof(cache_entry) + 8 * FC_CACHE_TAGS_MAX + 14 + o->item_max;
+    uint64_t longest = sizeof(cache_entry) + 8 * CACHE_FREE_TAGS + 14 + o->item_max;
     if (cache_blocks_for(c, longest) > blocks / 2)
         return 0;
     c->item_blocks = (uint32_t)cache_blocks_for(c, longest);
@@ -69,6 +69,7 @@ int fc_cache_open(fc_cache *c, void *base, uint64_t size, const fc_cache_options
 void fc_cache_stamp_now(const fc_cache *c, fc_cache_stamp *stamp)
 {
     stamp->epoch = __atomic_load_n(&cache_head_of(c)->epoch, __ATOMIC_ACQUIRE);
+    stamp->generation = __atomic_load_n(&cache_head_of(c)->generation, __ATOMIC_ACQUIRE);
     stamp->len = 0;
 }
 
@@ -84,18 +85,29 @@ int fc_cache_stamp_tag(const fc_cache *c, fc_cache_stamp *stamp, fc_slice tag)
         return FC_CACHE_ETAGS;
     uint32_t slot = slot_of(c, tag);
     uint64_t now = __atomic_load_n(&cache_tags_of(c)[slot].now, __ATOMIC_ACQUIRE);
+    if (now > stamp->generation) /* Invalidated since the stamp was taken. */
+        now = stamp->generation;
     stamp->tags[stamp->len++] = (uint64_t)slot << CACHE_TAG_BITS | (now & CACHE_TAG_MASK);
     return 0;
+}
+
+static void raise_to(uint64_t *word, uint64_t value)
+{
+    uint64_t old = __atomic_load_n(word, __ATOMIC_RELAXED);
+    while (old < value && !__atomic_compare_exchange_n(word, &old, value, true, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED)) {
+    }
 }
 
 void fc_cache_invalidate(fc_cache *c, fc_slice tag, bool soft)
 {
     cache_tag *t = &cache_tags_of(c)[slot_of(c, tag)];
-    uint64_t now = __atomic_add_fetch(&t->now, 1, __ATOMIC_ACQ_REL);
-    uint64_t hard = __atomic_load_n(&t->hard, __ATOMIC_RELAXED);
-    while (!soft && hard < now &&
-           !__atomic_compare_exchange_n(&t->hard, &hard, now, true, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED)) {
-    }
+    uint64_t *latest = &cache_head_of(c)->generation;
+    /* A region inherited through USR2 from a version that counted per slot may have slots ahead of `latest`. */
+    raise_to(latest, __atomic_load_n(&t->now, __ATOMIC_ACQUIRE));
+    uint64_t generation = __atomic_add_fetch(latest, 1, __ATOMIC_ACQ_REL);
+    raise_to(&t->now, generation);
+    if (!soft)
+        raise_to(&t->hard, generation);
 }
 
 void fc_cache_clear(fc_cache *c) { __atomic_fetch_add(&cache_head_of(c)->epoch, 1, __ATOMIC_ACQ_REL); }
@@ -154,7 +166,7 @@ const char *fc_cache_strerror(int64_t error)
     case FC_CACHE_EBUSY: return "another live process holds the lock";
     case FC_CACHE_EBIG: return "key, metadata and value together are over item_max, or the key is over 65535 bytes";
     case FC_CACHE_EFULL: return "insertions in progress hold the room or all their records";
-    case FC_CACHE_ETAGS: return "an entry has at most 16 tags";
+    case FC_CACHE_ETAGS: return "an entry has at most 255 tags";
     case FC_CACHE_ELOST: return "the entry or the insertion is no more";
     default: return "unknown error";
     }

@@ -9,6 +9,7 @@
 #include "fc/region.h"
 
 #define CACHE_WAYS 8    /* index words on a cache line */
+#define CACHE_FREE_TAGS 16 /* Tags of an entry that do not count against item_max. */
 #define CACHE_STRIPES 64 /* of hit and miss counts, by CPU */
 #define CACHE_DEAD UINT32_MAX /* owner of a lock or record that waits for somebody to clean up */
 
@@ -17,7 +18,8 @@ typedef struct cache_head {
     uint32_t version;
     fc_pidlock lock; /* for preparing */
     fc_cache_options options;
-    char pad0[2 * FC_CACHE_LINE - 16 - sizeof(fc_cache_options)];
+    uint64_t generation; /* The highest generation given to any tag slot. */
+    char pad0[2 * FC_CACHE_LINE - 24 - sizeof(fc_cache_options)];
     uint64_t epoch;
     char pad1[FC_CACHE_LINE - 8];
     struct {
@@ -26,7 +28,7 @@ typedef struct cache_head {
     } counts[CACHE_STRIPES];
 } cache_head;
 
-/* A tag slot: `now` goes up with every invalidation, `hard` follows it with every one that is not soft. */
+/* A tag slot. Every invalidation sets `now` to a new cache-wide generation; `hard` follows unless it is soft. */
 typedef struct cache_tag {
     uint64_t now, hard;
 } cache_tag;
@@ -87,7 +89,7 @@ typedef struct cache_entry {
 #define CACHE_ENTRY_READ 64
 
 _Static_assert(sizeof(cache_entry) == 72 && offsetof(cache_entry, older) == CACHE_ENTRY_READ, "documented layout");
-_Static_assert(sizeof(cache_entry) + 8 * FC_CACHE_TAGS_MAX <= 256, "header and tags lie in the first block");
+_Static_assert(FC_CACHE_TAGS_MAX <= UINT8_MAX, "cache_entry counts its tags in one byte");
 _Static_assert(sizeof(cache_meta) == 16 && sizeof(cache_shard) % FC_CACHE_LINE == 0, "documented layout");
 _Static_assert(offsetof(cache_head, epoch) == 2 * FC_CACHE_LINE, "the epoch has a cache line of its own");
 

@@ -9,12 +9,16 @@
 
 typedef enum look { NO, YES, AGAIN } look;
 
-static fc_cache_state tags_state(const fc_cache *c, const cache_word *words, uint32_t n)
+static fc_cache_state tags_state(const fc_cache *c, const cache_shard *s, uint32_t block, uint32_t n)
 {
     const cache_tag *tags = cache_tags_of(c);
     fc_cache_state state = FC_CACHE_FRESH;
-    for (uint32_t i = 0; i < n; i++) {
-        uint64_t word = cache_word_get(&words[i]), seen = word & CACHE_TAG_MASK;
+    cache_cursor from = {block, sizeof(cache_entry)};
+    for (uint32_t i = 0; i < n; i++, from.at += 8) {
+        if (!cache_seek(c, s, &from))
+            return FC_CACHE_MISS; /* The entry is being replaced. */
+        const cache_word *words = (const cache_word *)(void *)cache_block(c, s, from.block);
+        uint64_t word = cache_word_get(&words[from.at / 8]), seen = word & CACHE_TAG_MASK;
         uint32_t slot = (uint32_t)(word >> CACHE_TAG_BITS);
         if (slot >= c->options.tag_slots || seen < __atomic_load_n(&tags[slot].hard, __ATOMIC_ACQUIRE))
             return FC_CACHE_MISS;
@@ -24,16 +28,14 @@ static fc_cache_state tags_state(const fc_cache *c, const cache_word *words, uin
     return state;
 }
 
-/* What a reader answers for an entry whose head he copied; `words` is where it lies. */
-static fc_cache_state state_of(const fc_cache *c, const cache_entry *e, const cache_word *words, uint64_t now)
+/* Returns the state of the entry that starts in `block`; `e` is its header, or a copy of it. */
+static fc_cache_state state_of(const fc_cache *c, const cache_shard *s, uint32_t block, const cache_entry *e, uint64_t now)
 {
     if (now >= e->keep_until)
         return FC_CACHE_MISS;
     if (e->pending)
         return FC_CACHE_PENDING;
-    if (e->tags > FC_CACHE_TAGS_MAX)
-        return FC_CACHE_MISS; /* of an entry that is being changed */
-    fc_cache_state state = tags_state(c, words + sizeof(cache_entry) / 8, e->tags);
+    fc_cache_state state = tags_state(c, s, block, e->tags);
     return state == FC_CACHE_FRESH && now >= e->fresh_until ? FC_CACHE_STALE : state;
 }
 
@@ -41,7 +43,7 @@ fc_cache_state cache_state(const fc_cache *c, const cache_shard *s, uint32_t blo
 {
     if (!(__atomic_load_n(&cache_meta_of(c, s)[block].version, __ATOMIC_ACQUIRE) & 1))
         return FC_CACHE_MISS;
-    return state_of(c, e, (const cache_word *)(const void *)e, now);
+    return state_of(c, s, block, e, now);
 }
 
 /* Whether an index word that led to nothing still names what was looked at. Between loading the word and the version
@@ -70,9 +72,9 @@ static look examine(const fc_cache *c, const cache_shard *s, const cache_word *f
     for (int i = 0; i < CACHE_ENTRY_READ / 8; i++)
         copy.words[i] = cache_word_get(&words[i]);
     const cache_entry *e = &copy.e;
-    bool mine = e->hash == hash && e->key_len == key.n && e->tags <= FC_CACHE_TAGS_MAX &&
+    bool mine = e->hash == hash && e->key_len == key.n &&
                 cache_equal(c, s, (cache_cursor){b, cache_key_at(e->tags)}, key.p, (uint32_t)key.n);
-    fc_cache_state state = mine ? state_of(c, e, words, now) : FC_CACHE_MISS;
+    fc_cache_state state = mine ? state_of(c, s, b, e, now) : FC_CACHE_MISS;
     if (!mine)
         return unchanged(from, word, meta, version) ? NO : AGAIN;
     if (__atomic_load_n(&meta->version, __ATOMIC_ACQUIRE) != version)

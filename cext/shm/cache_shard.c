@@ -255,8 +255,8 @@ static bool claim_entry(const fc_cache *c, cache_shard *s, uint64_t word, uint32
         return false;
     cache_entry *e = cache_entry_of(c, s, b);
     uint64_t bytes = cache_value_at(e->tags, e->key_len, e->meta_len) + (uint64_t)e->value_len;
-    if (word != cache_index_word(b, e->hash) || e->tags > FC_CACHE_TAGS_MAX ||
-        e->blocks != cache_blocks_for(c, bytes) || e->blocks > c->item_blocks ||
+    if (word != cache_index_word(b, e->hash) || e->blocks != cache_blocks_for(c, bytes) ||
+        e->blocks > c->item_blocks ||
         (bucket != cache_bucket(c, e->hash, 0) && bucket != cache_bucket(c, e->hash, 1)))
         return false;
     uint32_t last = claim_chain(c, s, b, e->blocks, CACHE_FIRST);

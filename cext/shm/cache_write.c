@@ -10,7 +10,11 @@ int cache_check(const fc_cache *c, const fc_cache_new *n)
     if (n->key.n > FC_CACHE_KEY_MAX || n->key.n > most || n->meta.n > most - n->key.n ||
         n->value.n > most - n->key.n - n->meta.n)
         return FC_CACHE_EBIG;
-    return n->stamp != NULL && n->stamp->len > FC_CACHE_TAGS_MAX ? FC_CACHE_ETAGS : 0;
+    uint32_t tags = n->stamp != NULL ? n->stamp->len : 0;
+    if (tags > FC_CACHE_TAGS_MAX)
+        return FC_CACHE_ETAGS;
+    uint64_t left = most - n->key.n - n->meta.n - n->value.n;
+    return tags > CACHE_FREE_TAGS && 8 * (tags - CACHE_FREE_TAGS) > left ? FC_CACHE_EBIG : 0;
 }
 
 cache_cursor cache_write_head(const fc_cache *c, cache_shard *s, uint32_t first, const cache_entry *head,

@@ -192,7 +192,7 @@ cdef class SharedCache:
     wait: seconds a write waits for a shard's lock (0.01), for this object only.
 
     Keys, values and metadata are anything with the buffer protocol; keys are at most 65535 bytes long. Tags are str (as
-    UTF-8) or bytes, at most 16 for an entry. Times are seconds; ``now`` is for tests and is CLOCK_MONOTONIC by default.
+    UTF-8) or bytes, at most 255 for an entry. Times are seconds; ``now`` is for tests and is CLOCK_MONOTONIC by default.
     """
 
     def __init__(
@@ -386,7 +386,7 @@ cdef class SharedCache:
         place of tags.
 
         False: a stopped process holds the shard's lock, writers in progress have all the room, or the stamp is from before
-        a clear(). In the first two cases the key has no value then, not an old one. ValueError: over item_max; 17 tags; a
+        a clear(). In the first two cases the key has no value then, not an old one. ValueError: over item_max; 256 tags; a
         time that is none.
         """
         return self.put(key, value, ttl, tags, stale, flags, meta, stamp, now, False) != 0

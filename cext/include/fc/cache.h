@@ -6,7 +6,7 @@
  * from old to new and takes what was not hit since it last came by. LRU lost: a hit would have to move the entry in a
  * list, which means a lock.
  *
- *     head         magic, version, options, epoch (raised by clear), hit and miss counts by CPU
+ *     head         magic, version, options, latest tag generation, epoch (raised by clear), hit and miss counts by CPU
  *     tags         per slot two 64-bit generations
  *     shards       each: lock, epoch, list ends and counts, insertions in progress;
  *                  index: buckets of 8 words on a cache line; per block: version, next block, visited;
@@ -52,7 +52,7 @@
 #define FC_CACHE_VERSION 1
 #define FC_CACHE_ALIGN 4096 /* of the section */
 #define FC_CACHE_SHARDS_MAX 64
-#define FC_CACHE_TAGS_MAX 16    /* of one entry: its header and tags fit into the smallest block */
+#define FC_CACHE_TAGS_MAX 255   /* per entry; tags beyond the first 16 take 8 bytes of item_max each */
 #define FC_CACHE_KEY_MAX 65535
 #define FC_CACHE_INSERTIONS 16  /* in progress in one shard: large values and streams */
 #define FC_CACHE_COPY_MAX 16384 /* 3 us: longer copies are made without the lock */
@@ -101,11 +101,12 @@ const char *fc_cache_strerror(int64_t error);
 
 /* --- tags --------------------------------------------------------------------------------------------------------- */
 
-/* What an entry is valid with: the cache's epoch and the generations of its tags. Taken before the data that will be
- * cached are read, it makes an invalidation in between count. Two tags may share a slot (keyed hash modulo tag_slots):
- * then invalidating one invalidates the other, never less. */
+/* The cache's epoch and the generations of an entry's tags. Take the stamp before reading the data to be cached: every
+ * invalidation after fc_cache_stamp_now then applies to the entry, even for tags that are added to the stamp later. Two
+ * tags may share a slot (keyed hash modulo tag_slots); invalidating one then invalidates the other, never less. */
 typedef struct fc_cache_stamp {
     uint64_t epoch;
+    uint64_t generation; /* The latest generation of any tag when the stamp was taken. */
     uint32_t len;
     uint64_t tags[FC_CACHE_TAGS_MAX];
 } fc_cache_stamp;

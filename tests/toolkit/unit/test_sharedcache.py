@@ -127,7 +127,20 @@ def test_tags_and_stamps(cache: SharedCache) -> None:
     assert cache.get(b"b") is None
     assert cache.touch(b"b", 10, stamp=stamp)
     assert cache.get(b"b") == b"read after"
-    assert cache.set(b"c", b"3", tags=(str(i) for i in range(16)))
+    assert cache.set(b"c", b"3", tags=(str(i) for i in range(255)))
+
+
+def test_tags_beyond_first_block_invalidate_and_count_against_item_max() -> None:
+    cache = SharedCache(capacity=1 << 20, item_max=4000, tag_slots=1 << 16)
+    tags = [str(i) for i in range(255)]
+    for tag in tags:
+        assert cache.set(b"k", b"v", tags=tags)
+        assert cache.get(b"k") == b"v"
+        cache.invalidate_tag(tag)
+        assert cache.get(b"k") is None
+    assert cache.set(b"k", bytes(3999), tags=tags[:16])
+    with pytest.raises(ValueError, match="item_max"):
+        cache.set(b"k", bytes(3999), tags=tags[:17])
 
 
 def test_two_tags_in_one_slot_go_together() -> None:
@@ -268,9 +281,9 @@ def test_bad_arguments(cache: SharedCache) -> None:
         (OverflowError, {"flags": 1 << 32}),
         (OverflowError, {"flags": -1}),
         (TypeError, {"flags": "f"}),
-        (ValueError, {"tags": map(str, range(17))}),
+        (ValueError, {"tags": map(str, range(256))}),
         (ValueError, {"stamp": b"short"}),
-        (ValueError, {"stamp": bytes(8 * 18)}),
+        (ValueError, {"stamp": bytes(8 * 257)}),
         (ValueError, {"stamp": cache.stamp(), "tags": ["t"]}),
         (ValueError, {"value": bytes(cache.item_max)}),
         (ValueError, {"meta": bytes(cache.item_max)}),
