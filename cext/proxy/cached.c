@@ -30,12 +30,21 @@ void exchange_cache_end(fc_exchange *ex)
     fc_loop_timer_cancel(exchange_loop(ex), &use->timer);
     if (use->storing)
         fc_cache_put_abort(cache, &use->put);
-    if (use->claimed) { /* fetched in vain: the next one may */
+    if (use->claimed) { /* Nothing was stored: release the claim, so that the next request does not wait for it. */
         fc_cache_item item;
-        if (fc_cache_find(cache, key_slice(use->key), now_ns(ex), &item) == FC_CACHE_PENDING)
+        fc_cache_state state = fc_cache_find(cache, key_slice(use->key), now_ns(ex), &item);
+        if (state == FC_CACHE_PENDING)
             fc_cache_delete(cache, key_slice(use->key), now_ns(ex));
+        else if (state == FC_CACHE_STALE)
+            fc_cache_touch(cache, key_slice(use->key), item.fresh_until, item.keep_until, NULL, now_ns(ex));
     }
     drop_text(use);
+    if (use->body)
+        cached_body_close(proxy_of(ex->req), use->body);
+    if (use->forwarded_text) {
+        fc_buf_unref(use->forwarded_text);
+        fc_buf_unref(use->forwarded_parsed);
+    }
     fc_buf_unref(ex->cache_mem);
     ex->cache = NULL;
     ex->cache_mem = NULL;
@@ -43,24 +52,23 @@ void exchange_cache_end(fc_exchange *ex)
 
 /* --- sending ----------------------------------------------------------------------------------------------------- */
 
-static bool send_piece(fc_exchange *ex, fc_buf *buf, uint32_t n)
+static bool send_piece(fc_exchange *ex, fc_buf *buf, fc_slice bytes)
 {
     if (ex->unpack) {
-        exchange_unpack(ex, buf, buf->data, n);
+        exchange_unpack(ex, buf, bytes.p, bytes.n);
         return true;
     }
     if (ex->encoder)
-        return exchange_encode(ex, buf->data, n, FC_ENCODE_MORE) == 0;
-    ex->reply_bytes += n;
-    return fc_http_send(ex->req, buf, buf->data, n) == 0;
+        return exchange_encode(ex, bytes.p, bytes.n, FC_ENCODE_MORE) == 0;
+    ex->reply_bytes += bytes.n;
+    return fc_http_send(ex->req, buf, bytes.p, bytes.n) == 0;
 }
 
-/* Pieces of the body, as long as the client takes them; others have their turn in between. */
+/* Sends pieces of the body while the client accepts them, yielding to other connections in between. */
 void exchange_cache_drain(fc_exchange *ex)
 {
     cached_use *use = ex->cache;
     fc_loop *loop = exchange_loop(ex);
-    const fc_cache *cache = proxy_of(ex->req)->cache;
     for (int pieces = 0;; pieces++) {
         if (ex->unpack && exchange_unpack_go(ex) != UNPACK_DONE)
             return;
@@ -76,17 +84,15 @@ void exchange_cache_drain(fc_exchange *ex)
             fc_http_flush(ex->req);
             return;
         }
-        uint32_t n = use->body_left < FC_BUF_LARGE ? (uint32_t)use->body_left : (uint32_t)FC_BUF_LARGE;
-        fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, n);
-        bool ok = buf && fc_cache_read(cache, &use->item, (uint32_t)use->body_at, buf->data, n) && send_piece(ex, buf, n);
-        if (buf)
-            fc_buf_unref(buf);
-        if (!ok) { /* evicted or replaced under our eyes: the client learns it from the missing end */
+        fc_slice bytes;
+        fc_buf *buf = cached_body_piece(use->body, use->body_at, &bytes);
+        bytes.n = bytes.n < use->body_left ? bytes.n : use->body_left;
+        if (!send_piece(ex, buf, bytes)) {
             exchange_cut(ex);
             return;
         }
-        use->body_at += n;
-        use->body_left -= n;
+        use->body_at += bytes.n;
+        use->body_left -= bytes.n;
     }
     if (ex->encoder && exchange_end_encoded(ex) < 0) {
         exchange_cut(ex);
@@ -123,7 +129,7 @@ static void keep_for_304(fc_http1_head *head, const char *base)
 static void narrow(fc_exchange *ex, fc_http1_head *head, const char *base)
 {
     cached_use *use = ex->cache;
-    const fc_http1_head *q = &ex->req->head;
+    const fc_http1_head *q = use->forwarded;
     fc_slice etag = {base + use->head.etag_at, use->head.etag_len};
     fc_slice modified = {base + use->head.modified_at, use->head.modified_len};
     int64_t now = (int64_t)(fc_wall_ns() / FC_NS_PER_S);
@@ -134,12 +140,12 @@ static void narrow(fc_exchange *ex, fc_http1_head *head, const char *base)
     head->content_length = n;
     if (head->status != 200)
         return;
-    if (fc_not_modified(q, ex->req->base, etag, use->head.last_modified, now)) {
+    if (fc_not_modified(q, use->forwarded_base, etag, use->head.last_modified, now)) {
         keep_for_304(head, base);
         use->body_left = 0;
         return;
     }
-    switch (fc_range_of(q, ex->req->base, etag, modified, n, &use->range_from, &use->range_len)) {
+    switch (fc_range_of(q, use->forwarded_base, etag, modified, n, &use->range_from, &use->range_len)) {
     case FC_RANGE_NONE:
         return;
     case FC_RANGE_PART:
@@ -186,9 +192,14 @@ bool exchange_cache_answer(fc_exchange *ex)
     ex->keep_client = fc_http_may_keep(req) && req->body_done && (!ex->unpack || ex->reply_chunked);
     fc_text out = fc_text_at(buf->data, buf->cap);
     exchange_build_reply(ex, base, &head, &out);
-    if (out.overflow || (joined && (size_t)(out.end - out.p) < joined) ||
-        (joined && !fc_cache_read(proxy->cache, &use->item, (uint32_t)use->body_at, out.p, (uint32_t)joined))) {
-        use->hit = false;
+    /* The body is copied before the head is sent, because the entry may be replaced or evicted at any moment. */
+    bool ready = !out.overflow && (size_t)(out.end - out.p) >= joined;
+    if (ready && joined)
+        ready = fc_cache_read(proxy->cache, &use->item, (uint32_t)use->body_at, out.p, (uint32_t)joined);
+    else if (ready && use->body_left)
+        ready = (use->body = cached_body_open(proxy, &use->item, use->body_at, use->body_left)) != NULL;
+    if (!ready) {
+        use->hit = use->partial = use->unsatisfiable = false;
         if (ex->encoder)
             exchange_encode_free(ex);
         if (ex->unpack)
@@ -223,6 +234,11 @@ bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
                              .must_revalidate = h->must_revalidate, .no_cache = h->no_cache};
     if (!fc_may_reuse_on_error(&facts))
         return false;
+    /* The entry may have been purged while the upstream was failing. */
+    fc_cache *cache = proxy_of(ex->req)->cache;
+    fc_cache_item item;
+    if (fc_cache_find(cache, key_slice(use->key), now_ns(ex), &item) == FC_CACHE_MISS || !fc_cache_same(cache, &use->item))
+        return false;
     use->detail = why;
     count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
     if (ex->lease.conn) /* what it says is not what is answered */
@@ -232,6 +248,13 @@ bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
 }
 
 /* --- looking up -------------------------------------------------------------------------------------------------- */
+
+enum cache_look {
+    CACHE_FORWARD, /* Send the request to the upstream. */
+    CACHE_HANDLED, /* A response was sent; the exchange may have ended. */
+    CACHE_WAITING, /* Another request is fetching the response. */
+    CACHE_LOST,    /* The entry that was found could not be read. */
+};
 
 /* Metadata of what was found, into a buffer of its own. */
 static bool read_head(fc_exchange *ex)
@@ -247,27 +270,36 @@ static bool read_head(fc_exchange *ex)
     return use->head.text_len == use->item.meta_len - sizeof(cached_head);
 }
 
-/* The entry that is for this request, its key in use->key. */
-static fc_cache_state find(fc_exchange *ex)
+/* Builds and parses the request for the upstream. Returns false after responding with an error. */
+static bool build_forwarded(fc_exchange *ex, const fc_router_match *match)
+{
+    if (ex->cache->forwarded_text)
+        return true;
+    if (!exchange_prepare(ex, match))
+        return false;
+    if (cached_parse_forwarded(ex))
+        return true;
+    problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+    return false;
+}
+
+/* Replaces the Vary record in use->item with the variant for this request. */
+static fc_cache_state find_variant(fc_exchange *ex)
 {
     cached_use *use = ex->cache;
     const fc_cache *cache = proxy_of(ex->req)->cache;
     char names[1024];
-    memcpy(use->key, use->primary, sizeof use->key);
-    fc_cache_state state = fc_cache_find(cache, key_slice(use->key), now_ns(ex), &use->item);
-    if ((state != FC_CACHE_FRESH && state != FC_CACHE_STALE) || use->item.flags != CACHED_VARIES)
-        return state;
     if (use->item.meta_len > sizeof names || !fc_cache_read_meta(cache, &use->item, names))
         return FC_CACHE_MISS;
-    cached_variant_of(cache, ex->req, use->primary, (fc_slice){names, use->item.meta_len}, use->key);
+    cached_variant_key(ex, (fc_slice){names, use->item.meta_len});
     return fc_cache_find(cache, key_slice(use->key), now_ns(ex), &use->item);
 }
 
-static bool has_conditions(const fc_http_req *req)
+static bool has_conditions(const cached_use *use)
 {
-    for (uint32_t i = 0; i < req->head.fields_len; i++) {
-        fc_slice name = fc_http_slice(req, req->head.fields[i].name);
-        if (exchange_is_condition(name))
+    for (uint32_t i = 0; i < use->forwarded->fields_len; i++) {
+        fc_span name = use->forwarded->fields[i].name;
+        if (exchange_is_condition((fc_slice){use->forwarded_base + name.off, name.len}))
             return true;
     }
     return false;
@@ -278,7 +310,7 @@ static bool may_claim(const fc_exchange *ex)
 {
     const cached_use *use = ex->cache;
     return ex->route->cache->collapse && ex->req->head.method_id == FC_METHOD_GET && !use->request.authorized &&
-           (use->validating || !has_conditions(ex->req));
+           (use->validating || !has_conditions(use));
 }
 
 static enum cache_look ask_origin(fc_exchange *ex, const char *why)
@@ -312,7 +344,7 @@ static enum cache_look fetch(fc_exchange *ex, const char *why)
     ex->state = EX_CACHE_WAIT;
     fc_loop_timer(loop, &use->timer, fc_loop_now_ms(loop) + use->wait_step_ms);
     use->wait_step_ms = use->wait_step_ms < WAIT_STEP_MAX_MS ? use->wait_step_ms * 2 : WAIT_STEP_MAX_MS;
-    return CACHE_HANDLED;
+    return CACHE_WAITING;
 }
 
 static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
@@ -349,28 +381,57 @@ static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
     }
     use->validating = ex->req->head.method_id == FC_METHOD_GET && (h->etag_len || h->modified_len);
     bool fresh = facts.lifetime > facts.age && !facts.invalidated && !facts.no_cache;
-    return fetch(ex, fresh ? "request" : "stale"); /* RFC 9211 2.2: whose fault it is */
+    const char *why = fresh ? "request" : "stale"; /* RFC 9211 2.2 */
+    /* A fresh entry cannot be claimed, so there is no other request to wait for. */
+    return state == FC_CACHE_FRESH ? ask_origin(ex, why) : fetch(ex, why);
 }
 
-static enum cache_look look(fc_exchange *ex)
+static bool is_present(fc_cache_state state) { return state == FC_CACHE_FRESH || state == FC_CACHE_STALE; }
+
+/* Decides what to do when no stored response can be used. `coalesce`: waiting for another request's response may help. */
+static enum cache_look miss(fc_exchange *ex, bool coalesce)
 {
     cached_use *use = ex->cache;
-    fc_cache_state state = find(ex);
-    bool there = state == FC_CACHE_FRESH || state == FC_CACHE_STALE;
-    enum cache_look result = CACHE_LOST;
-    use->found = use->validating = false;
-    if (there && use->item.flags == CACHED_ANSWER && read_head(ex))
-        result = decide(ex, state);
-    if (result != CACHE_LOST)
-        return result;
+    const char *why = memcmp(use->key, use->primary, sizeof use->key) ? "vary-miss" : "uri-miss";
     use->found = use->validating = false;
     if (use->request.cc.only_if_cached && !ex->route->cache->ignore_client) { /* 5.2.1.7 */
         problem_answer(ex, PROBLEM_NOT_CACHED, "no stored answer may be used for this request", NULL);
         return CACHE_HANDLED;
     }
-    if (there && use->item.flags == CACHED_PASS)
-        return ask_origin(ex, "uri-miss"); /* the last one could not be stored: nobody waits for this one */
-    return fetch(ex, memcmp(use->key, use->primary, sizeof use->key) ? "vary-miss" : "uri-miss");
+    return coalesce ? fetch(ex, why) : ask_origin(ex, why);
+}
+
+/* Returns true if a response was sent or the request is waiting; otherwise ex->head_out is ready to be sent. */
+static bool look(fc_exchange *ex, const fc_router_match *match)
+{
+    cached_use *use = ex->cache;
+    const fc_cache *cache = proxy_of(ex->req)->cache;
+    memcpy(use->key, use->primary, sizeof use->key);
+    fc_cache_state state = fc_cache_find(cache, key_slice(use->key), now_ns(ex), &use->item);
+    if (is_present(state) && use->item.flags == CACHED_VARIES) {
+        if (!build_forwarded(ex, match))
+            return true;
+        state = find_variant(ex);
+    }
+    enum cache_look result;
+    use->found = use->validating = false;
+    if (!is_present(state))
+        result = miss(ex, true);
+    else if (use->item.flags != CACHED_ANSWER || !read_head(ex) || use->request.has_precondition ||
+             (!use->head.declared && fc_request_is_personal(&use->request, ex->route->cache)) ||
+             (result = decide(ex, state)) == CACHE_LOST)
+        result = miss(ex, false);
+    if (result == CACHE_HANDLED)
+        return true;
+    /* A waiting request needs its head too: `match` lies in memory that the next request reuses. */
+    if (!build_forwarded(ex, match) || result == CACHE_WAITING)
+        return true;
+    fc_cache_stamp stamp;
+    fc_cache_stamp_now(cache, &stamp);
+    use->epoch = stamp.epoch;
+    use->generation = stamp.generation;
+    cached_set_validators(ex);
+    return false;
 }
 
 static void on_timer(fc_timer *timer, void *ctx)
@@ -382,11 +443,11 @@ static void on_timer(fc_timer *timer, void *ctx)
         return;
     }
     ex->state = EX_ROUTE;
-    if (look(ex) == CACHE_FORWARD)
+    if (!look(ex, NULL))
         exchange_send_on(ex);
 }
 
-static bool safe(const fc_http_req *req)
+bool exchange_is_unsafe(const fc_http_req *req)
 {
     switch (req->head.method_id) {
     case FC_METHOD_GET:
@@ -394,41 +455,49 @@ static bool safe(const fc_http_req *req)
     case FC_METHOD_OPTIONS:
     case FC_METHOD_TRACE:
     case FC_METHOD_QUERY:
-        return true;
-    default:
         return false;
+    default:
+        return true;
     }
 }
 
-enum cache_look exchange_cache_look(fc_exchange *ex, const fc_router_match *match)
+bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
 {
     fc_http_req *req = ex->req;
     const fc_http1_head *head = &req->head;
-    char url[CACHED_URL_MAX];
     bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && req->body_done && !ex->upgrade &&
-                 head->framing == FC_BODY_NONE;
-    if (!reads && safe(req))
-        return CACHE_FORWARD;
-    size_t n = cached_url(req, match->path, url);
-    if (!n || !(ex->cache_mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_use) + n)))
-        return CACHE_FORWARD; /* no room for a cache is no reason to refuse */
+                 head->framing == FC_BODY_NONE && !(ex->has_body && ex->body.bytes);
+    if (!reads && !exchange_is_unsafe(req))
+        return false;
+    if (!(ex->cache_mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_use))))
+        return false; /* The request can still be served without the cache. */
     cached_use *use = ex->cache = (cached_use *)(void *)ex->cache_mem->data;
-    fc_cache *cache = proxy_of(req)->cache;
     memset(use, 0, sizeof *use);
     use->exchange = ex;
-    use->url = (fc_slice){memcpy(use + 1, url, n), n};
     use->timer.fn = on_timer;
     use->unsafe = !reads;
     if (use->unsafe) {
         use->forward = "method";
-        return CACHE_FORWARD;
+        return false;
     }
-    cached_key_of(cache, use->url, use->primary);
-    fc_cache_stamp_now(cache, &use->stamp);
-    cached_tag_url(cache, &use->stamp, use->url);
+    use->forwarded = head;
+    use->forwarded_base = req->base;
     fc_request_facts_of(head, req->base, &use->request);
+    /* Otherwise the headers that a hit without Vary depends on are forwarded unchanged, and it needs no second head. */
+    if (cached_route_transforms(ex->route) || head->connection_names) {
+        fc_request_facts client = use->request;
+        if (!build_forwarded(ex, match))
+            return true;
+        fc_request_facts_of(use->forwarded, use->forwarded_base, &use->request);
+        /* A transform may have turned a credential into another header. */
+        use->request.authorized |= client.authorized;
+        use->request.has_cookie |= client.has_cookie;
+    }
     use->request.authorized |= ex->route->auth != NULL;
-    return look(ex);
+    if (cached_primary_key(ex))
+        return look(ex, match);
+    exchange_cache_end(ex);
+    return false;
 }
 
 const char *exchange_cache_word(const fc_exchange *ex)
@@ -440,29 +509,6 @@ const char *exchange_cache_word(const fc_exchange *ex)
 }
 
 bool exchange_cache_storing(const fc_exchange *ex) { return ex->cache->storing; }
-
-bool exchange_cache_validating(const fc_exchange *ex) { return ex->cache->validating; }
-
-size_t exchange_cache_conditions_room(const fc_exchange *ex)
-{
-    return 64 + ex->cache->head.etag_len + ex->cache->head.modified_len;
-}
-
-void exchange_cache_put_conditions(const fc_exchange *ex, fc_text *out)
-{
-    const cached_use *use = ex->cache;
-    const char *base = use->text->data + sizeof(cached_head);
-    if (use->head.etag_len) {
-        FC_TEXT_LIT(out, "If-None-Match: ");
-        fc_text_put(out, base + use->head.etag_at, use->head.etag_len);
-        FC_TEXT_LIT(out, "\r\n");
-    }
-    if (use->head.modified_len) {
-        FC_TEXT_LIT(out, "If-Modified-Since: ");
-        fc_text_put(out, base + use->head.modified_at, use->head.modified_len);
-        FC_TEXT_LIT(out, "\r\n");
-    }
-}
 
 bool exchange_is_condition(fc_slice name)
 {

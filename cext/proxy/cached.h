@@ -13,20 +13,22 @@
  *       \ somebody does: wait a little, LOOK again
  *
  * Invariants
- *  1. What is answered from the cache was stored whole: an answer that was cut is never committed.
- *  2. The key has scheme, authority, path and query: whatever else decides about an answer must stand in its Vary.
+ *  1. A response is served only if it was stored whole, and a download that has begun does not depend on its entry.
+ *  2. The key covers the route, the URL, and whatever tells the upstream which URL was requested. Variants are selected
+ *     on the request as forwarded. Anything else that affects a response must be named in its Vary.
  *  3. A worker that dies while it fetches blocks others no longer than the route's wait.
+ *  4. A response is stored with all of its tags or not at all.
  */
 #ifndef FC_PROXY_CACHED_H
 #define FC_PROXY_CACHED_H
 
 #include "fc/cache.h"
 #include "fc/freshness.h"
+#include "fc/proxy.h"
 
 #define CACHED_KEY_BYTES 16u
-#define CACHED_URL_MAX 8192u  /* longer ones are not cached */
-#define CACHED_FOLDERS_MAX 7u /* purged as prefixes: "/", "/a/", ... */
-#define CACHED_TAGS_MAX 7u    /* of an answer's own */
+#define CACHED_URL_MAX 8192u   /* Longer URLs are not cached. */
+#define CACHED_DEPTH_MAX 32u   /* Nor are paths with more slashes. */
 #define CACHED_PASS_NS (10 * FC_NS_PER_S) /* an answer that could not be stored makes nobody wait for so long */
 #define CACHED_FIELDS_MAX 256
 
@@ -40,19 +42,24 @@ typedef struct cached_head {
     uint32_t text_len;
     uint16_t status;
     bool must_revalidate, no_cache;
+    bool declared; /* See fc_reuse_declared. */
 } cached_head;
 
 struct fc_exchange;
 
 /* What a request does with the cache; lives in a buffer of its own. */
 typedef struct cached_use {
-    fc_slice url;             /* behind this struct */
+    /* The request as forwarded, without our validators. Until cached_parse_forwarded is called it is the client's. */
+    const fc_http1_head *forwarded;
+    const char *forwarded_base;
+    fc_buf *forwarded_text, *forwarded_parsed; /* Hold the two above; NULL while they are the client's. */
+    uint32_t forwarded_len;
     uint64_t primary[2], key[2];
     fc_request_facts request;
     fc_cache_item item;       /* what was found */
     cached_head head;         /* of it */
     fc_buf *text;             /* its head's text, behind a cached_head; held while it may be answered with */
-    fc_cache_stamp stamp;     /* from before the origin is asked */
+    uint64_t epoch, generation; /* Of an fc_cache_stamp taken before the upstream is contacted. */
     fc_cache_put put;
     struct fc_exchange *exchange;
     bool found, validating, claimed, storing, hit, waited, unsafe, renewed;
@@ -63,21 +70,40 @@ typedef struct cached_use {
     uint64_t asked_ns, wait_until_ns, wait_step_ms;
     fc_timer timer;
     uint64_t body_at, body_left; /* of the value, to be sent */
+    struct cached_body *body;    /* The copy that they are sent from. */
     uint64_t range_from, range_len;
     bool partial, unsatisfiable;
 } cached_use;
 
-/* cached_key.c */
-/* "scheme://host/path?query" into room; 0 when it does not fit. */
-size_t cached_url(const fc_http_req *req, fc_slice path, char room[CACHED_URL_MAX]);
-void cached_key_of(const fc_cache *cache, fc_slice url, uint64_t key[2]);
-/* The key of the variant for this request's values of the fields named, one a line. */
-void cached_variant_of(const fc_cache *cache, const fc_http_req *req, const uint64_t primary[2], fc_slice names,
-                       uint64_t key[2]);
-/* The tags of a URL and of its folders. */
-void cached_tag_url(const fc_cache *cache, fc_cache_stamp *stamp, fc_slice url);
-/* "t:a", for each of a comma-separated list. */
-void cached_tag_list(const fc_cache *cache, fc_cache_stamp *stamp, fc_slice list);
-void cached_forget_url(fc_cache *cache, fc_slice url);
+/* --- cached_request.c: the request as forwarded --- */
+
+/* Points ex->cache->forwarded at ex->head_out. Returns false if there is no buffer. REQUIRES ex->head_out. */
+bool cached_parse_forwarded(struct fc_exchange *ex);
+/* Makes ex->head_out the forwarded request, with the stored validators in place of the client's conditions if
+ * ex->cache->validating is set. Clears that flag if they do not fit. REQUIRES: cached_parse_forwarded succeeded. */
+void cached_set_validators(struct fc_exchange *ex);
+
+/* --- cached_key.c: keys and tags --- */
+
+/* Returns whether the route's transforms or hooks can change the request in ways that its URL does not determine. */
+bool cached_route_transforms(const fc_route *route);
+/* Sets ex->cache->primary. Returns false if the request is too long to cache. */
+bool cached_primary_key(struct fc_exchange *ex);
+/* Sets ex->cache->key to the variant for the headers in `names`, one name per line. */
+void cached_variant_key(struct fc_exchange *ex, fc_slice names);
+/* Starts the stamp for this request's response, with the tags of its URL. Returns false if they exceed a limit. */
+bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
+/* Adds the tags in the response's Cache-Tag headers. Returns false if there are too many. */
+bool cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base, const fc_http1_head *head);
+
+/* --- cached_body.c: private copies of bodies --- */
+
+typedef struct cached_body cached_body;
+
+/* Returns a copy of `n` bytes of the item's value from offset `at`, or NULL if the entry is gone or memory is short. */
+cached_body *cached_body_open(fc_proxy *proxy, fc_cache_item *item, uint64_t at, uint64_t n);
+/* Returns the buffer that holds offset `at` of the value, and in `bytes` its contents from there on. */
+fc_buf *cached_body_piece(const cached_body *body, uint64_t at, fc_slice *bytes);
+void cached_body_close(fc_proxy *proxy, cached_body *body);
 
 #endif

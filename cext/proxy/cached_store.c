@@ -1,5 +1,4 @@
-/* What becomes of an origin's answer in the cache: stored while it passes, found to confirm the one we have, or the reason
- * to forget one. */
+/* Storing an upstream's response while it is relayed, and renewing a stored response after a 304. */
 #include <strings.h>
 
 #include "exchange.h"
@@ -12,39 +11,6 @@ static bool named(fc_slice name, const char *text) { return name.n == strlen(tex
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
 static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }
-
-/* --- forgetting -------------------------------------------------------------------------------------------------- */
-
-/* A URI in an answer to an unsafe request: ours only when it has our origin (4.4). */
-static void forget_named(fc_exchange *ex, fc_slice value)
-{
-    char url[CACHED_URL_MAX];
-    size_t n = cached_url(ex->req, (fc_slice){"", 0}, url);
-    const char *query = n ? memchr(url, '?', n) : NULL;
-    n = query ? (size_t)(query - url) : n; /* scheme and authority */
-    if (!n || !value.n)
-        return;
-    if (value.p[0] == '/' && (value.n == 1 || value.p[1] != '/') && n + value.n <= CACHED_URL_MAX) {
-        memcpy(url + n, value.p, value.n);
-        cached_forget_url(proxy_of(ex->req)->cache, (fc_slice){url, n + value.n});
-    } else if (value.n > n && strncasecmp(value.p, url, n) == 0 && value.p[n] == '/' && value.n <= CACHED_URL_MAX) {
-        memcpy(url + n, value.p + n, value.n - n);
-        cached_forget_url(proxy_of(ex->req)->cache, (fc_slice){url, value.n});
-    }
-}
-
-static void forget(fc_exchange *ex, const char *base, const fc_http1_head *head)
-{
-    fc_cache *cache = proxy_of(ex->req)->cache;
-    if (head->status < 200 || head->status >= 400)
-        return;
-    cached_forget_url(cache, ex->cache->url);
-    for (uint32_t i = 0; i < head->fields_len; i++) {
-        fc_slice name = at(base, head->fields[i].name);
-        if (named(name, "Location") || named(name, "Content-Location"))
-            forget_named(ex, at(base, head->fields[i].value));
-    }
-}
 
 /* --- the stored head --------------------------------------------------------------------------------------------- */
 
@@ -61,8 +27,7 @@ static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
         fc_slice name = at(base, f->name), value = at(base, f->value);
-        if (!exchange_reply_goes_on(base, head, f) || named(name, "Age") || named(name, "Cache-Status") ||
-            named(name, "CDN-Cache-Control"))
+        if (!exchange_reply_goes_on(base, head, f) || named(name, "Age") || named(name, "Cache-Status"))
             continue;
         has_date |= f->id == FC_FIELD_DATE;
         fc_text_slice(out, name);
@@ -100,13 +65,15 @@ static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head 
     h->if_error = cc->has_if_error ? cc->if_error : policy->if_error_s;
     h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage;
     h->no_cache = cc->no_cache;
+    h->declared = fc_reuse_declared(facts);
     h->status = facts->status;
 }
 
 /* --- storing ----------------------------------------------------------------------------------------------------- */
 
-/* "accept-encoding\nuser-agent": under the primary key, so that requests find their variant. False: too many. */
-static bool set_vary(fc_exchange *ex, const fc_reply_facts *facts)
+/* Stores the names in Vary under the primary key, one per line, and selects this request's variant. Returns false if they
+ * cannot be stored. */
+static bool set_vary(fc_exchange *ex, const fc_reply_facts *facts, const fc_cache_stamp *stamp)
 {
     cached_use *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
@@ -120,9 +87,9 @@ static bool set_vary(fc_exchange *ex, const fc_reply_facts *facts)
     if (out.overflow)
         return false;
     fc_slice list = {names, fc_text_len(&out)};
-    fc_cache_new n = {.key = key_slice(use->primary), .meta = list, .flags = CACHED_VARIES, .stamp = &use->stamp,
+    fc_cache_new n = {.key = key_slice(use->primary), .meta = list, .flags = CACHED_VARIES, .stamp = stamp,
                       .fresh_until = FC_CACHE_NEVER, .keep_until = FC_CACHE_NEVER};
-    cached_variant_of(cache, ex->req, use->primary, list, use->key);
+    cached_variant_key(ex, list);
     return fc_cache_set(cache, &n, false, exchange_loop(ex)->now_ns) == 1;
 }
 
@@ -131,14 +98,17 @@ static void pass(fc_exchange *ex)
 {
     cached_use *use = ex->cache;
     uint64_t now = exchange_loop(ex)->now_ns;
+    fc_cache_stamp stamp;
     fc_cache_new n = {.key = key_slice(use->key), .flags = CACHED_PASS, .fresh_until = now + CACHED_PASS_NS,
-                      .keep_until = now + CACHED_PASS_NS, .stamp = &use->stamp};
-    if (use->claimed)
+                      .keep_until = now + CACHED_PASS_NS, .stamp = &stamp};
+    if (use->claimed) {
+        cached_stamp(ex, &stamp); /* The marker holds no response, so an incomplete stamp will do. */
         fc_cache_set(proxy_of(ex->req)->cache, &n, false, now);
+    }
     use->claimed = false;
 }
 
-static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, uint64_t length)
+static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, const fc_cache_stamp *stamp, uint64_t length)
 {
     cached_use *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
@@ -148,7 +118,7 @@ static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, uint
     if ((h->etag_len || h->modified_len) && ex->route->cache->keep_s > longer)
         longer = ex->route->cache->keep_s;
     fc_cache_new n = {.key = key_slice(use->key), .meta = meta, .value = {NULL, length}, .flags = CACHED_ANSWER,
-                      .stamp = &use->stamp, .fresh_until = now + left * FC_NS_PER_S,
+                      .stamp = stamp, .fresh_until = now + left * FC_NS_PER_S,
                       .keep_until = now + (left + longer) * FC_NS_PER_S};
     if (left + longer == 0 || fc_cache_put_begin(cache, &use->put, &n, now) != 0)
         return false;
@@ -156,11 +126,10 @@ static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, uint
     return true;
 }
 
-/* Begin to store an answer with this head: its text and its own tags. The text, behind a cached_head, or NULL: no room. */
-static fc_buf *begin(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
-                     const fc_reply_facts *facts, uint64_t length)
+/* Returns a buffer with a cached_head followed by the text of this head, or NULL if there is no room. */
+static fc_buf *make_metadata(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
+                             const fc_reply_facts *facts)
 {
-    cached_use *use = ex->cache;
     fc_buf *text = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_head) + head_len + 128);
     if (!text)
         return NULL;
@@ -169,34 +138,44 @@ static fc_buf *begin(fc_exchange *ex, const char *base, const fc_http1_head *hea
     fill_head(ex, facts, &h);
     h.text_len = (uint32_t)put_head(&out, base, head, facts, &h);
     memcpy(text->data, &h, sizeof h);
-    for (uint32_t i = 0; i < head->fields_len; i++)
-        if (named(at(base, head->fields[i].name), "Cache-Tag"))
-            cached_tag_list(proxy_of(ex->req)->cache, &use->stamp, at(base, head->fields[i].value));
-    if (!out.overflow && begin_put(ex, (fc_slice){text->data, sizeof h + h.text_len}, &h, length))
+    if (!out.overflow)
         return text;
     fc_buf_unref(text);
     return NULL;
 }
 
+/* Begins to store a response that fc_may_store allows. Returns NULL, or the reason for not storing it. */
+static const char *begin(fc_exchange *ex, const char *base, const fc_http1_head *head, const fc_reply_facts *facts,
+                         const fc_buf *text, uint64_t length)
+{
+    fc_cache_stamp stamp;
+    cached_head h;
+    if (length > ex->route->cache->item_max)
+        return "too-large";
+    if (!cached_stamp(ex, &stamp))
+        return "url";
+    if (facts->vary_len && !set_vary(ex, facts, &stamp))
+        return "vary";
+    if (!cached_stamp_response(proxy_of(ex->req)->cache, &stamp, base, head))
+        return "too-many-tags";
+    memcpy(&h, text->data, sizeof h);
+    return begin_put(ex, (fc_slice){text->data, sizeof h + h.text_len}, &h, &stamp, length) ? NULL : "no-room";
+}
+
 static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
 {
     cached_use *use = ex->cache;
-    const fc_cache_policy *policy = ex->route->cache;
     fc_reply_facts facts;
     fc_reply_facts_of(head, base, wall_s(), &facts);
     uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0; /* or not known */
-    if (!fc_may_store(&use->request, &facts, policy, &use->detail)) {
+    if (fc_may_store(&use->request, &facts, ex->route->cache, &use->detail)) {
+        fc_buf *text = make_metadata(ex, base, head, head_len, &facts);
+        use->detail = text ? begin(ex, base, head, &facts, text, length) : "no-room";
+        if (text)
+            fc_buf_unref(text);
+    }
+    if (!use->storing)
         pass(ex);
-        return;
-    }
-    use->detail = length > policy->item_max ? "too-large" : facts.vary_len && !set_vary(ex, &facts) ? "vary" : NULL;
-    fc_buf *text = use->detail ? NULL : begin(ex, base, head, head_len, &facts, length);
-    if (text) {
-        fc_buf_unref(text);
-        return;
-    }
-    use->detail = use->detail ? use->detail : "no-room";
-    pass(ex);
 }
 
 void exchange_cache_store(fc_exchange *ex, const char *p, size_t n)
@@ -270,33 +249,37 @@ static bool copy_body(fc_exchange *ex)
     return true;
 }
 
-/* Store the stored answer anew, with this head; what is answered with is then that. */
-static void replace(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
+/* Makes this merged head the one to respond with, and stores it with the old body if that is allowed. Returns false if
+ * there is no room for the head. */
+static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
                     const fc_reply_facts *facts)
 {
     cached_use *use = ex->cache;
-    fc_cache *cache = proxy_of(ex->req)->cache;
-    fc_buf *text = begin(ex, base, head, head_len, facts, use->item.value_len);
-    fc_cache_item item;
-    if (text && copy_body(ex)) {
-        exchange_cache_commit(ex);
-        fc_cache_state state = fc_cache_find(cache, key_slice(use->key), exchange_loop(ex)->now_ns, &item);
-        if ((state == FC_CACHE_FRESH || state == FC_CACHE_STALE) && item.flags == CACHED_ANSWER) {
-            fc_buf_unref(use->text);
-            use->text = fc_buf_ref(text);
-            use->item = item;
-            memcpy(&use->head, text->data, sizeof use->head);
-            use->age = use->head.initial_age;
-            use->ttl_s = use->head.lifetime > use->age ? use->head.lifetime - use->age : 0;
-            use->renewed = true;
-        }
+    uint64_t now = exchange_loop(ex)->now_ns;
+    fc_buf *text = make_metadata(ex, base, head, head_len, facts);
+    if (!text)
+        return false;
+    fc_buf_unref(use->text);
+    use->text = text;
+    memcpy(&use->head, text->data, sizeof use->head);
+    use->age = use->head.initial_age;
+    use->ttl_s = use->head.lifetime > use->age ? use->head.lifetime - use->age : 0;
+    if (!fc_may_store(&use->request, facts, ex->route->cache, &use->detail) ||
+        (use->detail = begin(ex, base, head, facts, text, use->item.value_len)) || !copy_body(ex)) {
+        return true; /* The entry stays stale, and the next request validates it again. */
     }
-    if (text)
-        fc_buf_unref(text);
+    exchange_cache_commit(ex);
+    fc_cache_item item;
+    fc_cache_state state = fc_cache_find(proxy_of(ex->req)->cache, key_slice(use->key), now, &item);
+    /* Another worker may already have replaced our entry, and its body does not belong to our head. */
+    use->renewed = state != FC_CACHE_MISS && item.flags == CACHED_ANSWER && item.stored == now;
+    if (use->renewed)
+        use->item = item;
+    return true;
 }
 
-/* The origin confirms the stored answer by a 304 (4.3.4): it lives on with the 304's fields, if those let it. */
-static void renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh, size_t fresh_len)
+/* Updates the stored response with the headers of a 304 (4.3.4). Returns false if it must not be used. */
+static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh, size_t fresh_len)
 {
     cached_use *use = ex->cache;
     fc_proxy *proxy = proxy_of(ex->req);
@@ -304,23 +287,22 @@ static void renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh,
     fc_http1_head old = {.fields = old_fields, .fields_max = CACHED_FIELDS_MAX};
     size_t old_len = use->head.text_len;
     fc_buf *both = fc_buf_get(exchange_loop(ex)->bufs, old_len + fresh_len);
+    bool usable = false;
     if (!both)
-        return;
+        return false;
     memcpy(both->data, use->text->data + sizeof(cached_head), old_len);
     memcpy(both->data + old_len, base, fresh_len);
     if (fc_http1_parse_response(both->data, old_len, 0, &proxy->settings.http.parse, FC_METHOD_GET, &old) > 0) {
         fc_http1_head head = old;
         fc_reply_facts facts;
-        const char *why;
         head.fields = merged;
         head.fields_max = CACHED_FIELDS_MAX;
         merge(&old, both->data, fresh, base, (uint32_t)old_len, &head);
         fc_reply_facts_of(&head, both->data, wall_s(), &facts);
-        /* Else it stays as it was, stale, and the next request asks again. */
-        if (fc_may_store(&use->request, &facts, ex->route->cache, &why))
-            replace(ex, both->data, &head, old_len + fresh_len, &facts);
+        usable = replace(ex, both->data, &head, old_len + fresh_len, &facts);
     }
     fc_buf_unref(both);
+    return usable;
 }
 
 static bool is_failure(unsigned status) { return status == 500 || (status >= 502 && status <= 504); }
@@ -330,25 +312,23 @@ static void answer_confirmed(fc_exchange *ex, const char *base, const fc_http1_h
 {
     cached_use *use = ex->cache;
     fc_proxy *proxy = proxy_of(ex->req);
-    renew(ex, base, head, head_len);
+    bool usable = renew(ex, base, head, head_len);
     count(proxy, FC_CELL_CACHE_REVALIDATED, 1);
     fc_lease_release(&ex->lease, spent, exchange_loop(ex)->now_ns - ex->leased_ns, false);
     exchange_drop_input(ex);
-    bool answered = exchange_cache_answer(ex); /* the old one where it could not be renewed: it is good */
-    if (!answered) {
-        /* Evicted meanwhile, and the origin thinks we have it: ask again, for all of it. */
-        use->validating = use->found = use->renewed = false;
-        exchange_send_on(ex);
-    }
+    if (usable && exchange_cache_answer(ex))
+        return;
+    /* The entry was lost meanwhile: repeat the request without our validators. */
+    use->validating = use->found = use->renewed = false;
+    cached_set_validators(ex);
+    exchange_send_on(ex);
 }
 
 bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len, bool spent)
 {
     cached_use *use = ex->cache;
-    if (use->unsafe) {
-        forget(ex, base, head);
+    if (use->unsafe)
         return false;
-    }
     use->forward_status = use->found ? head->status : 0;
     if (use->validating && head->status == 304) {
         answer_confirmed(ex, base, head, head_len, spent);
@@ -356,6 +336,10 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
     }
     if (use->found && is_failure(head->status) && exchange_cache_answer_stale(ex, "stale-if-error"))
         return true;
+    if (!ex->lease.conn) { /* The stale entry could not be read after the upstream's response had been dropped for it. */
+        problem_answer(ex, PROBLEM_BAD_ANSWER, "the upstream responded with an error", NULL);
+        return true;
+    }
     if (ex->req->head.method_id == FC_METHOD_GET)
         store(ex, base, head, head_len);
     return false;

@@ -310,13 +310,10 @@ static void answer_unrouted(fc_exchange *ex, fc_router_answer answer, const fc_r
         problem_answer(ex, PROBLEM_NO_ROUTE, "no route matches this host and path", NULL);
 }
 
-static void send_on(fc_exchange *ex, const fc_router_match *match)
+bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
 {
-    if (ex->route->upstream->adaptive && !ex->admitted_ns && !exchange_admit(ex))
-        return;
-    if (ex->head_out) /* asked once already, with conditions */
-        fc_buf_unref(ex->head_out);
-    ex->head_out = NULL;
+    if (ex->head_out)
+        return true;
     if (ex->route->coding && ex->route->coding->unpack_requests)
         exchange_code_choose_request(ex);
     int status = exchange_build_request(ex, match);
@@ -324,18 +321,27 @@ static void send_on(fc_exchange *ex, const fc_router_match *match)
         problem_answer(ex, problem_of(status),
                        status == 508 ? "this request has passed through here too often" : "the request head does not fit",
                        NULL);
-        return;
+        return false;
     }
     if (ex->route->upstream->settings.balance == FC_BALANCE_HASH)
         ex->hash = affinity(ex, match);
-    if (ex->route->hooks && ex->route->hooks->request >= 0)
-        exchange_hook_request(ex);
-    else
-        exchange_send_built(ex);
+    return true;
 }
 
-void exchange_send_built(fc_exchange *ex)
+/* Returns whether this request, or a GET for the same URL, uses a route with a cache. Other writes do not invalidate:
+ * tags share slots, so each needless invalidation may drop unrelated entries. */
+static bool url_is_cached(fc_exchange *ex)
 {
+    static const fc_slice get = {"GET", 3};
+    fc_router_match match;
+    return ex->route->cache || (find_route(ex, &get, &match) == FC_ROUTER_FOUND && ex->table->routes[match.index].cache);
+}
+
+void exchange_send_on(fc_exchange *ex)
+{
+    if (ex->route->upstream->adaptive && !ex->admitted_ns && !exchange_admit(ex))
+        return;
+    ex->invalidates = proxy_of(ex->req)->cache && exchange_is_unsafe(ex->req) && url_is_cached(ex);
     if (ex->mirror_to) {
         exchange_mirror(ex, ex->mirror_to);
         ex->mirror_to = NULL; /* once, however often it is asked */
@@ -343,7 +349,15 @@ void exchange_send_built(fc_exchange *ex)
     exchange_acquire(ex, false);
 }
 
-/* Nothing stands in the way any more. */
+static void fetch(fc_exchange *ex, const fc_router_match *match)
+{
+    if (!(ex->route->cache && exchange_cache_lookup(ex, match)) && exchange_prepare(ex, match))
+        exchange_send_on(ex);
+}
+
+void exchange_hooked_request(fc_exchange *ex) { fetch(ex, NULL); }
+
+/* Continues after authentication and rate limits. The request hook may deny access too, so it precedes the cache. */
 static void forward(fc_exchange *ex, const fc_router_match *match)
 {
     if (ex->route->fixed) {
@@ -353,8 +367,10 @@ static void forward(fc_exchange *ex, const fc_router_match *match)
     ex->mirror_to = ex->route->mirror;
     if (ex->route->split)
         ex->route = exchange_split(ex);
-    if (!ex->route->cache || exchange_cache_look(ex, match) == CACHE_FORWARD)
-        send_on(ex, match);
+    if (!ex->route->hooks || ex->route->hooks->request < 0)
+        fetch(ex, match);
+    else if (exchange_prepare(ex, match))
+        exchange_hook_request(ex);
 }
 
 /* Who asks is known. */
@@ -386,7 +402,6 @@ static void again(fc_exchange *ex, void (*then)(fc_exchange *ex, const fc_router
 void exchange_enter(fc_exchange *ex) { again(ex, enter); }
 void exchange_go_on(fc_exchange *ex) { again(ex, identified); }
 void exchange_admitted(fc_exchange *ex) { again(ex, forward); }
-void exchange_send_on(fc_exchange *ex) { again(ex, send_on); }
 
 /* A preflight belongs to the route that would take the request it announces. True: answered. */
 static bool preflight(fc_exchange *ex)
@@ -406,6 +421,8 @@ static void on_request(fc_http_req *req)
     fc_exchange *ex = begin(req);
     fc_proxy *proxy = proxy_of(req);
     const fc_http1_head *head = &req->head;
+    if (exchange_believes(req))
+        exchange_adopt_request_id(ex);
     ex->request_done = req->body_done;
     ex->grpc = req->patient = exchange_is_grpc(req);
     if (head->method_id == FC_METHOD_CONNECT || head->method_id == FC_METHOD_TRACE) {

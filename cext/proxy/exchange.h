@@ -77,6 +77,7 @@ struct fc_exchange {
     struct exchange_mirror *mirror; /* the copy, while it takes the request's body */
     struct cached_use *cache; /* NULL: the cache has nothing to do with it */
     fc_buf *cache_mem;
+    bool invalidates;         /* A successful response invalidates the cached responses for this URL. */
 };
 
 static inline fc_exchange *exchange_of(fc_http_req *req) { return (fc_exchange *)fc_http_app(req); }
@@ -115,6 +116,8 @@ fc_slice exchange_only_query(const fc_http_req *req, fc_slice name);
 #define FC_HOST_MAX 256
 fc_slice exchange_host(const fc_http_req *req, char lower[FC_HOST_MAX]);
 
+/* Replaces our request id with a valid X-Request-Id of the request. REQUIRES: the peer is trusted. */
+void exchange_adopt_request_id(fc_exchange *ex);
 /* The number in Max-Forwards; false without a valid one. */
 bool exchange_max_forwards(const fc_http_req *req, uint64_t *hops);
 /* Return whether a header or trailer from the client is forwarded, before the route's transforms are applied. */
@@ -247,7 +250,7 @@ void exchange_admit_end(fc_exchange *ex);
 
 /* --- hook.c: functions of the operator's own (fc/hook.h) ------------------------------------------------------------- */
 
-/* REQUIRES: the route has one for requests, and the head has been built. What follows is exchange_send_built. */
+/* REQUIRES: the route has one for requests, and the head has been built. What follows is exchange_hooked_request. */
 void exchange_hook_request(fc_exchange *ex);
 /* REQUIRES: the route has one for answers. True: its body is to be gathered with exchange_hook_body; false: parked, or
  * over. exchange_hooked_reply follows. */
@@ -372,14 +375,13 @@ void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query);
 
 /* --- cached*.c: the response cache (cached.h) ------------------------------------------------------------------------ */
 
-enum cache_look {
-    CACHE_FORWARD, /* ask the origin; what it says is watched */
-    CACHE_HANDLED, /* answered, or waiting */
-    CACHE_LOST,    /* inside: what was found is no more */
-};
-
-/* REQUIRES: the route has a cache. */
-enum cache_look exchange_cache_look(fc_exchange *ex, const fc_router_match *match);
+/* Looks the request up. Returns true if the cache has taken over: it has responded, or it calls exchange_send_on later.
+ * `match` may be NULL if ex->head_out is built. REQUIRES: the route has a cache, and all access checks have passed. */
+bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match);
+/* Returns whether the method may change a resource (RFC 9110 9.2.1). */
+bool exchange_is_unsafe(const fc_http_req *req);
+/* Invalidates the URLs that this response to an unsafe request affects (RFC 9111 4.4). */
+void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1_head *head);
 /* The rest REQUIRE ex->cache. The answer's head is here; spent: its connection can be used again. True: answered by what
  * is stored, or asked once more; the exchange must not be touched further. */
 bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len, bool spent);
@@ -393,10 +395,6 @@ bool exchange_cache_answer(fc_exchange *ex);
 void exchange_cache_drain(fc_exchange *ex);
 size_t exchange_cache_room(const fc_exchange *ex);
 void exchange_cache_fields(const fc_exchange *ex, fc_text *out);
-/* Our validators instead of the client's conditions? And their lines. */
-bool exchange_cache_validating(const fc_exchange *ex);
-void exchange_cache_put_conditions(const fc_exchange *ex, fc_text *out);
-size_t exchange_cache_conditions_room(const fc_exchange *ex);
 /* A field by which a client makes a request conditional, or asks for a part. */
 bool exchange_is_condition(fc_slice name);
 void exchange_cache_end(fc_exchange *ex);
@@ -419,10 +417,12 @@ void exchange_enter(fc_exchange *ex);
 void exchange_go_on(fc_exchange *ex);
 /* to the target. */
 void exchange_admitted(fc_exchange *ex);
-/* The same, when limits and cache have had their say. */
+/* Builds ex->head_out unless it exists. Returns false after responding with an error. */
+bool exchange_prepare(fc_exchange *ex, const fc_router_match *match);
+/* Continues after the request hook: with the cache, then the upstream. */
+void exchange_hooked_request(fc_exchange *ex);
+/* Sends ex->head_out to the upstream. */
 void exchange_send_on(fc_exchange *ex);
-/* The head has been built, and functions have seen it. */
-void exchange_send_built(fc_exchange *ex);
 /* All of the answer has been queued. */
 void exchange_end(fc_exchange *ex);
 /* The client has taken enough that more may be queued. */

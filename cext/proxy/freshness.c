@@ -4,6 +4,8 @@
 #include <strings.h>
 #include <time.h>
 
+#include "structured_field.h"
+
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
 static bool is(fc_slice s, const char *text) { return s.n == strlen(text) && strncasecmp(s.p, text, s.n) == 0; }
@@ -112,6 +114,48 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
     }
 }
 
+/* Adds one CDN-Cache-Control line, a Structured Field dictionary in which the last of equal keys wins (RFC 9213 2.1).
+ * Returns false on a syntax error. A known directive with a value of the wrong type sets cc->contradicts. */
+static bool add_targeted(fc_cache_control *cc, fc_slice line)
+{
+    const struct {
+        const char *key;
+        bool *set;
+        uint32_t *seconds;
+    } directives[] = {
+        {"max-age", &cc->has_max_age, &cc->max_age},
+        {"s-maxage", &cc->has_s_maxage, &cc->s_maxage},
+        {"stale-while-revalidate", &cc->has_while_revalidate, &cc->while_revalidate},
+        {"stale-if-error", &cc->has_if_error, &cc->if_error},
+        {"no-cache", &cc->no_cache, NULL},
+        {"no-store", &cc->no_store, NULL},
+        {"private", &cc->is_private, NULL},
+        {"public", &cc->is_public, NULL},
+        {"must-revalidate", &cc->must_revalidate, NULL},
+        {"proxy-revalidate", &cc->proxy_revalidate, NULL},
+        {"must-understand", &cc->must_understand, NULL},
+    };
+    cc->present = true;
+    do {
+        sf_member member;
+        if (!sf_dictionary_next(&line, &member))
+            return false;
+        for (size_t i = 0; i < FC_ARRAY_LEN(directives); i++) {
+            if (!is(member.key, directives[i].key))
+                continue;
+            if (directives[i].seconds) {
+                *directives[i].set = true;
+                *directives[i].seconds = member.number < FC_DELTA_MAX ? (uint32_t)member.number : FC_DELTA_MAX;
+                cc->contradicts |= member.type != SF_INTEGER || member.number < 0;
+            } else {
+                *directives[i].set = member.type != SF_BOOLEAN || member.number;
+                cc->contradicts |= member.type != SF_BOOLEAN;
+            }
+        }
+    } while (line.n);
+    return true;
+}
+
 /* --- dates ------------------------------------------------------------------------------------------------------- */
 
 static const char *const months = "JanFebMarAprMayJunJulAugSepOctNovDec";
@@ -192,6 +236,7 @@ static void add_vary(fc_reply_facts *f, fc_slice list)
 void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now, fc_reply_facts *f)
 {
     fc_cache_control targeted = {0};
+    bool malformed = false;
     memset(f, 0, sizeof *f);
     f->status = head->status;
     f->date = f->expires = f->last_modified = -1;
@@ -236,11 +281,14 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
             break;
         case 17:
             if (is(name, "CDN-Cache-Control"))
-                fc_cache_control_add(&targeted, value);
+                malformed |= !add_targeted(&targeted, value);
             break;
         }
     }
-    if (targeted.present && !targeted.contradicts) { /* RFC 9213 2.2: then Cache-Control and Expires are not for us */
+    /* A valid CDN-Cache-Control replaces Cache-Control and Expires (RFC 9213 2.2). A value of the wrong type invalidates
+     * it, unless it also restricts reuse, as in private="Set-Cookie". */
+    bool restricts = targeted.no_store || targeted.is_private || targeted.no_cache;
+    if (targeted.present && !malformed && (!targeted.contradicts || restricts)) {
         f->cc = targeted;
         f->expires = -1;
     }
@@ -256,6 +304,10 @@ void fc_request_facts_of(const fc_http1_head *head, const char *base, fc_request
         fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
         if (head->fields[i].id == FC_FIELD_AUTHORIZATION)
             f->authorized = true;
+        else if (head->fields[i].id == FC_FIELD_COOKIE)
+            f->has_cookie = true;
+        else if ((name.n == 8 && is(name, "If-Match")) || (name.n == 19 && is(name, "If-Unmodified-Since")))
+            f->has_precondition = true;
         else if (name.n == 13 && is(name, "Cache-Control"))
             fc_cache_control_add(&f->cc, value);
         else if (name.n == 6 && is(name, "Pragma"))
@@ -290,6 +342,13 @@ static bool says_how_long(const fc_reply_facts *r)
     return r->cc.has_max_age || r->cc.has_s_maxage || r->expires >= 0;
 }
 
+bool fc_reuse_declared(const fc_reply_facts *r) { return says_how_long(r) || r->cc.is_public; }
+
+bool fc_request_is_personal(const fc_request_facts *q, const fc_cache_policy *policy)
+{
+    return q->authorized || (q->has_cookie && !policy->ignore_cookies);
+}
+
 bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_cache_policy *policy, const char **why)
 {
     const fc_cache_control *cc = &r->cc;
@@ -314,6 +373,8 @@ bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_c
         *why = "no-lifetime";
     else if (fc_lifetime(r, policy) == 0 && !r->has_etag && r->last_modified < 0)
         *why = "no-lifetime"; /* and nothing to validate it by */
+    else if (!fc_reuse_declared(r) && fc_request_is_personal(q, policy))
+        *why = q->authorized ? "authorization" : "cookie";
     return *why == NULL;
 }
 

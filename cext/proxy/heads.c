@@ -338,6 +338,14 @@ static void take_request_id(fc_exchange *ex, fc_slice id)
     memcpy(ex->request_id, id.p, id.n);
 }
 
+void exchange_adopt_request_id(fc_exchange *ex)
+{
+    const fc_http_req *req = ex->req;
+    for (uint32_t i = 0; i < req->head.fields_len; i++)
+        if (req->head.fields[i].id == FC_FIELD_X_REQUEST_ID)
+            take_request_id(ex, at(req->base, req->head.fields[i].value));
+}
+
 bool exchange_max_forwards(const fc_http_req *req, uint64_t *hops)
 {
     for (uint32_t i = 0; i < req->head.fields_len; i++) {
@@ -373,9 +381,6 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
         room += exchange_edits_room(ex, route->request_edits);
     if (route->query_edits)
         room += exchange_edits_room(ex, route->query_edits);
-    bool validating = ex->cache && exchange_cache_validating(ex);
-    if (validating)
-        room += exchange_cache_conditions_room(ex);
     ex->head_out = fc_buf_get(req->conn->conn.loop->bufs, room < FC_BUF_LARGE ? room : FC_BUF_LARGE);
     if (!ex->head_out)
         return 503;
@@ -402,11 +407,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
         has_via |= f->id == FC_FIELD_VIA;
-        if (f->id == FC_FIELD_X_REQUEST_ID && believed)
-            take_request_id(ex, at(req->base, f->value));
         if (!exchange_forwards_header(ex, f->id, at(req->base, f->name)))
-            continue;
-        if (validating && exchange_is_condition(at(req->base, f->name)))
             continue;
         if (tracing && exchange_trace_replaces(ex, f->id, at(req->base, f->name)))
             continue;
@@ -417,8 +418,6 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
         else
             put_field(&out, req->base, f);
     }
-    if (validating)
-        exchange_cache_put_conditions(ex, &out);
     if (route->request_edits)
         exchange_put_edits(&out, ex, route->request_edits, seen, match);
     if (has_via && count_hops(proxy, req) >= proxy->settings.hops_max)

@@ -177,7 +177,7 @@ static void on_request_settled(fc_hook_call *call)
         return;
     }
     ex->state = EX_ROUTE;
-    exchange_send_built(ex);
+    exchange_hooked_request(ex);
 }
 
 void exchange_hook_request(fc_exchange *ex)

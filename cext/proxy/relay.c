@@ -392,6 +392,8 @@ static bool take_head(fc_exchange *ex)
         }
         if (head.status == 101)
             return begin_tunnel(ex, base, &head, (size_t)rc);
+        if (ex->invalidates)
+            exchange_cache_invalidate(ex, base, &head);
         if (head.status >= 200 && ex->cache && exchange_cache_on_reply(ex, base, &head, (size_t)rc, is_spent(ex, &head)))
             return false;
         if (head.status >= 200)

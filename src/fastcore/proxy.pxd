@@ -214,8 +214,9 @@ cdef extern from "fc/edit.h" nogil:
 
 cdef extern from "fc/freshness.h" nogil:
     ctypedef struct fc_cache_policy:
+        uint64_t route_id[2]
         uint32_t default_ttl_s, heuristic_max_s, ttl_max_s, while_revalidate_s, if_error_s, keep_s
-        bint ignore_client, store_cookies, collapse
+        bint ignore_client, store_cookies, ignore_cookies, collapse
         uint32_t wait_ms
         uint64_t item_max
 
@@ -388,3 +389,6 @@ cdef extern from "fc/proxy.h" nogil:
     void fc_proxy_close(fc_proxy *proxy)
     int fc_proxy_set_table(fc_proxy *proxy, fc_route_table *table)
     void fc_route_table_unref(fc_route_table *table)
+    ctypedef enum fc_purge:
+        FC_PURGE_URL, FC_PURGE_PREFIX, FC_PURGE_TAG
+    bint fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bint soft)

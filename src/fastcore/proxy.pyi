@@ -56,6 +56,7 @@ EDITS: Final[dict[str, int]]
 
 @dataclass(frozen=True)
 class CachePolicy:
+    route_id: bytes
     default_ttl: float = 0.0
     heuristic_max: float = 86400.0
     ttl_max: float = 0.0
@@ -64,6 +65,7 @@ class CachePolicy:
     keep: float = 600.0
     ignore_client: bool = False
     store_cookies: bool = False
+    ignore_cookies: bool = False
     collapse: bool = True
     wait: float = 5.0
     item_max: int = 1 << 20
@@ -333,6 +335,7 @@ class Proxy:
     cache: SharedCache | None
     spans: SpanQueue | None
     def use_cache(self, cache: SharedCache) -> None: ...
+    def purge_cache(self, kind: str, text: str, *, soft: bool = False) -> None: ...
     def use_auth(self, authenticator: Authenticator) -> None: ...
     def use_tracing(self, queue: SpanQueue | None = None, *, sample: float = 0.0, trust: bool = True) -> None: ...
     def set_routes(

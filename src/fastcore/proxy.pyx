@@ -537,6 +537,27 @@ cdef class Proxy:
         self.cache = cache
         self.handle.cache = &cache.c
 
+    def purge_cache(self, str kind, str text, *, bint soft=False):
+        """Invalidate cached responses on all routes and in all workers, including responses being fetched.
+
+        Args:
+            kind: "url", "prefix" or "tag".
+            text: An absolute URL, one that ends with "/", or comma-separated Cache-Tag values.
+            soft: Mark the responses stale instead of removing them.
+
+        Raises:
+            ValueError: `text` is malformed or too long.
+        """
+        cdef bytes data = text.encode()
+        cdef fc_slice s
+        if self.cache is None or self.handle is NULL:
+            raise RuntimeError("purge_cache requires an open proxy on which use_cache was called")
+        s.p = PyBytes_AS_STRING(data)
+        s.n = PyBytes_GET_SIZE(data)
+        if not fc_proxy_purge(self.handle, <fc_purge><int>PURGE_KINDS[kind], s, soft):
+            raise ValueError(f"cannot purge {kind} {text[:200]!r}: a URL must look like https://example.com/path and "
+                             "have at most 8192 bytes, a prefix must also end with /, and a tag must not be blank")
+
     def use_tracing(self, SpanQueue queue=None, *, double sample=0.0, bint trust=True):
         """Stand in traces (W3C Trace Context): the context a client sent is passed on with us in between, others begin here.
 

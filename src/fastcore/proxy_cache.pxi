@@ -4,8 +4,12 @@
 class CachePolicy:
     """How a route's answers are stored and used. default_ttl: of answers that do not say; heuristic_max: bound of what
     Last-Modified suggests; ttl_max: bound of every lifetime, 0 none; stale_while_revalidate, stale_if_error: of answers that
-    do not say; keep: how long past its time an answer is kept to be validated; item_max: bytes of a body."""
+    do not say; keep: how long past its time an answer is kept to be validated; item_max: bytes of a body.
 
+    route_id: 16 bytes that are part of every key; routes share entries only if theirs are equal.
+    ignore_cookies: use responses without a declared lifetime for requests with cookies too."""
+
+    route_id: bytes
     default_ttl: float = 0.0
     heuristic_max: float = 86400.0
     ttl_max: float = 0.0
@@ -14,12 +18,20 @@ class CachePolicy:
     keep: float = 600.0
     ignore_client: bool = False
     store_cookies: bool = False
+    ignore_cookies: bool = False
     collapse: bool = True
     wait: float = 5.0
     item_max: int = 1 << 20
 
 
+cdef dict PURGE_KINDS = {"url": FC_PURGE_URL, "prefix": FC_PURGE_PREFIX, "tag": FC_PURGE_TAG}
+
+
 cdef int fill_policy(fc_cache_policy *p, object spec) except -1:
+    cdef bytes route_id = spec.route_id
+    if len(route_id) != sizeof(p.route_id):
+        raise ValueError(f"route_id must have 16 bytes, not {len(route_id)}")
+    memcpy(p.route_id, PyBytes_AS_STRING(route_id), sizeof(p.route_id))
     p.default_ttl_s = _count(int(spec.default_ttl), "default_ttl")
     p.heuristic_max_s = _count(int(spec.heuristic_max), "heuristic_max")
     p.ttl_max_s = _count(int(spec.ttl_max), "ttl_max")
@@ -28,6 +40,7 @@ cdef int fill_policy(fc_cache_policy *p, object spec) except -1:
     p.keep_s = _count(int(spec.keep), "keep")
     p.ignore_client = spec.ignore_client
     p.store_cookies = spec.store_cookies
+    p.ignore_cookies = spec.ignore_cookies
     p.collapse = spec.collapse
     p.wait_ms = _ms(spec.wait, "wait")
     p.item_max = spec.item_max

@@ -48,12 +48,15 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
 typedef struct fc_request_facts {
     fc_cache_control cc;
     bool authorized; /* Authorization is there, or the route asks for credentials */
+    bool has_cookie;
+    bool has_precondition; /* If-Match or If-Unmodified-Since, which only the upstream can evaluate (4.3.2). */
 } fc_request_facts;
 
 void fc_request_facts_of(const fc_http1_head *head, const char *base, fc_request_facts *facts);
 
 /* What the operator says about a route. */
 typedef struct fc_cache_policy {
+    uint64_t route_id[2];     /* Part of every key: routes share entries only if this is equal. */
     uint32_t default_ttl_s;   /* of an answer that does not say; 0: by Last-Modified or not at all */
     uint32_t heuristic_max_s; /* bound of what Last-Modified suggests (4.2.2); 0: nothing is guessed */
     uint32_t ttl_max_s;       /* bound of every lifetime; 0: none */
@@ -61,10 +64,17 @@ typedef struct fc_cache_policy {
     uint32_t keep_s;          /* how long past its time an answer with a validator is kept to be validated */
     bool ignore_client;       /* Cache-Control of requests is for other caches */
     bool store_cookies;       /* answers with Set-Cookie may be stored */
+    bool ignore_cookies;      /* Cookie does not make a request personal. */
     bool collapse;            /* one request fetches for all */
     uint32_t wait_ms;         /* how long others wait for it */
     uint64_t item_max;        /* bytes of a body */
 } fc_cache_policy;
+
+/* Returns whether the upstream declared the response reusable, with a lifetime or `public`. Any other response is cached
+ * only on our own assumption, and is therefore neither stored from nor served to a personal request. */
+bool fc_reuse_declared(const fc_reply_facts *reply);
+/* Returns whether the request carries credentials or cookies that may identify a user. */
+bool fc_request_is_personal(const fc_request_facts *request, const fc_cache_policy *policy);
 
 /* May it be stored (3)? *why: a word for Cache-Status's detail when not. */
 bool fc_may_store(const fc_request_facts *request, const fc_reply_facts *reply, const fc_cache_policy *policy,

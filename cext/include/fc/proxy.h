@@ -260,6 +260,8 @@ struct fc_proxy {
     uint32_t active;      /* exchanges under way */
     struct exchange_mirror *mirrors; /* copies of requests under way */
     uint32_t mirrors_len;
+    struct cached_body *downloads; /* Private copies of the large cached bodies that clients are receiving. */
+    uint64_t download_bytes;       /* Their total size. */
     uint32_t coders;      /* bodies that are compressed or unpacked now */
     uint64_t log_second; /* the second `log_time` stands for */
     char log_time[19];
@@ -275,5 +277,12 @@ void fc_proxy_close(fc_proxy *proxy);
 /* Take a table (with its caller's reference); the old one is let go. 0 or -ENOMEM. */
 int fc_proxy_set_table(fc_proxy *proxy, fc_route_table *table);
 void fc_route_table_unref(fc_route_table *table);
+
+typedef enum fc_purge { FC_PURGE_URL, FC_PURGE_PREFIX, FC_PURGE_TAG } fc_purge;
+
+/* Invalidates the cached responses with this absolute URL, under this URL prefix (which ends with "/"), or with one of
+ * these comma-separated tags, on all routes and including those being fetched. `soft` marks them stale instead. Returns
+ * false, having done nothing, if `text` is malformed or too long. REQUIRES: the proxy has a cache. */
+bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft);
 
 #endif

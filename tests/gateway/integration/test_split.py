@@ -113,8 +113,8 @@ def test_a_share_keeps_what_its_upstream_is_and_what_its_route_does(gateway: Gat
     assert gateway.access_of("/dead")["error"] == "connect"
 
 
-def test_a_cached_answer_is_of_both(gateway: Gateway) -> None:
-    assert len(asked(gateway, 50, "/cached")) == 1
+def test_cached_responses_follow_the_split(gateway: Gateway) -> None:
+    assert set(asked(gateway, 50, "/cached")) == {b"old", b"new"}
 
 
 def test_weights_change_under_traffic(start_gateway: Callable[..., Gateway]) -> None:

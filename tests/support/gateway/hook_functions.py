@@ -94,3 +94,16 @@ def return_nonsense(message: Any) -> Any:
 
 
 not_callable = 42
+
+
+def check_session(request: Request) -> Answer | None:
+    """Authenticate by the cookie session=NAME, and pass the name on in place of the cookie."""
+    name = request.headers.pop("Cookie", "").partition("session=")[2]
+    if not name:
+        return Answer(401, "log in\n")
+    request.headers["X-Session"] = name
+    return None
+
+
+def select_tenant(request: Request) -> None:
+    request.path = f"/{request.headers.get('X-Tenant', 'nobody')}{request.path}"

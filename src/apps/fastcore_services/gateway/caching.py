@@ -1,26 +1,35 @@
-"""The response cache in one worker: where it lies, what it holds, and what is purged. Tags are made as the engine makes
-them (cext/proxy/cached_key.c): of a URL, of the folders it lies in, and those its target gave the answer."""
+"""The response cache in one worker: its memory, the identity of routes in its keys, purging and statistics."""
 
+import hashlib
+import json
 import logging
+from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlsplit
 
+from pydantic import BaseModel, SecretStr
+
+from fastcore.proxy import Proxy
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
-from fastcore_services.gateway.compiled import Turn
-from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.config_model import Gateway, Route, Upstream
 
 log = logging.getLogger("fastcore.gateway")
 
 SECTION = "gateway.cache"
 TAG_SLOTS = 1 << 18  # 4 MB; tags that share a slot are purged together
-URL_MAX = 8192
 HEAD_BYTES = 64 << 10  # of an answer, beside its body
 SHARDS = 16
 ITEM_MAX_BYTES = 1 << 30
 
+#: Route settings that do not affect what is stored. The response transforms among them are applied to each hit.
+NOT_IN_ROUTE_ID = frozenset(
+    {"name", "priority", "mirror", "timeouts", "limits", "rate_limits", "importance", "access_log", "retries"}
+    | {"retry_any_method", "response_headers", "security_headers", "compress", "cors"}
+)
 
-def open_cache(settings: Gateway, region: Region, turn: Turn) -> SharedCache | None:
+
+def open_cache(settings: Gateway, region: Region, turn: Callable[[], None]) -> SharedCache | None:
     """Return the cache that all workers share, or None if no route caches or shared memory has no space for it.
 
     Raises:
@@ -54,35 +63,48 @@ def open_cache(settings: Gateway, region: Region, turn: Turn) -> SharedCache | N
         return None
 
 
-def purge(cache: SharedCache, *, url: str = "", prefix: str = "", tag: str = "", soft: bool = False) -> None:
-    """Out of sight at once in all workers; soft: stale. Exactly one of url, prefix (a URL that ends with "/") and tag;
-    none: everything. Raises ValueError for what is no URL."""
-    if url:
-        cache.invalidate_tag(b"u:" + _normal(url), soft=soft)
-    elif prefix:
-        normal = _normal(prefix)
-        if not normal.endswith(b"/"):
-            raise ValueError("a prefix ends with /: answers are tagged by the folders they lie in")
-        cache.invalidate_tag(b"p:" + normal, soft=soft)
-    elif tag:
-        cache.invalidate_tag(b"t:" + tag.encode(), soft=soft)
-    elif soft:
-        raise ValueError("everything can be purged, not made stale")
-    else:
-        cache.clear()
+def route_id(route: Route, upstream: Upstream) -> bytes:
+    """Return the route's part of its cache keys, which is the same in every worker and across reloads.
+
+    It changes with the route's conditions, access rules, request transforms and cache settings, and with the addresses
+    and TLS settings of its upstream.
+    """
+    own = {name: value for name, value in route if name not in NOT_IN_ROUTE_ID}
+    addresses = sorted(str(target.address) for target in upstream.targets)
+    text = json.dumps([own, addresses, upstream.tls], default=_unmasked, sort_keys=True)
+    return hashlib.blake2b(text.encode(), digest_size=16).digest()
 
 
-def _normal(url: str) -> bytes:
-    """As requests name it: lower-case scheme and host, the port as clients write it, a path."""
-    parts = urlsplit(url)
-    if parts.scheme.lower() not in ("http", "https") or not parts.netloc or parts.fragment:
-        raise ValueError(f"{url!r} is no URL: write https://example.com/path")
-    path = parts.path or "/"
-    query = f"?{parts.query}" if parts.query or url.endswith("?") else ""
-    text = f"{parts.scheme.lower()}://{parts.netloc.lower()}{path}{query}".encode()
-    if len(text) > URL_MAX:
-        raise ValueError(f"a URL of {len(text)} bytes is never cached")
-    return text
+def _unmasked(value: object) -> object:
+    """Convert a setting for JSON. Unlike model_dump, keep secrets, which may be all that tells two routes apart."""
+    if isinstance(value, SecretStr):
+        return value.get_secret_value()
+    return dict(value) if isinstance(value, BaseModel) else str(value)
+
+
+def purge(proxy: Proxy, what: dict[str, str], soft: bool) -> None:
+    """Invalidate cached responses in all workers; `soft` marks them stale instead.
+
+    Args:
+        what: One of the keys "url", "prefix" and "tag" with its value. Empty selects everything.
+
+    Raises:
+        ValueError: The value is malformed, or everything is to be purged softly.
+    """
+    assert proxy.cache is not None
+    for kind, text in what.items():
+        proxy.purge_cache(kind, text if kind == "tag" else _with_ascii_host(text), soft=soft)
+    if not what:
+        if soft:
+            raise ValueError("soft purge is not supported for the whole cache; select entries or omit `soft`")
+        proxy.cache.clear()
+
+
+def _with_ascii_host(url: str) -> str:
+    """Spell an internationalized host name as clients send it."""
+    authority = urlsplit(url).netloc
+    host, colon, port = authority.partition(":")
+    return url if host.isascii() else url.replace(authority, host.encode("idna").decode() + colon + port, 1)
 
 
 def statistics(cache: SharedCache) -> dict[str, Any]:

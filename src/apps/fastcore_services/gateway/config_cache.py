@@ -20,6 +20,9 @@ class Cache(Section):
 class RouteCache(Section):
     default_ttl: Duration = 0
     """How long an answer is fresh that does not say itself; 0: as its Last-Modified suggests."""
+    ignore_cookies: bool = False
+    """By default, a response that declares neither a lifetime nor `public` is not stored from or served to requests
+    with cookies. true shares it between all clients: use it only where cookies do not affect responses."""
     heuristic_max: Duration = 86_400_000
     """The most that Last-Modified suggests: a tenth of the time since (RFC 9111, section 4.2.2); 0: nothing."""
     max_ttl: Duration = 0
@@ -31,8 +34,8 @@ class RouteCache(Section):
     """So long past its time an answer is used when the target fails, unless the answer itself says."""
     keep: Duration = 600_000
     """So long past its time an answer is kept to be validated (304 instead of the whole)."""
-    max_body: Annotated[Size, Field(ge=0, le=1 << 32)] = 1 << 20
-    """Larger bodies are not stored."""
+    max_body: Annotated[Size, Field(ge=0, le=256 << 20)] = 1 << 20
+    """Larger bodies are not stored. At most 256MB."""
     ignore_client: bool = False
     """true: clients' `Cache-Control` and `Pragma` are not for this cache."""
     store_set_cookie: bool = False
@@ -42,8 +45,9 @@ class RouteCache(Section):
     wait: Duration = 5_000
     """How long they wait before they ask the target themselves."""
 
-    def policy(self) -> CachePolicy:
+    def policy(self, route_id: bytes) -> CachePolicy:
         return CachePolicy(
+            route_id=route_id,
             default_ttl=self.default_ttl / 1000,
             heuristic_max=self.heuristic_max / 1000,
             ttl_max=self.max_ttl / 1000,
@@ -52,6 +56,7 @@ class RouteCache(Section):
             keep=self.keep / 1000,
             ignore_client=self.ignore_client,
             store_cookies=self.store_set_cookie,
+            ignore_cookies=self.ignore_cookies,
             collapse=self.collapse,
             wait=self.wait / 1000,
             item_max=self.max_body,

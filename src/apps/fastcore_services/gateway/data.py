@@ -213,7 +213,7 @@ class DataPlane:
 
     def purge_cache(self, what: dict[str, str], soft: bool) -> bool:
         if self.cache is not None:
-            purge(self.cache, **what, soft=soft)
+            purge(self.proxy, what, soft)
         return self.cache is not None
 
     def auth_providers(self) -> list[dict[str, Any]]:

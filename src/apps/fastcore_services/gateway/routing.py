@@ -16,6 +16,7 @@ from fastcore.proxy import RouteHooks as EngineHooks
 from fastcore.resilience import Retry
 from fastcore.router import RouterBuilder
 from fastcore_services import masking
+from fastcore_services.gateway.caching import route_id
 from fastcore_services.gateway.config_auth import RouteAuth
 from fastcore_services.gateway.config_changes import edits_of
 from fastcore_services.gateway.config_health import Retries, failure_numbers
@@ -158,7 +159,7 @@ class RouteMaker:
 
     def __init__(self) -> None:
         self._general: tuple[Any, ...] = ()
-        self._made: dict[int, tuple[Route, str, tuple[Upstream, ...], EngineRoute]] = {}
+        self._made: dict[int, tuple[Route, str, tuple[object, ...], EngineRoute]] = {}
 
     def make(
         self,
@@ -179,11 +180,11 @@ class RouteMaker:
             has_cache,
         )
         before = self._made if general == self._general else {}
-        made: dict[int, tuple[Route, str, tuple[Upstream, ...], EngineRoute]] = {}
+        made: dict[int, tuple[Route, str, tuple[object, ...], EngineRoute]] = {}
         found = []
         for index, route in enumerate(settings.routes):
             name = route_name(index, route)
-            engines = tuple(map(parts.upstream, upstreams_of(route)))
+            engines = tuple((parts.upstream(used), settings.upstreams[used]) for used in upstreams_of(route))
             # A route that did not change is the same object, and so is an upstream; those of providers may differ.
             known = before.get(id(route))
             if known is None or known[1] != name or known[2] != engines or route.auth is not None:
@@ -237,7 +238,7 @@ def _engine_route(settings: Gateway, index: int, route: Route, parts: Parts) -> 
         query_edits=tuple(edits_of(route.request_query)),
         reply_edits=reply_edits(settings, route),
         cors=route.cors.engine() if route.cors else None,
-        cache=route.cache.policy() if route.cache else None,
+        cache=route.cache.policy(route_id(route, target)) if route.cache else None,
         coding=compress.coding() if compress else None,
         hooks=parts.hooks(route) if parts.hooks is not None and _has_functions(route) else None,
     )

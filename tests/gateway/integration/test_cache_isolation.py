@@ -1,0 +1,526 @@
+"""A cache hit must be indistinguishable from a response of the upstream: keys, variants, access checks and purges."""
+
+import contextlib
+import json
+import signal
+import threading
+import uuid
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from tests.support.gateway.cache_users import ANN, AUTH, BOB
+from tests.support.gateway.config_api import post, put
+from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.support.http1 import Message, Wire, answer, get
+from tests.support.upstream import RawUpstream
+from tests.support.waiting import SECONDS, eventually
+
+SHARED = "Cache-Control: s-maxage=600"
+PROXY = "127.0.0.2"
+
+ROUTES = """\
+routes:
+  - {path: /auth, upstream: a, cache: true, auth: {providers: users, required: false}}
+  - {path: /link, upstream: a, cache: true, auth: links}
+  - {path: /set, upstream: a, cache: true, auth: users, request_headers: {set: {X-Who: "{user}"}}}
+  - {path: /query, upstream: a, cache: true, auth: users, request_query: {set: {who: "{user}"}}}
+  - {path: /token, upstream: a, cache: true, request_headers: {set: {Authorization: "Bearer {header.X-Token}"}}}
+  - {path: /whole, upstream: a, cache: true, request_headers: {remove: [Range]}}
+  - {path: /version, headers: {X-Version: "2"}, upstream: b, cache: true, auth: users}
+  - {path: /split, split: {shares: [a, b], by: "header:X-Group"}, cache: true}
+  - {path: /session, upstream: a, cache: {default_ttl: 10m}, hooks: {on_request: "hook_functions:check_session", timeout: 1m}}
+  - {path: /tenant, upstream: a, cache: true, hooks: {on_request: "hook_functions:select_tenant", timeout: 1m}}
+  - {path: /host, upstream: a, cache: true, rewrite: {host: upstream}}
+  - {path: /ttl, upstream: a, cache: {default_ttl: 10m}}
+  - {path: /assets, upstream: a, cache: {default_ttl: 10m, ignore_cookies: true}}
+  - {path: /wait, upstream: a, cache: {wait: 1h}}
+  - {path: /id, upstream: a, cache: true, response_headers: {set: {X-Id: "{request.id}"}}}
+  - {path: /written, methods: [POST], upstream: a}
+  - {path: /, upstream: a, cache: {max_body: 8MB}}
+"""
+
+
+class Origin:
+    """Two upstreams, which respond with their name and the request that they received unless `handler` is set."""
+
+    def __init__(self) -> None:
+        self.headers: tuple[str, ...] = (SHARED,)
+        self.handler: Callable[[Message], bytes] | None = None
+        self.servers = {name: self._start(name) for name in "ab"}
+
+    def _start(self, name: str) -> RawUpstream:
+        def serve(wire: Wire) -> None:
+            while True:
+                request = wire.read_request()
+                seen = {"upstream": name, "target": request.target, **dict(request.fields)}
+                wire.send(self.handler(request) if self.handler else answer(json.dumps(seen).encode(), *self.headers))
+
+        return RawUpstream().serve(serve)
+
+    def settings(self, a: str = "a", routes: str = ROUTES) -> str:
+        return (
+            f"trusted_proxies: [{PROXY}]\nhooks: {{folder: '{HOOKS_DIRECTORY}'}}\n{AUTH}{routes}upstreams:\n"
+            f"  a: {{targets: ['{self.servers[a].address}']}}\n  b: {{targets: ['{self.servers['b'].address}']}}\n"
+        )
+
+
+@pytest.fixture(scope="module")
+def shared_origin() -> Iterator[Origin]:
+    made = Origin()
+    yield made
+    for server in made.servers.values():
+        server.close()
+
+
+@pytest.fixture(autouse=True)
+def origin(shared_origin: Origin) -> Origin:
+    shared_origin.headers, shared_origin.handler = (SHARED,), None
+    return shared_origin
+
+
+@pytest.fixture(scope="module")
+def gateway(one_gateway: Callable[..., Gateway], shared_origin: Origin) -> Gateway:
+    return one_gateway(shared_origin.settings())
+
+
+class Site:
+    """A client that uses a host name of its own, so that tests do not share entries."""
+
+    def __init__(self, gateway: Gateway):
+        self.gateway = gateway
+        self.host = f"{uuid.uuid4().hex}.test"
+
+    def send(self, target: str, *lines: str, method: str = "GET", source: str = "") -> Wire:
+        wire = self.gateway.connect(source, receive_buffer=1 << 16)
+        wire.send(get(target, f"Host: {self.host}", *lines, method=method))
+        return wire
+
+    def request(self, target: str, *lines: str, method: str = "GET", source: str = "") -> Message:
+        with self.send(target, *lines, method=method, source=source) as wire:
+            return wire.read_response(method)
+
+    def hits(self, target: str, *lines: str, source: str = "") -> bool:
+        return is_hit(self.request(target, *lines, source=source))
+
+    def fill(self, target: str, *lines: str, source: str = "") -> Any:
+        """Cache the response, and return the request that the upstream received for it."""
+        first, second = (self.request(target, *lines, source=source) for _ in range(2))
+        assert is_hit(second), first.fields
+        assert second.body == first.body
+        return json.loads(first.body)
+
+    def purge(self, **what: Any) -> None:
+        status, reply = post(self.gateway, "/cache/purge", **what)
+        assert status == 200, reply
+
+
+@pytest.fixture
+def site(gateway: Gateway) -> Site:
+    return Site(gateway)
+
+
+def is_hit(response: Message) -> bool:
+    return "; hit" in (response["Cache-Status"] or "")
+
+
+@contextlib.contextmanager
+def in_flight(site: Site, origin: Origin, response: bytes) -> Iterator[list[Message]]:
+    """Hold the upstream's response to a request for /x during the block. The list then holds what the client got."""
+    arrived, release = threading.Event(), threading.Event()
+    received: list[Message] = []
+
+    def hold(request: Message) -> bytes:
+        arrived.set()
+        release.wait(SECONDS)
+        return response
+
+    origin.handler = hold
+    with site.send("/x") as wire:
+        assert arrived.wait(SECONDS)
+        yield received
+        release.set()
+        received.append(wire.read_response())
+    origin.handler = None
+
+
+# --- variants ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("control", ["s-maxage=600", "max-age=600, must-revalidate"])
+@pytest.mark.parametrize(("path", "header"), [("/auth", "X-User"), ("/set", "X-Who")])
+def test_vary_on_header_set_by_gateway_separates_users(
+    site: Site, origin: Origin, control: str, path: str, header: str
+) -> None:
+    origin.headers = (f"Cache-Control: {control}", f"Vary: {header}")
+    assert site.fill(path, ANN)[header] == "ann"
+    assert site.fill(path, BOB)[header] == "bob"
+    assert site.fill(path, BOB, f"{header}: ann")[header] == "bob"
+    assert b"ann" not in site.request(path, f"{header}: ann").body
+
+
+def test_header_removed_by_connection_does_not_poison_variant(site: Site, origin: Origin) -> None:
+    origin.headers = (SHARED, "Vary: Accept-Language")
+    assert "Accept-Language" not in site.fill("/x", "Accept-Language: de", "Connection: Accept-Language")
+    assert site.fill("/x", "Accept-Language: de")["Accept-Language"] == "de"
+    assert site.hits("/x")
+
+
+def test_variant_is_not_reused_after_vary_names_another_header(site: Site, origin: Origin) -> None:
+    origin.headers = (SHARED, "Vary: X-A")
+    site.fill("/x", "X-A: 1")
+    origin.headers = (SHARED, "Vary: X-B")
+    site.fill("/x", "X-B: 2")
+    assert site.fill("/x", "X-B: 1")["X-B"] == "1"
+
+
+def test_vary_added_by_304_applies_to_renewed_entry(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
+    site.request("/x", "X-A: 1")
+    origin.handler = lambda request: answer(
+        b"", SHARED, "Vary: X-A", status="304 Not Modified" if request["If-None-Match"] else "200 OK"
+    )
+    assert site.request("/x", "X-A: 1").status == 200
+    assert site.hits("/x", "X-A: 1")
+    origin.handler = None
+    assert not site.hits("/x", "X-A: 2")
+
+
+def test_cookie_set_by_304_reaches_only_its_client(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
+    site.request("/x")
+    origin.handler = lambda request: f"HTTP/1.1 304 Not Modified\r\n{SHARED}\r\nSet-Cookie: s=1\r\n\r\n".encode()
+    assert site.request("/x")["Set-Cookie"] == "s=1"
+    origin.handler = None
+    assert site.request("/x")["Set-Cookie"] is None
+
+
+@pytest.mark.parametrize("path", ["/host", "/session"])
+def test_validators_replace_client_conditions_in_forwarded_request(site: Site, origin: Origin, path: str) -> None:
+    origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
+    site.request(path, "Cookie: session=ann")
+    seen = json.loads(site.request(path, "Cookie: session=ann", 'If-None-Match: "0"', "Range: bytes=0-0").body)
+    assert (seen["If-None-Match"], seen.get("Range")) == ('"1"', None)
+    assert seen["Host"] == (origin.servers["a"].address if path == "/host" else site.host)
+
+
+def test_range_removed_by_transform_does_not_apply_to_hit(site: Site) -> None:
+    site.fill("/whole")
+    assert site.request("/whole", "Range: bytes=0-0").status == 200
+
+
+def test_if_match_is_evaluated_by_upstream(site: Site, origin: Origin) -> None:
+    site.fill("/x")
+    origin.handler = lambda request: answer(status="412 Precondition Failed")
+    assert site.request("/x", 'If-Match: "old"', "Range: bytes=1-").status == 412
+    assert site.hits("/x")
+
+
+def test_client_forced_refresh_does_not_wait_for_other_requests(site: Site) -> None:
+    site.fill("/wait")
+    assert not site.hits("/wait", "Cache-Control: no-cache")
+
+
+def test_failed_refresh_does_not_make_next_request_wait(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: max-age=1, stale-if-error=600", "Age: 5")
+    site.request("/wait")
+    origin.handler = lambda request: answer(status="503 Service Unavailable")
+    assert [site.request("/wait").status for _ in range(2)] == [200, 200]
+
+
+def test_hit_uses_request_id_of_trusted_proxy(site: Site) -> None:
+    site.fill("/id", source=PROXY)
+    response = site.request("/id", "X-Request-Id: mine", source=PROXY)
+    assert (is_hit(response), response["X-Id"]) == (True, "mine")
+
+
+# --- keys -------------------------------------------------------------------------------------------------------------
+
+
+def test_routes_for_one_url_do_not_share_entries(site: Site) -> None:
+    assert site.fill("/version", "X-Version: 2", ANN)["upstream"] == "b"
+    assert site.fill("/version")["upstream"] == "a"
+
+
+def test_shares_of_split_do_not_share_entries(site: Site) -> None:
+    assert {site.fill("/split", f"X-Group: {group}")["upstream"] for group in range(12)} == {"a", "b"}
+
+
+def test_target_set_by_transform_or_hook_is_part_of_key(site: Site) -> None:
+    for name, key in (("ann", ANN), ("bob", BOB)):
+        assert site.fill("/query", key)["target"] == f"/query?who={name}"
+        assert site.fill("/tenant", f"X-Tenant: {name}")["target"] == f"/{name}/tenant"
+
+
+@pytest.mark.parametrize(
+    ("name", "values"),
+    [
+        ("X-Forwarded-Proto", ("http", "https")),
+        ("X-Forwarded-Host", ("evil.test", "good.test")),
+        ("X-Forwarded-Prefix", ("/a", "/A")),
+        ("Forwarded", ("for=192.0.2.1;proto=http", "for=192.0.2.1;proto=https")),
+    ],
+)
+def test_url_reported_by_trusted_proxy_is_part_of_key(site: Site, name: str, values: tuple[str, str]) -> None:
+    site.fill("/x", f"{name}: {values[0]}", f"Connection: {name}", source=PROXY)
+    for value in values:
+        assert site.fill("/x", f"{name}: {value}", source=PROXY)[name] == value
+
+
+def test_client_address_is_not_part_of_key(site: Site) -> None:
+    site.fill("/x", "X-Forwarded-For: 192.0.2.1", "Forwarded: for=192.0.2.1;proto=https", source=PROXY)
+    assert site.hits("/x", "X-Forwarded-For: 192.0.2.2", "Forwarded: for=192.0.2.2;proto=https", source=PROXY)
+
+
+def test_entries_survive_reload_only_if_route_is_unchanged(
+    start_gateway: Callable[..., Gateway], origin: Origin
+) -> None:
+    site = Site(start_gateway(origin.settings()))
+    for path in ("/x", "/set"):
+        site.fill(path, ANN)
+    routes = ROUTES.replace("routes:\n", "routes:\n  - {path: /new, upstream: b}\n").replace("{user}", "user-{user}")
+    assert put(site.gateway, origin.settings(routes=routes))[0] == 200
+    assert site.hits("/x")
+    assert site.fill("/set", ANN)["X-Who"] == "user-ann"
+    assert put(site.gateway, origin.settings("b", routes))[0] == 200
+    assert site.fill("/x")["upstream"] == "b"
+    old = site.gateway.worker
+    site.gateway.process.send_signal(signal.SIGHUP)
+    eventually(lambda: site.gateway.worker != old, "a new worker")
+    assert site.hits("/x")
+
+
+# --- access checks and personal responses -----------------------------------------------------------------------------
+
+
+def test_request_hook_runs_before_lookup(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: max-age=600", "Vary: X-Session")
+    assert site.request("/session").status == 401
+    for name in ("ann", "bob"):
+        assert site.fill("/session", f"Cookie: session={name}")["X-Session"] == name
+    origin.headers = ("Cache-Control: max-age=600",)
+    site.fill("/session/shared", "Cookie: session=ann")
+    for method, lines in (("GET", ()), ("HEAD", ()), ("GET", ("Range: bytes=0-9",)), ("GET", ("If-None-Match: *",))):
+        assert site.request("/session/shared", *lines, method=method).status == 401
+
+
+def test_authorization_set_by_transform_prevents_storing(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: max-age=600",)
+    site.request("/token", "X-Token: ann")
+    assert json.loads(site.request("/token", "X-Token: bob").body)["Authorization"] == "Bearer bob"
+
+
+@pytest.mark.parametrize(
+    ("path", "headers"),
+    [("/ttl", ()), ("/session", ()), ("/x", ("Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT",)), ("/x", ('ETag: "1"',))],
+)
+def test_undeclared_lifetime_is_not_shared_between_cookies(
+    site: Site, origin: Origin, path: str, headers: tuple[str, ...]
+) -> None:
+    origin.headers = headers
+    site.request(path, "Cookie: session=ann")
+    assert b"ann" not in site.request(path, "Cookie: session=bob", "Cache-Control: max-stale").body
+    assert b"bob" not in site.request(path, "Cache-Control: max-stale").body
+
+
+@pytest.mark.parametrize("credential", ["Cookie: session=ann", "Authorization: Basic YTpi"])
+def test_default_ttl_entry_is_not_served_to_personal_request(site: Site, origin: Origin, credential: str) -> None:
+    origin.headers = ()
+    site.fill("/ttl")
+    assert not site.hits("/ttl", credential)
+    assert site.hits("/ttl")
+
+
+def test_ignore_cookies_shares_default_ttl_entry(site: Site, origin: Origin) -> None:
+    origin.headers = ()
+    site.fill("/assets", "Cookie: a=1")
+    assert site.hits("/assets", "Cookie: a=2")
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        *("max-age=10000, &&&&&", 'max-age="10000"', "max-age=100,", "max-age =100", "max-age= 100", "MAX-AGE=100"),
+        *("max-age=100.0", "max-age=-1", "max-age", "max-age=1234567890123456", 'max-age=100, a="', "max-age=100;"),
+        *("max-age=100, a=(1,2)", "max-age=100, a=?2", "max-age=100 a", "max-age=100\r\nCDN-Cache-Control: &", ""),
+    ],
+)
+def test_invalid_cdn_cache_control_is_ignored(site: Site, origin: Origin, value: str) -> None:
+    origin.headers = ("Cache-Control: no-store", f"CDN-Cache-Control: {value}")
+    assert site.request("/x")["Cache-Status"] == "fastcore; fwd=uri-miss; detail=no-store"
+    origin.headers = (SHARED, f"CDN-Cache-Control: {value}")
+    site.fill("/y")
+
+
+@pytest.mark.parametrize(
+    ("value", "stored"),
+    [
+        ('max-age=600;p=1, a=(1 "x\\"" b;c), d=:YQ==:,\te=1.5, f=*t/k', True),
+        ("max-age=0, max-age=600", True),
+        ("max-age=600, no-store=?0", True),
+        ('max-age=600, private="Set-Cookie"', False),
+        ("max-age=600\r\nCDN-Cache-Control: no-store", False),
+    ],
+)
+def test_valid_cdn_cache_control_overrides_cache_control(site: Site, origin: Origin, value: str, stored: bool) -> None:
+    origin.headers = ("Cache-Control: no-store" if stored else SHARED, f"CDN-Cache-Control: {value}")
+    site.request("/x")
+    assert site.hits("/x") == stored
+
+
+# --- purging ----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("number", [0, 7, 99, 199])
+def test_every_cache_tag_purges(site: Site, origin: Origin, number: int) -> None:
+    tags = [f"{site.host}-{i}" for i in range(200)]
+    origin.headers = (SHARED, f"Cache-Tag: {', '.join(tags[:100])}", f"Cache-Tag: {','.join(tags[100:])}")
+    site.fill("/x")
+    site.purge(tag="unrelated")
+    assert site.hits("/x")
+    site.purge(tag=tags[number])
+    assert not site.hits("/x")
+
+
+def test_response_that_cannot_be_fully_tagged_is_not_stored(site: Site, origin: Origin) -> None:
+    assert site.request("/d" * 33)["Cache-Status"] == "fastcore; fwd=uri-miss; detail=url"
+    origin.headers = (SHARED, f"Cache-Tag: {','.join(map(str, range(300)))}")
+    assert site.request("/x")["Cache-Status"] == "fastcore; fwd=uri-miss; detail=too-many-tags"
+
+
+def test_deep_prefix_purges(site: Site) -> None:
+    site.fill("/d" * 32)
+    site.purge(prefix=f"http://{site.host}{'/d' * 31}/")
+    assert not site.hits("/d" * 32)
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [("X-Forwarded-Proto: https",), ("X-Forwarded-Proto: https, http",), ('Forwarded: for=_a;proto="https"',)],
+)
+@pytest.mark.parametrize("scheme", ["https", "http"])
+def test_purge_reaches_entry_fetched_through_tls_terminating_proxy(
+    site: Site, lines: tuple[str, ...], scheme: str
+) -> None:
+    site.fill("/x", *lines, source=PROXY)
+    site.purge(url=f"{scheme}://{site.host}/x")
+    assert not site.hits("/x", *lines, source=PROXY)
+
+
+def test_purge_reaches_entry_by_forwarded_host(site: Site) -> None:
+    line = f"X-Forwarded-Host: xn--bcher-kva.{site.host}"
+    for host in (f"bücher.{site.host}", site.host):
+        site.fill("/x", line, source=PROXY)
+        site.purge(prefix=f"http://{host}/")
+        assert not site.hits("/x", line, source=PROXY)
+
+
+@pytest.mark.parametrize(
+    ("target", "url"),
+    [
+        ("/x", "HTTP://{HOST}:80/x"),
+        ("/x", "http://{host}./%78"),
+        ("/%78?%61=b+c", "http://{host}/x?a=b%20c"),
+        ("/caf%c3%a9", "http://{host}/café"),
+        ("/a//b", "http://{host}/a//b"),
+        ("/b", "http://{host}/a/../b"),
+        ("/", "http://{host}"),
+        ("/link?key=key-of-ann&a=1", "http://{host}/link?a=1"),
+    ],
+)
+def test_purge_accepts_equivalent_spelling(site: Site, target: str, url: str) -> None:
+    site.fill(target)
+    site.purge(url=url.format(host=site.host, HOST=site.host.upper()))
+    assert not site.hits(target)
+
+
+@pytest.mark.parametrize("by", ["purge", "POST"])
+def test_invalidation_reaches_all_routes_of_url(site: Site, by: str) -> None:
+    requests = [("/version",), ("/version", "X-Version: 2", ANN)]
+    for request in requests:
+        site.fill(*request)
+    if by == "purge":
+        site.purge(url=f"http://{site.host}/version")
+    else:
+        site.request("/%76ersion", "Content-Length: 0", method="POST")
+    assert not any(site.hits(*request) for request in requests)
+
+
+@pytest.mark.parametrize("location", ["/written/2", "2#top", "//{host}:80/written/%32"])
+def test_write_through_uncached_route_invalidates(site: Site, origin: Origin, location: str) -> None:
+    for number in range(1, 4):
+        site.fill(f"/written/{number}")
+    origin.headers = (f"Location: {location.format(host=site.host)}",)
+    site.request("/written/1", "Content-Length: 0", method="POST")
+    assert [site.hits(f"/written/{number}") for number in range(1, 4)] == [False, False, True]
+
+
+@pytest.mark.parametrize("soft", [False, True])
+def test_tag_purge_applies_to_response_in_flight(site: Site, origin: Origin, soft: bool) -> None:
+    with in_flight(site, origin, answer(b"old", SHARED, f"Cache-Tag: {site.host}")):
+        site.purge(tag=site.host, soft=soft)
+    assert not site.hits("/x")
+    assert site.hits("/x")
+
+
+def test_purged_entry_is_not_served_when_upstream_fails(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: max-age=1, stale-if-error=600", "Age: 5")
+    site.request("/x")
+    with in_flight(site, origin, answer(status="503 Service Unavailable")) as received:
+        site.purge(url=f"http://{site.host}/x")
+    assert received[0].status == 503
+
+
+# --- slow downloads ---------------------------------------------------------------------------------------------------
+
+#: More than the kernel's socket buffers hold.
+LARGE = 7_000_000
+
+
+def serve_large(origin: Origin) -> bytes:
+    body = bytes(range(251)) * (LARGE // 251)
+    origin.handler = lambda request: answer(body, SHARED)
+    return body
+
+
+@pytest.mark.parametrize("event", ["replaced", "purged", "evicted"])
+def test_download_finishes_after_its_entry_is_gone(site: Site, origin: Origin, event: str) -> None:
+    body = serve_large(origin)
+    site.purge(all=True)
+    site.request("/x")
+    with site.send("/x") as whole, site.send("/x", "Range: bytes=70000-") as part:
+        heads = whole.read_head(), part.read_head()
+        assert all(map(is_hit, heads))
+        origin.handler = lambda request: answer(bytes(1_000_000), SHARED)
+        if event == "purged":
+            site.purge(all=True)
+        elif event == "evicted":
+            for number in range(120):
+                site.request(f"/other/{number}")
+                site.request(f"/other/{number}", method="HEAD")
+        assert not site.hits("/x", *(["Cache-Control: no-cache"] if event == "replaced" else []))
+        assert whole.read_body(heads[0], to_close=False).body == body
+        assert part.read_body(heads[1], to_close=False).body == body[70000:]
+
+
+def test_slow_downloads_share_copies_and_overflow_to_upstream(site: Site, origin: Origin) -> None:
+    def start_download() -> Message:
+        wires.append(stack.enter_context(site.send("/x")))
+        return wires[-1].read_head()
+
+    wires: list[Wire] = []
+    site.fill("/small")
+    with contextlib.ExitStack() as stack:
+        body = serve_large(origin)
+        site.request("/x")
+        assert all(is_hit(start_download()) for _ in range(15))
+        for _ in range(15):
+            site.request("/x", "Cache-Control: no-cache")
+            if not is_hit(head := start_download()):
+                break
+        assert not is_hit(head)
+        assert wires[-1].read_body(head, to_close=False).body == body
+        assert site.hits("/small")
+    site.gateway.quiet()
+    assert site.hits("/x")
