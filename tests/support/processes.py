@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -33,3 +34,16 @@ def kill_tree(pid: int) -> None:
         for child in children(pid):
             kill_tree(child)
         os.kill(pid, signal.SIGKILL)
+
+
+@contextlib.contextmanager
+def stopped_children(pid: int) -> Iterator[None]:
+    """Stop a master's workers, so that everything sent to them meanwhile is ready at once when they continue."""
+    workers = children(pid)
+    for worker in workers:
+        os.kill(worker, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for worker in workers:
+            os.kill(worker, signal.SIGCONT)

@@ -2,8 +2,6 @@
 
 import contextlib
 import json
-import os
-import signal
 from collections.abc import Iterator
 
 import pytest
@@ -11,6 +9,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from fastcore_services.realtime.collab.protocol import awareness_message
+from tests.support.processes import stopped_children
 from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import SECONDS
@@ -47,23 +46,12 @@ def server(request: pytest.FixtureRequest) -> RealtimeProcess:
     return running
 
 
-@contextlib.contextmanager
-def stopped(server: RealtimeProcess) -> Iterator[None]:
-    """Stop the worker, so that everything sent meanwhile is ready at the same moment when it continues."""
-    (worker,) = server.workers()
-    os.kill(worker, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(worker, signal.SIGCONT)
-
-
 @pytest.mark.parametrize("per_frame", [COMMANDS, 1])
 def test_pipelined_commands_do_not_delay_another_client(server: RealtimeProcess, per_frame: int) -> None:
     channel = f"p{per_frame}"
     commands = [f'{{"id":{n + 2},"publish":{{"channel":"{channel}","data":0}}}}' for n in range(COMMANDS)]
     with server.connect() as greedy, server.connect() as other:
-        with stopped(server):
+        with stopped_children(server.process.pid):
             for begin in range(0, COMMANDS, per_frame):
                 greedy.socket.send("\n".join(commands[begin : begin + per_frame]))
             other.socket.send(json.dumps({"id": 2, "history": {"channel": channel}}))

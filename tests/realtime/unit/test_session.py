@@ -11,6 +11,7 @@ from unittest.mock import MagicMock
 
 import gevent
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -18,6 +19,7 @@ from fastcore_services.realtime.api import requests
 from fastcore_services.realtime.config import load_settings
 from fastcore_services.realtime.core.codes import FORCE_DISCONNECT, SERVER_ERROR, SLOW
 from fastcore_services.realtime.core.publications import Position
+from fastcore_services.realtime.data import session as session_module
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import WORK_MAX, Session
 from fastcore_services.realtime.data.subscription import joins_channel
@@ -237,3 +239,25 @@ def test_what_is_to_be_done_has_a_bound() -> None:
     talk.settle()
     talk.check()
     talk.node.stop()
+
+
+def test_large_reply_is_rejected_while_the_worker_holds_too_many_unread_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    large = b'"%s"' % (b"x" * (2 << 20))
+    monkeypatch.setitem(session_module.ANSWERS, "history", lambda session, request: large)  # type: ignore[arg-type]
+    slow, second, third = talks = [Talk(False) for _ in range(3)]
+    for talk in talks:
+        talk.settle()
+        talk.node.stop()
+        talk.session.node = slow.node
+    monkeypatch.setattr(slow.client, "send", lambda data: setattr(slow.client, "unread", 1 << 30))
+    slow._say("history", "a")
+    while not slow.client.unread:
+        gevent.sleep(0.001)
+    second._say("history", "a")
+    second.settle()
+    assert second.client.code == SLOW.code
+    slow.client.unread = 0
+    slow.settle()
+    third._say("history", "a")
+    third.settle()
+    assert "history" in third.client.said[-1]

@@ -26,7 +26,7 @@ from fastcore_services.realtime.collab.store import Full
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import Farewell
 from fastcore_services.realtime.core.permits import Permit
-from fastcore_services.realtime.data.time_slice import TimeSlice
+from fastcore_services.time_slice import TimeSlice
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.collab.room import Room

@@ -75,6 +75,8 @@ class Node:
         """Whether a command may have to wait for somebody: then what is done about a client is done in a greenlet."""
         self.sessions: dict[str, Session] = {}
         self.users = Users()
+        self.unread_bytes = 0
+        """The size of the large replies that sessions are waiting for their clients to read."""
         self._strangers: deque[tuple[float, Session]] = deque()
         self._questions: dict[str, _Question] = {}
         self._orders: dict[str, Callable[[Any], object]] = {}

@@ -25,8 +25,8 @@ from fastcore_services.realtime.core.messages import (
 )
 from fastcore_services.realtime.data import connecting, questions, subscribing
 from fastcore_services.realtime.data.subscription import Subscription
-from fastcore_services.realtime.data.time_slice import TimeSlice
 from fastcore_services.realtime.engine import EngineFailed, Place
+from fastcore_services.time_slice import TimeSlice
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
@@ -36,6 +36,8 @@ log = logging.getLogger("fastcore.realtime")
 GRACE_SECONDS = 25  # for a new token, after the old one has expired
 UNREAD_BYTES = 256 << 10  # of answers: who has more to read gets no others before he has read them
 LOOK_SECONDS = 0.02  # whether he has
+LARGE_REPLY_BYTES = 1 << 20  # Centrifugo disconnects a client that has more than this queued.
+WORKER_UNREAD_BYTES = 128 << 20  # We do so only while the worker holds this much in unread replies.
 WORK_MAX = 1_000  # things that are still to be done about him; then he is closed
 
 ANSWERS: Mapping[str, Callable[["Session", Any], bytes]] = {
@@ -173,6 +175,8 @@ class Session:
             while commands and not self._time_slice.is_used_up and self.client.unread <= UNREAD_BYTES:
                 began = time.monotonic()
                 answer = self._answer(commands.popleft())
+                if len(answer) > LARGE_REPLY_BYTES and self.node.unread_bytes >= WORKER_UNREAD_BYTES:
+                    raise Dismissed(codes.SLOW)
                 if answer:
                     self._answers.append(answer)
                     size += len(answer)
@@ -185,19 +189,21 @@ class Session:
             commands.clear()
             self.say()
             self.dismiss(dismissed.farewell)
-        if not self.client.closing and (commands or self.client.unread > UNREAD_BYTES):
+        unread = self.client.unread if self.client.unread > UNREAD_BYTES else 0
+        if not self.client.closing and (commands or unread):
+            self.node.unread_bytes += unread
             self.client.pause()
-            self._do_next(self._continue_later, commands)
+            self._do_next(self._continue_later, commands, unread)
         else:
             self._commands = None
             self.client.resume()
 
-    def _continue_later(self, commands: deque[Command]) -> None:
+    def _continue_later(self, commands: deque[Command], unread: int) -> None:
         """Wait for the next time slice and for the client to read. Queued work, such as a revocation, runs first."""
         self._time_slice.yield_if_used_up()
-        if self.client.unread > UNREAD_BYTES:
-            while self.client.unread and not self.client.closing:
-                gevent.sleep(LOOK_SECONDS)
+        while unread and self.client.unread and not self.client.closing:
+            gevent.sleep(LOOK_SECONDS)
+        self.node.unread_bytes -= unread
         self.do(self._execute, commands)
 
     def _answer(self, command: Command) -> bytes:

@@ -7,6 +7,11 @@ import gevent
 SLICE_SECONDS = 0.002
 
 
+def yield_to_loop() -> None:
+    """Let the event loop poll its sockets once. `gevent.sleep(0)` can return 50 times before it does."""
+    gevent.sleep(1e-6)
+
+
 class TimeSlice:
     """The time that one connection has used since it last yielded.
 
@@ -29,5 +34,5 @@ class TimeSlice:
     def yield_if_used_up(self) -> None:
         """Let the event loop serve other connections, and start a new slice. Must be called from a greenlet."""
         if self.is_used_up:
-            gevent.sleep(1e-6)  # sleep(0) can return 50 times before the loop polls any socket.
+            yield_to_loop()
             self._used = 0.0
