@@ -14,6 +14,8 @@
 #define LINGER_MS 1000u
 #define ARGS_STRANGER 10u /* Redis' limits before AUTH (CVE-2021-32675) */
 #define BULK_STRANGER 16384u
+#define UNAUTHENTICATED_OUT_MAX 16384u /* Unread replies before AUTH (CVE-2025-21605). */
+#define SLICE_NS (5 * FC_NS_PER_MS)    /* A pipeline then yields to other clients. Measured with the coarse clock. */
 
 static void on_read(fc_conn *conn);
 static void on_drain(fc_conn *conn) { client_release(FC_CONTAINER_OF(conn, client, conn), HELD_OUTPUT); }
@@ -230,7 +232,7 @@ static bool flush(client *c)
     }
     if (!c->conn.out.len)
         drop_tail(c);
-    if (FC_UNLIKELY(c->conn.out.bytes > s->settings.output_bytes)) {
+    if (FC_UNLIKELY(c->conn.out.bytes > (c->authenticated ? s->settings.output_bytes : UNAUTHENTICATED_OUT_MAX))) {
         s->stats.too_slow++;
         client_close(c);
         return false;
@@ -429,7 +431,7 @@ static void refuse_protocol(client *c, const char *p)
     client_close_soon(c);
 }
 
-/* Carries out requests from p on, until one has to wait. How many bytes they had. */
+/* Executes the requests at `p` until one must wait or the time slice is used up. Returns the bytes consumed. */
 static size_t handle(client *c, const char *p, size_t n)
 {
     server *s = c->s;
@@ -437,7 +439,13 @@ static size_t handle(client *c, const char *p, size_t n)
     s->current = c;
     s->out.protocol = c->protocol;
     slow_begin(s);
+    uint64_t slice_end_ns = s->coarse_ns + SLICE_NS;
     while (at < n && !c->held && !c->closing) {
+        if (FC_UNLIKELY(s->coarse_ns >= slice_end_ns)) { /* slow_look updates the clock after each command. */
+            client_hold(c, HELD_SLICE);
+            fc_loop_later(s->loop, &c->turn);
+            break;
+        }
         if (at >= ahead)
             ahead = at + look_ahead(s, p + at, n - at);
         int64_t used = fc_resp_request_parse(&c->request, p + at, n - at);
@@ -557,6 +565,7 @@ static void on_turn(fc_loop *loop, fc_task *task)
         let_go(c);
         return;
     }
+    c->held &= (uint8_t)~HELD_SLICE;
     if (c->conn.out.len && !flush(c))
         return;
     if (!c->closing && !c->held && c->in.len && !handle_kept(c))

@@ -14,6 +14,7 @@ enum {                   /* client.held: why its next request must wait */
        HELD_BLOCKED = 2, /* it waits for a key */
        HELD_OUTPUT = 4,  /* until the client has read some of its replies */
        HELD_ROOM = 8,    /* until the log has taken some of what waits for it, or somebody leads */
+       HELD_SLICE = 16,  /* It has used up its time slice, and continues in the next loop iteration. */
 };
 
 typedef enum reply_mode { REPLY_ON, REPLY_OFF, REPLY_SKIP } reply_mode;

@@ -104,3 +104,17 @@ def test_who_knocks_is_told_who_is_there(started):
     assert {one.node for one in members} == {1, 2} and own == "127.0.0.1"
     with pytest.raises(TimeoutError):
         pool.apply(call, (("localhost", second.port), b"another secret that is long"))
+
+
+def test_flood_of_unauthenticated_datagrams_does_not_block_the_event_loop(started, monkeypatch):
+    """The socket always has another datagram, so receiving never has to wait."""
+    limit = 200_000
+    receive = socket.socket.recvfrom
+
+    def flooded(sock, size):
+        return (b"x" * 1000, ("127.0.0.1", 1)) if member.refused < limit else receive(sock, size)
+
+    monkeypatch.setattr(socket.socket, "recvfrom", flooded)
+    started.append(member := Watched(1, []))
+    gevent.sleep(0.001)
+    assert 0 < member.refused < limit

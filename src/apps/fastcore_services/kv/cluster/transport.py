@@ -15,6 +15,7 @@ from fastcore_services import background
 from fastcore_services.kv.cluster.membership import Action, Address, Changed, Membership, Message, Send
 from fastcore_services.kv.cluster.sealing import seal, unseal
 from fastcore_services.kv.cluster.state import NODES_MAX
+from fastcore_services.time_slice import TimeSlice
 
 TICK = 0.1
 SECRET_MIN = 16
@@ -85,13 +86,17 @@ class Gossip:
             gevent.sleep(TICK)
 
     def _receive(self) -> None:
+        time_slice = TimeSlice()
         while True:
+            time_slice.yield_if_used_up()  # Under a flood, recvfrom never has to wait.
+            began = time.monotonic()
             packet, source = self._socket.recvfrom(65535)
             message = unseal(self._secret, packet)
             if message is None:
                 self.refused += 1
-                continue
-            self._do(self.member.step(time.monotonic(), message, source[:2]))
+            else:
+                self._do(self.member.step(time.monotonic(), message, source[:2]))
+            time_slice.charge(began)
 
     def _do(self, actions: list[Action]) -> None:
         for action in actions:
