@@ -78,7 +78,7 @@ class Commands:
             raise BadRequest("say HELLO first")
         hello = read_hello(rest)
         password = self.server.password
-        if password and not wire.knows_password(hello, password, peer.salt, peer.rounds):
+        if password and not wire.knows_password(hello, password, peer.salt, peer.password_hash):
             raise BadRequest("wrong password")
         if hello.wid is not None:
             if not 1 <= len(hello.wid) <= 255:

@@ -5,6 +5,7 @@ at the same time. Requests that wait for a job are asked again by one more green
 """
 
 import logging
+import time
 from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any
@@ -20,6 +21,7 @@ from fastcore_services.tasks.data.commands import Commands
 from fastcore_services.tasks.data.parking import Parked, Parking
 from fastcore_services.tasks.data.peer import Peer
 from fastcore_services.tasks.store import JobStore, StoreFailed
+from fastcore_services.time_slice import TimeSlice
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -93,7 +95,9 @@ class Greenlets:
     # --- carrying out ---
 
     def _serve(self, peer: Peer) -> None:
+        time_slice = TimeSlice()
         while peer.requests and not peer.ended:
+            began = time.monotonic()
             peer.given = b""
             made = self._used(self._commands.answer_to, peer, peer.requests.popleft(), self._clock())
             if isinstance(made, Later):
@@ -104,6 +108,9 @@ class Greenlets:
             self._answer(peer, made or wire.error(f"the store cannot be used: {self.failed}", "UNAVAILABLE"))
             if not peer.greeted:
                 peer.close()
+            if peer.requests:  # A request that does not need the database never waits.
+                time_slice.charge(began)
+                time_slice.yield_if_used_up()
         peer.busy = False
 
     def _answer(self, peer: Peer, answer: bytes) -> None:

@@ -4,11 +4,14 @@ import secrets
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
+import gevent
+
 from fastcore.reactor import Connection, Protocol, WriteState
 from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import wire
 from fastcore_services.tasks.data.wire import Lines
+from fastcore_services.time_slice import yield_to_loop
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.data.server import TaskServer
@@ -26,6 +29,8 @@ class Peer(Protocol):
         """Requests read whose answer has not been sent."""
         self.salt = secrets.token_hex(8) if server.password else ""
         self.rounds = ROUNDS[0] + secrets.randbelow(ROUNDS[1] - ROUNDS[0]) if server.password else 0
+        self.password_hash = ""
+        """What HELLO must contain. It is computed when the first request has arrived."""
         self.greeted = False
         self.knows_extensions = False
         self.worker: Worker | None = None
@@ -52,9 +57,22 @@ class Peer(Protocol):
         if lines:
             self.requests.extend(lines)
             self.waiting += len(lines)
-            if self.waiting > WAITING_MAX and self.connection is not None:
+            needs_hash = bool(self.salt) and not self.password_hash
+            if (needs_hash or self.waiting > WAITING_MAX) and self.connection is not None:
                 self.connection.pause_reading()
+            if needs_hash:
+                gevent.spawn(self._hash_password)
+            else:
+                self._server.carrier.has_requests(self)
+
+    def _hash_password(self) -> None:
+        """Compute the expected hash, which takes milliseconds, without delaying the authenticated connections."""
+        with self._server.hash_lock:
+            if self.ended:
+                return
+            self.password_hash = wire.password_hash(self._server.password or "", self.salt, self.rounds)
             self._server.carrier.has_requests(self)
+            yield_to_loop()
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self.end()

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 import gevent
+import gevent.lock
 
 from fastcore.reactor import Reactor, Server
 from fastcore_services import background
@@ -45,6 +46,8 @@ class TaskServer:
         self.store, self.password, self.clock = store, password, clock
         self.line_bytes, self.hello_seconds, self._connections = line_bytes, hello_seconds, connections
         self.peers: set[Peer] = set()
+        self.hash_lock = gevent.lock.Semaphore()
+        """Limits password hashing to one connection per iteration of the event loop."""
         self.demand = Demand()
         commands = Commands(store, self)
         self.carrier: Greenlets | Turns

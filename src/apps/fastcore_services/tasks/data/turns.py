@@ -21,9 +21,12 @@ from fastcore_services.tasks.data.commands import ALIKE, Commands
 from fastcore_services.tasks.data.parking import Parked, Parking
 from fastcore_services.tasks.data.peer import Peer
 from fastcore_services.tasks.store import LocalStore, Refused, StoreFailed
+from fastcore_services.time_slice import yield_to_loop
 
 FETCH = b"FETCH"
 FULL_MS = 1000  # after which it is tried again to write what was due on a full disk
+PEER_MS = 2  # After this time, a connection's next request waits for the next round.
+TURN_MS = 10  # After this time, the next round waits until the event loop has polled the sockets.
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -92,6 +95,9 @@ class Turns:
                     self._carry_out(self._clock())
             except StoreFailed as failure:
                 self.fail(str(failure))
+            if self._ready:
+                yield_to_loop()
+                self._work.set()
 
     def _seconds_to_next(self) -> float | None:
         now = self._clock()
@@ -106,7 +112,7 @@ class Turns:
         return None if nearest is None else max(0.0, nearest - now / 1000)
 
     def _carry_out(self, now: int) -> None:
-        self._looked = now
+        self._looked, until = now, now + TURN_MS
         for peer in self._gone:
             self._parking.remove(peer)
             self._ready.pop(peer, None)
@@ -117,10 +123,10 @@ class Turns:
             self._tick(now)
         while True:
             ready, self._ready = self._ready, {}
-            self._serve(list(ready), now)
+            self._serve(list(ready), now, until)
             if self._parking:
                 self._serve_parked(now)
-            if not self._ready:  # who had waited for a job, and now goes on
+            if not self._ready or self._clock() >= until:  # A connection that got its job is ready again.
                 break
         self._store.ended.clear()
         if self._gate:
@@ -143,8 +149,8 @@ class Turns:
             log.error("what is due has to wait: %s", full)
             self._full_until = now + FULL_MS
 
-    def _serve(self, peers: Sequence[Peer], now: int) -> None:
-        """In rounds: of each connection what comes next, and what is alike of all together."""
+    def _serve(self, peers: Sequence[Peer], now: int, until: int) -> None:
+        """Execute the connections' requests in rounds, batching those with the same command, up to the time `until`."""
         while peers:
             alike: dict[bytes, list[tuple[Peer, bytes]]] = {verb: [] for verb in ALIKE}
             for peer in peers:
@@ -153,9 +159,13 @@ class Turns:
                 if requests:
                     self._carry_out_together(verb, requests, now)
             peers = [peer for peer in peers if peer.requests and not peer.busy and not peer.ended]
+            if peers and self._clock() >= until:
+                self._ready |= dict.fromkeys(peers)
+                return
 
     def _begin(self, peer: Peer, alike: dict[bytes, list[tuple[Peer, bytes]]], now: int) -> None:
-        """Its next requests, up to one that must wait for the answer to those before it."""
+        """Execute or batch a connection's next requests, until one must wait for a reply or PEER_MS has passed."""
+        began = 0
         last: list[tuple[Peer, bytes]] | None = None
         while peer.requests and not peer.busy and not peer.ended:
             verb, _, rest = peer.requests[0].partition(b" ")
@@ -165,7 +175,10 @@ class Turns:
             request = peer.requests.popleft()
             peer.given = b""
             if others is None:
+                began = began or self._clock()
                 self._answer_or_park(peer, self._answer_to(peer, request, now), now)
+                if self._clock() - began >= PEER_MS:
+                    return
                 continue
             others.append((peer, rest))
             if verb == FETCH:  # it may have to wait for a job

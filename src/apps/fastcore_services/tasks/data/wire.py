@@ -113,8 +113,8 @@ def password_hash(password: str, salt: str, rounds: int) -> str:
     return digest.hex()
 
 
-def knows_password(hello: Hello, password: str, salt: str, rounds: int) -> bool:
-    """Whether a HELLO proves it; one without `v` is of version 1, which hashes once."""
-    wanted = password_hash(password, salt, rounds if hello.v is not None else 1)
+def knows_password(hello: Hello, password: str, salt: str, expected: str) -> bool:
+    """Return whether `hello` has the `expected` hash. Without `v` it is of version 1, which hashes only once."""
+    wanted = expected if hello.v is not None else password_hash(password, salt, 1)
     given = hello.pwdhash
-    return isinstance(given, str) and hmac.compare_digest(given.encode(), wanted.encode())
+    return bool(wanted) and isinstance(given, str) and hmac.compare_digest(given.encode(), wanted.encode())

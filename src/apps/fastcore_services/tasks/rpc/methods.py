@@ -1,6 +1,5 @@
 """From a service of the .proto and an object with its methods to what grpcio serves."""
 
-import hmac
 import logging
 import re
 from collections.abc import Awaitable, Callable
@@ -8,13 +7,12 @@ from typing import Any
 
 import grpc
 
-from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.refusals import Refused, abort
 
 log = logging.getLogger("fastcore.tasks.grpc")
 
 
-def handler_of(service: Any, served: object, password: str) -> "grpc.GenericRpcHandler":
+def handler_of(service: Any, served: object) -> "grpc.GenericRpcHandler":
     """EnqueueMany is served.enqueue_many(request), which answers with the response; a stream is served.work(requests,
     context). Both may raise Refused."""
     handlers = {}
@@ -23,7 +21,7 @@ def handler_of(service: Any, served: object, password: str) -> "grpc.GenericRpcH
         is_stream = method.client_streaming
         make = grpc.stream_stream_rpc_method_handler if is_stream else grpc.unary_unary_rpc_method_handler
         handlers[method.name] = make(
-            _guarded(call if is_stream else _alone(call), password),
+            _guarded(call if is_stream else _alone(call)),
             request_deserializer=method.input_type._concrete_class.FromString,
             response_serializer=method.output_type._concrete_class.SerializeToString,
         )
@@ -37,13 +35,9 @@ def _alone(call: Callable[[Any], Awaitable[Any]]) -> Callable[..., Awaitable[Any
     return called
 
 
-def _guarded(call: Callable[..., Awaitable[Any]], password: str) -> Callable[..., Awaitable[Any]]:
+def _guarded(call: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
     async def called(request: Any, context: "grpc.aio.ServicerContext") -> Any:
         try:
-            if password and not _knows(context, password.encode()):
-                raise Refused(
-                    pb.REASON_WRONG_PASSWORD, "send the broker's password as metadata: authorization: Bearer ..."
-                )
             return await call(request, context)
         except Refused as refused:
             await abort(context, refused)
@@ -53,11 +47,3 @@ def _guarded(call: Callable[..., Awaitable[Any]], password: str) -> Callable[...
             await context.abort(grpc.StatusCode.INTERNAL, "this is a mistake of the server's; it is in its log")
 
     return called
-
-
-def _knows(context: "grpc.aio.ServicerContext", password: bytes) -> bool:
-    for name, value in context.invocation_metadata() or ():
-        if name == "authorization":
-            scheme, _, given = str(value).partition(" ")
-            return scheme.lower() == "bearer" and hmac.compare_digest(given.strip().encode(), password)
-    return False

@@ -14,6 +14,7 @@ from fastcore.descriptors import raise_file_limit
 from fastcore.tasks.address import read_address
 from fastcore_services import background
 from fastcore_services.tasks.rpc.admin import Admin
+from fastcore_services.tasks.rpc.authentication import Authenticator
 from fastcore_services.tasks.rpc.broker import Broker
 from fastcore_services.tasks.rpc.control import Control
 from fastcore_services.tasks.rpc.link import Place
@@ -62,9 +63,12 @@ class Server:
         options = {**OPTIONS, "grpc.max_receive_message_length": settings.message_bytes}
         # Each client may also need a connection to the broker, and some descriptors are needed for other purposes.
         options["grpc.max_allowed_incoming_connections"] = raise_file_limit() * 3 // 8 // len(settings.listen)
-        self._server = grpc.aio.server(options=list(options.items()), maximum_concurrent_rpcs=settings.calls)
+        authenticator = Authenticator(address.password, token, public_calls=max(1, settings.calls // 10))
+        self._server = grpc.aio.server(
+            interceptors=[authenticator], options=list(options.items()), maximum_concurrent_rpcs=settings.calls
+        )
         self._server.add_generic_rpc_handlers(
-            [handler_of(pb.services[name], service, address.password) for name, service in served.items()]
+            [handler_of(pb.services[name], service) for name, service in served.items()]
         )
         self._names = [pb.services[name].full_name for name in served]
         self._health = health.aio.HealthServicer()

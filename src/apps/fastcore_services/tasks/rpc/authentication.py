@@ -1,0 +1,59 @@
+"""Authentication of gRPC calls. It runs before a request is read, so a rejected call holds no memory and no slot."""
+
+import asyncio
+import hmac
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from fastcore_services.tasks.rpc.messages import pb
+from fastcore_services.tasks.rpc.refusals import Refused, abort
+
+PUBLIC_PREFIXES = ("/grpc.health.v1.", "/grpc.reflection.")
+ADMIN_PREFIX = f"/{pb.services['Admin'].full_name}/"
+
+
+class Authenticator(grpc.aio.ServerInterceptor):  # type: ignore[misc]
+    """Requires the broker's password for everything except health checks and reflection.
+
+    Args:
+        control_token: Protects the Admin service if there is no password, because that service calls the control plane.
+        public_calls: How many health and reflection calls without the password may be open at a time.
+    """
+
+    def __init__(self, password: str, control_token: str, public_calls: int):
+        self._password, self._admin_secret = password, password or control_token
+        self._public_calls_max = public_calls
+        self._public_calls: set[asyncio.Task[Any]] = set()
+
+    async def intercept_service(self, continuation: Callable[[Any], Awaitable[Any]], handler_call_details: Any) -> Any:
+        method = handler_call_details.method
+        secret = self._admin_secret if method.startswith(ADMIN_PREFIX) else self._password
+        if secret and not _has_bearer_token(handler_call_details.invocation_metadata, secret):
+            if not method.startswith(PUBLIC_PREFIXES):
+                return grpc.stream_stream_rpc_method_handler(self._reject_unauthenticated)
+            if len(self._public_calls) >= self._public_calls_max:
+                return grpc.stream_stream_rpc_method_handler(_reject_overload)
+            task = asyncio.current_task()  # It goes on to run the call's handler.
+            assert task is not None
+            self._public_calls.add(task)
+            task.add_done_callback(self._public_calls.discard)
+        return await continuation(handler_call_details)
+
+    async def _reject_unauthenticated(self, requests: object, context: "grpc.aio.ServicerContext") -> None:
+        name = "the broker's password" if self._password else "the control token"
+        await abort(context, Refused(pb.REASON_WRONG_PASSWORD, f"send {name} as metadata: authorization: Bearer ..."))
+
+
+async def _reject_overload(requests: object, context: "grpc.aio.ServicerContext") -> None:
+    await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many calls without a password are open")
+
+
+def _has_bearer_token(metadata: Any, secret: str) -> bool:
+    for name, value in metadata or ():
+        if name == "authorization":
+            scheme, _, given = str(value).partition(" ")
+            return scheme.lower() == "bearer" and hmac.compare_digest(given.strip().encode(), secret.encode())
+    return False

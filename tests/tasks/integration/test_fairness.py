@@ -1,0 +1,121 @@
+"""One client, with or without the password, cannot monopolise the broker or use up its gRPC calls."""
+
+import contextlib
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from fastcore_services.tasks.data.wire import password_hash
+from tests.support.ports import free_ports
+from tests.support.processes import stopped_children
+from tests.support.tasks.broker_process import BrokerProcess, Peer
+from tests.support.waiting import SECONDS
+
+PASSWORD = "open sesame"
+COMMANDS = 2000
+
+#: Starts calls without credentials that never send their request, and prints the status of the calls that follow.
+#: It runs in a process of its own, because gRPC's threads do not survive the forks of other tests.
+GRPC_CLIENT = """
+import sys, threading, grpc
+
+address, held_method, credential = sys.argv[1:]
+channel = grpc.insecure_channel(address)
+grpc.channel_ready_future(channel).result()
+never = threading.Event()
+held = [channel.stream_stream(held_method)(iter(never.wait, True)) for _ in range(40)]
+if held_method.startswith("/fastcore"):
+    print(*{call.code().name for call in held})
+else:
+    done = threading.Semaphore(0)
+    for call in held:
+        call.add_done_callback(lambda _: done.release())
+    for _ in range(20):
+        done.acquire()
+for metadata in ((), [("authorization", f"Bearer {credential}")]):
+    call = channel.unary_unary("/fastcore.tasks.v1.Admin/ListQueues").future(b"", metadata=metadata)
+    print(call.code().name)
+never.set()
+"""
+
+
+@pytest.fixture(scope="module")
+def grpc_port() -> int:
+    return free_ports(1)[0]
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory, grpc_port: int) -> Iterator[BrokerProcess]:
+    settings = f"password: {PASSWORD}\ngrpc: {{listen: '127.0.0.1:{grpc_port}', calls: 20}}\n"
+    running = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs", settings)
+    yield running
+    running.stop()
+
+
+def authenticated(broker: BrokerProcess) -> Peer:
+    peer = Peer(broker.port, greet=False)
+    challenge = json.loads(peer.greeting[3:])
+    assert peer.ask("HELLO", {"v": 2, "pwdhash": password_hash(PASSWORD, challenge["s"], challenge["i"])}) == "OK"
+    return peer
+
+
+def executed(info: bytes) -> int:
+    return int(json.loads(info)["server"]["command_count"])
+
+
+def grpc_statuses(port: int, held_method: str, credential: str) -> list[str]:
+    command = [sys.executable, "-c", GRPC_CLIENT, f"127.0.0.1:{port}", held_method, credential]
+    return subprocess.check_output(command, text=True, timeout=SECONDS).split()
+
+
+def test_pipeline_does_not_delay_another_client(broker: BrokerProcess) -> None:
+    with authenticated(broker) as greedy, authenticated(broker) as other:
+        before = executed(other.ask("INFO"))
+        with stopped_children(broker.process.pid):
+            greedy.sock.sendall(b"INFO\r\n" * COMMANDS)
+            other.send("INFO")
+        assert executed(other.answer()) - before < COMMANDS
+        counts = [executed(greedy.answer()) for _ in range(COMMANDS)]
+        assert counts == sorted(set(counts))
+
+
+def test_wrong_passwords_do_not_delay_an_authenticated_client(broker: BrokerProcess) -> None:
+    with contextlib.ExitStack() as held:
+        other = held.enter_context(authenticated(broker))
+        attackers = [held.enter_context(Peer(broker.port, greet=False)) for _ in range(50)]
+        before = executed(other.ask("INFO"))
+        with stopped_children(broker.process.pid):
+            for attacker in attackers:
+                attacker.send("HELLO", {"v": 2, "pwdhash": "0" * 64})
+            other.send("INFO")
+        assert executed(other.answer()) - before < len(attackers) / 2
+        with pytest.raises(OSError, match="wrong password"):
+            attackers[0].answer()
+
+
+@pytest.mark.parametrize(
+    ("held_method", "expected"),
+    [
+        ("/fastcore.tasks.v1.Queue/Enqueue", ["UNAUTHENTICATED", "UNAUTHENTICATED", "OK"]),
+        ("/grpc.health.v1.Health/Watch", ["UNAUTHENTICATED", "OK"]),
+    ],
+)
+def test_unauthenticated_grpc_calls_do_not_use_up_the_limit(
+    broker: BrokerProcess, grpc_port: int, held_method: str, expected: list[str]
+) -> None:
+    statuses = grpc_statuses(grpc_port, held_method, PASSWORD)
+    assert [status for status in statuses if status != "RESOURCE_EXHAUSTED"] == expected
+
+
+def test_grpc_admin_requires_the_control_token_if_there_is_no_password(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    running = BrokerProcess(tmp_path / "jobs", f"control_token: tops3cret\ngrpc: '127.0.0.1:{port}'\n")
+    try:
+        statuses = grpc_statuses(port, "/fastcore.tasks.v1.Admin/ListQueues", "tops3cret")
+    finally:
+        running.stop()
+    assert statuses == ["UNAUTHENTICATED", "UNAUTHENTICATED", "OK"]
