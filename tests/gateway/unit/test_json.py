@@ -8,14 +8,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore.hooks import Answer, Request, Response
+from fastcore.hooks import Request, Response
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_json import JsonChanges
 from fastcore_services.gateway.json_changes import JsonEditor
 
 
 def edited(value: Any, **changes: Any) -> Any:
-    return JsonEditor(JsonChanges.model_validate(changes)).edited(value)
+    return json.loads(editor_of(**changes).transform(json.dumps(value).encode()))
+
+
+def editor_of(**changes: Any) -> JsonEditor:
+    return JsonEditor(JsonChanges.model_validate(changes))
 
 
 USER = {"id": 7, "name": "Ann", "mail": "a@x", "tags": ["a", "b"], "home": {"city": "Rome", "zip": "1"}}
@@ -29,8 +33,9 @@ def test_project() -> None:
     assert edited(user(), project=["/id", "/home/city", "/missing", "/name/deeper"]) == {
         "id": 7,
         "home": {"city": "Rome"},
-        "name": "Ann",
     }
+    assert edited(user(), project=["/tags/1"]) == {"tags": ["b"]}
+    assert edited([user(), None, "x"], project=["/id", "/0/mail"]) == [{"id": 7, "mail": "a@x"}, None]
     assert edited([user(), user()], project=["/id"]) == [{"id": 7}, {"id": 7}]
     assert edited({"items": [{"a": 1, "b": 2}, {"a": 3}]}, project=["/items/a"]) == {"items": [{"a": 1}, {"a": 3}]}
     assert edited(user(), project=["/home", "/home/city"])["home"] == USER["home"]
@@ -68,9 +73,37 @@ def test_one_after_the_other() -> None:
 
 
 def test_what_is_set_is_nobody_elses() -> None:
-    editor = JsonEditor(JsonChanges.model_validate({"set": {"/list": []}}))
-    editor.edited({})["list"].append(1)
-    assert editor.edited({}) == {"list": []}
+    assert edited([{}, {}], set={"/list": [], "/0/list/-": 1}) == [{"list": [1]}, {"list": []}]
+
+
+@pytest.mark.parametrize("shape", ["X", "[X]", "[[X],X]"])
+@pytest.mark.parametrize(
+    ("changes", "result"),
+    [
+        ({"project": "/items/a"}, '{"a":1}'),
+        ({"remove": "/items/b"}, '{"a":1}'),
+        ({"rename": {"/items/b": 'c"'}}, r'{"a":1,"c\"":2}'),
+        ({"set": {"/items/b": "\n"}}, r'{"a":1,"b":"\n"}'),
+    ],
+)
+def test_every_operation_descends_into_arrays(shape: str, changes: dict[str, Any], result: str) -> None:
+    document = shape.replace("X", '{"items":%s}' % shape)  # noqa: UP031
+    transformed = editor_of(**changes).transform(document.replace("X", r'{"a":1,"b":2}').encode())
+    assert transformed.decode() == document.replace("X", result)
+
+
+def test_untouched_values_keep_their_text() -> None:
+    kept = r'"n":[1234567890.123456789012,1e400,-0,1.10,1E+2,%s],"\u00e9\/":"\ud83d\\\"\\u0041é\t"' % ("9" * 5000)
+    assert editor_of(remove="/password").transform(rf'{{"p\u0061ssword":1,{kept}}}'.encode()).decode() == f"{{{kept}}}"
+
+
+@given(
+    st.recursive(st.floats(allow_nan=False, allow_infinity=False) | st.text(), lambda x: st.dictionaries(st.text(), x))
+)
+def test_document_without_the_named_member_is_unchanged(value: Any) -> None:
+    for ensure_ascii in (False, True):
+        document = json.dumps(value, ensure_ascii=ensure_ascii, separators=(",", ":")).encode()
+        assert editor_of(remove="/no such member").transform(document) == document
 
 
 JSON = st.recursive(
@@ -100,7 +133,7 @@ def test_removing_takes_away_one_thing(value: Any, parts: list[str]) -> None:
     before = json.loads(json.dumps(value))
     after = edited(value, remove=["/" + "/".join(parts)])
     if not found(before, parts):
-        assert after == before
+        assert after == before or "[" in json.dumps(before), "only an array lets a pointer match more"
         return
     (parent,), (shorter,) = found(before, parts[:-1]), found(after, parts[:-1])
     assert len(shorter) == len(parent) - 1
@@ -114,7 +147,8 @@ def test_removing_takes_away_one_thing(value: Any, parts: list[str]) -> None:
 @given(JSON, PLACES)
 def test_setting_puts_it_there(value: Any, parts: list[str]) -> None:
     try:
-        assert found(edited(value, set={"/" + "/".join(parts): "new"}), parts) == ["new"]
+        after = edited(value, set={"/" + "/".join(parts): "new"})
+        assert found(after, parts) == ["new"] or (not found(value, parts) and "[" in json.dumps(value))
     except ValueError:
         assert not found(value, parts)
 
@@ -173,25 +207,6 @@ def test_what_is_not_unpacked(body: bytes, coding: str, status: int) -> None:
     if status:
         with pytest.raises(ValueError, match=r"gzip|Content-Encoding|unfolds"):
             editor.response(Response(head, body))
-
-
-HEAD = b"POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: application/%s\r\nContent-Length: 9\r\n\r\n"
-
-
-@pytest.mark.parametrize(("kind", "is_json"), [(b"json", True), (b"problem+JSON; x=1", True), (b"xml", False)])
-def test_only_what_says_that_it_is_json(kind: bytes, is_json: bool) -> None:
-    editor = JsonEditor(JsonChanges.model_validate({"set": {"/b": "ü"}}))
-    request = Request(HEAD % kind, b'{"a": 10}')
-    assert editor.request(request) is None
-    assert request.body == ('{"a":10,"b":"ü"}'.encode() if is_json else b'{"a": 10}')
-    broken = editor.request(Request(HEAD % kind, b'{"a": 10'))
-    assert isinstance(broken, Answer) is is_json
-    answer = Response(b"HTTP/1.1 200 OK\r\nContent-Type: application/%s\r\n\r\n" % kind, b"{")
-    if is_json:
-        with pytest.raises(ValueError, match="Expecting"):
-            editor.response(answer)
-    else:
-        editor.response(answer)
 
 
 @pytest.mark.parametrize(

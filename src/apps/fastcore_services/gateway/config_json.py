@@ -1,7 +1,7 @@
 """Settings of changes to JSON bodies. Places are JSON Pointers (RFC 6901): `/user/name`, `/items/0`."""
 
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field
 
@@ -25,10 +25,11 @@ Pointer = Annotated[str, AfterValidator(_pointer)]
 
 
 class JsonChanges(Section):
-    """In this order: project, remove, rename, set."""
+    """Applied in this order: project, remove, rename, set. In every pointer, an array stands for each of its elements
+    (`/items/id`) unless an index follows (`/items/0/id`)."""
 
     project: Annotated[tuple[Pointer, ...], Listed, Field(max_length=1000)] = ()
-    """Only these places stay. An array on the way stands for each of its members: `/items/id`."""
+    """Keep only these members."""
     remove: Annotated[tuple[Pointer, ...], Listed, Field(max_length=1000)] = ()
     """These places go; one that is not there is none the less gone."""
     rename: Annotated[dict[Pointer, str], Field(max_length=1000)] = {}
@@ -37,6 +38,10 @@ class JsonChanges(Section):
     """Values of any kind. Objects on the way are made; `-` is behind the last member of an array."""
     max_bytes: Annotated[Size, Field(ge=1, le=BODY_MAX)] = 1 << 20
     """Bodies are gathered up to this; larger requests are answered 413, larger answers 500."""
+    other_types: Literal["refuse", "detect", "pass"] | None = None
+    """What happens to a body whose Content-Type is absent or not JSON. `refuse`, the default for requests: 415 for a
+    request, 500 for a response. `detect`, the default for responses: transform it if it is JSON, refuse it if it only
+    contains JSON, and otherwise pass it. `pass`: forward it unchanged, which lets its sender skip the transform."""
 
     def anything(self) -> bool:
         return bool(self.project or self.remove or self.rename or self.set)

@@ -35,6 +35,8 @@ class Function:
     name: str
     seconds: float
     steps: list[Callable[[Any], Any]]
+    fallback: "Function | None"
+    """Runs on the original message if `steps` fail."""
 
 
 class HookRunner:
@@ -43,7 +45,7 @@ class HookRunner:
     def __init__(self, settings: HookSettings, reactor: Reactor, proxy: Proxy, metrics: Metrics, prefix: str):
         self._folder = settings.folder
         self._functions: list[Function] = []
-        self._numbers: dict[tuple[tuple[Callable[[Any], Any], ...], int], int] = {}
+        self._numbers: dict[tuple[object, ...], int] = {}
         self._editors: dict[str, JsonEditor] = {}
         self._failures = {
             why: metrics.counter(f"{prefix}_hook_failures", "Calls of functions that failed", reason=why)
@@ -58,21 +60,21 @@ class HookRunner:
         self._greenlet.kill(block=False)
 
     def route(self, route: Route) -> RouteHooks | None:
-        """None: nothing of this route is done in Python. Raises ValueError when a function cannot be found."""
+        """Return the route's Python steps, or None if it has none. Raises ValueError if a hook cannot be found."""
         hooks, requests, responses = route.hooks or Hooks(), route.request_json, route.response_json
-        first, last = self._steps(hooks.on_request), self._steps(hooks.on_response)
-        if requests is not None:
-            first.append(("request_json", self._editor(requests).request))
-        if responses is not None:
-            last.insert(0, ("response_json", self._editor(responses).response))
+        request_json: list[Step] = [("request_json", self._editor(requests).request)] if requests else []
+        response_json: list[Step] = [("response_json", self._editor(responses).response)] if responses else []
+        first, last = self._steps(hooks.on_request) + request_json, response_json + self._steps(hooks.on_response)
         if not first and not last:
             return None
+        # `on_failure: pass` skips a failed hook, but must never skip a JSON transform.
+        falls_back = hooks.on_failure == "pass" and bool(requests or responses)
         return RouteHooks(
-            request=self._number(first, hooks.timeout),
-            response=self._number(last, hooks.timeout),
+            request=self._number(first, hooks.timeout, request_json if falls_back else None),
+            response=self._number(last, hooks.timeout, response_json if falls_back else None),
             request_body=max(hooks.request_body, requests.max_bytes if requests else 0),
             response_body=max(hooks.response_body, responses.max_bytes if responses else 0),
-            passes=hooks.on_failure == "pass",
+            passes=hooks.on_failure == "pass" and not falls_back,
         )
 
     def _steps(self, name: str | None) -> list[Step]:
@@ -82,14 +84,18 @@ class HookRunner:
         """The same for the same changes, whichever route and configuration they are of."""
         return self._editors.setdefault(changes.model_dump_json(), JsonEditor(changes))
 
-    def _number(self, steps: list[Step], timeout: int) -> int | None:
-        """Functions are few and routes may be many: the same ones have the same number."""
+    def _number(self, steps: list[Step], timeout: int, fallback: list[Step] | None) -> int | None:
+        """Return the number under which the engine calls `steps`. Routes with the same steps share it."""
         if not steps:
             return None
-        key = (tuple(step for _, step in steps), timeout)
+        key = (tuple(steps), timeout, None if fallback is None else tuple(fallback))
         if key not in self._numbers:
-            names = ", ".join(name for name, _ in steps)
-            self._functions.append(Function(names, timeout / 1000, [step for _, step in steps]))
+
+            def function(steps: list[Step], fallback: Function | None) -> Function:
+                names = ", ".join(name for name, _ in steps)
+                return Function(names, timeout / 1000, [step for _, step in steps], fallback)
+
+            self._functions.append(function(steps, None if fallback is None else function(fallback, None)))
             self._numbers[key] = len(self._functions) - 1
         return self._numbers[key]
 
@@ -102,19 +108,24 @@ class HookRunner:
 
     def _call(self, call: HookCall) -> None:
         function = self._functions[call.function]
+        if not self._try(function, call) and (function.fallback is None or not self._try(function.fallback, call)):
+            call.fail()
+
+    def _try(self, function: Function, call: HookCall) -> bool:
+        """Run `function` and complete the call. Log a failure and return False instead."""
         try:
             with gevent.Timeout(function.seconds, TooLong):
                 self._settle(function, call)
+            return True
         except TooLong:
             self._failures["timeout"].inc()
             log.warning("%s took longer than %g s", function.name, function.seconds)
-            call.fail()
         except Exception as error:
             self._failures["raised"].inc()
             place = traceback.extract_tb(error.__traceback__)[-1]  # a line each, for there may be one for each request
             what = f"{type(error).__name__}: {error}"
             log.error("%s failed at %s:%s: %s", function.name, place.filename, place.lineno, what)
-            call.fail()
+        return False
 
     def _settle(self, function: Function, call: HookCall) -> None:
         make = Response if call.response else Request

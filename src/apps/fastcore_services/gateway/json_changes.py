@@ -1,65 +1,125 @@
-"""Changes to JSON values, by places in them (RFC 6901). Pure.
+"""Transforms JSON bodies at the locations that JSON Pointers (RFC 6901) name. Does no I/O.
 
-A body in gzip is unpacked, and goes on plain. One in another coding is refused: what must not pass would pass in it.
+A transform may be all that keeps a member from the other side, so a body that cannot be transformed is refused.
+
+All operations read a pointer in the same way. At an array, an index or `-` selects one element. Any other token applies
+to every element, at any depth of nested arrays.
 """
 
-import copy
+import json
+import re
 import zlib
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from fastcore.hooks import Answer, Request, Response
 from fastcore_services.gateway.config_json import JsonChanges
+from fastcore_services.gateway.json_text import member_name, parse, serialize
 
 Places = dict[str, Any]
 
+GZIP_MEMBERS_MAX = 64
+DIGEST_HEADERS = ("content-md5", "content-digest", "digest", "repr-digest")
+INDEX = re.compile(r"0|[1-9][0-9]{0,17}|-")
+# No second media type may follow: an upstream could choose that one, and read the document as a form.
+JSON_TYPE = re.compile(r"application/(?!x-www-form-urlencoded)([\w.!#$&^+-]+\+)?json[ \t]*(;[^,]*)?")
+OTHER_CHARSET = re.compile(r"""charset(?!=("?)(utf-?8|us-ascii|iso-8859-1)\1[ \t]*(;|$))""")
+#: Whitespace, byte order marks and the separator of RFC 7464 may precede a document.
+CONTAINER_START = re.compile(rb"[\s\x1e\xef\xbb\xbf\xfe\xff]*[\[{]")
+ANY_MEMBER = re.compile(rb'"\s*:')
+
 
 class JsonEditor:
-    """What a route's settings say, made ready."""
+    """Applies one `request_json` or `response_json` setting."""
 
     def __init__(self, changes: JsonChanges):
         self._project = _tree([_parts(pointer) for pointer in changes.project]) if changes.project else None
         self._remove = [_parts(pointer) for pointer in changes.remove]
-        self._rename = [(_parts(pointer), name) for pointer, name in changes.rename.items()]
-        self._set = [(_parts(pointer), value) for pointer, value in changes.set.items()]
+        self._rename = [(_parts(pointer), member_name(name)) for pointer, name in changes.rename.items()]
+        self._set = [
+            (_parts(pointer), json.dumps(value, ensure_ascii=False).encode()) for pointer, value in changes.set.items()
+        ]
         self._bytes_max = changes.max_bytes
+        self._other_types = changes.other_types
+        pointers = (*changes.project, *changes.remove, *changes.rename)
+        names = "|".join(re.escape(_parts(pointer)[-1]) for pointer in pointers) or "(?!)"
+        self._named_member = re.compile(rf'(\\?"|&quot;|&#34;)({names})\1\s*:'.encode())
 
-    def edited(self, value: Any) -> Any:
-        """The changed value. Raises ValueError where a place cannot be set in it."""
-        if self._project is not None:
-            value = _projected(value, self._project)
-        for parts in self._remove:
-            _remove(value, parts)
-        for parts, name in self._rename:
-            _rename(value, parts, name)
-        for parts, new in self._set:
-            _set(value, parts, copy.deepcopy(new))
-        return value
+    def transform(self, document: bytes) -> bytes:
+        """Return the transformed document. Raises ValueError if it is invalid, or a value cannot be set in it."""
+        try:
+            value = parse(document)
+            if self._project is not None:
+                if not _has_members(value):
+                    raise ValueError("the document must be an object or an array")
+                value = _projected(value, [self._project])
+            for parts in self._remove:
+                for parent in _parents(value, parts):
+                    _remove(parent, parts[-1])
+            for parts, name in self._rename:
+                for parent in _parents(value, parts):
+                    _rename(parent, parts[-1], name)
+            for parts, new in self._set:
+                for parent in _parents(value, parts, create=True):
+                    _set(parent, parts[-1], parse(new))
+            return serialize(value)
+        except RecursionError:
+            raise ValueError("the document is nested too deeply") from None
 
     def request(self, request: Request) -> Answer | None:
-        if not _is_json(request) or not request.body:
-            return None
+        """Transform the body, or return the response that refuses the request."""
         try:
-            _unpack(request, self._bytes_max)
-            value = request.json()
+            self._transform_body(request, self._other_types or "refuse")
         except UnknownCodingError as error:
             return Answer(415, f"{error}; send gzip, or none\n", {"Accept-Encoding": "gzip"})  # RFC 9110, 15.5.16
+        except MediaTypeError as error:
+            return Answer(415, f"{error}\n", {"Accept": "application/json"})
         except TooLargeError as error:
             return Answer(413, f"{error}\n")
-        except ValueError:
-            return Answer(400, "the body says that it is JSON, and is not\n")
-        request.set_json(self.edited(value))
+        except ValueError as error:
+            return Answer(400, f"invalid JSON body: {error}\n")
         return None
 
     def response(self, response: Response) -> None:
-        """Raises ValueError for what says that it is JSON, and is not, or cannot be unpacked."""
-        if _is_json(response) and response.body:
-            _unpack(response, self._bytes_max)
-            response.set_json(self.edited(response.json()))
+        """Transform the body. Raises ValueError if the response must not reach the client."""
+        if response.status == 206:
+            raise ValueError("a partial response cannot be transformed")
+        if self._transform_body(response, self._other_types or "detect"):
+            for name in DIGEST_HEADERS:
+                response.headers.pop(name, None)
+
+    def _transform_body(self, message: Request | Response, other_types: str) -> bool:
+        """Return whether the body was transformed. Raises ValueError if it must not pass as it is."""
+        if not message.body:
+            return False
+        content_type = message.headers.get("content-type", "").lower()
+        is_declared = JSON_TYPE.fullmatch(content_type) is not None
+        if not is_declared and other_types == "refuse":
+            raise MediaTypeError("Content-Type must be application/json or application/*+json")
+        if not is_declared and other_types == "pass":
+            return False
+        body = _decompressed(message, self._bytes_max)
+        try:
+            if not is_declared and not CONTAINER_START.match(body):
+                raise ValueError("the body has JSON members, but is not a JSON document")
+            if OTHER_CHARSET.search(content_type):
+                raise MediaTypeError("the charset of a JSON body must be UTF-8")
+            message.body = self.transform(body)
+        except ValueError:
+            if is_declared or self._contains_json(body):
+                raise
+            return False
+        message.headers.pop("content-encoding", None)
+        return True
+
+    def _contains_json(self, body: bytes) -> bool:
+        """Return whether a body that is not one valid document has JSON in it, as NDJSON, JSONP or an HTML view do."""
+        text = body.replace(b"\0", b"")  # This turns the ASCII characters of UTF-16 and UTF-32 into UTF-8.
+        return bool(self._named_member.search(text) or (CONTAINER_START.match(text) and ANY_MEMBER.search(text)))
 
 
-def _is_json(message: Request | Response) -> bool:
-    kind = message.headers.get("content-type", "").partition(";")[0].strip().lower()
-    return kind == "application/json" or kind.endswith("+json")
+class MediaTypeError(ValueError):
+    """The body's Content-Type is not accepted."""
 
 
 class UnknownCodingError(ValueError):
@@ -70,19 +130,19 @@ class TooLargeError(ValueError):
     """More than is gathered of bodies."""
 
 
-def _unpack(message: Request | Response, bytes_max: int) -> None:
+def _decompressed(message: Request | Response, bytes_max: int) -> bytes:
     coding = message.headers.get("content-encoding", "identity").strip().lower()
     if coding in ("gzip", "x-gzip"):  # RFC 9110, 8.4.1.3: the same
-        message.body = _gunzip(message.body, bytes_max)
-        del message.headers["content-encoding"]
-    elif coding != "identity":
-        raise UnknownCodingError(f"the body's Content-Encoding is {coding}, which is not unpacked here")
+        return _gunzip(message.body, bytes_max)
+    if coding != "identity":
+        raise UnknownCodingError(f"the body's Content-Encoding is {coding}, which is not supported")
+    return message.body
 
 
 def _gunzip(data: bytes, bytes_max: int) -> bytes:
-    """RFC 1952, 2.2: members one after the other. Never more than a byte above the bound is unfolded."""
+    """Decompress all members (RFC 1952, 2.2), and at most one byte more than `bytes_max`."""
     found = b""
-    while data:
+    for _ in range(GZIP_MEMBERS_MAX):
         member = zlib.decompressobj(wbits=31)
         try:
             found += member.decompress(data, bytes_max + 1 - len(found))
@@ -92,8 +152,9 @@ def _gunzip(data: bytes, bytes_max: int) -> bytes:
             raise TooLargeError(f"the body unfolds to more than {bytes_max} bytes")
         if not member.eof:
             raise ValueError("the body is no whole gzip")
-        data = member.unused_data
-    return found
+        if not (data := member.unused_data):
+            return found
+    raise ValueError(f"the body has more than {GZIP_MEMBERS_MAX} gzip members")
 
 
 def _parts(pointer: str) -> list[str]:
@@ -116,64 +177,71 @@ def _tree(pointers: list[list[str]]) -> Places:
     return made
 
 
-def _projected(value: Any, tree: Places) -> Any:
-    if not tree:
+def _has_members(value: Any) -> bool:
+    """Return whether a projection can descend into `value`. null stands for an absent object, and reveals nothing."""
+    return value is None or isinstance(value, (dict, list))
+
+
+def _projected(value: Any, trees: list[Places]) -> Any:
+    """Return the parts of `value` that any of `trees` names."""
+    if value is None or not all(trees):
         return value
+
+    def selected(token: str, member: Any, inherited: list[Places]) -> list[Places]:
+        below = inherited + [tree[token] for tree in trees if token in tree]
+        return below if _has_members(member) or not all(below) else []
+
     if isinstance(value, dict):
-        return {key: _projected(value[key], below) for key, below in tree.items() if key in value}
-    if isinstance(value, list):
-        return [_projected(member, tree) for member in value]
-    return value
+        return {key: _projected(member, below) for key, member in value.items() if (below := selected(key, member, []))}
+    names = [{token: below for token, below in tree.items() if not INDEX.fullmatch(token)} for tree in trees]
+    each = [tree for tree in names if tree]
+    return [_projected(member, below) for at, member in enumerate(value) if (below := selected(str(at), member, each))]
 
 
-def _child(value: Any, part: str) -> Any:
-    """What is there. Raises LookupError."""
-    if isinstance(value, dict):
-        return value[part]
-    if isinstance(value, list) and part.isascii() and part.isdigit():
-        return value[int(part)]
-    raise LookupError(part)
+def _parents(value: Any, parts: Sequence[str], create: bool = False) -> Iterator[Any]:
+    """Yield each value to which the last of `parts` applies.
+
+    Args:
+        create: Add missing objects on the way, and raise ValueError where that is impossible.
+    """
+    token = parts[0]
+    if isinstance(value, list) and not INDEX.fullmatch(token):
+        for element in value:
+            yield from _parents(element, parts, create)
+    elif len(parts) == 1:
+        yield value
+    elif isinstance(value, dict) and (token in value or create):
+        if token not in value:
+            value[member_name(token)] = {}
+        yield from _parents(value[token], parts[1:], create)
+    elif _has_element(value, token):
+        yield from _parents(value[int(token)], parts[1:], create)
+    elif create:
+        raise ValueError(f"{token!r} does not exist, and cannot be made")
 
 
-def _parent(value: Any, parts: list[str]) -> Any:
-    for part in parts[:-1]:
-        value = _child(value, part)
-    return value
+def _has_element(value: Any, index: str) -> bool:
+    return isinstance(value, list) and index != "-" and int(index) < len(value)
 
 
-def _remove(value: Any, parts: list[str]) -> None:
-    try:
-        parent = _parent(value, parts)
-        _child(parent, parts[-1])
-    except LookupError:
-        return
-    del parent[int(parts[-1]) if isinstance(parent, list) else parts[-1]]
+def _remove(parent: Any, token: str) -> None:
+    if isinstance(parent, dict):
+        parent.pop(token, None)
+    elif _has_element(parent, token):
+        del parent[int(token)]
 
 
-def _rename(value: Any, parts: list[str], name: str) -> None:
-    try:
-        parent = _parent(value, parts)
-    except LookupError:
-        return
-    if isinstance(parent, dict) and parts[-1] in parent:
-        parent[name] = parent.pop(parts[-1])
+def _rename(parent: Any, token: str, name: str) -> None:
+    if isinstance(parent, dict) and token in parent:
+        parent[name] = parent.pop(token)
 
 
-def _set(value: Any, parts: list[str], new: Any) -> None:
-    for part in parts[:-1]:
-        try:
-            value = _child(value, part)
-        except LookupError:
-            if not isinstance(value, dict):
-                raise ValueError(f"{'/'.join(parts)}: {part} is not there, and cannot be made") from None
-            value[part] = {}
-            value = value[part]
-    last = parts[-1]
-    if isinstance(value, dict):
-        value[last] = new
-    elif isinstance(value, list) and (last == "-" or last == str(len(value))):
-        value.append(new)
-    elif isinstance(value, list) and last.isascii() and last.isdigit() and int(last) < len(value):
-        value[int(last)] = new
+def _set(parent: Any, token: str, new: Any) -> None:
+    if isinstance(parent, dict):
+        parent[member_name(token)] = new
+    elif _has_element(parent, token):
+        parent[int(token)] = new
+    elif isinstance(parent, list) and token in ("-", str(len(parent))):
+        parent.append(new)
     else:
-        raise ValueError(f"{'/'.join(parts)}: nothing can be set there")
+        raise ValueError(f"{token!r}: nothing can be set there")

@@ -292,9 +292,12 @@ def _answered_here(settings: Gateway, index: int, route: Route, parts: Parts) ->
 
 
 def request_edits(route: Route) -> tuple[Edit, ...]:
-    """An answer that is to be changed is asked for plain, unless the route asks for something itself."""
+    """Return the route's header transforms. `response_json` needs the whole body, and by default uncompressed."""
     own = tuple(edits_of(route.request_headers))
-    if route.response_json is None or any(edit.name.lower() == "accept-encoding" for edit in own):
+    if route.response_json is None:
+        return own
+    own += tuple(Edit("remove", name) for name in ("Range", "If-Range"))
+    if any(edit.name.lower() == "accept-encoding" for edit in own):
         return own
     return (*own, Edit("set", "Accept-Encoding", (Part("literal", "identity"),)))
 
@@ -304,7 +307,10 @@ def reply_edits(settings: Gateway, route: Route) -> tuple[Edit, ...]:
     own = edits_of(route.response_headers)
     security = settings.security_headers if route.security_headers is None else route.security_headers
     named = {edit.name.lower() for edit in own}
-    general = security.edits() if security else []
+    general = [
+        *(security.edits() if security else []),
+        *([Edit("remove", "Accept-Ranges")] if route.response_json else []),
+    ]
     return (*own, *(edit for edit in general if edit.name.lower() not in named))
 
 

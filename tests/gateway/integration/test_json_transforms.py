@@ -1,0 +1,142 @@
+"""A JSON transform changes only what it names, and no header or document shape gets a member past it."""
+
+import gzip
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
+from tests.support.http1 import Message, Wire, answer, get
+from tests.support.upstream import RawUpstream
+
+JSON = "Content-Type: application/json"
+TEXT = "Content-Type: text/plain"
+DOCUMENT = b'{"secret":"hunter2","n":1e400}'
+TRANSFORMED = b'{"n":1e400}'
+SETTINGS = """
+hooks: {folder: %s}
+upstreams: {u: {targets: ['%s']}}
+routes:
+  - {path: /request, upstream: u, request_json: {remove: /secret}}
+  - {path: /lenient, upstream: u, request_json: {remove: /secret, other_types: pass}}
+  - {path: /response, upstream: u, response_json: {remove: /secret}}
+  - path: /hooked
+    upstream: u
+    request_json: {remove: /secret}
+    response_json: {remove: /secret}
+    hooks: {on_request: 'hook_functions:fail', on_response: 'hook_functions:fail', on_failure: pass}
+"""
+UNPARSABLE = {
+    "duplicate": b'{"secret":"hunter2","s\\u0065cret":"hunter2"}',
+    "NaN": b'{"secret":"hunter2","n":NaN}',
+    "UTF-16": DOCUMENT.decode().encode("utf-16"),
+    "UTF-32 without BOM": DOCUMENT.decode().encode("utf-32-be"),
+    "NDJSON": DOCUMENT + b"\n" + DOCUMENT,
+    "deep": b"[" * 100_000 + DOCUMENT + b"]" * 100_000,
+    "bad escape": b'{"s\\x65cret":"hunter2"}',
+    "JSONP": b"callback(%b)" % DOCUMENT,
+    "HTML view": b"<pre>%b</pre>" % DOCUMENT.replace(b'"', b"&quot;"),
+}
+
+
+class Origin:
+    """Sends `response`, and keeps the last request."""
+
+    def __init__(self) -> None:
+        self.response = answer()
+        self.request: Message | None = None
+        self.server = RawUpstream().serve(self._serve)
+
+    def _serve(self, wire: Wire) -> None:
+        while True:
+            self.request = wire.read_request()
+            wire.send(self.response)
+
+
+@pytest.fixture(scope="module")
+def origin() -> Iterator[Origin]:
+    started = Origin()
+    yield started
+    started.server.close()
+
+
+@pytest.fixture(scope="module")
+def gateway(one_gateway: Callable[..., Gateway], origin: Origin) -> Gateway:
+    return one_gateway(SETTINGS % (HOOKS_DIRECTORY, origin.server.address))
+
+
+def forwarded(gateway: Gateway, origin: Origin, body: bytes, *headers: str, path: str = "/request") -> bytes | int:
+    """Return the body that the upstream received, or the gateway's status if it refused the request."""
+    origin.request, origin.response = None, answer()
+    response = gateway.ask(get(path, f"Content-Length: {len(body)}", *headers, method="POST") + body)
+    return response.status if origin.request is None else origin.request.body
+
+
+def returned(gateway: Gateway, origin: Origin, response: bytes, path: str = "/response") -> bytes | int:
+    """Return the body that the client received, or 500 if the gateway refused the response."""
+    origin.response = response
+    got = gateway.ask(get(path))
+    assert b"hunter2" not in got.body
+    return 500 if got["content-type"] == "application/problem+json" else got.body
+
+
+@pytest.mark.parametrize(
+    ("body", "headers", "expected"),
+    [
+        (DOCUMENT, [JSON], TRANSFORMED),
+        (b"[%b]" % DOCUMENT, ['Content-Type: application/vnd.api+JSON; charset="UTF-8"'], b"[%b]" % TRANSFORMED),
+        (b"\xef\xbb\xbf" + DOCUMENT, [JSON], TRANSFORMED),
+        (b"", [], b""),
+        (DOCUMENT, [], 415),
+        (DOCUMENT, [TEXT], 415),
+        (b"secret=1", ["Content-Type: application/x-www-form-urlencoded"], 415),
+        (b'["&secret=1&"]', [f"{JSON}; a=b, application/x-www-form-urlencoded"], 415),
+        (b'{"+AHM-ecret":1}', [f"{JSON}; charset=utf-7"], 415),
+        (b'{"+AHM-ecret":1}', [f"{JSON}; charset=utf-8; charset*=''utf-7"], 415),
+        (gzip.compress(b"") * 1000, [JSON, "Content-Encoding: gzip"], 400),
+        *[(body, [JSON], 400) for body in UNPARSABLE.values()],
+    ],
+    ids=lambda value: str(value)[:40],
+)
+def test_request_is_transformed_or_refused(
+    gateway: Gateway, origin: Origin, body: bytes, headers: list[str], expected: bytes | int
+) -> None:
+    assert forwarded(gateway, origin, body, *headers) == expected
+
+
+def test_other_request_types_pass_if_the_route_allows_it(gateway: Gateway, origin: Origin) -> None:
+    assert forwarded(gateway, origin, b"secret=1", TEXT, path="/lenient") == b"secret=1"
+    assert forwarded(gateway, origin, DOCUMENT, JSON, path="/lenient") == TRANSFORMED
+
+
+@pytest.mark.parametrize("headers", [[JSON], [TEXT], ["Content-Type: text/html"], []], ids=str)
+def test_response_is_transformed_or_refused_whatever_its_type(
+    gateway: Gateway, origin: Origin, headers: list[str]
+) -> None:
+    for status in ("200 OK", "404 Not Found", "503 Unavailable"):
+        assert returned(gateway, origin, answer(DOCUMENT, *headers, status=status)) == TRANSFORMED
+    compressed = answer(gzip.compress(DOCUMENT), *headers, "Content-Encoding: gzip")
+    assert returned(gateway, origin, compressed) == TRANSFORMED
+    assert returned(gateway, origin, answer(DOCUMENT, *headers, "Content-Encoding: br")) == 500
+    assert returned(gateway, origin, answer(DOCUMENT + b" " * (1 << 20), *headers)) == 500
+    for name, body in UNPARSABLE.items():
+        assert returned(gateway, origin, answer(body, *headers)) == 500, name
+
+
+@pytest.mark.parametrize("body", [b"<h1>Bad secret: 502</h1>", b"\x89PNG\r\n\x1a\n\0\0", b"[error] not found", b"1.10"])
+def test_response_without_json_passes(gateway: Gateway, origin: Origin, body: bytes) -> None:
+    assert returned(gateway, origin, answer(body, f"{TEXT}; charset=koi8-r")) == body
+
+
+def test_range_is_not_forwarded_and_partial_content_is_refused(gateway: Gateway, origin: Origin) -> None:
+    origin.response = answer(DOCUMENT, JSON, "Accept-Ranges: bytes", "Content-Digest: sha-256=:AA==:")
+    got = gateway.ask(get("/response", "Range: bytes=0-0,1-", 'If-Range: "v1"'))
+    assert origin.request is not None and (origin.request["range"], origin.request["if-range"]) == (None, None)
+    assert (got.status, got.body, got["accept-ranges"], got["content-digest"]) == (200, TRANSFORMED, None, None)
+    assert returned(gateway, origin, answer(b'"hunter2"', JSON, status="206 Partial Content")) == 500
+
+
+def test_failed_hook_that_passes_does_not_skip_the_transform(gateway: Gateway, origin: Origin) -> None:
+    assert forwarded(gateway, origin, DOCUMENT, JSON, path="/hooked") == TRANSFORMED
+    assert returned(gateway, origin, answer(DOCUMENT, JSON), "/hooked") == TRANSFORMED
+    assert returned(gateway, origin, answer(UNPARSABLE["NaN"], JSON), "/hooked") == 500
