@@ -1,0 +1,457 @@
+"""A base configuration of the gateway, and a different, valid value for every setting in its schema.
+
+To cover a new setting, add `name=value` to the `changes` call of its section, or add a call for a new section. Strings
+may contain the placeholders of `test_reload_every_setting.Instance`, such as `$dir` and `$target`.
+"""
+
+import copy
+from dataclasses import dataclass
+from typing import Any
+
+CERTIFICATE = {"file": "$dir/a.pem", "key": "$dir/a.key"}
+OTHER_CERTIFICATE = {"file": "$dir/b.pem", "key": "$dir/b.key"}
+TOKEN_KEY = {"alg": "HS256", "file": "$dir/secret"}
+JWT = {"issuer": ["a"], "audience": ["a"], "keys": [TOKEN_KEY]}
+JWKS = {"keys": [{"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}
+API_KEY = {"sha256": "0" * 64, "subject": "ann"}
+CIPHERS = "ECDHE-ECDSA-AES128-GCM-SHA256"
+
+BASE: dict[str, Any] = {
+    "listen": ["$listen"],
+    "control": "$control",
+    "control_token": "first-token",
+    "workers": 1,
+    "hooks": {"folder": "$hooks"},
+    "redis": {"url": "redis://$closed"},
+    "rate_limits": {"wide": {"rate": 1_000_000}},
+    "auth": {"providers": {"keys": {"api_keys": {"header": "X-Key", "keys": [API_KEY]}}}},
+    "upstreams": {"main": {"targets": ["$target"]}, "other": {"targets": ["$other_target"]}},
+    "routes": [{"path": "/probe", "upstream": "main"}, {"path": "/", "priority": -1, "respond": "fallback"}],
+}
+
+
+class Also:
+    """A value that is valid only together with other keys of its section. A key with the value None is removed."""
+
+    def __init__(self, value: Any, **others: Any):
+        self.value, self.others = value, others
+
+
+@dataclass(frozen=True)
+class Change:
+    """One setting's test value. `section` is the dotted path of its mapping, and `context` is merged into BASE first."""
+
+    section: str
+    key: str
+    value: Any
+    context: dict[str, Any]
+
+    @property
+    def path(self) -> str:
+        return f"{self.section}.{self.key}".lstrip(".")
+
+    def settings(self) -> dict[str, Any]:
+        """Return BASE with this change."""
+        settings = copy.deepcopy(BASE)
+        value = self.value if isinstance(self.value, Also) else Also(self.value)
+        own = {f"{self.section}.{key}": each for key, each in {self.key: value.value, **value.others}.items()}
+        for path, each in {**self.context, **own}.items():
+            *parents, last = path.lstrip(".").split(".")
+            node: Any = settings
+            for part in parents:
+                node = node[int(part)] if isinstance(node, list) else node.setdefault(part, {})
+            if each is None:
+                node.pop(last, None)
+            else:
+                node[last] = copy.deepcopy(each)
+        return settings
+
+
+CHANGES: list[Change] = []
+
+
+def changes(section: str, context: dict[str, Any] | None = None, /, **values: Any) -> None:
+    """Add test values for the settings of `section`. `context` maps dotted paths to values that all of them need."""
+    CHANGES.extend(Change(section, key, value, context or {}) for key, value in values.items())
+
+
+changes(
+    "",
+    listen=["$listen", "$spare"],
+    control="$spare_control",
+    control_token="second-token",
+    control_token_file=Also("$dir/secret", control_token=None),
+    control_hosts=["admin.test"],
+    workers=2,
+    audit_log="$own/audit.log",
+    pid_file="$own/pid",
+    server_name="renamed",
+    trusted_proxies=["127.0.0.0/8"],
+    default_rate_limits=["wide"],
+    rate_limit_keys=200_000,
+    underscores_in_headers=True,
+)
+TLS = {"tls": {"listen": ["$spare"], "certificates": [CERTIFICATE]}}
+changes(
+    "tls",
+    TLS,
+    listen=["$spare"],
+    certificates=[OTHER_CERTIFICATE],
+    minimum_version="1.3",
+    ciphers=CIPHERS,
+    session_tickets=False,
+    ticket_hours=1,
+    reload_every="1m",
+)
+changes("tls.certificates.0", TLS, file=Also("$dir/b.pem", key="$dir/b.key"), key="$dir/a-copy.key")
+changes(
+    "tls.client_certificates",
+    {**TLS, "tls.client_certificates.authorities": "$dir/ca.pem"},
+    authorities="$dir/ca.pem",
+    required=False,
+    depth=2,
+)
+changes(
+    "http2",
+    enabled=False,
+    streams=10,
+    stream_window="128KB",
+    connection_window="2MB",
+    control_burst=500,
+    control_rate=50,
+)
+changes("access_log", {"access_log.path": "$own/access.log"}, path="$own/access.log", sample=0.5, subject=True)
+changes("forwarded", x_forwarded=False, forwarded=True)
+changes(
+    "timeouts",
+    header="20s",
+    idle="20s",
+    body="20s",
+    write="20s",
+    connect="20s",
+    first_byte="20s",
+    between_bytes="20s",
+    total="20s",
+    upstream_idle="10s",
+    drain="20s",
+)
+changes(
+    "limits",
+    header_bytes="16KB",
+    headers=3,
+    url_bytes="1KB",
+    body_bytes=4,
+    connections=1000,
+    requests_per_connection=1,
+    compressions=10,
+    buffer_bytes="64KB",
+)
+changes(
+    "rate_limits.wide",
+    {"routes.0.rate_limits": ["wide"], "rate_limits.wide.by": ["ip"]},
+    rate=2_000_000,
+    period="2s",
+    burst=500_000,
+    concurrent=Also(1000, rate=None),
+    by=["header:X-Probe"],
+    ipv4_prefix=24,
+    ipv6_prefix=48,
+    cost=2,
+    dry_run=True,
+    fields="always",
+    when_full="refuse",
+    shared=True,
+    lease=Also("200ms", shared=True),
+    when_gone=Also("admit", shared=True),
+)
+changes(
+    "redis",
+    url="redis://$closed/1",
+    ca_file=Also("$dir/ca.pem", url="rediss://$closed"),
+    timeout="1s",
+    retry="2s",
+    prefix="other:",
+    waiting=10,
+)
+changes("auth", memory="32MB", revocations="$own/revocations", pending=10)
+PROTECTED = {"routes.0.auth": "keys"}
+changes("auth.providers.keys", PROTECTED, forward=True, remember="1m", refused_for="1s")
+changes(
+    "auth.providers.keys.api_keys",
+    PROTECTED,
+    header="X-Other-Key",
+    query=Also("key", header=None),
+    keys=[API_KEY | {"subject": "bob"}],
+)
+changes("auth.providers.keys.api_keys.keys.0", PROTECTED, sha256="1" * 64, subject="eve", scopes=["read"])
+TOKENS = {"auth.providers.tokens.jwt": JWT, "routes.0.auth": "tokens"}
+changes("auth.providers.tokens", TOKENS, headers={"X-Mail": "mail"})
+changes(
+    "auth.providers.tokens.jwt",
+    TOKENS,
+    jwks=Also(JWKS, keys=None),
+    jwks_file=Also("$dir/jwks.json", keys=None),
+    algorithms=Also(["EdDSA"], jwks=JWKS, keys=None),
+    leeway="1s",
+    issuer=["b"],
+    audience=["b"],
+    type="at+jwt",
+    required_claims={"team": "a"},
+    subject="mail",
+    scopes="scp",
+)
+changes(
+    "auth.providers.tokens.jwt",
+    {**TOKENS, "auth.providers.tokens.jwt.keys": None, "auth.providers.tokens.jwt.jwks_url": "https://$closed/keys"},
+    jwks_url="https://$closed/other",
+    jwks_ca_file="$dir/ca.pem",
+    jwks_refresh="1h",
+    jwks_interval="1m",
+    jwks_timeout="1s",
+)
+changes(
+    "auth.providers.tokens.jwt.keys.0",
+    TOKENS,
+    alg="HS384",
+    file="$dir/other-secret",
+    env=Also("TEST_SECRET", file=None),
+    encoding="base64url",
+    kid="one",
+)
+changes(
+    "auth.providers.server.introspection",
+    {
+        "auth.providers.server.introspection": {
+            "url": "https://$closed/",
+            "client_id": "a",
+            "client_secret_file": "$dir/secret",
+        }
+    },
+    url="https://$closed/other",
+    client_id="b",
+    client_secret_file="$dir/other-secret",
+    client_secret_env=Also("TEST_SECRET", client_secret_file=None),
+    ca_file="$dir/ca.pem",
+    timeout="1s",
+    connections=2,
+    remember="1s",
+    issuer=["a"],
+    audience=["a"],
+    subject="mail",
+    scopes="scp",
+)
+changes(
+    "auth.providers.peers.certificates",
+    {**TLS, "tls.client_certificates.authorities": "$dir/ca.pem"},
+    subject="dns",
+    allowed=["a.test"],
+)
+changes("cache", memory="128MB")
+changes("tracing", service_name="other", sample=1.0, trust=False, export="http://$closed/v1/traces")
+changes(
+    "tracing",
+    {"tracing.export": "http://$closed/v1/traces"},
+    export_headers={"X-Key": "a"},
+    export_every="2s",
+    export_timeout="1s",
+)
+changes("statsd", {"statsd.address": "$closed"}, address="$closed", prefix="other", every="1s")
+changes("reload", watch=False, keep=3, directory="$own/history")
+changes(
+    "security_headers",
+    hsts="1d",
+    hsts_subdomains=True,
+    content_type_options=False,
+    frame_options="sameorigin",
+    referrer_policy="no-referrer",
+    content_security_policy="default-src 'none'",
+    permissions_policy="camera=()",
+)
+changes("compress", enabled=False, types=["text/"], min_bytes=1, gzip=1, br=1, unpack=False, unpack_requests=True)
+changes("hooks", folder="$dir", waiting=10)
+
+changes(
+    "upstreams.main",
+    balance="least_connections",
+    hash_on=Also("path", balance="consistent_hash"),
+    keepalive=0,
+    max_connections=10,
+    max_pending=Also(10, max_connections=10),
+    resolve_every="1m",
+    connect_timeout="20s",
+    http2=Also(True, targets=["$http2_target"]),
+    target_breaker={"failures": 3},
+    failure_statuses=Also(["503"], breaker={}),
+    panic_percent=Also(50, outlier={}),
+    slow_start=Also("1s", outlier={}),
+)
+changes(
+    "upstreams.main.targets.0", {"upstreams.main.targets": [{"address": "$target"}]}, address="$other_target", weight=2
+)
+SECURE = {
+    "upstreams.main.targets": ["$tls_target"],
+    "upstreams.main.tls": {"authorities": "$dir/ca.pem", "server_name": "a.test"},
+}
+changes(
+    "upstreams.main.tls",
+    SECURE,
+    server_name="b.test",
+    authorities="$dir/ca.pem",
+    verify=Also(False, authorities=None, server_name=None),
+    certificate=CERTIFICATE,
+    minimum_version="1.3",
+    ciphers=CIPHERS,
+)
+changes("upstreams.main.retries", attempts=2, on=["timeout"], per_try_timeout=Also("20s", on=["timeout"]))
+changes("upstreams.main.retries.budget", percent=10, per_second=5, burst=50)
+changes(
+    "upstreams.main.health_check",
+    type="tcp",
+    path="/health",
+    host="a.test",
+    statuses=["200"],
+    interval="1m",
+    timeout="4s",
+    healthy=1,
+    unhealthy=5,
+)
+changes(
+    "upstreams.idle.health_check",
+    {"upstreams.idle": {"targets": ["$closed"], "http2": True}},
+    service=Also("a", type="grpc"),
+)
+changes(
+    "upstreams.main.outlier",
+    failures=3,
+    percent=50,
+    min_requests=Also(10, percent=50),
+    interval=Also("1m", percent=50),
+    ejection="1m",
+    max_ejection="1h",
+    max_percent=10,
+)
+changes("upstreams.main.adaptive", initial=30, minimum=10, maximum=100, tolerance=2.0, window="1s", probe="1m")
+changes(
+    "upstreams.main.breaker",
+    failures=3,
+    percent=50,
+    min_requests=Also(10, percent=50),
+    window=Also("1m", percent=50),
+    open="1m",
+    trials=2,
+    trial_timeout="1m",
+)
+
+changes(
+    "routes.0",
+    name="named",
+    host="b.test",
+    hosts=["a.test", "b.test"],
+    path="/elsewhere",
+    exact=Also("/probe", path=None),
+    template=Also("/probe/{id}", path=None),
+    regex=Also("/probe/[0-9]+", path=None),
+    methods=["POST"],
+    query={"a": "2"},
+    priority=-2,
+    upstream="other",
+    response_json={"remove": "/headers"},
+    security_headers=True,
+    compress={"min_bytes": 1},
+    rate_limits=["wide"],
+    importance="low",
+    access_log=False,
+    retries=False,
+    retry_any_method=True,
+    response_headers={"set": {"X-Added": "yes"}},
+)
+changes("routes.0.headers.X-Probe", equals="no", prefix="y", regex="n.*", present=False)
+SPLIT = {
+    "routes.0.upstream": None,
+    "routes.0.split": {"by": "header:X-Probe", "shares": [{"upstream": "main"}, {"upstream": "other", "weight": 0}]},
+}
+changes("routes.0.split", SPLIT, by="client_ip")
+changes("routes.0.split.shares.0", SPLIT, weight=5)
+changes("routes.0.split.shares.1", {**SPLIT, "upstreams.third.targets": ["$target"]}, upstream="third")
+changes("routes.0.mirror", {"routes.0.mirror.upstream": "other"}, upstream="other", percent=50, at_once=10)
+changes(
+    "routes.0.request_json",
+    {"routes.0.request_json.remove": "/b"},
+    project=["/b"],
+    remove=["/a"],
+    rename={"/a": "c"},
+    set={"/c": 3},
+    max_bytes=4,
+    other_types="pass",
+)
+changes(
+    "routes.0.hooks",
+    {"routes.0.hooks": {"on_request": "hook_functions:mark", "timeout": "20s"}},
+    on_request="hook_functions:refuse",
+    on_response="hook_functions:sign",
+    timeout="30s",
+    on_failure="pass",
+    request_body="1KB",
+    response_body=Also("1MB", on_response="hook_functions:sign"),
+)
+changes(
+    "routes.0.redirect",
+    {"routes.0.upstream": None, "routes.0.redirect.to": "/moved"},
+    to="/there",
+    status=308,
+    query=False,
+)
+changes(
+    "routes.0.respond",
+    {"routes.0.upstream": None},
+    status=202,
+    body="text",
+    json={"a": 1},
+    file="$dir/jwks.json",
+    content_type=Also("text/csv", body="a,b"),
+)
+changes(
+    "routes.0.request_headers",
+    set={"X-Probe": "set"},
+    add={"X-Probe": "added"},
+    default={"X-New": "a"},
+    remove=["X-Probe"],
+    rename={"X-Probe": "X-New"},
+)
+changes(
+    "routes.0.request_query",
+    set={"a": "set"},
+    add={"a": "added"},
+    default={"new": "a"},
+    remove=["a"],
+    rename={"a": "new"},
+)
+changes(
+    "routes.0.cache",
+    default_ttl="1m",
+    heuristic_max="1h",
+    max_ttl="1h",
+    stale_while_revalidate="1m",
+    stale_if_error="1m",
+    keep="1m",
+    max_body="512KB",
+    ignore_client=True,
+    store_set_cookie=True,
+    collapse=False,
+    ignore_cookies=True,
+    wait="1s",
+)
+changes(
+    "routes.0.cors",
+    {"routes.0.cors.origins": ["https://a.test"]},
+    origins=["https://b.test"],
+    methods=["GET"],
+    headers=["X-Probe"],
+    expose=["X-Added"],
+    credentials=True,
+    max_age="1m",
+)
+changes("routes.0.rewrite", path="/rewritten", strip_prefix="/probe", add_prefix="/v2", host="b.test")
+changes("routes.0.timeouts", first_byte="20s", between_bytes="20s", total="20s")
+changes("routes.0.limits", body_bytes=4)
+changes("routes.0.auth", {"routes.0.auth.providers": ["keys"]}, providers=["keys"], required=False, scopes=["read"])
