@@ -8,7 +8,6 @@ import sys
 from collections.abc import Sequence
 
 from fastcore import __version__
-from fastcore_services import masking
 from fastcore_services.commands.common import EXIT_STATUSES
 from fastcore_services.exits import FAILED, UNAVAILABLE, CommandError
 
@@ -77,14 +76,13 @@ def _is_caused_by_partial_build(error: ImportError) -> bool:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Runs the command; returns its exit status."""
-    masking.mask_logs()
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
     words = sys.argv[1:] if argv is None else argv
     try:
         arguments = parser(words).parse_args(words)
         status: int = arguments.run(arguments)
     except CommandError as error:
-        print(f"fastcore: {masking.mask_text(str(error))}", file=sys.stderr)
+        print(f"fastcore: {error}", file=sys.stderr)
         return error.status
     except ImportError as error:
         if not _is_caused_by_partial_build(error):

@@ -18,6 +18,7 @@ from fastcore_services.settings_file import FileError
 def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags) -> int:
     """Run `service` until it is stopped. Raises CommandError if its settings are wrong or an address is taken."""
     raise_file_limit()
+    masking.mask_logs()
     masking.mask_greenlet_errors()
     file = file or os.environ.get(service.config_variable)
     launches = (Launch(file, flags, is_reload=number > 0) for number in itertools.count())

@@ -4,7 +4,7 @@ import argparse
 import os
 import sys
 
-from fastcore_services import listening
+from fastcore_services import listening, masking
 from fastcore_services.commands.common import command, flags
 from fastcore_services.exits import CONFIG, OK, UNAVAILABLE, CommandError
 from fastcore_services.readable import file_error
@@ -32,6 +32,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
+    masking.mask_logs()
     from fastcore_services.tasks.rpc import PROTO
 
     if arguments.proto:
