@@ -118,3 +118,12 @@ def test_lost_while_its_job_is_claimed(broker: Broker) -> None:
     broker.commands.goes_on.set()
     broker.go_on()
     assert broker.store.doubted == ["a"]
+
+
+def test_connection_is_closed_when_its_request_raises(broker: Broker) -> None:
+    closed = gevent.event.Event()
+    broker.peer.close = closed.set
+    broker.commands.while_it_claims = lambda: int("not a number")
+    broker.commands.goes_on.set()
+    broker.go_on()
+    assert closed.is_set()

@@ -71,9 +71,13 @@ class Keeper:
                 if isinstance(outcome, Exception):
                     kept.set_exception(outcome)
                     continue
-                if outcome:
-                    self._tell(written.room, outcome)
-                kept.set()
+                try:
+                    if outcome:
+                        self._tell(written.room, outcome)
+                except Exception as error:  # Otherwise the rest of the batch would wait for ever.
+                    kept.set_exception(error)
+                else:
+                    kept.set()
 
     def _do(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return in_thread_of(self._thread, function, *args, **kwargs)

@@ -58,7 +58,7 @@ class Greenlets:
     def has_requests(self, peer: Peer) -> None:
         if not peer.busy:
             peer.busy = True
-            self._greenlets.spawn(self._serve, peer)
+            self._spawn_for(peer, self._serve, peer)
 
     def came(self) -> None:
         self._news.set()
@@ -93,6 +93,10 @@ class Greenlets:
         return answer
 
     # --- carrying out ---
+
+    def _spawn_for(self, peer: Peer, function: Callable[..., None], *arguments: Any) -> None:
+        """Start a greenlet that `peer` waits for. If it fails, close the connection, which would otherwise hang."""
+        self._greenlets.spawn(function, *arguments).link_exception(lambda greenlet: peer.close())
 
     def _serve(self, peer: Peer) -> None:
         time_slice = TimeSlice()
@@ -160,7 +164,7 @@ class Greenlets:
     def _ask(self, parked: Parked) -> None:
         if not parked.is_asked:
             parked.is_asked = True
-            self._greenlets.spawn(self._try, parked)
+            self._spawn_for(parked.peer, self._try, parked)
 
     def _try(self, parked: Parked) -> None:
         if not self._parking.has(parked):  # lost since: a job would be leased to a worker that is gone
