@@ -133,7 +133,12 @@ def test_a_node_that_stands_alone(tmp_path: Path) -> None:
         with alone.client(password="secret") as client:
             client.set("k", "v")
             browser.open(f"http://127.0.0.1:{alone.control}/#/clients")
+            browser.wait_for("needs its token")
+            browser.run("document.querySelector('[name=token]').select()")
+            browser.type("secret")
+            browser.press("Enter")
             browser.wait_for("Disconnect…")
+            browser.complaints.clear()  # The 401 before the login.
             assert not browser.sees("Groups")
             go(browser, "overview")
             browser.wait_for("Time of the disk")
