@@ -1,5 +1,6 @@
 /* Input: one byte of flags, then a path. What fc/path.h promises of any result is checked. */
 #include "fc/path.h"
+#include "fc/path_variant.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -21,11 +22,23 @@ static void check_is_normal(const char *p, size_t n, uint32_t flags)
     }
 }
 
+/* A flag that fc_path_variant_flags leaves out must not change any variant. */
+static void check_variants(fc_slice path, uint32_t variant)
+{
+    char *all = malloc(path.n), *relevant = malloc(path.n);
+    size_t n = fc_path_variant(path, variant, all);
+    if (n == 0 || all[0] != '/' || n != fc_path_variant(path, variant & fc_path_variant_flags(path), relevant) ||
+        memcmp(all, relevant, n) != 0)
+        abort();
+    free(all);
+    free(relevant);
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     if (size == 0)
         return 0;
-    uint32_t flags = data[0] & 3;
+    uint32_t flags = data[0] & 7;
     const char *in = (const char *)data + 1;
     size_t n = size - 1, at, again_at;
     char *out = malloc(n + 1), *again = malloc(n + 1);
@@ -37,6 +50,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         if (at > n)
             abort();
         check_is_normal(normal, at, flags);
+        check_variants((fc_slice){normal, at}, (uint32_t)(data[0] >> 3 | (size & 31) << 5));
         if (fc_path_normalise(normal, at, flags, again, at, &again_at) != FC_PATH_SAME || again_at != at)
             abort();
     }

@@ -44,6 +44,8 @@ static void add(fc_router_builder *b, fc_slice line, uint32_t index)
     fc_router_cond conds[4];
     fc_router_error error;
     fc_router_rule rule = {.index = index, .path = path, .hosts = hosts, .conds = conds};
+    rule.guards = &index;
+    rule.guards_len = index & 1;
     char letter = kind.n > 0 ? kind.p[0] : 'E';
     rule.kind = letter == 'P' ? FC_ROUTER_PREFIX : letter == 'T' ? FC_ROUTER_TEMPLATE
               : letter == 'R' ? FC_ROUTER_REGEX  : FC_ROUTER_EXACT;
@@ -97,7 +99,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     fc_slice rest = {(const char *)data, size};
     fc_router_limits limits = FC_ROUTER_LIMITS;
     fc_router_error error;
-    limits.path_flags = size & 3;
     limits.path_max = 200;
     fc_router_builder *b = fc_router_builder_new(&limits);
     for (uint32_t i = 0; rest.n > 0; i++) {

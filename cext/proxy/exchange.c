@@ -280,22 +280,33 @@ static uint64_t affinity(const fc_exchange *ex, const fc_router_match *match)
     return fc_hash(&proxy_of(req)->hash_key, key.p, key.n);
 }
 
-/* method: NULL: the request's own. */
-static fc_router_answer find_route(fc_exchange *ex, const fc_slice *method, fc_router_match *match)
+fc_router_request exchange_router_request(const fc_exchange *ex)
 {
     const fc_http_req *req = ex->req;
     const fc_http1_head *head = &req->head;
-    fc_router_request q = {
-        .method_id = method ? fc_http_method_id(method->p, method->n) : (fc_http_method)head->method_id,
-        .method = method ? *method : fc_http_slice(req, head->method),
+    return (fc_router_request){
+        .method_id = (fc_http_method)head->method_id,
+        .method = fc_http_slice(req, head->method),
         .host = fc_http_slice(req, head->authority),
         .path = fc_http_slice(req, head->path),
         .query = fc_http_slice(req, head->query),
         .fields = head->fields,
         .fields_len = head->fields_len,
         .buf = req->base,
+        .is_stripped = exchange_strips_header,
+        .context = ex,
     };
-    return fc_router_find(ex->table->router, &q, match, proxy_of(req)->scratch);
+}
+
+/* Find the route for the request, with `method` in place of its own unless that is NULL. */
+static fc_router_answer find_route(fc_exchange *ex, const fc_slice *method, fc_router_match *match)
+{
+    fc_router_request q = exchange_router_request(ex);
+    if (method) {
+        q.method_id = fc_http_method_id(method->p, method->n);
+        q.method = *method;
+    }
+    return fc_router_find(ex->table->router, &q, match, proxy_of(ex->req)->scratch);
 }
 
 static void answer_unrouted(fc_exchange *ex, fc_router_answer answer, const fc_router_match *match)
@@ -306,6 +317,9 @@ static void answer_unrouted(fc_exchange *ex, fc_router_answer answer, const fc_r
     else if (answer == FC_ROUTER_BAD_PATH)
         problem_answer(ex, match->path_error == FC_PATH_TOO_LONG ? PROBLEM_URL_TOO_LONG : PROBLEM_BAD_REQUEST,
                        fc_path_error_text(match->path_error), NULL);
+    else if (answer == FC_ROUTER_AMBIGUOUS)
+        problem_answer(ex, PROBLEM_BAD_REQUEST, "the request is ambiguous: an upstream could read it as one for another route",
+                       NULL);
     else
         problem_answer(ex, PROBLEM_NO_ROUTE, "no route matches this host and path", NULL);
 }
@@ -319,7 +333,9 @@ bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
     int status = exchange_build_request(ex, match);
     if (status) {
         problem_answer(ex, problem_of(status),
-                       status == 508 ? "this request has passed through here too often" : "the request head does not fit",
+                       status == 508   ? "this request has passed through here too often"
+                       : status == 400 ? "the rewritten path must not contain a dot segment or be ambiguous"
+                                       : "the request head does not fit",
                        NULL);
         return false;
     }

@@ -4,6 +4,7 @@
 
 #include "fc/auth.h"
 #include "fc/header_name.h"
+#include "fc/path_variant.h"
 #include "fc/proxy.h"
 #include "fc/query.h"
 #include "fc/text.h"
@@ -124,6 +125,8 @@ bool exchange_max_forwards(const fc_http_req *req, uint64_t *hops);
 bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice name);
 /* Return whether ordinary clients may not send this header: Forwarded, X-Forwarded-*, X-Real-IP, Proxy and the like. */
 bool exchange_is_restricted_header(fc_http_field id, fc_slice name);
+/* Return whether an end-to-end header is removed on every route. This is fc_router_request.is_stripped. */
+bool exchange_strips_header(const void *exchange, const fc_http1_field *field);
 
 /* Does the peer belong to the proxies whose word is taken? */
 bool exchange_believes(const fc_http_req *req);
@@ -411,6 +414,8 @@ void access_log_write(fc_exchange *ex);
 /* --- exchange.c: beginning and end --------------------------------------------------------------------------------- */
 
 extern const fc_http_ops exchange_http_ops;
+/* Describe the request for the router. */
+fc_router_request exchange_router_request(const fc_exchange *ex);
 /* Find the route of the table it holds again, and go on: with who asks, */
 void exchange_enter(fc_exchange *ex);
 /* with the limits that need to know it, */

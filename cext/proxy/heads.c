@@ -96,6 +96,17 @@ bool exchange_is_restricted_header(fc_http_field id, fc_slice name)
     return fate == FORWARDING || fate == UNSAFE;
 }
 
+bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
+{
+    const fc_exchange *ex = exchange;
+    const fc_http_req *req = ex->req;
+    fc_slice name = at(req->base, field->name);
+    if (exchange_is_restricted_header(field->id, name))
+        return !exchange_believes(req);
+    return exchange_claims_field(ex->table, name) || (request_fate[field->id] == GO && req->head.connection_names &&
+                                                      named_by_connection(req->base, &req->head, field->id, name));
+}
+
 /* Return whether the route renames this header or reads an API key from it, in exactly this spelling. */
 static bool route_expects(const fc_route *route, fc_slice name)
 {
@@ -278,34 +289,63 @@ static const fc_router_param *find_param(const fc_router_match *match, const fc_
     return NULL;
 }
 
-static void put_path(fc_text *out, const fc_route *route, const fc_router_match *match)
+/* Append a literal or a parameter. If the path so far ends with a slash and the piece starts with one, keep only one. */
+static void put_piece(fc_text *out, const char *start, fc_slice piece)
 {
-    if (!route->parts) {
-        fc_text_slice(out, match->path);
-        return;
-    }
-    char *start = out->p;
+    bool leading_slash = piece.n && *piece.p == '/';
+    if (out->p == start && !leading_slash)
+        FC_TEXT_LIT(out, "/");
+    else if (out->p > start && out->p[-1] == '/' && leading_slash)
+        piece.p++, piece.n--;
+    fc_text_slice(out, piece);
+}
+
+static void put_param(fc_text *out, const char *start, fc_slice path, fc_span value)
+{
+    if (out->p == start)
+        FC_TEXT_LIT(out, "/");
+    /* Matching merged the slashes in front of the parameter. Restore them. */
+    for (uint32_t i = value.off; i >= 2 && path.p[i - 1] == '/' && path.p[i - 2] == '/' && out->p[-1] == '/'; i--)
+        FC_TEXT_LIT(out, "/");
+    put_piece(out, start, at(path.p, value));
+}
+
+static void put_rewritten_path(fc_text *out, const fc_route *route, const fc_router_match *match)
+{
+    const char *start = out->p;
     for (uint32_t i = 0; i < route->parts_len; i++) {
         const fc_path_part *part = &route->parts[i];
-        fc_slice piece = {NULL, 0};
         if (part->kind == FC_PART_LITERAL) {
-            piece = part->text;
+            put_piece(out, start, part->text);
         } else if (part->kind == FC_PART_TAIL) {
-            size_t skip = part->number < match->path.n ? part->number : match->path.n;
-            piece = (fc_slice){match->path.p + skip, match->path.n - skip};
+            fc_slice rest = fc_path_after_prefix(match->path, part->text);
+            if (rest.p)
+                put_piece(out, start, (fc_slice){"/", 1});
+            fc_text_slice(out, rest);
         } else {
             const fc_router_param *param = find_param(match, part);
             if (param && param->value.off != FC_ROUTER_UNSET)
-                piece = at(match->path.p, param->value);
+                put_param(out, start, match->path, param->value);
         }
-        /* Pieces may meet as "/v1/" + "/users", or begin without a slash after a prefix was cut off. */
-        if (out->p > start && out->p[-1] == '/')
-            while (piece.n && *piece.p == '/')
-                piece.p++, piece.n--;
-        if (out->p == start && (!piece.n || *piece.p != '/'))
-            FC_TEXT_LIT(out, "/");
-        fc_text_slice(out, piece);
     }
+    if (out->p == start)
+        FC_TEXT_LIT(out, "/");
+}
+
+/* Write the path for the upstream. Returns false if a rewrite made it unsafe. */
+static bool put_path(fc_text *out, const fc_exchange *ex, const fc_router_match *match)
+{
+    if (!ex->route->parts) {
+        fc_text_slice(out, match->path);
+        return true;
+    }
+    const char *start = out->p;
+    put_rewritten_path(out, ex->route, match);
+    if (out->overflow)
+        return true; /* the caller answers 431 */
+    fc_router_request q = exchange_router_request(ex);
+    q.path = (fc_slice){start, (size_t)(out->p - start)};
+    return fc_router_allows_rewrite(ex->table->router, &q, match, proxy_of(ex->req)->scratch);
 }
 
 /* --- request ----------------------------------------------------------------------------------------------------- */
@@ -387,7 +427,8 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     fc_text out = fc_text_at(ex->head_out->data, ex->head_out->cap);
     fc_text_slice(&out, fc_http_slice(req, head->method));
     FC_TEXT_LIT(&out, " ");
-    put_path(&out, route, match);
+    if (!put_path(&out, ex, match))
+        return 400;
     if (route->query_edits) {
         exchange_put_edited_query(&out, ex, route->query_edits, match);
     } else if (head->has_query && route->auth) {

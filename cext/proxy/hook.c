@@ -90,6 +90,24 @@ static bool take_request(fc_exchange *ex, fc_hook_call *call)
     return true;
 }
 
+/* Return the path in the request line of a valid head. */
+static fc_slice request_path(const fc_grow *head)
+{
+    const char *path = (const char *)memchr(head->p, ' ', head->len) + 1;
+    size_t n = 0;
+    while (path[n] != ' ' && path[n] != '?')
+        n++;
+    return (fc_slice){path, n};
+}
+
+/* Return whether the hook changed the path to one with a dot segment. */
+static bool adds_dot_segment(const fc_hook_call *call)
+{
+    fc_slice before = request_path(&call->head), after = request_path(&call->new_head);
+    bool same = before.n == after.n && memcmp(before.p, after.p, after.n) == 0;
+    return !same && *after.p == '/' && (fc_path_variant_flags(after) & FC_VARIANT_RESOLVE_DOTS);
+}
+
 static bool put_chunk_head(fc_exchange *ex, size_t n)
 {
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, FC_CHUNK_HEAD_MAX);
@@ -170,6 +188,10 @@ static void on_request_settled(fc_hook_call *call)
     bool changed = call->verdict == FC_HOOK_CHANGED && take_request(ex, call);
     if ((call->verdict == FC_HOOK_FAILED || (call->verdict == FC_HOOK_CHANGED && !changed)) && !ex->route->hooks->pass) {
         refuse(ex, "a function of this route failed on the request");
+        return;
+    }
+    if (changed && adds_dot_segment(call)) {
+        problem_answer(ex, PROBLEM_BAD_REQUEST, "the rewritten path must not contain a dot segment", NULL);
         return;
     }
     if (call->has_body && !keep_body(ex, call, changed)) {

@@ -3,13 +3,7 @@
 #include <stdbool.h>
 #include <string.h>
 
-static int hex_digit(char c)
-{
-    if (c >= '0' && c <= '9')
-        return c - '0';
-    c |= 0x20;
-    return c >= 'a' && c <= 'f' ? c - 'a' + 10 : -1;
-}
+#include "percent.h"
 
 /* RFC 3986 2.3 */
 static bool is_unreserved(unsigned char c)
@@ -18,17 +12,16 @@ static bool is_unreserved(unsigned char c)
     return (lower >= 'a' && lower <= 'z') || (c >= '0' && c <= '9') || c == '-' || c == '.' || c == '_' || c == '~';
 }
 
-/* May be wrong only in one direction: a path it calls plain is normal. "/.well-known" goes the long way. */
-static bool is_plain(const char *in, size_t n)
+bool fc_path_is_plain(const char *in, size_t n)
 {
     char before = 0;
     for (size_t i = 0; i < n; i++) {
         char c = in[i];
-        if (c == '%' || c == 0 || (before == '/' && (c == '.' || c == '/')))
+        if (c == '%' || c == ';' || c == '\\' || c == 0 || (before == '/' && (c == '.' || c == '/')))
             return false;
         before = c;
     }
-    return true;
+    return n > 0 && in[0] == '/';
 }
 
 /* One segment from in[*at] up to the next '/' or the end, its escapes normalised, appended to out. */
@@ -43,11 +36,10 @@ static fc_path_result copy_segment(const char *in, size_t n, uint32_t flags, siz
             out[o++] = in[i];
             continue;
         }
-        int high = i + 2 < n ? hex_digit(in[i + 1]) : -1;
-        int low = high < 0 ? -1 : hex_digit(in[i + 2]);
-        if (low < 0)
+        int escaped = percent_escape_at((fc_slice){in, n}, i);
+        if (escaped < 0)
             return FC_PATH_BAD_ESCAPE;
-        unsigned char c = (unsigned char)(high << 4 | low);
+        unsigned char c = (unsigned char)escaped;
         if (c == 0)
             return FC_PATH_NUL;
         if ((c == '/' || c == '\\') && (flags & FC_PATH_REFUSE_ENCODED_SLASH))
@@ -56,8 +48,8 @@ static fc_path_result copy_segment(const char *in, size_t n, uint32_t flags, siz
             out[o++] = (char)c;
         } else {
             out[o++] = '%';
-            out[o++] = "0123456789ABCDEF"[high];
-            out[o++] = "0123456789ABCDEF"[low];
+            out[o++] = "0123456789ABCDEF"[c >> 4];
+            out[o++] = "0123456789ABCDEF"[c & 15];
         }
         i += 2;
     }
@@ -78,7 +70,7 @@ fc_path_result fc_path_normalise(const char *in, size_t n, uint32_t flags, char 
     *at = 0;
     if (n == 0 || in[0] != '/')
         return FC_PATH_NOT_ABSOLUTE;
-    if (is_plain(in, n)) {
+    if (fc_path_is_plain(in, n)) {
         *at = n;
         return FC_PATH_SAME;
     }
@@ -91,7 +83,7 @@ fc_path_result fc_path_normalise(const char *in, size_t n, uint32_t flags, char 
         size_t before = o;
         out[o++] = '/';
         i++;
-        size_t start = o;
+        size_t start = o, source = i;
         fc_path_result bad = copy_segment(in, n, flags, &i, out, &o);
         if (bad != FC_PATH_SAME) {
             *at = i;
@@ -104,6 +96,10 @@ fc_path_result fc_path_normalise(const char *in, size_t n, uint32_t flags, char 
         } else if (len == 2 && out[start] == '.' && out[start + 1] == '.') {
             o = drop_last_segment(out, before);
         } else {
+            if (flags & FC_PATH_KEEP_ESCAPES) {
+                memcpy(out + start, in + source, i - source);
+                o = start + i - source;
+            }
             if (len == 0 && !last && (flags & FC_PATH_MERGE_SLASHES))
                 o = before;
             continue;

@@ -1,8 +1,15 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/header_name.h"
 #include "fc/query.h"
 #include "router_table.h"
+
+/* Bound on the work of checking one request, in bytes of path over all variants. A lookup costs about as much as decoding
+ * LOOKUP_COST bytes. This allows 512 variants of a short path, and 16 of a path of 8 KB. */
+#define VARIANT_BYTES_MAX (256u * 1024u)
+#define LOOKUP_COST 128u
+#define OVERRIDE_BYTES_MAX 32u
 
 /* --- scratch ---------------------------------------------------------------------------------------------------- */
 
@@ -16,7 +23,8 @@ struct fc_router_scratch {
     uint32_t path_max;
     uint32_t segments_max;
     uint32_t regex_insts, regex_groups;
-    char *path;        /* the normalised path, when it is not the request's own */
+    char *path;        /* the path to forward, when it is not the request's own */
+    char *variant;     /* the form of the path that is being matched */
     char *query_value; /* a decoded query value, for a regex */
     segment *segments;
     fc_regex_scratch *regex;
@@ -36,6 +44,10 @@ int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
         if (path == NULL)
             return -1;
         s->path = path;
+        char *variant = realloc(s->variant, r->path_max + 1);
+        if (variant == NULL)
+            return -1;
+        s->variant = variant;
         char *value = realloc(s->query_value, r->path_max + 1);
         if (value == NULL)
             return -1;
@@ -68,6 +80,7 @@ void fc_router_scratch_free(fc_router_scratch *s)
     if (s == NULL)
         return;
     free(s->path);
+    free(s->variant);
     free(s->query_value);
     free(s->segments);
     fc_regex_scratch_free(s->regex);
@@ -95,44 +108,67 @@ static bool value_holds(const cond *c, const char *p, size_t n, fc_regex_scratch
     return true;
 }
 
-static bool header_holds(const cond *c, const fc_router_request *q, fc_router_scratch *s)
+/* Evaluate a header condition. Sets *ambiguous if the upstream could reach another result: it may use the first, the last
+ * or the joined values of a repeated header, read another spelling as this name, or not receive the header. */
+static bool header_holds(const cond *c, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
 {
+    bool found = false, repeated = false, tests_value = c->test == FC_COND_EQUALS || c->test == FC_COND_REGEX;
     for (uint32_t i = 0; i < q->fields_len; i++) {
         const fc_http1_field *f = &q->fields[i];
-        if (is_name(c->name, q->buf + f->name.off, f->name.len)
-            && value_holds(c, q->buf + f->value.off, f->value.len, s->regex))
-            return c->test != FC_COND_ABSENT;
+        fc_slice name = {q->buf + f->name.off, f->name.len};
+        if (!fc_header_name_same(name, c->name))
+            continue;
+        bool exact = is_name(c->name, name.p, name.n);
+        *ambiguous |= !exact || (repeated && tests_value) || (q->is_stripped && q->is_stripped(q->context, f));
+        repeated = true;
+        found = found || (exact && value_holds(c, q->buf + f->value.off, f->value.len, s->regex));
     }
-    return c->test == FC_COND_ABSENT;
+    return found != (c->test == FC_COND_ABSENT);
 }
 
-static bool query_value_holds(const cond *c, fc_slice value, fc_router_scratch *s)
+static bool query_value_holds(const cond *c, fc_slice value, fc_router_scratch *s, bool *ambiguous)
 {
     if (c->test == FC_COND_EQUALS)
         return fc_query_equals(value, c->value);
     if (c->test != FC_COND_REGEX)
         return true;
     size_t n = fc_query_decode(value, s->query_value, s->path_max + 1);
+    *ambiguous |= n > s->path_max;
     return n <= s->path_max && value_holds(c, s->query_value, n, s->regex);
 }
 
-static bool query_holds(const cond *c, fc_slice query, fc_router_scratch *s)
+/* Evaluate a query condition. Sets *ambiguous if the result depends on which value of a repeated parameter is used. */
+static bool query_holds(const cond *c, fc_slice query, fc_router_scratch *s, bool *ambiguous)
 {
+    bool passed = false, failed = false;
     fc_slice name, value;
-    while (fc_query_next(&query, &name, &value))
-        if (fc_query_equals(name, c->name) && query_value_holds(c, value, s))
-            return c->test != FC_COND_ABSENT;
-    return c->test == FC_COND_ABSENT;
+    while (fc_query_next(&query, &name, &value)) {
+        if (!fc_query_equals(name, c->name))
+            continue;
+        bool holds = query_value_holds(c, value, s, ambiguous);
+        passed |= holds;
+        failed |= !holds;
+    }
+    *ambiguous |= passed && failed;
+    return passed != (c->test == FC_COND_ABSENT);
 }
 
-static bool conditions_hold(const entry *e, const fc_router_request *q, fc_router_scratch *s)
+/* Evaluate all conditions of an entry. *ambiguous becomes true if the upstream could reach the opposite result. */
+static bool conditions_hold(const entry *e, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
 {
+    bool all = true, any_ambiguous = false;
     for (uint32_t i = 0; i < e->conds_len; i++) {
         const cond *c = &e->conds[i];
-        if (!(c->place == FC_COND_HEADER ? header_holds(c, q, s) : query_holds(c, q->query, s)))
+        bool this_ambiguous = false;
+        bool holds = c->place == FC_COND_HEADER ? header_holds(c, q, s, &this_ambiguous)
+                                                : query_holds(c, q->query, s, &this_ambiguous);
+        if (!holds && !this_ambiguous)
             return false;
+        all &= holds;
+        any_ambiguous |= this_ambiguous;
     }
-    return true;
+    *ambiguous |= any_ambiguous;
+    return all;
 }
 
 static bool method_fits(const entry *e, const fc_router_request *q)
@@ -158,6 +194,12 @@ typedef struct search {
     uint32_t segments_len; /* at most one more than the table is deep */
     uint32_t best;         /* rank; NONE: nothing yet */
     bool method_failed;
+    bool ambiguous; /* the result of a condition was ambiguous */
+    /* The rest is used when checking another reading of a request. `best` is then the first entry that certainly matches. */
+    const entry *selected; /* the entry that the request is routed to; NULL while selecting it */
+    const entry *intended; /* the entry that a rewritten path selects as it is written; or NULL */
+    uint32_t bypassed;     /* best rank that may match and has a guard that both of these lack; or NONE */
+    uint32_t empty_params; /* parameters on the way to the current node that matched an empty segment */
 } search;
 
 static void allow(fc_router_match *out, const entry *e)
@@ -173,14 +215,41 @@ static void allow(fc_router_match *out, const entry *e)
     }
 }
 
-/* An entry whose host and path (but for a regex) are known to match. */
+static bool has_guards_of(const entry *e, const entry *other)
+{
+    uint32_t found = 0;
+    for (uint32_t i = 0; i < e->guards_len && found < other->guards_len; i++)
+        found += e->guards[i] == other->guards[found];
+    return found == other->guards_len;
+}
+
+/* Consider an entry as the route of another reading of the request. */
+static void consider_alternative(search *f, uint32_t rank)
+{
+    const entry *e = &f->r->entries[rank];
+    bool ambiguous = false;
+    if (!method_fits(e, f->q) || (!conditions_hold(e, f->q, f->s, &ambiguous) && !ambiguous))
+        return;
+    if (e->regex != NULL && fc_regex_exec(e->regex, FC_REGEX_FULL, f->path.p, f->path.n, NULL, f->s->regex) != 1)
+        return;
+    if (rank < f->bypassed && !has_guards_of(f->selected, e) && !(f->intended && has_guards_of(f->intended, e)))
+        f->bypassed = rank;
+    if (!ambiguous && f->empty_params == 0)
+        f->best = rank;
+}
+
+/* Consider an entry whose host matches, and whose path does too unless it is a regex. */
 static void consider(search *f, uint32_t rank)
 {
+    if (FC_UNLIKELY(f->selected != NULL)) {
+        consider_alternative(f, rank);
+        return;
+    }
     const entry *e = &f->r->entries[rank];
     bool method_ok = method_fits(e, f->q);
     if (!method_ok && f->best != NONE)
         return; /* allowed methods only matter when nothing is found */
-    if (e->conds_len > 0 && !conditions_hold(e, f->q, f->s))
+    if (e->conds_len > 0 && !conditions_hold(e, f->q, f->s, &f->ambiguous))
         return;
     bool captures = method_ok && e->regex != NULL && e->regex->groups > 0;
     if (e->regex != NULL
@@ -246,8 +315,13 @@ static void walk(search *f, uint32_t at, uint32_t depth)
         uint32_t child = literal_child(f, at, seg);
         if (child != 0)
             walk(f, child, depth + 1);
-        if (n->param != 0 && seg->text.n > 0)
+        if (n->param != 0 && seg->text.n > 0) {
             walk(f, n->param, depth + 1);
+        } else if (n->param != 0 && f->selected != NULL && depth + 1 < f->segments_len) {
+            f->empty_params++; /* Falcon matches /a//b against /a/{id}/b. */
+            walk(f, n->param, depth + 1);
+            f->empty_params--;
+        }
     } else {
         consider_list(f, n->ends, true);
     }
@@ -292,9 +366,11 @@ static void split(search *f)
     f->segments_len = n;
 }
 
-static void fill(search *f, const entry *e)
+static void fill(search *f)
 {
+    const entry *e = &f->r->entries[f->best];
     fc_router_match *out = f->out;
+    out->rank = f->best;
     out->index = e->index;
     out->params_len = 0;
     for (uint32_t i = 0; e->regex != NULL && i < e->regex->groups; i++) {
@@ -311,30 +387,161 @@ static void fill(search *f, const entry *e)
     }
 }
 
+/* Find the best entry for f->path whose rank is below `limit`. Returns false, with f->best NONE, if there is none. */
+static bool look_up(search *f, uint32_t limit)
+{
+    f->best = limit;
+    split(f);
+    try_hosts(f);
+    if (f->best == limit)
+        f->best = NONE;
+    return f->best != NONE;
+}
+
+static void use_variant(search *f, uint32_t variant)
+{
+    f->path = (fc_slice){f->s->variant, fc_path_variant(f->out->path, variant, f->s->variant)};
+}
+
+/* Route a variant of the path, and return the better of its rank and `rank`. The variant wins a tie. */
+static uint32_t select_variant(search *f, uint32_t variant, uint32_t rank)
+{
+    fc_router_match *out = f->out;
+    use_variant(f, variant);
+    if (!look_up(f, rank == NONE ? NONE : rank + 1))
+        return rank;
+    fill(f);
+    for (uint32_t i = 0; i < out->params_len; i++)
+        if (out->params[i].value.off != FC_ROUTER_UNSET)
+            out->params[i].value = fc_path_variant_source(out->path, variant, out->params[i].value);
+    return f->best;
+}
+
+/* Return whether any variant made of `flags` could bypass a guard, or leaves the selected route by a dot segment. Sets
+ * *routed if some variant has a route. */
+static bool any_variant_bypasses(search *f, uint32_t flags, bool *routed)
+{
+    if ((f->out->path.n + LOOKUP_COST) << __builtin_popcount(flags) > VARIANT_BYTES_MAX)
+        return true;
+    for (uint32_t variant = flags;; variant = (variant - 1) & flags) {
+        use_variant(f, variant);
+        f->bypassed = NONE;
+        bool found = look_up(f, NONE);
+        *routed |= found;
+        if (f->bypassed != NONE && f->bypassed <= f->best)
+            return true;
+        if ((flags & FC_VARIANT_RESOLVE_DOTS) && (!found || f->r->entries[f->best].index != f->selected->index))
+            return true;
+        if (variant == 0)
+            return false;
+    }
+}
+
+static bool is_method_override(fc_slice name)
+{
+    static const fc_slice names[] = {{"x-http-method-override", 22}, {"x-http-method", 13}, {"x-method-override", 17}};
+    for (size_t i = 0; name.n >= 13 && (name.p[0] | 0x20) == 'x' && i < FC_ARRAY_LEN(names); i++)
+        if (fc_header_name_same(name, names[i]))
+            return true;
+    return false;
+}
+
+/* Copy the method that the override headers name to `method`, in upper case, and return its length: 0 if there is none,
+ * and -1 unless they name exactly one method. */
+static int find_method_override(const fc_router_request *q, char method[OVERRIDE_BYTES_MAX])
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < q->fields_len; i++) {
+        const fc_http1_field *f = &q->fields[i];
+        if (f->value.len == 0 || !is_method_override((fc_slice){q->buf + f->name.off, f->name.len}))
+            continue;
+        if (f->value.len > OVERRIDE_BYTES_MAX || (n > 0 && f->value.len != n))
+            return -1;
+        for (uint32_t k = 0; k < f->value.len; k++) {
+            char c = q->buf[f->value.off + k];
+            c = c >= 'a' && c <= 'z' ? (char)(c & ~0x20) : c;
+            if (((c < 'A' || c > 'Z') && c != '-') || (n > 0 && method[k] != c))
+                return -1;
+            method[k] = c;
+        }
+        n = f->value.len;
+    }
+    return (int)n;
+}
+
+/* Return whether the upstream could read the request in a way that must not use the entry of this rank. */
+static bool is_ambiguous(const search *primary, uint32_t rank, uint32_t flags)
+{
+    const fc_router *r = primary->r;
+    char method[OVERRIDE_BYTES_MAX];
+    int override = r->has_methods ? find_method_override(primary->q, method) : 0;
+    bool check_path = (flags & FC_VARIANT_RESOLVE_DOTS) || (r->has_guards && (flags != 0 || primary->ambiguous));
+    if (FC_LIKELY(!check_path && override == 0))
+        return false;
+    search f = *primary;
+    f.selected = &r->entries[rank];
+    bool routed = false;
+    if (override < 0 || (check_path && any_variant_bypasses(&f, flags, &routed)))
+        return true;
+    if (override == 0)
+        return false;
+    fc_router_request overridden = *f.q;
+    overridden.method = (fc_slice){method, (size_t)override};
+    overridden.method_id = fc_http_method_id(method, (size_t)override);
+    f.q = &overridden;
+    routed = false;
+    return any_variant_bypasses(&f, flags, &routed) || !routed;
+}
+
 fc_router_answer fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
                                 fc_router_scratch *s)
 {
-    size_t at = r->path_max;
-    fc_path_result normal = FC_PATH_TOO_LONG;
-    if (q->path.n <= r->path_max)
-        normal = fc_path_normalise(q->path.p, q->path.n, r->path_flags, s->path, r->path_max, &at);
-    if (normal < 0) {
-        out->path_error = normal;
-        out->error_at = at;
-        return FC_ROUTER_BAD_PATH;
-    }
-    search f = {.r = r, .q = q, .out = out, .s = s, .best = NONE};
-    f.path = (fc_slice){normal == FC_PATH_SAME ? q->path.p : s->path, at};
-    out->path = f.path;
+    search f = {.r = r, .q = q, .out = out, .s = s, .path = q->path};
+    uint32_t rank, flags = 0;
+    out->path = q->path;
     out->allowed = 0;
     out->other_methods_len = 0;
-    split(&f);
-    try_hosts(&f);
-    if (f.best != NONE) {
-        fill(&f, &r->entries[f.best]);
-        return FC_ROUTER_FOUND;
+    if (FC_LIKELY(q->path.n <= r->path_max && fc_path_is_plain(q->path.p, q->path.n))) {
+        if (look_up(&f, NONE))
+            fill(&f);
+        rank = f.best;
+    } else {
+        size_t at = r->path_max;
+        fc_path_result result = FC_PATH_TOO_LONG;
+        if (q->path.n <= r->path_max)
+            result = fc_path_normalise(q->path.p, q->path.n, FC_PATH_KEEP_ESCAPES, s->path, r->path_max, &at);
+        if (result < 0) {
+            out->path_error = result;
+            out->error_at = at;
+            return FC_ROUTER_BAD_PATH;
+        }
+        if (result == FC_PATH_CHANGED)
+            out->path = (fc_slice){s->path, at};
+        flags = fc_path_variant_flags(out->path);
+        rank = select_variant(&f, 0, NONE);
+        if (flags & FC_VARIANT_KEEP_SLASH)
+            rank = select_variant(&f, FC_VARIANT_KEEP_SLASH, rank);
     }
-    return f.method_failed ? FC_ROUTER_METHOD : FC_ROUTER_NONE;
+    if (rank == NONE)
+        return f.method_failed ? FC_ROUTER_METHOD : FC_ROUTER_NONE;
+    return is_ambiguous(&f, rank, flags) ? FC_ROUTER_AMBIGUOUS : FC_ROUTER_FOUND;
+}
+
+bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, const fc_router_match *match,
+                              fc_router_scratch *s)
+{
+    uint32_t flags = fc_path_is_plain(q->path.p, q->path.n) ? 0 : fc_path_variant_flags(q->path);
+    if (flags == 0 || !r->has_guards || (flags & FC_VARIANT_RESOLVE_DOTS))
+        return !(flags & FC_VARIANT_RESOLVE_DOTS);
+    if (q->path.n > r->path_max)
+        return false;
+    fc_router_match rewritten = {.path = q->path};
+    search f = {.r = r, .q = q, .out = &rewritten, .s = s};
+    use_variant(&f, FC_VARIANT_KEEP_SLASH);
+    f.intended = look_up(&f, NONE) ? &r->entries[f.best] : NULL;
+    f.selected = &r->entries[match->rank];
+    bool routed = false;
+    return !any_variant_bypasses(&f, flags, &routed);
 }
 
 /* --- lookups shared with building ------------------------------------------------------------------------------- */

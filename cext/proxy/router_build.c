@@ -63,6 +63,11 @@ static int compare_paths(const rule *x, const rule *y)
     }
 }
 
+static bool is_for_head_not_get(const rule *u)
+{
+    return (u->methods >> FC_METHOD_HEAD & 1) && !(u->methods >> FC_METHOD_GET & 1);
+}
+
 static int compare_precedence(const void *a, const void *b)
 {
     const draft_entry *x = a, *y = b;
@@ -75,6 +80,8 @@ static int compare_precedence(const void *a, const void *b)
         order = compare_paths(x->rule, y->rule);
     if (order == 0)
         order = descending(x->rule->conditions, y->rule->conditions);
+    if (order == 0)
+        order = descending(is_for_head_not_get(x->rule), is_for_head_not_get(y->rule));
     if (order == 0)
         order = descending(y->added, x->added);
     return order != 0 ? order : fc_slice_compare(x->host_name, y->host_name);
@@ -475,11 +482,15 @@ static bool rank_entries(build *w)
             .other_methods_len = (uint16_t)u->other_methods_len,
             .conds = u->conds,
             .conds_len = u->conds_len,
+            .guards = u->guards,
+            .guards_len = u->guards_len,
             .params = u->params,
             .params_len = u->params_len,
             .below = u->below,
             .regex = u->regex,
         };
+        r->has_guards |= u->guards_len > 0;
+        r->has_methods |= u->methods != 0 || u->other_methods_len > 0;
         measure_regex(r, u->regex);
         for (uint32_t i = 0; i < u->conds_len; i++)
             measure_regex(r, u->conds[i].regex);
@@ -498,7 +509,6 @@ fc_router *fc_router_build(fc_router_builder *b, fc_router_error *error)
     if (ok) {
         w.r->refs = 1;
         w.r->key = b->limits.key;
-        w.r->path_flags = b->limits.path_flags;
         w.r->path_max = b->limits.path_max;
         ok = expand(&w, b) && !has_duplicates(&w, error) && rank_entries(&w) && hang_all(&w) && hang_regexes(&w)
              && is_bounded(&w, b->limits.visits_max, error);

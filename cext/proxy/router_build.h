@@ -25,6 +25,8 @@ typedef struct rule {
     uint32_t other_methods_len;
     cond *conds; /* sorted */
     uint32_t conds_len;
+    const uint32_t *guards;
+    uint32_t guards_len;
 } rule;
 
 struct fc_router_builder {

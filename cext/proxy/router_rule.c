@@ -107,20 +107,28 @@ static int add_hosts(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
 
 /* --- paths ------------------------------------------------------------------------------------------------------ */
 
+static size_t count_braces(fc_slice path)
+{
+    size_t n = 0;
+    for (size_t i = 0; i < path.n; i++)
+        n += path.p[i] == '{' || path.p[i] == '}';
+    return n;
+}
+
+/* Convert a rule's path to the form that requests are matched in. */
 static int normalise_path(fc_router_builder *b, fc_slice in, fc_slice *out, fc_router_error *error)
 {
     size_t at;
     char *copy = fc_arena_alloc(&b->arena, in.n + 1);
     if (copy == NULL)
         return no_memory(b, error);
-    fc_path_result result = fc_path_normalise(in.p, in.n, b->limits.path_flags, copy, in.n, &at);
+    fc_path_result result = fc_path_normalise(in.p, in.n, FC_PATH_KEEP_ESCAPES, copy, in.n, &at);
     if (result < 0)
         return fail(error, "in the path '%.*s' %s, at offset %zu.", QUOTED(in), fc_path_error_text(result), at);
-    if (result == FC_PATH_SAME)
-        memcpy(copy, in.p, in.n);
-    *out = (fc_slice){copy, at};
-    if (memchr(copy, '?', at) != NULL || memchr(copy, '#', at) != NULL)
+    if (memchr(in.p, '?', in.n) != NULL || memchr(in.p, '#', in.n) != NULL)
         return fail(error, "the path '%.*s' contains '?' or '#': query conditions are given apart.", QUOTED(in));
+    fc_slice resolved = {result == FC_PATH_SAME ? in.p : copy, at};
+    *out = (fc_slice){copy, fc_path_variant(resolved, FC_VARIANT_KEEP_SLASH, copy)};
     return 0;
 }
 
@@ -199,8 +207,10 @@ static int add_path(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_
     fc_slice path;
     if (normalise_path(b, in->path, &path, error) != 0)
         return -1;
-    if (u->kind != FC_ROUTER_TEMPLATE && (memchr(path.p, '{', path.n) != NULL || memchr(path.p, '}', path.n) != NULL))
-        return fail(error, "the path '%.*s' contains braces, which belong in a template.", QUOTED(path));
+    if (u->kind != FC_ROUTER_TEMPLATE && count_braces(in->path) > 0)
+        return fail(error, "the path '%.*s' contains braces, which belong in a template.", QUOTED(in->path));
+    if (u->kind == FC_ROUTER_TEMPLATE && count_braces(path) > count_braces(in->path))
+        return fail(error, "the template '%.*s' must not contain percent-encoded braces.", QUOTED(in->path));
     u->path = path;
     if (u->kind == FC_ROUTER_PREFIX && path.p[path.n - 1] == '/') {
         u->below = true;
@@ -230,7 +240,7 @@ static int add_program(fc_router_builder *b, fc_slice in, fc_slice *program, con
 
 static int add_methods(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_router_error *error)
 {
-    u->methods = in->methods;
+    u->methods = in->methods | (in->methods >> FC_METHOD_GET & 1) << FC_METHOD_HEAD;
     u->other_methods_len = in->other_methods_len;
     if (in->other_methods_len > FC_ROUTER_METHODS_MAX)
         return fail(error, "more than %u methods that HTTP has no standard name for.", FC_ROUTER_METHODS_MAX);
@@ -276,6 +286,18 @@ static int add_conds(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
     return 0;
 }
 
+static int add_guards(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_router_error *error)
+{
+    uint32_t *guards = fc_arena_array(&b->arena, in->guards_len, sizeof *guards);
+    if (guards == NULL)
+        return no_memory(b, error);
+    for (uint32_t i = 0; i < in->guards_len; i++)
+        guards[i] = in->guards[i];
+    u->guards = guards;
+    u->guards_len = in->guards_len;
+    return 0;
+}
+
 /* --- the builder ------------------------------------------------------------------------------------------------ */
 
 fc_router_builder *fc_router_builder_new(const fc_router_limits *limits)
@@ -318,7 +340,7 @@ int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *in, fc_rou
     int bad = u->kind == FC_ROUTER_REGEX ? add_program(b, in->program, &u->program, &u->regex, error)
                                          : add_path(b, u, in, error);
     if (bad != 0 || add_hosts(b, u, in, error) != 0 || add_methods(b, u, in, error) != 0
-        || add_conds(b, u, in, error) != 0)
+        || add_conds(b, u, in, error) != 0 || add_guards(b, u, in, error) != 0)
         return -1;
     b->rules[b->rules_len++] = u;
     b->hosts_len += u->hosts_len;

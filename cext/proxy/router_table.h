@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "fc/arena.h"
+#include "fc/path_variant.h"
 #include "fc/regex.h"
 #include "fc/router.h"
 
@@ -40,6 +41,8 @@ typedef struct entry {
     uint8_t params_len; /* of a template; the last one is the catch-all if below */
     bool below; /* PREFIX that ended with '/', TEMPLATE with a catch-all: at least one more segment must follow */
     uint32_t conds_len;
+    uint32_t guards_len;
+    const uint32_t *guards;
     const fc_slice *other_methods;
     const cond *conds;
     const param *params;
@@ -93,10 +96,10 @@ struct fc_router {
     uint32_t refs;
     uint32_t depth; /* of the deepest node */
     fc_hash_key key;
-    uint32_t path_flags;
     uint32_t path_max;
     uint32_t any_root; /* 0: no rule for any host */
     bool wildcards;
+    bool has_guards, has_methods; /* true if any rule has them */
     child_slot *children;
     uint32_t children_mask;
     host_slot *hosts;

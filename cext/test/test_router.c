@@ -17,7 +17,6 @@ static fc_router *build(const fc_router_rule *rules, uint32_t n)
 {
     fc_router_limits limits = FC_ROUTER_LIMITS;
     fc_router_error error;
-    limits.path_flags = FC_PATH_MERGE_SLASHES;
     fc_router_builder *b = fc_router_builder_new(&limits);
     for (uint32_t i = 0; i < n; i++)
         CHECK(fc_router_builder_add(b, &rules[i], &error) == 0);
@@ -52,8 +51,8 @@ static void test_answers_point_where_the_header_says(void)
 
     q = get("a.ex.org", "/u/x/../42//");
     CHECK(fc_router_find(r, &q, &m, s) == FC_ROUTER_FOUND);
-    CHECK(m.path.p != q.path.p && m.path.n == 6 && memcmp(m.path.p, "/u/42/", 6) == 0);
-    CHECK(m.params[1].value.off == 6 && m.params[1].value.len == 0);
+    CHECK(m.path.p != q.path.p && m.path.n == 7 && memcmp(m.path.p, "/u/42//", 7) == 0);
+    CHECK(m.params[1].value.off == 7 && m.params[1].value.len == 0);
 
     q = get("ex.org", "/u/42/a");
     CHECK(fc_router_find(r, &q, &m, s) == FC_ROUTER_NONE);

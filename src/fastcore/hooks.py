@@ -20,6 +20,9 @@ import re
 from collections.abc import Iterable, Iterator, MutableMapping
 from http import HTTPStatus
 from typing import Any
+from urllib.parse import unquote
+
+from fastcore.path import normalise
 
 __all__ = ["Answer", "Headers", "Request", "Response", "fold_header_name"]
 
@@ -185,6 +188,15 @@ class Request(_Message):
         self.query: str | None = query if mark else None
         self.client, self.user = client, user
         self._target = target
+
+    @property
+    def canonical_path(self) -> str:
+        """The path as routes match it: percent-decoded, with repeated slashes merged and dot segments resolved.
+
+        Base access decisions on this. `path` keeps the client's spelling, such as `//%61dmin` for `/admin`.
+        """
+        decoded = unquote(self.path).replace("%", "%25")
+        return unquote(normalise(re.sub("/+", "/", decoded).encode()))
 
     @property
     def target(self) -> str:

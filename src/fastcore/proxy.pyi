@@ -117,7 +117,7 @@ class Parameter:
 
 @dataclass(frozen=True)
 class Tail:
-    skip: int
+    prefix: str
 
 @dataclass(frozen=True)
 class Credential:

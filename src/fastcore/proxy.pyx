@@ -167,9 +167,9 @@ class Parameter:
 
 @dataclass(frozen=True)
 class Tail:
-    """A piece of a rewritten path: what follows the first `skip` bytes of the request's path."""
+    """A piece of a rewritten path: the request's path, without `prefix` if it starts with those whole segments."""
 
-    skip: int
+    prefix: str
 
 
 include "proxy_auth.pxi"
@@ -227,7 +227,7 @@ class Mirror:
 class Route:
     """What happens to a request that the router gave this route's index. Durations in seconds, 0: no limit.
 
-    path: pieces of the path sent on (None: as it came, normalised). host: "preserve", "upstream" or the host to send.
+    path: pieces of the path sent on (None: as it came, without dot segments). host: "preserve", "upstream" or the host to send.
     hash_on: for consistent hashing, ("client_ip",), ("path",), ("header", name), ("cookie", name) or ("query", name).
     share: percent of an adaptive upstream's places that these requests may take; what is less important has less.
     attempts: endpoints tried in all for an idempotent request that got no answer; retry: when that is.

@@ -176,7 +176,7 @@ cdef class _Table:
                     self.parts[i][k].text = self.slice(piece.name)
                 else:
                     self.parts[i][k].kind = FC_PART_TAIL
-                    self.parts[i][k].number = _count(piece.skip, "skip")
+                    self.parts[i][k].text = self.slice(piece.prefix)
             r.parts = self.parts[i]
             r.parts_len = len(spec.path)
         if spec.host == "preserve":

@@ -6,9 +6,6 @@ from fastcore.pikevm cimport fc_slice
 
 
 cdef extern from "fc/path.h" nogil:
-    enum:
-        FC_PATH_MERGE_SLASHES
-        FC_PATH_REFUSE_ENCODED_SLASH
     ctypedef enum fc_path_result:
         FC_PATH_SAME
         FC_PATH_TOO_LONG
@@ -75,8 +72,9 @@ cdef extern from "fc/router.h" nogil:
         uint32_t other_methods_len
         const fc_router_cond *conds
         uint32_t conds_len
+        const uint32_t *guards
+        uint32_t guards_len
     ctypedef struct fc_router_limits:
-        uint32_t path_flags
         uint32_t path_max
         uint32_t segments_max
         uint32_t visits_max
@@ -117,6 +115,7 @@ cdef extern from "fc/router.h" nogil:
         FC_ROUTER_NONE
         FC_ROUTER_METHOD
         FC_ROUTER_BAD_PATH
+        FC_ROUTER_AMBIGUOUS
     ctypedef struct fc_router_match:
         uint32_t index
         fc_slice path
@@ -151,3 +150,4 @@ cdef class Router:
 cdef class RouterBuilder:
     cdef fc_router_builder *builder
     cdef dict names
+    cdef dict guard_ids

@@ -1,4 +1,4 @@
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, final
 
@@ -21,8 +21,6 @@ class RouterBuilder:
     def __new__(
         cls,
         *,
-        merge_slashes: bool = True,
-        refuse_encoded_slash: bool = False,
         path_max: int | None = None,
         segments_max: int | None = None,
         visits_max: int | None = None,
@@ -42,6 +40,7 @@ class RouterBuilder:
         headers: Mapping[str, str | bytes | bool | Regex] | None = None,
         query: Mapping[str, str | bytes | bool | Regex] | None = None,
         priority: int = 0,
+        guards: Iterable[Hashable] = (),
         name: str | None = None,
     ) -> None: ...
     def build(self) -> Router: ...

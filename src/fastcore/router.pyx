@@ -1,6 +1,8 @@
 """The gateway's route table (cext/include/fc/router.h, which states the rules of precedence)."""
 
 import os
+import re
+import struct
 import time
 cimport cython
 from collections.abc import Mapping
@@ -27,14 +29,16 @@ METHOD_IDS = {
 }
 # Everything visible in ASCII: quoting a rule's path only touches what a client could not have sent unescaped.
 VISIBLE = "".join(map(chr, range(0x21, 0x7F)))
+# An encoded slash that would not be merged with another slash, or become a trailing one, if it were decoded.
+_INNER_ENCODED_SLASH = re.compile(rb"(?i)(?<!/)(?<!%2f)%2f(?!/|%2f|$)")
 
 
 @dataclass(frozen=True)
 class Match:
     """What became of a request.
 
-    answer: "found", "none" (404), "method" (405 with `allowed`) or "bad path" (400 with `error`).
-    path: the normalised path. params: raw values by name, a regex group without a name by its number.
+    answer: "found", "none" (404), "method" (405 with `allowed`), "bad path" (400 with `error`) or "ambiguous" (400).
+    path: the path to forward. params: raw values by name, a regex group without a name by its number.
     """
 
     answer: str
@@ -51,6 +55,12 @@ cdef inline fc_slice as_slice(bytes text):
 
 cdef bytes encoded(object text):
     return text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
+
+
+cdef object _compile_for_paths(pattern):
+    """Compile a pattern in which "." also matches a newline, so that "/admin/%0A" cannot escape "/admin/.*"."""
+    regex_module.compile(pattern)  # reports errors at their position in the original pattern
+    return regex_module.compile("(?s)" + pattern)
 
 
 @cython.final
@@ -123,8 +133,6 @@ cdef class RouterBuilder:
     def __cinit__(
         self,
         *,
-        bint merge_slashes=True,
-        bint refuse_encoded_slash=False,
         path_max=None,
         segments_max=None,
         visits_max=None,
@@ -133,10 +141,7 @@ cdef class RouterBuilder:
     ):
         cdef fc_router_limits limits = FC_ROUTER_LIMITS
         self.names = {}
-        if merge_slashes:
-            limits.path_flags |= FC_PATH_MERGE_SLASHES
-        if refuse_encoded_slash:
-            limits.path_flags |= FC_PATH_REFUSE_ENCODED_SLASH
+        self.guard_ids = {}
         if path_max is not None:
             limits.path_max = path_max
         if segments_max is not None:
@@ -168,11 +173,14 @@ cdef class RouterBuilder:
         headers=None,
         query=None,
         int32_t priority=0,
+        guards=(),
         str name=None,
     ):
         """Add one route; exactly one of path, prefix, template and regex (a pattern or a fastcore.regex.Regex).
 
         headers, query: by name True (present), False (absent), a str or bytes (equals) or a Regex (matches whole).
+        guards: hashable values that name the route's protections. A request is "ambiguous" if an upstream could read it as
+        one for a route with a guard that the selected route lacks.
         name: for error messages, otherwise the index. Raises ValueError with the route's name and what is wrong.
         """
         cdef fc_router_rule rule
@@ -195,7 +203,7 @@ cdef class RouterBuilder:
         kind, text = given[0]
         if kind == FC_ROUTER_REGEX:
             try:
-                program = (text if isinstance(text, regex_module.Regex) else regex_module.compile(text)).program
+                program = (text if isinstance(text, regex_module.Regex) else _compile_for_paths(text)).program
             except regex_module.RegexError as bad:
                 raise ValueError(f"route {label}: {bad}.") from None
             encoded_path = b""
@@ -212,6 +220,8 @@ cdef class RouterBuilder:
         cdef _Slices host_slices = _Slices(hosts)
         cdef _Slices method_slices = _Slices(others)
         cdef _Conditions conds = _Conditions(headers or {}, query or {})
+        ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in guards})
+        cdef bytes packed_ids = struct.pack(f"{len(ids)}I", *ids)
         rule = fc_router_rule(
             index=index,
             priority=priority,
@@ -225,9 +235,14 @@ cdef class RouterBuilder:
             other_methods_len=len(others),
             conds=conds.items,
             conds_len=conds.length,
+            guards=<const uint32_t *><const char *>packed_ids,
+            guards_len=len(ids),
         )
-        if fc_router_builder_add(self.builder, &rule, &error) != 0:
-            raise ValueError(f"route {label}: {error.text.decode('utf-8', 'replace')}")
+        # For most upstreams "/a%2Fb" is "/a/b", so the route must match both.
+        for spelling in dict.fromkeys((_INNER_ENCODED_SLASH.sub(b"/", encoded_path), encoded_path)):
+            rule.path = as_slice(spelling)
+            if fc_router_builder_add(self.builder, &rule, &error) != 0:
+                raise ValueError(f"route {label}: {error.text.decode('utf-8', 'replace')}")
         self.names[index] = label
 
     def build(self):
@@ -316,6 +331,8 @@ cdef class Router:
             error = fc_path_error_text(out.path_error).decode()
             return Match("bad path", error=f"{error} (at offset {out.error_at})")
         normal = out.path.p[:out.path.n]
+        if answer == FC_ROUTER_AMBIGUOUS:
+            return Match("ambiguous", path=normal)
         if answer == FC_ROUTER_NONE:
             return Match("none", path=normal)
         if answer == FC_ROUTER_METHOD:

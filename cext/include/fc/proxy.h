@@ -61,8 +61,8 @@ typedef enum fc_part_kind { FC_PART_LITERAL, FC_PART_PARAM, FC_PART_TAIL } fc_pa
 
 typedef struct fc_path_part {
     fc_part_kind kind;
-    fc_slice text;   /* LITERAL: the bytes; PARAM: the parameter's name (empty: by number) */
-    uint32_t number; /* PARAM without name: which; TAIL: the path from this offset on */
+    fc_slice text;   /* LITERAL: the bytes; PARAM: the parameter's name (empty: by number); TAIL: the prefix to strip */
+    uint32_t number; /* PARAM without name: which */
 } fc_path_part;
 
 #define FC_STATUS_CLASSES 6

@@ -11,22 +11,34 @@
  *       parameters beat a catch-all, from left to right; of two regexes the one with the longer literal beginning; of
  *       two prefixes the longer.
  *    4. more conditions (a method set counts as one, each header and query condition as one)
- *    5. the order in which rules were added
+ *    5. a rule that lists HEAD without GET, so that a rule for GET does not hide it
+ *    6. the order in which rules were added
  * This is one total order over (rule, host) pairs, fixed when the table is built: each pair is an entry and its place in
  * the order is its rank. Matching means finding the lowest rank that holds; a rule whose conditions fail is passed over.
  * When no rule holds but some failed by the method only, the answer is FC_ROUTER_METHOD with the union of their methods.
  *
- * Paths. Matching is done on the path normalised by fc/path.h, and out->path is that path. Paths of exact, prefix and
- * template rules are normalised in the same way when added.
+ * Paths. out->path is the path to forward: dot segments are resolved, and everything else keeps the client's spelling.
+ * Rules are matched against its canonical form, decoded and with slashes merged (fc/path_variant.h), and their own paths
+ * are converted in the same way. If the path contains %2F, the form in which that stays inside its segment is matched as
+ * well, and the rule of higher precedence wins. A %2F in a rule matches in that form only.
  *    exact     /a/b             the same path; a trailing slash matters
  *    prefix    /a               /a, /a/, /a/x, never /ab; a prefix that ends with '/' matches only what is below it
  *    template  /u/{id}/f/{name} a parameter is one whole non-empty segment; {rest*}, last only, is all that follows the
- *                               slash, possibly nothing. Values are raw: still escaped.
+ *                               slash, possibly nothing. Values keep the client's spelling.
  *    regex                      fc/regex.h, must match the whole path; its groups are parameters
  * Hosts. Letter case, port and one trailing dot do not count. "*.example.com" stands for one label or more.
  * Conditions. A header condition holds when any field of that name satisfies it (FC_COND_ABSENT: when there is none);
  * a query condition likewise over the name=value pairs, compared after decoding %XX and '+'. Regexes match whole values.
- * Methods are what is listed: GET does not imply HEAD.
+ * Methods. A rule for GET also matches HEAD (RFC 9110 9.3.2).
+ *
+ * Ambiguous requests. An upstream may read a request differently: as another variant of the path, with another value of a
+ * repeated header or parameter, or with the method from X-HTTP-Method-Override. A rule's guards are opaque numbers for the
+ * protections that it applies. The result is FC_ROUTER_AMBIGUOUS if another reading
+ *    - could select a rule with a guard that the selected rule lacks, or
+ *    - selects another rule, or none, and the path hides a dot segment, as "/a/..%2Fb" does, or
+ *    - has a method that no rule allows, or
+ *    - cannot be checked, because the path has too many variants for its length.
+ * A request with a plain path (fc_path_is_plain) and none of these headers or parameters takes one lookup.
  *
  * Cost. Per host level that applies (exact, each wildcard, any) a trie of segments: at most one hash lookup per node
  * visited. A node has at most one literal child that fits and one parameter child, and as the trie is a tree every node is
@@ -38,7 +50,7 @@
  *
  * Invariants
  *    1. After fc_router_build nothing in the table changes but its reference count.
- *    2. fc_router_find allocates nothing and follows no more than visits_worst nodes, entries and regexes.
+ *    2. fc_router_find allocates nothing and follows no more than visits_worst nodes, entries and regexes per lookup.
  *    3. Slices in the answer point into the request, the scratch or the table; they are good until the scratch is used
  *       again or the table is released.
  *    4. Host names and path segments are hashed with the caller's key (fc/hash.h).
@@ -93,10 +105,11 @@ typedef struct fc_router_rule {
     uint32_t other_methods_len; /* none of both: any method */
     const fc_router_cond *conds;
     uint32_t conds_len;
+    const uint32_t *guards; /* in ascending order */
+    uint32_t guards_len;
 } fc_router_rule;
 
 typedef struct fc_router_limits {
-    uint32_t path_flags;   /* FC_PATH_*, for rules and requests */
     uint32_t path_max;     /* bytes of a request's path; of a query value that a regex can match */
     uint32_t segments_max; /* of one rule; at most 255 */
     uint32_t visits_max;   /* nodes, entries and regexes one request may touch */
@@ -148,6 +161,9 @@ typedef struct fc_router_request {
     const fc_http1_field *fields;
     uint32_t fields_len;
     const char *buf; /* what the fields' spans count from */
+    /* Optional. Returns whether the upstream will not see a header, which makes a condition on it ambiguous. */
+    bool (*is_stripped)(const void *context, const fc_http1_field *field);
+    const void *context;
 } fc_router_request;
 
 typedef struct fc_router_param {
@@ -162,11 +178,13 @@ typedef enum fc_router_answer {
     FC_ROUTER_NONE,     /* 404 */
     FC_ROUTER_METHOD,   /* 405 with allowed and other_methods */
     FC_ROUTER_BAD_PATH, /* 400, or 414 for FC_PATH_TOO_LONG: path_error and error_at */
+    FC_ROUTER_AMBIGUOUS, /* 400 */
 } fc_router_answer;
 
 typedef struct fc_router_match {
     uint32_t index;
-    fc_slice path; /* normalised: the request's own bytes when they were normal */
+    uint32_t rank;
+    fc_slice path; /* to forward; the request's own bytes unless it had dot segments */
     uint32_t params_len;
     fc_router_param params[FC_ROUTER_PARAMS_MAX];
     uint32_t allowed; /* 1u << fc_http_method for each */
@@ -186,5 +204,12 @@ void fc_router_scratch_free(fc_router_scratch *s);
 /* Members of *out that the answer has no use for are not set. The scratch must have been fitted to r. */
 fc_router_answer fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
                                 fc_router_scratch *s);
+
+/* Return whether it is safe to forward a request that gave `match` with the rewritten path in q->path. It is not if any
+ * variant of that path has a dot segment, or leads to a guard that neither the selected rule nor the rule for the path as
+ * it is written has: "/users/{id}" with the id "1%2Fkeys" must not get past a rule for "/users/{id}/keys". `match` stays
+ * valid. */
+bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, const fc_router_match *match,
+                              fc_router_scratch *s);
 
 #endif

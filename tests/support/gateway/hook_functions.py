@@ -23,6 +23,10 @@ def set_tenant(request: Request) -> None:
     request.headers.pop("X-Internal", None)
 
 
+def move_to_query(request: Request) -> None:
+    request.path, request.query = f"/files/{request.query}", None
+
+
 def look(request: Request) -> None:
     """Changes nothing."""
 

@@ -46,7 +46,7 @@ def test_exact_path_minds_the_trailing_slash():
 def test_template_parameters_are_raw_and_never_empty():
     router = table({"template": "/users/{id}/files/{name}"}, {"template": "/all/{rest*}"})
     match = router.match("GET", "h", "/users/a%2fb/files/%C3%A9")
-    assert match.params == {"id": b"a%2Fb", "name": b"%C3%A9"}
+    assert match.params == {"id": b"a%2fb", "name": b"%C3%A9"}
     assert found(router, "/users/x/files/") is None
     assert found(router, "/users//files/n") is None
     assert router.match("GET", "h", "/all/a/b/").params == {"rest": b"a/b/"}
@@ -192,7 +192,7 @@ def test_405_has_the_union_of_methods():
     )
     assert found(router, "/a", method="LINK") == 1
     match = router.match("BREW", "h", "/a")
-    assert (match.answer, match.allowed) == ("method", ("GET", "POST", "PATCH", "PURGE", "LINK"))
+    assert (match.answer, match.allowed) == ("method", ("GET", "HEAD", "POST", "PATCH", "PURGE", "LINK"))
     assert router.match("get", "h", "/a").answer == "method", "methods are case-sensitive"
     assert router.match("GET", "h", "/b").answer == "none"
 
@@ -209,18 +209,39 @@ def test_no_spelling_walks_around_a_rule():
         "/admin/../admin",
     ):
         assert found(router, path) == 1, path
-    assert found(router, "/x%2f..%2fadmin") == 0, "an encoded slash separates nothing"
-    assert found(router, "/admin%2fx") == 0
-    assert router.match("GET", "h", "/x/../admin/./a").path == b"/admin/a"
-    assert found(table({"path": "/a//b"}, merge_slashes=False), "/a//b") == 0
+    assert router.match("GET", "h", "/x%2f..%2fadmin").answer == "ambiguous"
+    assert found(router, "/admin%2fx") == 1
+    assert router.match("GET", "h", "/x/../admin/.//%61").path == b"/admin//%61"
+
+
+@pytest.mark.parametrize(
+    ("guards", "answer"),
+    [((), "ambiguous"), ("a", "ambiguous"), ("ac", "ambiguous"), ("ab", "found"), ("cba", "found")],
+)
+def test_path_variant_is_ambiguous_unless_the_selected_route_has_all_its_guards(guards, answer):
+    router = table({"prefix": "/admin", "guards": "ab"}, {"prefix": "/", "guards": guards})
+    assert router.match("GET", "h", "/admin;x").answer == answer
+
+
+def test_get_covers_head_unless_a_route_is_for_head():
+    router = table(
+        {"prefix": "/", "methods": ["GET"]}, {"prefix": "/a", "methods": ["GET"]}, {"prefix": "/a", "methods": ["HEAD"]}
+    )
+    assert [found(router, path, method="HEAD") for path in ("/", "/a")] == [0, 2]
+
+
+def test_encoded_slash_in_a_rule_is_never_merged_away():
+    router = table({"prefix": "/queues/%2F"}, {"path": "/a%2Fb"}, {"path": "/%7Bid%7D"})
+    assert [found(router, path) for path in ("/queues/%2f/q", "/queues/other", "/queues/")] == [0, None, None]
+    assert [found(router, path) for path in ("/a%2fb", "/a/b", "/%7bid%7d")] == [1, 1, 2]
 
 
 def test_bad_paths_are_refused():
-    router = table({"prefix": "/"}, path_max=20, refuse_encoded_slash=True)
+    router = table({"prefix": "/"}, path_max=20)
     for path, words in [
         ("/a%0", "hexadecimal digits (at offset 2)"),
         ("*", "does not begin"),
-        ("/%2f", "encoded slash (at offset 1)"),
+        ("/%00", "NUL (at offset 1)"),
         ("/" + "a" * 20, "too long (at offset 20)"),
     ]:
         match = router.match("GET", "h", path)

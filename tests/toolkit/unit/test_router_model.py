@@ -96,9 +96,10 @@ def model(rules, method, host, path, query, headers):
         params = rule.path_params(path)
         if not host_fits(pattern, host) or params is None or not rule.conditions_hold(headers, pairs):
             continue
-        if not rule.methods or method in rule.methods:
+        methods = {*rule.methods, "HEAD"} if "GET" in rule.methods else set(rule.methods)
+        if not methods or method in methods:
             return "found", index, params
-        allowed |= set(rule.methods)
+        allowed |= methods
     return ("method", allowed) if allowed else ("none",)
 
 

@@ -108,7 +108,10 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     yield from checks.check_names(routes)
     yield from _limit_findings(loaded, routes)
     yield from _auth_findings(loaded, routes, environ)
-    yield from check_table(routes)
+    default_limits = loaded.settings.default_rate_limits if loaded.settings else ()
+    yield from check_table(
+        routes, default_limits, lambda at, text: loaded.warnings.append(str(loaded.problem(at, text)))
+    )
 
 
 def _auth_findings(

@@ -5,6 +5,7 @@ is wrong with the others. Problems come back as (path, message); the caller know
 """
 
 import difflib
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -130,7 +131,15 @@ def check_route(index: int, route: Route, upstreams: set[str]) -> Iterator[Findi
             yield (*at, "split", "by"), "this route asks nobody who he is (auth)"
         if route.split.by == "path":
             yield (*at, "split", "by"), "write random, client_ip, user, header:NAME, cookie:NAME or query:NAME"
+    if route.regex is not None and (escape := re.search(r"%[0-9A-Fa-f]{2}", route.regex)):
+        yield (
+            (*at, "regex"),
+            f"{escape[0]} must be written as \\x{escape[0][1:]}: a regex matches the decoded path",
+        )
     rewrite = route.rewrite
+    for key in ("path", "add_prefix"):
+        if {".", ".."} & set((getattr(rewrite, key) or "").split("/")):
+            yield (*at, "rewrite", key), "a rewritten path must not contain a dot segment"
     if rewrite.path is not None:
         if rewrite.strip_prefix is not None or rewrite.add_prefix is not None:
             yield (*at, "rewrite", "path"), "path and strip_prefix or add_prefix exclude each other"

@@ -334,9 +334,10 @@ class Route(Section):
     template: Template | None = None
     """Path with parameters: `/users/{id}` (one segment), `/files/{rest*}` (everything that follows)."""
     regex: Regex | None = None
-    """Linear-time regular expression (RE2 syntax) that must match the whole path; named groups become parameters."""
+    """Linear-time regular expression (RE2 syntax) that must match the whole decoded path; named groups become
+    parameters."""
     methods: Annotated[tuple[Method, ...], Listed] = ()
-    """Methods to match; empty is every method."""
+    """Methods to match; empty is every method. GET includes HEAD."""
     headers: dict[FieldToken, Annotated[Condition, short_for("equals")]] = {}
     """Header fields that must match, by name."""
     query: dict[str, Annotated[Condition, short_for("equals")]] = {}

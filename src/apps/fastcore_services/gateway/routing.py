@@ -4,7 +4,7 @@ Pure: no socket, no clock. `check_table` is what `fastcore check` and every star
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -21,6 +21,7 @@ from fastcore_services.gateway.config_auth import RouteAuth
 from fastcore_services.gateway.config_changes import edits_of
 from fastcore_services.gateway.config_health import Retries, failure_numbers
 from fastcore_services.gateway.config_model import Condition, Gateway, Rewrite, Route
+from fastcore_services.gateway.reachability import find_shadows
 from fastcore_services.yaml_source import Path
 
 Piece = Literal | Parameter | Tail
@@ -56,29 +57,68 @@ def router_of(settings: Gateway, turn: Callable[[], None]) -> RouterBuilder:
     ValueError naming what is wrong."""
     builder = RouterBuilder()
     for index, route in enumerate(settings.routes):
-        add_rule(builder, index, route)
+        add_rule(builder, index, route, guards_of(route, settings.default_rate_limits))
         turn()
     return builder
 
 
-def check_table(routes: Mapping[int, Route]) -> Iterator[tuple[Path, str]]:
-    """What only the whole table shows: rules the router refuses, and routes that can never be told apart."""
+def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
+    """Return the route's protections. A request that an upstream could read as one for this route may use another route
+    only if that has all of them."""
+    limits = default_limits if route.rate_limits is None else route.rate_limits
+    guards: set[Hashable] = {("rate_limit", name) for name in limits}
+    if route.auth is not None:
+        guards.add(("auth", frozenset(route.auth.providers)))
+        guards.update(("scope", scope) for scope in route.auth.scopes)
+        if route.auth.required:
+            guards.add("auth_required")
+    if route.limits.body_bytes:
+        guards.add(("body_bytes", route.limits.body_bytes))
+    for key in ("respond", "redirect", "hooks", "request_json", "response_json"):
+        if (section := getattr(route, key)) is not None:
+            guards.add((key, section.model_dump_json()))
+    for key in ("request_headers", "request_query", "response_headers"):
+        kinds = ("remove",) if key == "response_headers" else ("remove", "rename", "set")
+        guards.update((key, edit) for edit in edits_of(getattr(route, key)) if edit.kind in kinds)
+    return guards
+
+
+def check_table(
+    routes: Mapping[int, Route], default_limits: tuple[str, ...], warn: Callable[[Path, str], None]
+) -> Iterator[tuple[Path, str]]:
+    """Yield the errors that only the whole table shows: rules that the router refuses, duplicates, and unreachable
+    routes whose protection is lost. Other hidden routes are passed to `warn`."""
     builder = RouterBuilder()
+    added = {}
     for index, route in routes.items():
         if sum(matcher is not None for matcher in (route.path, route.exact, route.template, route.regex)) != 1:
             continue  # reported by the shape of the route
         try:
-            add_rule(builder, index, route)
+            add_rule(builder, index, route, set())
+            added[index] = route
         except ValueError as error:
             yield ("routes", index), str(error)
     try:
-        builder.build()
+        router = builder.build()
     except ValueError as error:
         yield ("routes",), str(error)
+        return
+    for shadow in find_shadows(added, router):
+        at, route = ("routes", shadow.index), routes[shadow.index]
+        guards = guards_of(route, default_limits)
+        unprotected = any(not guards <= guards_of(routes[index], default_limits) for index in shadow.winners)
+        winners = " or ".join(f"routes[{index}]" for index in sorted(shadow.winners))
+        advice = "give this route a higher priority"
+        if shadow.complete and unprotected:
+            yield at, f"unreachable: its requests go to {winners}, without this route's protection; {advice}"
+        elif shadow.complete:
+            warn(at, f"unreachable: its requests go to {winners}; {advice} or remove it")
+        elif unprotected:
+            warn(at, f"requests for {route.path} itself go to {winners}, without this route's protection; {advice}")
 
 
-def add_rule(builder: RouterBuilder, index: int, route: Route) -> None:
-    """Raises ValueError when the router refuses the rule."""
+def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hashable]) -> None:
+    """Add the route to the builder. Raises ValueError if the router refuses it."""
     builder.add(
         index=index,
         hosts=(route.host,) if route.host else route.hosts,
@@ -90,6 +130,7 @@ def add_rule(builder: RouterBuilder, index: int, route: Route) -> None:
         headers=conditions(route.headers),
         query=conditions(route.query),
         priority=route.priority,
+        guards=guards,
         name=route_name(index, route),
     )
 
@@ -117,7 +158,7 @@ def rewritten_path(route: Route) -> tuple[Piece, ...] | None:
     if rewrite.strip_prefix is None and rewrite.add_prefix is None:
         return None
     pieces: list[Piece] = [Literal(rewrite.add_prefix)] if rewrite.add_prefix else []
-    pieces.append(Tail(len((rewrite.strip_prefix or "").rstrip("/"))))
+    pieces.append(Tail(rewrite.strip_prefix or ""))
     return tuple(pieces)
 
 

@@ -1,0 +1,131 @@
+"""One small application written in Django, Flask, Falcon and FastAPI, each with its default routing.
+
+Every handler names itself in the response header X-Handler, as "protected" or "open". `wsgi` serves the first three,
+chosen by the request header X-Framework, and `asgi` serves FastAPI.
+"""
+
+import posixpath
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True)
+class Seen:
+    """A request as the framework presents it."""
+
+    method: str
+    host: str
+    query: Mapping[str, str]
+    role: str | None
+    params: Mapping[str, str]
+
+
+#: Path patterns, with a function that says whether the handler does something protected for a request.
+HANDLERS: dict[str, Callable[[Seen], bool]] = {
+    "/admin/login": lambda seen: False,
+    "/admin/users": lambda seen: True,
+    "/admin/files/{rest*}": lambda seen: True,
+    "/secret": lambda seen: True,
+    "/v1/users:export": lambda seen: True,
+    "/users/@me": lambda seen: True,
+    "/users/{id}/keys": lambda seen: True,
+    "/users/{id}": lambda seen: False,
+    "/exports/{rest*}": lambda seen: True,
+    "/items": lambda seen: seen.method in ("GET", "HEAD", "DELETE"),
+    "/report": lambda seen: seen.query.get("view") != "public",
+    "/site": lambda seen: seen.host.lower().partition(":")[0].rstrip(".") == "private.test",
+    "/profile": lambda seen: seen.role is not None or "debug" in seen.query,
+    "/static/{rest*}": lambda seen: posixpath.normpath(f"/static/{seen.params['rest']}").startswith("/admin/users"),
+}
+METHODS = ["GET", "HEAD", "POST", "DELETE"]
+
+
+def _result(pattern: str, seen: Seen) -> dict[str, str]:
+    return {"X-Handler": "protected" if HANDLERS[pattern](seen) else "open"}
+
+
+def _angle_brackets(pattern: str) -> str:
+    return re.sub(r"\{(\w+)\}", r"<\1>", pattern.replace("{rest*}", "<path:rest>"))
+
+
+def _django() -> Any:
+    from django.conf import settings
+    from django.core.wsgi import get_wsgi_application
+    from django.http import HttpResponse
+    from django.urls import path
+
+    def route(pattern: str) -> Any:
+        def view(request: Any, **params: str) -> Any:
+            seen = Seen(request.method, request.get_host(), request.GET, request.headers.get("X-Role"), params)
+            return HttpResponse(headers=_result(pattern, seen))
+
+        return path(_angle_brackets(pattern)[1:], view)
+
+    class Urls:
+        urlpatterns = tuple(map(route, HANDLERS))
+
+    settings.configure(ROOT_URLCONF=Urls, ALLOWED_HOSTS=["*"], SECRET_KEY="test", LOGGING_CONFIG=None)
+    return get_wsgi_application()
+
+
+def _flask() -> Any:
+    from flask import Flask, request
+    from werkzeug.middleware.proxy_fix import ProxyFix
+
+    app = Flask(__name__, static_folder=None)
+
+    def view(**params: str) -> Any:
+        seen = Seen(request.method, request.host, request.args, request.headers.get("X-Role"), params)
+        return "", _result(str(request.endpoint), seen)
+
+    def with_method_override(environ: dict[str, Any], start_response: Any) -> Any:
+        """The recipe "Adding HTTP Method Overrides" from Flask's documentation."""
+        environ["REQUEST_METHOD"] = environ.get("HTTP_X_HTTP_METHOD_OVERRIDE", environ["REQUEST_METHOD"]).upper()
+        return app(environ, start_response)
+
+    for pattern in HANDLERS:
+        app.add_url_rule(_angle_brackets(pattern), pattern, view, methods=METHODS)
+    return ProxyFix(with_method_override, x_host=1, x_prefix=1)
+
+
+def _falcon() -> Any:
+    import falcon
+
+    class Resource:
+        def on_get(self, req: Any, resp: Any, **params: str) -> None:
+            query = {name: req.get_param(name) for name in req.params}
+            seen = Seen(req.method, req.forwarded_host, query, req.get_header("X-Role"), params)
+            resp.set_headers(_result(req.uri_template.replace(":path", "*"), seen))
+
+        on_head = on_post = on_delete = on_get
+
+    app = falcon.App()
+    for pattern in HANDLERS:
+        app.add_route(pattern.replace("*", ":path"), Resource())
+    return app
+
+
+def wsgi() -> Any:
+    apps = {"django": _django(), "flask": _flask(), "falcon": _falcon()}
+    return lambda environ, start_response: apps[environ["HTTP_X_FRAMEWORK"]](environ, start_response)
+
+
+def asgi() -> Any:
+    from fastapi import FastAPI, Request, Response
+
+    app = FastAPI()
+
+    def add(pattern: str) -> None:
+        @app.api_route(pattern.replace("*", ":path"), methods=METHODS)
+        async def view(request: Request) -> Response:
+            headers = request.headers
+            seen = Seen(
+                request.method, headers["host"], request.query_params, headers.get("x-role"), request.path_params
+            )
+            return Response(headers=_result(pattern, seen))
+
+    for pattern in HANDLERS:
+        add(pattern)
+    return app
