@@ -25,10 +25,19 @@ void arm(fc_client *c)
     fc_conn_deadline(&c->conn, at);
 }
 
-void note_taken(fc_client *c)
+void note_taken(fc_client *c) { c->taken_at_ms = now_ms(c); }
+
+/* Close a client that has accepted nothing for the write timeout. Returns whether it did. */
+static bool close_if_stalled(fc_client *c)
 {
-    c->taken_at_ms = now_ms(c);
-    c->taken = c->queued - c->conn.out.bytes;
+    uint64_t progress = fc_conn_progress_ms(&c->conn);
+    if (progress > c->taken_at_ms)
+        c->taken_at_ms = progress;
+    if (now_ms(c) < c->taken_at_ms + c->manner->write_ms)
+        return false;
+    c->fanout->stats.slow++;
+    fc_client_close(c, FC_FANOUT_SLOW, (fc_slice){"slow", 4});
+    return true;
 }
 
 static void ping(fc_client *c)
@@ -44,20 +53,21 @@ static void on_timeout(fc_conn *conn)
 {
     fc_client *c = client_of(conn);
     uint64_t now = now_ms(c);
-    if (c->closing) {
-        fc_conn_close(conn);
+    if (c->closing) { /* The Close frame may be behind data that the client is still reading. */
+        if (fc_conn_backlog(conn) && now < fc_conn_progress_ms(conn) + c->manner->write_ms)
+            fc_conn_deadline(conn, now + CLOSE_WAIT_MS);
+        else
+            fc_conn_close(conn);
         return;
     }
-    if (is_behind(c) && now >= c->taken_at_ms + c->manner->write_ms) {
-        if (c->taken == c->queued - conn->out.bytes) {
-            c->fanout->stats.slow++;
-            fc_client_close(c, FC_FANOUT_SLOW, (fc_slice){"slow", 4});
-            return;
-        }
-        note_taken(c);
-    }
+    if (is_behind(c) && now >= c->taken_at_ms + c->manner->write_ms && close_if_stalled(c))
+        return;
     if (c->ping_at_ms && now >= c->ping_at_ms) {
-        if (is_behind(c) || conn->paused) { /* that he reads is watched; and we do not hear him */
+        /* A ping would wait behind the backlog, so the write timeout applies instead. A paused client's pong is not read. */
+        bool backlog = is_behind(c) || fc_conn_backlog(conn);
+        if (backlog && close_if_stalled(c))
+            return;
+        if (backlog || conn->paused) {
             c->ping_at_ms = now + c->manner->ping_ms;
         } else if (c->pinged) {
             c->fanout->stats.silent++;
@@ -99,13 +109,12 @@ static int queue(fc_client *c, const char *p, size_t n)
 {
     if (!is_behind(c))
         note_taken(c);
-    c->queued += n;
     return fc_conn_write_copy(&c->conn, p, n);
 }
 
 void queue_rest(fc_client *c, const char *p, size_t n)
 {
-    c->conn.out_high = c->manner->queue_max + (uint32_t)n;
+    c->conn.out_high = c->manner->queue_max + (uint32_t)(c->conn.out.bytes + n);
     if (queue(c, p, n) < 0) {
         c->code = FC_FANOUT_SLOW;
         fc_conn_abort(&c->conn);
@@ -342,6 +351,12 @@ int fc_client_open(fc_client *c, fc_fanout *f, int fd, const fc_client_options *
         return rc;
     }
     f->stats.clients++;
+    if (o->transport)
+        fc_conn_attach(&c->conn, o->transport);
+    if (o->response.n && (queue(c, o->response.p, o->response.n) < 0 || fc_conn_flush(&c->conn) < 0)) {
+        fc_conn_abort(&c->conn);
+        return 0;
+    }
     if (o->manner->ping_ms) { /* a storm of new clients is not one of pings later on */
         uint64_t seed = (uint64_t)(uintptr_t)c ^ fc_loop_now_ms(f->loop);
         c->ping_at_ms = now_ms(c) + o->manner->ping_ms / 2 + fc_hash_next(&seed) % (o->manner->ping_ms / 2 + 1);

@@ -44,6 +44,7 @@ struct fc_h2 {
     fc_buf *framing; /* where heads of frames are put */
     h2_block block;
     uint64_t received, queued;
+    uint64_t data_end; /* `queued` after the last DATA frame of any stream */
     uint64_t held; /* bytes of bodies nobody has received */
     uint64_t owed; /* bytes the connection's window will be opened by */
     uint64_t budget_ns; /* the time up to which control frames have used up the budget */
@@ -92,7 +93,9 @@ struct fc_h2_stream {
     bool out_sent;  /* and it has been framed */
     fc_buf *out_trailers; /* text, for when the body has been framed */
     bool deferred;  /* nghttp2 waits for nghttp2_session_resume_data */
-    uint64_t linger_mark;
+    uint64_t data_bytes, data_end; /* DATA framed in total, and the session's `queued` after the last frame */
+    uint64_t sent_mark;            /* how much of the session's output had been sent at the last progress check */
+    uint64_t progress_ms;
 };
 
 /* --- session.c */

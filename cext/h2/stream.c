@@ -58,16 +58,39 @@ static void on_task(fc_loop *loop, fc_task *task)
         let_go(s, loop);
 }
 
-/* The owner has gone, and the peer does not take the rest. */
+/* Return when the peer last made progress on this stream. The connection's progress counts only while the stream waits
+ * for the connection, so PING frames or other streams do not keep an unread stream alive. */
+static uint64_t progress_ms(fc_h2_stream *s)
+{
+    fc_h2 *h2 = s->h2;
+    if (!h2)
+        return s->progress_ms;
+    bool waits_for_others = s->ready.bytes && nghttp2_session_get_stream_remote_window_size(h2->session, s->id) > 0;
+    uint64_t end = waits_for_others ? h2->data_end : s->data_end;
+    uint64_t backlog = fc_conn_backlog(h2->conn), sent = h2->queued > backlog ? h2->queued - backlog : 0;
+    /* The bytes left at an unknown time since the last check. For a short message, assume that they left at once. */
+    bool left_recently = s->sent_mark < end && (waits_for_others || s->data_bytes > H2_READY_BYTES);
+    s->sent_mark = sent;
+    if (sent < end || left_recently) {
+        uint64_t at = fc_conn_progress_ms(h2->conn);
+        if (at > s->progress_ms)
+            s->progress_ms = at;
+    }
+    return s->progress_ms;
+}
+
+/* Reset a stream whose owner has gone if the peer has stopped reading the rest. */
 static void on_linger(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     fc_h2_stream *s = FC_CONTAINER_OF(timer, fc_h2_stream, linger);
-    if (s->ready.bytes < s->linger_mark) {
-        s->linger_mark = s->ready.bytes;
-        fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + s->h2->settings.linger_ms);
+    uint64_t at = progress_ms(s) + s->h2->settings.linger_ms;
+    if (at > fc_loop_now_ms(loop)) {
+        fc_loop_timer(loop, timer, at);
         return;
     }
+    if (s->h2->ops->stalled)
+        s->h2->ops->stalled(s->h2);
     nghttp2_submit_rst_stream(s->h2->session, NGHTTP2_FLAG_NONE, s->id, NGHTTP2_CANCEL);
     h2_schedule(s->h2);
 }
@@ -324,6 +347,9 @@ int h2_stream_send_data(fc_h2_stream *s, const uint8_t *frame_head, size_t n)
         rc = fc_outq_move(&s->ready, &h2->conn->out, n);
         h2->queued += n;
     }
+    s->data_bytes += n;
+    s->data_end = h2->data_end = h2->queued;
+    s->progress_ms = fc_loop_now_ms(h2->conn->loop);
     tell_room(s);
     return rc;
 }
@@ -388,7 +414,6 @@ static void stream_free(fc_conn *c)
         if (s->id == 0) {
             closed(s); /* nothing has been said of it */
         } else if (h2->server ? whole && !s->out_sent : answered && !s->in_end) { /* only the peer's END_STREAM is missing */
-            s->linger_mark = s->ready.bytes;
             fc_loop_timer(loop, &s->linger, fc_loop_now_ms(loop) + h2->settings.linger_ms);
         } else if (!s->in_end || !s->out_sent) {
             uint32_t code = h2->server ? whole ? NGHTTP2_NO_ERROR : NGHTTP2_INTERNAL_ERROR : NGHTTP2_CANCEL;
@@ -413,6 +438,8 @@ static fc_slice stream_protocol(fc_conn *c)
     return (fc_slice){"h2", 2};
 }
 
+static uint64_t stream_progress(fc_conn *c) { return progress_ms(of(c)); }
+
 static const fc_transport_ops transport_ops = {
     .connect = stream_connect,
     .pull = stream_pull,
@@ -423,4 +450,5 @@ static const fc_transport_ops transport_ops = {
     .trouble = transport_trouble,
     .certificate = stream_certificate,
     .protocol = stream_protocol,
+    .progress = stream_progress,
 };

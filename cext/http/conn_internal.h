@@ -31,6 +31,10 @@ void fc_http_conn_fail(fc_http_conn *c, fc_http_failure why);
 /* No further request will be read here; what was answered already still goes out (a client may half-close its side as
  * soon as it has asked, and goes on reading). */
 void fc_http_conn_finish(fc_http_conn *c);
+/* Call when an idle deadline has expired. Returns true, and sets a new one, if the client was still receiving. */
+bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms);
+/* Report that the client is being cut off for not reading. */
+void fc_http_conn_stalled(fc_http_conn *c);
 void fc_http_conn_close(fc_http_conn *c);
 /* After an answer: on to the next request, or away. */
 void fc_http_conn_settle(fc_http_conn *c);

@@ -31,23 +31,55 @@ void fc_http_conn_read_deadline(fc_http_conn *c, uint32_t in_ms)
     arm(c);
 }
 
-/* A body that trickles is as good as none: the deadline is the silence limit, or the time the bytes so far have earned at
- * the minimal rate, whichever is sooner. */
-void fc_http_conn_body_deadline(fc_http_conn *c)
+/* Return the body deadline for a client last seen at `seen_ms`: the idle limit, or the time that the bytes so far have
+ * earned at the minimum rate, whichever is sooner. */
+static uint64_t body_deadline(const fc_http_conn *c, uint64_t seen_ms)
 {
     const fc_http_settings *s = &c->server->settings;
-    if (c->req->patient) {
-        fc_http_conn_read_deadline(c, 0);
-        return;
-    }
-    uint64_t at = now_ms(c) + s->body_timeout_ms;
+    uint64_t at = seen_ms + s->body_timeout_ms;
     if (s->body_rate_min) {
         uint64_t earned = c->body_clock_ms + s->body_timeout_ms + c->req->body_in * 1000 / s->body_rate_min;
         if (earned < at)
             at = earned;
     }
+    return at;
+}
+
+void fc_http_conn_body_deadline(fc_http_conn *c)
+{
+    c->read_deadline_ms = c->req->patient ? 0 : body_deadline(c, now_ms(c));
+    arm(c);
+}
+
+void fc_http_conn_stalled(fc_http_conn *c)
+{
+    if (c->server->stalled)
+        c->server->stalled(c->server, &c->peer);
+}
+
+/* The idle period begins when the last response has left the kernel. Until then the write timeout applies. */
+bool fc_http_conn_extend_idle(fc_http_conn *c, uint32_t idle_ms)
+{
+    if (!c->requests)
+        return false;
+    uint64_t now = now_ms(c), progress = fc_conn_progress_ms(&c->conn), at = progress + idle_ms;
+    if (fc_conn_backlog(&c->conn)) {
+        at = progress + c->server->settings.write_timeout_ms;
+        if (at <= now)
+            fc_http_conn_stalled(c);
+        else if (at > now + idle_ms)
+            at = now + idle_ms;
+        c->idle_extended = false;
+    } else if (c->idle_extended) { /* Only once, or acknowledgements of PING frames would extend it for ever. */
+        return false;
+    } else {
+        c->idle_extended = true;
+    }
+    if (at <= now)
+        return false;
     c->read_deadline_ms = at;
     arm(c);
+    return true;
 }
 
 static void write_deadline(fc_http_conn *c)
@@ -242,6 +274,7 @@ static void go_idle(fc_http_conn *c)
     const fc_http_settings *s = &c->server->settings;
     c->state = FC_HTTP_HEAD;
     c->last_len = 0;
+    c->idle_extended = false;
     fc_http_conn_idle(c, input_len(c) == 0);
     fc_http_conn_read_deadline(c, c->server->draining ? s->drain_idle_ms : c->requests ? s->idle_timeout_ms : s->header_timeout_ms);
 }
@@ -484,10 +517,14 @@ static void head_timeout(fc_http_conn *c)
 static void on_timeout(fc_conn *conn)
 {
     fc_http_conn *c = of(conn);
+    const fc_http_settings *s = &c->server->settings;
     uint64_t now = now_ms(c);
     if (c->write_deadline_ms && c->write_deadline_ms <= now) {
         write_deadline(c); /* moves on when the client has taken something since */
-        if (c->write_deadline_ms <= now) {
+        if (c->write_deadline_ms && c->write_deadline_ms <= now)
+            c->write_deadline_ms = fc_conn_progress_ms(conn) + s->write_timeout_ms;
+        if (c->write_deadline_ms && c->write_deadline_ms <= now) {
+            fc_http_conn_stalled(c);
             fc_http_conn_kill(c, FC_HTTP_WRITE_TIMEOUT);
             return;
         }
@@ -497,24 +534,28 @@ static void on_timeout(fc_conn *conn)
         return;
     }
     c->read_deadline_ms = 0;
+    arm(c); /* the write deadline, if any */
     switch ((enum fc_http_state)c->state) {
     case FC_HTTP_HEAD:
         if (c->req)
             head_timeout(c);
         else if (c->conn.out.len) /* still taking the last answer: that has its own deadline */
             go_idle(c);
-        else
+        else if (!fc_http_conn_extend_idle(c, c->server->draining ? s->drain_idle_ms : s->idle_timeout_ms))
             fc_http_conn_close(c);
         return;
     case FC_HTTP_BODY:
     case FC_HTTP_TRAILERS:
-        if (c->req->ended)
+        if (conn->received_ms && body_deadline(c, conn->received_ms) > now)
+            fc_http_conn_read_deadline(c, (uint32_t)(body_deadline(c, conn->received_ms) - now));
+        else if (c->req->ended)
             fc_http_conn_finish(c);
         else
             fc_http_conn_fail(c, FC_HTTP_BODY_TIMEOUT);
         return;
     case FC_HTTP_LINGER:
-        fc_http_conn_close(c);
+        if (!fc_http_conn_extend_idle(c, LINGER_MS))
+            fc_http_conn_close(c);
         return;
     case FC_HTTP_SESSION:
         fc_http_session_timeout(c);

@@ -11,6 +11,7 @@ static int on_opened(fc_h2 *h2, fc_h2_stream *stream)
 {
     fc_http_conn *c = of(h2);
     c->requests++;
+    c->idle_extended = false;
     return fc_http_conn_start_over(c->server, c, stream);
 }
 
@@ -47,17 +48,33 @@ static void on_failed(fc_h2 *h2, const char *why)
 {
     (void)why;
     fc_http_conn *c = of(h2);
-    if (!fc_h2_leaving(h2))
+    bool graceful = fc_h2_leaving(h2);
+    if (!graceful)
         c->server->stats.h2_failed++;
-    fc_conn_flush(&c->conn); /* what is said of it; who does not read it does not hear it */
-    fc_http_conn_close(c);
+    if (fc_conn_flush(&c->conn) < 0 || !graceful || !fc_conn_backlog(&c->conn)) {
+        fc_http_conn_close(c);
+        return;
+    }
+    /* The last responses are framed but not delivered. Close as HTTP/1.1 does, so that a slow client receives them. */
+    fc_h2_free(h2);
+    c->h2 = NULL;
+    c->state = FC_HTTP_ANSWER;
+    c->close_after = true;
+    c->linger_left = FC_HTTP_LINGER_BYTES;
+    fc_http_conn_idle(c, false);
+    fc_http_conn_read_deadline(c, 0);
+    fc_http_conn_flush(c);
+    fc_http_conn_settle(c);
 }
+
+static void on_stalled(fc_h2 *h2) { fc_http_conn_stalled(of(h2)); }
 
 static const fc_h2_ops session_ops = {
     .opened = on_opened,
     .changed = on_changed,
     .flush = on_flush,
     .failed = on_failed,
+    .stalled = on_stalled,
 };
 
 static int begin(fc_http_conn *c)
@@ -126,6 +143,9 @@ void fc_http_session_timeout(fc_http_conn *c)
         fc_h2_quit(c->h2, NGHTTP2_ENHANCE_YOUR_CALM);
         fc_http_conn_close(c);
     } else if (fc_h2_streams(c->h2) == 0) {
+        const fc_http_settings *s = &c->server->settings;
+        if (fc_http_conn_extend_idle(c, c->server->draining ? s->drain_idle_ms : s->idle_timeout_ms))
+            return;
         fc_h2_quit(c->h2, NGHTTP2_NO_ERROR);
         fc_http_conn_close(c);
     } else if (c->server->draining) {

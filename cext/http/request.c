@@ -53,6 +53,10 @@ void fc_http_send_continue(fc_http_req *req)
     if (!req->head.expect_continue || req->continue_sent || req->body_in || req->bytes_out || req->ended)
         return;
     req->continue_sent = true;
+    if (c->state == FC_HTTP_BODY && !c->conn.paused) { /* The client has been waiting for us until now. */
+        c->body_clock_ms = now_ms(c);
+        fc_http_conn_body_deadline(c);
+    }
     c->queued += sizeof interim - 1;
     if (fc_conn_write(&c->conn, NULL, interim, sizeof interim - 1) == 0)
         fc_http_conn_flush(c);
@@ -133,17 +137,18 @@ void fc_http_abort(fc_http_req *req)
     fc_conn_abort(&c->conn);
 }
 
-int fc_http_release(fc_http_req *req, fc_grow *rest)
+int fc_http_release(fc_http_req *req, fc_grow *rest, fc_transport **transport)
 {
     fc_http_conn *c = req->conn;
-    if (req->ended || !req->body_done || c->conn.transport || c->conn.out.len || req->bytes_out)
+    fc_transport *none;
+    if (req->ended || !req->body_done || c->stream || (c->conn.transport && !transport) || c->conn.out.len || req->bytes_out)
         return -EOPNOTSUPP;
     if (input_len(c) && !fc_grow_add(rest, c->in->data + c->pos, input_len(c)))
         return -ENOMEM;
     req->ended = true;
     fc_http_conn_req_free(c);
     drop_input(c);
-    return fc_conn_release(&c->conn);
+    return fc_conn_release(&c->conn, transport ? transport : &none);
 }
 
 void fc_http_tunnel(fc_http_req *req)

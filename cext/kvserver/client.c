@@ -11,6 +11,7 @@
 #define OUT_STEP 262144u         /* replies gathered before they are sent */
 #define OUT_HIGH (1u << 20)      /* a client that leaves so much unread is not served until it has read some */
 #define OUT_LOW (OUT_HIGH / 4)
+#define LAST_REPLY_MS 60000u /* write timeout of a closing client if there is no idle timeout */
 #define LINGER_MS 1000u
 #define ARGS_STRANGER 10u /* Redis' limits before AUTH (CVE-2021-32675) */
 #define BULK_STRANGER 16384u
@@ -32,7 +33,17 @@ static void on_sent(fc_conn *conn)
         fc_loop_later(c->s->loop, &c->turn);
 }
 
-/* Close a client that is idle or has not authenticated in time. As in Redis, blocked clients and subscribers are not idle. */
+/* Return when the client was last active. As in Redis, blocked clients and subscribers are never idle. */
+static uint64_t active_ms(client *c)
+{
+    if (!c->closing && (c->unanswered || c->waiting || subscriptions(c)))
+        return fc_loop_now_ms(c->s->loop);
+    uint64_t read = fc_conn_progress_ms(&c->conn);
+    uint64_t sent = c->conn.received_ms > c->heard_ms ? c->conn.received_ms : c->heard_ms;
+    return c->closing || read > sent ? read : sent; /* The input of a closing client is discarded. */
+}
+
+/* Close a client that is idle or has not authenticated in time. */
 static void on_timeout(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
@@ -47,10 +58,17 @@ static void on_timeout(fc_conn *conn)
     }
     if (!idle_ms && !c->closing)
         return;
-    if (c->closing || (!c->unanswered && !c->waiting && !subscriptions(c) && now >= c->heard_ms + idle_ms))
+    if (c->closing && !fc_conn_backlog(conn)) {
         client_close(c);
-    else
-        fc_conn_deadline(conn, (c->heard_ms + idle_ms > now ? c->heard_ms : now) + idle_ms);
+        return;
+    }
+    uint64_t at = active_ms(c) + (idle_ms ? idle_ms : LAST_REPLY_MS);
+    if (at > now) {
+        fc_conn_deadline(conn, at);
+    } else {
+        c->s->stats.timed_out++;
+        client_close(c);
+    }
 }
 
 static void free_client(client *c)

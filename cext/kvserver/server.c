@@ -561,7 +561,7 @@ void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out)
 void server_reset_stats(server *s)
 {
     fc_kv_stats *n = &s->stats;
-    n->connections = n->refused = n->too_slow = n->commands = n->errors = n->bytes_in = n->bytes_out = 0;
+    n->connections = n->refused = n->too_slow = n->timed_out = n->commands = n->errors = n->bytes_in = n->bytes_out = 0;
     s->commands_before = 0;
     s->counts = (counts){0};
 }

@@ -1,12 +1,20 @@
 #include "fc/conn.h"
 
 #include <errno.h>
+#include <linux/sockios.h>
+#include <linux/tcp.h>
 #include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <unistd.h>
+
+/* A deadline that is noticed this late expired while the loop was stalled. It is postponed once, by GRACE_MS. */
+#define STALL_MS 50
+#define GRACE_MS 10
+/* Bytes that fc_conn_send passes to a transport at once: one TLS record. */
+#define SEND_STEP 16384u
 
 static void on_task(fc_loop *loop, fc_task *task);
 static void on_timer(fc_timer *timer, void *ctx);
@@ -124,11 +132,11 @@ static void begin(fc_conn *c, fc_loop *loop, int fd, const fc_conn_ops *ops)
     c->io = (fc_io){.fn = on_events, .fd = fd};
     c->loop = loop;
     c->ops = ops;
-    c->deadline_ms = 0;
+    c->deadline_ms = c->progress_ms = c->progress_mark = c->received_ms = 0;
     c->timer = (fc_timer){.fn = on_timer};
     c->task = (fc_task){.fn = on_task};
     c->readable = c->peer_closed = c->reset = c->paused = c->over_high = c->cut_short = c->aborting = c->dead = false;
-    c->greeting = c->finishing = false;
+    c->graced = c->greeting = c->finishing = false;
     c->transport = NULL;
     fc_outq_init(&c->out);
 }
@@ -199,14 +207,25 @@ void fc_conn_close(fc_conn *c)
     fc_loop_later(c->loop, &c->task);
 }
 
-int fc_conn_release(fc_conn *c)
+int fc_conn_release(fc_conn *c, fc_transport **transport)
 {
     int fd = c->io.fd;
     fc_loop_unwatch(c->loop, &c->io);
     c->io.fd = -1;
+    *transport = c->transport;
+    c->transport = NULL;
     fc_conn_close(c);
     return fd;
 }
+
+/* Input that the transport has buffered is found by the first event, which every newly watched socket gets. */
+void fc_conn_attach(fc_conn *c, fc_transport *transport)
+{
+    c->transport = transport;
+    transport->ops->attach(c);
+}
+
+void fc_transport_free(fc_transport *transport) { transport->ops->free(&(fc_conn){.transport = transport}); }
 
 void fc_conn_abort(fc_conn *c)
 {
@@ -284,8 +303,13 @@ int fc_conn_flush(fc_conn *c)
         c->over_high |= fc_conn_full(c);
         return 0;
     }
+    size_t before = c->out.bytes;
     int rc = FC_UNLIKELY(c->transport != NULL) ? c->transport->ops->send(c) : fc_outq_send(&c->out, c->io.fd);
     if (rc == -EAGAIN) {
+        if (c->out.bytes < before) {
+            c->progress_ms = fc_loop_now_ms(c->loop);
+            c->progress_mark = 0;
+        }
         c->writable = false;
         c->cut_short = true;
         c->over_high |= fc_conn_full(c);
@@ -294,10 +318,27 @@ int fc_conn_flush(fc_conn *c)
     return rc;
 }
 
+/* A transport cannot return bytes that it has begun to send, so they pass through the queue in small steps. */
+static ssize_t send_through_transport(fc_conn *c, const char *p, size_t n)
+{
+    size_t taken = 0;
+    while (taken < n && c->writable && !c->out.len) {
+        size_t step = n - taken < SEND_STEP ? n - taken : SEND_STEP;
+        int rc = fc_conn_write_copy(c, p + taken, step);
+        if (rc < 0 || (rc = fc_conn_flush(c)) < 0)
+            return rc;
+        taken += step;
+    }
+    return (ssize_t)taken;
+}
+
 ssize_t fc_conn_send(fc_conn *c, const char *p, size_t n)
 {
     ssize_t taken = 0;
-    if (c->writable && !c->out.len) {
+    if (FC_UNLIKELY(c->transport != NULL)) {
+        if ((taken = send_through_transport(c, p, n)) < 0)
+            return taken;
+    } else if (c->writable && !c->out.len) {
         do
             taken = send(c->io.fd, p, n, MSG_NOSIGNAL | MSG_DONTWAIT);
         while (taken < 0 && errno == EINTR);
@@ -319,14 +360,66 @@ void fc_conn_shutdown_write(fc_conn *c)
         shutdown(c->io.fd, SHUT_WR);
 }
 
+/* TCP sends data only while the peer's window is open, and a dead peer sends no acknowledgements. The acknowledged total
+ * rules out mere retransmissions. */
+static void sample_tcp(fc_conn *c, const struct tcp_info *info)
+{
+    uint64_t now = fc_loop_now_ms(c->loop);
+    uint32_t age = info->tcpi_last_data_sent > info->tcpi_last_ack_recv ? info->tcpi_last_data_sent : info->tcpi_last_ack_recv;
+    if (info->tcpi_bytes_acked != c->progress_mark && now > c->progress_ms + age)
+        c->progress_ms = now - age;
+    c->progress_mark = info->tcpi_bytes_acked;
+}
+
+/* A Unix socket only reports how much is unread. That was at least the buffer size when a write last blocked. */
+static void sample_unread(fc_conn *c)
+{
+    int unread, size;
+    socklen_t len = sizeof size;
+    if (ioctl(c->io.fd, SIOCOUTQ, &unread) < 0)
+        return;
+    if (!c->progress_mark && !c->writable && getsockopt(c->io.fd, SOL_SOCKET, SO_SNDBUF, &size, &len) == 0)
+        c->progress_mark = (uint64_t)size;
+    if ((uint64_t)unread < c->progress_mark)
+        c->progress_ms = fc_loop_now_ms(c->loop);
+    c->progress_mark = (uint64_t)unread;
+}
+
+uint64_t fc_conn_progress_ms(fc_conn *c)
+{
+    struct tcp_info info = {0};
+    socklen_t len = sizeof info;
+    if (c->transport && c->transport->ops->progress)
+        return c->transport->ops->progress(c);
+    if (getsockopt(c->io.fd, IPPROTO_TCP, TCP_INFO, &info, &len) == 0)
+        sample_tcp(c, &info);
+    else
+        sample_unread(c);
+    return c->progress_ms;
+}
+
+size_t fc_conn_backlog(const fc_conn *c)
+{
+    int unsent; /* Fails for a Unix socket, whose bytes are with the peer as soon as they are written. */
+    return c->out.bytes + (c->io.fd >= 0 && ioctl(c->io.fd, SIOCOUTQNSD, &unsent) == 0 ? (size_t)unsent : 0);
+}
+
 static void on_timer(fc_timer *timer, void *ctx)
 {
     fc_conn *c = FC_CONTAINER_OF(timer, fc_conn, timer);
     fc_loop *loop = ctx;
+    bool graced = c->graced;
+    c->graced = false;
     if (!c->deadline_ms)
         return;
-    if (c->deadline_ms > fc_loop_now_ms(loop)) {
+    if (c->deadline_ms > loop->polled_ms) {
         fc_loop_timer(loop, timer, c->deadline_ms);
+        return;
+    }
+    /* After a stall, the peer's input may be waiting in a queued task or in the next batch of events. */
+    if (!graced && fc_loop_now_ms(loop) > c->deadline_ms + STALL_MS) {
+        c->graced = true;
+        fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + GRACE_MS);
         return;
     }
     c->deadline_ms = 0;

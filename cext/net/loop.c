@@ -7,8 +7,8 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
-/* Events taken from the kernel at once: large enough that a busy loop amortises the call, small enough that now_ns is
- * not stale by the end of a batch (256 events x ~5 us). */
+/* Events taken from the kernel at once: large enough that a busy loop amortises the call, small enough that timers are
+ * not late by the end of a batch (256 events x ~5 us). */
 #define BATCH 256
 /* Unused buffer memory is looked at this often while there is any. */
 #define TRIM_MS 1000
@@ -40,6 +40,7 @@ static void on_wake(fc_loop *loop, fc_io *io, uint32_t events)
     while (job) {
         fc_job *next = job->next;
         job->done(loop, job);
+        fc_loop_touch(loop);
         job = next;
     }
 }
@@ -161,6 +162,7 @@ static void run_tasks(fc_loop *loop)
         fc_task *next = task->next;
         task->queued = false;
         task->fn(loop, task);
+        fc_loop_touch(loop);
         task = next;
     }
 }
@@ -191,13 +193,17 @@ int fc_loop_run(fc_loop *loop, int timeout_ms, uint64_t budget_ns)
         fc_loop_touch(loop);
         if (!start)
             start = loop->now_ns;
+        loop->polled_ms = fc_loop_now_ms(loop);
         loop->stats.batches++;
         for (int i = 0; i < n; i++) {
             fc_io *io = events[i].data.ptr;
             if (io->fn)
                 io->fn(loop, io, events[i].events);
+            fc_loop_touch(loop);
         }
-        size_t fired = fc_wheel_advance(&loop->wheel, fc_loop_now_ms(loop), loop);
+        size_t fired = fc_wheel_advance(&loop->wheel, loop->polled_ms, loop);
+        if (fired)
+            fc_loop_touch(loop);
         bool had_tasks = loop->tasks != NULL;
         run_tasks(loop);
         if (n > 0) {

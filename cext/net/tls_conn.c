@@ -27,6 +27,8 @@ static int socket_read(BIO *bio, char *p, int n)
     /* As fc_conn_recv: less than there was room for, and the next byte makes a new edge. */
     t->drained = got < 0 || (got < n && !t->conn->peer_closed);
     t->eof = got == 0;
+    if (got > 0)
+        t->conn->received_ms = fc_loop_now_ms(t->conn->loop);
     if (got < 0 && errno == EAGAIN)
         BIO_set_retry_read(bio);
     return (int)got;
@@ -135,7 +137,7 @@ static bool has_input(tls_conn *t)
 {
     char one;
     size_t got;
-    if (t->error || t->ended)
+    if (t->error || t->ended || SSL_pending(t->ssl) > 0)
         return true;
     ERR_clear_error();
     bool there = SSL_peek_ex(t->ssl, &one, 1, &got) == 1 || outcome(t) != -EAGAIN;
@@ -150,23 +152,22 @@ static bool tls_pull(fc_conn *c)
     return has_input(of(c));
 }
 
+/* Fill the buffer from as many records as are available, as recv(2) does. */
 static ssize_t tls_recv(fc_conn *c, void *p, size_t n)
 {
     tls_conn *t = of(c);
-    size_t got;
-    if (t->error || t->ended)
-        return t->error;
-    ERR_clear_error();
-    if (SSL_read_ex(t->ssl, p, n, &got) == 1) {
+    size_t total = 0, got;
+    c->readable = has_input(t);
+    if (!c->readable)
+        return -EAGAIN;
+    while (c->readable && total < n && !t->error && !t->ended) {
+        if (SSL_read_ex(t->ssl, (char *)p + total, n - total, &got) != 1)
+            return give_up(t);
+        total += got;
         /* Pending bytes may be a partial record or a session ticket, which must not count as input. */
         c->readable = (!t->drained || SSL_has_pending(t->ssl)) && has_input(t);
-        note_handshake(t);
-        return (ssize_t)got;
     }
-    int rc = outcome(t);
-    c->readable = rc != -EAGAIN;
-    note_handshake(t);
-    return rc;
+    return total ? (ssize_t)total : t->error;
 }
 
 static int tls_send(fc_conn *c)
@@ -230,6 +231,8 @@ static fc_slice tls_protocol(fc_conn *c)
     return (fc_slice){(const char *)name, n};
 }
 
+static void tls_attach(fc_conn *c) { of(c)->conn = c; }
+
 static const fc_transport_ops transport_ops = {
     .connect = tls_connect,
     .pull = tls_pull,
@@ -240,6 +243,7 @@ static const fc_transport_ops transport_ops = {
     .trouble = tls_trouble,
     .certificate = tls_certificate,
     .protocol = tls_protocol,
+    .attach = tls_attach,
 };
 
 /* --- beginning --------------------------------------------------------------------------------------------------- */

@@ -47,7 +47,7 @@ struct fc_exchange {
     fc_chunked reply_chunks;
     uint64_t reply_bytes;   /* body bytes relayed */
     uint64_t hash;          /* for consistent hashing */
-    size_t out_mark;        /* request bytes still queued when the upstream's deadline was last moved */
+    uint32_t watch_ms;      /* length of the timeout that is running on the upstream connection */
     uint64_t leased_ns, first_byte_ns;
     uint64_t latency_ns;    /* From the end of the request to the response head; 0 if the client determined it. */
     uint64_t admitted_ns;   /* Start of the adaptive concurrency sample; 0 if the exchange holds no permit. */

@@ -7,6 +7,7 @@ static fc_exchange *of(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_excha
 
 void exchange_watch(fc_exchange *ex, uint32_t in_ms)
 {
+    ex->watch_ms = in_ms;
     fc_conn_deadline(exchange_upstream(ex), in_ms ? fc_loop_now_ms(exchange_loop(ex)) + in_ms : 0);
 }
 
@@ -75,7 +76,6 @@ void exchange_on_ready(fc_lease *lease)
     count(proxy, fc_upconn_reused(c) ? FC_CELL_REUSES : FC_CELL_CONNECTS, 1);
     ex->leased_ns = proxy->server.loop->now_ns;
     ex->state = EX_AWAIT;
-    ex->out_mark = 0;
     ex->deaf = false;
     ex->sends++;
     if (!exchange_seal_request(ex) || fc_conn_write(&c->conn, ex->head_out, ex->head_out->data, ex->head_out->used) < 0 ||

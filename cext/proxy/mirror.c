@@ -312,7 +312,16 @@ static void on_read(fc_lease *lease)
 }
 
 static void on_nothing(fc_lease *lease) { (void)lease; }
-static void on_timeout(fc_lease *lease) { fail(of(lease)); }
+
+static void on_timeout(fc_lease *lease)
+{
+    fc_conn *c = &lease->conn->conn;
+    uint64_t at = fc_conn_progress_ms(c) + of(lease)->route->first_byte_ms;
+    if (!of(lease)->begun && at > fc_loop_now_ms(c->loop)) /* The upstream is still reading the request. */
+        fc_conn_deadline(c, at);
+    else
+        fail(of(lease));
+}
 
 static void on_broken(fc_lease *lease, int err)
 {

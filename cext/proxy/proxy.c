@@ -6,6 +6,12 @@
 
 static char *copy_text(const char *text) { return strdup(text ? text : ""); }
 
+static void on_stalled(fc_http_server *server, const fc_addr *peer)
+{
+    (void)peer;
+    count(server->app, FC_CELL_WRITE_TIMEOUTS, 1);
+}
+
 int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *settings, uint64_t seed)
 {
     memset(proxy, 0, sizeof *proxy);
@@ -25,6 +31,7 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
     memcpy((void *)(uintptr_t)proxy->settings.trusted, settings->trusted, settings->trusted_len * sizeof(fc_net));
     proxy->name_len = strlen(proxy->settings.name);
     fc_http_server_init(&proxy->server, loop, &exchange_http_ops, proxy, &proxy->settings.http);
+    proxy->server.stalled = on_stalled;
     return 0;
 }
 

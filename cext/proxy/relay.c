@@ -508,14 +508,23 @@ static void on_drain(fc_lease *lease)
 
 static void on_sent(fc_lease *lease) { exchange_pass_fin(of(lease)); }
 
+static uint64_t later(uint64_t a_ms, uint64_t b_ms) { return a_ms > b_ms ? a_ms : b_ms; }
+
 static void on_timeout(fc_lease *lease)
 {
     fc_exchange *ex = of(lease);
     fc_conn *c = exchange_upstream(ex);
-    /* A slow upstream that takes a little of the request now and then is not a dead one. */
-    if (c->out.len && c->out.bytes != ex->out_mark) {
-        ex->out_mark = c->out.bytes;
-        exchange_watch(ex, ex->route->between_bytes_ms);
+    /* An upstream that is still reading the request is not idle, nor is a tunnel whose client is still receiving. */
+    uint64_t active = fc_conn_progress_ms(c);
+    if (ex->state != EX_AWAIT)
+        active = later(active, c->received_ms);
+    if (ex->state == EX_TUNNEL) {
+        fc_conn *client = &ex->req->conn->conn;
+        active = later(active, later(fc_conn_progress_ms(client), client->received_ms));
+    }
+    uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? ex->route->between_bytes_ms : ex->watch_ms;
+    if (active + limit_ms > fc_loop_now_ms(c->loop)) {
+        fc_conn_deadline(c, active + limit_ms);
         return;
     }
     if (ex->state == EX_TUNNEL) {

@@ -266,13 +266,52 @@ static void sends_without_the_queue(fc_loop *loop)
     finish(loop, &p);
 }
 
+/* The reader frees too little for the socket to become writable, and that still counts as progress. */
+static void progress_is_seen_without_an_event(fc_loop *loop)
+{
+    static char block[4000];
+    peer p;
+    open_pair(loop, &p);
+    while (fc_conn_send(&p.conn, block, sizeof block) == (ssize_t)sizeof block)
+        ;
+    CHECK(fc_conn_progress_ms(&p.conn) == 0);
+    CHECK(read(p.other, block, sizeof block) == (ssize_t)sizeof block);
+    run(loop);
+    uint64_t seen = fc_loop_now_ms(loop);
+    CHECK(!p.conn.writable && fc_conn_progress_ms(&p.conn) == seen);
+    usleep(2000);
+    fc_loop_touch(loop);
+    CHECK(fc_conn_progress_ms(&p.conn) == seen);
+    finish(loop, &p);
+}
+
+static uint64_t task_started_ns;
+
+static void slow_task(fc_loop *loop, fc_task *task)
+{
+    (void)task;
+    task_started_ns = loop->now_ns;
+    usleep(5000);
+}
+
+static void clock_advances_within_a_batch(fc_loop *loop)
+{
+    fc_task first = {.fn = slow_task}, second = {.fn = slow_task};
+    uint64_t before = fc_monotonic_ns();
+    fc_loop_later(loop, &first);
+    fc_loop_later(loop, &second);
+    run(loop);
+    CHECK(task_started_ns >= before + 5 * FC_NS_PER_MS);
+}
+
 static void releases_the_socket(fc_loop *loop)
 {
     char scrap[10];
     peer p;
     open_pair(loop, &p);
     fc_conn_deadline(&p.conn, fc_loop_now_ms(loop) + 1);
-    int fd = fc_conn_release(&p.conn);
+    fc_transport *transport;
+    int fd = fc_conn_release(&p.conn, &transport);
     CHECK(write(p.other, "later", 5) == 5);
     run(loop);
     CHECK(p.closes == 1 && p.reads == 0 && p.timeouts == 0);
@@ -291,6 +330,8 @@ int main(void)
     connecting(loop);
     resets(loop);
     sends_without_the_queue(loop);
+    progress_is_seen_without_an_event(loop);
+    clock_advances_within_a_batch(loop);
     releases_the_socket(loop);
     CHECK(fc_bufpool_in_use(loop->bufs) == 0);
     fc_loop_free(loop);

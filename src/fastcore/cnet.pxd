@@ -95,6 +95,8 @@ cdef extern from "fc/conn.h" nogil:
         void (*broken)(fc_conn *c, int err) noexcept
         void (*closed)(fc_conn *c) noexcept
 
+    ctypedef struct fc_transport
+    void fc_transport_free(fc_transport *transport)
     ctypedef struct fc_securer:
         int (*secure)(fc_securer *self, fc_conn *c, const char *name, uint64_t place) noexcept
 
@@ -188,6 +190,7 @@ cdef extern from "fc/http_server.h" nogil:
         bint draining, admin
         int accept_errno
         void (*drained)(fc_http_server *server) noexcept
+        void (*stalled)(fc_http_server *server, const fc_addr *peer) noexcept
 
     ctypedef struct fc_http_conn:
         fc_conn conn
@@ -219,4 +222,4 @@ cdef extern from "fc/http_server.h" nogil:
     bint fc_http_full(const fc_http_req *req)
     void fc_http_end(fc_http_req *req, bint keep)
     void fc_http_abort(fc_http_req *req)
-    int fc_http_release(fc_http_req *req, fc_grow *rest)
+    int fc_http_release(fc_http_req *req, fc_grow *rest, fc_transport **transport)

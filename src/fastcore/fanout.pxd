@@ -3,7 +3,7 @@ cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.channels cimport Channels, fc_channels, fc_channels_position
-from fastcore.cnet cimport fc_conn, fc_loop
+from fastcore.cnet cimport fc_conn, fc_loop, fc_transport
 from fastcore.reactor cimport Reactor
 from fastcore.sharedcache cimport fc_slice
 from fastcore.wshandshake cimport fc_deflate_params
@@ -41,6 +41,8 @@ cdef extern from "fc/fanout.h" nogil:
         uint32_t message_max
         const fc_client_manner *manner
         const fc_deflate_params *deflate
+        fc_transport *transport
+        fc_slice response
 
     fc_fanout *fc_fanout_new(fc_loop *loop, fc_channels *channels, const fc_fanout_ops *ops, void *owner,
                              uint64_t budget_ns)

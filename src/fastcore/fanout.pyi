@@ -6,7 +6,7 @@ from typing_extensions import Buffer
 
 from fastcore.channels import Channels, Position
 from fastcore.metrics import Histogram
-from fastcore.reactor import Reactor
+from fastcore.reactor import Reactor, Transport
 from fastcore.wshandshake import Deflate
 
 __all__ = ["NO_PONG", "SLOW", "Client", "Fanout", "Manner"]
@@ -62,6 +62,8 @@ class Client:
         message_max: int = 65536,
         deflate: Deflate | None = None,
         rest: bytes = b"",
+        response: bytes = b"",
+        tls: Transport | None = None,
     ) -> None: ...
     @property
     def fanout(self) -> Fanout: ...

@@ -34,6 +34,7 @@ from fastcore.channels cimport (
     position_from,
 )
 from fastcore.metrics cimport Histogram
+from fastcore.reactor cimport Transport
 from fastcore.websocket cimport fc_ws_code_valid
 from fastcore.wshandshake cimport Deflate
 
@@ -181,12 +182,15 @@ cdef class Client:
     message, which may have come with the handshake.
 
     sock: the connected socket, which is taken over. message_max: bytes of a message he may send. deflate: what the
-    handshake agreed on. rest: bytes that were read behind the handshake.
+    handshake agreed on. rest: bytes that were read behind the handshake. response: the handshake's HTTP response,
+    if the caller has not sent it. tls: the TLS state from environ["fastcore.take_connection"], which is taken over.
     """
 
     def __init__(self, Fanout fanout not None, sock, session, Manner manner not None, *, uint32_t message_max=65536,
-                 Deflate deflate=None, bytes rest=b""):
+                 Deflate deflate=None, bytes rest=b"", bytes response not None=b"", Transport tls=None):
         cdef fc_client_options o
+        if tls is not None and tls.state is NULL:
+            raise ValueError("the TLS state already belongs to another connection")
         if self.fanout is not None:
             raise RuntimeError("already initialised")
         fanout.living()
@@ -198,6 +202,8 @@ cdef class Client:
         o.message_max = message_max
         o.manner = &manner.m
         o.deflate = &deflate.params if deflate is not None else NULL
+        o.transport = tls.state if tls is not None else NULL
+        o.response.p, o.response.n = PyBytes_AS_STRING(response), PyBytes_GET_SIZE(response)
         sock.setblocking(False)
         fanout.reactor.sync_clock()
         Py_INCREF(self)   # until on_closed: the loop points at us
@@ -209,6 +215,8 @@ cdef class Client:
             Py_DECREF(self)
             raise OSError(-rc, os.strerror(-rc))
         sock.detach()
+        if tls is not None:
+            tls.state = NULL
 
     def send(self, data, *, bint binary=False):
         """A message for this client alone (bytes-like). False: he is closing, or too slow and closed for it."""
@@ -311,6 +319,7 @@ cdef void on_message(fc_client *c, int opcode, const char *p, size_t n) noexcept
     except BaseException:
         client.fanout.report(client.session)
         client.close(1011, "internal error")
+    client.fanout.reactor.sync_clock()
 
 
 cdef void on_overtaken(fc_client *c) noexcept with gil:
@@ -331,6 +340,7 @@ cdef void on_gap(void *owner, uint32_t slot) noexcept with gil:
         fanout.on_gap(slot)
     except BaseException:
         fanout.report(fanout)
+    fanout.reactor.sync_clock()
     fanout.calls -= 1
 
 
@@ -341,6 +351,7 @@ cdef void on_heard(void *owner, uint32_t slot, const char *p, size_t n) noexcept
         fanout.listeners[slot](PyBytes_FromStringAndSize(p, n))
     except BaseException:
         fanout.report(fanout)
+    fanout.reactor.sync_clock()
     fanout.calls -= 1
 
 

@@ -151,7 +151,7 @@ cdef extern from "fc/kvserver.h" nogil:
         void *owner
 
     ctypedef struct fc_kv_stats:
-        uint64_t connections, refused, too_slow, commands, errors, entries, bytes_in, bytes_out
+        uint64_t connections, refused, too_slow, timed_out, commands, errors, entries, bytes_in, bytes_out
         uint64_t published, copies, copy_bytes, last_copy_ms
         uint32_t clients, blocked, subscribers
         fc_keyspace_stats keyspace

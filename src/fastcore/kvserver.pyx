@@ -230,6 +230,7 @@ cdef class Node:
 
     def start(self, Reactor reactor not None):
         """Belongs to this reactor from now on."""
+        reactor.sync_clock()
         check(fc_kvserver_start(self.use(), reactor.loop))
         self.reactor = reactor
 
@@ -444,6 +445,7 @@ cdef class Node:
     cdef fc_kvserver *started(self) except NULL:
         if self.reactor is None or self.stopped:
             raise ValueError("the node is not running")
+        self.reactor.sync_clock()  # Callers are outside the loop, and TTLs and leases depend on its clock.
         return self.s
 
     def __cinit__(self):

@@ -127,6 +127,7 @@ CELLS = (
     ("refused_requests", "Requests answered before routing because of their form or size"),
     ("unrouted_requests", "Requests that no route took"),
     ("client_aborts", "Exchanges ended by the client or by its deadlines"),
+    ("write_timeouts", "Client connections and streams closed because the client read nothing for timeouts.write"),
     ("upstream_failures", "Exchanges that failed because of the upstream"),
     ("log_dropped_lines", "Access log lines dropped because the disk is slower than the traffic"),
     ("cache_hits", "Requests answered from the response cache"),
@@ -652,10 +653,12 @@ cdef class Proxy:
 
     def drain(self):
         """Stop accepting; answers say Connection: close; idle connections go after `drain_idle`."""
+        self.reactor.sync_clock()
         fc_http_server_drain(&self.handle.server)
 
     def stop(self):
         """Close every connection now."""
+        self.reactor.sync_clock()
         fc_proxy_stop(self.handle)
 
     @property

@@ -1,7 +1,7 @@
 # What other Cython modules need of the reactor: the loop it drives, and connections to subclass or embed.
 from libc.stdint cimport uint32_t, uint64_t
 
-from fastcore.cnet cimport fc_conn, fc_io, fc_loop, fc_timer
+from fastcore.cnet cimport fc_conn, fc_io, fc_loop, fc_timer, fc_transport
 from fastcore.tls cimport Context
 
 
@@ -29,6 +29,10 @@ cdef class Reactor:
     cdef void sync_clock(self) noexcept
     cdef uint64_t ms_from_now(self, double seconds) noexcept
     cdef void report(self, context) noexcept
+
+
+cdef class Transport:
+    cdef fc_transport *state  # NULL once a connection has taken it over
 
 
 cdef class Timer:

@@ -7,7 +7,7 @@ from typing_extensions import Buffer, disjoint_base
 
 from fastcore.tls import ServerContext
 
-__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "WriteState", "descriptor_share"]
+__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "Transport", "WriteState", "descriptor_share"]
 
 class WriteState(IntEnum):
     SENT = 0
@@ -32,6 +32,9 @@ class Timer:
     def cancel(self) -> None: ...
     @property
     def active(self) -> bool: ...
+
+@disjoint_base
+class Transport: ...
 
 class Protocol:
     connection: Connection | None

@@ -24,7 +24,7 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore.cnet cimport *
 
-__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "WriteState", "descriptor_share"]
+__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "Transport", "WriteState", "descriptor_share"]
 
 cdef extern from "<sys/epoll.h>" nogil:
     uint32_t EPOLLIN
@@ -131,9 +131,8 @@ cdef class Reactor:
                 "accept_errors": s.accept_errors, "accept_errno": s.accept_errno}
 
     cdef void sync_clock(self) noexcept:
-        """Between turns the loop's clock stands still; what is set from outside counts from now."""
-        if not self.loop.running:
-            fc_loop_touch(self.loop)
+        """Refresh the loop's cached clock, which stands still while Python code runs."""
+        fc_loop_touch(self.loop)
 
     cdef uint64_t ms_from_now(self, double seconds) noexcept:
         """The loop's time then, rounded up: nothing is early."""
@@ -179,6 +178,15 @@ cdef void on_timer(fc_timer *timer, void *ctx) noexcept with gil:
         function(*args)
     except BaseException:
         t.reactor.report(function)
+    t.reactor.sync_clock()
+
+
+cdef class Transport:
+    """The TLS state of a connection that is moving from one owner to another."""
+
+    def __dealloc__(self):
+        if self.state is not NULL:
+            fc_transport_free(self.state)
 
 
 class Protocol:

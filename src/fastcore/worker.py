@@ -4,7 +4,8 @@
 
 Each listener gets a protocol. What gunicorn loads may have an attribute `fastcore_service` (see `Service`): it takes
 the listeners its data plane wants; all others serve the WSGI application through `fastcore.wsgi`. Signals keep
-gunicorn's meaning, and its settings for limits, keep-alive, proxies, hooks and logs are respected. No TLS yet.
+gunicorn's meaning, and its settings for limits, keep-alive, proxies, hooks and logs are respected. `certfile` is not
+supported. `timeout` is only the worker's heartbeat; see BODY_TIMEOUT and WRITE_TIMEOUT for the limits on clients.
 
 The master makes one shared memory region before it forks: `FastcoreWorker.region`, with `FastcoreWorker.metrics` in it.
 It survives HUP because the master does, and USR2 because the new master inherits the descriptor and its number. There
@@ -27,7 +28,7 @@ import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 import gevent
 import gevent.event
@@ -44,6 +45,9 @@ from fastcore.shm import DEFAULT_SIZE, Region, RegionError
 from fastcore.succession import Succession
 from fastcore.wsgi import FileWrapper, WSGIServer
 
+if TYPE_CHECKING:
+    from fastcore.tls import ServerContext
+
 __all__ = ["FastcoreWorker", "Service"]
 
 REGION_FD = "FASTCORE_REGION_FD"
@@ -51,6 +55,11 @@ REGION_FD = "FASTCORE_REGION_FD"
 REGION_BYTES = "FASTCORE_REGION_BYTES"
 #: How many processes may count there at a time; in a reload they are twice as many as there are workers.
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
+#: Seconds for which a client may send no part of a request body, or read no part of a response. 0 means no limit.
+#: gunicorn's `timeout` is not used, because it is the worker's heartbeat.
+BODY_TIMEOUT = "FASTCORE_BODY_TIMEOUT"
+WRITE_TIMEOUT = "FASTCORE_WRITE_TIMEOUT"
+CLIENT_TIMEOUT_SECONDS = 60.0  # as nginx's client_body_timeout and send_timeout
 SERVICE_POLL = 0.02  # seconds between looks at a draining service that reports by return value
 SUCCESSOR_POLL = 0.02  # seconds between looks whether a successor serves
 
@@ -129,6 +138,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.reactor: Reactor | None = None
         self.server: WSGIServer | None = None
         self.service: Service | None = None
+        #: A service's `start` may set this, to serve the WSGI application over TLS on the listeners it leaves.
+        self.tls: ServerContext | None = None
         self._stopping = gevent.event.Event()
         self._started = mmap.mmap(-1, 1)  # The master and the worker share this flag across the fork.
 
@@ -187,7 +198,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         if ours:
             self.server = wsgi_server(self, self.reactor)
             for listener in ours:
-                self.server.listen(listener, admin=self.service is not None)
+                self.server.listen(listener, self.tls, admin=self.service is not None)
         self._announce_start()
         while self.alive:
             self.notify()
@@ -277,8 +288,8 @@ def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[
         limit_request_field_size=cfg.limit_request_field_size,
         connections_max=cfg.worker_connections,
         keepalive=cfg.keepalive,
-        body_timeout=cfg.timeout,
-        write_timeout=cfg.timeout,
+        body_timeout=_client_timeout(BODY_TIMEOUT),
+        write_timeout=_client_timeout(WRITE_TIMEOUT),
         sendfile=cfg.sendfile is not False,
         any_method=cfg.permit_unconventional_http_method,
         secure_scheme_headers=cfg.secure_scheme_headers,
@@ -292,6 +303,15 @@ def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[
         after=after,
         error_log=worker.log.error_log,
     )
+
+
+def _client_timeout(variable: str) -> float:
+    """Return the seconds that an environment variable sets. Raises ValueError."""
+    text = os.environ.get(variable)
+    with contextlib.suppress(ValueError):
+        if (seconds := CLIENT_TIMEOUT_SECONDS if text is None else float(text)) >= 0:
+            return seconds
+    raise ValueError(f"{variable} must be a number of seconds, or 0 for no limit, not {text!r}")
 
 
 class RequestView:

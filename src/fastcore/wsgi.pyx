@@ -29,7 +29,8 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memchr, memcmp, memcpy
 
 from fastcore.cnet cimport *
-from fastcore.reactor cimport Reactor
+from fastcore.reactor cimport Reactor, Transport
+from fastcore.tls cimport Context
 
 __all__ = ["ClientDisconnected", "FileWrapper", "WSGIServer"]
 
@@ -65,6 +66,7 @@ cdef class Listener:
     cdef bint by_host           # a unix socket: SERVER_NAME and SERVER_PORT come from Host
     cdef bint running
     cdef object socket
+    cdef Context tls            # the C server points at it
 
     cdef void finished(self) noexcept:
         """The C server holds no pointer to us any more."""
@@ -115,7 +117,7 @@ cdef class WSGIServer:
 
     def __init__(self, Reactor reactor not None, application, *, environ, server_name="fastcore",
                  limit_request_line=4094, limit_request_fields=100, limit_request_field_size=8190,
-                 connections_max=65536, keepalive=75.0, header_timeout=10.0, body_timeout=30.0, write_timeout=30.0,
+                 connections_max=65536, keepalive=75.0, header_timeout=10.0, body_timeout=60.0, write_timeout=60.0,
                  drain_idle=1.0, body_bytes_max=0, out_high=256 * 1024, out_low=64 * 1024, sendfile=True,
                  any_method=False, secure_scheme_headers=None, forwarder_headers=(), header_map="drop", trusted=None,
                  script_name="", max_requests=0, limit_reached=None, before=None, after=None, error_log=None):
@@ -170,9 +172,10 @@ cdef class WSGIServer:
         s.out_low = out_low
         self.settings = s
 
-    def listen(self, sock, *, bint admin=False):
+    def listen(self, sock, Context tls=None, *, bint admin=False):
         """Accept from a listening socket, which is made non-blocking and must stay open until `drain` or `stop`.
 
+        tls: A fastcore.tls.ServerContext, if clients must use TLS.
         admin: The listener serves health checks. It has file descriptors of its own, which other clients cannot use up.
         """
         cdef Listener l = Listener.__new__(Listener)
@@ -180,7 +183,10 @@ cdef class WSGIServer:
         name = sock.getsockname()
         l.server = self
         l.socket = sock
+        l.tls = tls
         l.template = dict(self.base)
+        if tls is not None:
+            l.template["wsgi.url_scheme"] = "https"
         l.by_host = isinstance(name, (str, bytes))
         if l.by_host:
             l.template["SERVER_NAME"] = name if isinstance(name, str) else os.fsdecode(name)
@@ -191,7 +197,8 @@ cdef class WSGIServer:
         fc_http_server_init(&l.http, self.reactor.loop, &OPS, <void *>l, &self.settings)
         l.http.drained = on_drained
         l.http.admin = admin
-        cdef int rc = fc_http_server_listen(&l.http, sock.fileno(), NULL)
+        l.http.stalled = on_stalled
+        cdef int rc = fc_http_server_listen(&l.http, sock.fileno(), &tls.slot.securer if tls is not None else NULL)
         if rc < 0:
             raise OSError(-rc, f"cannot watch the listening socket {name!r}: {os.strerror(-rc)}")
         l.running = True
@@ -249,6 +256,7 @@ cdef class WSGIServer:
         """Let a greenlet run: at once when we are the hub, else soon."""
         if self.getcurrent() is self.hub:
             greenlet.switch()
+            self.reactor.sync_clock()
         else:
             self.run_callback(greenlet.switch)
         return 0
@@ -292,6 +300,7 @@ cdef void on_request(fc_http_req *req) noexcept with gil:
         r.environ = build_environ(l, r, req)
         if "HTTP_UPGRADE" in r.environ:
             r.environ["fastcore.take_socket"] = r.take_socket
+            r.environ["fastcore.take_connection"] = r.take_connection
         server.resume(server.greenlet(r, server.hub))
     except Refused as refused:
         refuse(r.server, req, refused.status, refused.reason)
@@ -367,6 +376,17 @@ cdef void on_failed(fc_http_req *req, fc_http_failure why) noexcept with gil:
 
 cdef void on_drained(fc_http_server *http) noexcept with gil:
     (<Listener>http.app).finished()
+
+
+cdef void on_stalled(fc_http_server *http, const fc_addr *peer) noexcept with gil:
+    cdef WSGIServer server = (<Listener>http.app).server
+    cdef char text[64]
+    cdef size_t n = fc_addr_text(peer, text)
+    try:
+        server.error_log.warning("Closing connection from ip=%s: the client read nothing for %g s", text[:n].decode(),
+                                 server.settings.write_timeout_ms / 1000.0)
+    except BaseException:
+        server.hub.handle_error(server, *sys.exc_info())
 
 
 cdef fc_http_ops OPS

@@ -165,10 +165,7 @@ cdef class Request:
             fc_http_abort(req)
 
     cdef inline void sync_clock(self) noexcept:
-        """Between the reactor's turns its clock stands still; deadlines set by a greenlet count from now."""
-        cdef fc_loop *loop = self.server.reactor.loop
-        if not loop.running:
-            fc_loop_touch(loop)
+        self.server.reactor.sync_clock()
 
     # --- waiting ---
 
@@ -201,10 +198,10 @@ cdef class Request:
         cdef uint64_t started = 0
         self.environ = None
         try:
-            if server.before is not None:
-                server.before(environ)
             if server.after is not None:
                 started = self.req.started_ns if self.req is not NULL else server.reactor.loop.now_ns
+            if server.before is not None:
+                server.before(environ)
             result = server.application(environ, self.start_response)
             try:
                 if not self.taken:
@@ -348,13 +345,26 @@ cdef class Request:
         the application's, which answers on it by itself; what the application returns is not looked at. Returns the
         socket and the bytes that were read behind the request's head. OSError: not over HTTP/2 or TLS of our own, nor
         with a body still to come, nor once an answer has begun."""
+        return self.release(NULL)
+
+    def take_connection(self):
+        """environ["fastcore.take_connection"]: like take_socket, but also over TLS, for fastcore.fanout.Client.
+
+        Returns:
+            The socket, the bytes read after the request head, and the opaque TLS state (None without TLS).
+        """
+        cdef Transport tls = Transport.__new__(Transport)
+        sock, rest = self.release(&tls.state)
+        return sock, rest, tls if tls.state is not NULL else None
+
+    cdef tuple release(self, fc_transport **transport):
         cdef fc_grow rest
         cdef int fd
         if self.req is NULL:
             raise ClientDisconnected(self.failure or "the request is over")
         self.sync_clock()
         fc_grow_init(&rest, <size_t>-1)
-        fd = fc_http_release(self.req, &rest)
+        fd = fc_http_release(self.req, &rest, transport)
         if fd < 0:
             raise OSError(-fd, os.strerror(-fd))
         self.taken = True

@@ -6,6 +6,8 @@
  * fc_conn_full() is true and the producer should stop; `ops->drain` runs once the queue has fallen to `out_low`.
  * Deadlines: one per connection, lazily kept. Moving it later only stores a number; the wheel entry stays where it is
  * and is moved on when it fires early. A busy keep-alive connection touches the wheel about once per timeout period.
+ * Progress: the kernel reports room only after a third of a send buffer of megabytes has drained, so a slow reader looks
+ * idle. Before an owner times a peer out, it must consult fc_conn_progress_ms.
  *
  * Invariants
  *  1. fc_conn is embedded in its owner; the owner's memory stays valid until `ops->closed` has run, which happens at the
@@ -38,6 +40,8 @@ typedef struct fc_transport_ops {
     const char *(*trouble)(const fc_conn *c);       /* why it failed, for people; static text or NULL */
     fc_slice (*certificate)(fc_conn *c);            /* of the peer, verified, in DER; empty without one */
     fc_slice (*protocol)(fc_conn *c);               /* agreed on by ALPN; empty: none */
+    uint64_t (*progress)(fc_conn *c);               /* fc_conn_progress_ms; only for a transport without a socket */
+    void (*attach)(fc_conn *c);                     /* it has moved to `c`; only for a transport over a socket */
 } fc_transport_ops;
 
 struct fc_transport {
@@ -67,6 +71,8 @@ struct fc_conn {
     fc_loop *loop;
     const fc_conn_ops *ops;
     uint64_t deadline_ms; /* 0: none */
+    uint64_t progress_ms, progress_mark; /* state of fc_conn_progress_ms */
+    uint64_t received_ms; /* when a transport last received bytes, which may not be readable yet (part of a TLS record) */
     fc_timer timer;
     fc_task task; /* continued reading, or the final `closed` */
     uint32_t out_high, out_low;
@@ -74,6 +80,7 @@ struct fc_conn {
     bool peer_closed; /* FIN seen by the kernel; bytes may still wait before it */
     bool reset;       /* the kernel reports an error; a paused owner hears of it through `broken` */
     bool paused, connecting, over_high, cut_short, aborting, dead;
+    bool graced;    /* the expired deadline has been postponed once, because the loop was stalled */
     bool greeting;  /* connected, and the transport is not yet */
     bool finishing; /* the FIN waits until the transport has said that nothing more comes */
     fc_transport *transport; /* NULL: none */
@@ -91,8 +98,12 @@ void fc_conn_open_over(fc_conn *c, fc_loop *loop, fc_transport *transport, bool 
 /* EPOLL* bits, as a socket would have them. Never from inside a function of the transport. */
 void fc_conn_event(fc_conn *c, uint32_t events);
 void fc_conn_close(fc_conn *c);
-/* Close it here, but for the descriptor, which is the caller's again. REQUIRES: no transport, and nothing queued. */
-int fc_conn_release(fc_conn *c);
+/* Close the connection but return its descriptor, and its transport (or NULL) in *transport. The caller must pass that
+ * to fc_conn_attach or fc_transport_free. REQUIRES: a socket, and nothing queued. */
+int fc_conn_release(fc_conn *c, fc_transport **transport);
+/* Continue a released transport on a connection that was just opened on the same descriptor. */
+void fc_conn_attach(fc_conn *c, fc_transport *transport);
+void fc_transport_free(fc_transport *transport);
 /* Close so that the peer sees a reset (RFC 9112 9.6 warns of what is lost: meant for peers that broke the rules). */
 void fc_conn_abort(fc_conn *c);
 
@@ -113,7 +124,7 @@ int fc_conn_write_copy(fc_conn *c, const char *p, size_t n);
 int fc_conn_flush(fc_conn *c);
 /* For who keeps his bytes elsewhere: send from there, without the queue. How many were taken, 0 while the queue has any
  * or the socket is full, or -errno. When less than n, ops->sent runs as soon as there is room again and nothing queued;
- * not for a queue that the owner has yet to flush. REQUIRES: no transport. */
+ * not for a queue that the owner has yet to flush. With a transport, up to 16 KB of the bytes taken may stay queued. */
 ssize_t fc_conn_send(fc_conn *c, const char *p, size_t n);
 static inline bool fc_conn_full(const fc_conn *c) { return c->out.bytes >= c->out_high; }
 void fc_conn_shutdown_write(fc_conn *c);
@@ -122,6 +133,12 @@ static inline const char *fc_conn_trouble(const fc_conn *c)
 {
     return c->transport ? c->transport->ops->trouble(c) : NULL;
 }
+
+/* Return the loop time at which the peer last accepted output, or 0 if it never has. Makes system calls, so it is meant
+ * for the moment at which a deadline expires. */
+uint64_t fc_conn_progress_ms(fc_conn *c);
+/* Return the number of bytes that wait for the peer, in the queue and in the kernel. Makes a system call. */
+size_t fc_conn_backlog(const fc_conn *c);
 
 /* Deadline at an absolute loop time; 0 clears it. */
 void fc_conn_deadline(fc_conn *c, uint64_t at_ms);

@@ -79,6 +79,8 @@ typedef struct fc_client_options {
     uint32_t message_max;            /* bytes of a message received */
     const fc_client_manner *manner;
     const fc_deflate_params *deflate; /* what was negotiated, or NULL */
+    fc_transport *transport;          /* from fc_conn_release, or NULL; taken over with the descriptor */
+    fc_slice response;                /* the HTTP response of the handshake, if it is still to be sent */
 } fc_client_options;
 
 /* In a line of clients; next is NULL outside. */
@@ -97,7 +99,6 @@ struct fc_client {
     uint64_t cursor;   /* lagging: from here on */
     uint64_t ping_at_ms;
     uint64_t taken_at_ms;   /* when he last took anything, or began to be offered it */
-    uint64_t queued, taken; /* bytes that went into his queue ever, and had left it at that time */
     char *rest;             /* received, and not read since he was paused */
     uint32_t rest_len, rest_at;
     uint16_t code;

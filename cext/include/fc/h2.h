@@ -55,6 +55,8 @@ typedef struct fc_h2_ops {
     void (*flush)(fc_h2 *h2);
     /* No frame will be understood any more, and what is to be said of it is queued: flush and close. */
     void (*failed)(fc_h2 *h2, const char *why);
+    /* Optional. A stream without an owner is being reset, because the peer made no progress for linger_ms. */
+    void (*stalled)(fc_h2 *h2);
 } fc_h2_ops;
 
 /* The preface of a client (RFC 9113 3.4). */

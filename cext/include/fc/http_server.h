@@ -108,6 +108,8 @@ struct fc_http_server {
     int accept_errno; /* last reason why accepting failed (EMFILE ...), for health; 0 when it works */
     /* Called when the last connection has gone while draining. */
     void (*drained)(fc_http_server *server);
+    /* Optional. Called when a client is cut off because it read nothing for write_timeout_ms, with or without a request. */
+    void (*stalled)(fc_http_server *server, const fc_addr *peer);
 };
 
 struct fc_http_req {
@@ -147,6 +149,7 @@ struct fc_http_conn {
     uint32_t linger_left;
     uint8_t state;
     bool processing, close_after, eof, idle;
+    bool idle_extended;   /* the idle period has been restarted from the time the last response left */
     bool secure;          /* the client's bytes came over TLS */
     bool stream;          /* of a session: one request, and no more */
     bool owes_header;     /* a session: the rest of a header block */
@@ -205,8 +208,9 @@ void fc_http_end(fc_http_req *req, bool keep);
 /* The answer cannot be completed: close so that the client notices (its framing stays incomplete). */
 void fc_http_abort(fc_http_req *req);
 /* The connection becomes the caller's: its descriptor, and in *rest what was read behind the head. The request is over.
- * Not with TLS or HTTP/2, nor with a body still to come, nor once something has been answered: -EOPNOTSUPP; -ENOMEM. */
-int fc_http_release(fc_http_req *req, fc_grow *rest);
+ * *transport receives the TLS state, as from fc_conn_release. Returns -ENOMEM, or -EOPNOTSUPP for HTTP/2, for TLS if
+ * `transport` is NULL, if a body is still to come, or if the response has begun. */
+int fc_http_release(fc_http_req *req, fc_grow *rest, fc_transport **transport);
 /* After a 101: from now on ops->body brings raw bytes and body_end the client's FIN. */
 void fc_http_tunnel(fc_http_req *req);
 

@@ -116,7 +116,7 @@ typedef struct fc_kv_settings {
 } fc_kv_settings;
 
 typedef struct fc_kv_stats {
-    uint64_t connections, refused, too_slow, commands, errors, entries, bytes_in, bytes_out;
+    uint64_t connections, refused, too_slow, timed_out, commands, errors, entries, bytes_in, bytes_out;
     uint64_t published, copies, copy_bytes, last_copy_ms; /* since 1970 */
     uint32_t clients, blocked, subscribers;
     fc_keyspace_stats keyspace;

@@ -14,7 +14,9 @@
  *  2. Callbacks may close any descriptor and free any object through fc_loop_later; memory an fc_io lives in stays valid
  *     until the current batch of events is over, because later events of the batch may point at it.
  *  3. A callback may switch away to another greenlet (the stack below it is kept), but fc_loop_run is never re-entered.
- *  4. now_ns is read once per batch; everything decided in a batch happens at one instant.
+ *  4. now_ns is refreshed after every event, job and task. Code that runs for an unbounded time within one callback (Python
+ *     does), or that is called from outside the loop, must call fc_loop_touch before it uses the loop again.
+ *  5. Timers expire as of the last epoll_wait, so input that arrived during a slow callback is seen before they fire.
  */
 #ifndef FC_LOOP_H
 #define FC_LOOP_H
@@ -66,6 +68,7 @@ struct fc_loop {
     int epoll_fd, timer_fd, wake_fd;
     bool running, wake_signalled;
     uint64_t now_ns;
+    uint64_t polled_ms; /* when epoll_wait last returned */
     uint64_t armed_ms; /* when timer_fd fires; UINT64_MAX when disarmed */
     fc_wheel wheel;
     fc_bufpool *bufs;
@@ -88,7 +91,7 @@ static inline uint64_t fc_loop_now_ms(const fc_loop *loop) { return loop->now_ns
  * batches while there are events and less than budget_ns has passed. Returns the number of events and timers handled. */
 int fc_loop_run(fc_loop *loop, int timeout_ms, uint64_t budget_ns);
 
-/* Refresh now_ns: for callers outside fc_loop_run. */
+/* Refresh now_ns. See invariant 4. */
 void fc_loop_touch(fc_loop *loop);
 
 int fc_loop_watch(fc_loop *loop, fc_io *io, uint32_t events); /* 0, or -errno */

@@ -190,6 +190,7 @@ typedef enum fc_proxy_cell {
     FC_CELL_REFUSED,           /* heads that never became requests */
     FC_CELL_UNROUTED,          /* 404, 405, bad paths */
     FC_CELL_CLIENT_ABORTS,
+    FC_CELL_WRITE_TIMEOUTS,    /* clients cut off for not reading */
     FC_CELL_UPSTREAM_FAILURES, /* 502 and 504 of our making, and cut answers */
     FC_CELL_LOG_DROPPED,
     FC_CELL_CACHE_HITS,

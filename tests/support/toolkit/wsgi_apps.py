@@ -10,6 +10,7 @@ from wsgiref.validate import validator
 
 import falcon
 import gevent
+import gevent.monkey
 
 Start = Callable[..., Callable[[bytes], object]]
 Environ = dict[str, Any]
@@ -267,6 +268,12 @@ def slow(environ: Environ, start: Start) -> Iterable[bytes]:
     return [b"slow"]
 
 
+def blocking(environ: Environ, start: Start) -> Iterable[bytes]:
+    """Block the whole worker, as computing or a C database driver does, and then echo the body."""
+    gevent.monkey.get_original("time", "sleep")(float(environ["QUERY_STRING"]))
+    return echo(environ, start)
+
+
 def log_error(environ: Environ, start: Start) -> Iterable[bytes]:
     print("written to wsgi.errors", file=environ["wsgi.errors"], flush=True)
     start("200 OK", [("Content-Length", "0")])
@@ -320,7 +327,7 @@ APPS: dict[str, Callable[[Environ, Start], Iterable[bytes]]] = {
         hello, pid, environ_text, echo, digest, lines, unread, several, generator, lazy, writer, empty, no_content, not_modified,
         too_many, too_few, hop_by_hop, websocket_fields, raises, raises_late, raises_after_start, replaced, started_twice,
         never_started, bad_field, not_bytes, latin1, closing, closed, file, big, hints, slow, log_error, metrics,
-        take_over,
+        take_over, blocking,
     )
 }  # fmt: skip
 APPS["/falcon"] = falcon_app

@@ -30,6 +30,7 @@ TOTALS = {
     "connections": ("connections", "Connections of clients"),
     "refused": ("refused_connections", "Connections rejected because of limits.clients or the limit on open files"),
     "too_slow": ("slow_clients", "Clients closed because more than limits.output waited for them"),
+    "timed_out": ("idle_timeouts", "Clients closed because they neither sent nor read anything for timeouts.idle"),
     "http_requests": ("http_connections", "Connections closed because they sent HTTP to the RESP port"),
     "bytes_in": ("received_bytes", "Bytes of requests"),
     "bytes_out": ("sent_bytes", "Bytes of replies"),
