@@ -40,7 +40,9 @@ class Peer(Protocol):
         """One of its requests is being carried out, or waits for a job: the next ones come after it."""
         self.ended = False
         """Nothing more is taken from it."""
-        self._full = False
+        self._unsent: list[bytes] = []
+        """Replies that the connection's full queue refused. No requests are read while there are any."""
+        self._closing = False
 
     def connection_made(self, connection: Connection) -> None:
         super().connection_made(connection)
@@ -79,15 +81,18 @@ class Peer(Protocol):
         self._server.lost(self)
 
     def drained(self) -> None:
-        self._full = False
-        self._go_on()
+        self.answer([])
 
     def answer(self, answers: list[bytes]) -> None:
         """Sent now: what it says is on the disk."""
         if self.connection is None or self.connection.closed:
             return
         self.waiting -= len(answers)
-        self._full = self.connection.write(b"".join(answers)) is WriteState.FULL
+        self._unsent += answers
+        if self.connection.write(b"".join(self._unsent)) is not WriteState.FULL:
+            self._unsent.clear()
+        if self._closing:
+            self.close()
         self._go_on()
 
     def end(self) -> None:
@@ -96,13 +101,14 @@ class Peer(Protocol):
 
     def close(self) -> None:
         self.end()
-        if self.connection is not None:
+        self._closing = True
+        if self.connection is not None and not self._unsent:
             self.connection.close()
 
     def _go_on(self) -> None:
         if self.connection is None or self.connection.closed or self.ended:
             return
-        if self._full or self.waiting > WAITING_MAX:
+        if self._unsent or self.waiting > WAITING_MAX:
             self.connection.pause_reading()
         else:
             self.connection.resume_reading()
