@@ -17,7 +17,7 @@ from typing import Any
 import falcon
 from pydantic import SecretStr
 
-from fastcore_services.tls import Tls
+from fastcore_services.config_tls import Tls
 from fastcore_services.units import Address
 
 SECURITY_HEADERS = {
@@ -42,7 +42,7 @@ class DataPlaneAuth:
 
 def data_plane_auth(password: SecretStr | None, tls: Tls | None) -> DataPlaneAuth | None:
     """Return what clients need on a data plane with these settings, or None if it is open."""
-    return DataPlaneAuth(password) if password or (tls and tls.authorities) else None
+    return DataPlaneAuth(password) if password or (tls and tls.requires_client_certificate()) else None
 
 
 class Guard:

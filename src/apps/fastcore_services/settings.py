@@ -20,6 +20,7 @@ from fastcore_services.yaml_source import Document, Path, Position, Problem, dot
 Model = TypeVar("Model", bound=BaseModel)
 
 SHOWN_MAX = 100  # of the problems of one file: a template gone wrong has thousands
+RENAMED = {"authorities": "ca_file"}  # Former keys, so that the error can name the new one.
 
 
 class InvalidSettings(Exception):
@@ -203,6 +204,8 @@ def _explained(loaded: Loaded[Any], error: ValidationError) -> Iterator[Problem]
 
 def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
     names = list(known.model_fields) if known else []
+    if RENAMED.get(key) in names:
+        return f"this key has been renamed to {RENAMED[key]}"
     close = difflib.get_close_matches(key, names, 1)
     return f"unknown key; did you mean {close[0]}?" if close else f"unknown key (known here: {', '.join(names)})"
 

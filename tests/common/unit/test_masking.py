@@ -116,7 +116,7 @@ routes:
         "reload: {directory: /x}",
         "auth: {revocations: /x}",
         "auth: {providers: {headers: {jwt: {keys: [{alg: HS256, env: KEY}]}}}}",
-        "upstreams: {set: {targets: 'h:1', tls: {authorities: /x}}}",
+        "upstreams: {set: {targets: 'h:1', tls: {ca_file: /x}}}",
         "tls: {certificates: [{file: /x, key: /y}]}",
         "tracing: {export_headers: {A: '{env.KEY}'}}",
         "redis: {url: 'rediss://h?ssl_keyfile=/x'}",

@@ -349,7 +349,7 @@ def context(folder: Path, *protocols: str) -> tuple[ssl.SSLContext, str]:
     authority.issue_cert("127.0.0.1").configure_cert(made)
     if protocols:
         made.set_alpn_protocols(list(protocols))
-    return made, f", tls: {{authorities: {folder / 'authority.pem'}}}"
+    return made, f", tls: {{ca_file: {folder / 'authority.pem'}}}"
 
 
 def test_over_tls(start_gateway: Callable[..., Gateway], make_target: Any, tmp_path: Path) -> None:

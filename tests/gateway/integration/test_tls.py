@@ -105,9 +105,9 @@ class SharedGateway:
         self.contexts = {name: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER) for name in names}
         self.upstreams = {name: RawUpstream(tls=self.contexts.get(name)) for name in ("ws", "close", *names)}
         variants = {
-            "verified": f"authorities: {pki.authorities}",
-            "named": f"authorities: {pki.authorities}, server_name: inside.test",
-            "mutual": f"authorities: {pki.authorities}, certificate: {pki.issue('gateway', 'gateway.test')}",
+            "verified": f"ca_file: {pki.authorities}",
+            "named": f"ca_file: {pki.authorities}, server_name: inside.test",
+            "mutual": f"ca_file: {pki.authorities}, certificate: {pki.issue('gateway', 'gateway.test')}",
             "unverified": "verify: false",
         }
         by_path = {name: f"targets: ['{self.upstreams[name].address}']" for name in ("ws", "close")} | {
@@ -223,7 +223,7 @@ def test_who_asks_over_http2(start_gateway: Callable[..., Gateway], place: Place
         text = settings(
             place,
             upstream,
-            tls=f", client_certificates: {{authorities: {place.authorities}, required: false}}",
+            tls=f", client_certificates: {{ca_file: {place.authorities}, required: false}}",
             more=more,
         ).replace("{path: /, upstream: u}", "{path: /, upstream: u, auth: mutual}")
         start_gateway(text)
@@ -390,7 +390,7 @@ def test_client_certificates(start_gateway: Callable[..., Gateway], place: Place
             options["not_before"] = datetime.datetime(2020, 1, 1)
         place.issue(stem, f"{stem}.client.test", **options)
     gateway = start_gateway(
-        settings(place, serving, tls=f", client_certificates: {{authorities: {place.authorities}}}"), workers=2
+        settings(place, serving, tls=f", client_certificates: {{ca_file: {place.authorities}}}"), workers=2
     )
     with place.connect(context=place.client("alice")) as wire:
         assert ask(wire) == 200
@@ -416,7 +416,7 @@ auth:
     text = settings(
         place,
         serving,
-        tls=f", client_certificates: {{authorities: {place.authorities}, required: false}}",
+        tls=f", client_certificates: {{ca_file: {place.authorities}, required: false}}",
         more=more,
     ).replace("routes: [{path: /, upstream: u}]", "routes: [{path: /, upstream: u, auth: mutual}]")
     gateway = start_gateway(text)
@@ -521,7 +521,7 @@ def test_what_we_show_to_targets(shared: SharedGateway) -> None:
 def test_checks_over_tls(start_gateway: Callable[..., Gateway], place: Place) -> None:
     place.issue("target", "127.0.0.1")
     with contextlib.closing(RawUpstream(tls=target_context(place, "target")).serve(answer_forever)) as upstream:
-        text = upstream_settings(upstream, f"{{authorities: {place.authorities}}}, health_check: {{path: /well}}")
+        text = upstream_settings(upstream, f"{{ca_file: {place.authorities}}}, health_check: {{path: /well}}")
         start_gateway(text)
         assert b"GET /well " in upstream.received
 
@@ -557,12 +557,12 @@ def test_settings_that_cannot_be_used(place: Place) -> None:
     listen = f"listen: ['127.0.0.1:{place.port}']"
     good = f"{{file: {place.folder}/one.pem, key: {place.folder}/one.key}}"
     for tls, said in (
-        (f"{{{listen}}}", "a server has a certificate"),
+        (f"{{{listen}}}", "required key certificate"),
         (f"{{certificates: [{good}]}}", "nobody listens"),
         (f"{{{listen}, certificates: [{swapped}]}}", "the private key is not the certificate's"),
         (f"{{{listen}, certificates: [{{file: /nowhere, key: /nowhere}}]}}", "/nowhere: No such file"),
         (f"{{{listen}, certificates: [{good}], ciphers: NONSENSE}}", "ciphers"),
-        (f"{{{listen}, certificates: [{good}], client_certificates: {{authorities: /nowhere}}}}", "/nowhere"),
+        (f"{{{listen}, certificates: [{good}], client_certificates: {{ca_file: /nowhere}}}}", "/nowhere"),
     ):
         problems = load_settings(text=f"tls: {tls}\n").problems
         assert len(problems) == 1, (tls, problems)

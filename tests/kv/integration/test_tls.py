@@ -19,9 +19,9 @@ CA = trustme.CA()
 
 
 def issue(folder: Path, stem: str, ca: trustme.CA = CA) -> str:
-    """{certificate, key, authorities} as YAML. Files with the same stem are written over."""
+    """{certificate, key, ca_file} as YAML. Files with the same stem are written over."""
     made = ca.issue_cert("127.0.0.1", "localhost")
-    files = {"certificate": made.cert_chain_pems[0], "key": made.private_key_pem, "authorities": CA.cert_pem}
+    files = {"certificate": made.cert_chain_pems[0], "key": made.private_key_pem, "ca_file": CA.cert_pem}
     for name, blob in files.items():
         fresh = folder / f"{stem}-{name}.new"
         blob.write_to_path(fresh)
@@ -38,7 +38,7 @@ def kv(tmp_path: Path) -> Iterator[KvProcess]:
 
 def test_clients_by_tls(kv: KvProcess, tmp_path: Path) -> None:
     issue(tmp_path, "client")
-    shown, key, authorities = (tmp_path / f"client-{name}.pem" for name in ("certificate", "key", "authorities"))
+    shown, key, authorities = (tmp_path / f"client-{name}.pem" for name in ("certificate", "key", "ca_file"))
     options = {"ssl": True, "ssl_ca_certs": str(authorities)}
     with kv.client(ssl_certfile=str(shown), ssl_keyfile=str(key), **options) as client:
         pipe = client.pipeline(transaction=False)
@@ -94,7 +94,7 @@ def test_clients_by_tls(kv: KvProcess, tmp_path: Path) -> None:
 
 
 def test_a_new_certificate_is_used_at_once(kv: KvProcess, tmp_path: Path) -> None:
-    context = ssl.create_default_context(cafile=str(tmp_path / "node-authorities.pem"))
+    context = ssl.create_default_context(cafile=str(tmp_path / "node-ca_file.pem"))
     issue(tmp_path, "client")
     context.load_cert_chain(tmp_path / "client-certificate.pem", tmp_path / "client-key.pem")
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import trustme
 
+from tests.support.fragmenting import FragmentingRelay, Pki
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import children
@@ -268,3 +269,19 @@ def test_password_and_tls(start: Callable[..., BrokerProcess], connect: Callable
     another.cert_pem.write_to_path(tmp_path / "another.pem")
     write(another)
     connect(port, authority=tmp_path / "another.pem", password="open/sesame").enqueue("b")
+
+
+def test_admin_calls_reach_a_control_plane_that_requires_tls(
+    broker: BrokerProcess, connect: Callable[..., Client], tmp_path: Path
+) -> None:
+    pki = Pki(tmp_path)
+    with FragmentingRelay(broker.control, pki.server()) as https:
+        server = RpcServer(
+            *("--broker", f"tcp://127.0.0.1:{broker.port}", "--control", f"127.0.0.1:{https.port}"),
+            FASTCORE_TASKS_GRPC_CONTROL_TLS=f"{{ca_file: {pki.ca_file}}}",
+        )
+        try:
+            assert connect(server.port).call("Admin/ListWorkers") is not None
+        finally:
+            server.process.kill()
+            server.process.wait()

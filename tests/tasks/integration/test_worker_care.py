@@ -60,7 +60,7 @@ def test_by_tls_with_certificates_of_both_sides(tmp_path: Path, start: Start) ->
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     for name in ("localhost", "worker"):
         authority.issue_cert(name).private_key_and_cert_chain_pem.write_to_path(str(tmp_path / f"{name}.pem"))
-    names = {"certificate": "localhost", "key": "localhost", "authorities": "ca"}
+    names = {"certificate": "localhost", "key": "localhost", "ca_file": "ca"}
     own = BrokerProcess(
         tmp_path / "data", f"tls: {json.dumps({key: f'{tmp_path}/{pem}.pem' for key, pem in names.items()})}\n"
     )

@@ -70,8 +70,8 @@ def test_what_the_server_is_told_of_the_broker() -> None:
     text = "control: '[::]:6'\npassword: 'a/b:c@d'\ncontrol_token: t\ngrpc: :7\n"
     settings = load_settings(text=text, environ={}).settings
     assert settings is not None
-    told = server_settings(settings, "/run/x y/broker")
-    assert (told["broker"], told["control"]) == ("unix://:a%2Fb%3Ac%40d@/run/x%20y/broker", "[::1]:6")
+    told = server_settings(settings, "/run/x y/broker", "/run/x y/http")
+    assert (told["broker"], told["control"]) == ("unix://:a%2Fb%3Ac%40d@/run/x%20y/broker", "unix:/run/x y/http")
     assert (told["listen"], told["control_token"], told["line_bytes"]) == (["0.0.0.0:7"], "t", 1 << 20)
 
 

@@ -88,7 +88,8 @@ def greeting(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
     """Where what is, and what to type."""
     lines = ["", f"{len(nodes)} nodes are one cluster.", ""]
     for node, file in zip(nodes, files, strict=True):
-        lines.append(f"  node {node.node}   {node.listen[0]}   web UI http://{node.control}/   settings {file}")
+        scheme = "https" if node.control_tls else "http"
+        lines.append(f"  node {node.node}   {node.listen[0]}   web UI {scheme}://{node.control}/   settings {file}")
     port = nodes[0].listen[0].port
     lines += [
         "",

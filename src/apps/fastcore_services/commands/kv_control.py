@@ -4,21 +4,23 @@ import argparse
 import http.client
 import json
 import os
-import socket
+import ssl
 from contextlib import closing
 from typing import Any
 
 import msgspec
 
 from fastcore_services.commands.common import flags
+from fastcore_services.config_tls import Tls
+from fastcore_services.control_client import connect, pinned_context
 from fastcore_services.control_guard import bearer_header
-from fastcore_services.exits import CONFIG, FAILED, UNAVAILABLE, CommandError
+from fastcore_services.exits import CONFIG, FAILED, NO_INPUT, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.view import ClusterView
 from fastcore_services.kv.config import CONFIG_VARIABLE, checked
+from fastcore_services.named_files import said
 from fastcore_services.readable import file_error
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.settings_file import FileError
-from fastcore_services.units import Address
 
 SECONDS = 15.0
 """More than a node waits for the others."""
@@ -35,6 +37,11 @@ def add_node_flags(parser: argparse.ArgumentParser) -> None:
         default=argparse.SUPPRESS,
         help="or its control plane's address (127.0.0.1:6381)",
     )
+    parser.add_argument("--tls", action="store_true", help="use HTTPS (the default if the settings have control_tls)")
+    parser.add_argument(
+        "--ca", metavar="FILE", help="PEM file of trusted CAs (the certificate in the settings, or the system's CAs)"
+    )
+    parser.add_argument("--cert", metavar="FILE", help="PEM file with a client certificate and its key")
 
 
 class Control:
@@ -50,6 +57,10 @@ class Control:
         assert settings is not None
         self._address = settings.control
         self._token = settings.control_token or settings.password
+        try:
+            self._tls = _tls_context(arguments, settings.control_tls)
+        except (OSError, ValueError) as error:
+            raise CommandError(f"cannot load the TLS certificates: {said(error)}", NO_INPUT) from None
 
     def cluster(self) -> ClusterView:
         return msgspec.convert(self.ask("GET", "/cluster"), ClusterView, str_keys=True)
@@ -60,7 +71,7 @@ class Control:
         if self._token:
             headers["Authorization"] = bearer_header(self._token.get_secret_value())
         try:
-            with closing(_connected(self._address)) as connection:
+            with closing(connect(self._address, SECONDS, self._tls)) as connection:
                 connection.request(method, path, json.dumps(sent or {}) if method == "POST" else None, headers)
                 answer = connection.getresponse()
                 body = answer.read()
@@ -69,6 +80,8 @@ class Control:
             raise CommandError(
                 f"{self._address}: {reason}: does a node run there? Name it by -c", UNAVAILABLE
             ) from None
+        if answer.status == 400 and b"HTTPS" in body and self._tls is None:
+            raise CommandError(f"{self._address} requires HTTPS: use -c, --tls or --ca", UNAVAILABLE)
         document = json.loads(body) if "json" in (answer.getheader("Content-Type") or "") else {}
         if answer.status == 404 and path == "/cluster":
             raise CommandError(f"{self._address}: this node stands alone", FAILED)
@@ -77,11 +90,14 @@ class Control:
         return document
 
 
-def _connected(address: Address) -> http.client.HTTPConnection:
-    host = "127.0.0.1" if address.is_any or address.path else address.host
-    connection = http.client.HTTPConnection(host, address.port or 80, timeout=SECONDS)
-    if address.path:
-        connection.sock = socket.socket(socket.AF_UNIX)
-        connection.sock.settimeout(SECONDS)
-        connection.sock.connect(address.path)
-    return connection
+def _tls_context(arguments: argparse.Namespace, server: Tls | None) -> ssl.SSLContext | None:
+    """Return the context that the flags ask for. The node's own certificate stands in for flags that are missing."""
+    if server is None and not (arguments.tls or arguments.ca or arguments.cert):
+        return None
+    context = pinned_context(server) if server and not arguments.ca else ssl.create_default_context(cafile=arguments.ca)
+    if arguments.cert:
+        context.load_cert_chain(arguments.cert)
+    elif server and server.requires_client_certificate():
+        own = server.all_certificates()[0]
+        context.load_cert_chain(own.file, own.key)
+    return context

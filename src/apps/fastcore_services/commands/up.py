@@ -150,9 +150,11 @@ def is_private(settings: Gateway) -> bool:
 def greeting(settings: Gateway, places: Places, files: Files, with_demo: bool) -> str:
     """What is running where, and what to type."""
     front = next((url(address) for address in settings.listen if not address.path), "")
-    control, queue, live = url(settings.control), url(places.tasks_control), url(places.realtime)
+    control = url(settings.control, tls=settings.control_tls is not None)
+    queue, live = url(places.tasks_control), url(places.realtime)
     lines = ["", "fastcore is up.", ""]
     lines += [f"  gateway        {url(address) or address}" for address in settings.listen]
+    lines += [f"  gateway        {url(address, tls=True) or address}" for address in settings.tls.listen]
     lines += [f"  web UI         {control or settings.control}   /metrics, /readyz, /config"]
     lines += [f"  task queue     {places.tasks}   Faktory's protocol, and fastcore.tasks"]
     lines += [f"  web UI         {queue}/   jobs, workers, schedules"]
@@ -188,8 +190,8 @@ def greeting(settings: Gateway, places: Places, files: Files, with_demo: bool) -
     return "\n".join([*lines, "Ctrl-C stops everything."])
 
 
-def url(address: Address) -> str:
+def url(address: Address, *, tls: bool = False) -> str:
     """The address as this machine's browser would type it; '' for a unix socket."""
     if address.path:
         return ""
-    return f"http://{Address('127.0.0.1', address.port) if address.is_any else address}"
+    return f"http{'s' if tls else ''}://{Address('127.0.0.1', address.port) if address.is_any else address}"

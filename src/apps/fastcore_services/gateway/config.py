@@ -13,6 +13,7 @@ from pydantic import ValidationError
 
 from fastcore_services.addresses import check_addresses
 from fastcore_services.config_base import Finding, Section, listed
+from fastcore_services.config_tls import check_control_tls
 from fastcore_services.gateway import config_checks as checks
 from fastcore_services.gateway import provider_keys
 from fastcore_services.gateway.config_auth import Auth, Provider
@@ -22,7 +23,7 @@ from fastcore_services.gateway.config_hooks import check_hooks
 from fastcore_services.gateway.config_http2 import check_http2
 from fastcore_services.gateway.config_limits import RateLimit, check_limit, check_named
 from fastcore_services.gateway.config_model import Gateway, Route, Upstream
-from fastcore_services.gateway.config_tls import Tls, check_tls
+from fastcore_services.gateway.config_tls import GatewayTls, check_gateway_tls
 from fastcore_services.gateway.config_tracing import check_tracing
 from fastcore_services.gateway.routing import check_table
 from fastcore_services.settings import Loaded, load
@@ -82,8 +83,9 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
     if control is not None:
         has_token = data.get("control_token") is not None or data.get("control_token_file") is not None
         yield from check_addresses(listen, tls.listen, control, has_token)
-    yield from check_tls(tls)
+    yield from check_gateway_tls(tls)
     if loaded.settings:
+        yield from check_control_tls(loaded.settings.control_tls, loaded.settings.control)
         yield from check_tracing(loaded.settings.tracing)
         yield from check_http2(loaded.settings.http2)
         yield from check_compress(("compress",), loaded.settings.compress)
@@ -156,11 +158,11 @@ def _listed(value: Any) -> list[Any]:
     return value if isinstance(value, list) else []
 
 
-def _tls(loaded: Loaded[Gateway]) -> Tls:
+def _tls(loaded: Loaded[Gateway]) -> GatewayTls:
     if loaded.settings:
         return loaded.settings.tls
-    found: dict[str, Tls] = _valid(Tls, [("tls", loaded.data.get("tls", {}))])
-    return found.get("tls", Tls())
+    found: dict[str, GatewayTls] = _valid(GatewayTls, [("tls", loaded.data.get("tls", {}))])
+    return found.get("tls", GatewayTls())
 
 
 def _valid_upstreams(loaded: Loaded[Gateway]) -> dict[str, Upstream]:

@@ -22,6 +22,7 @@ from pydantic import (
 
 from fastcore_services import masking
 from fastcore_services.config_base import FieldToken, Listed, Name, Section, field_token, short_for
+from fastcore_services.config_tls import ClientTlsOrTrue, Tls
 from fastcore_services.gateway.config_auth import Auth, RouteAuthOrName
 from fastcore_services.gateway.config_cache import Cache, RouteCacheOrTrue
 from fastcore_services.gateway.config_changes import (
@@ -49,7 +50,7 @@ from fastcore_services.gateway.config_limits import DEFAULT_KEYS, Names, RateLim
 from fastcore_services.gateway.config_redis import Redis
 from fastcore_services.gateway.config_reload import Reload
 from fastcore_services.gateway.config_statsd import Statsd
-from fastcore_services.gateway.config_tls import Tls, UpstreamTlsOrTrue
+from fastcore_services.gateway.config_tls import GatewayTls
 from fastcore_services.gateway.config_tracing import Tracing
 from fastcore_services.gateway.patterns import regex_parameters, rewrite_parameters, template_parameters
 from fastcore_services.units import Address, Duration, Size, SocketAddress, Timeout, Whole, is_host_name
@@ -229,7 +230,7 @@ class Upstream(Section):
     """How often names are looked up again; 0 only at start. The last good answer stays when a look-up fails."""
     connect_timeout: Timeout | None = None
     """Overrides `timeouts.connect`; with `tls` it covers the handshake."""
-    tls: UpstreamTlsOrTrue | None = None
+    tls: ClientTlsOrTrue | None = None
     """`true`, or a mapping: targets speak TLS, and must prove who they are. Without it we speak in the clear."""
     http2: bool = False
     """Speak HTTP/2 with the targets, as gRPC does: over TLS (they must agree to it by ALPN), or in the clear with prior
@@ -407,12 +408,14 @@ class Gateway(Section):
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=64)] = (Address("127.0.0.1", 8080),)
     """Addresses of the data plane that speak in the clear: `host:port`, `[ipv6]:port`, `:port` (every interface),
     `unix:/path`. `[]` where all speak TLS."""
-    tls: Tls = Tls()
+    tls: GatewayTls = GatewayTls()
     """Addresses of the data plane that speak TLS, and with which certificates."""
     http2: Http2OrSwitch = Http2()
     """HTTP/2 with clients, on all of these addresses."""
     control: SocketAddress = Address("127.0.0.1", 8081)
     """Address of the control plane: health, metrics, status page."""
+    control_tls: Tls | None = None
+    """Serve the control plane over HTTPS."""
     control_token: SecretStr | None = None
     """Bearer token of the control plane; required when `control` is reachable from other machines."""
     control_token_file: str | None = None

@@ -33,6 +33,7 @@ from fastcore_services.gateway.tls import ServerSide
 from fastcore_services.gateway.tracing import Tracer
 from fastcore_services.gateway.upstream_set import UpstreamSet
 from fastcore_services.threads import in_thread
+from fastcore_services.tls import control_context
 
 if TYPE_CHECKING:
     from fastcore_services.gateway.quota_keeper import QuotaKeeper
@@ -106,6 +107,7 @@ class DataPlane:
             self.proxy.open_log(settings.access_log.path)
         assigned = listening.assign(listeners, settings.addresses())
         taken = [sock for sock, address in assigned.items() if address != settings.control]
+        worker.tls = control_context(settings.control_tls, self._region)
         if settings.tls.listen:
             self._tls = ServerSide(
                 settings.tls, settings.http2.protocols(), self._region, self.metrics_registry, PREFIX

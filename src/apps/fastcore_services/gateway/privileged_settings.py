@@ -15,7 +15,7 @@ from fastcore_services.settings import InvalidSettings
 from fastcore_services.yaml_source import Path, dotted
 
 PRIVILEGED_KEY = re.compile(
-    r"(.*_)?(file|env|folder|directory)|key|certificate|authorities|revocations|on_request|on_response|control_token"
+    r"(.*_)?(file|env|folder|directory)|key|certificate|revocations|on_request|on_response|control_token"
 )
 USER_NAMED = {"set", "add", "default", "rename", "headers", "query", "json", "jwks", "required_claims", "rate_limits"}
 """Mappings whose keys are chosen by the user, and so are not names of settings."""

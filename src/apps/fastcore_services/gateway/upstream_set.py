@@ -16,6 +16,7 @@ from fastcore.proxy import Endpoint, Proxy, Upstream
 from fastcore_services.gateway.compiled import Turn
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.config_model import Upstream as UpstreamModel
+from fastcore_services.gateway.config_tls import upstream_context
 from fastcore_services.gateway.health import Checker, Reporter, engine_health
 from fastcore_services.gateway.resolver import Resolver
 from fastcore_services.gateway.tls import Client
@@ -125,7 +126,7 @@ class UpstreamSet:
             idle_timeout=timeouts.upstream_idle / 1000,
             buffer_bytes=settings.limits.buffer_bytes,
             health=engine_health(model),
-            tls=model.tls.context(model.http2) if model.tls else None,
+            tls=upstream_context(model.tls, model.http2) if model.tls else None,
             http2=model.http2,
             adaptive=model.adaptive.engine() if model.adaptive else None,
         )

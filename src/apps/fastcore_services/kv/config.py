@@ -8,13 +8,13 @@ from pydantic import AfterValidator, Field, SecretStr
 
 from fastcore_services.addresses import check_addresses, collide
 from fastcore_services.config_base import Finding, Listed, Section
+from fastcore_services.config_tls import Tls, check_control_tls, check_tls
 from fastcore_services.kv.available import SPACES_MAX, Available, check_spaces
 from fastcore_services.kv.cluster.state import GROUPS_MAX, REPLICAS_MAX
-from fastcore_services.kv.peer_tls import PeerTls, SecuredPeers
+from fastcore_services.kv.peer_tls import PeerTls, check_peer_tls
 from fastcore_services.kv.peers import PeerAddress
 from fastcore_services.service_settings import Flags as Flags
 from fastcore_services.service_settings import ServiceSettings
-from fastcore_services.tls import Tls, check_tls
 from fastcore_services.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 
 PREFIX = "FASTCORE_KV_"
@@ -49,7 +49,7 @@ def _short(secret: SecretStr) -> SecretStr:
 
 class Timeouts(Section):
     idle: Duration = 0
-    """Clients of whom nothing is heard for so long are closed, but not those that wait for a key or have subscribed.
+    """Clients that neither send nor read anything for this long are closed, unless they are blocked or subscribed.
     0: never."""
     auth: Timeout = 10_000
     """If a password is set, a client that has not authenticated within this time is disconnected."""
@@ -114,6 +114,8 @@ class Kv(Section):
     """Addresses for Redis clients: `host:port`, `[ipv6]:port`, `:port` (every interface), `unix:/path`."""
     control: SocketAddress = Address("127.0.0.1", 6381)
     """Address of the control plane: health, metrics, settings."""
+    control_tls: Tls | None = None
+    """Serve the control plane over HTTPS."""
     control_token: SecretStr | None = None
     """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
     `password` serves as the token for everything but monitoring."""
@@ -160,7 +162,7 @@ class Kv(Section):
     peer_secret_file: str | None = None
     """File that holds it."""
     peer_tls: PeerTls | None = None
-    """With it nodes speak TLS among each other, and know each other by certificates as well; the same on each."""
+    """Mutual TLS between nodes; set it on all of them. It requires `ca_file`, whose CA should sign only for nodes."""
     announce: SocketAddress | None = None
     """In a cluster: where clients are sent to when this node has what they want. By itself the host where other nodes
     find it, and the port of `listen`."""
@@ -202,8 +204,9 @@ def _findings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
                 message = f"{address} can be reached from other machines, so clients need password or password_file"
                 yield ("listen", number), message
     yield from check_tls(settings.tls, ("tls",))
+    yield from check_control_tls(settings.control_tls, settings.control)
     if settings.peer_tls is not None:
-        yield from check_tls(settings.peer_tls, ("peer_tls",), SecuredPeers)
+        yield from check_peer_tls(settings.peer_tls)
     if settings.peers or settings.join or settings.node:
         yield from _findings_of_cluster(settings)
     yield from check_spaces(settings.available)

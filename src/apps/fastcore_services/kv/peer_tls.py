@@ -1,37 +1,44 @@
-"""TLS among the nodes of a cluster: each shows its certificate, whoever called."""
+"""Mutual TLS between the nodes of a cluster."""
 
+from collections.abc import Iterator
 from typing import Any
 
+from fastcore.shm import Region
 from fastcore.tls import ClientContext
-from fastcore_services.named_files import read
-from fastcore_services.tls import Secured, Tls
+from fastcore_services.config_base import Finding
+from fastcore_services.config_tls import Tls, check_tls
+from fastcore_services.tls import TlsWatcher
 
 
 class PeerTls(Tls):
-    authorities: str
-    """PEM file: who may have signed the nodes' certificates: one that signs for nobody else."""
     name: str | None = None
-    """What the certificates of all nodes are for, as `kv.internal`; without it each for its node's IP address."""
+    """The name that every node's certificate must have, such as `kv.internal`. The default is the node's IP address."""
 
 
-class SecuredPeers(Secured):
-    """`context`: for connections that come; `outgoing`: for those that are made. Raises ValueError and OSError."""
+def check_peer_tls(tls: PeerTls) -> Iterator[Finding]:
+    clients = tls.client_auth()
+    if clients is None:
+        yield ("peer_tls",), "required key ca_file is missing: nodes must verify each other's certificates"
+    elif not clients.required:
+        yield ("peer_tls", "client_certificates", "required"), "must be true: nodes must present a certificate"
+    if tls.name is not None and not tls.name.isascii():
+        yield ("peer_tls", "name"), f"{tls.name!r} must contain only ASCII characters"
+    yield from check_tls(tls, ("peer_tls",))
 
-    def __init__(self, tls: PeerTls):
-        super().__init__(tls)
-        self._peers = tls
-        self.outgoing = ClientContext(**self._shown())
 
-    def _shown(self) -> dict[str, Any]:
-        tls = self._peers
-        return {
-            "authorities": read(tls.authorities),
-            "name": tls.name,
-            "certificate": (read(tls.certificate), read(tls.key)),
-        }
+class PeerTlsWatcher(TlsWatcher):
+    """Keeps `context` current for incoming connections, and `outgoing` for those that this node opens."""
 
-    def look(self) -> bool:
-        changed = super().look()
-        if changed:
-            self.outgoing.replace(**self._shown())
-        return changed
+    def __init__(self, settings: PeerTls, region: Region):
+        self._peer_name = settings.name
+        self.outgoing = ClientContext()  # `loaded` configures it before the constructor returns.
+        super().__init__(settings, region, "peer_tls")
+
+    def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
+        self.outgoing.replace(
+            arguments["client_authorities"],
+            name=self._peer_name,
+            certificate=arguments["certificates"][0],
+            minimum=settings.minimum_version,
+            ciphers=settings.ciphers,
+        )

@@ -22,20 +22,17 @@ from fastcore_services.kv.config import Flags, Kv
 from fastcore_services.kv.control import create_app
 from fastcore_services.kv.figures import CHARTED, Figures
 from fastcore_services.kv.loading import send_clients_away
-from fastcore_services.kv.peer_tls import SecuredPeers
+from fastcore_services.kv.peer_tls import PeerTlsWatcher
 from fastcore_services.kv.storage_errors import log_storage_errors
-from fastcore_services.named_files import said
 from fastcore_services.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.threads import in_thread
-from fastcore_services.tls import Secured
+from fastcore_services.tls import control_context, watched_context
 
 log = logging.getLogger("fastcore.kv")
 
 LEAVING = 5.0  # seconds; more than it may take a worker to end
 BEAT = 0.5
 """Seconds between signs of life while the keys are loaded, which may take longer than gunicorn waits for a worker."""
-LOOK_SECONDS = 5.0
-"""Between two looks at the files of certificates."""
 
 
 class KvService:
@@ -50,9 +47,7 @@ class KvService:
         self.cluster: Running | None = None
         self.history: History | None = None
         self.draining = False
-        self._tls = None if settings.tls is None else Secured(settings.tls)
-        self._peer_tls = None if settings.peer_tls is None else SecuredPeers(settings.peer_tls)
-        self._looking: Any = None
+        self._peer_tls: PeerTlsWatcher | None = None
         self._error_log: Any = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
@@ -63,9 +58,13 @@ class KvService:
         peers = [sock for sock, address in assigned.items() if clustered and address == self.settings.peer_listen]
         self.metrics = worker.metrics
         use_one_heap()
+        tls = watched_context(self.settings.tls, worker.region)
+        worker.tls = control_context(self.settings.control_tls, worker.region)
+        if self.settings.peer_tls is not None:
+            self._peer_tls = PeerTlsWatcher(self.settings.peer_tls, worker.region)
         meanwhile = [background.spawn(_show_life, worker)]
         if clustered:
-            meanwhile.append(background.spawn(send_clients_away, clients, self._tls is not None))
+            meanwhile.append(background.spawn(send_clients_away, clients, tls is not None))
         try:
             Path(self.settings.data).parent.mkdir(parents=True, exist_ok=True)
             self.node = self._open(patience=0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING)
@@ -86,9 +85,8 @@ class KvService:
         if self.cluster is not None:
             self.cluster.start()
         for sock in clients:
-            self.node.listen(sock, self._tls.context if self._tls and sock.family != socket.AF_UNIX else None)
+            self.node.listen(sock, None if sock.family == socket.AF_UNIX else tls)
         self.history.start()
-        self._looking = background.spawn(_look_at_certificates, [one for one in (self._tls, self._peer_tls) if one])
         self._error_log = background.spawn(log_storage_errors, self.node, self.settings.data)
         return [*clients, *peers]
 
@@ -121,8 +119,6 @@ class KvService:
     def stop(self) -> None:
         if self.history is not None:
             self.history.stop()
-        if self._looking is not None:
-            self._looking.kill(block=False)
         if self._error_log is not None:
             self._error_log.kill(block=False)
         if self.cluster is not None:
@@ -143,18 +139,7 @@ def _show_life(worker: FastcoreWorker) -> None:
         gevent.sleep(BEAT)
 
 
-def _look_at_certificates(secured: list[Secured]) -> None:
-    while secured:
-        gevent.sleep(LOOK_SECONDS)
-        for one in secured:
-            try:
-                if in_thread(one.look):
-                    log.info("new connections use the changed certificate")
-            except (ValueError, OSError) as error:
-                log.error("tls: %s; the certificate before holds", said(error))
-
-
-def open_node(settings: Kv, told: Callable[[int, bytes], None], tls: SecuredPeers | None = None) -> Node:
+def open_node(settings: Kv, told: Callable[[int, bytes], None], tls: PeerTlsWatcher | None = None) -> Node:
     """told: called with what other nodes say, and who did. tls: among them."""
     limits = settings.limits
     at = client_address(settings)

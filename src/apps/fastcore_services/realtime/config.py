@@ -7,6 +7,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 
 from fastcore_services.addresses import check_addresses
 from fastcore_services.config_base import Finding, Listed, Name, Section, short_for
+from fastcore_services.config_tls import Tls, check_control_tls, check_tls
 from fastcore_services.realtime.config_collab import Collab, check_collab
 from fastcore_services.realtime.config_redis import Redis, check_redis
 from fastcore_services.realtime.config_webhooks import Webhooks, check_webhooks
@@ -167,8 +168,12 @@ class Realtime(Section):
         Address("127.0.0.1", 8000),
     )
     """Addresses for clients (`/connection/websocket`, `/collab/`) and for your backend (`/api/`)."""
+    tls: Tls | None = None
+    """Use TLS on the TCP addresses of `listen`. Clients then connect with `wss://` and `https://`."""
     control: SocketAddress = Address("127.0.0.1", 8001)
     """Address of the control plane: health, metrics, pages."""
+    control_tls: Tls | None = None
+    """Serve the control plane over HTTPS."""
     control_token: SecretStr | None = None
     """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
     `api_key` serves as the token for everything but monitoring."""
@@ -227,6 +232,8 @@ class Realtime(Section):
 def _findings(settings: Realtime, environ: Mapping[str, str]) -> Iterator[Finding]:
     has_token = settings.control_token is not None or settings.control_token_file is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
+    yield from check_tls(settings.tls, ("tls",))
+    yield from check_control_tls(settings.control_tls, settings.control)
     for name in ("tokens", "subscription_tokens"):
         if (sources := getattr(settings, name)) is not None:
             yield from check_sources((name,), sources, environ)

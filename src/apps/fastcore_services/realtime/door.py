@@ -1,6 +1,5 @@
 """From a request to a WebSocket client: who may come in, and how many at a time."""
 
-import contextlib
 from collections.abc import Sequence
 from typing import Any
 
@@ -60,12 +59,10 @@ class Door:
             raise TurnedAway(f"{error.status} No WebSocket", str(error), headers) from None
         self._check_room()
         try:
-            sock, rest = environ["fastcore.take_socket"]()
+            sock, rest, tls = environ["fastcore.take_connection"]()
         except OSError:
             raise TurnedAway("400 Bad Request", "a WebSocket begins with a request without a body") from None
         fields = b"".join(b"%s: %s\r\n" % field for field in handshake.headers)
-        with contextlib.suppress(OSError):  # who has gone already is noticed below, as anybody who goes
-            sock.send(b"HTTP/1.1 101 Switching Protocols\r\n%s\r\n" % fields)  # an empty buffer has room for it
         return Client(
             self._fanout,
             sock,
@@ -74,6 +71,8 @@ class Door:
             message_max=message_max or self._settings.limits.message_bytes,
             deflate=handshake.deflate,
             rest=rest,
+            response=b"HTTP/1.1 101 Switching Protocols\r\n%s\r\n" % fields,
+            tls=tls,
         )
 
     def _check_room(self) -> None:

@@ -26,6 +26,7 @@ from fastcore_services.realtime.engine import Engine
 from fastcore_services.realtime.figures import CHARTED, Figures
 from fastcore_services.realtime.front import Front
 from fastcore_services.service_app import ServiceApp
+from fastcore_services.tls import HTTP1, control_context, watched_context
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.collab.rooms import Rooms
@@ -79,8 +80,10 @@ class RealtimeService:
         self._server = wsgi_server(worker, reactor, Front(self.node, door, self.rooms))
         assigned = listening.assign(listeners, settings.addresses())
         taken = [sock for sock, address in assigned.items() if address in settings.listen]
+        tls = watched_context(settings.tls, worker.region, protocols=HTTP1)
+        worker.tls = control_context(settings.control_tls, worker.region)
         for listener in taken:
-            self._server.listen(listener)
+            self._server.listen(listener, None if listener.family == socket.AF_UNIX else tls)
         return taken
 
     def _engine(self, worker: FastcoreWorker, figures: Figures) -> Engine:

@@ -9,10 +9,10 @@ from pydantic import AfterValidator, Field, SecretStr
 
 from fastcore_services.addresses import check_addresses, collide
 from fastcore_services.config_base import Finding, Listed, Section, check_url_syntax, short_for
+from fastcore_services.config_tls import Tls, check_control_tls, check_tls
 from fastcore_services.service_settings import Flags as Flags
 from fastcore_services.service_settings import ServiceSettings
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
-from fastcore_services.tls import Tls, check_tls
 from fastcore_services.units import Address, Size, SocketAddress, Timeout, Whole
 
 PREFIX = "FASTCORE_TASKS_"
@@ -63,6 +63,8 @@ class Tasks(Section):
     """Addresses that speak Faktory's protocol: `host:port`, `[ipv6]:port`, `:port` (every interface), `unix:/path`."""
     control: SocketAddress = Address("127.0.0.1", 7420)
     """Address of the control plane: health, metrics, queues."""
+    control_tls: Tls | None = None
+    """Serve the control plane over HTTPS."""
     control_token: SecretStr | None = None
     """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
     `password` serves as the token for everything but monitoring."""
@@ -108,6 +110,7 @@ def _findings(settings: Tasks, environ: Mapping[str, str]) -> Iterator[Finding]:
     yield from check_addresses(settings.listen, (), settings.control, has_token)
     has_password = settings.password is not None or settings.password_file is not None
     yield from check_tls(settings.tls, ("tls",))
+    yield from check_control_tls(settings.control_tls, settings.control)
     yield from check_grpc(settings.grpc, has_password, ("grpc",))
     others = [*settings.listen, settings.control, *settings.grpc.listen]
     for number, address in enumerate(settings.grpc.listen):

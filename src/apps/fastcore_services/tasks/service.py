@@ -11,7 +11,7 @@ from gunicorn.arbiter import Arbiter
 
 from fastcore import lsm
 from fastcore.reactor import Reactor
-from fastcore.worker import FastcoreWorker
+from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services import listening
 from fastcore_services.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.tasks.config import Flags, Tasks
@@ -22,7 +22,7 @@ from fastcore_services.tasks.embedded import EmbeddedStore
 from fastcore_services.tasks.figures import Figures
 from fastcore_services.tasks.rpc.process import GrpcProcess
 from fastcore_services.tasks.store import JobStore, Rules, StoreFailed
-from fastcore_services.tls import Secured
+from fastcore_services.tls import control_context, watched_context
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -57,14 +57,15 @@ class TaskService:
             line_bytes=limits.line_bytes,
             hello_seconds=settings.timeouts.hello / 1000,
             connections=limits.connections,
-            secured=None if settings.tls is None else Secured(settings.tls),
+            tls=watched_context(settings.tls, worker.region),
         )
+        worker.tls = control_context(settings.control_tls, worker.region)
         self.metrics = worker.metrics
         self.figures = Figures(self._store, self.server.demand, worker.metrics, settings.wait / 1000)
         assigned = listening.assign(listeners, settings.addresses())
         taken = [sock for sock, address in assigned.items() if address in settings.listen]
         if settings.grpc.listen:
-            self.grpc = GrpcProcess(settings, worker.metrics)
+            self.grpc = GrpcProcess(settings, worker.metrics, wsgi_server(worker, reactor))
         self.server.start(reactor, [*taken, self.grpc.socket] if self.grpc is not None else taken)
         self.history = History(self._store, self.server.demand, self.server.carrier.lock, self.server.clock)
         self.history.start()

@@ -46,7 +46,7 @@ def _data_plane_auth(settings: Realtime) -> DataPlaneAuth | None:
     webhooks = settings.webhooks
     if settings.tokens or settings.subscription_tokens or webhooks.connect or webhooks.subscribe or webhooks.collab:
         return DataPlaneAuth(settings.api_key)
-    return data_plane_auth(settings.api_key, getattr(settings, "tls", None))
+    return data_plane_auth(settings.api_key, settings.tls)
 
 
 class Plane:

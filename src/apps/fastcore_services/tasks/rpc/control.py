@@ -2,12 +2,14 @@
 
 import asyncio
 import http.client
-import socket
+from contextlib import closing
 from typing import Any, TypeVar
 from urllib.parse import parse_qs, quote, urlencode, urlsplit
 
 import msgspec
 
+from fastcore_services.config_tls import ClientTls
+from fastcore_services.control_client import connect
 from fastcore_services.control_guard import bearer_header
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.refusals import Refused
@@ -27,8 +29,8 @@ class Problem(msgspec.Struct):
 
 
 class Control:
-    def __init__(self, address: Address, token: str):
-        self._address, self._token = address, token
+    def __init__(self, address: Address, token: str, tls: ClientTls | None = None):
+        self._address, self._token, self._tls = address, token, tls
 
     async def ask(self, method: str, *path: str, body: Any = None) -> bytes:
         """path: each part as it is, not quoted. body: becomes JSON. Raises Refused."""
@@ -60,20 +62,15 @@ class Control:
         raise Refused(REASONS.get(status, pb.REASON_UNAVAILABLE), problem.detail or problem.title)
 
     def _ask(self, method: str, target: str, body: bytes | None) -> tuple[int, bytes, str]:
-        address = self._address
-        connection = http.client.HTTPConnection(address.host or "localhost", address.port, timeout=SECONDS)
+        address, tls = self._address, self._tls
         headers = {"Content-Type": "application/json"}  # also where nothing is sent: no foreign page's form can say it
         if self._token:
             headers["Authorization"] = bearer_header(self._token)
         try:
-            if address.path:
-                connection.sock = socket.socket(socket.AF_UNIX)
-                connection.sock.settimeout(SECONDS)
-                connection.sock.connect(address.path)
-            connection.request(method, target, body, headers)
-            answer = connection.getresponse()
-            return answer.status, answer.read(), answer.headers.get("Link", "")
+            context = tls.ssl_context() if tls else None  # Built for each call, so that renewed files are used.
+            with closing(connect(address, SECONDS, context, tls.server_name if tls else None)) as connection:
+                connection.request(method, target, body, headers)
+                answer = connection.getresponse()
+                return answer.status, answer.read(), answer.headers.get("Link", "")
         except (OSError, http.client.HTTPException) as error:
             raise Refused(pb.REASON_UNAVAILABLE, f"the control plane at {address}: {error}") from None
-        finally:
-            connection.close()

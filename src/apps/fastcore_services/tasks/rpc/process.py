@@ -1,7 +1,8 @@
 """The gRPC server beside the broker's worker, in a process of its own: gRPC's threads and gevent's loop do not mix.
 
-It is a client of the broker like any other, on a socket in a folder that only this user can enter: there it needs no
-certificate. A pipe tells it when the broker ends; workers' leases last over a restart, and their streams come back.
+It reaches the broker and the control plane through Unix sockets in a directory that only this user can enter, so it
+needs no certificate. A pipe tells it when the broker ends. Workers' leases survive a restart, and their streams
+reconnect.
 """
 
 import json
@@ -15,11 +16,11 @@ import gevent
 from gevent import subprocess
 
 from fastcore.metrics import Metrics
+from fastcore.wsgi import WSGIServer
 from fastcore_services import background
 from fastcore_services.helper_process import helper_command, helper_environment
 from fastcore_services.process_folder import process_folder
 from fastcore_services.tasks.config import Tasks
-from fastcore_services.units import Address
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -33,19 +34,26 @@ STOP_SECONDS = 5.0  # it has nothing to wait for
 class GrpcProcess:
     """One a machine: it belongs to the worker that leads."""
 
-    def __init__(self, settings: Tasks, metrics: Metrics):
+    def __init__(self, settings: Tasks, metrics: Metrics, control: WSGIServer):
+        """control: A server for the control plane that has no listener yet."""
         self._settings, self._metrics = settings, metrics
         self._folder = process_folder("fastcore-tasks-")
         self.socket = socket.socket(socket.AF_UNIX)
         """Where the broker is to listen as well."""
         self.socket.bind(f"{self._folder}/broker")
         self.socket.listen(BACKLOG)
+        self._control, self._control_socket = control, socket.socket(socket.AF_UNIX)
+        self._control_socket.bind(f"{self._folder}/http")
+        self._control_socket.listen(BACKLOG)
+        control.listen(self._control_socket, admin=True)
         self._process: Any = None
         self._greenlet = background.spawn_critical(self._look_after)
 
     def stop(self) -> None:
         """After the broker: what its workers have stays theirs then."""
         self._greenlet.kill()
+        self._control.stop()
+        self._control_socket.close()
         self.socket.close()
         shutil.rmtree(self._folder, ignore_errors=True)
         if self._process is not None:
@@ -72,7 +80,7 @@ class GrpcProcess:
         self._process = subprocess.Popen(
             command, env=helper_environment(), stdin=subprocess.PIPE, stderr=subprocess.PIPE
         )
-        told = server_settings(self._settings, self.socket.getsockname())
+        told = server_settings(self._settings, self.socket.getsockname(), self._control_socket.getsockname())
         self._process.stdin.write(json.dumps(told).encode() + b"\n")
         self._process.stdin.flush()
         while line := self._process.stderr.readline(LOG_LINE_BYTES):
@@ -89,16 +97,13 @@ def _forward(line: str) -> None:
         log.error("%s", line)
 
 
-def server_settings(settings: Tasks, path: str) -> dict[str, Any]:
-    """Of fastcore_services.tasks.rpc.server_config.ServerSettings. path: of the broker's socket."""
+def server_settings(settings: Tasks, path: str, control_path: str) -> dict[str, Any]:
+    """Return the values of ServerSettings, given the Unix sockets of the broker and of the control plane."""
     password = f":{quote(settings.password.get_secret_value(), safe='')}@" if settings.password else ""
-    control = settings.control
-    if control.is_any:
-        control = Address("::1" if ":" in control.host else "127.0.0.1", control.port)
     return {
         **settings.grpc.model_dump(mode="json"),
         "broker": f"unix://{password}{quote(path)}",
-        "control": str(control),
+        "control": f"unix:{control_path}",
         "control_token": settings.control_token.get_secret_value() if settings.control_token else None,
         "line_bytes": settings.limits.line_bytes,
     }

@@ -59,7 +59,7 @@ class Server:
         control = settings.control or Address(address.host or "127.0.0.1", CONTROL_PORT)
         if not token and control.is_loopback:  # The broker accepts its password if it has no control_token.
             token = address.password
-        served = {"Queue": self._queue, "Admin": Admin(Control(control, token))}
+        served = {"Queue": self._queue, "Admin": Admin(Control(control, token, settings.control_tls))}
         options = {**OPTIONS, "grpc.max_receive_message_length": settings.message_bytes}
         # Each client may also need a connection to the broker, and some descriptors are needed for other purposes.
         options["grpc.max_allowed_incoming_connections"] = raise_file_limit() * 3 // 8 // len(settings.listen)

@@ -8,6 +8,8 @@ from pydantic import Field, SecretStr
 
 from fastcore.tasks.address import read_address
 from fastcore_services.config_base import Finding, Listed
+from fastcore_services.config_tls import ClientTlsOrTrue, check_client_tls
+from fastcore_services.named_files import said
 from fastcore_services.settings import InvalidSettings, load
 from fastcore_services.settings_file import read_settings, read_token
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
@@ -27,6 +29,8 @@ class ServerSettings(Grpc):
     password is what clients must send."""
     control: SocketAddress | None = None
     """The broker's control plane, which answers for the service Admin; without it port 7420 where the broker is."""
+    control_tls: ClientTlsOrTrue | None = None
+    """`true`, or a mapping, if the control plane uses HTTPS."""
     control_token: SecretStr | None = None
     """Bearer token of the control plane."""
     control_token_file: str | None = None
@@ -57,6 +61,12 @@ def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]]) -> ServerSe
 
 
 def _findings(settings: ServerSettings) -> Iterator[Finding]:
+    if settings.control_tls is not None:
+        yield from check_client_tls(settings.control_tls, ("control_tls",))
+        try:
+            settings.control_tls.ssl_context()
+        except OSError as error:
+            yield ("control_tls",), said(error)
     try:
         password = read_address(settings.broker_url).password
     except ValueError as error:

@@ -1,39 +1,41 @@
 """Certificates of the gRPC server."""
 
 import logging
-from pathlib import Path
 
 import grpc
 
-from fastcore_services.tls import Tls
+from fastcore.tls import ServerContext
+from fastcore_services.config_tls import Tls
+from fastcore_services.named_files import place_of, said
 
 log = logging.getLogger("fastcore.tasks.grpc")
 
 
 def credentials(tls: Tls) -> "grpc.ServerCredentials":
-    """The files are read again when they have changed, for whoever connects next: certificates live for weeks, a server
-    for months. Raises OSError."""
-    files = [Path(name) for name in (tls.key, tls.certificate, tls.authorities) if name is not None]
+    """Return credentials that follow their files. gRPC polls for changes before each handshake, on its own thread.
+
+    Raises:
+        OSError, ValueError: The files cannot be used.
+    """
 
     def read() -> "grpc.ServerCertificateConfiguration":
-        key, certificate, *authorities = (file.read_bytes() for file in files)
-        return grpc.ssl_server_certificate_configuration([(key, certificate)], authorities[0] if authorities else None)
+        arguments = tls.context_settings()
+        ServerContext(**arguments)  # Rejects a half-finished renewal, such as a new certificate with the old key.
+        pairs = [(key, chain) for chain, key in arguments["certificates"]]
+        return grpc.ssl_server_certificate_configuration(pairs, arguments["client_authorities"])
 
-    def written() -> list[int]:
-        return [file.stat().st_mtime_ns for file in files]
-
-    used = written()
+    used = list(map(place_of, tls.files()))
 
     def newer() -> "grpc.ServerCertificateConfiguration | None":
         nonlocal used
+        if (found := list(map(place_of, tls.files()))) == used:
+            return None
         try:
-            if (found := written()) == used:
-                return None
             made = read()
-        except OSError as error:
-            log.error("the certificate stays: %s", error)
+        except (OSError, ValueError) as error:
+            log.error("grpc.tls: %s; the certificates that were loaded stay in use", said(error))
             return None
         used = found
         return made
 
-    return grpc.dynamic_ssl_server_credentials(read(), newer, tls.authorities is not None)
+    return grpc.dynamic_ssl_server_credentials(read(), newer, tls.client_auth() is not None)

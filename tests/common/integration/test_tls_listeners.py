@@ -1,0 +1,169 @@
+"""Every listener accepts the same `tls` block, and follows its files."""
+
+import contextlib
+import json
+import socket
+import ssl
+import subprocess
+import sys
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+import pytest
+from websockets.sync.client import connect
+
+from fastcore_services.gateway import config as gateway
+from fastcore_services.kv import config as kv
+from fastcore_services.realtime import config as realtime
+from fastcore_services.tasks import config as tasks
+from tests.support.fragmenting import Pki
+from tests.support.http1 import Wire, get
+from tests.support.ports import free_ports
+from tests.support.realtime.process import OPEN, Client
+from tests.support.service_process import ServiceProcess
+from tests.support.stock_gunicorn import gunicorn_command
+from tests.support.waiting import SECONDS, eventually
+
+LOADERS = {"gateway": gateway, "kv": kv, "realtime": realtime, "tasks": tasks}
+LISTENERS = [
+    ("gateway", "tls: {listen: '127.0.0.1:1', %s}"),
+    *((name, "tls: {%s}") for name in ("kv", "realtime", "tasks")),
+    *((name, "control_tls: {%s}") for name in LOADERS),
+    ("kv", "peer_tls: {%s}"),
+    ("tasks", "grpc: {listen: '127.0.0.1:1', tls: {%s}}"),
+]
+
+
+@pytest.fixture
+def pki(tmp_path: Path) -> Pki:
+    return Pki(tmp_path)
+
+
+def problems(service: str, text: str) -> str:
+    return "\n".join(map(str, LOADERS[service].load_settings(text=text, environ={}).problems))
+
+
+@pytest.mark.parametrize(("service", "template"), LISTENERS)
+def test_listener_accepts_the_shared_block(pki: Pki, service: str, template: str) -> None:
+    short, ca = f"certificate: {pki.pem}, key: {pki.pem}", f"ca_file: {pki.ca_file}"
+    long = f"certificates: [{{file: {pki.pem}, key: {pki.pem}}}], client_certificates: {{{ca}}}, reload_every: 1s"
+    assert problems(service, template % f"{short}, {ca}") == ""
+    assert problems(service, template % long) == ""
+    for keys, message in (
+        (f"{short}, authorities: {pki.ca_file}", "renamed to ca_file"),
+        (f"{short}, ca_file: /nowhere", "/nowhere: No such file"),
+        (f"certificate: {pki.pem}, {ca}", "required key key is missing"),
+        (f"{long}, {ca}", "must not both be set"),
+    ):
+        assert message in problems(service, template % keys)
+
+
+def test_settings_that_cannot_take_effect_are_rejected(pki: Pki) -> None:
+    assert "requires a TCP address" in problems("kv", f"control: 'unix:/tmp/c'\ncontrol_tls: {pki.block()}")
+    assert "ca_file is missing" in problems("kv", f"peer_tls: {pki.block()}")
+    block = pki.block("minimum_version: '1.3'")
+    assert "does not support" in problems("tasks", f"grpc: {{listen: '127.0.0.1:1', tls: {block}}}")
+
+
+class SecureService(ServiceProcess):
+    """A service whose control plane requires a client certificate. `bind` is the setting that gunicorn binds."""
+
+    def __init__(self, name: str, pki: Pki, settings: str = "", bind: str = ""):
+        self.port, control = free_ports(2)
+        self._pki, self._bind = pki, {"": 0, "listen": self.port, "control": control}[bind]
+        file = pki.pem.with_name("settings.yaml")
+        block = pki.block(f"ca_file: {pki.ca_file}, reload_every: 50ms")
+        own = f"data: {file.parent}/data" if name in ("kv", "tasks") else "workers: 1"
+        file.write_text(
+            f"listen: 127.0.0.1:{self.port}\ncontrol: 127.0.0.1:{control}\ncontrol_tls: {block}\n{own}\n{settings}"
+        )
+        super().__init__(name, file, control, {f"FASTCORE_{name.upper()}_CONFIG": str(file)})
+
+    def command_line(self) -> list[str]:
+        if self._bind:
+            return gunicorn_command(self._command, "-b", f"127.0.0.1:{self._bind}")
+        return super().command_line()
+
+    def get(self, path: str) -> Any:
+        url = f"https://127.0.0.1:{self.control}{path}"
+        with urllib.request.urlopen(url, timeout=SECONDS, context=self._pki.client()) as response:
+            return json.load(response)
+
+
+def secure_socket(port: int, context: ssl.SSLContext) -> ssl.SSLSocket:
+    return context.wrap_socket(socket.create_connection(("127.0.0.1", port), SECONDS), server_hostname="127.0.0.1")
+
+
+def assert_certificate_is_reloaded(pki: Pki, port: int) -> None:
+    def served() -> bytes | None:
+        with secure_socket(port, pki.client()) as sock:
+            return sock.getpeercert(binary_form=True)
+
+    before = served()
+    pki.renew()
+    eventually(lambda: served() != before, "the renewed certificate")
+
+
+@pytest.mark.parametrize(
+    ("name", "bind"),
+    [
+        *((name, "") for name in ("gateway", "kv", "tasks")),
+        pytest.param("realtime", "", marks=pytest.mark.full),
+        pytest.param("gateway", "listen", marks=pytest.mark.full),
+        pytest.param("kv", "control", marks=pytest.mark.full),
+        pytest.param("tasks", "control", marks=pytest.mark.full),
+    ],
+)
+def test_control_plane_serves_only_mutual_tls(pki: Pki, name: str, bind: str) -> None:
+    service = SecureService(name, pki, bind=bind)
+    try:
+        assert service.get("/livez")
+        with Wire(socket.create_connection(("127.0.0.1", service.control), SECONDS)) as plain:
+            plain.send(get("/livez"))
+            assert b"HTTPS" in plain.read_response().body
+        anonymous = ssl.create_default_context(cafile=pki.ca_file)
+        with contextlib.suppress(ssl.SSLError, ConnectionError), secure_socket(service.control, anonymous) as sock:
+            sock.sendall(get("/livez"))
+            assert sock.recv(100) == b""
+        assert_certificate_is_reloaded(pki, service.control)
+    finally:
+        service.stop()
+
+
+def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
+    """A subscriber that falls behind gets every publication, also after the certificate has changed."""
+    server = SecureService("realtime", pki, f"{OPEN}tls: {pki.block('reload_every: 50ms')}", bind="listen")
+    url = f"wss://127.0.0.1:{server.port}/connection/websocket"
+    try:
+        with Client(url, {}, ssl=pki.client(), max_queue=1) as reader, Client(url, {}, ssl=pki.client()) as writer:
+            reader.subscribe("news")
+            assert_certificate_is_reloaded(pki, server.port)
+            sent = [f"{number:060000}" for number in range(200)]
+            for data in sent:
+                writer.ask("publish", channel="news", data=data)
+            publications = reader.publications("news")
+            assert all(next(publications)["data"] == data for data in sent)
+        with connect(url, ssl=pki.client()) as client:
+            client.close()
+            assert client.close_code == 1000
+    finally:
+        server.stop()
+
+
+def test_kv_status_uses_https(pki: Pki) -> None:
+    [peer] = free_ports(1)
+    cluster = f"node: 1\npeer_listen: 127.0.0.1:{peer}\npeers: [1=127.0.0.1:{peer}]\npeer_secret: a secret of all nodes"
+    node = SecureService("kv", pki, cluster)
+
+    def status(*options: object) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "fastcore_services.cli", "kv", "status", *map(str, options)]
+        return subprocess.run(command, capture_output=True, text=True, timeout=SECONDS)
+
+    try:
+        control = ("--control", f"127.0.0.1:{node.control}")
+        for options in (("-c", node.file), (*control, "--ca", pki.ca_file, "--cert", pki.pem)):
+            assert str(node.port) in (result := status(*options)).stdout, result.stderr
+        assert "CERTIFICATE_VERIFY_FAILED" in status(*control, "--tls").stderr
+    finally:
+        node.stop()
