@@ -176,6 +176,7 @@ class Link:
         if address.tls is not None:
             self._tls = Tls(address.tls, address.host)
             self._tls.shake_hands(sock)
+            self._feed(b"")  # The greeting may have arrived together with the last handshake message.
         said = self._hear(sock)
         if not isinstance(said, bytes) or not said.startswith(b"HI "):
             raise Lost(f"no task queue: it did not say HI but {said!r}")

@@ -22,6 +22,7 @@ from fastcore.tasks import Refused, Unavailable, WrongPassword
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import NotUnique
 from tests.support.forks import forked
+from tests.support.fragmenting import Pki
 from tests.support.ports import free_ports
 
 SECONDS = 20.0
@@ -432,6 +433,16 @@ def test_tls(serve: Callable[..., Broker]) -> None:
         assert heard == [b"E " + large] * 4
     with pytest.raises(Unavailable, match="certificate"):
         Client(broker.url, timeout=60).call("E")  # at once, and not after a minute of tries
+
+
+def test_greeting_in_the_same_segment_as_the_handshake_is_read(serve: Callable[..., Broker], tmp_path: Path) -> None:
+    pki = Pki(tmp_path)
+    context = pki.server()
+    context.maximum_version = ssl.TLSVersion.TLSv1_2  # The server sends the last handshake message.
+    broker = serve(echo, tls=context)
+    broker._listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)  # Accepted sockets inherit it.
+    with Client(broker.url, tls=pki.client()) as client:
+        assert client.call("E", b"1") == b"E 1"
 
 
 def test_a_unix_socket(serve: Callable[..., Broker], tmp_path: Path) -> None:
