@@ -11,8 +11,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import EndOfStream, Message, Wire, answer, get
+from tests.support.ports import free_ports
 from tests.support.upstream import ANSWER, RawUpstream
 from tests.support.waiting import SECONDS
 
@@ -58,9 +60,19 @@ def pooled() -> Iterator[RawUpstream]:
     made.close()
 
 
-@pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], upstream: RawUpstream, pooled: RawUpstream) -> Gateway:
-    return one_gateway(SETTINGS.format(address=upstream.address, pooled=pooled.address, port=upstream.port))
+@pytest.fixture(scope="module", params=["plain", OVER_TLS])
+def gateway(
+    request: pytest.FixtureRequest,
+    tmp_path_factory: pytest.TempPathFactory,
+    one_gateway: Callable[..., Gateway],
+    upstream: RawUpstream,
+    pooled: RawUpstream,
+) -> Iterator[Gateway]:
+    settings = SETTINGS.format(address=upstream.address, pooled=pooled.address, port=upstream.port)
+    pki, [port] = Pki(tmp_path_factory.mktemp("pki")) if request.param == "tls" else None, free_ports(1)
+    running = one_gateway(f"{settings}tls: {pki.block(f'listen: 127.0.0.1:{port}')}\n" if pki else settings)
+    with fragmented(running, pki, port=port):
+        yield running
 
 
 @pytest.fixture
@@ -423,13 +435,18 @@ FORGED = (
 )  # fmt: skip
 
 
+def scheme(gateway: Gateway) -> str:
+    """Return the scheme that the clients of this module's gateway use."""
+    return "https" if "\ntls:" in gateway.file.read_text() else "http"
+
+
 def test_untrusted_forwarding_fields_are_replaced(client: Wire, upstream: RawUpstream, gateway: Gateway) -> None:
     shadows = ("X_Forwarded_For: 6.6.6.6", "X-Forwarded_For: 6.6.6.6", "x_real_ip: 6.6.6.6", "X_Forwarded_Proto: https")
     seen, _ = exchange(client, upstream, get("/untrusted", *FORGED, *shadows))
     assert seen["x-forwarded-for"] == "127.0.0.1"
-    assert seen["x-forwarded-proto"] == "http"
+    assert seen["x-forwarded-proto"] == scheme(gateway)
     assert seen["x-forwarded-host"] == "a.test"
-    assert seen["forwarded"] == 'for=127.0.0.1;proto=http;host="a.test"'
+    assert seen["forwarded"] == f'for=127.0.0.1;proto={scheme(gateway)};host="a.test"'
     assert "6.6.6.6" not in str(seen.fields)
     assert "_" not in "".join(name for name, _ in seen.fields)
     assert seen["x-forwarded-port"] is None
@@ -450,7 +467,7 @@ def test_trusted_forwarding_fields_are_extended(gateway: Gateway, upstream: RawU
     assert seen["x-forwarded-for"] == "6.6.6.6, 192.0.2.1, 127.0.0.2, 127.0.0.2"
     assert seen["x-forwarded-proto"] == "https"
     assert seen["x-forwarded-host"] == "evil"
-    assert seen.fields.all("forwarded") == ["for=6.6.6.6", 'for=127.0.0.2;proto=http;host="a.test"']
+    assert seen.fields.all("forwarded") == ["for=6.6.6.6", f'for=127.0.0.2;proto={scheme(gateway)};host="a.test"']
     assert seen["x-request-id"] == "theirs-1"
     line = gateway.access_of("/trusted")
     assert line["client"] == "192.0.2.1", "the rightmost address that is no proxy of ours"

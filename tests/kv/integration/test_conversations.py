@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.redis_server import RedisServer
@@ -264,12 +265,14 @@ def answers(port: int, sent: bytes) -> bytes:
     return bytes(got)
 
 
-@pytest.fixture(scope="module")
-def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
+@pytest.fixture(scope="module", params=["plain", OVER_TLS])
+def both(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
     folder = tmp_path_factory.mktemp("kv")
-    kv = KvProcess(folder)
+    pki = Pki(folder) if request.param == "tls" else None
+    kv = KvProcess(folder, f"tls: {pki.block()}\n" if pki else "")
     theirs = RedisServer(folder)
-    yield kv.port, theirs.port
+    with fragmented(kv, pki):
+        yield kv.port, theirs.port
     theirs.close()
     kv.stop()
 

@@ -16,6 +16,7 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection, connect
 
+from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.realtime.functions import ENVIRONMENT, TOKENS, signed
 from tests.support.realtime.process import ALLOWED, OPEN, Client, RealtimeProcess
 from tests.support.waiting import SECONDS, eventually
@@ -33,10 +34,14 @@ namespaces:
 """
 
 
-@pytest.fixture(scope="module")
-def backend(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
-    running = RealtimeProcess(tmp_path_factory.mktemp("realtime"), SETTINGS, workers=1, environment=ENVIRONMENT)
-    yield running
+@pytest.fixture(scope="module", params=["plain", OVER_TLS])
+def backend(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProcess]:
+    folder = tmp_path_factory.mktemp("realtime")
+    pki = Pki(folder) if request.param == "tls" else None
+    settings = f"{SETTINGS}tls: {pki.block()}\n" if pki else SETTINGS
+    running = RealtimeProcess(folder, settings, workers=1, environment=ENVIRONMENT)
+    with fragmented(running, pki):
+        yield running
     running.stop()
 
 

@@ -16,6 +16,7 @@ import trustme
 
 from fastcore.tasks.client import Client
 from fastcore_services.tasks.core.times import text_of
+from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess, Peer
 from tests.support.waiting import SECONDS, eventually
@@ -24,12 +25,19 @@ LONG_FETCH_SECONDS = SECONDS + 10
 """A fetch with this `wait` is answered before the socket times out only if the broker wakes it up for the job."""
 
 
-@pytest.fixture(scope="module", params=["embedded", "postgres"])
+@pytest.fixture(scope="module", params=["embedded", "postgres", OVER_TLS])
 def shared(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
     folder = tmp_path_factory.mktemp("tasks") / "jobs"
     if request.param == "embedded":
         made = BrokerProcess(folder)
         yield made
+        made.stop()
+        return
+    if request.param == "tls":
+        pki = Pki(folder.parent)
+        made = BrokerProcess(folder, f"tls: {pki.block()}\n")
+        with fragmented(made, pki):
+            yield made
         made.stop()
         return
     database = PostgresServer()

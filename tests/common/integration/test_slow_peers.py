@@ -1,0 +1,253 @@
+"""A peer that reads slowly is not idle, although the kernel's send buffer hides its progress. One that stops is."""
+
+import contextlib
+import json
+import socket
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+from websockets.client import ClientProtocol
+from websockets.frames import Frame, Opcode
+from websockets.uri import parse_uri
+
+from tests.support.fragmenting import Pki
+from tests.support.gateway import http2_frames
+from tests.support.gateway.process import Gateway
+from tests.support.http1 import Wire, answer, get
+from tests.support.kv.process import KvProcess
+from tests.support.ports import free_ports
+from tests.support.realtime.process import OPEN, RealtimeProcess
+from tests.support.tasks.broker_process import BrokerProcess
+from tests.support.toolkit.gunicorn_server import Gunicorn
+from tests.support.upstream import RawUpstream
+from tests.support.waiting import SECONDS, eventually
+
+TIMEOUT = 3  # seconds, for every timeout under test
+LARGE = 12_000_000  # more than the kernel buffers
+MEDIUM = 1_000_000  # fits the kernel's send buffer, but takes longer than TIMEOUT to read
+
+
+class SlowSocket:
+    """Reads about 100 KB/s for more than twice TIMEOUT, and at full speed after that."""
+
+    def __init__(self, sock: socket.socket):
+        self._sock, self._slow_until = sock, 0.0
+
+    def recv(self, size: int) -> bytes:
+        self._slow_until = self._slow_until or time.monotonic() + 2.3 * TIMEOUT
+        if time.monotonic() > self._slow_until:
+            return self._sock.recv(size)
+        time.sleep(0.04)
+        return self._sock.recv(min(size, 4000))
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._sock, name)
+
+
+def small_socket(port: int) -> socket.socket:
+    sock = socket.socket()
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32768)
+    sock.settimeout(SECONDS)
+    sock.connect(("127.0.0.1", port))
+    return sock
+
+
+def slow(sock: socket.socket) -> Wire:
+    return Wire(SlowSocket(sock))  # type: ignore[arg-type]
+
+
+def serve_sized(wire: Wire) -> None:
+    while True:
+        request = wire.read_request()
+        wire.send(answer(bytes(int(request.target.partition("?")[2]))))
+
+
+def read_slowly(wire: Wire) -> None:
+    wire.sock = SlowSocket(wire.sock)  # type: ignore[assignment]
+    wire.send(answer(b"%d" % len(wire.read_request().body)))
+
+
+@dataclass
+class Servers:
+    gateway: Gateway
+    tls_port: int
+    pki: Pki
+    worker: Gunicorn
+    kv: KvProcess
+    realtime: RealtimeProcess
+
+
+def download(client: Wire, size: int) -> None:
+    """Download a body, and check that the connection is still usable."""
+    with client:
+        for length in (size, 1):
+            client.send(get(f"/big?{length}"))
+            assert len(client.read_response().body) == length
+
+
+def download_http2(port: int, size: int, window: int, requests: int = 2) -> None:
+    with http2_frames.Client(slow(small_socket(port)), settings={http2_frames.INITIAL_WINDOW_SIZE: window}) as client:
+        client.send(http2_frames.WINDOW_UPDATE, payload=window.to_bytes(4))
+        for length in [size, 1] if requests == 2 else [1] * (requests - 1) + [size]:
+            assert len(client.get(f"/big?{length}").body) == length
+
+
+def upload(servers: Servers, size: int) -> None:
+    with servers.gateway.connect() as client:
+        client.send(get("/upload", f"Content-Length: {size}", method="POST") + bytes(size))
+        assert client.read_response().body == b"%d" % size
+
+
+def tls_download(servers: Servers) -> None:
+    sock = servers.pki.client().wrap_socket(small_socket(servers.tls_port), server_hostname="127.0.0.1")
+    download(slow(sock), LARGE)
+
+
+def gateway_cuts_stalled_clients(servers: Servers) -> None:
+    """The HTTP/2 client keeps its connection busy with PING frames, but never opens the stream's window."""
+    port = servers.gateway.port
+    with Wire(small_socket(port)) as one, http2_frames.Client(Wire(small_socket(port)), opens=False) as two:
+        one.send(get(f"/big?{LARGE}"))
+        stream = two.ask(http2_frames.request(f"/big?{LARGE}"))
+
+        def both_are_counted() -> bool:
+            two.send(http2_frames.PING, payload=bytes(8))
+            two.until(lambda frame: frame.type == http2_frames.PING)
+            time.sleep(0.2)
+            return servers.gateway.figures()["write_timeouts_total"] >= 2
+
+        eventually(both_are_counted)
+        assert two.answer(stream).reset is not None
+        assert len(one.read_rest()) < LARGE
+
+
+def worker_cuts_stalled_client(servers: Servers) -> None:
+    with Wire(small_socket(servers.worker.address[1])) as client:
+        client.send(get(f"/big?{LARGE}"))
+        servers.worker.wait_for("the client read nothing for 3 s")
+        assert len(client.read_rest()) < LARGE
+
+
+def worker_upload_outlasts_heartbeat(servers: Servers) -> None:
+    with Wire(small_socket(servers.worker.address[1])) as client:
+        client.send(get("/echo", "Content-Length: 2", method="POST") + b"a")
+        time.sleep(7)  # longer than --timeout
+        client.send(b"b")
+        assert client.read_response().body == b"ab"
+
+
+def kv_reply(servers: Servers) -> None:
+    with slow(small_socket(servers.kv.port)) as client:
+        client.send(b"SETRANGE key %d x\r\nGET key\r\n" % (LARGE - 1))
+        client.read_until(b"$%d\r\n" % LARGE)
+        client.read(LARGE + 2)
+        client.send(b"PING\r\n")
+        assert client.read(7) == b"+PONG\r\n"
+
+
+def kv_cuts_stalled_client(servers: Servers) -> None:
+    with Wire(small_socket(servers.kv.port)) as client:
+        client.send(b"SETRANGE other %d x\r\nGET other\r\n" % (LARGE - 1))
+        eventually(lambda: "fastcore_kv_idle_timeouts_total 1" in servers.kv.get("/metrics") or time.sleep(0.2))
+        assert len(client.read_rest()) < LARGE
+
+
+def realtime_subscriber(servers: Servers, count: int) -> None:
+    """The subscriber answers each ping as soon as it has read that far."""
+    protocol, channel = ClientProtocol(parse_uri(servers.realtime.url)), f"news{count}"
+    protocol.send_request(protocol.connect())
+    with small_socket(servers.realtime.port) as direct:
+        sock, received = SlowSocket(direct), 0
+        while received < count:
+            sock.sendall(b"".join(protocol.data_to_send()))
+            protocol.receive_data(data := sock.recv(65536))
+            assert data
+            for event in protocol.events_received():
+                if not isinstance(event, Frame):
+                    commands = [{"id": 1, "connect": {}}, {"id": 2, "subscribe": {"channel": channel}}]
+                    protocol.send_text("\n".join(map(json.dumps, commands)).encode())
+                    continue
+                assert event.opcode == Opcode.TEXT, event
+                received += event.data.count(b'"pub"')
+                if event.data == b"{}":
+                    protocol.send_text(b"{}")
+                elif b'"subscribe"' in event.data:
+                    for _ in range(count):
+                        servers.realtime.api("publish", channel=channel, data="x" * 50_000)
+        protocol.send_text(json.dumps({"id": 3, "presence_stats": {"channel": channel}}).encode())
+        sock.sendall(b"".join(protocol.data_to_send()))
+        Wire(direct).read_until(b'"id":3')
+
+
+SCENARIOS: dict[str, Callable[[Servers], None]] = {
+    "gateway_download": lambda s: download(slow(small_socket(s.gateway.port)), LARGE),
+    "gateway_download_from_kernel_buffer": lambda s: download(slow(small_socket(s.gateway.port)), MEDIUM),
+    "gateway_tls_download": tls_download,
+    "gateway_http2_download": lambda s: download_http2(s.gateway.port, LARGE, 1 << 24),
+    "gateway_http2_download_small_window": lambda s: download_http2(s.gateway.port, 3 * MEDIUM, MEDIUM),
+    "gateway_http2_download_from_kernel_buffer": lambda s: download_http2(s.gateway.port, MEDIUM, 1 << 24),
+    "gateway_http2_last_download_before_goaway": lambda s: download_http2(s.gateway.port, MEDIUM, 1 << 24, 4),
+    "gateway_upload": lambda s: upload(s, LARGE),
+    "gateway_upload_from_kernel_buffer": lambda s: upload(s, MEDIUM),
+    "gateway_cuts_stalled_clients": gateway_cuts_stalled_clients,
+    "worker_download": lambda s: download(slow(small_socket(s.worker.address[1])), LARGE),
+    "worker_upload_outlasts_heartbeat": worker_upload_outlasts_heartbeat,
+    "worker_cuts_stalled_client": worker_cuts_stalled_client,
+    "kv_reply": kv_reply,
+    "kv_cuts_stalled_client": kv_cuts_stalled_client,
+    "realtime_subscriber": lambda s: realtime_subscriber(s, 120),
+    "realtime_subscriber_from_kernel_buffer": lambda s: realtime_subscriber(s, 20),
+}
+
+
+@pytest.fixture(scope="module")
+def results(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Future[None]]]:
+    """Run all scenarios at the same time, because they spend most of it waiting."""
+    directory, limit = tmp_path_factory.mktemp("slow"), f"{TIMEOUT}s"
+    pki, [tls_port] = Pki(directory), free_ports(1)
+    with contextlib.ExitStack() as stack:
+        sized = stack.enter_context(contextlib.closing(RawUpstream().serve(serve_sized)))
+        reader = stack.enter_context(contextlib.closing(RawUpstream().serve(read_slowly)))
+        reader.listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32768)
+        gateway = Gateway(
+            directory,
+            f"timeouts: {{write: {limit}, idle: {limit}, first_byte: {limit}, between_bytes: {limit}}}\n"
+            f"tls: {pki.block(f'listen: 127.0.0.1:{tls_port}')}\nlimits: {{requests_per_connection: 4, body_bytes: 20MB}}\n"
+            f"upstreams: {{sized: {{targets: [{sized.address}]}}, reader: {{targets: [{reader.address}]}}}}\n"
+            "routes: [{path: /big, upstream: sized}, {path: /upload, upstream: reader}]\n",
+        )
+        stack.callback(gateway.stop)
+        options = ("--timeout", "6", "--keep-alive", str(TIMEOUT), "--env", f"FASTCORE_WRITE_TIMEOUT={TIMEOUT}")
+        worker = stack.enter_context(Gunicorn("tests.support.toolkit.wsgi_apps:app", *options))
+        kv = KvProcess(directory, f"write: memory\ntimeouts: {{idle: {limit}}}\n")
+        stack.callback(kv.stop)
+        realtime = RealtimeProcess(directory, f"{OPEN}timeouts: {{write: {limit}, ping: 2s, pong: {limit}}}", workers=1)
+        stack.callback(realtime.stop)
+        servers = Servers(gateway, tls_port, pki, worker, kv, realtime)
+        with ThreadPoolExecutor(len(SCENARIOS)) as pool:
+            yield {name: pool.submit(scenario, servers) for name, scenario in SCENARIOS.items()}
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_only_peers_without_progress_time_out(results: dict[str, Future[None]], scenario: str) -> None:
+    results[scenario].result()
+
+
+def test_broker_keeps_replies_for_a_client_that_reads_late(tmp_path_factory: pytest.TempPathFactory) -> None:
+    broker = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs")
+    try:
+        with broker.connect() as producer, broker.connect("worker") as worker:
+            for number in range(20):
+                producer.push(f"job-{number}", args=["x" * 900_000])
+            worker.sock.sendall(b"FETCH default\r\n" * 15)
+            eventually(lambda: sum(broker.counts().values()) == 20 and 5 in broker.counts().values())
+            producer.push("synced")  # The first 15 replies have been written by now.
+            worker.sock.sendall(b"FETCH default\r\n" * 5)
+            producer.push("synced-again", queue="other")
+            assert len({json.loads(worker.answer())["jid"] for _ in range(20)}) == 20
+    finally:
+        broker.stop()
