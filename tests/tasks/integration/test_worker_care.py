@@ -2,6 +2,7 @@
 
 import json
 import re
+import ssl
 import subprocess
 import sys
 import urllib.error
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 import trustme
 
+from fastcore.tasks.client import Client
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.tasks import worker_jobs as jobs
@@ -75,7 +77,10 @@ app = App("tls://localhost:{own.port}", tls=tls)
 def tell():
     note("told")
 """)
-    assert own.post("/jobs", {"jid": "1", "jobtype": "tell", "args": []})
+    context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    context.load_cert_chain(tmp_path / "worker.pem")
+    with Client(f"tls://localhost:{own.port}", tls=context) as producer:
+        producer.call("PUSH", b'{"jid": "1", "jobtype": "tell", "args": []}')
     worker = start(*ONE, "--ca", "ca.pem", "--certificate", "worker.pem", app="secure:app")
     worker.has("told")
     worker.end()
