@@ -523,8 +523,9 @@ static void on_timeout(fc_lease *lease)
         active = later(active, later(fc_conn_progress_ms(client), client->received_ms));
     }
     uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? ex->route->between_bytes_ms : ex->watch_ms;
-    if (active + limit_ms > fc_loop_now_ms(c->loop)) {
-        fc_conn_deadline(c, active + limit_ms);
+    uint64_t at = active + limit_ms, now = fc_loop_now_ms(c->loop);
+    if (at > now) { /* Check again within the running timeout, because it applies once the backlog has gone. */
+        fc_conn_deadline(c, at < now + ex->watch_ms ? at : now + ex->watch_ms);
         return;
     }
     if (ex->state == EX_TUNNEL) {
