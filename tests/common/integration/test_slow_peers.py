@@ -243,11 +243,9 @@ def test_broker_keeps_replies_for_a_client_that_reads_late(tmp_path_factory: pyt
         with broker.connect() as producer, broker.connect("worker") as worker:
             for number in range(20):
                 producer.push(f"job-{number}", args=["x" * 900_000])
-            worker.sock.sendall(b"FETCH default\r\n" * 15)
-            eventually(lambda: sum(broker.counts().values()) == 20 and 5 in broker.counts().values())
-            producer.push("synced")  # The first 15 replies have been written by now.
-            worker.sock.sendall(b"FETCH default\r\n" * 5)
-            producer.push("synced-again", queue="other")
+            for number in range(20):  # Each round trip lets the broker write the previous reply.
+                worker.send("FETCH", "default")
+                producer.push(f"other-{number}", queue="other")
             assert len({json.loads(worker.answer())["jid"] for _ in range(20)}) == 20
     finally:
         broker.stop()

@@ -41,7 +41,8 @@ class Peer(Protocol):
         self.ended = False
         """Nothing more is taken from it."""
         self._unsent: list[bytes] = []
-        """Replies that the connection's full queue refused. No requests are read while there are any."""
+        """Replies that the connection's full queue refused. No requests are read or executed while there are any."""
+        self._postponed: list[bytes] = []
         self._closing = False
 
     def connection_made(self, connection: Connection) -> None:
@@ -89,8 +90,15 @@ class Peer(Protocol):
             return
         self.waiting -= len(answers)
         self._unsent += answers
-        if self.connection.write(b"".join(self._unsent)) is not WriteState.FULL:
+        if self.connection.write(b"".join(self._unsent)) is WriteState.FULL:
+            self._postponed += self.requests
+            self.requests.clear()
+        else:
             self._unsent.clear()
+            if self._postponed and not self.ended:
+                self.requests.extend(self._postponed)
+                self._postponed.clear()
+                self._server.carrier.has_requests(self)
         if self._closing:
             self.close()
         self._go_on()
