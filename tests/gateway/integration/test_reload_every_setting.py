@@ -137,7 +137,14 @@ class Instance(ServiceProcess):
             "Content-Type": "application/yaml",
         }
         port = self.port(settings["control"])
-        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=SECONDS)) as connection:
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=SECONDS)
+        if "control_tls" in settings:
+            directory = self.placeholders["dir"]
+            context = ssl.create_default_context(cafile=f"{directory}/ca.pem")
+            context.check_hostname = False
+            context.load_cert_chain(f"{directory}/a.pem", f"{directory}/a.key")
+            connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=SECONDS, context=context)
+        with contextlib.closing(connection):
             connection.request(method, path, body, headers)
             response = connection.getresponse()
             return response.status, json.loads(response.read())
@@ -147,7 +154,7 @@ class Instance(ServiceProcess):
         before, logged = self.admin(self.settings, "GET", "/config/history")[1]["in_force"], len(self.log)
 
         def outcome() -> str:
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError, json.JSONDecodeError):  # Old workers may still require HTTPS.
                 status, history = self.admin(settings, "GET", "/config/history")
                 if status == 200 and min(history["workers"].values(), default=0) > before:
                     return "active"

@@ -92,22 +92,29 @@ changes(
     underscores_in_headers=True,
 )
 TLS = {"tls": {"listen": ["$spare"], "certificates": [CERTIFICATE]}}
+TLS_VALUES: dict[str, Any] = {
+    "certificate": Also("$dir/b.pem", key="$dir/b.key"),
+    "key": Also("$dir/a-copy.key", certificate="$dir/a.pem"),
+    "certificates": [OTHER_CERTIFICATE],
+    "ca_file": "$dir/ca.pem",
+    "minimum_version": "1.3",
+    "ciphers": CIPHERS,
+    "session_tickets": False,
+    "ticket_hours": 1,
+    "reload_every": "1m",
+}
+changes("tls", TLS, listen=["$spare"], **TLS_VALUES)
 changes(
-    "tls",
-    TLS,
-    listen=["$spare"],
-    certificates=[OTHER_CERTIFICATE],
-    minimum_version="1.3",
-    ciphers=CIPHERS,
-    session_tickets=False,
-    ticket_hours=1,
-    reload_every="1m",
+    "control_tls",
+    {"control_tls.certificates": [CERTIFICATE]},
+    client_certificates={"ca_file": "$dir/ca.pem"},
+    **TLS_VALUES,
 )
 changes("tls.certificates.0", TLS, file=Also("$dir/b.pem", key="$dir/b.key"), key="$dir/a-copy.key")
 changes(
     "tls.client_certificates",
-    {**TLS, "tls.client_certificates.authorities": "$dir/ca.pem"},
-    authorities="$dir/ca.pem",
+    {**TLS, "tls.client_certificates.ca_file": "$dir/ca.pem"},
+    ca_file="$dir/ca.pem",
     required=False,
     depth=2,
 )
@@ -242,7 +249,7 @@ changes(
 )
 changes(
     "auth.providers.peers.certificates",
-    {**TLS, "tls.client_certificates.authorities": "$dir/ca.pem"},
+    {**TLS, "tls.client_certificates.ca_file": "$dir/ca.pem"},
     subject="dns",
     allowed=["a.test"],
 )
@@ -290,14 +297,14 @@ changes(
 )
 SECURE = {
     "upstreams.main.targets": ["$tls_target"],
-    "upstreams.main.tls": {"authorities": "$dir/ca.pem", "server_name": "a.test"},
+    "upstreams.main.tls": {"ca_file": "$dir/ca.pem", "server_name": "a.test"},
 }
 changes(
     "upstreams.main.tls",
     SECURE,
     server_name="b.test",
-    authorities="$dir/ca.pem",
-    verify=Also(False, authorities=None, server_name=None),
+    ca_file="$dir/ca.pem",
+    verify=Also(False, ca_file=None, server_name=None),
     certificate=CERTIFICATE,
     minimum_version="1.3",
     ciphers=CIPHERS,
