@@ -59,8 +59,11 @@ cdef bytes encoded(object text):
 
 cdef object _compile_for_paths(pattern):
     """Compile a pattern in which "." also matches a newline, so that "/admin/%0A" cannot escape "/admin/.*"."""
-    regex_module.compile(pattern)  # reports errors at their position in the original pattern
-    return regex_module.compile("(?s)" + pattern)
+    try:
+        return regex_module.compile("(?s)" + pattern)
+    except regex_module.RegexError:
+        regex_module.compile(pattern)  # raises the error with its position in the original pattern
+        raise
 
 
 @cython.final
