@@ -27,6 +27,7 @@ def operator() -> Iterator[Operator]:
 @pytest.fixture(scope="module")
 def backend(tmp_path_factory: pytest.TempPathFactory, operator: Operator) -> Iterator[RealtimeProcess]:
     settings = f"""{TOKENS}\
+anonymous: true
 webhooks:
   connect: {{url: '{operator.url}/connect', timeout: 1500ms, headers: [Cookie, X-Trace]}}
   subscribe: {{url: '{operator.url}/subscribe', timeout: 1500ms, headers: X-Trace}}
@@ -89,6 +90,14 @@ def test_who_connects(backend: RealtimeProcess, operator: Operator) -> None:
         assert (got["Cookie"], got["X-Trace"], got.get("X-Secret")) == ("session=1", "t", None)
         (present,) = client.ask("presence", channel="news")["presence"]["presence"].values()
         assert present == {"user": "ann", "client": hello["client"], "conn_info": {"name": "Ann"}}
+
+
+def test_anonymous_connection_requires_an_explicit_empty_user(backend: RealtimeProcess, operator: Operator) -> None:
+    operator.says["/connect"] = {"result": {}}
+    assert refusal(backend) == TEMPORARY
+    operator.says["/connect"] = {"result": {"user": ""}}
+    with backend.connect() as client:
+        assert client.hello["client"]
 
 
 def test_who_has_a_token_is_known(backend: RealtimeProcess, operator: Operator) -> None:
