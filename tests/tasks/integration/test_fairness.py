@@ -97,6 +97,22 @@ def test_wrong_passwords_do_not_delay_an_authenticated_client(broker: BrokerProc
             attackers[0].answer()
 
 
+def test_requests_are_not_executed_while_their_replies_are_unread(broker: BrokerProcess) -> None:
+    with authenticated(broker) as greedy, authenticated(broker) as other:
+        jobs = [{"jid": f"j{n}", "jobtype": "t", "args": [], "queue": f"{n:0200}"} for n in range(500)]
+        assert other.ask("PUSHB", jobs) == b"{}"
+        count = before = executed(other.ask("INFO"))
+        greedy.sock.sendall(b"INFO\r\n" * 300)  # Each reply has 100 KB.
+        greedy.answer()
+        probes = 1
+        while (latest := executed(other.ask("INFO"))) != count + 1:
+            count, probes = latest, probes + 1
+        assert latest - before - probes < 200
+        for _ in range(299):
+            greedy.answer()
+        assert other.ask("FLUSH") == "OK"
+
+
 @pytest.mark.parametrize(
     ("held_method", "expected"),
     [
