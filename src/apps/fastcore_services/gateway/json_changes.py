@@ -9,7 +9,7 @@ to every element, at any depth of nested arrays.
 import json
 import re
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from fastcore.hooks import Answer, Request, Response
@@ -37,7 +37,8 @@ class JsonEditor:
         self._remove = [_parts(pointer) for pointer in changes.remove]
         self._rename = [(_parts(pointer), member_name(name)) for pointer, name in changes.rename.items()]
         self._set = [
-            (_parts(pointer), json.dumps(value, ensure_ascii=False).encode()) for pointer, value in changes.set.items()
+            (_parts(pointer), parse(json.dumps(value, ensure_ascii=False).encode()))
+            for pointer, value in changes.set.items()
         ]
         self._bytes_max = changes.max_bytes
         self._other_types = changes.other_types
@@ -61,7 +62,7 @@ class JsonEditor:
                     _rename(parent, parts[-1], name)
             for parts, new in self._set:
                 for parent in _parents(value, parts, create=True):
-                    _set(parent, parts[-1], parse(new))
+                    _set(parent, parts[-1], _copied(new))
             return serialize(value)
         except RecursionError:
             raise ValueError("the document is nested too deeply") from None
@@ -184,40 +185,56 @@ def _has_members(value: Any) -> bool:
 
 def _projected(value: Any, trees: list[Places]) -> Any:
     """Return the parts of `value` that any of `trees` names."""
-    if value is None or not all(trees):
+    if not value or not all(trees):
         return value
-
-    def selected(token: str, member: Any, inherited: list[Places]) -> list[Places]:
-        below = inherited + [tree[token] for tree in trees if token in tree]
-        return below if _has_members(member) or not all(below) else []
-
     if isinstance(value, dict):
-        return {key: _projected(member, below) for key, member in value.items() if (below := selected(key, member, []))}
-    names = [{token: below for token, below in tree.items() if not INDEX.fullmatch(token)} for tree in trees]
+        kept = ((key, member, [tree[key] for tree in trees if key in tree]) for key, member in value.items())
+        return {key: _projected(member, below) for key, member, below in kept if _is_kept(member, below)}
+    indexed: dict[int, list[Places]] = {}
+    for tree in trees:
+        for token, below in tree.items():
+            if INDEX.fullmatch(token) and _has_element(value, token):
+                indexed.setdefault(int(token), []).append(below)
+    names = ({token: below for token, below in tree.items() if not INDEX.fullmatch(token)} for tree in trees)
     each = [tree for tree in names if tree]
-    return [_projected(member, below) for at, member in enumerate(value) if (below := selected(str(at), member, each))]
+    elements = ((member, each + indexed[at] if at in indexed else each) for at, member in enumerate(value))
+    return [_projected(member, below) for member, below in elements if _is_kept(member, below)]
 
 
-def _parents(value: Any, parts: Sequence[str], create: bool = False) -> Iterator[Any]:
-    """Yield each value to which the last of `parts` applies.
+def _is_kept(value: Any, trees: list[Places]) -> bool:
+    return bool(trees) and (_has_members(value) or not all(trees))
+
+
+def _parents(document: Any, parts: Sequence[str], create: bool = False) -> list[Any]:
+    """Return the values to which the last of `parts` applies.
 
     Args:
         create: Add missing objects on the way, and raise ValueError where that is impossible.
     """
-    token = parts[0]
-    if isinstance(value, list) and not INDEX.fullmatch(token):
-        for element in value:
-            yield from _parents(element, parts, create)
-    elif len(parts) == 1:
-        yield value
-    elif isinstance(value, dict) and (token in value or create):
-        if token not in value:
-            value[member_name(token)] = {}
-        yield from _parents(value[token], parts[1:], create)
-    elif _has_element(value, token):
-        yield from _parents(value[int(token)], parts[1:], create)
-    elif create:
-        raise ValueError(f"{token!r} does not exist, and cannot be made")
+    values = [document]
+    for token in parts[:-1]:
+        parents, values = _expanded(values, token), []
+        for parent in parents:
+            if isinstance(parent, dict) and token in parent:
+                values.append(parent[token])
+            elif isinstance(parent, dict) and create:
+                values.append(parent.setdefault(member_name(token), {}))
+            elif _has_element(parent, token):
+                values.append(parent[int(token)])
+            elif create:
+                raise ValueError(f"{token!r} does not exist, and cannot be made")
+    return _expanded(values, parts[-1])
+
+
+def _expanded(values: list[Any], token: str) -> list[Any]:
+    """Return `values` with each array replaced by its elements, at any depth, unless `token` is an index."""
+    if INDEX.fullmatch(token):
+        return values
+    result: list[Any] = []
+    while values:
+        result += [value for value in values if not isinstance(value, list)]
+        values = [element for value in values if isinstance(value, list) for element in value]
+    return result
 
 
 def _has_element(value: Any, index: str) -> bool:
@@ -234,6 +251,13 @@ def _remove(parent: Any, token: str) -> None:
 def _rename(parent: Any, token: str, name: str) -> None:
     if isinstance(parent, dict) and token in parent:
         parent[name] = parent.pop(token)
+
+
+def _copied(value: Any) -> Any:
+    """Return a copy that a later `set` can change. This is several times faster than `copy.deepcopy`."""
+    if isinstance(value, dict):
+        return {key: _copied(member) for key, member in value.items()}
+    return [_copied(element) for element in value] if isinstance(value, list) else value
 
 
 def _set(parent: Any, token: str, new: Any) -> None:
