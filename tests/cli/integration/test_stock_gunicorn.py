@@ -158,6 +158,26 @@ def test_request_in_flight_finishes_after_signal(
     gateway.wait_log("Worker exiting")
 
 
+def test_put_moves_the_admin_port_and_refuses_a_taken_one_without_replacing_workers(
+    start: Start, upstream: RawUpstream, tmp_path: Path
+) -> None:
+    port, control, moved = free_ports(3)
+    gateway = start(
+        "gateway", gateway_settings(tmp_path, control, upstream.serve()), control, "-b", f"127.0.0.1:{port}"
+    )
+
+    def put(new_control: int) -> int:
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", control, timeout=SECONDS)) as admin:
+            text = gateway_settings(tmp_path, new_control, upstream)
+            admin.request("PUT", "/config", text, {"Content-Type": "application/yaml"})
+            return admin.getresponse().status
+
+    workers = gateway.workers()
+    assert put(upstream.port) == 422 and gateway.workers() == workers
+    assert put(moved) == 200
+    assert request(moved, "GET", "/readyz")[0] == request(port, "GET", "/open")[0] == 200
+
+
 def test_old_worker_serves_until_its_successor_is_ready(start: Start, upstream: RawUpstream, tmp_path: Path) -> None:
     port, control = free_ports(2)
     os.mkfifo(gate := tmp_path / "gate")

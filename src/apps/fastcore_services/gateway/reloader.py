@@ -295,16 +295,18 @@ class Reloader:
         with in_thread(self._history.change):
             place = place_of(str(file))
             if place and place != self._history.seen():
-                self._take(file)
+                self._take(file, place)
                 in_thread(self._history.saw, place)
 
-    def _take(self, file: Path) -> None:
+    def _take(self, file: Path, place: str) -> None:
         try:
             text = in_thread(read_settings, str(file))
             if not text.strip():  # emptied, to be written anew: that comes as another change
                 log.warning("settings: %s is empty; the running ones stay", file)
                 return
             compiled = self._compiler.compile(text)
+            if self._history.seen() == place:  # A HUP has made the master read the same file in the meantime.
+                return
             if needs := self._verify_change(compiled, has_file=True):
                 self._start_workers(needs)
             else:
