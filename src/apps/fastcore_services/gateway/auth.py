@@ -24,7 +24,7 @@ from fastcore.proxy import Authenticator, Credential, Proxy
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore_services import background, masking
+from fastcore_services import background
 from fastcore_services.gateway.bystander import Bystander
 from fastcore_services.gateway.certificate_judge import CertificateJudge
 from fastcore_services.gateway.config_auth import Jwt, Provider, RouteAuth
@@ -391,7 +391,7 @@ def credential(number: int, name: str, provider: Provider, scopes: dict[str, int
     depends = {
         "format": FORMAT,
         "name": name,
-        "settings": masking.dump(provider, exclude={"forward", "remember", "refused_for"}),
+        "settings": provider.model_dump(mode="json", exclude={"forward", "remember", "refused_for"}),
         "keys": [key.thumb for key in static_keys(provider.jwt)] if provider.jwt else [],
         "scopes": sorted(scopes),
     }
