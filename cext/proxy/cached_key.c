@@ -118,21 +118,58 @@ static void mix(const fc_cache *cache, uint64_t sum[2], uint64_t kind, fc_slice 
     fc_hash128(&cache->options.key, words, sizeof words, sum);
 }
 
+/* Mixes in the value of each header called `wanted`, using `kind` and `kind + 1`. Returns whether there was one. */
+static bool mix_header(fc_exchange *ex, uint64_t kind, const char *base, const fc_http1_head *head, fc_slice wanted)
+{
+    bool found = false;
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        fc_slice name = at(base, head->fields[i].name);
+        if (!fc_header_name_same(name, wanted))
+            continue;
+        /* Some upstreams read X_Name as X-Name and others ignore it, so it selects a variant of its own. */
+        mix(proxy_of(ex->req)->cache, ex->cache->key, kind + !equal(name, wanted), at(base, head->fields[i].value));
+        found = true;
+    }
+    return found;
+}
+
+static bool edits_read_header(const fc_edits *edits, fc_slice name)
+{
+    for (uint32_t i = 0; edits && i < edits->len; i++) {
+        const fc_value *value = &edits->edits[i].value;
+        for (uint32_t k = 0; k < value->parts_len; k++)
+            if (value->parts[k].kind == FC_VALUE_FIELD && equal(value->parts[k].text, name))
+                return true;
+    }
+    return false;
+}
+
+/* Returns whether the client's header may reach the upstream in another form, as a token does in the identity headers
+ * that replace it. The upstream's `Vary: Authorization` then refers to a header that it did not receive. */
+static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool forwarded)
+{
+    const fc_route *route = ex->route;
+    fc_http_field id = fc_http_field_id(name.p, name.n);
+    if (route->auth && exchange_withholds(ex, id, name))
+        return true;
+    if (!cached_route_transforms(route))
+        return false;
+    if (id == FC_FIELD_COOKIE)
+        return !route->cache->ignore_cookies;
+    return id == FC_FIELD_AUTHORIZATION || (route->hooks && !forwarded) || edits_read_header(route->request_edits, name) ||
+           exchange_request_header_fate(route, name) == FC_FATE_RENAME;
+}
+
 void cached_variant_key(fc_exchange *ex, fc_slice names)
 {
     cached_use *use = ex->cache;
-    const fc_cache *cache = proxy_of(ex->req)->cache;
     memcpy(use->key, use->primary, sizeof use->key);
-    mix(cache, use->key, 0, names);
-    for (uint64_t number = 1; names.n; number++) {
-        fc_slice wanted = take_member(&names, "\n");
-        for (uint32_t i = 0; i < use->forwarded->fields_len; i++) {
-            const fc_http1_field *f = &use->forwarded->fields[i];
-            fc_slice name = at(use->forwarded_base, f->name);
-            /* Some upstreams read X_Name as X-Name and others ignore it, so it selects a variant of its own. */
-            if (fc_header_name_same(name, wanted))
-                mix(cache, use->key, 2 * number + !equal(name, wanted), at(use->forwarded_base, f->value));
-        }
+    mix(proxy_of(ex->req)->cache, use->key, 0, names);
+    for (uint64_t kind = 4; names.n; kind += 4) {
+        fc_slice name = take_member(&names, "\n");
+        bool forwarded = mix_header(ex, kind, use->forwarded_base, use->forwarded, name);
+        if (route_consumes_header(ex, name, forwarded))
+            mix_header(ex, kind + 2, ex->req->base, &ex->req->head, name);
     }
 }
 

@@ -4,8 +4,10 @@ import contextlib
 import json
 import signal
 import threading
+import time
 import uuid
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,6 +16,7 @@ from tests.support.gateway.cache_users import ANN, AUTH, BOB
 from tests.support.gateway.config_api import post, put
 from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
 from tests.support.http1 import Message, Wire, answer, get
+from tests.support.tokens import AUDIENCE, ISSUER, SECRET, token
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -27,6 +30,10 @@ routes:
   - {path: /set, upstream: a, cache: true, auth: users, request_headers: {set: {X-Who: "{user}"}}}
   - {path: /query, upstream: a, cache: true, auth: users, request_query: {set: {who: "{user}"}}}
   - {path: /token, upstream: a, cache: true, request_headers: {set: {Authorization: "Bearer {header.X-Token}"}}}
+  - {path: /copied, upstream: a, cache: true, request_headers: {set: {X-Who: "{header.X-Id}"}, remove: [X-Id]}}
+  - {path: /exchange, upstream: a, cache: true, hooks: {on_request: "hook_functions:exchange_token", timeout: 1m}}
+  - {path: /static, upstream: a, cache: {ignore_cookies: true}, request_headers: {remove: [Cookie]}}
+  - {path: /renamed, upstream: a, cache: true, request_headers: {rename: {X-Tenant: X-Who}}}
   - {path: /whole, upstream: a, cache: true, request_headers: {remove: [Range]}}
   - {path: /version, headers: {X-Version: "2"}, upstream: b, cache: true, auth: users}
   - {path: /split, split: {shares: [a, b], by: "header:X-Group"}, cache: true}
@@ -158,6 +165,48 @@ def test_vary_on_header_set_by_gateway_separates_users(
     assert site.fill(path, BOB)[header] == "bob"
     assert site.fill(path, BOB, f"{header}: ann")[header] == "bob"
     assert b"ann" not in site.request(path, f"{header}: ann").body
+
+
+@pytest.mark.parametrize(
+    ("path", "line", "received_as"),
+    [
+        ("/auth", "X-Key: key-of-{}", "X-User"),
+        ("/session", "Cookie: session={}", "X-Session"),
+        ("/exchange", "X-Token: {}", "X-Who"),
+        ("/copied", "X-Id: {}", "X-Who"),
+        ("/renamed", "X-Tenant: {}", "X-Who"),
+    ],
+)
+def test_vary_on_header_consumed_by_gateway_separates_users(
+    site: Site, origin: Origin, path: str, line: str, received_as: str
+) -> None:
+    origin.headers = (SHARED, f"Vary: {line.partition(':')[0]}")
+    for user in ("ann", "bob"):
+        assert site.fill(path, line.format(user))[received_as] == user
+    assert not site.hits(path)
+
+
+def test_vary_on_authorization_separates_users_if_token_is_not_forwarded(
+    start_gateway: Callable[..., Gateway], origin: Origin, tmp_path: Path
+) -> None:
+    (tmp_path / "key").write_bytes(SECRET)
+    jwt = f"{{issuer: '{ISSUER}', audience: {AUDIENCE}, keys: [{{alg: HS256, file: '{tmp_path}/key'}}]}}"
+    provider = f"    bearer: {{jwt: {jwt}, headers: {{X-User: sub}}}}\n"
+    routes = "routes: [{path: /, upstream: a, cache: true, auth: {providers: bearer, required: false}}]\n"
+    site = Site(start_gateway(origin.settings(routes=provider + routes)))
+    origin.headers = (SHARED, "Vary: Authorization")
+    for user in ("ann", "bob"):
+        credential = token(sub=user, exp=int(time.time()) + 3600).decode()
+        seen = site.fill("/x", f"Authorization: Bearer {credential}")
+        assert (seen["X-User"], seen.get("Authorization")) == (user, None)
+    assert "X-User" not in site.fill("/x")
+
+
+@pytest.mark.parametrize(("path", "name"), [("/static", "Cookie"), ("/whole", "Range")])
+def test_vary_on_header_that_is_only_removed_has_one_variant(site: Site, origin: Origin, path: str, name: str) -> None:
+    origin.headers = (SHARED, f"Vary: {name}")
+    site.fill(path, f"{name}: a=1")
+    assert site.hits(path, f"{name}: a=2")
 
 
 def test_header_removed_by_connection_does_not_poison_variant(site: Site, origin: Origin) -> None:
@@ -433,6 +482,11 @@ def test_purge_accepts_equivalent_spelling(site: Site, target: str, url: str) ->
     site.fill(target)
     site.purge(url=url.format(host=site.host, HOST=site.host.upper()))
     assert not site.hits(target)
+
+
+@pytest.mark.parametrize("what", [{"url": "http://a.test/x\n"}, {"url": "http://a.test/x "}, {"tag": "a\r\nb"}])
+def test_purge_with_stray_whitespace_is_rejected(site: Site, what: dict[str, str]) -> None:
+    assert post(site.gateway, "/cache/purge", **what)[0] == 400
 
 
 @pytest.mark.parametrize("by", ["purge", "POST"])

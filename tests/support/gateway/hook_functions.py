@@ -111,3 +111,7 @@ def check_session(request: Request) -> Answer | None:
 
 def select_tenant(request: Request) -> None:
     request.path = f"/{request.headers.get('X-Tenant', 'nobody')}{request.path}"
+
+
+def exchange_token(request: Request) -> None:
+    request.headers["X-Who"] = request.headers.pop("X-Token", "nobody")

@@ -93,6 +93,8 @@ def purge(proxy: Proxy, what: dict[str, str], soft: bool) -> None:
     """
     assert proxy.cache is not None
     for kind, text in what.items():
+        if text != text.strip() or any(c in text for c in "\r\n"):  # It would match nothing, yet report success.
+            raise ValueError(f"{kind} must not contain line breaks or begin or end with whitespace: {text!r}")
         proxy.purge_cache(kind, text if kind == "tag" else _with_ascii_host(text), soft=soft)
     if not what:
         if soft:
