@@ -108,8 +108,8 @@ def assert_certificate_is_reloaded(pki: Pki, port: int) -> None:
 @pytest.mark.parametrize(
     ("name", "bind"),
     [
-        *((name, "") for name in ("gateway", "kv", "tasks")),
-        pytest.param("realtime", "", marks=pytest.mark.full),
+        ("gateway", ""),
+        *(pytest.param(name, "", marks=pytest.mark.full) for name in ("kv", "tasks", "realtime")),
         pytest.param("gateway", "listen", marks=pytest.mark.full),
         pytest.param("kv", "control", marks=pytest.mark.full),
         pytest.param("tasks", "control", marks=pytest.mark.full),
@@ -151,6 +151,7 @@ def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
         server.stop()
 
 
+@pytest.mark.full
 def test_kv_status_uses_https(pki: Pki) -> None:
     [peer] = free_ports(1)
     cluster = f"node: 1\npeer_listen: 127.0.0.1:{peer}\npeers: [1=127.0.0.1:{peer}]\npeer_secret: a secret of all nodes"
