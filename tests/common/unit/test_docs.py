@@ -12,7 +12,7 @@ import trustme
 from fastcore_services.reference import MODELS, reference, replaced
 from tests.support.processes import ROOT
 
-DOCUMENTS = sorted([ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("src/apps/fastcore_services/**/*.md")])
+DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("src/apps/fastcore_services/**/*.md")])
 
 
 def examples() -> list[pytest.param]:
