@@ -576,7 +576,7 @@ EXCEPTION WHEN lock_not_available THEN
 END $$;
 
 -- For applications: jobs (JSON, as PUSH takes them) come when the transaction that calls this commits, and never
--- otherwise. Whoever may connect may call it, and needs no other right here.
+-- otherwise. The caller needs EXECUTE on this function (see 0003_privileges.sql) and no other privilege.
 CREATE FUNCTION fastcore.push(jobs text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp
