@@ -91,11 +91,12 @@ static void test_query(void)
     CHECK(finds(&query, "/?key=a-1._~", "", "a-1._~"));
     CHECK(finds(&query, "/?x=1&key=ab&y", "", "ab"));
     CHECK(finds(&query, "/?&&key=ab&", "", "ab"));
-    static const char *const absent[] = {"/", "/?", "/?Key=a", "/?keys=a", "/?x=key", "/?x=key=a", "/?%6Bey=a", "/key=a"};
+    CHECK(finds(&query, "/?%6Bey=a", "", "a"));
+    static const char *const absent[] = {"/", "/?", "/?Key=a", "/?keys=a", "/?x=key", "/?x=key=a", "/key=a"};
     for (size_t i = 0; i < FC_ARRAY_LEN(absent); i++)
         CHECK(only(&query, absent[i], "") == FC_AUTH_ABSENT);
     static const char *const ambiguous[] = {"/?key", "/?key=", "/?key=a&key=a", "/?key&x&key=a", "/?key=a%62", "/?key=a+b",
-                                            "/?key=a=b", "/?key=a/b"};
+                                            "/?key=a=b", "/?key=a/b", "/?key=a&%6Bey=b"};
     for (size_t i = 0; i < FC_ARRAY_LEN(ambiguous); i++)
         CHECK(only(&query, ambiguous[i], "") == FC_AUTH_AMBIGUOUS);
 }
