@@ -143,6 +143,10 @@ class Limits(Section):
     answered with error 111."""
     history: Annotated[int, Field(ge=1, le=100_000), Whole] = 300
     """Publications that a client gets at a time, in recovery and history."""
+    history_share: Annotated[int, Field(ge=0, le=100), Whole] = 10
+    """Percentage of `memory.channels` and of `memory.history` that one user's publications may add to the history
+    within the longest `history_ttl`, also with `redis`. Further ones get error 106. All anonymous clients together have
+    twice as much. The server API is not limited. 0: no limit."""
     accept_rate: Count = 2_000
     """New clients a second of a worker; others are answered 503 and come again a little later. 0: any number."""
 

@@ -19,6 +19,7 @@ from fastcore_services.history import History
 from fastcore_services.realtime.config import Flags, Realtime
 from fastcore_services.realtime.control import create_app
 from fastcore_services.realtime.control.reports import Reports
+from fastcore_services.realtime.data.history_quota import HistoryQuota
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.door import Door
 from fastcore_services.realtime.embedded import EmbeddedEngine, Presence, PresenceCounts
@@ -67,7 +68,8 @@ class RealtimeService:
         figures = Figures(worker.metrics)
         self.fanout = Fanout(reactor, channels, latency=figures.latency, compress=settings.compress)
         engine = self._engine(worker, figures)
-        self.node = Node(settings, self.fanout, engine, figures)
+        quota = HistoryQuota(settings, worker.region, engine.epoch_seconds) if settings.limits.history_share else None
+        self.node = Node(settings, self.fanout, engine, figures, quota)
         Reports(self.node)
         self.node.start()
         self.history = History(worker.metrics, CHARTED)

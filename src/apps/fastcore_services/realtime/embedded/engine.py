@@ -19,6 +19,7 @@ SAME_FOR = 300.0  # seconds that an idempotency key is remembered
 
 class EmbeddedEngine:
     waits = False
+    epoch_seconds = 0
 
     def __init__(self, fanout: Fanout, presence: Presence, counts: PresenceCounts):
         self._fanout = fanout

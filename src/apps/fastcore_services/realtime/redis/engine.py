@@ -29,6 +29,7 @@ SAME_FOR = 300  # seconds that an idempotency key is remembered
 
 class RedisEngine:
     waits = True
+    epoch_seconds = scripts.META_SECONDS
 
     def __init__(self, fanout: Fanout, settings: Redis, presence: Presence, figures: Figures):
         self._fanout = fanout
