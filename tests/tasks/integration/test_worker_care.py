@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 import ssl
 import subprocess
 import sys
@@ -171,3 +172,26 @@ def test_there_are_as_many_children_as_the_backlog_needs(broker: BrokerProcess, 
     eventually(lambda: len(worker.children()) > 2, "more than two")
     done(broker)
     assert len(set(worker.processes())) > 2
+
+
+def test_health_over_tls_requires_a_client_certificate(tmp_path: Path, start: Start) -> None:
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+    certificate = authority.issue_cert("127.0.0.1")
+    certificate.cert_chain_pems[0].write_to_path(str(tmp_path / "health.pem"))
+    certificate.private_key_pem.write_to_path(str(tmp_path / "health.key"))
+    (port,) = free_ports(1)
+    tls = ("--health-certificate", "health.pem", "--health-key", "health.key", "--health-ca", "ca.pem")
+    worker = start(*ONE, "--health", f"127.0.0.1:{port}", *tls)
+    context = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    jobs.quick.enqueue(1)
+    worker.has("quick 1")
+    url = f"https://127.0.0.1:{port}/livez"
+    with socket.create_connection(("127.0.0.1", port)):  # A stalled handshake must not block other clients.
+        assert get(port, "/livez")[0] == 0
+        with pytest.raises(OSError):
+            urllib.request.urlopen(url, timeout=SECONDS, context=context)
+        certificate.configure_cert(context)
+        with urllib.request.urlopen(url, timeout=SECONDS, context=context) as response:
+            assert response.status == 200
+    worker.end()

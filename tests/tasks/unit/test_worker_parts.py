@@ -60,6 +60,8 @@ class TestFlags:
             (["--pool", "fibres"], "there is no pool 'fibres'"),
             (["--queue", "a=fibres:3"], "there is no pool 'fibres'"),
             (["--queue", "a=threads:x"], "'x' is no positive number"),
+            (["--health-certificate", "a.pem"], "--health-certificate requires --health"),
+            (["--health", ":9000", "--health-ca", "a.pem"], "require --health-certificate"),
             (["--workers", "2"], "--workers is for other pools"),
             (["--pool", "asyncio", "--concurrency", "5000"], "at most 2048 jobs at a time"),
         ],

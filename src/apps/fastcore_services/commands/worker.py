@@ -72,6 +72,9 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     flag("--ca", "who signed the broker's certificate, if the system does not know them", metavar="FILE")
     flag("--certificate", "with its key, if the broker wants one", metavar="FILE")
     flag("--health", "serve /livez, /readyz and /metrics here", type=_address, metavar="HOST:PORT")
+    flag("--health-certificate", "serve --health over TLS with this certificate chain", metavar="FILE")
+    flag("--health-key", "its private key, if that is in a separate file", metavar="FILE")
+    flag("--health-ca", "require client certificates signed by a CA in this file", metavar="FILE")
     parser.set_defaults(run=run)
 
 
@@ -125,6 +128,11 @@ def settings(arguments: argparse.Namespace) -> "Settings":
     """Raises CommandError."""
     from fastcore.tasks.worker.settings import Settings
 
+    if arguments.health_certificate is None:
+        if arguments.health_key is not None or arguments.health_ca is not None:
+            raise CommandError("--health-key and --health-ca require --health-certificate", USAGE)
+    elif arguments.health is None:
+        raise CommandError("--health-certificate requires --health", USAGE)
     named, groups = [], []
     for text in arguments.queue or os.environ.get(f"{VARIABLES}QUEUE", "").split():
         names, is_own, how = text.partition("=")

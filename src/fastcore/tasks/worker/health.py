@@ -1,6 +1,8 @@
 """Health and figures over HTTP: a worker lives when it fetches, not when its process exists."""
 
+import contextlib
 import json
+import ssl
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -8,9 +10,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from fastcore.metrics import Metrics
 from fastcore.tasks.worker import evidence
 from fastcore.tasks.worker.ledger import RUNNING
+from fastcore.tasks.worker.settings import Settings
 from fastcore.tasks.worker.supervisor import Supervisor
 
 DEAF = 30.0  # seconds without a turn of the supervisor
+CLIENT_TIMEOUT = 10.0  # Seconds that a client may stall its handshake or request.
 PREFIX = "fastcore_worker"
 OUTCOMES = ("done", "failed", "released")
 
@@ -65,11 +69,33 @@ class Health:
             return self._metrics.exposition(accept)
 
 
-def serve(supervisor: Supervisor, host: str, port: int) -> ThreadingHTTPServer:
-    """In a thread. Raises OSError."""
+def tls_context(settings: Settings) -> ssl.SSLContext | None:
+    """Return the TLS context of the health listener, or None for cleartext. Raises OSError for an unusable file."""
+    if settings.health_certificate is None:
+        return None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    try:
+        context.load_cert_chain(settings.health_certificate, settings.health_key, password="")
+        if settings.health_ca is not None:
+            context.load_verify_locations(settings.health_ca)
+            context.verify_mode = ssl.CERT_REQUIRED
+    except OSError as error:
+        files = filter(None, (settings.health_certificate, settings.health_key, settings.health_ca))
+        raise OSError(f"cannot load the health listener's TLS files ({', '.join(files)}): {error}") from None
+    return context
+
+
+def serve(supervisor: Supervisor, host: str, port: int, tls: ssl.SSLContext | None) -> ThreadingHTTPServer:
+    """Serve the health endpoints on a background thread. Raises OSError if the address cannot be bound."""
     health = Health(supervisor)
 
     class Handler(BaseHTTPRequestHandler):
+        timeout = CLIENT_TIMEOUT
+
+        def handle(self) -> None:
+            with contextlib.suppress(ssl.SSLError, ConnectionError):
+                super().handle()
+
         def do_GET(self) -> None:
             if self.path == "/metrics":
                 self._answer(200, *health.metrics(self.headers.get("Accept")))
@@ -91,5 +117,7 @@ def serve(supervisor: Supervisor, host: str, port: int) -> ThreadingHTTPServer:
             """Probes come every few seconds."""
 
     server = ThreadingHTTPServer((host, port), Handler)
+    if tls is not None:  # Each handshake runs on the connection's own thread, at its first read.
+        server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
     threading.Thread(target=server.serve_forever, name="health", daemon=True).start()
     return server
