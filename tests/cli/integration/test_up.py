@@ -15,6 +15,7 @@ from pathlib import Path
 
 import jwt
 import pytest
+import trustme
 
 from tests.support import node
 from tests.support.browser import Browser
@@ -26,7 +27,7 @@ DONE = "Ctrl-C stops everything."
 
 
 class Up:
-    def __init__(self, folder: Path):
+    def __init__(self, folder: Path, **environment: str):
         front, control = free_ports(2)
         self.front, self.folder = f"http://127.0.0.1:{front}", folder
         self.process = subprocess.Popen(
@@ -44,6 +45,7 @@ class Up:
             env={
                 **os.environ,
                 "FASTCORE_DEMO_MODULES": node.environment()["NODE_PATH"],
+                **environment,
             },
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -104,6 +106,28 @@ def test_second_up_in_the_same_directory_fails_without_writing(up: Up, same_addr
     assert second.returncode == 69 and "--var" in second.stderr, second.stderr
     assert config_files() == before
     assert up.curl(f"curl {up.front}/echo")[0] == 200
+
+
+@pytest.mark.parametrize("name", ["FASTCORE_TASKS_TLS", "FASTCORE_KV_CONTROL_TLS_KEY", "FASTCORE_REALTIME_TLS_KEY"])
+def test_tls_for_a_child_service_is_rejected(tmp_path: Path, name: str) -> None:
+    command = [sys.executable, "-m", "fastcore_services.cli", "up"]
+    environment = {**os.environ, name: "server.pem"}
+    ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=SECONDS)
+    assert ran.returncode == 78 and f"{name} must not be set" in ran.stderr, ran.stderr
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.full
+def test_gateway_admin_port_with_tls_starts_and_is_printed_as_https(tmp_path: Path) -> None:
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(tmp_path / "server.pem"))
+    up = Up(tmp_path, FASTCORE_GATEWAY_CONTROL_TLS="{certificate: server.pem, key: server.pem}")
+    try:
+        [metrics] = [line for line in up.lines if re.fullmatch(r" +curl https://\S+/metrics", line)]
+        assert up.curl(metrics, "--cacert", "ca.pem")[0] == 200
+    finally:
+        assert up.stop() == 0
 
 
 def test_a_job_through_the_gateway(up: Up) -> None:

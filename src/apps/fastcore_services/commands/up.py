@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import re
 import shlex
 import shutil
 import socket
@@ -37,6 +38,7 @@ class Places(NamedTuple):
 
 
 START_SECONDS = 30.0
+CHILD_TLS_VARIABLE = re.compile(r"FASTCORE_(TASKS|REALTIME|KV)_(CONTROL_)?TLS(_.+)?")
 JOB = '{"jid":"mail-1","jobtype":"send_mail","args":["ann@example.com"],"custom":{"track":600}}'
 MESSAGE = '{"channel":"chat:lobby","data":{"text":"hello from curl"}}'
 EXAMPLES = """\
@@ -54,6 +56,12 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
+    if names := sorted(filter(CHILD_TLS_VARIABLE.fullmatch, os.environ)):
+        raise CommandError(
+            f"{', '.join(names)} must not be set: `fastcore up` connects its services in cleartext on loopback and "
+            "supports TLS only on the gateway. To use TLS on another service, start that service separately",
+            CONFIG,
+        )
     config = arguments.config or os.environ.get(CONFIG_VARIABLE)
     try:
         settings = checked(config, flags(arguments)).settings
@@ -75,7 +83,9 @@ def run(arguments: argparse.Namespace) -> int:
             children += _demo(places, files)
         gateway = _fastcore("gateway", "-c", config, *_passed_on(arguments))
         # With the user's own config, readiness can depend on upstreams that we do not start.
-        children.append(Child("the gateway", gateway, front, readyz=settings.control if with_demo else None))
+        # The readiness probe does not support TLS.
+        readyz = settings.control if with_demo and settings.control_tls is None else None
+        children.append(Child("the gateway", gateway, front, readyz=readyz))
         for child in children:
             child.pass_fds = [lock.fileno()]  # The services survive a SIGKILL of this process; so must the lock.
         return supervisor.run(
