@@ -52,6 +52,7 @@ struct fc_h2 {
     int connected;  /* clients: 1 not yet, 0 the peer has greeted, -errno it will not */
     bool begun;     /* frames may be sent */
     bool dead, leaving;
+    bool limit_exceeded; /* The peer sent GOAWAY with ENHANCE_YOUR_CALM. */
     bool blocked; /* nghttp2 had more than the connection's queue has room for */
     const char *trouble;
 };
@@ -69,6 +70,7 @@ struct fc_h2_stream {
     int32_t id;     /* 0: a client's that has not asked yet */
     uint8_t method; /* fc_http_method of the request */
     bool closed;    /* nghttp2 knows it no more */
+    bool rejected;  /* See fc_h2_rejected. */
     int error;      /* it was reset: -errno; 0: it was not */
     /* in */
     fc_buf *text;   /* a head, or trailers: text->data[text_pos .. used) */

@@ -157,6 +157,7 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
         return 0;
     case NGHTTP2_GOAWAY:
         h2->leaving = true;
+        h2->limit_exceeded = frame->goaway.error_code == NGHTTP2_ENHANCE_YOUR_CALM;
         h2->ops->changed(h2);
         return 0;
     case NGHTTP2_PING:
@@ -164,6 +165,11 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
             spend(h2);
         return 0;
     case NGHTTP2_RST_STREAM:
+        if (s)
+            s->rejected = frame->rst_stream.error_code != NGHTTP2_REFUSED_STREAM;
+        if (h2->server) /* One client's requests can make an upstream reset streams of a connection that all share. */
+            spend(h2);
+        return 0;
     case NGHTTP2_PRIORITY:
         spend(h2);
         return 0;

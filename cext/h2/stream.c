@@ -127,6 +127,8 @@ bool fc_h2_refused(const fc_conn *c)
     return c->transport && c->transport->ops == &transport_ops && of(c)->error == -ECONNREFUSED;
 }
 
+bool fc_h2_rejected(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops && of(c)->rejected; }
+
 void h2_stream_event(fc_h2_stream *s, uint32_t events)
 {
     if (!s->conn)
@@ -139,6 +141,7 @@ static void closed(fc_h2_stream *s)
 {
     fc_h2 *h2 = s->h2;
     s->closed = true;
+    s->rejected |= h2->limit_exceeded;
     h2->open--;
     if (h2->block.stream == s)
         h2->block.stream = NULL, h2->block.open = false; /* what follows of its block nghttp2 skips without telling us */

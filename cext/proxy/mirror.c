@@ -72,9 +72,11 @@ static void fail(mirror *m)
 {
     count(m->proxy, FC_CELL_MIRRORS_FAILED, 1);
     if (m->lease.conn) {
-        if (m->whole) /* Otherwise the target may have given up on a stalled upload. */
+        /* The target is not at fault if it gave up on a stalled upload or rejected the request. */
+        bool at_fault = m->whole && !fc_h2_rejected(&m->lease.conn->conn);
+        if (at_fault)
             fc_lease_told(&m->lease, FC_OUTCOME_FAILURE);
-        fc_lease_release(&m->lease, false, 0, m->whole);
+        fc_lease_release(&m->lease, false, 0, at_fault);
     }
     end(m);
 }

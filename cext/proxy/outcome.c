@@ -27,7 +27,7 @@ bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
     switch (problem) {
     case PROBLEM_BAD_ANSWER:
     case PROBLEM_UPSTREAM_CLOSED: /* During an upload, these may be the upstream's own timeout or size limit. */
-        return ex->request_done;
+        return ex->request_done && !fc_h2_rejected(&lease->conn->conn);
     case PROBLEM_SEND_TIMEOUT:
     case PROBLEM_FIRST_BYTE_TIMEOUT:
         return true;

@@ -19,7 +19,7 @@
  *
  * Invariants
  *  1. What the session holds for its owners is at most two connection windows, and head_bytes_max for each stream.
- *  2. A peer that only makes work is cut off (GOAWAY ENHANCE_YOUR_CALM): streams it resets or makes us reset, PING,
+ *  2. A peer that only makes work is cut off (GOAWAY ENHANCE_YOUR_CALM): streams a client resets or a peer makes us reset, PING,
  *     SETTINGS, PRIORITY and empty DATA frames draw on one budget that fills at control_rate per second; a header block that
  *     comes in more than twice the bytes a head may have ends the connection, too.
  *  3. Malformed messages (RFC 9113 8.1.1) reset their stream; what nghttp2 lets pass is read once more by fc/http1.h.
@@ -107,5 +107,9 @@ fc_transport *fc_h2_transport(fc_h2_stream *stream, fc_conn *conn);
 /* Of a connection that is a stream and was reset: the peer has not looked at the request (REFUSED_STREAM, or GOAWAY before
  * it), so that it may be sent again whatever it asks for (RFC 9113 8.7). */
 bool fc_h2_refused(const fc_conn *c);
+/* Return whether `c` is a stream that the peer ended in a way that a request can provoke: with RST_STREAM other than
+ * REFUSED_STREAM, or with GOAWAY ENHANCE_YOUR_CALM. The error code of a reset does not identify the cause: gRPC servers
+ * use INTERNAL_ERROR for a request that is not a gRPC call. */
+bool fc_h2_rejected(const fc_conn *c);
 
 #endif

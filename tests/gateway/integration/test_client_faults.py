@@ -1,6 +1,7 @@
 """Delays and errors that a client causes do not count against the upstream, so they cannot harm other clients."""
 
 import contextlib
+import socket
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -8,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.gateway import http2_frames as h2
+from tests.support.gateway.http2_target import Asked, Http2Target
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, answer, get
 from tests.support.upstream import RawUpstream
@@ -256,3 +258,43 @@ def test_stalled_upload_does_not_hold_the_trial_of_a_half_open_breaker(gateway: 
     make_half_open()
     assert gateway.ask(upload(f"/{kind}/ok") + b"xx").status == 200
     assert view() == "closed", "a complete upload is a trial"
+
+
+def serve_http2(asked: Asked) -> None:
+    """Respond with the frame and error code that the path names, as in /reset/2."""
+    _, action, code = str(asked[":path"]).split("/")
+    if action == "reset":
+        asked.reset(int(code))
+    elif action == "goaway":
+        asked.session.h2.close_connection(int(code))
+        asked.session.flush()
+        asked.session.wire.sock.shutdown(socket.SHUT_WR)
+    else:
+        asked.answer()
+
+
+def test_rejection_by_an_http2_upstream_does_not_open_the_breaker(start_gateway: Callable[..., Gateway]) -> None:
+    """gRPC servers reset any request that is not a gRPC call, and nginx sends GOAWAY for a header of more than 8 KB."""
+    with contextlib.closing(Http2Target(serve_http2)) as target:
+        gateway = start_gateway(
+            f"upstreams: {{u: {{targets: ['{target.address}'], http2: true, breaker: {{failures: 1, open: 1h}}}}}}\n"
+            "routes: [{path: /, upstream: u}]"
+        )
+        for path in (f"/reset/{h2.INTERNAL_ERROR}", f"/reset/{h2.PROTOCOL_ERROR}", f"/goaway/{h2.ENHANCE_YOUR_CALM}"):
+            assert gateway.ask(get(path, method="POST")).status == 502
+            assert gateway.ask(get("/ok/0")).status == 200, path
+        assert gateway.ask(get(f"/goaway/{h2.INTERNAL_ERROR}", method="POST")).status == 502
+        assert state_of(gateway, "u")["breaker"] == "open"
+
+
+@pytest.mark.full
+def test_many_rejected_requests_do_not_close_the_shared_http2_connection(start_gateway: Callable[..., Gateway]) -> None:
+    with contextlib.closing(Http2Target(serve_http2)) as target:
+        gateway = start_gateway(
+            f"upstreams: {{u: {{targets: ['{target.address}'], http2: true}}}}\nroutes: [{{path: /, upstream: u}}]"
+        )
+        with gateway.connect() as client:
+            for _ in range(1500):  # A client that resets 1,000 streams is disconnected.
+                client.send(get(f"/reset/{h2.INTERNAL_ERROR}", method="POST"))
+                assert client.read_response().status == 502
+        assert len(target.sessions) == 1
