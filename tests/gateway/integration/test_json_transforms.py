@@ -20,6 +20,7 @@ routes:
   - {path: /request, upstream: u, request_json: {remove: /secret}}
   - {path: /lenient, upstream: u, request_json: {remove: /secret, other_types: pass}}
   - {path: /response, upstream: u, response_json: {remove: /secret}}
+  - {path: /projected, upstream: u, response_json: {project: /n}}
   - path: /hooked
     upstream: u
     request_json: {remove: /secret}
@@ -126,6 +127,26 @@ def test_response_is_transformed_or_refused_whatever_its_type(
 @pytest.mark.parametrize("body", [b"<h1>Bad secret: 502</h1>", b"\x89PNG\r\n\x1a\n\0\0", b"[error] not found", b"1.10"])
 def test_response_without_json_passes(gateway: Gateway, origin: Origin, body: bytes) -> None:
     assert returned(gateway, origin, answer(body, f"{TEXT}; charset=koi8-r")) == body
+
+
+@pytest.mark.parametrize(
+    ("media_type", "body"),
+    [
+        ("application/xml; charset=utf-8", b"<root><secret>hunter2</secret></root>"),
+        ("application/hal+xml", '<user secret="hunter2"/>'.encode("utf-16")),
+        ("application/x-yaml", b"secret: hunter2"),
+        ("text/csv", b"n,secret\r\n1,hunter2"),
+        ("application/msgpack", b"\x81\xa6secret\xa7hunter2"),
+    ],
+)
+def test_removed_member_in_another_data_format_is_refused(
+    gateway: Gateway, origin: Origin, media_type: str, body: bytes
+) -> None:
+    """A client can choose such a format with the Accept header."""
+    header = f"Content-Type: {media_type}"
+    assert returned(gateway, origin, answer(body, header)) == 500
+    assert returned(gateway, origin, answer(b"<ok/>", header)) == b"<ok/>"
+    assert returned(gateway, origin, answer(b"<ok/>", header), "/projected") == 500
 
 
 def test_range_is_not_forwarded_and_partial_content_is_refused(gateway: Gateway, origin: Origin) -> None:

@@ -41,7 +41,8 @@ class JsonChanges(Section):
     other_types: Literal["refuse", "detect", "pass"] | None = None
     """What happens to a body whose Content-Type is absent or not JSON. `refuse`, the default for requests: 415 for a
     request, 500 for a response. `detect`, the default for responses: transform it if it is JSON, refuse it if it only
-    contains JSON, and otherwise pass it. `pass`: forward it unchanged, which lets its sender skip the transform."""
+    contains JSON or is XML, YAML, CSV, MessagePack, CBOR or BSON that may have a member to remove, and otherwise pass
+    it. `pass`: forward it unchanged, which lets its sender skip the transform."""
 
     def anything(self) -> bool:
         return bool(self.project or self.remove or self.rename or self.set)

@@ -24,6 +24,8 @@ INDEX = re.compile(r"0|[1-9][0-9]{0,17}|-")
 # No second media type may follow: an upstream could choose that one, and read the document as a form.
 JSON_TYPE = re.compile(r"application/(?!x-www-form-urlencoded)([\w.!#$&^+-]+\+)?json[ \t]*(;[^,]*)?")
 OTHER_CHARSET = re.compile(r"""charset(?!=("?)(utf-?8|us-ascii|iso-8859-1)\1[ \t]*(;|$))""")
+#: Formats in which frameworks offer the same data if the client asks for them.
+OTHER_DATA_TYPE = re.compile(r"(application|text)/(?!xhtml)([^;]*[+.-])?(xml|yaml|csv|msgpack|cbor|bson)\b")
 #: Whitespace, byte order marks and the separator of RFC 7464 may precede a document.
 CONTAINER_START = re.compile(rb"[\s\x1e\xef\xbb\xbf\xfe\xff]*[\[{]")
 ANY_MEMBER = re.compile(rb'"\s*:')
@@ -45,6 +47,7 @@ class JsonEditor:
         pointers = (*changes.project, *changes.remove, *changes.rename)
         names = "|".join(re.escape(_parts(pointer)[-1]) for pointer in pointers) or "(?!)"
         self._named_member = re.compile(rf'(\\?"|&quot;|&#34;)({names})\1\s*:'.encode())
+        self._any_name = re.compile(names.encode())
 
     def transform(self, document: bytes) -> bytes:
         """Return the transformed document. Raises ValueError if it is invalid, or a value cannot be set in it."""
@@ -100,6 +103,8 @@ class JsonEditor:
         if not is_declared and other_types == "pass":
             return False
         body = _decompressed(message, self._bytes_max)
+        if not is_declared and OTHER_DATA_TYPE.match(content_type) and self._may_need_transform(body):
+            raise MediaTypeError("the body may have members to remove, so it must be JSON")
         try:
             if not is_declared and not CONTAINER_START.match(body):
                 raise ValueError("the body has JSON members, but is not a JSON document")
@@ -112,6 +117,10 @@ class JsonEditor:
             return False
         message.headers.pop("content-encoding", None)
         return True
+
+    def _may_need_transform(self, body: bytes) -> bool:
+        """Return whether a document in another format could have a member that the transform removes or renames."""
+        return self._project is not None or self._any_name.search(body.replace(b"\0", b"")) is not None
 
     def _contains_json(self, body: bytes) -> bool:
         """Return whether a body that is not one valid document has JSON in it, as NDJSON, JSONP or an HTML view do."""
