@@ -19,11 +19,14 @@ from fastcore_services.gateway.config_hooks import Hooks, HookSettings, find
 from fastcore_services.gateway.config_json import JsonChanges
 from fastcore_services.gateway.config_model import Route
 from fastcore_services.gateway.json_changes import JsonEditor
+from fastcore_services.gateway.json_threads import JsonThreads
 
 log = logging.getLogger("fastcore.gateway")
 
 
 Step = tuple[str, Callable[[Any], Any]]
+#: `hooks.timeout` does not apply to these steps, because they may wait for the transforms of other clients.
+JSON_STEPS = ("request_json", "response_json")
 
 
 class TooLong(Exception):
@@ -34,7 +37,7 @@ class TooLong(Exception):
 class Function:
     name: str
     seconds: float
-    steps: list[Callable[[Any], Any]]
+    steps: list[Step]
     fallback: "Function | None"
     """Runs on the original message if `steps` fail."""
 
@@ -47,6 +50,7 @@ class HookRunner:
         self._functions: list[Function] = []
         self._numbers: dict[tuple[object, ...], int] = {}
         self._editors: dict[str, JsonEditor] = {}
+        self._json_threads = JsonThreads()
         self._failures = {
             why: metrics.counter(f"{prefix}_hook_failures", "Calls of functions that failed", reason=why)
             for why in ("raised", "timeout")
@@ -82,7 +86,7 @@ class HookRunner:
 
     def _editor(self, changes: JsonChanges) -> JsonEditor:
         """The same for the same changes, whichever route and configuration they are of."""
-        return self._editors.setdefault(changes.model_dump_json(), JsonEditor(changes))
+        return self._editors.setdefault(changes.model_dump_json(), JsonEditor(changes, self._json_threads.run))
 
     def _number(self, steps: list[Step], timeout: int, fallback: list[Step] | None) -> int | None:
         """Return the number under which the engine calls `steps`. Routes with the same steps share it."""
@@ -93,7 +97,7 @@ class HookRunner:
 
             def function(steps: list[Step], fallback: Function | None) -> Function:
                 names = ", ".join(name for name, _ in steps)
-                return Function(names, timeout / 1000, [step for _, step in steps], fallback)
+                return Function(names, timeout / 1000, steps, fallback)
 
             self._functions.append(function(steps, None if fallback is None else function(fallback, None)))
             self._numbers[key] = len(self._functions) - 1
@@ -114,8 +118,7 @@ class HookRunner:
     def _try(self, function: Function, call: HookCall) -> bool:
         """Run `function` and complete the call. Log a failure and return False instead."""
         try:
-            with gevent.Timeout(function.seconds, TooLong):
-                self._settle(function, call)
+            self._settle(function, call)
             return True
         except TooLong:
             self._failures["timeout"].inc()
@@ -130,8 +133,9 @@ class HookRunner:
     def _settle(self, function: Function, call: HookCall) -> None:
         make = Response if call.response else Request
         message = make(call.head, call.body, client=call.client, user=call.subject.decode("latin-1") or None)
-        for step in function.steps:
-            returned = step(message)
+        for name, step in function.steps:
+            with gevent.Timeout(None if name in JSON_STEPS else function.seconds, TooLong):
+                returned = step(message)
             if isinstance(returned, Answer) and not call.response:
                 call.answer(returned.text(), returned.body)
                 return

@@ -7,9 +7,10 @@ to every element, at any depth of nested arrays.
 """
 
 import json
+import operator
 import re
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from fastcore.hooks import Answer, Request, Response
@@ -32,9 +33,10 @@ ANY_MEMBER = re.compile(rb'"\s*:')
 
 
 class JsonEditor:
-    """Applies one `request_json` or `response_json` setting."""
+    """Applies one `request_json` or `response_json` setting. `run(transform, document)` executes each transform."""
 
-    def __init__(self, changes: JsonChanges):
+    def __init__(self, changes: JsonChanges, run: Callable[[Callable[[bytes], bytes], bytes], bytes] = operator.call):
+        self._run = run
         self._project = _tree([_parts(pointer) for pointer in changes.project]) if changes.project else None
         self._remove = [_parts(pointer) for pointer in changes.remove]
         self._rename = [(_parts(pointer), member_name(name)) for pointer, name in changes.rename.items()]
@@ -110,7 +112,7 @@ class JsonEditor:
                 raise ValueError("the body has JSON members, but is not a JSON document")
             if OTHER_CHARSET.search(content_type):
                 raise MediaTypeError("the charset of a JSON body must be UTF-8")
-            message.body = self.transform(body)
+            message.body = self._run(self.transform, body)
         except ValueError:
             if is_declared or self._contains_json(body):
                 raise

@@ -1,0 +1,26 @@
+"""Runs long JSON transforms in threads, so that the worker keeps serving its other clients."""
+
+from collections.abc import Callable
+
+from gevent.threadpool import ThreadPool
+
+from fastcore_services.threads import in_thread_of
+
+INLINE_BYTES_MAX = 1 << 10
+SMALL_BYTES_MAX = 64 << 10
+
+
+class JsonThreads:
+    """One thread for small documents and one for large ones, so that the former never wait for the latter.
+
+    A parsed document can be a hundred times larger than its text. Each thread holds one at a time.
+    """
+
+    def __init__(self) -> None:
+        self._small, self._large = ThreadPool(1), ThreadPool(1)
+
+    def run(self, transform: Callable[[bytes], bytes], document: bytes) -> bytes:
+        """Return `transform(document)`. Only the calling greenlet waits."""
+        if len(document) <= INLINE_BYTES_MAX:
+            return transform(document)
+        return in_thread_of(self._small if len(document) <= SMALL_BYTES_MAX else self._large, transform, document)
