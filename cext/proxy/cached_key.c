@@ -177,6 +177,7 @@ void cached_variant_key(fc_exchange *ex, fc_slice names)
 
 typedef struct url_parts {
     fc_slice scheme, authority, path, query;
+    fc_slice prefix; /* The start of the path, which a proxy has removed. */
 } url_parts;
 
 typedef struct canonical {
@@ -190,14 +191,12 @@ static void put_decoded(fc_text *out, fc_slice s)
     out->overflow |= out->p == out->end;
 }
 
-static void put_authority(fc_text *out, fc_slice authority)
+static void put_host(fc_text *out, fc_slice authority)
 {
     const char *colon = authority.n && authority.p[authority.n - 1] != ']' ? memrchr(authority.p, ':', authority.n) : NULL;
-    fc_slice host = {authority.p, colon ? (size_t)(colon - authority.p) : authority.n}, port = skip(authority, host.n);
+    fc_slice host = {authority.p, colon ? (size_t)(colon - authority.p) : authority.n};
     host.n -= host.n && host.p[host.n - 1] == '.';
     put_lower(out, host);
-    if (port.n > 1 && !named(port, ":80") && !named(port, ":443"))
-        fc_text_slice(out, port);
 }
 
 static bool is_credential(const fc_route_table *table, fc_slice name)
@@ -208,9 +207,9 @@ static bool is_credential(const fc_route_table *table, fc_slice name)
     return false;
 }
 
-/* Writes the one spelling of a URL: lower-case scheme and host, no default port, dot segments, repeated slashes, escapes
- * or API keys. This joins a few URLs that differ, which only makes a purge reach more. Returns false if the path is
- * malformed or the URL too long. */
+/* Writes the one spelling of a URL: lower-case host, and no dot segments, repeated slashes, escapes or API keys. Scheme
+ * and port are left out, because a proxy may change them without telling us. This joins URLs that differ, which only makes
+ * a purge reach more. Returns false if the path is malformed or the URL too long. */
 static bool canonical_url(const fc_route_table *table, url_parts parts, canonical *url)
 {
     char normal[CACHED_URL_MAX];
@@ -220,10 +219,13 @@ static bool canonical_url(const fc_route_table *table, url_parts parts, canonica
     if (result < 0)
         return false;
     fc_text out = fc_text_at(url->text, sizeof url->text);
-    put_lower(&out, parts.scheme);
-    FC_TEXT_LIT(&out, "://");
-    put_authority(&out, parts.authority);
+    put_host(&out, parts.authority);
     url->path_at = fc_text_len(&out);
+    for (fc_slice rest = parts.prefix; rest.n;) {
+        fc_slice segment = take_member(&rest, "/");
+        fc_text_put(&out, "/", segment.n > 0);
+        put_decoded(&out, segment);
+    }
     put_decoded(&out, result == FC_PATH_SAME ? path : (fc_slice){normal, n});
     url->query_at = fc_text_len(&out);
     for (const char *separator = "?"; parts.query.n;) {
@@ -261,13 +263,14 @@ static url_parts split_reference(fc_slice text)
 
 static url_parts received_url(const fc_http_req *req)
 {
-    return (url_parts){exchange_scheme(req), fc_http_slice(req, req->head.authority), fc_http_slice(req, req->head.path),
-                       fc_http_slice(req, req->head.query)};
+    return (url_parts){.authority = fc_http_slice(req, req->head.authority),
+                       .path = fc_http_slice(req, req->head.path),
+                       .query = fc_http_slice(req, req->head.query)};
 }
 
 static fc_slice unquoted(fc_slice s) { return s.n >= 2 && s.p[0] == '"' ? (fc_slice){s.p + 1, s.n - 2} : s; }
 
-/* Returns the URL that the client requested, with the scheme and host that a trusted proxy reports. The first value of a
+/* Returns the URL that the client requested, with the host and prefix that a trusted proxy reports. The first value of a
  * header is the one closest to the client, and X-Forwarded-* wins over Forwarded. */
 static url_parts public_url(const fc_http_req *req)
 {
@@ -277,13 +280,11 @@ static url_parts public_url(const fc_http_req *req)
     fc_slice list = exchange_field(req, (fc_slice){"Forwarded", 9});
     for (fc_slice element = list.n ? take_member(&list, ",") : list; element.n;) {
         fc_slice pair = take_member(&element, ";");
-        if (starts_with(pair, "proto="))
-            url.scheme = unquoted(skip(pair, 6));
-        else if (starts_with(pair, "host="))
+        if (starts_with(pair, "host="))
             url.authority = unquoted(skip(pair, 5));
     }
-    if ((list = exchange_field(req, (fc_slice){"X-Forwarded-Proto", 17})).n)
-        url.scheme = take_member(&list, ",");
+    if ((list = exchange_field(req, (fc_slice){"X-Forwarded-Prefix", 18})).n)
+        url.prefix = take_member(&list, ",");
     if ((list = exchange_field(req, (fc_slice){"X-Forwarded-Host", 16})).n)
         url.authority = take_member(&list, ",");
     return url;
@@ -338,12 +339,12 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     url_parts requested = public_url(ex->req), received = received_url(ex->req);
     if (!add_url_tags(ex, stamp, requested))
         return false;
-    if (!equal(requested.authority, received.authority)) {
-        requested.authority = received.authority;
+    if (requested.prefix.n) { /* Invalidation after unsafe methods uses this form. */
+        requested.prefix.n = 0;
         if (!add_url_tags(ex, stamp, requested))
             return false;
     }
-    return equal(requested.scheme, received.scheme) || add_url_tags(ex, stamp, received);
+    return equal(requested.authority, received.authority) || add_url_tags(ex, stamp, received);
 }
 
 bool cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base, const fc_http1_head *head)
@@ -386,7 +387,7 @@ bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft)
     return true;
 }
 
-/* Invalidates the URL in a Location or Content-Location header if it has the origin of the request. */
+/* Invalidates the URL in a Location or Content-Location header if it has the host of the request. */
 static void invalidate_reference(fc_exchange *ex, url_parts request, const canonical *origin, fc_slice reference)
 {
     char merged[CACHED_URL_MAX];
@@ -400,7 +401,6 @@ static void invalidate_reference(fc_exchange *ex, url_parts request, const canon
             return;
         parts.path = (fc_slice){merged, fc_text_len(&out)};
     }
-    parts.scheme = parts.scheme.n ? parts.scheme : request.scheme;
     parts.authority = parts.authority.n ? parts.authority : request.authority;
     canonical url;
     if (canonical_url(ex->table, parts, &url) && url.path_at == origin->path_at &&
@@ -413,6 +413,7 @@ void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1
     if (head->status < 200 || head->status >= 400)
         return;
     url_parts request = public_url(ex->req);
+    request.prefix.n = 0;
     canonical url;
     if (!canonical_url(ex->table, request, &url))
         return;

@@ -399,7 +399,8 @@ def test_purging(gateway: Gateway, origin: Origin) -> None:
     fetched(all=True)
     assert fetched(url="http://a.test/nowhere") == []
     assert fetched(url="http://a.test/shop/a") == ["/shop/a"]
-    assert fetched(url="https://a.test/shop/a") == []
+    assert fetched(url="https://a.test:8443/shop/a") == ["/shop/a"]
+    assert fetched(url="http://b.test/shop/a") == []
     assert fetched(prefix="http://a.test/shop/") == ["/shop/a", "/shop/b/c"]
     assert fetched(prefix="http://A.test/shop/b/") == ["/shop/b/c"]
     assert fetched(tag="tc") == ["/shop/b/c"]

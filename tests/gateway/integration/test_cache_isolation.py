@@ -307,6 +307,8 @@ def test_target_set_by_transform_or_hook_is_part_of_key(site: Site) -> None:
     [
         ("X-Forwarded-Proto", ("http", "https")),
         ("X-Forwarded-Host", ("evil.test", "good.test")),
+        ("X-Forwarded-Port", ("8443", "443")),
+        ("X-Forwarded-Ssl", ("on", "off")),
         ("X-Forwarded-Prefix", ("/a", "/A")),
         ("Forwarded", ("for=192.0.2.1;proto=http", "for=192.0.2.1;proto=https")),
     ],
@@ -315,6 +317,15 @@ def test_url_reported_by_trusted_proxy_is_part_of_key(site: Site, name: str, val
     site.fill("/x", f"{name}: {values[0]}", f"Connection: {name}", source=PROXY)
     for value in values:
         assert site.fill("/x", f"{name}: {value}", source=PROXY)[name] == value
+
+
+@pytest.mark.parametrize("path", ["/x", "/whole"], ids=["plain", "transformed"])
+@pytest.mark.parametrize("source", [PROXY, ""], ids=["trusted", "untrusted"])
+@pytest.mark.parametrize("line", ["X-Forwarded-Port: 1", "X-Forwarded-Ssl: on", "X-Forwarded-Prefix: /evil"])
+def test_forwarding_header_does_not_poison_other_requests(site: Site, path: str, source: str, line: str) -> None:
+    site.fill(path, line, source=source)
+    for other in (PROXY, ""):
+        assert line.partition(":")[0] not in site.fill(path, source=other)
 
 
 def test_client_address_is_not_part_of_key(site: Site) -> None:
@@ -455,6 +466,27 @@ def test_purge_reaches_entry_fetched_through_tls_terminating_proxy(
     site.fill("/x", *lines, source=PROXY)
     site.purge(url=f"{scheme}://{site.host}/x")
     assert not site.hits("/x", *lines, source=PROXY)
+
+
+@pytest.mark.parametrize(
+    ("lines", "source", "public"),
+    [
+        (("X-Forwarded-Port: 8443",), PROXY, "http://{}:8443/"),
+        (("X-Forwarded-Ssl: on",), PROXY, "https://{}/"),
+        (("X-Forwarded-Proto: https",), "", "https://{}/"),
+        (("X-Forwarded-Prefix: /app",), PROXY, "https://{}/app/"),
+        (("X-Forwarded-Prefix: /app/",), PROXY, "https://{}/app/"),
+    ],
+)
+@pytest.mark.parametrize(("kind", "rest"), [("url", "x"), ("prefix", "")])
+def test_purge_of_public_url_reaches_entry_behind_proxy(
+    site: Site, lines: tuple[str, ...], source: str, public: str, kind: str, rest: str
+) -> None:
+    site.fill("/x", *lines, source=source)
+    site.purge(**{kind: public.format(f"other.{site.host}") + rest})
+    assert site.hits("/x", *lines, source=source)
+    site.purge(**{kind: public.format(site.host) + rest})
+    assert not site.hits("/x", *lines, source=source)
 
 
 def test_purge_reaches_entry_by_forwarded_host(site: Site) -> None:
