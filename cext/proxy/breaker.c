@@ -3,15 +3,29 @@
 #define COUNT_BITS 10u
 #define COUNT_MAX ((1u << COUNT_BITS) - 1)
 #define TIME_SHIFT (2 + 2 * COUNT_BITS)
+#define DOUBLINGS_SHIFT 60
 
 static fc_breaker_state state_of(uint64_t word) { return (fc_breaker_state)(word & 3); }
 static uint32_t first_of(uint64_t word) { return (uint32_t)(word >> 2) & COUNT_MAX; }
 static uint32_t second_of(uint64_t word) { return (uint32_t)(word >> (2 + COUNT_BITS)) & COUNT_MAX; }
-static uint64_t time_of(uint64_t word) { return word >> TIME_SHIFT; }
+static uint64_t time_of(uint64_t word) { return (word & ((1ull << DOUBLINGS_SHIFT) - 1)) >> TIME_SHIFT; }
+static uint32_t doublings_of(uint64_t word) { return (uint32_t)(word >> DOUBLINGS_SHIFT); }
 
 static uint64_t make(fc_breaker_state state, uint32_t first, uint32_t second, uint64_t ms)
 {
     return (uint64_t)state | (uint64_t)first << 2 | (uint64_t)second << (2 + COUNT_BITS) | ms << TIME_SHIFT;
+}
+
+static uint64_t make_half_open(uint32_t under_way, uint32_t succeeded, uint32_t doublings, uint64_t ms)
+{
+    return make(FC_BREAKER_HALF_OPEN, under_way < COUNT_MAX ? under_way : COUNT_MAX, succeeded, ms) |
+           (uint64_t)(doublings < COUNT_BITS ? doublings : COUNT_BITS) << DOUBLINGS_SHIFT;
+}
+
+static bool trials_exhausted(const fc_breaker_settings *s, uint64_t word)
+{
+    uint32_t limit = s->trials << doublings_of(word);
+    return limit <= FC_BREAKER_TRIALS_MAX && first_of(word) + second_of(word) >= limit;
 }
 
 static uint64_t open_again(const fc_breaker_settings *s, uint64_t now)
@@ -26,7 +40,7 @@ fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now)
 
 fc_breaker_pass fc_breaker_ask(const fc_breaker_settings *s, uint64_t *word, uint64_t now)
 {
-    uint32_t under_way = 0, succeeded = 0;
+    uint32_t under_way = 0, succeeded = 0, doublings = doublings_of(*word);
     switch (state_of(*word)) {
     case FC_BREAKER_CLOSED:
         return FC_BREAKER_GO;
@@ -37,16 +51,17 @@ fc_breaker_pass fc_breaker_ask(const fc_breaker_settings *s, uint64_t *word, uin
     case FC_BREAKER_HALF_OPEN:
         under_way = first_of(*word);
         succeeded = second_of(*word);
-        if (under_way + succeeded >= s->trials) {
+        if (trials_exhausted(s, *word)) {
             if (now < time_of(*word) + s->trial_ms)
                 return FC_BREAKER_STOP;
             under_way = 0;
+            doublings++;
             if (succeeded >= s->trials) /* the settings ask for fewer than they did: one more will close it */
                 succeeded = s->trials - 1;
         }
         break;
     }
-    *word = make(FC_BREAKER_HALF_OPEN, under_way + 1, succeeded, now);
+    *word = make_half_open(under_way + 1, succeeded, doublings, now);
     return FC_BREAKER_TRIAL;
 }
 
@@ -69,7 +84,7 @@ static uint64_t told_half_open(const fc_breaker_settings *s, uint64_t word, uint
     succeeded += outcome == FC_OUTCOME_SUCCESS;
     if (succeeded >= s->trials)
         return make(FC_BREAKER_CLOSED, 0, 0, now);
-    return make(FC_BREAKER_HALF_OPEN, under_way, succeeded, time_of(word));
+    return make_half_open(under_way, succeeded, doublings_of(word) + (outcome == FC_OUTCOME_NONE), time_of(word));
 }
 
 uint64_t fc_breaker_told(const fc_breaker_settings *s, uint64_t word, uint64_t now, bool trial, fc_outcome outcome)
@@ -91,7 +106,7 @@ uint64_t fc_breaker_wait_ms(const fc_breaker_settings *s, uint64_t word, uint64_
     uint64_t at = 0;
     if (state_of(word) == FC_BREAKER_OPEN)
         at = time_of(word);
-    else if (state_of(word) == FC_BREAKER_HALF_OPEN && first_of(word) + second_of(word) >= s->trials)
+    else if (state_of(word) == FC_BREAKER_HALF_OPEN && trials_exhausted(s, word))
         at = time_of(word) + s->trial_ms;
     return at > now ? at - now : 0;
 }

@@ -38,9 +38,31 @@ static void test_table(void)
     CHECK(fc_breaker_ask(s, &word, t + 1004) == FC_BREAKER_TRIAL);
     word = fc_breaker_told(s, word, t + 1005, true, FC_OUTCOME_SUCCESS);
     CHECK(fc_breaker_state_at(word, t + 1005) == FC_BREAKER_HALF_OPEN);
+    for (int i = 0; i < 2; i++) /* The abandoned trial has doubled the limit. */
+        CHECK(fc_breaker_ask(s, &word, t + 1005) == FC_BREAKER_TRIAL);
     CHECK(fc_breaker_ask(s, &word, t + 1005) == FC_BREAKER_STOP);
     word = fc_breaker_told(s, word, t + 1006, true, FC_OUTCOME_SUCCESS);
     CHECK(fc_breaker_state_at(word, t + 1006) == FC_BREAKER_CLOSED && fc_breaker_closed_since_ms(word) == t + 1006);
+}
+
+/* One client takes every free trial before anyone else can, and either cancels one of them or lets them all expire. */
+static void test_one_client_cannot_hold_all_trials(bool cancels)
+{
+    const fc_breaker_settings *s = &by_row;
+    uint64_t now = 1000000, word = fc_breaker_trip(s, 0, now - s->open_ms);
+    for (int round = 0; round < 10; round++) {
+        for (int i = 0; i < 5000; i++)
+            fc_breaker_ask(s, &word, now);
+        if (cancels)
+            word = fc_breaker_told(s, word, now, true, FC_OUTCOME_NONE);
+        else
+            now += s->trial_ms;
+    }
+    for (int i = 0; i < 5000; i++)
+        CHECK(fc_breaker_ask(s, &word, now) == FC_BREAKER_TRIAL);
+    for (uint32_t i = 0; i < s->trials; i++)
+        word = fc_breaker_told(s, word, now, true, FC_OUTCOME_SUCCESS);
+    CHECK(fc_breaker_state_at(word, now) == FC_BREAKER_CLOSED);
 }
 
 /* --- against a model ----------------------------------------------------------------------------------------------- */
@@ -53,7 +75,7 @@ typedef struct request {
 
 typedef struct model {
     fc_breaker_state state;
-    uint32_t row, succeeded;
+    uint32_t row, succeeded, limit;
     uint64_t opened, last_trial;
     request requests[REQUESTS];
 } model;
@@ -72,6 +94,8 @@ static void forget_trials(model *m)
         m->requests[i].forgotten |= m->requests[i].trial;
 }
 
+static void double_limit(model *m) { m->limit *= m->limit <= FC_BREAKER_TRIALS_MAX ? 2 : 1; }
+
 static fc_breaker_pass model_ask(model *m, const fc_breaker_settings *s, uint64_t now)
 {
     if (m->state == FC_BREAKER_CLOSED)
@@ -81,11 +105,13 @@ static fc_breaker_pass model_ask(model *m, const fc_breaker_settings *s, uint64_
             return FC_BREAKER_STOP;
         m->state = FC_BREAKER_HALF_OPEN;
         m->succeeded = 0;
+        m->limit = s->trials;
         forget_trials(m);
-    } else if (trials_of(m) + m->succeeded >= s->trials) {
+    } else if (trials_of(m) + m->succeeded >= m->limit) {
         if (now < m->last_trial + s->trial_ms)
             return FC_BREAKER_STOP;
         forget_trials(m);
+        double_limit(m);
     }
     m->last_trial = now;
     return FC_BREAKER_TRIAL;
@@ -117,6 +143,8 @@ static void model_told(model *m, const fc_breaker_settings *s, uint64_t now, req
                 m->requests[i].forgotten = true;
                 break;
             }
+        if (outcome == FC_OUTCOME_NONE)
+            double_limit(m);
         m->succeeded += outcome == FC_OUTCOME_SUCCESS;
         if (m->succeeded >= s->trials) {
             m->state = FC_BREAKER_CLOSED;
@@ -142,7 +170,7 @@ static void test_model(uint64_t seed)
             CHECK(pass == wanted);
             if (pass != FC_BREAKER_STOP)
                 *r = (request){.used = true, .trial = pass == FC_BREAKER_TRIAL};
-            CHECK(m.state != FC_BREAKER_HALF_OPEN || trials_of(&m) + m.succeeded <= s.trials);
+            CHECK(m.state != FC_BREAKER_HALF_OPEN || trials_of(&m) + m.succeeded <= m.limit);
         } else if (draw >> 16 & 7) {
             fc_outcome outcome = (draw >> 20 & 7) == 0 ? FC_OUTCOME_NONE : healthy ? FC_OUTCOME_SUCCESS : FC_OUTCOME_FAILURE;
             word = fc_breaker_told(&s, word, now, r->trial, outcome);
@@ -204,6 +232,8 @@ static void test_window(uint64_t seed)
 int main(void)
 {
     test_table();
+    test_one_client_cannot_hold_all_trials(true);
+    test_one_client_cannot_hold_all_trials(false);
     for (uint64_t seed = 1; seed <= 200; seed++)
         test_model(seed);
     test_window(7);

@@ -8,10 +8,13 @@
  *   bits  0..1   state
  *         2..11  CLOSED: failures in a row; HALF_OPEN: trials under way
  *        12..21  HALF_OPEN: trials that succeeded
- *        22..63  ms: CLOSED since; OPEN until; HALF_OPEN: last trial given out
+ *        22..59  ms: CLOSED since; OPEN until; HALF_OPEN: last trial given out
+ *        60..63  HALF_OPEN: how often the limit of trials has doubled
  *
  * Invariants
  *   1. OPEN lets nothing through before its time. HALF_OPEN has at most `trials` under way and succeeded together.
+ *      That limit doubles whenever a trial ends without an outcome or trials are forgotten, and is lifted once it exceeds
+ *      FC_BREAKER_TRIALS_MAX. A client that cancels or stalls its requests therefore cannot hold all trials for long.
  *   2. A trial whose owner died does not count for ever: when none was given out for trial_ms and no place is left, those
  *      under way are forgotten. A slow one that does speak later is still heard.
  *   3. What began before the breaker opened changes nothing once it has: only trials speak then.

@@ -166,7 +166,8 @@ class Breaker(Section):
     open: Timeout = 10_000
     """How long it stays open before requests are tried again."""
     trials: Results = 1
-    """Requests that may be tried then; when so many have succeeded it closes, when one fails it opens again."""
+    """Requests that may be tried then; when so many have succeeded it closes, when one fails it opens again.
+    Each trial that is cancelled or expires doubles the number that may be in flight."""
     trial_timeout: Timeout = 10_000
     """A trial that nothing was heard of for this long, because its worker died, is given to another request."""
 
