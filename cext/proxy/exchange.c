@@ -93,9 +93,10 @@ void exchange_cut(fc_exchange *ex) { cut(ex, PROBLEM_UPSTREAM_CLOSED); }
 
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
-    ex->upstream_failed = exchange_report_error(ex, problem);
+    bool failed = exchange_report_error(ex, problem);
+    ex->upstream_failed = failed && problem != PROBLEM_UPSTREAM_CLOSED; /* A client can provoke a close. */
     if (ex->lease.conn)
-        fc_lease_release(&ex->lease, false, 0, ex->upstream_failed);
+        fc_lease_release(&ex->lease, false, 0, failed);
     if (ex->answered) {
         cut(ex, problem);
         return;

@@ -81,6 +81,13 @@ static void fail(mirror *m)
     end(m);
 }
 
+static void fail_closed(mirror *m)
+{
+    if (m->whole)
+        fc_lease_report_close(&m->lease);
+    fail(m);
+}
+
 /* --- towards the target ---------------------------------------------------------------------------------------------- */
 
 static fc_outq *queue(mirror *m) { return m->ready ? &m->lease.conn->conn.out : &m->pending; }
@@ -103,7 +110,7 @@ static int put_copy(mirror *m, const char *p, size_t n)
 static bool flush(mirror *m)
 {
     if (m->ready && fc_conn_flush(&m->lease.conn->conn) < 0) {
-        fail(m);
+        fail_closed(m);
         return false;
     }
     if (queue(m)->bytes >= m->route->upstream->settings.out_high && !m->whole) {
@@ -290,7 +297,7 @@ static void on_read(fc_lease *lease)
             return;
         }
         if (n <= 0) {
-            fail(m);
+            fail_closed(m);
             return;
         }
         watch(m, m->route->between_bytes_ms);
@@ -328,7 +335,7 @@ static void on_timeout(fc_lease *lease)
 static void on_broken(fc_lease *lease, int err)
 {
     (void)err;
-    fail(of(lease));
+    fail_closed(of(lease));
 }
 
 static const fc_lease_ops lease_ops = {

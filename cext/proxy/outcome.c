@@ -42,7 +42,9 @@ bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem)
 bool exchange_report_error(fc_exchange *ex, enum problem problem)
 {
     bool failed = exchange_upstream_at_fault(ex, problem);
-    if (failed && ex->lease.conn)
+    if (failed && problem == PROBLEM_UPSTREAM_CLOSED)
+        fc_lease_report_close(&ex->lease);
+    else if (failed && ex->lease.conn)
         fc_lease_told(&ex->lease, FC_OUTCOME_FAILURE);
     return failed;
 }

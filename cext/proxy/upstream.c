@@ -478,6 +478,7 @@ static void retire(fc_endpoint *e)
     while (e->idle)
         drop(e->idle);
     fc_trunks_retire(e);
+    fc_ping_stop(e);
     fc_endpoint_unref(e);
 }
 

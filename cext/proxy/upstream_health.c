@@ -196,6 +196,12 @@ void fc_lease_told_of(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
 
 void fc_lease_told(fc_lease *lease, fc_outcome outcome) { fc_lease_told_of(lease, lease->conn->endpoint, outcome); }
 
+void fc_endpoint_report_failure(fc_endpoint *e)
+{
+    fc_lease lease = {.upstream = e->upstream, .trials = TRIAL_ENDPOINT | TRIAL_UPSTREAM};
+    fc_lease_told_of(&lease, e, FC_OUTCOME_FAILURE);
+}
+
 void fc_lease_told_status(fc_lease *lease, uint32_t status)
 {
     fc_upstream_health *h = lease->upstream->health;

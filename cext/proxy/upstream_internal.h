@@ -18,6 +18,11 @@ int fc_trunk_open(fc_endpoint *e, fc_upconn *c, const fc_conn_ops *ops);
 /* The endpoint is gone: sessions end with their last stream. */
 void fc_trunks_retire(fc_endpoint *e);
 
+/* --- ping.c -------------------------------------------------------------------------------------------------------- */
+
+/* End the endpoint's ping, if it has one, without counting a failure. */
+void fc_ping_stop(fc_endpoint *e);
+
 /* --- choose.c ------------------------------------------------------------------------------------------------------ */
 
 typedef enum fc_choice {
@@ -43,6 +48,8 @@ void fc_lease_forget_endpoint(fc_lease *lease, fc_endpoint *e);
 void fc_lease_forget_upstream(fc_lease *lease);
 /* As fc_lease_told, for an endpoint that no connection was made to. */
 void fc_lease_told_of(fc_lease *lease, fc_endpoint *e, fc_outcome outcome);
+/* Count a failure that no lease is waiting for. It opens a half-open breaker again. */
+void fc_endpoint_report_failure(fc_endpoint *e);
 /* The cell of an endpoint that is new, or whose name has changed. */
 void fc_endpoint_claim(fc_endpoint *e);
 

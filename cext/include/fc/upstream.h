@@ -63,6 +63,7 @@ struct fc_endpoint {
     fc_upstream *upstream;
     fc_upconn *idle;          /* most recently used first: the rest ages out */
     struct fc_trunk *trunks;  /* sessions, if its upstream speaks HTTP/2 */
+    struct fc_ping *ping;     /* In flight, or NULL; see fc_lease_report_close. */
     uint32_t idle_count, open, in_use;
     uint32_t refs;            /* connections, and the upstream's own table while listed */
     int32_t index;            /* in the balancer; -1 once replaced */
@@ -180,6 +181,9 @@ void fc_upstream_touch(fc_upstream *u);
 /* What the leased connection's try came to; only the first call for a try counts. */
 void fc_lease_told(fc_lease *lease, fc_outcome outcome);
 void fc_lease_told_status(fc_lease *lease, uint32_t status);
+/* The endpoint closed the connection or reset the stream without a response. The request may have provoked that, so it
+ * counts as a failure only later, if the endpoint does not respond to a ping either. */
+void fc_lease_report_close(fc_lease *lease);
 /* The attempt is waiting for its client. Give up its half-open trials, so that a stalled client cannot hold them, and do
  * not count the time as the endpoint's latency. Both functions REQUIRE a leased connection. */
 void fc_lease_suspend(fc_lease *lease);

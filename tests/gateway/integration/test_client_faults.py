@@ -103,6 +103,10 @@ def upstream_rejects_stalled_upload(gateway: Gateway, route: str) -> None:
     repeat_http1(gateway, upload(f"{route}/503"), 503)
 
 
+def upstream_closes_on_a_complete_request(gateway: Gateway, route: str) -> None:
+    repeat_http1(gateway, upload(f"{route}/close", "POST") + b"xx", 502)
+
+
 def unknown_method(gateway: Gateway, route: str) -> None:
     repeat_http1(gateway, get(f"{route}/501", method="QUERY"), 501)
 
@@ -130,7 +134,7 @@ def resets(gateway: Gateway, route: str) -> None:
 
 
 def wait_for_upstream_that_closes(gateway: Gateway, route: str) -> None:
-    assert gateway.ask(get(f"{route}/close")).status == 502
+    assert gateway.ask(get(f"{route}/ok")).status in (502, 503)
 
 
 def wait_for_hanging_upstream(gateway: Gateway, route: str) -> None:
@@ -160,6 +164,7 @@ CLIENT_FAULTS: list[Behaviour] = [
     upload_that_ends_just_before_the_deadline,
     upstream_closes_stalled_upload,
     upstream_rejects_stalled_upload,
+    upstream_closes_on_a_complete_request,
     unknown_method,
     malformed_body,
     slow_reader,
@@ -184,10 +189,12 @@ PROTECTIONS = """
 def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
     """Each behaviour has a route and an upstream of its own name."""
     first, second, deaf = RawUpstream().serve(serve), RawUpstream().serve(serve), RawUpstream()
+    closing = RawUpstream().serve(lambda wire: None)  # like a TCP proxy whose backend is down
     upstreams = {
         **{each.__name__: f"[{first.address}, {second.address}]{PROTECTIONS}" for each in CLIENT_FAULTS},
         **{each.__name__: f"[{first.address}]{PROTECTIONS}" for each in UPSTREAM_FAULTS},
         upload_that_the_upstream_does_not_read.__name__: f"[{deaf.address}]{PROTECTIONS}",
+        wait_for_upstream_that_closes.__name__: f"[{closing.address}]{PROTECTIONS}",
         "shadow": f"[{first.address}]{PROTECTIONS}",
         "plain": f"[{first.address}]",
         **{
@@ -203,7 +210,7 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
             for name in upstreams
         )
     )
-    for upstream in (first, second, deaf):
+    for upstream in (first, second, deaf, closing):
         upstream.close()
 
 
@@ -233,9 +240,10 @@ def test_upstream_fault_opens_the_breaker(gateway: Gateway, send: Behaviour) -> 
     eventually(is_open, "the breaker is open")
 
 
-def test_stalled_upload_does_not_count_against_the_mirror(gateway: Gateway) -> None:
+def test_client_fault_does_not_count_against_the_mirror(gateway: Gateway) -> None:
     upstream_closes_stalled_upload(gateway, "/mirrored")
     upstream_rejects_stalled_upload(gateway, "/mirrored")
+    upstream_closes_on_a_complete_request(gateway, "/mirrored")
     assert state_of(gateway, "shadow")["breaker"] == "closed"
 
 
@@ -283,8 +291,12 @@ def test_rejection_by_an_http2_upstream_does_not_open_the_breaker(start_gateway:
         for path in (f"/reset/{h2.INTERNAL_ERROR}", f"/reset/{h2.PROTOCOL_ERROR}", f"/goaway/{h2.ENHANCE_YOUR_CALM}"):
             assert gateway.ask(get(path, method="POST")).status == 502
             assert gateway.ask(get("/ok/0")).status == 200, path
-        assert gateway.ask(get(f"/goaway/{h2.INTERNAL_ERROR}", method="POST")).status == 502
-        assert state_of(gateway, "u")["breaker"] == "open"
+        for path in (f"/reset/{h2.REFUSED_STREAM}", f"/goaway/{h2.NO_ERROR}", f"/goaway/{h2.INTERNAL_ERROR}"):
+            assert gateway.ask(get(path, method="POST")).status == 502
+            assert gateway.ask(get("/ok/0")).status == 200, path
+    gateway.ask(get("/ok/0"))  # This one may still find the old connection.
+    gateway.ask(get("/ok/0"))
+    assert state_of(gateway, "u")["breaker"] == "open"
 
 
 @pytest.mark.full
@@ -298,3 +310,18 @@ def test_many_rejected_requests_do_not_close_the_shared_http2_connection(start_g
                 client.send(get(f"/reset/{h2.INTERNAL_ERROR}", method="POST"))
                 assert client.read_response().status == 502
         assert len(target.sessions) == 1
+
+
+@pytest.mark.parametrize("kind", BREAKERS)
+def test_client_that_cancels_and_retakes_the_trial_does_not_keep_the_breaker_open(gateway: Gateway, kind: str) -> None:
+    assert gateway.ask(get(f"/{kind}/500")).status == 500
+    eventually(lambda: "half_open" in str(state_of(gateway, kind)), "the breaker is half-open")
+    with h2.Client(gateway.connect()) as client:
+        stream = client.ask(h2.request(f"/{kind}/hang"))
+        assert client.get(f"/{kind}/ok").status == 503, "the only trial is taken"
+        client.send(h2.RST_STREAM, 0, stream, CANCEL.to_bytes(4, "big"))
+        gateway.quiet()
+        client.ask(h2.request(f"/{kind}/hang"))
+        eventually(lambda: gateway.figures()["active_requests"] == 1, "the client has the trial again")
+        assert gateway.ask(get(f"/{kind}/ok")).status == 200
+    assert "half_open" not in str(state_of(gateway, kind))

@@ -65,10 +65,12 @@ auth: {{providers: {{k: {{api_keys: {{header: x-key, keys: [{{subject: a, sha256
 upstreams: {{
   calls: {{targets: ['{service.address}'], http2: true}},
   errors: {{targets: ['{service.address}'], http2: true}},
+  guarded: {{targets: ['{service.address}'], http2: true, breaker: {{failures: 1, open: 1h}}}},
   down: {{targets: ['127.0.0.1:{free_ports(1)[0]}'], http2: true}},
   {upstreams}}}
 routes: [
   {{path: /test.Calls/, upstream: calls}},
+  {{path: /test.Guarded/, upstream: guarded}},
   {{path: /test.Down/, upstream: down}},
   {{path: /test.RateLimited/, upstream: errors, rate_limits: [few]}},
   {{path: /test.Authenticated/, upstream: errors, auth: k}},
@@ -189,3 +191,8 @@ def test_a_target_that_breaks_off(gateway: Gateway, route: tuple[str, RawUpstrea
         more = [("te", "trailers"), ("content-type", "application/grpc")]
         got = client.answer(client.ask(request(f"{prefix}/x", *more, method="POST")))
         assert (got.body, got.trailers["grpc-status"], got.reset) == (b"hello", "14", None)
+
+
+def test_stream_that_grpcio_resets_does_not_open_the_breaker(gateway: Gateway) -> None:
+    with Client(gateway.connect()) as client:
+        assert [client.get("/test.Guarded/NotGrpc").status for _ in range(3)] == [502] * 3
