@@ -26,6 +26,7 @@ PROGRAM = ROOT / "tests/support/tasks/faktory_workers.py"
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
     made = BrokerProcess(tmp_path_factory.mktemp("tasks") / "jobs", f"password: {PASSWORD}\n")
+    made.token = PASSWORD
     yield made
     made.stop()
 
