@@ -12,7 +12,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
-from pydantic import BaseModel, SerializationInfo, SerializerFunctionWrapHandler, WrapSerializer
+from pydantic import BaseModel, WrapSerializer
 
 MASK = "**********"  # pydantic shows a SecretStr like this.
 SECRET_PARAMETERS = (
@@ -59,11 +59,8 @@ def is_masked(value: str) -> bool:
 
 def masked_by(mask: Callable[[Any], Any]) -> WrapSerializer:
     """Return the annotation for a setting that `dump` passes through `mask`. Other serializations are unaffected."""
-
-    def serialize(value: Any, default: SerializerFunctionWrapHandler, info: SerializationInfo) -> Any:
-        return mask(value) if info.context == MASK else default(value)
-
-    return WrapSerializer(serialize)
+    # A function's return annotation would replace the setting's own type in the JSON schema.
+    return WrapSerializer(lambda value, default, info: mask(value) if info.context == MASK else default(value))
 
 
 Secret = masked_by(lambda value: MASK)

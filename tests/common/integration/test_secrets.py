@@ -53,7 +53,7 @@ routes:
       default: {{X-Default: CANARY-9}}
   - path: /other
     upstream: app
-    headers: {{X-Origin-Verify: CANARY-10}}
+    headers: {{X-Origin-Verify: CANARY-10, X-Edge-Key: {{regex: "CANARY-old|CANARY-new"}}}}
     query: {{k: {{prefix: CANARY-11}}}}
     request_query: {{set: {{k: CANARY-12}}}}
     request_json: {{set: {{/k: CANARY-13}}}}

@@ -263,7 +263,7 @@ class Condition(Section):
     """The value, byte for byte. A plain string instead of a mapping means this."""
     prefix: Annotated[str, masking.Secret] | None = None
     """How the value starts."""
-    regex: Regex | None = None
+    regex: Annotated[Regex, masking.Secret] | None = None
     """Linear-time regular expression the whole value must match."""
     present: bool | None = None
     """true: there with any value; false: absent."""
