@@ -133,7 +133,8 @@ def test_control_plane_serves_only_mutual_tls(pki: Pki, name: str, bind: str) ->
 
 def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
     """A subscriber that falls behind gets every publication, also after the certificate has changed."""
-    server = SecureService("realtime", pki, f"{OPEN}tls: {pki.block('reload_every: 50ms')}", bind="listen")
+    settings = f"{OPEN}limits: {{history_share: 0}}\ntls: {pki.block('reload_every: 50ms')}"
+    server = SecureService("realtime", pki, settings, bind="listen")
     url = f"wss://127.0.0.1:{server.port}/connection/websocket"
     try:
         with Client(url, {}, ssl=pki.client(), max_queue=1) as reader, Client(url, {}, ssl=pki.client()) as writer:
@@ -141,7 +142,7 @@ def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
             assert_certificate_is_reloaded(pki, server.port)
             sent = [f"{number:060000}" for number in range(200)]
             for data in sent:
-                writer.ask("publish", channel="news", data=data)
+                assert "error" not in writer.ask("publish", channel="news", data=data)
             publications = reader.publications("news")
             assert all(next(publications)["data"] == data for data in sent)
         with connect(url, ssl=pki.client()) as client:
