@@ -94,7 +94,7 @@ def returned(gateway: Gateway, origin: Origin, response: bytes, path: str = "/re
         (b'["&secret=1&"]', [f"{JSON}; a=b, application/x-www-form-urlencoded"], 415),
         (b'{"+AHM-ecret":1}', [f"{JSON}; charset=utf-7"], 415),
         (b'{"+AHM-ecret":1}', [f"{JSON}; charset=utf-8; charset*=''utf-7"], 415),
-        (gzip.compress(b"") * 1000, [JSON, "Content-Encoding: gzip"], 400),
+        (gzip.compress(b"", mtime=0) * 1000, [JSON, "Content-Encoding: gzip"], 400),
         *[(body, [JSON], 400) for body in UNPARSABLE.values()],
     ],
     ids=lambda value: str(value)[:40],
@@ -116,7 +116,7 @@ def test_response_is_transformed_or_refused_whatever_its_type(
 ) -> None:
     for status in ("200 OK", "404 Not Found", "503 Unavailable"):
         assert returned(gateway, origin, answer(DOCUMENT, *headers, status=status)) == TRANSFORMED
-    compressed = answer(gzip.compress(DOCUMENT), *headers, "Content-Encoding: gzip")
+    compressed = answer(gzip.compress(DOCUMENT, mtime=0), *headers, "Content-Encoding: gzip")
     assert returned(gateway, origin, compressed) == TRANSFORMED
     assert returned(gateway, origin, answer(DOCUMENT, *headers, "Content-Encoding: br")) == 500
     assert returned(gateway, origin, answer(DOCUMENT + b" " * (1 << 20), *headers)) == 500
