@@ -71,6 +71,8 @@ class Held:
 
     @classmethod
     def now(cls) -> "Held":
+        # The interpreter's attribute cache keeps up to 4,096 name strings alive, and fills too slowly for the warm-up.
+        (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()
         gc.collect()
         references = counted_references()
         malloc = malloc_bytes()

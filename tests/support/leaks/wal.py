@@ -82,7 +82,3 @@ def threaded() -> None:
     with Log(SimDisk(1), threaded=True, **SMALL) as log:
         gevent.joinall([gevent.spawn(log.append, b"x", sync=True) for _ in range(5)], raise_error=True)
         assert len(list(log.read_from())) == 5
-
-
-for _ in range(800):  # gevent's free lists fill up meanwhile
-    threaded()
