@@ -110,11 +110,13 @@ def test_flood_of_unauthenticated_datagrams_does_not_block_the_event_loop(starte
     """The socket always has another datagram, so receiving never has to wait."""
     limit = 200_000
     receive = socket.socket.recvfrom
+    flooding = Event()
 
     def flooded(sock, size):
+        flooding.set()
         return (b"x" * 1000, ("127.0.0.1", 1)) if member.refused < limit else receive(sock, size)
 
     monkeypatch.setattr(socket.socket, "recvfrom", flooded)
     started.append(member := Watched(1, []))
-    gevent.sleep(0.001)
+    assert flooding.wait(20)
     assert 0 < member.refused < limit

@@ -291,7 +291,8 @@ def test_ctrl_c_ends_a_wait() -> None:
     if pid == 0:
         try:
             gevent.hub.set_hub(None)
-            log = Log(SimDisk(sync_stall=30), threaded=True)
+            log = Log(disk := SimDisk(), threaded=True)
+            disk.faults(sync_stall=30)  # Opening the log syncs too, so the stall starts only now.
             position = log.append(b"x")
             signal.signal(signal.SIGALRM, signal.default_int_handler)
             signal.setitimer(signal.ITIMER_REAL, 0.1)
