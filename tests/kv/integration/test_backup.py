@@ -49,8 +49,10 @@ def done(*words: Any) -> str:
 
 
 def fill(client: Any) -> None:
+    pipeline = client.pipeline(transaction=False)
     for number in range(KEYS):
-        client.set(f"key:{number}", f"value {number}")
+        pipeline.set(f"key:{number}", f"value {number}")
+    pipeline.execute()
     client.rpush("list", *range(500))
     client.hset("hash", mapping={str(number): "x" * 200 for number in range(500)})  # more than a pack
     client.zadd("scores", {"a": 1.5, "b": float("-inf")})
