@@ -126,7 +126,8 @@ static void death(world *w)
     for (uint32_t no = 0; no < w->c.options.shards; no++) {
         cache_shard *s = cache_shard_of(&w->c, no);
         s->lock = (uint64_t)w->turn << 32 | CACHE_DEAD;
-        s->free = s->oldest = s->newest = s->hand = w->turn;
+        s->free = s->last_tenant = w->turn;
+        s->queues[0] = (cache_queue){w->turn, w->turn, w->turn, w->turn};
         s->used = s->pending = s->entries = w->turn * 977;
         for (uint32_t b = 1; b <= s->top; b++)
             cache_meta_of(&w->c, s)[b].role = (uint8_t)(b % 3);

@@ -43,6 +43,11 @@ typedef struct cache_record { /* an insertion in progress */
     uint64_t ticket;
 } cache_record;
 
+typedef struct cache_queue { /* The entries of one tenant, in the order of insertion. */
+    uint32_t oldest, newest, hand; /* 0: none; hand 0: begin with the oldest */
+    uint32_t blocks;
+} cache_queue;
+
 typedef struct cache_shard {
     uint64_t lock; /* turns << 32 | thread id of the owner, 0 when free */
     char pad0[FC_CACHE_LINE - 8];
@@ -53,9 +58,11 @@ typedef struct cache_shard {
     uint32_t top;   /* blocks above were never used */
     uint32_t used, pending; /* blocks in entries, in records */
     uint32_t entries;
-    uint32_t oldest, newest, hand; /* 0: none; hand 0: begin with the oldest */
+    uint32_t last_tenant; /* The queues above this one are empty. */
+    uint32_t unused[2];
     uint64_t stored, evicted, removed, repairs;
     cache_record records[FC_CACHE_INSERTIONS];
+    cache_queue queues[FC_CACHE_TENANTS];
     char pad2[FC_CACHE_LINE];
 } cache_shard;
 
@@ -66,7 +73,7 @@ typedef struct cache_meta {
     uint32_t next;
     uint8_t visited;
     uint8_t role; /* CACHE_FIRST of every entry in the eviction list; BODY only while a shard is computed anew */
-    uint16_t pad;
+    uint16_t tenant; /* Of the entry that starts in this block. */
 } cache_meta;
 
 /* The head of an entry. Readers copy the first 64 bytes. Then come the tags' words, key and metadata (each padded to

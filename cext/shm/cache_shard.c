@@ -36,29 +36,36 @@ bool cache_sweep_records(fc_cache *c, cache_shard *s)
 static void link_newest(const fc_cache *c, cache_shard *s, uint32_t b)
 {
     cache_entry *e = cache_entry_of(c, s, b);
-    set32(&e->older, s->newest);
+    uint32_t tenant = cache_meta_of(c, s)[b].tenant;
+    cache_queue *q = &s->queues[tenant];
+    set32(&e->older, q->newest);
     set32(&e->newer, 0);
-    if (s->newest != 0)
-        set32(&cache_entry_of(c, s, s->newest)->newer, b);
+    if (q->newest != 0)
+        set32(&cache_entry_of(c, s, q->newest)->newer, b);
     else
-        s->oldest = b;
-    s->newest = b;
+        q->oldest = b;
+    q->newest = b;
+    q->blocks += e->blocks;
+    if (tenant > s->last_tenant)
+        s->last_tenant = tenant;
     cache_add32(&s->entries, 1);
 }
 
 static void unlink_entry(const fc_cache *c, cache_shard *s, uint32_t b)
 {
     const cache_entry *e = cache_entry_of(c, s, b);
-    if (s->hand == b)
-        s->hand = e->newer;
+    cache_queue *q = &s->queues[cache_meta_of(c, s)[b].tenant];
+    if (q->hand == b)
+        q->hand = e->newer;
     if (e->older != 0)
         set32(&cache_entry_of(c, s, e->older)->newer, e->newer);
     else
-        s->oldest = e->newer;
+        q->oldest = e->newer;
     if (e->newer != 0)
         set32(&cache_entry_of(c, s, e->newer)->older, e->older);
     else
-        s->newest = e->older;
+        q->newest = e->older;
+    q->blocks -= e->blocks;
     cache_add32(&s->entries, -1u);
 }
 
@@ -86,22 +93,45 @@ void cache_remove(fc_cache *c, cache_shard *s, uint32_t b)
     retire(c, s, b);
 }
 
-/* SIEVE's step: the first entry from the hand on that was not hit since the hand last came by, or whose time is over.
- * The bound on the way keeps the lock short when everything has been hit; each entry passed over was paid for by a
- * hit. */
+/* Returns the queue to evict from: one whose oldest entry has expired, with its hand on that entry, or else that of the
+ * largest tenant. */
+static cache_queue *choose_queue(const fc_cache *c, cache_shard *s, uint64_t now)
+{
+    cache_queue *largest[2] = {&s->queues[0], &s->queues[FC_CACHE_GUESTS]}; /* Indexed by is_guest. */
+    uint32_t guest_blocks = 0;
+    for (uint32_t tenant = 0; tenant <= s->last_tenant; tenant++) {
+        cache_queue *q = &s->queues[tenant];
+        if (q->oldest == 0)
+            continue;
+        if (cache_entry_of(c, s, q->oldest)->keep_until <= now) {
+            q->hand = q->oldest;
+            return q;
+        }
+        bool is_guest = tenant >= FC_CACHE_GUESTS;
+        guest_blocks += is_guest ? q->blocks : 0;
+        if (q->blocks > largest[is_guest]->blocks)
+            largest[is_guest] = q;
+    }
+    return largest[guest_blocks > largest[0]->blocks];
+}
+
+/* Evicts one entry with SIEVE: the first from the hand onwards that has expired, or was not hit since the hand last
+ * passed it. FC_CACHE_SWEEP bounds the time under the lock when every entry has been hit. Returns false if the shard
+ * has no entries. */
 static bool evict(fc_cache *c, cache_shard *s, uint64_t now)
 {
     cache_meta *meta = cache_meta_of(c, s);
-    uint32_t b = s->hand;
+    cache_queue *q = choose_queue(c, s, now);
+    uint32_t b = q->hand;
     for (int passed = 0;; passed++) {
         if (b == 0)
-            b = s->oldest;
+            b = q->oldest;
         if (b == 0)
             return false;
         const cache_entry *e = cache_entry_of(c, s, b);
         bool over = cache_state(c, s, b, e, now) == FC_CACHE_MISS;
         if (over || passed == FC_CACHE_SWEEP || !__atomic_load_n(&meta[b].visited, __ATOMIC_RELAXED)) {
-            s->hand = e->newer;
+            q->hand = e->newer;
             cache_add64(over ? &s->removed : &s->evicted, 1);
             cache_remove(c, s, b);
             return true;
@@ -279,7 +309,8 @@ static void rebuild(fc_cache *c, cache_shard *s, bool keep)
     cache_add32(&s->used, -s->used);
     cache_add32(&s->pending, -s->pending);
     cache_add32(&s->entries, -s->entries);
-    s->oldest = s->newest = s->hand = s->free = 0;
+    memset(s->queues, 0, sizeof s->queues);
+    s->last_tenant = s->free = 0;
     for (uint32_t bucket = 0; bucket < c->buckets; bucket++)
         for (int i = 0; i < CACHE_WAYS; i++, index++)
             if (*index != 0 && !(keep && claim_entry(c, s, *index, bucket)))

@@ -21,6 +21,7 @@ cache_cursor cache_write_head(const fc_cache *c, cache_shard *s, uint32_t first,
                               const fc_cache_new *n)
 {
     cache_cursor to = {first, 0};
+    cache_meta_of(c, s)[first].tenant = n->tenant % FC_CACHE_TENANTS;
     cache_copy_in(c, s, &to, head, sizeof *head);
     if (n->stamp != NULL)
         cache_copy_in(c, s, &to, n->stamp->tags, 8 * n->stamp->len);

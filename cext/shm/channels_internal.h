@@ -7,6 +7,7 @@
 #include "fc/region.h"
 
 #define CHANNELS_NOBODY UINT32_MAX
+#define CHANNELS_MS_MAX ((1ull << 48) - 1) /* Almost 9,000 years. */
 
 typedef struct channels_reader {
     uint32_t pid;
@@ -22,7 +23,8 @@ typedef struct fc_channels_slot {
     uint32_t epoch; /* 0: the slot is free */
     uint32_t version_epoch;
     uint64_t version;
-    uint64_t history_until_ms; /* When the latest publication in the history expires. */
+    uint64_t history_until_ms : 48; /* When the latest publication in the history expires. */
+    uint64_t tenant : 16;           /* The cache tenant of that publication. */
 } channels_slot;
 
 /* What the owner of the lock does to a slot and the ring, complete once `is_set` is. To do it twice is to do it once,

@@ -13,6 +13,16 @@ typedef struct entry_key {
     uint32_t epoch, zero;
 } entry_key;
 
+/* Returns the cache tenant of the publisher. Tenant 0 is reserved for the server itself. */
+static uint16_t tenant_of(const fc_channels *c, const fc_publication *p)
+{
+    if (p->publisher.n == 0)
+        return 0;
+    uint64_t hash = fc_hash(&c->head->key, p->publisher.p, p->publisher.n);
+    uint32_t first = p->is_anonymous ? FC_CACHE_GUESTS : 1, end = p->is_anonymous ? FC_CACHE_TENANTS : FC_CACHE_GUESTS;
+    return (uint16_t)(first + hash % (end - first));
+}
+
 /* Before the publication is committed: nobody asks for an offset that the channel has not reached. */
 static void keep(const fc_channels *c, const channels_slot *s, const fc_publication *p, uint64_t offset,
                  fc_slice payload, uint64_t now_ms)
@@ -21,7 +31,7 @@ static void keep(const fc_channels *c, const channels_slot *s, const fc_publicat
     uint64_t now = now_ms * FC_NS_PER_MS, until = now + p->history_ms * FC_NS_PER_MS;
     fc_cache_new entry = {.key = {(const char *)&key, sizeof key},
                           .value = {payload.p + p->entry_at, payload.n - p->entry_at - p->entry_tail},
-                          .fresh_until = until, .keep_until = until};
+                          .fresh_until = until, .keep_until = until, .tenant = s->tenant};
     fc_cache_set(c->history, &entry, false, now); /* what finds no room is missing, and seen to be */
     if (offset > p->history) {
         key.offset = offset - p->history;
@@ -118,8 +128,10 @@ static int publish(const fc_channels *c, channels_slot *s, const fc_publication 
                             .version = p->version ? p->version : s->version,
                             .version_epoch = p->version ? p->version_epoch : s->version_epoch};
     s->used_ms = now_ms;
-    if (counts)
-        s->history_until_ms = now_ms + p->history_ms;
+    if (counts) {
+        s->history_until_ms = (now_ms + p->history_ms) & CHANNELS_MS_MAX;
+        s->tenant = tenant_of(c, p);
+    }
     if (__atomic_load_n(&s->readers, __ATOMIC_ACQUIRE)) {
         next.written = append(c, &next, p, offset, number, &payload);
         if (counts)

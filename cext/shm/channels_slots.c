@@ -80,27 +80,48 @@ static channels_slot *find_free(const fc_channels *c, const uint64_t id[2], uint
     return free;
 }
 
-/* Returns the least recently used slot without subscribers, preferring those without unexpired history. Returns NULL if
+/* Returns the least recently used slot of the tenant that has the most of these slots. As in the cache, guests compete
+ * as one tenant first. The slots are a random sample of the table, so no table-wide counts are needed. */
+static channels_slot *oldest_of_largest_tenant(channels_slot *const *slots, uint32_t count)
+{
+    uint8_t held[FC_CACHE_TENANTS] = {0};
+    uint32_t guests = 0, best_rank = 0;
+    channels_slot *victim = NULL;
+    for (uint32_t i = 0; i < count; i++) {
+        held[slots[i]->tenant]++;
+        guests += slots[i]->tenant >= FC_CACHE_GUESTS;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        channels_slot *s = slots[i];
+        uint32_t own = held[s->tenant], rank = (s->tenant >= FC_CACHE_GUESTS ? guests : own) << 8 | own;
+        if (!victim || rank > best_rank || (rank == best_rank && s->used_ms < victim->used_ms)) {
+            victim = s;
+            best_rank = rank;
+        }
+    }
+    return victim;
+}
+
+/* Returns a slot without subscribers, preferably the least recently used one without unexpired history. Returns NULL if
  * the only candidates are `reserve` or fewer slots with history. */
 static channels_slot *find_victim(const fc_channels *c, const uint64_t id[2], uint64_t now_ms, uint32_t reserve)
 {
-    channels_slot *empty = NULL, *with_history = NULL;
+    channels_slot *empty = NULL, *with_history[BUCKETS * WAYS];
     uint32_t histories = 0;
     for (uint32_t no = 0; no < BUCKETS; no++) {
         channels_slot *bucket = bucket_of(c, id, no);
         for (channels_slot *s = bucket; s < bucket + WAYS; s++) {
             if (has_subscribers(s))
                 continue;
-            bool has_history = s->top && s->history_until_ms > now_ms;
-            channels_slot **oldest = has_history ? &with_history : &empty;
-            histories += has_history;
-            if (!*oldest || s->used_ms < (*oldest)->used_ms)
-                *oldest = s;
+            if (s->top && s->history_until_ms > now_ms)
+                with_history[histories++] = s;
+            else if (!empty || s->used_ms < empty->used_ms)
+                empty = s;
         }
     }
     if (empty)
         return empty;
-    return histories > reserve ? with_history : NULL;
+    return histories > reserve ? oldest_of_largest_tenant(with_history, histories) : NULL;
 }
 
 static void begin_epoch(const fc_channels *c, const channels_slot *s)

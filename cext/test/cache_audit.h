@@ -42,11 +42,18 @@ static inline unsigned cache_shard_faults(const fc_cache *c, const cache_shard *
         faults += seen[b] || (meta[b].version & 1) || meta[b].role != CACHE_NONE;
         seen[b] = 1;
     }
-    for (uint32_t b = s->oldest, before = 0; b != 0 && listed <= entries; listed++) {
-        const cache_entry *e = cache_entry_of(c, s, b);
-        faults += e->older != before || meta[b].role != CACHE_FIRST || (e->newer == 0 && s->newest != b);
-        before = b;
-        b = e->newer;
+    for (uint32_t tenant = 0; tenant <= s->last_tenant; tenant++) {
+        const cache_queue *q = &s->queues[tenant];
+        uint32_t blocks = 0;
+        for (uint32_t b = q->oldest, before = 0; b != 0 && listed <= entries; listed++) {
+            const cache_entry *e = cache_entry_of(c, s, b);
+            faults += e->older != before || meta[b].role != CACHE_FIRST || (e->newer == 0 && q->newest != b);
+            faults += meta[b].tenant != tenant;
+            blocks += e->blocks;
+            before = b;
+            b = e->newer;
+        }
+        faults += blocks != q->blocks;
     }
     free(seen);
     return faults + (entries != s->entries) + (listed != entries) + (used != s->used) + (pending != s->pending) +

@@ -55,6 +55,8 @@ cdef extern from "fc/channels.h" nogil:
         uint32_t version_epoch
         uint64_t offset
         uint32_t epoch
+        fc_slice publisher
+        bint is_anonymous
 
     uint64_t fc_channels_size(const fc_channels_options *o)
     int fc_channels_open(fc_channels *c, void *base, uint64_t size, const fc_channels_options *o, fc_cache *history)

@@ -126,14 +126,16 @@ cdef class Channels:
 
     def publish(self, channel, bytes before not None, bytes after not None=b"", *, bint binary=False,
                 uint32_t history=0, double ttl=0, entry=(0, 0), uint32_t delay=0, uint64_t version=0, version_epoch="",
-                uint64_t offset=0, uint32_t epoch=0):
+                uint64_t offset=0, uint32_t epoch=0, publisher="", bint anonymous=False):
         """Send a message to all subscribers. Returns the channel's new Position, or None for an old version.
 
         The message is `before`; with `after`, the digits of its offset come between the two. history, ttl: how many
         publications of the channel are kept, and for how many seconds; entry: how many bytes at the beginning and at
         the end of the message are not. delay: milliseconds that it may wait for others to be sent with it. version: a
         message is sent only if this is above the channel's last one with the same version_epoch. offset, epoch: given
-        by somebody else who counts, and keeps the history too.
+        by somebody else who counts, and keeps the history too. publisher: the user whose share of the history this
+        occupies; a full history evicts from the largest share. anonymous: the publisher can change its name at will, so
+        it competes together with all other anonymous ones.
 
         ValueError: too long for the ring. ChannelsError: no room for another channel. TimeoutError: a process that
         holds the channels' lock does not run.
@@ -159,6 +161,8 @@ cdef class Channels:
         p.version_epoch = zlib.crc32(version_epoch.encode())
         p.offset = offset
         p.epoch = epoch
+        cdef bytes publisher_held = name_of(publisher, &p.publisher)
+        p.is_anonymous = anonymous
         cdef int rc = fc_channels_publish(&self.c, name, &p, now_ms(), &where)
         if rc < 0:
             fail(rc, f"channel {channel!r}")

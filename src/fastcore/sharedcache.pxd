@@ -1,7 +1,7 @@
 # The shared cache for other compiled modules. `fetch` and `store` are what Python's get and set stand on; for more (find
 # with freshness, reading in pieces, streams) call fc/cache.h with `&cache.c`.
 cimport cython
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.shm cimport Region
 
@@ -75,6 +75,7 @@ cdef extern from "fc/cache.h" nogil:
         uint64_t fresh_until
         uint64_t keep_until
         uint32_t flags
+        uint16_t tenant
         const fc_cache_stamp *stamp
 
     ctypedef struct fc_cache_put:

@@ -373,6 +373,7 @@ cdef class SharedCache:
         _value = hold(value, &n.value)
         _meta = hold(meta, &n.meta)
         n.flags = flags
+        n.tenant = 0
         n.fresh_until = after(ns, ttl, "ttl")
         n.keep_until = longer(n.fresh_until, stale)
         n.stamp = self.stamp_of(tags, stamp, &room)
@@ -448,6 +449,7 @@ cdef class SharedCache:
         n.key = fc_slice(<const char *>made.key, len(made.key))
         n.value = fc_slice(NULL, size)
         n.flags = flags
+        n.tenant = 0
         n.fresh_until = after(ns, ttl, "ttl")
         n.keep_until = longer(n.fresh_until, stale)
         n.stamp = self.stamp_of(tags, stamp, &room)

@@ -6,9 +6,14 @@
  * from old to new and takes what was not hit since it last came by. LRU lost: a hit would have to move the entry in a
  * list, which means a lock.
  *
+ * Every entry belongs to a tenant, and every tenant has its own eviction queue in each shard. A full shard frees an
+ * expired entry from the front of any queue, or else evicts from the tenant that occupies the most blocks. One tenant
+ * can therefore use all free memory, but cannot displace a smaller tenant. The tenants from FC_CACHE_GUESTS upwards are
+ * for writers that can obtain new identities at will: they compete as one against the others, and then among themselves.
+ *
  *     head         magic, version, options, latest tag generation, epoch (raised by clear), hit and miss counts by CPU
  *     tags         per slot two 64-bit generations
- *     shards       each: lock, epoch, list ends and counts, insertions in progress;
+ *     shards       each: lock, epoch, eviction queues and counts, insertions in progress;
  *                  index: buckets of 8 words on a cache line; per block: version, next block, visited;
  *                  the blocks, numbered from 1
  *
@@ -49,7 +54,7 @@
 #include "fc/base.h"
 #include "fc/hash.h"
 
-#define FC_CACHE_VERSION 1
+#define FC_CACHE_VERSION 2
 #define FC_CACHE_ALIGN 4096 /* of the section */
 #define FC_CACHE_SHARDS_MAX 64
 #define FC_CACHE_TAGS_MAX 255   /* per entry; tags beyond the first 16 take 8 bytes of item_max each */
@@ -57,6 +62,8 @@
 #define FC_CACHE_INSERTIONS 16  /* in progress in one shard: large values and streams */
 #define FC_CACHE_COPY_MAX 16384 /* 3 us: longer copies are made without the lock */
 #define FC_CACHE_SWEEP 256      /* 10 us when every step misses the processor's cache */
+#define FC_CACHE_TENANTS 1024u
+#define FC_CACHE_GUESTS 512u /* The first guest tenant. */
 #define FC_CACHE_NEVER UINT64_MAX
 #define FC_CACHE_WAIT_NS 10000000ull /* three turns of the scheduler: a preempted owner has come back by then */
 
@@ -156,6 +163,7 @@ typedef struct fc_cache_new {
     fc_slice key, meta, value;
     uint64_t fresh_until, keep_until; /* the later of the two is when it is gone */
     uint32_t flags;
+    uint16_t tenant;             /* Below FC_CACHE_TENANTS. */
     const fc_cache_stamp *stamp; /* NULL: no tags, and as of now */
 } fc_cache_new;
 

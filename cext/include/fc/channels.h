@@ -23,9 +23,10 @@
  *     is moved on before old ones are overwritten: who has copied a record and finds it behind `kept` has copied
  *     nothing.
  *  2. A slot with a bit in `readers` keeps its channel. Other channels can be evicted, and then restart in a new epoch:
- *     first those without unexpired history, and within each group the least recently used. A subscription never evicts
- *     history from the last quarter of its candidate slots. Three quarters of the slots can have subscribers at a time,
- *     and about half if all other slots hold history; beyond that, some new channels are rejected.
+ *     first those without unexpired history, then those of the publisher with the most candidate slots, and within each
+ *     group the least recently used. A subscription never evicts history from the last quarter of its candidate slots.
+ *     Three quarters of the slots can have subscribers at a time, and about half if all other slots hold history; beyond
+ *     that, some new channels are rejected.
  *  3. The owner of the lock may die at any instruction. He writes down what becomes of the slot and the ring, then does
  *     it (`intent`); whoever takes the lock next does it again. A publication is there whole, with its offset and its
  *     version, or never was.
@@ -94,6 +95,8 @@ typedef struct fc_publication {
     uint32_t version_epoch;
     uint64_t offset;        /* given by somebody else who counts, in `epoch`; 0: the next one */
     uint32_t epoch;
+    fc_slice publisher;     /* Eviction takes from the publisher that occupies the most. Empty for the server itself. */
+    bool is_anonymous;      /* Anonymous publishers are guest tenants of the cache. */
 } fc_publication;
 
 uint64_t fc_channels_size(const fc_channels_options *o);

@@ -143,10 +143,6 @@ class Limits(Section):
     answered with error 111."""
     history: Annotated[int, Field(ge=1, le=100_000), Whole] = 300
     """Publications that a client gets at a time, in recovery and history."""
-    history_share: Annotated[int, Field(ge=0, le=100), Whole] = 10
-    """Percentage of `memory.channels` and of `memory.history` that one user's publications may add to the history
-    within the longest `history_ttl`, also with `redis`. Further ones get error 106. All anonymous clients together have
-    twice as much. The server API is not limited. 0: no limit."""
     accept_rate: Count = 2_000
     """New clients a second of a worker; others are answered 503 and come again a little later. 0: any number."""
 
@@ -157,7 +153,7 @@ class Memory(Section):
     ring: Annotated[Size, Field(ge=1 << 16, le=1 << 36), AfterValidator(_power_of_two)] = 64 << 20
     """Publications on their way to clients: how far a slow one may be behind."""
     history: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
-    """Publications that are kept. When it is full, those that nobody asked for lately go; who needs them is told."""
+    """Stored publications. When it is full, the publisher that occupies the most loses its oldest ones."""
     channels: Annotated[int, Field(ge=64, le=1 << 26), Whole, AfterValidator(_power_of_two)] = 1 << 17
     """Channels with subscribers or history. Three quarters of them may have subscribers at a time, or about half if the
     rest have history. Channels without unexpired history are evicted first."""

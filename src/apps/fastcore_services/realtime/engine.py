@@ -43,8 +43,6 @@ class EngineAway(EngineFailed):
 class Engine(Protocol):
     waits: bool
     """Whether a call may wait for another machine."""
-    epoch_seconds: int
-    """How long a channel still occupies memory that others cannot use, after its history has expired."""
 
     def publish(
         self,

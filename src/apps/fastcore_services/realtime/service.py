@@ -19,7 +19,6 @@ from fastcore_services.history import History
 from fastcore_services.realtime.config import Flags, Realtime
 from fastcore_services.realtime.control import create_app
 from fastcore_services.realtime.control.reports import Reports
-from fastcore_services.realtime.data.history_quota import HistoryQuota
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.door import Door
 from fastcore_services.realtime.embedded import EmbeddedEngine, Presence, PresenceCounts
@@ -68,8 +67,7 @@ class RealtimeService:
         figures = Figures(worker.metrics)
         self.fanout = Fanout(reactor, channels, latency=figures.latency, compress=settings.compress)
         engine = self._engine(worker, figures)
-        quota = HistoryQuota(settings, worker.region, engine.epoch_seconds) if settings.limits.history_share else None
-        self.node = Node(settings, self.fanout, engine, figures, quota)
+        self.node = Node(settings, self.fanout, engine, figures)
         Reports(self.node)
         self.node.start()
         self.history = History(worker.metrics, CHARTED)

@@ -9,7 +9,6 @@ from fastcore.reactor import descriptor_share
 from fastcore_services.gunicorn_app import service_options
 from fastcore_services.plan import Plan, values_of
 from fastcore_services.realtime.config import WORKERS_MAX, Memory, Realtime, checked
-from fastcore_services.realtime.data import history_quota
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes, worker_count
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.shared_region import size_region
@@ -45,7 +44,7 @@ def table_bytes(settings: Realtime) -> int:
     memory = settings.memory
     ring = channels.section_size(ring=memory.ring, channels=memory.channels)
     presence = 2 * max(WORKERS_MAX, worker_count(settings)) * memory.presence
-    return ring + 2 * memory.history + presence + counts_bytes(settings) + history_quota.section_size(settings)
+    return ring + 2 * memory.history + presence + counts_bytes(settings)
 
 
 def plan(launch: Launch) -> Plan:

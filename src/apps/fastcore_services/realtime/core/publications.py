@@ -13,12 +13,15 @@ class Position(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """What is published. All are JSON without line breaks."""
+    """A publication. `data`, `info` and `tags` are JSON without line breaks."""
 
     data: bytes
     info: bytes = b""
     """The ClientInfo of who published."""
     tags: bytes = b""
+    publisher: str = ""
+    """The publishing user, or the connection's id if `is_anonymous`. Empty for the server API."""
+    is_anonymous: bool = False
 
 
 def epoch_text(epoch: int) -> str:

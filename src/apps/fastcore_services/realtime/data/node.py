@@ -23,7 +23,6 @@ from fastcore_services.realtime.config import Realtime
 from fastcore_services.realtime.core.codes import SHUTDOWN, STALE, Farewell
 from fastcore_services.realtime.core.rules import Rules
 from fastcore_services.realtime.data import subscribing
-from fastcore_services.realtime.data.history_quota import HistoryQuota
 from fastcore_services.realtime.data.orders import Orders
 from fastcore_services.realtime.data.users import Users
 from fastcore_services.realtime.engine import Engine
@@ -48,16 +47,8 @@ class Guest(Protocol):
 
 
 class Node:
-    def __init__(
-        self,
-        settings: Realtime,
-        fanout: Fanout,
-        engine: Engine,
-        figures: Figures,
-        history_quota: HistoryQuota | None = None,
-    ):
+    def __init__(self, settings: Realtime, fanout: Fanout, engine: Engine, figures: Figures):
         self.settings, self.fanout, self.engine, self.figures = settings, fanout, engine, figures
-        self.history_quota = history_quota
         self.id = secrets.token_hex(8)
         self.name = f"{socket.gethostname()}-{os.getpid()}"
         self.rules = Rules(settings)

@@ -45,9 +45,8 @@ def publish(session: "Session", request: PublishRequest) -> bytes:
     if not data:
         raise Refused(codes.BAD_REQUEST)
     info = session.client_info(session.subscriptions.get(request.channel))
-    if options.history_size and (quota := session.node.history_quota) is not None:
-        quota.charge(session.user, session.id, request.channel, options.history_size, len(data) + len(info))
-    session.node.engine.publish(request.channel, Entry(data, info), options)
+    entry = Entry(data, info, publisher=session.user or session.id, is_anonymous=not session.user)
+    session.node.engine.publish(request.channel, entry, options)
     session.node.figures.published(request.channel)
     return b"{}"
 

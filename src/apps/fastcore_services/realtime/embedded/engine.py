@@ -19,7 +19,6 @@ SAME_FOR = 300.0  # seconds that an idempotency key is remembered
 
 class EmbeddedEngine:
     waits = False
-    epoch_seconds = 0
 
     def __init__(self, fanout: Fanout, presence: Presence, counts: PresenceCounts):
         self._fanout = fanout
@@ -72,6 +71,8 @@ class EmbeddedEngine:
                 delay=options.batch,
                 version=version,
                 version_epoch=version_epoch,
+                publisher=entry.publisher,
+                anonymous=entry.is_anonymous,
             )
         except (ChannelsError, TimeoutError) as error:
             if key:

@@ -29,7 +29,6 @@ SAME_FOR = 300  # seconds that an idempotency key is remembered
 
 class RedisEngine:
     waits = True
-    epoch_seconds = scripts.META_SECONDS
 
     def __init__(self, fanout: Fanout, settings: Redis, presence: Presence, figures: Figures):
         self._fanout = fanout

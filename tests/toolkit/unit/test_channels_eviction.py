@@ -1,0 +1,53 @@
+"""A full history or channel table evicts from the publisher that occupies the most."""
+
+import pytest
+
+from fastcore.channels import Channels
+from fastcore.sharedcache import SharedCache
+from tests.support.waiting import eventually
+
+
+@pytest.fixture
+def channels() -> Channels:
+    return Channels(history=SharedCache(capacity=1 << 20, shards=1), ring=1 << 16, channels=1024)
+
+
+def publish(channels: Channels, channel: str, count: int, publisher: str, anonymous: bool = False) -> None:
+    for _ in range(count):
+        channels.publish(channel, b"x" * 900, history=10_000, ttl=3600, publisher=publisher, anonymous=anonymous)
+
+
+def is_complete(channels: Channels, channel: str) -> bool:
+    where = channels.position(channel)
+    return where.offset > 0 and channels.entries(channel, where.epoch, 1, where.offset) is not None
+
+
+@pytest.mark.parametrize("anonymous", [False, True])
+@pytest.mark.parametrize("flooded_channels", [1, 3000])
+def test_flood_spares_smaller_publishers(channels: Channels, anonymous: bool, flooded_channels: int) -> None:
+    victims = [f"user-{n}" for n in range(10)]
+    for victim in victims:
+        publish(channels, victim, 20, victim, anonymous)
+    for n in range(3000):
+        publish(channels, f"flood-{n % flooded_channels}", 1, "eve", anonymous)
+    # Publishers are hashed to about 500 tenants, so a victim occasionally shares the attacker's.
+    assert sum(is_complete(channels, victim) for victim in victims) >= 8
+
+
+def test_anonymous_publishers_compete_as_one(channels: Channels) -> None:
+    publish(channels, "from-server", 250, "")
+    publish(channels, "from-user", 250, "ann")
+    for n in range(3000):
+        publish(channels, f"flood-{n}", 1, f"connection-{n}", anonymous=True)
+    assert is_complete(channels, "from-server")
+    assert is_complete(channels, "from-user")
+
+
+def test_expired_publications_are_evicted_before_those_of_the_largest_publisher(channels: Channels) -> None:
+    publish(channels, "large", 500, "")
+    for n in range(450):
+        channels.publish("short-lived", b"x" * 900, history=1000, ttl=0.001, publisher=f"user-{n}")
+    where = channels.position("short-lived")
+    eventually(lambda: channels.entries("short-lived", where.epoch, 450, 450) is None)
+    publish(channels, "large", 500, "")
+    assert is_complete(channels, "large")
