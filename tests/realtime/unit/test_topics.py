@@ -14,7 +14,7 @@ from fastcore_services.realtime.engine import EngineFailed
 from fastcore_services.realtime.figures import Figures
 from fastcore_services.realtime.redis import topics as module
 from fastcore_services.realtime.redis.scripts import RENEW
-from fastcore_services.realtime.redis.topics import REPLAYED, Topics
+from fastcore_services.realtime.redis.topics import REPLAYED, REPLAYED_BYTES, Topics
 
 KEY = b"fastcore{:news}"
 
@@ -108,7 +108,7 @@ def lost(topics: Topics, link: Link) -> Callable[[Any], object]:
     topics.came(link)  # type: ignore[arg-type]
     link.confirm()
     answered, command = link.next()
-    assert command[-3:] == (6, "+", REPLAYED)
+    assert command[-4:] == (6, "+", REPLAYED, REPLAYED_BYTES)
     return answered
 
 

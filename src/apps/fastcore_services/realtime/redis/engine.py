@@ -24,6 +24,7 @@ log = logging.getLogger("fastcore.realtime")
 EVERYBODY = "\x00workers"  # no client's channel has such a name
 ORDERS = 10_000  # of other workers that may wait to be carried out
 HEAD_BYTES = 40  # of a frame, and the digits of an offset
+PAGE_BYTES = 256 << 10  # A reply from the history ends with the publication that reaches this size.
 SAME_FOR = 300  # seconds that an idempotency key is remembered
 
 
@@ -158,9 +159,32 @@ class RedisEngine:
     def _read(
         self, channel: str, options: ChannelOptions, command: str, first: int | str, last: int | str, limit: int
     ) -> tuple[list[bytes], Position]:
-        question = self._topics.read(channel, options.history_ttl, command, first, last, limit)
-        offset, epoch, found = self._topics.ask(channel, *question)
-        return found, Position(int(offset), epoch.decode())
+        """Read the history in pages, so that other clients' traffic can pass in between.
+
+        Returns the publications, and the channel's position when the first page was read.
+        """
+
+        def read_page(first: int | str, last: int | str, limit: int) -> tuple[list[bytes], Position, int]:
+            script = self._topics.read(channel, options.history_ttl, command, first, last, limit, max_bytes=PAGE_BYTES)
+            offset, epoch, page, reached = self._topics.ask(channel, *script)
+            return page, Position(int(offset), epoch.decode()), int(reached)
+
+        link = self._topics.link(channel)
+        with link.read_permit():
+            found, position, reached = read_page(first, last, limit)
+        if len(found) == limit or sum(map(len, found)) < PAGE_BYTES:
+            return found, position
+        step, last = (1, position.offset) if command == "XRANGE" else (-1, last)
+        with link.read_permit(is_long=True):
+            while len(found) < limit:
+                previous = reached
+                page, now, reached = read_page(previous + step, last, limit - len(found))
+                if not page:
+                    break
+                if now.epoch != position.epoch or reached != previous + step * len(page):
+                    raise EngineFailed("the history was removed while it was being read")
+                found += page
+        return found, position
 
     def forget(self, channel: str) -> None:
         self._topics.ask(channel, "DEL", self._topics.key(channel, ":meta"), self._topics.key(channel, ":history"))

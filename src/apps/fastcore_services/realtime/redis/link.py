@@ -11,11 +11,13 @@ import math
 import random
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Protocol
 
 import gevent
 import gevent.event
+import gevent.lock
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -33,6 +35,9 @@ PAUSE_SECONDS = 2.0  # between attempts to connect, at most
 STABLE_SECONDS = 5.0  # after which a connection was one
 FRAMES = 128  # read in one go; then others of the worker get their turn
 COMMANDS = 512  # sent in one piece
+READS = 8  # Concurrent reads of history or presence.
+LONG_READS = 2  # Concurrent reads of history that need several pages.
+LONG_READ_WAIT_SECONDS = 4.0  # Clients wait 5 s for a reply.
 
 Answered = Callable[[Any], object]
 """Gets the answer, or the exception: EngineFailed when there was none."""
@@ -88,6 +93,7 @@ class Link:
         self._unanswered: deque[tuple[Answered, tuple[Any, ...]]] = deque()
         self._has_work = gevent.event.Event()
         self._came = gevent.event.Event()
+        self._reads, self._long_reads = gevent.lock.Semaphore(READS), gevent.lock.Semaphore(LONG_READS)
         self._greenlet = background.spawn(self._run)
 
     def close(self) -> None:
@@ -113,6 +119,22 @@ class Link:
     def await_connection(self) -> None:
         """Not for ever: whether there is one is seen by `send`."""
         self._came.wait(self._timeout)
+
+    @contextmanager
+    def read_permit(self, *, is_long: bool = False) -> Iterator[None]:
+        """Limit the concurrent commands with large replies. Raises EngineFailed if no permit becomes free in time.
+
+        Redis closes a subscribed connection with 32 MB of pending output, which would affect all of the worker's
+        clients. Long reads have their own permits, so that they cannot keep short ones waiting.
+        """
+        permits, seconds = (self._long_reads, LONG_READ_WAIT_SECONDS) if is_long else (self._reads, self._timeout)
+        if not permits.acquire(timeout=seconds):
+            kind = EngineFailed if self.is_up else EngineAway
+            raise kind(f"too many reads are waiting for Redis at {self.name}")
+        try:
+            yield
+        finally:
+            permits.release()
 
     def ask(self, *command: Any) -> Any:
         """Waits for the answer. Raises EngineFailed, or what Redis says is wrong (redis.ResponseError)."""

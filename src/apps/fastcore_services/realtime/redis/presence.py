@@ -65,7 +65,8 @@ class SharedPresence:
             raise EngineFailed("this worker ends")
 
     def present(self, channel: str) -> dict[str, bytes]:
-        pairs, over = self._topics.ask(channel, *scripts.PRESENT.call(self._keys(channel)))
+        with self._topics.link(channel).read_permit():
+            pairs, over = self._topics.ask(channel, *scripts.PRESENT.call(self._keys(channel)))
         found = dict(zip(pairs[::2], pairs[1::2], strict=True))
         for client in over:
             found.pop(client, None)

@@ -94,26 +94,35 @@ return position
 """
 )
 
-# KEYS: meta, history. ARGV: an epoch, should one begin ('': none does); history's milliseconds; XRANGE or XREVRANGE,
-# from, to, at most so many. Answer: offset, epoch, publications.
+# KEYS: meta, history. ARGV: the epoch to start if there is none ('': do not start one); the history's TTL in
+# milliseconds; XRANGE or XREVRANGE, from, to; the maximum number of publications; the bytes after which to stop.
+# Returns the channel's offset and epoch, the publications, and the offset of the last of them.
 READ = _script(
     """
-local fresh, ttl, verb, first, last, limit = unpack(ARGV)
+local fresh, ttl, verb, first, last, limit, max_bytes = unpack(ARGV)
 local meta = redis.call('HMGET', KEYS[1], 'epoch', 'offset')
 local epoch, offset = meta[1], meta[2] or '0'
 if not epoch then
-  if fresh == '' then return {'0', '', {}} end
+  if fresh == '' then return {'0', '', {}, '0'} end
   epoch = fresh
   redis.call('HSET', KEYS[1], 'epoch', epoch, 'offset', 0)
   redis.call('PEXPIRE', KEYS[1], UNUSED_MS)
   redis.call('DEL', KEYS[2])
 end
-local found = {}
-if limit ~= '0' then
-  forget_old(KEYS[2], ttl)
-  for i, entry in ipairs(redis.call(verb, KEYS[2], first, last, 'COUNT', limit)) do found[i] = entry[2][2] end
+local found, reached, bytes_left = {}, '0', tonumber(max_bytes)
+if limit ~= '0' then forget_old(KEYS[2], ttl) end
+while #found < tonumber(limit) and bytes_left > 0 do
+  -- Small batches, because Redis copies each one whole.
+  local batch = redis.call(verb, KEYS[2], first, last, 'COUNT', math.min(8, limit - #found))
+  if #batch == 0 then break end
+  for _, entry in ipairs(batch) do
+    if bytes_left <= 0 then break end
+    found[#found + 1], reached = entry[2][2], string.match(entry[1], '%d+')
+    bytes_left = bytes_left - #entry[2][2]
+  end
+  first = string.format('%.0f', reached + (verb == 'XRANGE' and 1 or -1))
 end
-return {offset, epoch, found}
+return {offset, epoch, found, reached}
 """
 )
 

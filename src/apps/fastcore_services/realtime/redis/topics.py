@@ -30,8 +30,9 @@ AGAIN_SECONDS = 1.0  # between attempts for channels that are not heard
 ROUND_SECONDS = 15.0  # between looks at all of them: what nobody here subscribes to in two of them is left
 OPENED_MAX = 4096  # New topics that start a round early, so that invented channel names cannot accumulate.
 RENEW_SECONDS = 600.0  # The least interval between renewals of an epoch without publications.
-TOGETHER = 256  # channels that are asked for before we wait for answers
+TOGETHER = 16  # Channels that are resubscribed at a time. Their replays must fit into Redis's output buffer.
 REPLAYED = 300  # publications of a channel that we make up for; beyond, its subscribers recover by themselves
+REPLAYED_BYTES = 1 << 20
 OFFSET_MAX = 1 << 62
 
 RING_FAILS = (ChannelsError, TimeoutError, ValueError)  # no room for a channel, a process in the way, a long message
@@ -113,6 +114,10 @@ class Topics:
     def ask(self, channel: str, *command: object) -> Any:
         """Of the Redis that has the channel. Waits for the answer. Raises EngineFailed."""
         return self.servers.ask(self.key(channel), *command)
+
+    def link(self, channel: str) -> Link:
+        """Return the connection to the Redis that has the channel."""
+        return self.servers.home(self.key(channel))
 
     def open(self, channel: str, history_ttl: int = 0, *, stays: bool = False) -> Topic:
         """Waits until the channel is heard. Raises EngineFailed. history_ttl: milliseconds, 0 for a channel that is not
@@ -208,12 +213,14 @@ class Topics:
         limit: int,
         *,
         is_begun: bool = False,
+        max_bytes: int = REPLAYED_BYTES,
     ) -> tuple[object, ...]:
-        """is_begun: a channel without an epoch gets one."""
+        """Return the command for `scripts.READ`. With `is_begun`, a channel without an epoch gets one."""
         keys = [self.key(channel, ":meta"), self.key(channel, ":history")]
         if isinstance(first, int):  # a client may say anything
             first = min(max(first, 0), OFFSET_MAX)
-        return scripts.READ.call(keys, new_epoch() if is_begun else "", history_ttl, command, first, last, limit)
+        epoch = new_epoch() if is_begun else ""
+        return scripts.READ.call(keys, epoch, history_ttl, command, first, last, limit, max_bytes)
 
     def _on_confirmed(self, topic: Topic, answer: Any) -> None:
         if isinstance(answer, Exception):
