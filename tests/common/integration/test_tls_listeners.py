@@ -136,8 +136,11 @@ def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
     settings = f"{OPEN}tls: {pki.block('reload_every: 50ms')}"
     server = SecureService("realtime", pki, settings, bind="listen")
     url = f"wss://127.0.0.1:{server.port}/connection/websocket"
+    context = pki.client()
+    # The threaded websockets client occasionally fails if a TLS 1.3 session ticket arrives while it sends its request.
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
     try:
-        with Client(url, {}, ssl=pki.client(), max_queue=1) as reader, Client(url, {}, ssl=pki.client()) as writer:
+        with Client(url, {}, ssl=context, max_queue=1) as reader, Client(url, {}, ssl=context) as writer:
             reader.subscribe("news")
             assert_certificate_is_reloaded(pki, server.port)
             sent = [f"{number:060000}" for number in range(200)]
@@ -145,7 +148,7 @@ def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
                 assert "error" not in writer.ask("publish", channel="news", data=data)
             publications = reader.publications("news")
             assert all(next(publications)["data"] == data for data in sent)
-        with connect(url, ssl=pki.client()) as client:
+        with connect(url, ssl=context) as client:
             client.close()
             assert client.close_code == 1000
     finally:
