@@ -44,6 +44,7 @@ class Peer(Protocol):
         """Replies that the connection's full queue refused. No requests are read or executed while there are any."""
         self._postponed: list[bytes] = []
         self._closing = False
+        self._half_closed = False
 
     def connection_made(self, connection: Connection) -> None:
         super().connection_made(connection)
@@ -77,6 +78,14 @@ class Peer(Protocol):
             self._server.carrier.has_requests(self)
             yield_to_loop()
 
+    def eof_received(self) -> bool:
+        self._half_closed = True
+        return self._owes_replies()
+
+    def _owes_replies(self) -> bool:
+        """Return whether a half-closed connection must stay open. A worker's must not, or it would be given jobs."""
+        return self.worker is None and bool(self.waiting or self._unsent)
+
     def connection_lost(self, exc: BaseException | None) -> None:
         self.end()
         self._server.lost(self)
@@ -99,7 +108,7 @@ class Peer(Protocol):
                 self.requests.extend(self._postponed)
                 self._postponed.clear()
                 self._server.carrier.has_requests(self)
-        if self._closing:
+        if self._closing or (self._half_closed and not self._owes_replies()):
             self.close()
         self._go_on()
 
