@@ -237,7 +237,9 @@ static void linger_or_close(fc_http_conn *c)
         fc_http_conn_close(c);
         return;
     }
-    bool unread = !c->eof && (input_len(c) > 0 || c->conn.readable || c->linger_left > 0);
+    /* A TLS client may send KeyUpdate or close_notify at any time. After close(2), that would reset the connection. */
+    bool unread = !c->eof && (input_len(c) > 0 || c->conn.readable || c->linger_left > 0 ||
+                              (c->conn.transport && fc_conn_backlog(&c->conn)));
     if (unread || c->conn.transport)
         fc_conn_shutdown_write(&c->conn);
     if (!unread && !c->conn.finishing) {

@@ -5,6 +5,7 @@
 #include <openssl/x509v3.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/epoll.h>
 #include <sys/socket.h>
 
 #include "fc/hash.h"
@@ -12,16 +13,31 @@
 
 /* What one record holds; TLS has none longer (RFC 8446 5.1). */
 #define RECORD 16384u
+/* A callback that has run this long reads no further records until the next event. */
+#define READ_SLICE_NS (2 * FC_NS_PER_MS)
 
 static tls_conn *of(const fc_conn *c) { return (tls_conn *)c->transport; }
 
 /* --- the socket -------------------------------------------------------------------------------------------------- */
+
+/* Return whether reading must stop for now, and request a new event if so. OpenSSL keeps reading until it has application
+ * data, so a stream of KeyUpdate messages or of tiny records would otherwise hold the loop. */
+static bool yield_to_loop(tls_conn *t)
+{
+    fc_conn *c = t->conn;
+    return t->reads++ > 0 && fc_monotonic_ns() - c->loop->now_ns > READ_SLICE_NS &&
+           fc_loop_rewatch(c->loop, &c->io, EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLET) == 0;
+}
 
 static int socket_read(BIO *bio, char *p, int n)
 {
     tls_conn *t = BIO_get_data(bio);
     ssize_t got;
     BIO_clear_retry_flags(bio);
+    if (yield_to_loop(t)) {
+        BIO_set_retry_read(bio);
+        return -1;
+    }
     while ((got = recv(t->conn->io.fd, p, (size_t)n, 0)) < 0 && errno == EINTR)
         ;
     /* As fc_conn_recv: less than there was room for, and the next byte makes a new edge. */
@@ -71,6 +87,8 @@ static void note_handshake(tls_conn *t)
     if (t->shaken || !SSL_is_init_finished(t->ssl))
         return;
     t->shaken = true;
+    if (t->tls->server) /* Requests delimit themselves, so a client may half-close without close_notify. */
+        SSL_set_options(t->ssl, SSL_OP_IGNORE_UNEXPECTED_EOF);
     t->tls->stats.handshakes++;
     t->tls->stats.resumed += SSL_session_reused(t->ssl) == 1;
 }
@@ -124,6 +142,7 @@ static int outcome(tls_conn *t)
 static int tls_connect(fc_conn *c)
 {
     tls_conn *t = of(c);
+    t->reads = 0;
     ERR_clear_error();
     int rc = t->error ? t->error : SSL_do_handshake(t->ssl) == 1 ? 0 : outcome(t);
     if (rc == 0 && t->ended)
@@ -149,6 +168,7 @@ static bool tls_pull(fc_conn *c)
 {
     /* The event may announce new bytes, and OpenSSL does not read the socket while it still holds a record. */
     of(c)->drained = false;
+    of(c)->reads = 0;
     return has_input(of(c));
 }
 
@@ -157,6 +177,7 @@ static ssize_t tls_recv(fc_conn *c, void *p, size_t n)
 {
     tls_conn *t = of(c);
     size_t total = 0, got;
+    t->reads = 0;
     c->readable = has_input(t);
     if (!c->readable)
         return -EAGAIN;
@@ -182,7 +203,8 @@ static int tls_send(fc_conn *c)
             return t->error;
         ERR_clear_error();
         if (SSL_write_ex(t->ssl, p, (size_t)n, &sent) != 1) {
-            int rc = outcome(t);
+            /* A failed send(2) must not affect reading: the peer may have responded before it closed. */
+            int rc = t->shaken && SSL_get_error(t->ssl, 0) == SSL_ERROR_SYSCALL ? 0 : outcome(t);
             return rc ? rc : -EPIPE;
         }
         fc_outq_consume(&c->out, sent);

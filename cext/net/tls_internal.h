@@ -53,6 +53,7 @@ typedef struct tls_conn {
     const char *trouble;
     unsigned char *certificate;
     int certificate_len;
+    unsigned reads; /* of the socket, during the current call of the transport */
     int error;    /* the first failure, for ever after; 0: none */
     bool drained; /* the socket had nothing more when it was last read */
     bool eof;     /* and is at its end */

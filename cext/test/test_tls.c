@@ -7,9 +7,11 @@
 #include <netinet/in.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "../net/tls_internal.h"
 #include "certificates.h"
 #include "check.h"
 
@@ -288,6 +290,29 @@ static void test_event_keeps_requested_read(void)
     fc_conn_again(&p.b.conn);
     fc_conn_event(&p.b.conn, EPOLLOUT);
     UNTIL(&p, p.b.conn.paused);
+    part(&p);
+    finish(&p);
+}
+
+/* A flood of KeyUpdate messages is processed over several events, and the data after it still arrives. */
+static void test_key_updates_do_not_hold_the_loop(void)
+{
+    fc_tls_options c = client_options(), s = server_options();
+    pair p;
+    int unread = 0;
+    begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));
+    p.buffer = 1 << 20;
+    join(&p, "server.test", 1, 0);
+    UNTIL(&p, p.b.got == 1);
+    SSL *ssl = ((tls_conn *)p.a.conn.transport)->ssl;
+    for (int i = 0; i < 1000; i++)
+        CHECK(SSL_key_update(ssl, SSL_KEY_UPDATE_NOT_REQUESTED) == 1 && SSL_do_handshake(ssl) == 1);
+    p.a.to_send++;
+    pump(&p.a);
+    p.loop->now_ns -= FC_NS_PER_S; /* The time slice is used up. */
+    fc_conn_event(&p.b.conn, EPOLLIN);
+    CHECK(p.b.got == 1 && ioctl(p.b.conn.io.fd, FIONREAD, &unread) == 0 && unread > 0);
+    UNTIL(&p, p.b.got == 2);
     part(&p);
     finish(&p);
 }
@@ -601,6 +626,7 @@ int main(void)
     test_pause();
     test_records_arriving_separately();
     test_event_keeps_requested_read();
+    test_key_updates_do_not_hold_the_loop();
     test_files();
     test_ends();
     test_quiet();

@@ -8,8 +8,8 @@
  *     fc_tls_slot_set(&slot, another)                   from now on
  *
  * Invariants
- *  1. The end of a stream counts only when the peer vouched for it (close_notify): a cut connection is an error of
- *     fc_conn_recv, never an end. We vouch only for what was sent to its end.
+ *  1. A server's stream ends only with close_notify: without it, fc_conn_recv reports an error. A client may also end its
+ *     stream with a bare FIN. We send close_notify only after complete output.
  *  2. What reads for the peer's alerts, tickets and key updates is not told to the owner: an idle connection becomes
  *     readable when there are bytes for its owner, or an end.
  *  3. A peer that must prove its name and does not gets no byte of ours but the handshake's.
