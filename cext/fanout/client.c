@@ -274,6 +274,8 @@ static void on_read(fc_conn *conn)
             break;
         }
         size_t used = feed(c, input, (size_t)n);
+        if (c->pinged && !fc_ws_between(&c->reader.parser)) /* The pong has to wait for the end of this message. */
+            c->ping_at_ms = now_ms(c) + c->manner->pong_ms;
         if (!conn->dead && !keep_rest(c, input + used, (size_t)n - used))
             fc_conn_abort(conn);
         if (n == INPUT_BYTES) { /* a busy one; others first */

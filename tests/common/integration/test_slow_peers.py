@@ -183,6 +183,18 @@ def realtime_subscriber(servers: Servers, count: int) -> None:
         Wire(direct).read_until(b'"id":3')
 
 
+def realtime_publisher(servers: Servers) -> None:
+    """The publisher cannot answer a ping in the middle of its frame."""
+    with servers.realtime.connect() as client:
+        command = {"id": 99, "publish": {"channel": "slow", "data": "x" * 30_000}}
+        frame = Frame(Opcode.TEXT, json.dumps(command).encode()).serialize(mask=True)
+        for at in range(0, len(frame), 1000):
+            client.socket.socket.sendall(frame[at : at + 1000])
+            time.sleep(2.3 * TIMEOUT / 30)
+        while '"id":99' not in str(client.socket.recv(SECONDS)):
+            pass
+
+
 SCENARIOS: dict[str, Callable[[Servers], None]] = {
     "gateway_download": lambda s: download(slow(small_socket(s.gateway.port)), LARGE),
     "gateway_download_from_kernel_buffer": lambda s: download(slow(small_socket(s.gateway.port)), MEDIUM),
@@ -199,6 +211,7 @@ SCENARIOS: dict[str, Callable[[Servers], None]] = {
     "worker_cuts_stalled_client": worker_cuts_stalled_client,
     "kv_reply": kv_reply,
     "kv_cuts_stalled_client": kv_cuts_stalled_client,
+    "realtime_publisher": realtime_publisher,
     "realtime_subscriber": lambda s: realtime_subscriber(s, 120),
     "realtime_subscriber_from_kernel_buffer": lambda s: realtime_subscriber(s, 20),
 }
