@@ -45,6 +45,7 @@ struct fc_h2 {
     h2_block block;
     uint64_t received, queued;
     uint64_t data_end; /* `queued` after the last DATA frame of any stream */
+    uint64_t ping_mark; /* `data_end` when the last PING arrived */
     uint64_t held; /* bytes of bodies nobody has received */
     uint64_t owed; /* bytes the connection's window will be opened by */
     uint64_t budget_ns; /* the time up to which control frames have used up the budget */
@@ -52,6 +53,7 @@ struct fc_h2 {
     int connected;  /* clients: 1 not yet, 0 the peer has greeted, -errno it will not */
     bool begun;     /* frames may be sent */
     bool dead, leaving;
+    bool exclusive;      /* See fc_h2_reserve. */
     bool limit_exceeded; /* The peer sent GOAWAY with ENHANCE_YOUR_CALM. */
     bool blocked; /* nghttp2 had more than the connection's queue has room for */
     const char *trouble;
@@ -71,6 +73,8 @@ struct fc_h2_stream {
     uint8_t method; /* fc_http_method of the request */
     bool closed;    /* nghttp2 knows it no more */
     bool rejected;  /* See fc_h2_rejected. */
+    bool head_sent; /* Its HEADERS frame has been queued on the connection. */
+    bool collateral; /* See fc_h2_collateral. */
     int error;      /* it was reset: -errno; 0: it was not */
     /* in */
     fc_buf *text;   /* a head, or trailers: text->data[text_pos .. used) */

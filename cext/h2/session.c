@@ -34,9 +34,16 @@ bool fc_h2_leaving(const fc_h2 *h2) { return h2->leaving; }
 bool fc_h2_has_room(const fc_h2 *h2)
 {
     uint32_t allowed = nghttp2_session_get_remote_settings(h2->session, NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS);
-    return !h2->leaving && h2->open < allowed && h2->open < h2->settings.streams_max &&
+    return !h2->leaving && !h2->exclusive && h2->open < allowed && h2->open < h2->settings.streams_max &&
            nghttp2_session_check_request_allowed(h2->session);
 }
+
+uint32_t fc_h2_header_list_max(const fc_h2 *h2)
+{
+    return nghttp2_session_get_remote_settings(h2->session, NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE);
+}
+
+void fc_h2_reserve(fc_h2 *h2) { h2->exclusive = true; }
 
 void h2_schedule(fc_h2 *h2) { fc_loop_later(h2->conn->loop, &h2->task); }
 
@@ -161,8 +168,10 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
         h2->ops->changed(h2);
         return 0;
     case NGHTTP2_PING:
-        if (!ack)
+        /* One PING after DATA is free: gRPC peers estimate the bandwidth-delay product this way, once per round trip. */
+        if (!ack && h2->ping_mark == h2->data_end)
             spend(h2);
+        h2->ping_mark = h2->data_end;
         return 0;
     case NGHTTP2_RST_STREAM:
         if (s)
@@ -253,17 +262,21 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
 {
     fc_h2 *h2 = ctx;
     if (frame->hd.type == NGHTTP2_RST_STREAM) {
-        /* What the peer's own mistakes make us reset costs it as much as its own resets. */
+        /* Resets for the peer's errors cost as much as its own, except for malformed responses, which one client can
+         * provoke on a shared connection. */
+        if (!h2->server && nghttp2_session_get_stream_user_data(session, frame->hd.stream_id))
+            return 0;
         uint32_t code = frame->rst_stream.error_code;
         if (code == NGHTTP2_PROTOCOL_ERROR || code == NGHTTP2_FLOW_CONTROL_ERROR || code == NGHTTP2_STREAM_CLOSED ||
             code == NGHTTP2_FRAME_SIZE_ERROR)
             spend(h2);
         return 0;
     }
-    if ((frame->hd.type == NGHTTP2_DATA || frame->hd.type == NGHTTP2_HEADERS) &&
-        (frame->hd.flags & NGHTTP2_FLAG_END_STREAM)) {
+    if (frame->hd.type == NGHTTP2_DATA || frame->hd.type == NGHTTP2_HEADERS) {
         fc_h2_stream *s = nghttp2_session_get_stream_user_data(session, frame->hd.stream_id);
         if (s)
+            s->head_sent = true;
+        if (s && (frame->hd.flags & NGHTTP2_FLAG_END_STREAM))
             h2_stream_out_sent(s);
     }
     return 0;

@@ -129,6 +129,8 @@ bool fc_h2_refused(const fc_conn *c)
 
 bool fc_h2_rejected(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops && of(c)->rejected; }
 
+bool fc_h2_collateral(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops && of(c)->collateral; }
+
 void h2_stream_event(fc_h2_stream *s, uint32_t events)
 {
     if (!s->conn)
@@ -143,6 +145,10 @@ static void closed(fc_h2_stream *s)
     s->closed = true;
     s->rejected |= h2->limit_exceeded;
     h2->open--;
+    if (h2->exclusive) { /* Without a complete response, the request may yet cause a connection error. */
+        h2->exclusive = false;
+        h2->leaving |= s->head_sent && !s->in_end;
+    }
     if (h2->block.stream == s)
         h2->block.stream = NULL, h2->block.open = false; /* what follows of its block nghttp2 skips without telling us */
     if (!h2->dead)
@@ -169,10 +175,14 @@ void h2_stream_closed(fc_h2_stream *s, uint32_t code)
 void h2_stream_gone(fc_h2_stream *s)
 {
     fc_loop *loop = s->h2->conn->loop;
-    if (!s->closed)
+    bool client = !s->h2->server;
+    if (!s->closed) {
+        s->collateral = client && nghttp2_session_get_next_stream_id(s->h2->session) > 3;
         closed(s);
+    }
     s->trouble = stream_trouble(s);
-    s->error = -ECONNRESET;
+    if (s->error != -ECONNREFUSED)
+        s->error = client && !s->head_sent ? -ECONNREFUSED : -ECONNRESET;
     *s->link = s->next;
     if (s->next)
         s->next->link = s->link;

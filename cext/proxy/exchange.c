@@ -21,6 +21,7 @@ void exchange_finish(fc_exchange *ex)
         exchange_hook_leave(ex);
     if (ex->has_body)
         fc_outq_clear(&ex->body);
+    fc_grow_reset(&ex->replay, 0);
     if (ex->encoder)
         exchange_encode_free(ex);
     if (ex->unpack)

@@ -27,7 +27,8 @@ struct fc_exchange {
     uint8_t state;
     bool request_chunked;   /* how we frame the request body */
     bool request_done;      /* all of it has been queued for the upstream */
-    bool body_sent;         /* some of the body has been queued: no retry any more */
+    bool body_sent;         /* Some of the body has been taken from the client. */
+    bool body_lost;         /* `replay` does not hold all of that, so the request cannot be retried. */
     bool deaf;              /* writing to the upstream failed: only what it said before is still read */
     bool client_fin;        /* in a tunnel: the client has ended its side */
     bool answered;          /* a final response head has been queued for the client */
@@ -70,6 +71,7 @@ struct fc_exchange {
     bool collecting;        /* body bytes go to the hook */
     bool has_body;          /* `body` is the request's, whole */
     fc_outq body;
+    fc_grow replay;         /* a copy of the body so far, for a retry at an HTTP/2 upstream */
     fc_encoder *encoder;    /* of the answer's body; NULL: it goes as it comes */
     uint8_t coding;         /* fc_coding, of the encoder */
     struct exchange_unpack *unpack, *unpack_request; /* the answer's body is decoded; the request's */
@@ -444,6 +446,11 @@ static inline fc_loop *exchange_loop(fc_exchange *ex) { return ex->req->server->
 
 /* --- forward.c: towards the upstream ------------------------------------------------------------------------------- */
 
+/* Estimate the size of ex->head_out in HTTP/2: 32 bytes per header, with an allowance for those that we add. */
+static inline uint32_t exchange_header_list_size(const fc_exchange *ex)
+{
+    return ex->head_out_len + 32 * (ex->req->head.fields_len + 16u);
+}
 void exchange_acquire(fc_exchange *ex, bool fresh);
 void exchange_on_ready(fc_lease *lease);
 void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why);
@@ -470,6 +477,8 @@ bool exchange_report_status(fc_exchange *ex, uint32_t status);
 
 /* --- retry.c: the same request at another endpoint ------------------------------------------------------------------ */
 
+/* Record that body bytes were taken from the client, and copy them to ex->replay if they may be sent again. */
+void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n);
 /* True: it is on its way again, or has ended; the exchange must not be touched further. */
 bool exchange_retry_lost(fc_exchange *ex);
 bool exchange_retry_timeout(fc_exchange *ex);

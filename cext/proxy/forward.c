@@ -4,6 +4,7 @@
 #include "exchange.h"
 
 static fc_exchange *of(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
+static int replay_body(fc_exchange *ex, fc_conn *to);
 
 void exchange_watch(fc_exchange *ex, uint32_t in_ms)
 {
@@ -64,6 +65,8 @@ void exchange_acquire(fc_exchange *ex, bool fresh)
         fc_upstream_count_request(ex->route->upstream);
     if (!ex->req->body_done)
         fc_http_pause(ex->req); /* nowhere to put it yet */
+    ex->lease.header_list_size = exchange_header_list_size(ex);
+    ex->lease.may_have_trailers = ex->request_chunked && !ex->grpc;
     fc_upstream_acquire(ex->route->upstream, &ex->lease, &exchange_lease_ops, ex->hash, fresh);
 }
 
@@ -79,7 +82,8 @@ void exchange_on_ready(fc_lease *lease)
     ex->deaf = false;
     ex->sends++;
     if (!exchange_seal_request(ex) || fc_conn_write(&c->conn, ex->head_out, ex->head_out->data, ex->head_out->used) < 0 ||
-        (ex->has_body && exchange_hook_put_body(ex, &c->conn.out) < 0)) {
+        (ex->has_body && exchange_hook_put_body(ex, &c->conn.out) < 0) ||
+        (ex->body_sent && replay_body(ex, &c->conn) < 0)) {
         exchange_fail(ex, PROBLEM_OVERLOADED, "the request head does not fit", NULL);
         return;
     }
@@ -174,6 +178,22 @@ static int frame_body(fc_exchange *ex, fc_conn *to, fc_buf *buf, const char *p, 
     return rc < 0 ? rc : fc_conn_write(to, NULL, "\r\n", 2);
 }
 
+/* Queue the part of the body that an earlier attempt took from the client. */
+static int replay_body(fc_exchange *ex, fc_conn *to)
+{
+    int rc = 0;
+    for (size_t at = 0, n; rc == 0 && at < ex->replay.len; at += n) {
+        n = ex->replay.len - at < FC_BUF_MEDIUM ? ex->replay.len - at : FC_BUF_MEDIUM;
+        fc_buf *buf = fc_buf_get(to->loop->bufs, n);
+        if (!buf)
+            return -ENOMEM;
+        memcpy(buf->data, ex->replay.p + at, n);
+        rc = frame_body(ex, to, buf, buf->data, n);
+        fc_buf_unref(buf);
+    }
+    return rc == 0 && ex->request_done && ex->request_chunked ? exchange_put_last_chunk(ex, to, NULL, NULL) : rc;
+}
+
 int exchange_put_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 {
     if (n && ex->mirror)
@@ -212,6 +232,8 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
             problem_answer(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than a function of its route takes", NULL);
         return;
     }
+    if (ex->lease.conn) /* Also after a failed write, because the retry is decided only when the connection is read. */
+        exchange_retry_save_body(ex, p, n);
     if (!ex->lease.conn || ex->deaf) { /* nobody wants what is left of the body, but a copy may */
         if (ex->mirror && ex->unpack_request)
             exchange_mirror_leave(ex);
@@ -231,7 +253,6 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
             problem_answer(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than this route accepts", NULL);
         return;
     }
-    ex->body_sent = true;
     if (ex->unpack_request)
         exchange_unpack_request(ex, buf, p, n);
     else if (exchange_put_body(ex, buf, p, n) < 0)
@@ -330,14 +351,19 @@ void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_hea
     }
     if (ex->mirror)
         exchange_mirror_body_end(ex);
-    if (!ex->lease.conn || ex->deaf)
+    if (!ex->lease.conn)
         return;
+    if (ex->grpc) /* gRPC defines no request trailers, and its calls share connections. */
+        trailers = NULL;
     if (ex->request_chunked) {
-        ex->body_sent = true; /* the last chunk is written here only, so a retry would miss it */
-        if (exchange_put_last_chunk(ex, exchange_upstream(ex), base, trailers) < 0) {
-            exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
-            return;
-        }
+        ex->body_lost |= trailers != NULL;
+        exchange_retry_save_body(ex, NULL, 0);
+    }
+    if (ex->deaf)
+        return;
+    if (ex->request_chunked && exchange_put_last_chunk(ex, exchange_upstream(ex), base, trailers) < 0) {
+        exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        return;
     }
     if (ex->state == EX_AWAIT) {
         exchange_watch(ex, ex->route->first_byte_ms);

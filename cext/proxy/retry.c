@@ -2,6 +2,22 @@
  * upstream's retry budget has room for it. */
 #include "exchange.h"
 
+/* An HTTP/2 server refuses the streams in flight whenever it retires a connection, so their bodies are kept up to this
+ * size. gRPC's retry buffer has the same. */
+#define REPLAY_BYTES (256u * 1024u)
+
+void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n)
+{
+    const fc_route *route = ex->route;
+    ex->body_sent = true;
+    ex->replay.max = route->body_bytes_max && route->body_bytes_max < REPLAY_BYTES ? route->body_bytes_max : REPLAY_BYTES;
+    if (ex->body_lost || !route->upstream->settings.h2 || ex->state != EX_AWAIT || ex->unpack_request ||
+        !fc_grow_add(&ex->replay, p, n)) {
+        ex->body_lost = true;
+        fc_grow_reset(&ex->replay, 0);
+    }
+}
+
 static bool idempotent(const fc_exchange *ex)
 {
     switch (ex->req->head.method_id) {
@@ -17,10 +33,10 @@ static bool idempotent(const fc_exchange *ex)
     }
 }
 
-/* Nothing of the body has been given away, and nothing of an answer passed on. */
+/* Return whether the request can be sent again in full, and the client has seen nothing of a response. */
 static bool repeatable(const fc_exchange *ex)
 {
-    return ex->state == EX_AWAIT && ex->interims == 0 && !ex->body_sent && ex->sends < ex->route->attempts &&
+    return ex->state == EX_AWAIT && ex->interims == 0 && !ex->body_lost && ex->sends < ex->route->attempts &&
            (ex->route->retry.any_method || idempotent(ex) || fc_h2_refused(&ex->lease.conn->conn));
 }
 
@@ -43,13 +59,14 @@ static bool elsewhere(fc_exchange *ex, bool reusable)
     return true;
 }
 
-/* The connection died before it said anything. A pooled one may have been closed by the peer just as we wrote to it: that
- * is nobody's fault, and a fresh connection is as good a try as another endpoint (RFC 9112 9.3.1). */
+/* Retry a request whose connection ended before any response. The peer may have closed a pooled or shared connection
+ * for reasons unrelated to this request, so the same endpoint may be tried again (RFC 9112 9.3.1). */
 bool exchange_retry_lost(fc_exchange *ex)
 {
     bool silent = !ex->in || ex->in->used == ex->pos;
+    const fc_upconn *c = ex->lease.conn;
     bool stale = silent && ex->state == EX_AWAIT &&
-                 (fc_upconn_reused(ex->lease.conn) || fc_h2_refused(&ex->lease.conn->conn));
+                 (fc_upconn_reused(c) || fc_h2_refused(&c->conn) || fc_h2_collateral(&c->conn));
     if (silent && repeatable(ex)) {
         /* If the client stalled until the upstream closed, the retry must not use up the budget of other clients. */
         if (stale && (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_upstream_may_retry(ex->route->upstream))) {
@@ -64,12 +81,12 @@ bool exchange_retry_lost(fc_exchange *ex)
 
 bool exchange_retry_timeout(fc_exchange *ex)
 {
-    return exchange_report_error(ex, PROBLEM_FIRST_BYTE_TIMEOUT) && repeatable(ex) &&
+    return exchange_report_error(ex, PROBLEM_FIRST_BYTE_TIMEOUT) && !ex->body_sent && repeatable(ex) &&
            ex->route->retry.on & FC_RETRY_TIMEOUT && (!ex->in || ex->in->used == ex->pos) && elsewhere(ex, false);
 }
 
 bool exchange_retry_status(fc_exchange *ex, uint32_t status, bool reusable)
 {
-    return exchange_report_status(ex, status) && fc_status_has(&ex->route->retry.statuses, status) && repeatable(ex) &&
-           elsewhere(ex, reusable);
+    return exchange_report_status(ex, status) && fc_status_has(&ex->route->retry.statuses, status) && !ex->body_sent &&
+           repeatable(ex) && elsewhere(ex, reusable);
 }

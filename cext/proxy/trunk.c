@@ -6,6 +6,9 @@
 #include "fc/accept.h"
 #include "upstream_internal.h"
 
+/* nginx advertises no header limit, but closes the connection when a header exceeds this size. */
+#define SHARED_HEADER_LIST_MAX 8192u
+
 typedef struct fc_trunk {
     fc_conn conn;
     fc_h2 *h2;
@@ -118,6 +121,8 @@ static void on_timeout(fc_conn *conn)
 
 static void on_broken(fc_conn *conn, int err)
 {
+    conn->readable = true; /* Responses and a GOAWAY may have arrived before the reset. */
+    on_read(conn);
     give_up(of(conn), err, fc_conn_trouble(conn));
 }
 
@@ -176,10 +181,20 @@ static int connect_trunk(fc_endpoint *e, fc_trunk **made)
     return 0;
 }
 
-int fc_trunk_open(fc_endpoint *e, fc_upconn *c, const fc_conn_ops *ops)
+/* Return whether the request could cause a connection error, which would end the requests of other clients too. */
+static bool needs_own_connection(const fc_endpoint *e, const fc_lease *lease)
 {
+    bool alone = lease->may_have_trailers || lease->header_list_size > SHARED_HEADER_LIST_MAX;
+    for (const fc_trunk *t = e->trunks; t && !alone; t = t->next)
+        alone = lease->header_list_size > fc_h2_header_list_max(t->h2);
+    return alone;
+}
+
+int fc_trunk_open(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops)
+{
+    bool alone = needs_own_connection(e, lease);
     fc_trunk *t = e->trunks;
-    while (t && !fc_h2_has_room(t->h2))
+    while (t && (!fc_h2_has_room(t->h2) || (alone && fc_h2_streams(t->h2))))
         t = t->next;
     int rc = t ? 0 : connect_trunk(e, &t);
     if (rc < 0)
@@ -187,6 +202,8 @@ int fc_trunk_open(fc_endpoint *e, fc_upconn *c, const fc_conn_ops *ops)
     fc_h2_stream *stream = fc_h2_open(t->h2);
     if (!stream)
         return -ENOMEM;
+    if (alone)
+        fc_h2_reserve(t->h2);
     c->established = fc_h2_is_connected(t->h2);
     fc_conn_open_over(&c->conn, t->conn.loop, fc_h2_transport(stream, &c->conn), !c->established, ops);
     if (c->established)

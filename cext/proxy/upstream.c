@@ -15,6 +15,9 @@ static fc_upconn *of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_upconn, co
 
 fc_upstream_settings fc_upstream_settings_default(void)
 {
+    /* Clients share a connection, so those that stop reading must not be able to use up its window. */
+    fc_h2_settings streams = fc_h2_settings_default();
+    streams.connection_window = streams.streams_max * streams.stream_window;
     return (fc_upstream_settings){
         .balance = FC_BALANCE_ROUND_ROBIN,
         .keepalive = 256,
@@ -24,7 +27,7 @@ fc_upstream_settings fc_upstream_settings_default(void)
         .fail_timeout_ms = 1000,
         .out_high = 256 * 1024,
         .out_low = 64 * 1024,
-        .streams = fc_h2_settings_default(),
+        .streams = streams,
     };
 }
 
@@ -122,10 +125,10 @@ int fc_endpoint_secure(fc_endpoint *e, fc_conn *c)
 }
 
 /* A connection of its own, or a stream of one that is shared. */
-static int begin(fc_endpoint *e, fc_upconn *c)
+static int begin(fc_endpoint *e, const fc_lease *lease, fc_upconn *c)
 {
     if (e->upstream->settings.h2)
-        return fc_trunk_open(e, c, &conn_ops);
+        return fc_trunk_open(e, lease, c, &conn_ops);
     if (!fc_fd_available(e->upstream->loop, FC_FD_UPSTREAM))
         return -EMFILE;
     int rc = fc_conn_connect(&c->conn, e->upstream->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops);
@@ -140,7 +143,7 @@ static int connect_to(fc_endpoint *e, fc_lease *lease)
     if (!c)
         return -ENOMEM;
     c->endpoint = e;
-    int rc = begin(e, c);
+    int rc = begin(e, lease, c);
     if (rc < 0) {
         free(c);
         return rc;

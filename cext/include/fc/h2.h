@@ -21,7 +21,7 @@
  *  1. What the session holds for its owners is at most two connection windows, and head_bytes_max for each stream.
  *  2. A peer that only makes work is cut off (GOAWAY ENHANCE_YOUR_CALM): streams a client resets or a peer makes us reset, PING,
  *     SETTINGS, PRIORITY and empty DATA frames draw on one budget that fills at control_rate per second; a header block that
- *     comes in more than twice the bytes a head may have ends the connection, too.
+ *     comes in more than twice the bytes a head may have ends the connection, too. The first PING after our DATA is free.
  *  3. Malformed messages (RFC 9113 8.1.1) reset their stream; what nghttp2 lets pass is read once more by fc/http1.h.
  *  4. Owners are called from tasks of the loop only, never from inside nghttp2 or their own calls.
  *  5. Belongs to its loop.
@@ -84,6 +84,11 @@ uint64_t fc_h2_queued(const fc_h2 *h2);
 uint32_t fc_h2_streams(const fc_h2 *h2);
 /* Clients: may another stream be opened now? */
 bool fc_h2_has_room(const fc_h2 *h2);
+/* Return the peer's SETTINGS_MAX_HEADER_LIST_SIZE, or UINT32_MAX if it has sent none. */
+uint32_t fc_h2_header_list_max(const fc_h2 *h2);
+/* Clients: allow no other stream until the session's only stream has closed. The session is used again only if that
+ * stream received a complete response. */
+void fc_h2_reserve(fc_h2 *h2);
 /* A header block has begun and not ended: the peer owes us the rest. */
 bool fc_h2_in_header(const fc_h2 *h2);
 /* One of us has said that no further stream will be taken. */
@@ -104,9 +109,11 @@ bool fc_h2_is_connected(const fc_h2 *h2);
 void fc_h2_give_up(fc_h2 *h2, int error, const char *why);
 /* Put an fc_conn on a stream: REQUIRES that it has none yet. */
 fc_transport *fc_h2_transport(fc_h2_stream *stream, fc_conn *conn);
-/* Of a connection that is a stream and was reset: the peer has not looked at the request (REFUSED_STREAM, or GOAWAY before
- * it), so that it may be sent again whatever it asks for (RFC 9113 8.7). */
+/* Return whether `c` is a stream whose request the peer has not processed, so that any method may be retried (RFC 9113
+ * 8.7): it got REFUSED_STREAM, was above the last stream id of a GOAWAY, or was never sent. */
 bool fc_h2_refused(const fc_conn *c);
+/* Return whether `c` is a stream that was lost with a session that has also carried other requests. */
+bool fc_h2_collateral(const fc_conn *c);
 /* Return whether `c` is a stream that the peer ended in a way that a request can provoke: with RST_STREAM other than
  * REFUSED_STREAM, or with GOAWAY ENHANCE_YOUR_CALM. The error code of a reset does not identify the cause: gRPC servers
  * use INTERNAL_ERROR for a request that is not a gRPC call. */

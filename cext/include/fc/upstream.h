@@ -137,6 +137,8 @@ struct fc_lease {
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
     uint64_t started_ns; /* Since when the attempt has been waiting for the endpoint; 0 while it is not. */
     uint32_t attempts;   /* connections taken or tried so far */
+    uint32_t header_list_size; /* Set by the caller: of its request, estimated as in RFC 9113 6.5.2. */
+    bool may_have_trailers;    /* Set by the caller. nginx treats HTTP/2 request trailers as a connection error. */
     uint8_t trials;      /* places of half-open breakers it holds */
     bool told;           /* what this try came to is known already */
     const char *trouble; /* why TLS with the endpoint last tried did not stand; static text or NULL */
