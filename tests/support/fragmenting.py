@@ -71,6 +71,11 @@ class FragmentingRelay:
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._threads[0].start()
 
+    @property
+    def connections(self) -> int:
+        """The number of connections accepted so far."""
+        return len(self._threads) - 1
+
     def _accept(self) -> None:
         with contextlib.suppress(OSError):
             while True:

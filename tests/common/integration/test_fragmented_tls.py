@@ -16,13 +16,14 @@ from tests.support.fragmenting import FragmentingRelay, Pki, fragmented
 from tests.support.gateway import http2_frames
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire
+from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.seeds import SEED
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.upstream import RawUpstream
-from tests.support.waiting import SECONDS
+from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.parametrize("transfers", [40, pytest.param(1000, marks=pytest.mark.full)])
 
@@ -133,6 +134,27 @@ def test_kv_answers_pipelines(pki: Pki, tmp_path: Path, transfers: int) -> None:
                 assert pipeline.get("key").execute()[-1] == text
     finally:
         kv.stop()
+
+
+def test_kv_cluster_replicates_over_peer_links(pki: Pki, tmp_path: Path, transfers: int) -> None:
+    """The relays carry no UDP gossip, which replication does not need. A stalled link would have to reconnect."""
+    relays: list[FragmentingRelay] = []
+    with contextlib.ExitStack() as stack:
+
+        def via(port: int) -> int:
+            inner = stack.enter_context(FragmentingRelay(port, pki.client()))
+            relays.append(stack.enter_context(FragmentingRelay(inner.port, pki.server())))
+            return relays[-1].port
+
+        cluster = KvCluster(tmp_path, settings=f"peer_tls: {pki.block(f'ca_file: {pki.ca_file}')}\n", via=via)
+        stack.callback(cluster.stop)
+        eventually(lambda: all(node.get("/status")["connected"] == 2 for node in cluster.living))
+        connections = [relay.connections for relay in relays]
+        with cluster.leader().client(host="127.0.0.1") as client:
+            for text in payloads(transfers):
+                assert client.set("key", text)
+                assert client.get("key") == text
+        assert [relay.connections for relay in relays] == connections
 
 
 def test_broker_delivers_jobs(pki: Pki, tmp_path: Path, transfers: int) -> None:

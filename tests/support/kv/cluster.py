@@ -13,11 +13,16 @@ from tests.support.waiting import eventually
 
 
 class KvCluster:
-    """One group of keys, so that one node leads. settings: YAML for each node."""
+    """One group of keys, so that one node leads. settings: YAML for each node.
 
-    def __init__(self, folder: Path, count: int = 3, settings: str = "", groups: int = 1):
+    via: Given a node's peer port, returns the port at which the other nodes reach it.
+    """
+
+    def __init__(
+        self, folder: Path, count: int = 3, settings: str = "", groups: int = 1, via: Callable[[int], int] = int
+    ):
         ports = free_ports(count)
-        peers = ", ".join(f"{i}=127.0.0.1:{port}" for i, port in enumerate(ports, 1))
+        peers = ", ".join(f"{i}=127.0.0.1:{via(port)}" for i, port in enumerate(ports, 1))
 
         def node(number: int) -> KvProcess:
             own = f"node: {number}\npeer_listen: 127.0.0.1:{ports[number - 1]}\n"
