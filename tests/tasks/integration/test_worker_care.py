@@ -14,6 +14,7 @@ import pytest
 import trustme
 
 from fastcore.tasks.client import Client
+from tests.support.fragmenting import Pki
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT
 from tests.support.tasks import worker_jobs as jobs
@@ -188,10 +189,30 @@ def test_health_over_tls_requires_a_client_certificate(tmp_path: Path, start: St
     worker.has("quick 1")
     url = f"https://127.0.0.1:{port}/livez"
     with socket.create_connection(("127.0.0.1", port)):  # A stalled handshake must not block other clients.
-        assert get(port, "/livez")[0] == 0
+        assert get(port, "/livez")[0] == 400
         with pytest.raises(OSError):
             urllib.request.urlopen(url, timeout=SECONDS, context=context)
         certificate.configure_cert(context)
         with urllib.request.urlopen(url, timeout=SECONDS, context=context) as response:
             assert response.status == 200
+    worker.end()
+
+
+def test_health_takes_the_tls_block_and_reloads_its_files(tmp_path: Path, start: Start) -> None:
+    pki, [port] = Pki(tmp_path), free_ports(1)
+    block = pki.block("minimum_version: '1.3', reload_every: 50ms")
+    worker = start(*ONE, "--health", f"127.0.0.1:{port}", "--health-tls", block)
+    jobs.quick.enqueue(1)
+    worker.has("quick 1")
+
+    def certificate(context: ssl.SSLContext) -> bytes | None:
+        with context.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="127.0.0.1") as sock:
+            return sock.getpeercert(binary_form=True)
+
+    before, old_client = certificate(pki.client()), pki.client()
+    old_client.maximum_version = ssl.TLSVersion.TLSv1_2
+    with pytest.raises(ssl.SSLError):
+        certificate(old_client)
+    pki.renew()
+    eventually(lambda: certificate(pki.client()) != before)
     worker.end()

@@ -13,6 +13,7 @@ from fastcore_services.units import parse_address, parse_duration, parse_size
 
 if TYPE_CHECKING:
     from fastcore.tasks.worker.settings import Group, Pool, Settings
+    from fastcore.tls import ServerContext
 
 T = TypeVar("T")
 
@@ -75,6 +76,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     flag("--health-certificate", "serve --health over TLS with this certificate chain", metavar="FILE")
     flag("--health-key", "its private key, if that is in a separate file", metavar="FILE")
     flag("--health-ca", "require client certificates signed by a CA in this file", metavar="FILE")
+    flag("--health-tls", "the `tls` block of --health in YAML, as in '{minimum_version: \"1.3\"}'", metavar="BLOCK")
     parser.set_defaults(run=run)
 
 
@@ -119,20 +121,42 @@ def run(arguments: argparse.Namespace) -> int:
     from fastcore.tasks.worker.service import serve
 
     try:
-        return serve(settings(arguments))
+        return serve(settings(arguments), health_tls(arguments))
     except OSError as error:
         raise CommandError(f"it cannot start: {error}", UNAVAILABLE) from None
+
+
+def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | None]":
+    """Check the health listener's TLS flags, and return a factory for its context. Raises CommandError."""
+    shorthands = {
+        "certificate": ("--health-certificate", arguments.health_certificate),
+        "key": ("--health-key", arguments.health_key or arguments.health_certificate),
+        "ca_file": ("--health-ca", arguments.health_ca),
+    }
+    flags: dict[Any, Any] = {(key,): flag for key, flag in shorthands.items() if flag[1] is not None}
+    if not flags and arguments.health_tls is None:
+        return lambda: None
+    from fastcore.shm import Region
+    from fastcore_services.config_tls import Tls, check_tls
+    from fastcore_services.settings import load
+    from fastcore_services.tls import control_context
+
+    loaded = load(Tls, VARIABLES, text=arguments.health_tls or "", file="--health-tls", flags=flags)
+    problems = loaded.problems or [loaded.problem(*finding) for finding in check_tls(loaded.settings, ())]
+    if problems:
+        raise CommandError("\n".join(map(str, problems)), CONFIG)
+    return lambda: control_context(loaded.settings, Region())
 
 
 def settings(arguments: argparse.Namespace) -> "Settings":
     """Raises CommandError."""
     from fastcore.tasks.worker.settings import Settings
 
-    if arguments.health_certificate is None:
+    if arguments.health_certificate is None and arguments.health_tls is None:
         if arguments.health_key is not None or arguments.health_ca is not None:
-            raise CommandError("--health-key and --health-ca require --health-certificate", USAGE)
+            raise CommandError("--health-key and --health-ca require --health-certificate or --health-tls", USAGE)
     elif arguments.health is None:
-        raise CommandError("--health-certificate requires --health", USAGE)
+        raise CommandError("--health-tls or --health-certificate requires --health", USAGE)
     named, groups = [], []
     for text in arguments.queue or os.environ.get(f"{VARIABLES}QUEUE", "").split():
         names, is_own, how = text.partition("=")

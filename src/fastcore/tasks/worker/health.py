@@ -1,20 +1,25 @@
 """Health and figures over HTTP: a worker lives when it fetches, not when its process exists."""
 
-import contextlib
 import json
-import ssl
+import socket
 import threading
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any
+
+import gevent
 
 from fastcore.metrics import Metrics
+from fastcore.reactor import Reactor
 from fastcore.tasks.worker import evidence
 from fastcore.tasks.worker.ledger import RUNNING
-from fastcore.tasks.worker.settings import Settings
 from fastcore.tasks.worker.supervisor import Supervisor
+from fastcore.tls import ServerContext
+from fastcore.wsgi import WSGIServer
 
 DEAF = 30.0  # seconds without a turn of the supervisor
-CLIENT_TIMEOUT = 10.0  # Seconds that a client may stall its handshake or request.
+CONNECTIONS_MAX = 256
 PREFIX = "fastcore_worker"
 OUTCOMES = ("done", "failed", "released")
 
@@ -69,55 +74,46 @@ class Health:
             return self._metrics.exposition(accept)
 
 
-def tls_context(settings: Settings) -> ssl.SSLContext | None:
-    """Return the TLS context of the health listener, or None for cleartext. Raises OSError for an unusable file."""
-    if settings.health_certificate is None:
-        return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    try:
-        context.load_cert_chain(settings.health_certificate, settings.health_key, password="")
-        if settings.health_ca is not None:
-            context.load_verify_locations(settings.health_ca)
-            context.verify_mode = ssl.CERT_REQUIRED
-    except OSError as error:
-        files = filter(None, (settings.health_certificate, settings.health_key, settings.health_ca))
-        raise OSError(f"cannot load the health listener's TLS files ({', '.join(files)}): {error}") from None
-    return context
+def _application(health: Health) -> Callable[..., list[bytes]]:
+    def application(environ: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
+        path, status, kind = environ["PATH_INFO"], "200 OK", "application/json"
+        if path == "/metrics":
+            kind, body = health.metrics(environ.get("HTTP_ACCEPT"))
+        elif path in ("/livez", "/readyz"):
+            why, good = (health.why_dead(), "alive") if path == "/livez" else (health.why_not_ready(), "ready")
+            body = json.dumps({"status": f"not {good}", "reasons": [why]} if why else {"status": good}).encode()
+            status = "503 Service Unavailable" if why else status
+        else:
+            status, kind, body = "404 Not Found", "text/plain", b"there are /livez, /readyz and /metrics\n"
+        start_response(status, [("Content-Type", kind), ("Content-Length", str(len(body)))])
+        return [body]
+
+    return application
 
 
-def serve(supervisor: Supervisor, host: str, port: int, tls: ssl.SSLContext | None) -> ThreadingHTTPServer:
-    """Serve the health endpoints on a background thread. Raises OSError if the address cannot be bound."""
-    health = Health(supervisor)
+def serve(supervisor: Supervisor, host: str, port: int, tls: Callable[[], ServerContext | None]) -> None:
+    """Serve the health endpoints on a background thread until the process exits.
 
-    class Handler(BaseHTTPRequestHandler):
-        timeout = CLIENT_TIMEOUT
+    Args:
+        tls: Returns the listener's context, or None for cleartext. It runs on that thread and may spawn greenlets.
 
-        def handle(self) -> None:
-            with contextlib.suppress(ssl.SSLError, ConnectionError):
-                super().handle()
+    Raises:
+        OSError: The address cannot be bound.
+    """
+    listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    started: Future[None] = Future()
 
-        def do_GET(self) -> None:
-            if self.path == "/metrics":
-                self._answer(200, *health.metrics(self.headers.get("Accept")))
-            elif self.path in ("/livez", "/readyz"):
-                why, good = (health.why_dead(), "alive") if self.path == "/livez" else (health.why_not_ready(), "ready")
-                body = {"status": f"not {good}", "reasons": [why]} if why else {"status": good}
-                self._answer(503 if why else 200, "application/json", json.dumps(body).encode())
-            else:
-                self.send_error(404, "there are /livez, /readyz and /metrics")
+    def run() -> None:
+        try:
+            reactor = Reactor()
+            reactor.start()
+            server = WSGIServer(reactor, _application(Health(supervisor)), environ={}, connections_max=CONNECTIONS_MAX)
+            server.listen(listener, tls(), admin=True)
+        except Exception as error:
+            started.set_exception(error)
+            return
+        started.set_result(None)
+        gevent.get_hub().join()
 
-        def _answer(self, status: int, kind: str, body: bytes) -> None:
-            self.send_response(status)
-            self.send_header("Content-Type", kind)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-        def log_message(self, *_: object) -> None:
-            """Probes come every few seconds."""
-
-    server = ThreadingHTTPServer((host, port), Handler)
-    if tls is not None:  # Each handshake runs on the connection's own thread, at its first read.
-        server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
-    threading.Thread(target=server.serve_forever, name="health", daemon=True).start()
-    return server
+    threading.Thread(target=run, name="health", daemon=True).start()
+    started.result()

@@ -40,12 +40,6 @@ class Settings(Struct, frozen=True, kw_only=True):
     """Bytes; a child that has more is killed."""
     health: tuple[str, int] | None = None
     """Host and port of /livez, /readyz, /metrics."""
-    health_certificate: str | None = None
-    """PEM file with a certificate chain. If set, `health` is served over TLS."""
-    health_key: str | None = None
-    """PEM file with its private key, unless `health_certificate` contains it."""
-    health_ca: str | None = None
-    """PEM file with CAs. If set, clients of `health` must present a certificate signed by one of them."""
     ca: str | None = None
     """PEM file: who may have signed the broker's certificate, if the system does not trust them. An App's `tls=` is for
     its children alone, for the supervisor does not load it."""
