@@ -125,7 +125,7 @@ static void keep_for_304(fc_http1_head *head, const char *base)
     head->reason = (fc_span){0, 0};
 }
 
-/* What of the stored answer this request gets: all of it, a part, or that it has it already. */
+/* Selects the whole stored response, a range of it or a 304 for this request, and adjusts `head` to match. */
 static void narrow(fc_exchange *ex, fc_http1_head *head, const char *base)
 {
     cached_use *use = ex->cache;
@@ -136,6 +136,7 @@ static void narrow(fc_exchange *ex, fc_http1_head *head, const char *base)
     uint64_t n = use->item.value_len;
     use->body_at = 0;
     use->body_left = n;
+    head->framing = FC_BODY_LENGTH;
     head->has_length = head->status != 204;
     head->content_length = n;
     if (head->status != 200)
@@ -295,11 +296,11 @@ static fc_cache_state find_variant(fc_exchange *ex)
     return fc_cache_find(cache, key_slice(use->key), now_ns(ex), &use->item);
 }
 
-static bool has_conditions(const cached_use *use)
+static bool forwards_any(const cached_use *use, bool (*is_wanted)(fc_slice name))
 {
     for (uint32_t i = 0; i < use->forwarded->fields_len; i++) {
         fc_span name = use->forwarded->fields[i].name;
-        if (exchange_is_condition((fc_slice){use->forwarded_base + name.off, name.len}))
+        if (is_wanted((fc_slice){use->forwarded_base + name.off, name.len}))
             return true;
     }
     return false;
@@ -310,7 +311,7 @@ static bool may_claim(const fc_exchange *ex)
 {
     const cached_use *use = ex->cache;
     return ex->route->cache->collapse && ex->req->head.method_id == FC_METHOD_GET && !use->request.authorized &&
-           (use->validating || !has_conditions(use));
+           (use->validating || !forwards_any(use, exchange_is_condition));
 }
 
 static enum cache_look ask_origin(fc_exchange *ex, const char *why)
@@ -494,7 +495,8 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
         use->request.has_cookie |= client.has_cookie;
     }
     use->request.authorized |= ex->route->auth != NULL;
-    if (cached_primary_key(ex))
+    /* With a method override, the upstream's response may not be the one for GET. */
+    if (!forwards_any(use, fc_header_name_overrides_method) && cached_primary_key(ex))
         return look(ex, match);
     exchange_cache_end(ex);
     return false;

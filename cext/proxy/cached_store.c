@@ -202,27 +202,37 @@ void exchange_cache_commit(fc_exchange *ex)
 
 /* --- confirming -------------------------------------------------------------------------------------------------- */
 
-static bool replaced_by(const fc_http1_head *fresh, const char *base, fc_slice name)
+/* Returns whether `head` has a header with this name, and with this value unless that is NULL. */
+static bool has_header(const fc_http1_head *head, const char *base, fc_slice name, const fc_slice *value)
 {
-    for (uint32_t i = 0; i < fresh->fields_len; i++) {
-        fc_slice other = at(base, fresh->fields[i].name);
-        if (other.n == name.n && strncasecmp(other.p, name.p, name.n) == 0)
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        fc_slice other = at(base, head->fields[i].name), text = at(base, head->fields[i].value);
+        if (other.n == name.n && strncasecmp(other.p, name.p, name.n) == 0 &&
+            (!value || (text.n == value->n && memcmp(text.p, value->p, text.n) == 0)))
             return true;
     }
     return false;
 }
 
-/* The fields of the stored head but for those the 304 brings anew, and these (3.2). Both heads stand in one buffer, so that
- * spans count from one place: the 304's `shift` bytes behind the stored one. */
+/* These list what the stored body depends on. A 304 may add to them but not shorten them, because it often comes from
+ * middleware that did not run the handler: Django's then lacks the `Vary: Cookie` of its 200. */
+static bool lists_dependencies(fc_slice name) { return named(name, "Vary") || named(name, "Cache-Tag"); }
+
+/* Updates the stored headers with those of a 304 (3.2). Both heads are in one buffer, the 304's at offset `shift`, so that
+ * all spans in `out` have the same base. */
 static void merge(const fc_http1_head *old, const char *old_base, const fc_http1_head *fresh, const char *base,
                   uint32_t shift, fc_http1_head *out)
 {
     uint32_t n = 0;
-    for (uint32_t i = 0; i < old->fields_len; i++)
-        if (!replaced_by(fresh, base, at(old_base, old->fields[i].name)))
+    for (uint32_t i = 0; i < old->fields_len; i++) {
+        fc_slice name = at(old_base, old->fields[i].name);
+        if (lists_dependencies(name) || !has_header(fresh, base, name, NULL))
             out->fields[n++] = old->fields[i];
+    }
     for (uint32_t i = 0; i < fresh->fields_len && n < out->fields_max; i++) {
-        if (fresh->fields[i].id == FC_FIELD_CONTENT_LENGTH || !exchange_reply_goes_on(base, fresh, &fresh->fields[i]))
+        fc_slice name = at(base, fresh->fields[i].name), value = at(base, fresh->fields[i].value);
+        if (!exchange_reply_goes_on(base, fresh, &fresh->fields[i]) ||
+            (lists_dependencies(name) && has_header(old, old_base, name, &value)))
             continue;
         out->fields[n] = fresh->fields[i];
         out->fields[n].name.off += shift;

@@ -220,11 +220,19 @@ int64_t fc_http_date(fc_slice t, int64_t now)
 
 /* --- facts ------------------------------------------------------------------------------------------------------- */
 
+static bool varies_on(const fc_reply_facts *f, fc_slice name)
+{
+    for (uint32_t i = 0; i < f->vary_len; i++)
+        if (f->vary[i].n == name.n && strncasecmp(f->vary[i].p, name.p, name.n) == 0)
+            return true;
+    return false;
+}
+
 static void add_vary(fc_reply_facts *f, fc_slice list)
 {
     fc_slice member;
     while (next_member(&list, &member)) {
-        if (!member.n)
+        if (!member.n || varies_on(f, member))
             continue;
         if (is(member, "*") || f->vary_len == FC_VARY_MAX)
             f->vary_any = true; /* also for more than we keep: never reused is right, if slow */

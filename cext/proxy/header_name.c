@@ -39,3 +39,12 @@ bool fc_header_name_is_plain(fc_slice name)
             return false;
     return true;
 }
+
+bool fc_header_name_overrides_method(fc_slice name)
+{
+    static const fc_slice names[] = {{"x-http-method-override", 22}, {"x-http-method", 13}, {"x-method-override", 17}};
+    for (size_t i = 0; name.n >= 13 && (name.p[0] | 0x20) == 'x' && i < FC_ARRAY_LEN(names); i++)
+        if (fc_header_name_same(name, names[i]))
+            return true;
+    return false;
+}

@@ -19,5 +19,7 @@ bool fc_header_name_same(fc_slice a, fc_slice b);
 size_t fc_header_name_fold(fc_slice name, char *out, size_t cap);
 /* Return whether the name consists of letters, digits and '-' only, which is what nginx forwards by default. */
 bool fc_header_name_is_plain(fc_slice name);
+/* Return whether frameworks may take the request's method from this header, as from X-HTTP-Method-Override. */
+bool fc_header_name_overrides_method(fc_slice name);
 
 #endif

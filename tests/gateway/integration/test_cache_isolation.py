@@ -1,6 +1,7 @@
 """A cache hit must be indistinguishable from a response of the upstream: keys, variants, access checks and purges."""
 
 import contextlib
+import gzip
 import json
 import signal
 import threading
@@ -44,6 +45,7 @@ routes:
   - {path: /assets, upstream: a, cache: {default_ttl: 10m, ignore_cookies: true}}
   - {path: /wait, upstream: a, cache: {wait: 1h}}
   - {path: /id, upstream: a, cache: true, response_headers: {set: {X-Id: "{request.id}"}}}
+  - {path: /decompressed, upstream: a, cache: true, compress: {unpack: true}}
   - {path: /written, methods: [POST], upstream: a}
   - {path: /, upstream: a, cache: {max_body: 8MB}}
 """
@@ -236,6 +238,58 @@ def test_vary_added_by_304_applies_to_renewed_entry(site: Site, origin: Origin) 
     assert not site.hits("/x", "X-A: 2")
 
 
+def not_modified(*lines: str) -> bytes:
+    return "\r\n".join(("HTTP/1.1 304 Not Modified", SHARED, *lines, "", "")).encode()
+
+
+def test_304_with_shorter_vary_does_not_share_entry(site: Site, origin: Origin) -> None:
+    """Django's 304 lacks `Vary: Cookie` if only the view, which did not run, reads the session."""
+    origin.headers = (SHARED, 'ETag: "1"', "Vary: Accept-Language, Cookie")
+    for user in ("ann", "bob"):
+        site.fill("/x", f"Cookie: {user}")
+    origin.handler = lambda request: not_modified("Vary: Accept-Language")
+    for _ in range(20):
+        assert "stored" in str(site.request("/x", "Cookie: ann", "Cache-Control: no-cache")["Cache-Status"])
+    origin.handler = None
+    assert site.hits("/x", "Cookie: bob")
+    for user in ("ann", "bob", "eve"):
+        assert site.fill("/x", f"Cookie: {user}")["Cookie"] == user
+
+
+@pytest.mark.parametrize("tag", ["from-200", "from-304"])
+def test_renewed_entry_is_purged_by_old_and_new_tags(site: Site, origin: Origin, tag: str) -> None:
+    origin.headers = (SHARED, 'ETag: "1"', "Cache-Tag: from-200")
+    site.fill("/x")
+    origin.handler = lambda request: not_modified("Cache-Tag: from-304")
+    site.request("/x", "Cache-Control: no-cache")
+    origin.handler = None
+    assert site.hits("/x")
+    site.purge(tag=tag)
+    assert not site.hits("/x")
+
+
+@pytest.mark.parametrize("path", ["/x", "/renamed"])
+@pytest.mark.parametrize("name", ["X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override"])
+def test_request_with_method_override_bypasses_cache(site: Site, path: str, name: str) -> None:
+    site.request(path, f"{name}: HEAD")
+    assert name not in site.fill(path)
+    assert not site.hits(path, f"{name}: DELETE")
+
+
+@pytest.mark.parametrize(
+    ("body", "lines", "status"),
+    [(b"", (), 200), (gzip.compress(b"abc"), ("Range: bytes=999-",), 416)],
+    ids=["empty", "unsatisfiable"],
+)
+def test_hit_without_body_is_not_decompressed(
+    site: Site, origin: Origin, body: bytes, lines: tuple[str, ...], status: int
+) -> None:
+    origin.handler = lambda request: answer(body, SHARED, "Content-Encoding: gzip")
+    site.request("/decompressed")
+    response = site.request("/decompressed", *lines)
+    assert (response.status, is_hit(response)) == (status, True)
+
+
 def test_cookie_set_by_304_reaches_only_its_client(site: Site, origin: Origin) -> None:
     origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
     site.request("/x")
@@ -349,6 +403,19 @@ def test_entries_survive_reload_only_if_route_is_unchanged(
     site.gateway.process.send_signal(signal.SIGHUP)
     eventually(lambda: site.gateway.worker != old, "a new worker")
     assert site.hits("/x")
+
+
+def test_purge_works_after_reload_makes_parameter_an_api_key(
+    start_gateway: Callable[..., Gateway], origin: Origin
+) -> None:
+    site = Site(start_gateway(origin.settings()))
+    site.fill("/x?code=1")
+    site.gateway.write(origin.settings().replace("query: key", "query: code"))
+    old = site.gateway.worker
+    site.gateway.process.send_signal(signal.SIGHUP)
+    eventually(lambda: site.gateway.worker != old, "a new worker")
+    site.purge(url=f"http://{site.host}/x?code=1")
+    assert not site.hits("/x?code=1")
 
 
 # --- access checks and personal responses -----------------------------------------------------------------------------

@@ -171,11 +171,6 @@ class AuthService:
         """Fields that tell targets who asks, of all providers."""
         return sorted({name for known in self._providers.values() for name in known.provider.headers})
 
-    @property
-    def secret_parameters(self) -> list[str]:
-        keys = [known.provider.api_keys for known in self._providers.values()]
-        return sorted({key.query for key in keys if key and key.query})
-
     # --- for the control plane ---
 
     def status(self) -> list[dict[str, Any]]:

@@ -63,15 +63,16 @@ def open_cache(settings: Gateway, region: Region, turn: Callable[[], None]) -> S
         return None
 
 
-def route_id(route: Route, upstream: Upstream) -> bytes:
+def route_id(route: Route, upstream: Upstream, key_parameters: list[str]) -> bytes:
     """Return the route's part of its cache keys, which is the same in every worker and across reloads.
 
     It changes with the route's conditions, access rules, request transforms and cache settings, and with the addresses
-    and TLS settings of its upstream.
+    and TLS settings of its upstream. It also changes with `key_parameters`, the query parameters that hold API keys:
+    purges ignore those, so they would miss entries that were tagged before the change.
     """
     own = {name: value for name, value in route if name not in NOT_IN_ROUTE_ID}
     addresses = sorted(str(target.address) for target in upstream.targets)
-    text = json.dumps([own, addresses, upstream.tls], default=_unmasked, sort_keys=True)
+    text = json.dumps([own, addresses, upstream.tls, key_parameters], default=_unmasked, sort_keys=True)
     return hashlib.blake2b(text.encode(), digest_size=16).digest()
 
 

@@ -155,6 +155,12 @@ class Auth(Section):
     pending: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1024
     """Credentials per worker that may wait for a verdict; requests with further ones are answered 503."""
 
+    @property
+    def key_parameters(self) -> list[str]:
+        """The query parameters from which providers read API keys."""
+        keys = [provider.api_keys for provider in self.providers.values()]
+        return sorted({key.query for key in keys if key and key.query})
+
 
 class RouteAuth(Section):
     providers: Annotated[tuple[Name, ...], Listed, Field(min_length=1, max_length=16)]

@@ -271,7 +271,7 @@ class DataPlane:
                 made,
                 limits.engine,
                 claimed=self.auth.claimed if self.auth else (),
-                secret_parameters=[*masking.SECRET_PARAMETERS, *(self.auth.secret_parameters if self.auth else ())],
+                secret_parameters=[*masking.SECRET_PARAMETERS, *settings.auth.key_parameters],
                 turn=turn,
             )
         except BaseException:

@@ -218,6 +218,7 @@ class RouteMaker:
             settings.compress,
             limits.body_bytes,
             timeouts,
+            settings.auth.key_parameters,
             has_cache,
         )
         before = self._made if general == self._general else {}
@@ -279,7 +280,7 @@ def _engine_route(settings: Gateway, index: int, route: Route, parts: Parts) -> 
         query_edits=tuple(edits_of(route.request_query)),
         reply_edits=reply_edits(settings, route),
         cors=route.cors.engine() if route.cors else None,
-        cache=route.cache.policy(route_id(route, target)) if route.cache else None,
+        cache=route.cache.policy(route_id(route, target, settings.auth.key_parameters)) if route.cache else None,
         coding=compress.coding() if compress else None,
         hooks=parts.hooks(route) if parts.hooks is not None and _has_functions(route) else None,
     )
