@@ -120,9 +120,13 @@ def test_every_kind_of_call(gateway: Gateway, service: Calls) -> None:
 )
 def test_errors_of_ours(gateway: Gateway, service: Calls, path: str, calls: int, code: str) -> None:
     """As gRPC's clients understand them: HTTP 200, grpc-status and grpc-message in the head."""
+    before = gateway.figures()["requests_total"]
     got = service.ask(gateway.port, *[path] * calls)[-1]
     assert got["code"] == code, got
     assert got["details"]
+    line = [gateway.access_of(path) for _ in range(calls)][-1]
+    assert line["status"] >= 400 and line["grpc_status"] > 0
+    assert gateway.figures()["requests_total"] >= before + calls
 
 
 def test_the_wire(gateway: Gateway) -> None:
