@@ -44,8 +44,9 @@ static void add(fc_router_builder *b, fc_slice line, uint32_t index)
     fc_router_cond conds[4];
     fc_router_error error;
     fc_router_rule rule = {.index = index, .path = path, .hosts = hosts, .conds = conds};
-    rule.guards = &index;
+    rule.guards = rule.access_guards = &index;
     rule.guards_len = index & 1;
+    rule.access_guards_len = index % 4 == 1;
     char letter = kind.n > 0 ? kind.p[0] : 'E';
     rule.kind = letter == 'P' ? FC_ROUTER_PREFIX : letter == 'T' ? FC_ROUTER_TEMPLATE
               : letter == 'R' ? FC_ROUTER_REGEX  : FC_ROUTER_EXACT;

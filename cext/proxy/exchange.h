@@ -94,6 +94,8 @@ static inline void count(fc_proxy *proxy, fc_proxy_cell cell, uint64_t n)
 
 /* --- heads.c: what we say to the other side ---------------------------------------------------------------------- */
 
+/* Merge the slashes at the start of the path written since `start`. URL parsers read "//a/b" as "/b" on the host "a". */
+void exchange_merge_leading_slashes(fc_text *out, char *start);
 /* The request head for the upstream, in ex->head_out, but for its end. 0, or the status to answer with. */
 int exchange_build_request(fc_exchange *ex, const fc_router_match *match);
 /* Complete it for the endpoint that was leased. False when it does not fit. */

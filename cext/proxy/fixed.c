@@ -37,7 +37,11 @@ void exchange_answer_fixed(fc_exchange *ex, const fc_router_match *match)
     FC_TEXT_LIT(&out, "\r\n");
     if (fixed->location.parts_len) {
         FC_TEXT_LIT(&out, "Location: ");
+        char *location = out.p;
         exchange_put_value(&out, ex, &fixed->location, match, false);
+        const fc_value_part *first = &fixed->location.parts[0];
+        if (first->kind != FC_VALUE_LITERAL || first->text.n < 2) /* Otherwise a leading "//" is the operator's. */
+            exchange_merge_leading_slashes(&out, location);
         FC_TEXT_LIT(&out, "\r\n");
     }
     if (fixed->type.n && has_body) {

@@ -310,9 +310,18 @@ static void put_param(fc_text *out, const char *start, fc_slice path, fc_span va
     put_piece(out, start, at(path.p, value));
 }
 
+void exchange_merge_leading_slashes(fc_text *out, char *start)
+{
+    char *last = start;
+    while (last + 1 < out->p && last[0] == '/' && last[1] == '/')
+        last++;
+    memmove(start, last, (size_t)(out->p - last));
+    out->p -= last - start;
+}
+
 static void put_rewritten_path(fc_text *out, const fc_route *route, const fc_router_match *match)
 {
-    const char *start = out->p;
+    char *start = out->p;
     for (uint32_t i = 0; i < route->parts_len; i++) {
         const fc_path_part *part = &route->parts[i];
         if (part->kind == FC_PART_LITERAL) {
@@ -330,6 +339,7 @@ static void put_rewritten_path(fc_text *out, const fc_route *route, const fc_rou
     }
     if (out->p == start)
         FC_TEXT_LIT(out, "/");
+    exchange_merge_leading_slashes(out, start);
 }
 
 /* Write the path for the upstream. Returns false if a rewrite made it unsafe. */

@@ -103,6 +103,12 @@ const char *fc_regex_load(fc_regex *re, const void *program, size_t n)
     return at == end ? NULL : "bytes after the last group name";
 }
 
+void fc_regex_ignore_literal_case(fc_regex *re)
+{
+    re->ignore_literal_case = true;
+    re->lead_insts = re->lead_bytes = 0;
+}
+
 /* --- running ---------------------------------------------------------------------------------------------------- */
 
 /* The threads alive at one position, by falling priority, each parked before an instruction that reads a byte or
@@ -258,7 +264,7 @@ static void add_thread(run *r, threads *list, uint32_t pc, size_t at)
 static bool reads(const fc_regex *re, const fc_regex_inst *inst, unsigned char c)
 {
     if (inst->op == FC_REGEX_BYTE)
-        return inst->arg == c;
+        return inst->arg == c || (re->ignore_literal_case && (inst->arg ^ c) == 0x20 && (uint8_t)((c | 0x20) - 'a') < 26);
     return inst->op == FC_REGEX_SET && (re->sets[inst->x].bits[c >> 5] >> (c & 31) & 1);
 }
 

@@ -3,7 +3,7 @@
 
 #include "fc/header_name.h"
 #include "fc/query.h"
-#include "router_table.h"
+#include "router_build.h"
 
 /* Bound on the work of checking one request, in bytes of path over all variants. A lookup costs about as much as decoding
  * LOOKUP_COST bytes. This allows 512 variants of a short path, and 16 of a path of 8 KB. */
@@ -25,6 +25,7 @@ struct fc_router_scratch {
     uint32_t regex_insts, regex_groups;
     char *path;        /* the path to forward, when it is not the request's own */
     char *variant;     /* the form of the path that is being matched */
+    char *lower;       /* that form in lower case, for the lenient table */
     char *query_value; /* a decoded query value, for a regex */
     segment *segments;
     fc_regex_scratch *regex;
@@ -40,26 +41,22 @@ fc_router_scratch *fc_router_scratch_new(void)
 int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
 {
     if (s->path_max < r->path_max || s->path == NULL) {
-        char *path = realloc(s->path, r->path_max + 1);
-        if (path == NULL)
-            return -1;
-        s->path = path;
-        char *variant = realloc(s->variant, r->path_max + 1);
-        if (variant == NULL)
-            return -1;
-        s->variant = variant;
-        char *value = realloc(s->query_value, r->path_max + 1);
-        if (value == NULL)
-            return -1;
-        s->query_value = value;
+        char **buffers[] = {&s->path, &s->variant, &s->lower, &s->query_value};
+        for (size_t i = 0; i < FC_ARRAY_LEN(buffers); i++) {
+            char *grown = realloc(*buffers[i], (size_t)r->path_max + 2); /* A lenient lookup appends up to two slashes. */
+            if (grown == NULL)
+                return -1;
+            *buffers[i] = grown;
+        }
         s->path_max = r->path_max;
     }
-    if (s->segments_max < r->depth + 1) {
-        segment *segments = realloc(s->segments, (r->depth + 1) * sizeof *segments);
+    uint32_t segments_max = r->depth + 2; /* The lenient table can be one level deeper. */
+    if (s->segments_max < segments_max) {
+        segment *segments = realloc(s->segments, segments_max * sizeof *segments);
         if (segments == NULL)
             return -1;
         s->segments = segments;
-        s->segments_max = r->depth + 1;
+        s->segments_max = segments_max;
     }
     if (s->regex_insts < r->regex_insts || s->regex_groups < r->regex_groups) {
         uint32_t insts = s->regex_insts > r->regex_insts ? s->regex_insts : r->regex_insts;
@@ -81,6 +78,7 @@ void fc_router_scratch_free(fc_router_scratch *s)
         return;
     free(s->path);
     free(s->variant);
+    free(s->lower);
     free(s->query_value);
     free(s->segments);
     fc_regex_scratch_free(s->regex);
@@ -200,6 +198,11 @@ typedef struct search {
     const entry *intended; /* the entry that a rewritten path selects as it is written; or NULL */
     uint32_t bypassed;     /* best rank that may match and has a guard that both of these lack; or NONE */
     uint32_t empty_params; /* parameters on the way to the current node that matched an empty segment */
+    /* The rest is used when `r` is the lenient table. */
+    const struct search *strict; /* the lookup of the same reading in the main table; otherwise NULL */
+    bool has_upper_case;         /* in strict->path */
+    bool ends_at_param;          /* the path's trailing slash led to a parameter */
+    bool empty_last;             /* the trailing slash of strict->path is read as an empty parameter */
 } search;
 
 static void allow(fc_router_match *out, const entry *e)
@@ -223,6 +226,11 @@ static bool has_guards_of(const entry *e, const entry *other)
     return found == other->guards_len;
 }
 
+static bool loses_guard(const search *f, const entry *e)
+{
+    return !has_guards_of(f->selected, e) && !(f->intended && has_guards_of(f->intended, e));
+}
+
 /* Consider an entry as the route of another reading of the request. */
 static void consider_alternative(search *f, uint32_t rank)
 {
@@ -232,9 +240,54 @@ static void consider_alternative(search *f, uint32_t rank)
         return;
     if (e->regex != NULL && fc_regex_exec(e->regex, FC_REGEX_FULL, f->path.p, f->path.n, NULL, f->s->regex) != 1)
         return;
-    if (rank < f->bypassed && !has_guards_of(f->selected, e) && !(f->intended && has_guards_of(f->intended, e)))
+    if (rank < f->bypassed && loses_guard(f, e))
         f->bypassed = rank;
     if (!ambiguous && f->empty_params == 0)
+        f->best = rank;
+}
+
+static bool regex_matches(const search *f, const rule *u, const char *p, size_t n)
+{
+    return fc_regex_exec(u->regex, FC_REGEX_FULL, p, n, NULL, f->s->regex) == 1;
+}
+
+/* Return whether a regex that does not match the path matches it in another case, or with or without a trailing slash. */
+static bool regex_matches_leniently(const search *f, const rule *u)
+{
+    fc_slice path = f->strict->path;
+    if ((f->has_upper_case || u->has_upper_case) && regex_matches(f, u, path.p, path.n))
+        return true;
+    if (path.p[path.n - 1] == '/')
+        return path.n > 1 && regex_matches(f, u, path.p, path.n - 1);
+    if (!u->ends_with_slash)
+        return false;
+    char *text = memmove(f->s->variant, path.p, path.n);
+    text[path.n] = text[path.n + 1] = '/';
+    /* A regex that takes any number of slashes, such as one for all directories, does not name this path. */
+    return regex_matches(f, u, text, path.n + 1) && !regex_matches(f, u, text, path.n + 2);
+}
+
+/* Return whether the rule that a reading selects in the main table was written for this spelling of `lenient`'s path. */
+static bool is_deliberate(const search *f, const rule *lenient)
+{
+    const search *strict = f->strict;
+    if (strict->best == NONE)
+        return false;
+    const rule *u = strict->r->rules[strict->best];
+    return fc_router_literal_len(u) + f->empty_last >= strict->path.n || fc_router_spelled_alike(u, lenient);
+}
+
+/* Consider an entry of the lenient table. It becomes f->best if the request would bypass one of its access guards. */
+static void consider_lenient(search *f, uint32_t rank)
+{
+    const entry *e = &f->r->entries[rank];
+    const rule *u = f->r->rules[rank];
+    bool ambiguous = false;
+    if (f->empty_last && (f->empty_params == 0 || u->ends_with_slash || u->below))
+        return; /* Only a template that ends with a parameter has this reading. */
+    if (!loses_guard(f, e) || !method_fits(e, f->q) || is_deliberate(f, u))
+        return;
+    if ((conditions_hold(e, f->q, f->s, &ambiguous) || ambiguous) && (e->regex == NULL || regex_matches_leniently(f, u)))
         f->best = rank;
 }
 
@@ -242,7 +295,7 @@ static void consider_alternative(search *f, uint32_t rank)
 static void consider(search *f, uint32_t rank)
 {
     if (FC_UNLIKELY(f->selected != NULL)) {
-        consider_alternative(f, rank);
+        (f->strict != NULL ? consider_lenient : consider_alternative)(f, rank);
         return;
     }
     const entry *e = &f->r->entries[rank];
@@ -321,6 +374,8 @@ static void walk(search *f, uint32_t at, uint32_t depth)
             f->empty_params++; /* Falcon matches /a//b against /a/{id}/b. */
             walk(f, n->param, depth + 1);
             f->empty_params--;
+        } else {
+            f->ends_at_param |= n->param != 0;
         }
     } else {
         consider_list(f, n->ends, true);
@@ -417,6 +472,28 @@ static uint32_t select_variant(search *f, uint32_t variant, uint32_t rank)
     return f->best;
 }
 
+/* Return whether a lenient upstream could read strict->path as the path of a rule that precedes strict->best and has an
+ * access guard that the entry `selected` lacks. */
+static bool bypasses_leniently(const search *strict, const entry *selected)
+{
+    const fc_router *r = strict->r;
+    if (r->lenient == NULL || r->rules[selected - r->entries]->responds)
+        return false;
+    char *lower = strict->s->lower;
+    size_t n = strict->path.n;
+    for (size_t i = 0; i < n; i++)
+        lower[i] = fc_ascii_lower(strict->path.p[i]);
+    lower[n] = '/';
+    bool has_slash = lower[n - 1] == '/';
+    search f = {.r = r->lenient, .q = strict->q, .s = strict->s, .path = {lower, n + !has_slash}, .selected = selected,
+                .intended = strict->intended, .strict = strict, .has_upper_case = memcmp(lower, strict->path.p, n) != 0};
+    if (look_up(&f, strict->best))
+        return true;
+    f.path.n++;
+    f.empty_last = true; /* Falcon matches /a/ against /a/{id}. */
+    return has_slash && f.ends_at_param && look_up(&f, strict->best);
+}
+
 /* Return whether any variant made of `flags` could bypass a guard, or leaves the selected route by a dot segment. Sets
  * *routed if some variant has a route. */
 static bool any_variant_bypasses(search *f, uint32_t flags, bool *routed)
@@ -428,22 +505,13 @@ static bool any_variant_bypasses(search *f, uint32_t flags, bool *routed)
         f->bypassed = NONE;
         bool found = look_up(f, NONE);
         *routed |= found;
-        if (f->bypassed != NONE && f->bypassed <= f->best)
+        if ((f->bypassed != NONE && f->bypassed <= f->best) || bypasses_leniently(f, f->selected))
             return true;
         if ((flags & FC_VARIANT_RESOLVE_DOTS) && (!found || f->r->entries[f->best].index != f->selected->index))
             return true;
         if (variant == 0)
             return false;
     }
-}
-
-static bool is_method_override(fc_slice name)
-{
-    static const fc_slice names[] = {{"x-http-method-override", 22}, {"x-http-method", 13}, {"x-method-override", 17}};
-    for (size_t i = 0; name.n >= 13 && (name.p[0] | 0x20) == 'x' && i < FC_ARRAY_LEN(names); i++)
-        if (fc_header_name_same(name, names[i]))
-            return true;
-    return false;
 }
 
 /* Copy the method that the override headers name to `method`, in upper case, and return its length: 0 if there is none,
@@ -453,7 +521,7 @@ static int find_method_override(const fc_router_request *q, char method[OVERRIDE
     uint32_t n = 0;
     for (uint32_t i = 0; i < q->fields_len; i++) {
         const fc_http1_field *f = &q->fields[i];
-        if (f->value.len == 0 || !is_method_override((fc_slice){q->buf + f->name.off, f->name.len}))
+        if (f->value.len == 0 || !fc_header_name_overrides_method((fc_slice){q->buf + f->name.off, f->name.len}))
             continue;
         if (f->value.len > OVERRIDE_BYTES_MAX || (n > 0 && f->value.len != n))
             return -1;
@@ -476,6 +544,8 @@ static bool is_ambiguous(const search *primary, uint32_t rank, uint32_t flags)
     char method[OVERRIDE_BYTES_MAX];
     int override = r->has_methods ? find_method_override(primary->q, method) : 0;
     bool check_path = (flags & FC_VARIANT_RESOLVE_DOTS) || (r->has_guards && (flags != 0 || primary->ambiguous));
+    if (!check_path && bypasses_leniently(primary, &r->entries[rank]))
+        return true;
     if (FC_LIKELY(!check_path && override == 0))
         return false;
     search f = *primary;

@@ -38,6 +38,7 @@ typedef struct build {
     uint32_t children_mask;
     uint32_t *regex_nodes; /* by rank: where a regex hangs */
     uint32_t regexes_len;
+    bool lenient; /* rules without access guards are left out of the tries */
 } build;
 
 /* --- order ------------------------------------------------------------------------------------------------------ */
@@ -273,6 +274,8 @@ static void hang(build *w, uint32_t rank)
     fc_router *r = w->r;
     const draft_entry *d = &w->drafts[rank];
     const rule *u = d->rule;
+    if (w->lenient && u->access_guards_len == 0)
+        return;
     if (u->kind == FC_ROUTER_REGEX) {
         w->regex_nodes[rank] = descend(w, rank, d->root, whole_segments(w, u->regex->literal), false);
         w->regexes_len++;
@@ -467,13 +470,18 @@ static bool is_bounded(build *w, uint32_t visits_max, fc_router_error *error)
 
 /* --- all of it -------------------------------------------------------------------------------------------------- */
 
-static bool rank_entries(build *w)
+static bool make_entries(build *w)
 {
     fc_router *r = w->r;
-    qsort(w->drafts, w->drafts_len, sizeof *w->drafts, compare_precedence);
     r->entries = line_array(w->arena, w->drafts_len, sizeof *r->entries);
-    for (uint32_t rank = 0; r->entries != NULL && rank < w->drafts_len; rank++) {
+    r->rules = fc_arena_array(w->arena, w->drafts_len, sizeof(rule *));
+    if (r->entries == NULL || r->rules == NULL)
+        return false;
+    for (uint32_t rank = 0; rank < w->drafts_len; rank++) {
         const rule *u = w->drafts[rank].rule;
+        if (w->lenient && u->access_guards_len > 0 && (u = fc_router_lenient_rule(w->arena, u)) == NULL)
+            return false;
+        r->rules[rank] = w->drafts[rank].rule = u;
         r->entries[rank] = (entry){
             .next = NONE,
             .index = u->index,
@@ -495,7 +503,33 @@ static bool rank_entries(build *w)
         for (uint32_t i = 0; i < u->conds_len; i++)
             measure_regex(r, u->conds[i].regex);
     }
-    return r->entries != NULL;
+    return true;
+}
+
+/* Make the entries and tries of w.r from drafts that are in the order of precedence. */
+static bool make_table(build w, uint32_t visits_max, fc_router_error *error)
+{
+    bool ok = make_entries(&w) && hang_all(&w) && hang_regexes(&w) && is_bounded(&w, visits_max, error);
+    free(w.nodes);
+    free(w.children);
+    free(w.regex_nodes);
+    return ok;
+}
+
+/* Make the table, and the lenient table if it is needed. Both start from the hosts and roots that `expand` made. */
+static bool make_tables(build *w, uint32_t visits_max, fc_router_error *error)
+{
+    build lenient = *w;
+    for (uint32_t i = 0; i < w->drafts_len; i++)
+        lenient.lenient |= w->drafts[i].rule->access_guards_len > 0;
+    if (lenient.lenient) {
+        if ((lenient.r = fc_arena_alloc(w->arena, sizeof *lenient.r)) == NULL)
+            return false;
+        *lenient.r = *w->r;
+        w->r->lenient = lenient.r;
+    }
+    qsort(w->drafts, w->drafts_len, sizeof *w->drafts, compare_precedence);
+    return make_table(*w, visits_max, error) && (!lenient.lenient || make_table(lenient, visits_max, error));
 }
 
 fc_router *fc_router_build(fc_router_builder *b, fc_router_error *error)
@@ -510,13 +544,9 @@ fc_router *fc_router_build(fc_router_builder *b, fc_router_error *error)
         w.r->refs = 1;
         w.r->key = b->limits.key;
         w.r->path_max = b->limits.path_max;
-        ok = expand(&w, b) && !has_duplicates(&w, error) && rank_entries(&w) && hang_all(&w) && hang_regexes(&w)
-             && is_bounded(&w, b->limits.visits_max, error);
+        ok = expand(&w, b) && !has_duplicates(&w, error) && make_tables(&w, b->limits.visits_max, error);
     }
     free(w.drafts);
-    free(w.nodes);
-    free(w.children);
-    free(w.regex_nodes);
     if (!ok)
         return NULL;
     w.r->stats.bytes = b->arena.bytes;

@@ -1,4 +1,4 @@
-/* router_build.h - the builder as router_rule.c fills it and router_build.c freezes it. */
+/* router_build.h - rules, and the builder that router_rule.c fills and router_build.c freezes. */
 #ifndef FC_ROUTER_BUILD_H
 #define FC_ROUTER_BUILD_H
 
@@ -25,8 +25,10 @@ typedef struct rule {
     uint32_t other_methods_len;
     cond *conds; /* sorted */
     uint32_t conds_len;
-    const uint32_t *guards;
-    uint32_t guards_len;
+    const uint32_t *guards, *access_guards;
+    uint32_t guards_len, access_guards_len;
+    bool responds;
+    bool has_upper_case, ends_with_slash; /* Lenient rules only: facts about the literal characters of the original. */
 } rule;
 
 struct fc_router_builder {
@@ -41,5 +43,15 @@ struct fc_router_builder {
 
 /* A total order of `cond`, used to sort and to find rules that are the same. */
 int fc_router_compare_conds(const void *a, const void *b);
+
+/* --- router_lenient.c --- */
+
+/* Return the rule for the lenient table, or NULL without memory. It has only the access guards, and matches paths that
+ * are in lower case and end with a slash. Its regex ignores the case of literals instead. */
+const rule *fc_router_lenient_rule(fc_arena *arena, const rule *original);
+/* Return whether two rules have the same path apart from letter case and a trailing slash. False for regexes. */
+bool fc_router_spelled_alike(const rule *a, const rule *b);
+/* Return the length of the fixed text that the rule's paths start with, or 0 for a template with parameters. */
+size_t fc_router_literal_len(const rule *u);
 
 #endif

@@ -288,13 +288,17 @@ static int add_conds(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
 
 static int add_guards(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_router_error *error)
 {
-    uint32_t *guards = fc_arena_array(&b->arena, in->guards_len, sizeof *guards);
+    uint32_t *guards = fc_arena_array(&b->arena, in->guards_len + in->access_guards_len, sizeof *guards);
     if (guards == NULL)
         return no_memory(b, error);
     for (uint32_t i = 0; i < in->guards_len; i++)
         guards[i] = in->guards[i];
+    for (uint32_t i = 0; i < in->access_guards_len; i++)
+        guards[in->guards_len + i] = in->access_guards[i];
     u->guards = guards;
     u->guards_len = in->guards_len;
+    u->access_guards = guards + in->guards_len;
+    u->access_guards_len = in->access_guards_len;
     return 0;
 }
 
@@ -337,6 +341,7 @@ int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *in, fc_rou
     u->index = in->index;
     u->priority = in->priority;
     u->kind = in->kind;
+    u->responds = in->responds;
     int bad = u->kind == FC_ROUTER_REGEX ? add_program(b, in->program, &u->program, &u->regex, error)
                                          : add_path(b, u, in, error);
     if (bad != 0 || add_hosts(b, u, in, error) != 0 || add_methods(b, u, in, error) != 0

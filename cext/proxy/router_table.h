@@ -1,4 +1,4 @@
-/* router_table.h - what a built route table is made of; shared by router_build.c, router_rule.c and router.c only.
+/* router_table.h - what a built route table is made of; shared by the files router*.c only.
  *
  * With 10,000 routes the cost of a match is its cache misses, so what matching reads is packed apart from what building
  * knows: one line for a lookup (child_slot), one for a candidate (entry), and the nodes of a route side by side.
@@ -106,6 +106,10 @@ struct fc_router {
     uint32_t hosts_mask;
     node *nodes; /* 1.. */
     entry *entries;
+    const struct rule **rules; /* by rank */
+    /* The same ranks and hosts, but only the rules with access guards can be found, in their lenient form. NULL if no rule
+     * has any. */
+    const fc_router *lenient;
     literal *literals;
     uint32_t regex_insts, regex_groups; /* most of any program */
     fc_router_stats stats;

@@ -74,6 +74,9 @@ cdef extern from "fc/router.h" nogil:
         uint32_t conds_len
         const uint32_t *guards
         uint32_t guards_len
+        const uint32_t *access_guards
+        uint32_t access_guards_len
+        bint responds
     ctypedef struct fc_router_limits:
         uint32_t path_max
         uint32_t segments_max

@@ -41,6 +41,8 @@ class RouterBuilder:
         query: Mapping[str, str | bytes | bool | Regex] | None = None,
         priority: int = 0,
         guards: Iterable[Hashable] = (),
+        access_guards: Iterable[Hashable] = (),
+        forwards: bool = True,
         name: str | None = None,
     ) -> None: ...
     def build(self) -> Router: ...

@@ -177,6 +177,8 @@ cdef class RouterBuilder:
         query=None,
         int32_t priority=0,
         guards=(),
+        access_guards=(),
+        bint forwards=True,
         str name=None,
     ):
         """Add one route; exactly one of path, prefix, template and regex (a pattern or a fastcore.regex.Regex).
@@ -184,6 +186,9 @@ cdef class RouterBuilder:
         headers, query: by name True (present), False (absent), a str or bytes (equals) or a Regex (matches whole).
         guards: hashable values that name the route's protections. A request is "ambiguous" if an upstream could read it as
         one for a route with a guard that the selected route lacks.
+        access_guards: further guards, which can deny access. They also count for an upstream that ignores letter case or a
+        trailing slash.
+        forwards: False if the route's requests reach no upstream.
         name: for error messages, otherwise the index. Raises ValueError with the route's name and what is wrong.
         """
         cdef fc_router_rule rule
@@ -223,8 +228,10 @@ cdef class RouterBuilder:
         cdef _Slices host_slices = _Slices(hosts)
         cdef _Slices method_slices = _Slices(others)
         cdef _Conditions conds = _Conditions(headers or {}, query or {})
-        ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in guards})
+        access_ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in access_guards})
+        ids = sorted({self.guard_ids.setdefault(guard, len(self.guard_ids)) for guard in guards}.union(access_ids))
         cdef bytes packed_ids = struct.pack(f"{len(ids)}I", *ids)
+        cdef bytes packed_access_ids = struct.pack(f"{len(access_ids)}I", *access_ids)
         rule = fc_router_rule(
             index=index,
             priority=priority,
@@ -240,6 +247,9 @@ cdef class RouterBuilder:
             conds_len=conds.length,
             guards=<const uint32_t *><const char *>packed_ids,
             guards_len=len(ids),
+            access_guards=<const uint32_t *><const char *>packed_access_ids,
+            access_guards_len=len(access_ids),
+            responds=not forwards,
         )
         # For most upstreams "/a%2Fb" is "/a/b", so the route must match both.
         for spelling in dict.fromkeys((_INNER_ENCODED_SLASH.sub(b"/", encoded_path), encoded_path)):

@@ -27,6 +27,8 @@
 #ifndef FC_REGEX_H
 #define FC_REGEX_H
 
+#include <stdbool.h>
+
 #include "fc/base.h"
 
 #define FC_REGEX_MAGIC 0x31786572u /* "rex1" */
@@ -77,12 +79,15 @@ typedef struct fc_regex {
     uint32_t groups;
     uint32_t lead_insts; /* how many instructions a match from the start of the text can skip */
     uint32_t lead_bytes; /* because so many bytes of the literal have been compared */
+    bool ignore_literal_case;
     fc_slice literal;
     fc_slice names[FC_REGEX_GROUPS_MAX]; /* of groups 1.. */
 } fc_regex;
 
 /* NULL, or what is wrong with the program in one phrase. */
 const char *fc_regex_load(fc_regex *re, const void *program, size_t n);
+/* Make the literal ASCII letters of a loaded program match in either case. Character classes are not affected. */
+void fc_regex_ignore_literal_case(fc_regex *re);
 
 typedef enum fc_regex_mode {
     FC_REGEX_FULL = 0, /* the whole text */

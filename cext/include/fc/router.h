@@ -40,6 +40,12 @@
  *    - cannot be checked, because the path has too many variants for its length.
  * A request with a plain path (fc_path_is_plain) and none of these headers or parameters takes one lookup.
  *
+ * Lenient upstreams ignore ASCII letter case and a trailing slash, or let the last parameter be empty. Ordinary requests
+ * have such readings, so only access guards count for them. The result is also FC_ROUTER_AMBIGUOUS if a rule of higher
+ * precedence matches leniently and has an access guard that the selected rule lacks, unless the selected rule does not
+ * forward or was written for this spelling: it names the whole path, or differs from the other rule only in case or a
+ * trailing slash. This takes one more lookup, rarely two, in a second table that holds only the rules with access guards.
+ *
  * Cost. Per host level that applies (exact, each wildcard, any) a trie of segments: at most one hash lookup per node
  * visited. A node has at most one literal child that fits and one parameter child, and as the trie is a tree every node is
  * visited at most once, so trying parameters cannot run away. Subtrees whose best rank is worse than what is found already
@@ -107,6 +113,9 @@ typedef struct fc_router_rule {
     uint32_t conds_len;
     const uint32_t *guards; /* in ascending order */
     uint32_t guards_len;
+    const uint32_t *access_guards; /* those of `guards` that can deny access, in ascending order */
+    uint32_t access_guards_len;
+    bool responds; /* its requests are not forwarded */
 } fc_router_rule;
 
 typedef struct fc_router_limits {

@@ -28,6 +28,7 @@ ROUTES = [
     "exact: '/v1/users:export', auth: key",
     "exact: /users/@me, auth: key",
     "template: '/users/{id}/keys', auth: key",
+    "template: '/orders/{id}', auth: key",
     "regex: '/exports/.*', auth: key",
     "path: /items, methods: [GET, DELETE], auth: key",
     "path: /report, query: {view: public}",
@@ -51,6 +52,7 @@ class Request:
 
 PROTECTED = [
     *map(Request, ["/admin/users", "/admin/files/a/b", "/secret", "/v1/users:export", "/users/@me", "/users/7/keys"]),
+    Request("/orders/7"),
     Request("/exports/a.csv"),
     Request("/items"),
     Request("/items", method="HEAD"),

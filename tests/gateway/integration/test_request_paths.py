@@ -50,6 +50,12 @@ routes:
   - {{path: /move, upstream: u, hooks: {{on_request: "hook_functions:move_to_query", on_failure: pass}}}}
   - {{path: /mirrored, upstream: u, mirror: mirror}}
   - {{path: /h2, upstream: h2}}
+  - {{path: /api, upstream: u, rewrite: {{strip_prefix: /api}}}}
+  - {{template: "/raw/{{rest*}}", upstream: u, rewrite: {{path: "/{{rest}}"}}}}
+  - {{regex: "/.*directory", redirect: "{{request.path}}/"}}
+  - {{exact: /cdn, redirect: "//cdn.test{{request.path}}"}}
+  - {{exact: /docs, redirect: /docs/}}
+  - {{path: /docs/, upstream: u, auth: key}}
   - {{path: /s3, upstream: u}}
   - {{hosts: [a.test], path: /, upstream: u, priority: -1}}
 """
@@ -180,6 +186,9 @@ def test_mirror_receives_the_path_unchanged(gateway: Gateway, mirror: RawUpstrea
         ("/strip/", "/v2/"),
         ("/strip//a%2Fb//c", "/v2//a%2Fb//c"),
         ("//%73trip%2Fa", "/v2/a"),
+        ("/api//x/y//z", "/x/y//z"),
+        ("/api///", "/"),
+        ("/raw///x/y", "/x/y"),
         ("/maybe/other", "/other"),
         ("/other/path", "/other/path"),
     ],
@@ -206,7 +215,33 @@ def test_rewrite_that_creates_a_dot_segment_is_rejected(gateway: Gateway, target
 
 def test_rewrite_that_decodes_to_a_protected_path_is_rejected(gateway: Gateway) -> None:
     assert statuses(gateway, "/people/1%2Fkeys") == {400}
+    assert statuses(gateway, "/people/1%2FKEYS") == {400}
     assert gateway.ask(get("/people/1%2F2"))["x-target"] == "/users/1%2F2"
+
+
+@pytest.mark.parametrize(
+    ("path", "location"), [("///evil.test/directory", "/evil.test/directory/"), ("/cdn", "//cdn.test/cdn")]
+)
+def test_inserted_path_does_not_become_the_host_of_a_redirect(gateway: Gateway, path: str, location: str) -> None:
+    assert gateway.ask(get(path))["location"] == location
+
+
+@pytest.mark.parametrize(
+    ("path", "status"),
+    [
+        ("/ADMIN/users", 400),
+        ("/users/@me/", 400),
+        ("/users/7/Keys/", 400),
+        ("/Blocked", 400),
+        ("/Hooked/x", 400),
+        ("/Limited", 200),
+        ("/Edited", 200),
+        ("/docs", 302),
+        ("/admin/login", 200),
+    ],
+)
+def test_letter_case_and_trailing_slash_matter_for_access_checks_only(gateway: Gateway, path: str, status: int) -> None:
+    assert statuses(gateway, path) == {status}
 
 
 def test_path_with_too_many_variants_is_rejected(gateway: Gateway) -> None:

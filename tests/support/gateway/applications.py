@@ -1,4 +1,5 @@
-"""One small application written in Django, Flask, Falcon and FastAPI, each with its default routing.
+"""One small application written in Django, Flask, Falcon and FastAPI, each with its default routing, except that
+Flask ignores a trailing slash and the letter case of the path.
 
 Every handler names itself in the response header X-Handler, as "protected" or "open". `wsgi` serves the first three,
 chosen by the request header X-Framework, and `asgi` serves FastAPI.
@@ -32,6 +33,7 @@ HANDLERS: dict[str, Callable[[Seen], bool]] = {
     "/users/@me": lambda seen: True,
     "/users/{id}/keys": lambda seen: True,
     "/users/{id}": lambda seen: False,
+    "/orders/{id}": lambda seen: True,
     "/exports/{rest*}": lambda seen: True,
     "/items": lambda seen: seen.method in ("GET", "HEAD", "DELETE"),
     "/report": lambda seen: seen.query.get("view") != "public",
@@ -75,14 +77,18 @@ def _flask() -> Any:
     from werkzeug.middleware.proxy_fix import ProxyFix
 
     app = Flask(__name__, static_folder=None)
+    app.url_map.strict_slashes = False
 
     def view(**params: str) -> Any:
         seen = Seen(request.method, request.host, request.args, request.headers.get("X-Role"), params)
         return "", _result(str(request.endpoint), seen)
 
     def with_method_override(environ: dict[str, Any], start_response: Any) -> Any:
-        """The recipe "Adding HTTP Method Overrides" from Flask's documentation."""
+        """Apply the recipe "Adding HTTP Method Overrides" from Flask's documentation, and ignore case like Express."""
         environ["REQUEST_METHOD"] = environ.get("HTTP_X_HTTP_METHOD_OVERRIDE", environ["REQUEST_METHOD"]).upper()
+        lower = environ["PATH_INFO"].encode("latin-1").lower().decode("latin-1")
+        if "/profile" not in lower:  # Only transforms protect that handler, and they do not count for letter case.
+            environ["PATH_INFO"] = lower
         return app(environ, start_response)
 
     for pattern in HANDLERS:

@@ -223,6 +223,72 @@ def test_path_variant_is_ambiguous_unless_the_selected_route_has_all_its_guards(
     assert router.match("GET", "h", "/admin;x").answer == answer
 
 
+def rule_of(text):
+    """Convert "kind pattern" to the arguments of a rule."""
+    kind, pattern = text.split()
+    return {kind: pattern}
+
+
+@pytest.mark.parametrize(
+    ("protected", "opened", "rejected", "accepted"),
+    [
+        ("path /secret", [], ["/secret/", "/SECRET", "/Secret//", "/%53ecret/;a"], ["/secret/a", "/secrets"]),
+        ("path /secret/", [], ["/secret"], ["/secret/a"]),
+        ("path /secret", ["prefix /secret"], ["/secret/"], ["/secret/a"]),
+        ("path /secret", ["path /secret/", "prefix /Secret"], ["/SECRET"], ["/secret/", "/Secret"]),
+        ("prefix /admin", ["prefix /public"], ["/ADMIN", "/Admin%2Fa", "//public/ADMIN"], ["/ADMINS", "/a/ADMIN"]),
+        ("prefix /Admin", [], ["/admin/a", "/ADMIN"], ["/Admin"]),
+        ("prefix /admin", ["prefix /Admin"], ["/ADMIN/a"], ["/Admin/a"]),
+        ("prefix /admin/", [], ["/admin"], ["/admins"]),
+        ("prefix /admin/", ["path /admin"], ["/ADMIN"], ["/admin"]),
+        ("template /users/{id}", [], ["/users/", "/users/7/", "/Users/7"], ["/users", "/users/7/A", "/users/Ab"]),
+        ("template /users/{id}", ["path /users/"], ["/users/7/"], ["/users/"]),
+        ("template /users/{id}", ["prefix /users"], ["/users/7/"], ["/users/"]),
+        ("template /users/{id}", ["regex /users/?"], ["/users/7/"], ["/users/"]),
+        ("template /users/{id}", ["template /users/{id}/"], ["/USERS/7/"], ["/users/7/"]),
+        ("template /users/{id}/", [], ["/users/7"], ["/users/", "/users"]),
+        ("template /{page}", [], ["/a/"], ["/"]),
+        ("template /u/{id}/{rest*}", ["template /u/{id}"], ["/U/7/a"], ["/u/", "/u/7", "/u/Ab"]),
+        ("path /users/me", ["template /users/{id}"], ["/users/ME", "/users/me/"], ["/users/Ann"]),
+        ("regex /items/[a-z]+", [], ["/ITEMS/a", "/items/a/"], ["/items/AB", "/items/"]),
+        ("regex /Items/[A-Z]+/", [], ["/items/A/", "/Items/A"], ["/items/a/"]),
+        (r"regex .*\.(php|inc)", [], ["/a.PHP", "/a.inc/"], ["/A.html", "/a/"]),
+        ("regex /files/.*/", [], ["/FILES/a/"], ["/files/a"]),
+        ("regex /u/[^/]+/.*", [], ["/U/7/a"], ["/u/7"]),
+    ],
+)
+def test_letter_case_and_trailing_slash_cannot_bypass_an_access_guard(protected, opened, rejected, accepted):
+    rules = [{**rule_of(protected), "access_guards": "a"}, *map(rule_of, opened), {"prefix": "/"}]
+    for router in (table(*rules), table(*reversed(rules))):
+        assert {path: router.match("GET", "h", path).answer for path in rejected + accepted} == {
+            **dict.fromkeys(rejected, "ambiguous"),
+            **dict.fromkeys(accepted, "found"),
+        }
+
+
+@pytest.mark.parametrize(
+    ("protected", "fallback", "answer"),
+    [
+        ({}, {"access_guards": "b"}, "ambiguous"),
+        ({"hosts": ["*.test"]}, {}, "ambiguous"),
+        ({"hosts": ["b.test"]}, {}, "found"),
+        ({"methods": ["POST"]}, {}, "found"),
+        ({"query": {"q": True}}, {}, "found"),
+        ({"access_guards": (), "guards": "a"}, {}, "found"),
+        ({}, {"access_guards": "ab"}, "found"),
+        ({}, {"forwards": False}, "found"),
+    ],
+)
+def test_letter_case_is_ambiguous_only_if_an_applicable_access_guard_is_lost(protected, fallback, answer):
+    router = table({"prefix": "/admin", "access_guards": "a", **protected}, {"prefix": "/", **fallback})
+    assert router.match("GET", "a.test", "/ADMIN").answer == answer
+
+
+def test_open_routes_below_a_protected_root_are_not_ambiguous():
+    router = table({"prefix": "/", "access_guards": "a"}, {"template": "/u/{id}"}, {"prefix": "/static/"})
+    assert [found(router, path) for path in ("/u/Ab", "/static/", "/static/A/", "/U/a")] == [1, 2, 2, 0]
+
+
 def test_get_covers_head_unless_a_route_is_for_head():
     router = table(
         {"prefix": "/", "methods": ["GET"]}, {"prefix": "/a", "methods": ["GET"]}, {"prefix": "/a", "methods": ["HEAD"]}

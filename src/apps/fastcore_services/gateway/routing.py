@@ -62,16 +62,26 @@ def router_of(settings: Gateway, turn: Callable[[], None]) -> RouterBuilder:
     return builder
 
 
-def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
-    """Return the route's protections. A request that an upstream could read as one for this route may use another route
-    only if that has all of them."""
-    limits = default_limits if route.rate_limits is None else route.rate_limits
-    guards: set[Hashable] = {("rate_limit", name) for name in limits}
+def access_guards_of(route: Route) -> set[Hashable]:
+    """Return the protections with which the route can deny access."""
+    guards: set[Hashable] = set()
     if route.auth is not None:
         guards.add(("auth", frozenset(route.auth.providers)))
         guards.update(("scope", scope) for scope in route.auth.scopes)
         if route.auth.required:
             guards.add("auth_required")
+    if route.hooks is not None and route.hooks.on_request is not None:
+        guards.add(("on_request", route.hooks.on_request, route.hooks.on_failure))
+    if route.respond is not None and route.respond.status >= 400:
+        guards.add("denied")
+    return guards
+
+
+def guards_of(route: Route, default_limits: tuple[str, ...]) -> set[Hashable]:
+    """Return the route's protections. A request that an upstream could read as one for this route may use another route
+    only if that has all of them."""
+    limits = default_limits if route.rate_limits is None else route.rate_limits
+    guards = access_guards_of(route) | {("rate_limit", name) for name in limits}
     if route.limits.body_bytes:
         guards.add(("body_bytes", route.limits.body_bytes))
     for key in ("respond", "redirect", "hooks", "request_json", "response_json"):
@@ -131,6 +141,8 @@ def add_rule(builder: RouterBuilder, index: int, route: Route, guards: set[Hasha
         query=conditions(route.query),
         priority=route.priority,
         guards=guards,
+        access_guards=access_guards_of(route),
+        forwards=route.respond is None and route.redirect is None,
         name=route_name(index, route),
     )
 
