@@ -88,6 +88,7 @@ def returned(gateway: Gateway, origin: Origin, response: bytes, path: str = "/re
         (b"[%b]" % DOCUMENT, ['Content-Type: application/vnd.api+JSON; charset="UTF-8"'], b"[%b]" % TRANSFORMED),
         (b"\xef\xbb\xbf" + DOCUMENT, [JSON], TRANSFORMED),
         (b"", [], b""),
+        (b'{"Secret":1}', [JSON], 400),
         (DOCUMENT, [], 415),
         (DOCUMENT, [TEXT], 415),
         (b"secret=1", ["Content-Type: application/x-www-form-urlencoded"], 415),
@@ -163,13 +164,6 @@ def test_failed_hook_that_passes_does_not_skip_the_transform(gateway: Gateway, o
     assert returned(gateway, origin, answer(UNPARSABLE["NaN"], JSON), "/hooked") == 500
 
 
-def test_other_clients_are_served_during_a_long_transform(gateway: Gateway, origin: Origin) -> None:
-    origin.request, origin.response = None, answer()
-    body = gzip.compress(b"[%b{}]" % (b"{}," * 340_000))  # It is short, so the transform starts as soon as it is sent.
-    headers = (JSON, "Content-Encoding: gzip", f"Content-Length: {len(body)}")
-    with gateway.connect() as slow:
-        slow.send(get("/request", *headers, method="POST") + body)
-        for _ in range(3):
-            assert gateway.ask(get("/request", JSON, "Content-Length: 1", method="POST") + b"{").status == 400
-        assert origin.request is None, "the long transform finished first"
-        assert slow.read_response().status == 200
+def test_large_document_is_transformed(gateway: Gateway, origin: Origin) -> None:
+    body = b"[%b]" % (b"{}," * 340_000 + DOCUMENT)
+    assert forwarded(gateway, origin, body, JSON) == body.replace(DOCUMENT, TRANSFORMED)

@@ -1,9 +1,12 @@
 """Changes to JSON values by their places."""
 
+import cProfile
 import gzip
 import json
+import threading
 from typing import Any
 
+import gevent
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,14 +15,25 @@ from fastcore.hooks import Request, Response
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_json import JsonChanges
 from fastcore_services.gateway.json_changes import JsonEditor
+from fastcore_services.gateway.json_threads import JsonThreads
+from tests.support.waiting import SECONDS
 
 
 def edited(value: Any, **changes: Any) -> Any:
-    return json.loads(editor_of(**changes).transform(json.dumps(value).encode()))
+    return json.loads(transformed(json.dumps(value).encode(), **changes))
 
 
-def editor_of(**changes: Any) -> JsonEditor:
-    return JsonEditor(JsonChanges.model_validate(changes))
+def transformed(document: bytes, **changes: Any) -> bytes:
+    response = Response(b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n\r\n", document)
+    JsonEditor(JsonChanges.model_validate(changes)).response(response)
+    return response.body
+
+
+def forwarded(document: str, **changes: Any) -> str | int:
+    """Return the transformed request body, or the status that refuses it."""
+    request = packed_request(document.encode(), "identity")
+    refusal = JsonEditor(JsonChanges.model_validate(changes)).request(request)
+    return request.body.decode() if refusal is None else refusal.status
 
 
 USER = {"id": 7, "name": "Ann", "mail": "a@x", "tags": ["a", "b"], "home": {"city": "Rome", "zip": "1"}}
@@ -88,13 +102,12 @@ def test_what_is_set_is_nobody_elses() -> None:
 )
 def test_every_operation_descends_into_arrays(shape: str, changes: dict[str, Any], result: str) -> None:
     document = shape.replace("X", '{"items":%s}' % shape)  # noqa: UP031
-    transformed = editor_of(**changes).transform(document.replace("X", r'{"a":1,"b":2}').encode())
-    assert transformed.decode() == document.replace("X", result)
+    assert forwarded(document.replace("X", r'{"a":1,"b":2}'), **changes) == document.replace("X", result)
 
 
 def test_untouched_values_keep_their_text() -> None:
     kept = r'"n":[1234567890.123456789012,1e400,-0,1.10,1E+2,%s],"\u00e9\/":"\ud83d\\\"\\u0041é\t"' % ("9" * 5000)
-    assert editor_of(remove="/password").transform(rf'{{"p\u0061ssword":1,{kept}}}'.encode()).decode() == f"{{{kept}}}"
+    assert forwarded(rf'{{"p\u0061ssword":1,{kept}}}', remove="/password") == f"{{{kept}}}"
 
 
 @given(
@@ -103,7 +116,111 @@ def test_untouched_values_keep_their_text() -> None:
 def test_document_without_the_named_member_is_unchanged(value: Any) -> None:
     for ensure_ascii in (False, True):
         document = json.dumps(value, ensure_ascii=ensure_ascii, separators=(",", ":")).encode()
-        assert editor_of(remove="/no such member").transform(document) == document
+        assert transformed(document, remove="/no such member") == document
+
+
+FRAGMENTS = [*'[]{},:" \n\0\f\\-+.e01é', "null", "true", "fals", '"a"', '"b":', r"\u00e9", r"\ud83d", r"\u12", r"\n"]
+
+
+@given(
+    st.lists(st.sampled_from(FRAGMENTS), min_size=1, max_size=8).map("".join), st.sampled_from(["%s", "[%s]", '"%s"'])
+)
+def test_grammar_agrees_with_the_standard_library(text: str, frame: str) -> None:
+    try:
+        expected = json.loads(frame % text)
+    except ValueError:
+        assert forwarded(frame % text, remove="/x") == 400
+    else:
+        assert json.loads(str(forwarded(frame % text, remove="/x"))) == expected
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        "[1,]",
+        '{"a":1,}',
+        "[,1]",
+        "01",
+        "1.",
+        "1e+",
+        "-",
+        '"\\',
+        r'"\u',
+        "{}\0",
+        "{1:2}",
+        r'{"😀":1,"b":1,"\ud83d\ude00":2}',
+    ],
+)
+def test_invalid_document_is_refused(document: str) -> None:
+    assert forwarded(document, remove="/x") == 400
+
+
+def test_nesting_is_limited_to_512_levels() -> None:
+    assert forwarded("[" * 512 + '"a"' + "]" * 512, project="/x") == "[" * 512 + "]" * 512
+    assert forwarded("[" * 513 + "]" * 513, project="/x") == 400
+
+
+@pytest.mark.parametrize(
+    "changes", [{"set": {"/a": "x" * 1000}}, {"rename": {"/b": "x" * 1000}}], ids=["set", "rename"]
+)
+def test_array_cannot_multiply_the_added_text_without_bound(changes: dict[str, Any]) -> None:
+    assert "x" * 1000 in str(forwarded('[{"b":0}]', max_bytes=10, **changes))
+    assert forwarded("[" + '{"b":0},' * 10_000 + "{}]", **changes) == 413
+
+
+def test_python_work_does_not_grow_with_the_document() -> None:
+    """Python code holds the GIL, and so delays the worker's other clients."""
+
+    def count_calls(elements: int) -> int:
+        document = "[" + r'[[{"\n":1}]],' * elements + "{}]"
+        with cProfile.Profile() as profile:
+            assert forwarded(document, project="/a", remove="/b", rename={"/c": "d"}, set={"/e": 1}) != 400
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert count_calls(1) + 1000 > count_calls(10_000)
+
+
+@pytest.mark.parametrize(
+    ("changes", "document"),
+    [
+        ({"remove": "/admin"}, '{"Admin":true}'),
+        ({"remove": "/admin"}, r'[{"admin":false,"\u0041DMIN":true}]'),
+        ({"remove": "/admin"}, r'{"adm\u0131n":true}'),
+        ({"remove": "/task"}, r'{"ta\u017f\u212a":1}'),
+        ({"remove": "/user/admin"}, '{"User":{"admin":true}}'),
+        ({"remove": ["/admin", "/Admin"]}, '{"ADMIN":true}'),
+        ({"remove": ["/admin", "/meta/Admin"]}, '{"Admin":true}'),
+        ({"rename": {"/admin": "claimed"}}, '{"Admin":true}'),
+        ({"set": {"/role": "guest"}}, '{"role":"","Role":"admin"}'),
+    ],
+)
+def test_named_member_in_another_letter_case_refuses_a_request(changes: dict[str, Any], document: str) -> None:
+    assert forwarded(document, **changes) == 400
+    assert forwarded(document, other_case="pass", **changes) == transformed(document.encode(), **changes).decode()
+    with pytest.raises(ValueError, match="letter case"):
+        transformed(document.encode(), other_case="refuse", **changes)
+
+
+@pytest.mark.parametrize(
+    ("changes", "document", "result"),
+    [
+        ({"remove": "/admin"}, '{"a":{"Admin":1},"b":1,"B":1,"admin":1}', '{"a":{"Admin":1},"b":1,"B":1}'),
+        ({"remove": ["/admin", "/Admin"]}, '{"Admin":1}', "{}"),
+        ({"rename": {"/userid": "userId"}}, '[{"userId":1},{"userid":2}]', '[{"userId":1},{"userId":2}]'),
+        ({"project": "/id", "set": {"/role": 0}}, '{"ID":1,"Role":1}', '{"role":0}'),
+    ],
+)
+def test_letter_case_of_other_members_is_free(changes: dict[str, Any], document: str, result: str) -> None:
+    assert forwarded(document, **changes) == result
+
+
+def test_small_document_does_not_wait_for_a_large_one() -> None:
+    threads, released = JsonThreads(), threading.Event()
+    large = gevent.spawn(threads.run, lambda _: b"%d" % released.wait(SECONDS), bytes(1 << 20))
+    gevent.sleep(0)
+    assert threads.run(bytes.upper, b"a" * 2000) == b"A" * 2000
+    released.set()
+    assert large.get() == b"1"
 
 
 JSON = st.recursive(
@@ -215,6 +332,7 @@ def test_what_is_not_unpacked(body: bytes, coding: str, status: int) -> None:
         ("request_json: {}", "changes nothing"),
         ("request_json: {remove: a}", "is no JSON Pointer"),
         ("request_json: {remove: /a~2}", "stands for itself as ~0"),
+        ("request_json: {set: {/a: 1.0e+999}}", "must be a JSON value"),
         ("response_json: {remove: /a}, cache: {default_ttl: 1m}", "cannot have both"),
     ],
 )

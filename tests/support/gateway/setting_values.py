@@ -390,6 +390,7 @@ changes(
     set={"/c": 3},
     max_bytes=4,
     other_types="pass",
+    other_case="pass",
 )
 changes(
     "routes.0.hooks",

@@ -1,5 +1,6 @@
 """Settings of changes to JSON bodies. Places are JSON Pointers (RFC 6901): `/user/name`, `/items/0`."""
 
+import json
 from collections.abc import Iterator
 from typing import Annotated, Any, Literal
 
@@ -21,6 +22,14 @@ def _pointer(value: str) -> str:
     return value
 
 
+def _json_value(value: Any) -> Any:
+    try:
+        json.dumps(value, allow_nan=False)
+    except (TypeError, ValueError):
+        raise ValueError("must be a JSON value; quote it to set a string") from None
+    return value
+
+
 Pointer = Annotated[str, AfterValidator(_pointer)]
 
 
@@ -34,7 +43,9 @@ class JsonChanges(Section):
     """These places go; one that is not there is none the less gone."""
     rename: Annotated[dict[Pointer, str], Field(max_length=1000)] = {}
     """New names of members, as in `{/user/mail: email}`. One of that name is replaced."""
-    set: Annotated[dict[Pointer, Annotated[Any, masking.Secret]], Field(max_length=1000)] = {}
+    set: Annotated[
+        dict[Pointer, Annotated[Any, AfterValidator(_json_value), masking.Secret]], Field(max_length=1000)
+    ] = {}
     """Values of any kind. Objects on the way are made; `-` is behind the last member of an array."""
     max_bytes: Annotated[Size, Field(ge=1, le=BODY_MAX)] = 1 << 20
     """Bodies are gathered up to this; larger requests are answered 413, larger answers 500."""
@@ -43,6 +54,10 @@ class JsonChanges(Section):
     request, 500 for a response. `detect`, the default for responses: transform it if it is JSON, refuse it if it only
     contains JSON or is XML, YAML, CSV, MessagePack, CBOR or BSON that may have a member to remove, and otherwise pass
     it. `pass`: forward it unchanged, which lets its sender skip the transform."""
+    other_case: Literal["refuse", "pass"] | None = None
+    """What happens to a body with a member such as `Admin` where `remove`, `rename` or `set` names `admin`. `refuse`,
+    the default for requests: 400 for a request, 500 for a response. `pass`, the default for responses: the member
+    stays. Go and ASP.NET ignore letter case, so `pass` lets a client of such an upstream skip the transform."""
 
     def anything(self) -> bool:
         return bool(self.project or self.remove or self.rename or self.set)

@@ -1,27 +1,20 @@
-"""Transforms JSON bodies at the locations that JSON Pointers (RFC 6901) name. Does no I/O.
+"""Applies a route's JSON transform to the body of a request or a response. Does no I/O.
 
 A transform may be all that keeps a member from the other side, so a body that cannot be transformed is refused.
-
-All operations read a pointer in the same way. At an array, an index or `-` selects one element. Any other token applies
-to every element, at any depth of nested arrays.
 """
 
-import json
 import operator
 import re
 import zlib
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable
 
 from fastcore.hooks import Answer, Request, Response
 from fastcore_services.gateway.config_json import JsonChanges
-from fastcore_services.gateway.json_text import member_name, parse, serialize
+from fastcore_services.gateway.json_transform import JsonTransform, TooLargeError, split_pointer
 
-Places = dict[str, Any]
-
+GROWTH_FACTOR = 4  # `set` repeats its value for each element of an array. It may add this many times `max_bytes`.
 GZIP_MEMBERS_MAX = 64
 DIGEST_HEADERS = ("content-md5", "content-digest", "digest", "repr-digest")
-INDEX = re.compile(r"0|[1-9][0-9]{0,17}|-")
 # No second media type may follow: an upstream could choose that one, and read the document as a form.
 JSON_TYPE = re.compile(r"application/(?!x-www-form-urlencoded)([\w.!#$&^+-]+\+)?json[ \t]*(;[^,]*)?")
 OTHER_CHARSET = re.compile(r"""charset(?!=("?)(utf-?8|us-ascii|iso-8859-1)\1[ \t]*(;|$))""")
@@ -37,45 +30,20 @@ class JsonEditor:
 
     def __init__(self, changes: JsonChanges, run: Callable[[Callable[[bytes], bytes], bytes], bytes] = operator.call):
         self._run = run
-        self._project = _tree([_parts(pointer) for pointer in changes.project]) if changes.project else None
-        self._remove = [_parts(pointer) for pointer in changes.remove]
-        self._rename = [(_parts(pointer), member_name(name)) for pointer, name in changes.rename.items()]
-        self._set = [
-            (_parts(pointer), parse(json.dumps(value, ensure_ascii=False).encode()))
-            for pointer, value in changes.set.items()
-        ]
+        self._projects = bool(changes.project)
+        self._request_transform = _compile(changes, changes.other_case or "refuse")
+        self._response_transform = _compile(changes, changes.other_case or "pass")
         self._bytes_max = changes.max_bytes
         self._other_types = changes.other_types
         pointers = (*changes.project, *changes.remove, *changes.rename)
-        names = "|".join(re.escape(_parts(pointer)[-1]) for pointer in pointers) or "(?!)"
+        names = "|".join(re.escape(split_pointer(pointer)[-1]) for pointer in pointers) or "(?!)"
         self._named_member = re.compile(rf'(\\?"|&quot;|&#34;)({names})\1\s*:'.encode())
         self._any_name = re.compile(names.encode())
-
-    def transform(self, document: bytes) -> bytes:
-        """Return the transformed document. Raises ValueError if it is invalid, or a value cannot be set in it."""
-        try:
-            value = parse(document)
-            if self._project is not None:
-                if not _has_members(value):
-                    raise ValueError("the document must be an object or an array")
-                value = _projected(value, [self._project])
-            for parts in self._remove:
-                for parent in _parents(value, parts):
-                    _remove(parent, parts[-1])
-            for parts, name in self._rename:
-                for parent in _parents(value, parts):
-                    _rename(parent, parts[-1], name)
-            for parts, new in self._set:
-                for parent in _parents(value, parts, create=True):
-                    _set(parent, parts[-1], _copied(new))
-            return serialize(value)
-        except RecursionError:
-            raise ValueError("the document is nested too deeply") from None
 
     def request(self, request: Request) -> Answer | None:
         """Transform the body, or return the response that refuses the request."""
         try:
-            self._transform_body(request, self._other_types or "refuse")
+            self._transform_body(request, self._request_transform, self._other_types or "refuse")
         except UnknownCodingError as error:
             return Answer(415, f"{error}; send gzip, or none\n", {"Accept-Encoding": "gzip"})  # RFC 9110, 15.5.16
         except MediaTypeError as error:
@@ -90,11 +58,11 @@ class JsonEditor:
         """Transform the body. Raises ValueError if the response must not reach the client."""
         if response.status == 206:
             raise ValueError("a partial response cannot be transformed")
-        if self._transform_body(response, self._other_types or "detect"):
+        if self._transform_body(response, self._response_transform, self._other_types or "detect"):
             for name in DIGEST_HEADERS:
                 response.headers.pop(name, None)
 
-    def _transform_body(self, message: Request | Response, other_types: str) -> bool:
+    def _transform_body(self, message: Request | Response, transform: JsonTransform, other_types: str) -> bool:
         """Return whether the body was transformed. Raises ValueError if it must not pass as it is."""
         if not message.body:
             return False
@@ -112,7 +80,7 @@ class JsonEditor:
                 raise ValueError("the body has JSON members, but is not a JSON document")
             if OTHER_CHARSET.search(content_type):
                 raise MediaTypeError("the charset of a JSON body must be UTF-8")
-            message.body = self._run(self.transform, body)
+            message.body = self._run(transform.apply, body)
         except ValueError:
             if is_declared or self._contains_json(body):
                 raise
@@ -122,7 +90,7 @@ class JsonEditor:
 
     def _may_need_transform(self, body: bytes) -> bool:
         """Return whether a document in another format could have a member that the transform removes or renames."""
-        return self._project is not None or self._any_name.search(body.replace(b"\0", b"")) is not None
+        return self._projects or self._any_name.search(body.replace(b"\0", b"")) is not None
 
     def _contains_json(self, body: bytes) -> bool:
         """Return whether a body that is not one valid document has JSON in it, as NDJSON, JSONP or an HTML view do."""
@@ -138,8 +106,11 @@ class UnknownCodingError(ValueError):
     """A content coding that is not unpacked here."""
 
 
-class TooLargeError(ValueError):
-    """More than is gathered of bodies."""
+def _compile(changes: JsonChanges, other_case: str) -> JsonTransform:
+    operations = (changes.project, changes.remove, changes.rename, changes.set)
+    return JsonTransform(
+        *operations, growth_max=GROWTH_FACTOR * changes.max_bytes, refuse_other_case=other_case == "refuse"
+    )
 
 
 def _decompressed(message: Request | Response, bytes_max: int) -> bytes:
@@ -167,116 +138,3 @@ def _gunzip(data: bytes, bytes_max: int) -> bytes:
         if not (data := member.unused_data):
             return found
     raise ValueError(f"the body has more than {GZIP_MEMBERS_MAX} gzip members")
-
-
-def _parts(pointer: str) -> list[str]:
-    return [part.replace("~1", "/").replace("~0", "~") for part in pointer.split("/")[1:]]
-
-
-def _tree(pointers: list[list[str]]) -> Places:
-    """Places by their first part; an empty tree is all of what is there."""
-    made: Places = {}
-    for parts in pointers:
-        here: Places | None = made
-        for number, part in enumerate(parts):
-            assert here is not None
-            if part in here and here[part] == {}:
-                break  # all of it stays already
-            if number == len(parts) - 1:
-                here[part] = {}
-            else:
-                here = here.setdefault(part, {})
-    return made
-
-
-def _has_members(value: Any) -> bool:
-    """Return whether a projection can descend into `value`. null stands for an absent object, and reveals nothing."""
-    return value is None or isinstance(value, (dict, list))
-
-
-def _projected(value: Any, trees: list[Places]) -> Any:
-    """Return the parts of `value` that any of `trees` names."""
-    if not value or not all(trees):
-        return value
-    if isinstance(value, dict):
-        kept = ((key, member, [tree[key] for tree in trees if key in tree]) for key, member in value.items())
-        return {key: _projected(member, below) for key, member, below in kept if _is_kept(member, below)}
-    indexed: dict[int, list[Places]] = {}
-    for tree in trees:
-        for token, below in tree.items():
-            if INDEX.fullmatch(token) and _has_element(value, token):
-                indexed.setdefault(int(token), []).append(below)
-    names = ({token: below for token, below in tree.items() if not INDEX.fullmatch(token)} for tree in trees)
-    each = [tree for tree in names if tree]
-    elements = ((member, each + indexed[at] if at in indexed else each) for at, member in enumerate(value))
-    return [_projected(member, below) for member, below in elements if _is_kept(member, below)]
-
-
-def _is_kept(value: Any, trees: list[Places]) -> bool:
-    return bool(trees) and (_has_members(value) or not all(trees))
-
-
-def _parents(document: Any, parts: Sequence[str], create: bool = False) -> list[Any]:
-    """Return the values to which the last of `parts` applies.
-
-    Args:
-        create: Add missing objects on the way, and raise ValueError where that is impossible.
-    """
-    values = [document]
-    for token in parts[:-1]:
-        parents, values = _expanded(values, token), []
-        for parent in parents:
-            if isinstance(parent, dict) and token in parent:
-                values.append(parent[token])
-            elif isinstance(parent, dict) and create:
-                values.append(parent.setdefault(member_name(token), {}))
-            elif _has_element(parent, token):
-                values.append(parent[int(token)])
-            elif create:
-                raise ValueError(f"{token!r} does not exist, and cannot be made")
-    return _expanded(values, parts[-1])
-
-
-def _expanded(values: list[Any], token: str) -> list[Any]:
-    """Return `values` with each array replaced by its elements, at any depth, unless `token` is an index."""
-    if INDEX.fullmatch(token):
-        return values
-    result: list[Any] = []
-    while values:
-        result += [value for value in values if not isinstance(value, list)]
-        values = [element for value in values if isinstance(value, list) for element in value]
-    return result
-
-
-def _has_element(value: Any, index: str) -> bool:
-    return isinstance(value, list) and index != "-" and int(index) < len(value)
-
-
-def _remove(parent: Any, token: str) -> None:
-    if isinstance(parent, dict):
-        parent.pop(token, None)
-    elif _has_element(parent, token):
-        del parent[int(token)]
-
-
-def _rename(parent: Any, token: str, name: str) -> None:
-    if isinstance(parent, dict) and token in parent:
-        parent[name] = parent.pop(token)
-
-
-def _copied(value: Any) -> Any:
-    """Return a copy that a later `set` can change. This is several times faster than `copy.deepcopy`."""
-    if isinstance(value, dict):
-        return {key: _copied(member) for key, member in value.items()}
-    return [_copied(element) for element in value] if isinstance(value, list) else value
-
-
-def _set(parent: Any, token: str, new: Any) -> None:
-    if isinstance(parent, dict):
-        parent[member_name(token)] = new
-    elif _has_element(parent, token):
-        parent[int(token)] = new
-    elif isinstance(parent, list) and token in ("-", str(len(parent))):
-        parent.append(new)
-    else:
-        raise ValueError(f"{token!r}: nothing can be set there")

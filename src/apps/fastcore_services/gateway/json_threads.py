@@ -13,7 +13,7 @@ SMALL_BYTES_MAX = 64 << 10
 class JsonThreads:
     """One thread for small documents and one for large ones, so that the former never wait for the latter.
 
-    A parsed document can be a hundred times larger than its text. Each thread holds one at a time.
+    A parsed document can be thirty times larger than its text. Each thread holds one at a time.
     """
 
     def __init__(self) -> None:
