@@ -19,7 +19,7 @@ from fastcore_services.gateway import provider_keys
 from fastcore_services.gateway.config_auth import Auth, Provider
 from fastcore_services.gateway.config_cache import check_cache
 from fastcore_services.gateway.config_compress import check_compress
-from fastcore_services.gateway.config_hooks import check_hooks
+from fastcore_services.gateway.config_hooks import check_hooks, check_imports
 from fastcore_services.gateway.config_http2 import check_http2
 from fastcore_services.gateway.config_limits import RateLimit, check_limit, check_named
 from fastcore_services.gateway.config_model import Gateway, Route, Upstream
@@ -105,8 +105,10 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         yield from checks.check_route_changes(index, route, providers)
         if loaded.settings:
             yield from check_cache(("routes", index, "cache"), route.cache, loaded.settings.cache.memory)
-            folder = loaded.settings.hooks.folder
-            yield from check_hooks(("routes", index, "hooks"), route.hooks, route.cache is not None, folder)
+            yield from check_hooks(("routes", index, "hooks"), route.hooks, route.cache is not None)
+    if loaded.settings:
+        hooks = {index: route.hooks for index, route in routes.items() if route.hooks is not None}
+        yield from check_imports(hooks, loaded.settings.hooks.folder)
     yield from checks.check_names(routes)
     yield from _limit_findings(loaded, routes)
     yield from _auth_findings(loaded, routes, environ)

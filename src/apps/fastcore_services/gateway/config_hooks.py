@@ -1,14 +1,13 @@
-"""Settings of functions of the operator's own. Imported when settings are checked: what starts can call them."""
+"""The settings of hooks, which are the operator's own Python functions."""
 
-import importlib
 import re
-import sys
-from collections.abc import Callable, Iterator
-from typing import Annotated, Any, Literal
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field
 
 from fastcore_services.config_base import Finding, Section
+from fastcore_services.gateway.hook_import import find_import_errors
 from fastcore_services.units import Size, Timeout
 from fastcore_services.yaml_source import Path
 
@@ -49,33 +48,23 @@ class HookSettings(Section):
     """Calls a worker may have under way; beyond it requests are answered 503."""
 
 
-def find(name: str, folder: str | None) -> Callable[[Any], Any]:
-    """The function. Raises ValueError saying what is wrong."""
-    module, _, attribute = name.partition(":")
-    if folder is not None and folder not in sys.path:
-        sys.path.insert(0, folder)
-    try:
-        found = getattr(importlib.import_module(module), attribute, None)
-    except ImportError as error:
-        raise ValueError(f"{name}: {error}") from None
-    except Exception as error:  # whatever a module does when it is imported
-        raise ValueError(f"{name}: importing {module} raised {type(error).__name__}: {error}") from error
-    if not callable(found):
-        raise ValueError(f"{name}: {module} has no function {attribute}")
-    return found  # type: ignore[no-any-return]
+def check_imports(routes: Mapping[int, Hooks], folder: str | None) -> Iterator[Finding]:
+    """Yield the hooks that cannot be imported. `routes` holds the hooks of each route, by its index."""
+    names = {
+        ("routes", index, "hooks", key): name
+        for index, hooks in routes.items()
+        for key in ("on_request", "on_response")
+        if (name := getattr(hooks, key)) is not None
+    }
+    errors = find_import_errors(names.values(), folder)
+    yield from ((at, errors[name]) for at, name in names.items() if name in errors)
 
 
-def check_hooks(at: Path, hooks: Hooks | None, has_cache: bool, folder: str | None) -> Iterator[Finding]:
+def check_hooks(at: Path, hooks: Hooks | None, has_cache: bool) -> Iterator[Finding]:
     if hooks is None:
         return
     if hooks.on_request is None and hooks.on_response is None:
         yield at, "names no function: on_request, on_response, or both"
-    for key, name in (("on_request", hooks.on_request), ("on_response", hooks.on_response)):
-        try:
-            if name is not None:
-                find(name, folder)
-        except ValueError as error:
-            yield (*at, key), str(error)
     for key, name in (("request_body", hooks.on_request), ("response_body", hooks.on_response)):
         if name is None and getattr(hooks, key):
             yield (*at, key), "there is no function to gather it for"

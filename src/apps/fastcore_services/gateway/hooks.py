@@ -15,9 +15,10 @@ from fastcore.metrics import Metrics
 from fastcore.proxy import HookCall, Proxy, RouteHooks
 from fastcore.reactor import Reactor
 from fastcore_services import background
-from fastcore_services.gateway.config_hooks import Hooks, HookSettings, find
+from fastcore_services.gateway.config_hooks import Hooks, HookSettings
 from fastcore_services.gateway.config_json import JsonChanges
 from fastcore_services.gateway.config_model import Route
+from fastcore_services.gateway.hook_import import import_hook
 from fastcore_services.gateway.json_changes import JsonEditor
 from fastcore_services.gateway.json_threads import JsonThreads
 
@@ -82,7 +83,7 @@ class HookRunner:
         )
 
     def _steps(self, name: str | None) -> list[Step]:
-        return [(name, find(name, self._folder))] if name is not None else []
+        return [(name, import_hook(name, self._folder))] if name is not None else []
 
     def _editor(self, changes: JsonChanges) -> JsonEditor:
         """The same for the same changes, whichever route and configuration they are of."""

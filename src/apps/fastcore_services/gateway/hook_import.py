@@ -1,0 +1,84 @@
+"""Imports hook functions, and tries that in a separate process when settings are checked.
+
+An import can hang, crash or exit, which must not stop the process that checks the settings. A master that had imported
+a hook would also pass that version on to every later worker, so that a reload could not update it.
+"""
+
+import importlib
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from fastcore_services.helper_process import helper_command, helper_environment
+
+IMPORT_SECONDS = 20  # less than the 30 s that gunicorn gives a worker to start
+
+_importable: set[tuple[str, str | None]] = set()
+"""The names and folders that have passed. A start checks the settings several times, and imports can be slow."""
+
+
+def import_hook(name: str, folder: str | None) -> Callable[[Any], Any]:
+    """Return the function `module:function`, looking in `folder` first. Raises ValueError."""
+    module, _, attribute = name.partition(":")
+    if folder is not None and folder not in sys.path:
+        sys.path.insert(0, folder)
+    try:
+        found = getattr(importlib.import_module(module), attribute, None)
+    except ImportError as error:
+        raise ValueError(f"{name}: {error}") from None
+    except (Exception, SystemExit) as error:
+        raise ValueError(f"{name}: importing {module} raised {type(error).__name__}: {error}") from error
+    if not callable(found):
+        raise ValueError(f"{name}: {module} has no function {attribute}")
+    return found  # type: ignore[no-any-return]
+
+
+def find_import_errors(names: Iterable[str], folder: str | None) -> dict[str, str]:
+    """Return why hooks cannot be imported, by name. The names after one that hangs or crashes are not tried."""
+    untried = [name for name in dict.fromkeys(names) if (name, folder) not in _importable]
+    if not untried:
+        return {}
+    request = json.dumps([untried, folder, list(map(str, sys.path))]).encode()
+    try:
+        ended = subprocess.run(
+            helper_command(__name__),
+            input=request,
+            stdout=subprocess.PIPE,
+            env=helper_environment(),
+            timeout=IMPORT_SECONDS,
+            check=False,
+        )
+        output, failure = ended.stdout, f"the import ended the process with status {ended.returncode}"
+    except subprocess.TimeoutExpired as error:
+        output, failure = error.stdout or b"", f"the import must finish within {IMPORT_SECONDS} s"
+    except OSError as error:
+        output, failure = b"", f"cannot start a process to try the import: {error.strerror}"
+    results = dict(zip(untried, map(json.loads, output.splitlines()), strict=False))
+    if stuck := next((name for name in untried if name not in results), None):
+        results[stuck] = f"{stuck}: {failure}"
+    _importable.update((name, folder) for name, message in results.items() if not message)
+    return {name: message for name, message in results.items() if message}
+
+
+def main() -> None:
+    """Write one line for each name: its error, or an empty string."""
+    signal.alarm(2 * IMPORT_SECONDS)  # in case the parent is killed meanwhile
+    names, folder, sys.path[:] = json.load(sys.stdin)
+    with os.fdopen(os.dup(1), "w") as results:
+        os.dup2(2, 1)  # A module may print.
+        for name in names:
+            message = ""
+            try:
+                import_hook(name, folder)
+            except ValueError as error:
+                message = str(error)
+            print(json.dumps(message), file=results, flush=True)
+    os._exit(0)  # A module may have started threads.
+
+
+if __name__ == "__main__":
+    main()
