@@ -200,10 +200,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             for listener in ours:
                 self.server.listen(listener, self.tls, admin=self.service is not None)
         self._announce_start()
-        while self.alive:
-            self.notify()
-            rejections.report()
-            self._stopping.wait(1.0)
+        self._serve_until_stopped(rejections)
         until = time.monotonic() + self.cfg.graceful_timeout
         try:
             self._await_successor(until)
@@ -211,6 +208,12 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         finally:
             if self.service is not None:
                 self.service.stop()
+
+    def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
+        while self.alive:
+            self.notify()
+            rejections.report()
+            self._stopping.wait(1.0)
 
     def _announce_start(self) -> None:
         self._started[0] = 1
@@ -222,15 +225,11 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         if self.service is not None and self.service.succeeds:
             return
         until -= (until - time.monotonic()) / 2
-        while self.successor_awaited():
+        while FastcoreWorker.succession.awaited(self.generation):
             if self._told_to_stop > 1 or time.monotonic() > until:
                 return
             self.notify()
             gevent.sleep(SUCCESSOR_POLL)
-
-    def successor_awaited(self) -> bool:
-        """Return whether a reload has started workers of which none is serving yet."""
-        return FastcoreWorker.succession.awaited(self.generation)
 
     def _drain(self, until: float) -> None:
         idle = gevent.event.Event()

@@ -49,6 +49,14 @@ class StockGunicorn(ServiceProcess):
         self.process.send_signal(signal.SIGHUP)
         eventually(lambda: not old & children(self.process.pid), "the old workers have exited")
 
+    def refuse_reload(self, reason: str) -> None:
+        """Send HUP, and verify that the reload is refused for `reason` and that the workers stay."""
+        old, start = self.workers(), len(self.log)
+        self.process.send_signal(signal.SIGHUP)
+        eventually(lambda: reason in "".join(self.log[start:]).partition("reload refused")[2], "the refusal")
+        eventually(lambda: self.workers() == old, "only the old workers are left")
+        assert self.ready() and self.workers() == old
+
     @contextlib.contextmanager
     def only(self, worker: int) -> Iterator[None]:
         """Suspend the other workers, so that `worker` accepts every new connection."""

@@ -41,10 +41,10 @@ class Service(ServiceProcess):
         (file := directory / "settings.yaml").write_text(json.dumps(self.settings))
         super().__init__(name, file, control)
 
-    def reload(self, **changes: Any) -> str:
-        """Send HUP with these changes, and return the log from then on, once it holds the outcome."""
+    def reload(self, text: str | None = None, **changes: Any) -> str:
+        """Send HUP with this file or these changes, and return the log from then on, once it holds the outcome."""
         start = len(self.log)
-        self.file.write_text(json.dumps(self.settings | changes))
+        self.file.write_text(json.dumps(self.settings | changes) if text is None else text)
         self.process.send_signal(signal.SIGHUP)
 
         def outcome() -> str:
@@ -102,7 +102,29 @@ def test_impossible_changes_are_refused_and_keep_the_worker(service: Service) ->
         ]:
             assert reason in service.reload(**changes).partition(REFUSED)[2]
             assert service.ready() and service.serves(service.port) and not service.serves(free)
+    assert "must not be empty" in service.reload("\n").partition(REFUSED)[2]
     assert children(service.process.pid) == workers
+
+
+def test_hook_code_is_reloaded_and_cannot_stop_the_master(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        gateway = Service("gateway", tmp_path)
+        stack.callback(gateway.stop)
+        hooked = {
+            "hooks": {"folder": str(tmp_path)},
+            "upstreams": {"u": {"targets": ["127.0.0.1:1"]}},
+            "routes": [{"path": "/", "upstream": "u", "hooks": {"on_request": "changing_hook:run"}}],
+        }
+        source = "from fastcore.hooks import Answer\nprint('loaded', flush=True)\nrun = lambda _: Answer(%s, '')\n"
+        for text, outcome in [
+            ("raise SystemExit('no database')", "no database"),
+            ("import os\nos._exit(3)", "ended the process with status 3"),
+            (source % "400", COMPLETE),
+            (source % "400 + 4", COMPLETE),
+        ]:
+            (tmp_path / "changing_hook.py").write_text(text)
+            assert outcome in gateway.reload(**hooked)
+        assert gateway.serves(gateway.port)
 
 
 def test_pid_file_follows_the_settings(service: Service) -> None:

@@ -205,8 +205,7 @@ def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
     assert [request(port, "GET", "/api", **bearer("ann"))[0] for _ in range(BURST)] == [200] * BURST
 
     gateway.file.write_text(settings + "nonsense: 1\n")
-    gateway.reload()
-    gateway.wait_log("nonsense: unknown key")
+    gateway.refuse_reload("nonsense: unknown key")
     assert request(port, "GET", "/api", **bearer("ann"))[0] == 429
 
     os.kill(gateway.fd_store(), signal.SIGKILL)
@@ -237,9 +236,7 @@ def test_stopping_worker_restores_a_killed_fd_store(start: Start, tmp_path: Path
     node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}", "--preload")
     node.file.write_text("nonsense: 1\n")
     os.kill(node.fd_store(), signal.SIGKILL)
-    node.reload()
-    node.wait_log("reload refused")
-    assert node.ready()
+    node.refuse_reload("nonsense")
 
 
 def test_refused_reload_keeps_the_address_that_gunicorn_has_closed_until_bind_is_reverted(
@@ -276,17 +273,62 @@ def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Pat
     port, control, grpc = free_ports(3)
     data = f"data: {tmp_path / 'jobs'}\n"
     settings = f"{data}listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{grpc}\n"
-    broker = start("tasks", settings, control, "-b", f"127.0.0.1:{control}", "--log-level", "info")
+    broker = start("tasks", settings, control, "-b", f"127.0.0.1:{control}", "--log-level", "info", "--preload")
     broker.wait_log(f"[INFO] gRPC on 127.0.0.1:{grpc}")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         broker.file.write_text(f"{data}listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{taken.getsockname()[1]}\n")
-        broker.reload()
-        broker.wait_log("is taken")
-    broker.wait_log(f"gRPC on 127.0.0.1:{grpc}", 2)
+        broker.refuse_reload("is taken")
+    socket.create_connection(("127.0.0.1", grpc)).close()
     broker.file.write_text(f"{data}listen: [0.0.0.0:{port}]\npassword: {SECRET}\n")
-    broker.reload()
-    broker.wait_log("needs a restart")
-    assert broker.ready()
+    broker.refuse_reload("needs a restart")
+
+
+def test_old_workers_stay_if_no_worker_could_start_any_more(start: Start, tmp_path: Path) -> None:
+    """The running settings name the same broken files, so new workers cannot fall back on them."""
+    port, control = free_ports(2)
+    hook = tmp_path / "changing_hook.py"
+    source = "from fastcore.hooks import Answer\ndef run(request):\n    return Answer(%d, '')\n"
+    hook.write_text(source % 201)
+    settings = (
+        f"control: 127.0.0.1:{control}\nhooks: {{folder: {tmp_path}}}\nupstreams: {{u: {{targets: ['127.0.0.1:1']}}}}\n"
+        "routes: [{path: /, upstream: u, hooks: {on_request: 'changing_hook:run'}}]\n"
+    )
+    gateway = start("gateway", settings, control, "-w", "2", "-b", f"127.0.0.1:{port}", "--preload")
+    gateway.wait_for_workers(2)
+    in_worker = "import os, sys\nrun = print\nif 'gunicorn' in sys.modules:\n    "
+    for broken, reason in [
+        ("raise SystemExit('no database')", "no database"),
+        (in_worker + "raise OSError", "a worker failed to start"),
+        (in_worker + "os._exit(1)", "a worker failed to start"),
+    ]:
+        hook.write_text(broken)
+        gateway.refuse_reload(reason)
+        assert request(port, "GET", "/")[0] == 201
+    hook.write_text(source % 202)
+    gateway.reload()
+    assert request(port, "GET", "/")[0] == 202
+
+
+def test_preloaded_master_applies_or_refuses_a_change_of_its_own_options(start: Start, tmp_path: Path) -> None:
+    port, control, added = free_ports(3)
+    options = tmp_path / "options.py"
+    options.write_text(f"bind = '127.0.0.1:{port}'\n")
+    settings = f"control: 127.0.0.1:{control}\n"
+    gateway = start("gateway", settings, control, "-c", str(options), "--preload")
+    for text, reason in [
+        (f"bind = '0.0.0.0:{port}'", "the addresses overlap"),
+        (f"bind = ['127.0.0.1:{added}', '127.0.0.1:{control}']", "is taken"),
+        ("workers = 'many'", "gunicorn cannot use its options"),
+    ]:
+        options.write_text(text)
+        gateway.refuse_reload(reason)
+    options.write_text(f"bind = ['127.0.0.1:{port}', '127.0.0.1:{added}']  # added\n")
+    gateway.reload()
+    assert request(port, "GET", "/")[0] == request(added, "GET", "/")[0] == 404
+    options.write_text(f"bind = '127.0.0.1:{added}'  # removed\n")
+    gateway.reload()
+    assert request(added, "GET", "/")[0] == 404
+    socket.create_server(("127.0.0.1", port)).close()
 
 
 def test_bind_address_serves_http_when_it_shares_its_port_with_listen(start: Start, tmp_path: Path) -> None:

@@ -268,6 +268,8 @@ def test_what_a_put_may_be(gateway: Gateway) -> None:
     assert control(gateway, "PUT", "/config", "{}", Content_Type="application/x-www-form-urlencoded")[0] == 415
     status, told, _ = control(gateway, "PUT", "/config", "[]")
     assert (status, "the file must be a mapping" in told["detail"]) == (422, True)
+    status, told, _ = control(gateway, "PUT", "/config?save=false", "\n")
+    assert (status, "must not be empty" in told["detail"]) == (422, True)
     settings = {
         "listen": [f"127.0.0.1:{gateway.port}"],
         "control": f"127.0.0.1:{gateway.control}",

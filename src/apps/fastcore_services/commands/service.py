@@ -26,7 +26,7 @@ def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags)
         loaded = service.load_settings(file, flags)
         if not listening.is_inherited():
             listening.probe(service.addresses(loaded.settings))
-        application = ServiceApplication(lambda: service.make_plan(next(launches)), single_worker=service.single_worker)
+        application = ServiceApplication(lambda: service.plan(next(launches)), single_worker=service.single_worker)
     except FileError as error:
         raise file_error(error) from None
     except InvalidSettings as error:

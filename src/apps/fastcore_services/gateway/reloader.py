@@ -142,6 +142,8 @@ class Reloader:
         began = time.monotonic()
         file = Path(self._origin.file).resolve() if save and self._origin.file is not None else None
         try:
+            if not text.strip():  # A failed template or download would otherwise remove every route.
+                raise InvalidSettings("the settings must not be empty; send {} to use the defaults")
             if self._plane.settings.control_token is None:
                 self._compiler.check_unprivileged(text, self._active().text)
             compiled = self._compiler.compile(text)
@@ -179,7 +181,7 @@ class Reloader:
     def _verify_change(self, compiled: Compiled, *, has_file: bool) -> list[str]:
         """Return the changed settings that need new workers. Raises InvalidSettings or NeedsReloadError.
 
-        The master would refuse the same changes, but a stock gunicorn master replaces the workers even then.
+        The master would refuse the same changes, but a refusal can keep a stock gunicorn master busy for a long time.
         """
         old, new = self._active().general_settings(), compiled.general_settings()
         needs = at_start_only(old, new)

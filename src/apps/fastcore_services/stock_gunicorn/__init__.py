@@ -7,4 +7,5 @@ divided as follows:
     entry_point   the `app` object that gunicorn imports; it takes over the gevent worker's main loop
     worker        that main loop; the first worker after a start or reload does the master's work for the others
     fd_store      a small process that holds the result for as long as the master lives
+    master        with `--preload`, keeps the master from exiting when its own options cannot be reloaded
 """

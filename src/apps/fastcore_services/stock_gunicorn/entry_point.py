@@ -18,6 +18,7 @@ from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore_services.service_descriptor import ServiceDescriptor
+from fastcore_services.stock_gunicorn.master import reload_master
 from fastcore_services.stock_gunicorn.worker import StockWorker
 
 Caller = TypeVar("Caller")
@@ -25,7 +26,7 @@ Caller = TypeVar("Caller")
 
 @dataclass(frozen=True)
 class EntryPoint:
-    """A placeholder for the service. It reads no settings, so `--preload` makes no difference to a reload."""
+    """A placeholder for the service. It reads no settings, so a reload reads them again even with `--preload`."""
 
     service: ServiceDescriptor[Any]
 
@@ -40,6 +41,8 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
         if application.cfg.worker_class is not GeventWorker:
             _refuse(f"{_usage(service)}, but the worker class is {application.cfg.worker_class_str!r}")
         _replace_main_loop()
+        if application.cfg.preload_app and (master := _find_caller(Arbiter)) is not None:
+            master.reload = functools.partial(reload_master, master)
     return EntryPoint(service)
 
 
@@ -58,7 +61,7 @@ def _replace_main_loop() -> None:
         while not master.SIG_QUEUE.empty():
             if master.SIG_QUEUE.get_nowait() in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
                 worker.alive = False
-        return StockWorker.take_over(worker, worker.wsgi.service, reloads)
+        return StockWorker.take_over(worker, worker.wsgi.service, reloads, master.num_workers)
 
     GeventWorker.run = run
 

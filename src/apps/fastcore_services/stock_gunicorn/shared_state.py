@@ -13,7 +13,8 @@ from gunicorn.config import Config
 
 from fastcore_services import listening
 from fastcore_services.exits import CommandError
-from fastcore_services.plan import Plan, verify_unchanged
+from fastcore_services.plan import WORKER_FAILED, Plan, verify_unchanged
+from fastcore_services.process_folder import is_alive
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.stock_gunicorn.fd_store import StoreContents
 from fastcore_services.stock_gunicorn.options import load_settings
@@ -37,7 +38,9 @@ class SharedState:
     pending_plan: bytes = b""
     """The `Plan` of the newest generation, until one of its workers has started or has failed to start."""
     workers: list[int] = field(default_factory=list)
-    """The process IDs of the newest generation."""
+    """The process IDs of the newest generation. After a refused reload, the previous workers belong to it."""
+    previous_workers: list[int] = field(default_factory=list)
+    """The process IDs of the workers that keep serving if the pending reload is refused."""
     helper_addresses: Sequence[Address] = ()
     """`Plan.helper_addresses` of the running plan."""
     restart_only: Mapping[str, Any] = field(default_factory=dict)
@@ -77,6 +80,19 @@ class SharedState:
         plan: Plan = pickle.loads(self.pending_plan or self.plan)  # noqa: S301
         return plan
 
+    def begin_generation(self, reloads: int, bound: Sequence[Address]) -> None:
+        """Start the list of workers again. `bound` holds the addresses that gunicorn listens on."""
+        # Workers that outlasted a change of --bind would hold the previous address, and gunicorn could not revert it.
+        may_stay = self.plan and not self.pending_plan and set(bound) <= set(self.load_plan().addresses)
+        self.previous_workers = self.workers if may_stay else []
+        self.reloads, self.workers = reloads, []
+
+    def forget_dead_workers(self, reloads: int) -> None:
+        """Remove the workers that have exited. If one has died during reload number `reloads`, roll that back."""
+        if self.pending_plan and reloads == self.reloads and not all(map(is_alive, self.workers)):
+            self.roll_back(WORKER_FAILED)
+        self.workers = [pid for pid in self.workers if is_alive(pid)]
+
     def configure(self, service: ServiceDescriptor[Any], cfg: Config, bound: Sequence[Address]) -> None:
         """Read the settings, and bind the addresses that are new. After an error, the running plan stays.
 
@@ -92,7 +108,7 @@ class SharedState:
         held = [*map(parse_address, self.listeners), *bound]
         if not self.plan:
             _wait_until_free([address for address in service.addresses(loaded.settings) if address not in held])
-        plan = service.make_plan(Launch(file, flags, is_reload=bool(self.plan), directory=Path(self.directory)))
+        plan = service.plan(Launch(file, flags, is_reload=bool(self.plan), directory=Path(self.directory)))
         if self.plan:
             verify_unchanged(self.restart_only, plan.restart_only)
             listening.probe_added([*plan.addresses, *plan.added_helper_addresses(self.helper_addresses)], held)
@@ -106,13 +122,14 @@ class SharedState:
     def commit(self) -> None:
         """Make the pending plan the running one."""
         plan = self.load_plan()
-        self.plan, self.pending_plan = self.pending_plan, b""
+        self.plan, self.pending_plan, self.previous_workers = self.pending_plan, b"", []
         self.helper_addresses, self.restart_only = plan.helper_addresses, plan.restart_only
         self.close_unused_listeners()
 
     def roll_back(self, reason: str) -> None:
         """Discard the pending plan and the listeners that were bound for it, and report the refused reload."""
         self.pending_plan = b""
+        self.workers, self.previous_workers = [pid for pid in self.previous_workers if is_alive(pid)], []
         self.close_unused_listeners()
         self.load_plan().refuse_reload(reason)
 

@@ -10,10 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import gevent
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
 from fastcore import stackchunks
+from fastcore.descriptors import RejectionReporter
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore_services import background, masking
@@ -30,6 +32,7 @@ log = logging.getLogger("fastcore")
 
 STORE_POLL_SECONDS = 1.0
 MASTER_POLL_SECONDS = 0.25
+RELOAD_POLL_SECONDS = 0.05
 RESTORE_SECONDS = 10.0  # How long a new worker waits for a running one to refill a killed fd store.
 FORK_SECONDS = 5.0  # A reload forks the new workers and stops the old ones within this time.
 
@@ -40,11 +43,11 @@ class StockWorker(FastcoreWorker):
     _state: SharedState
     _store_pid: int
     _reloads: int
-    _successors: list[int] | None = None
+    _worker_count: int
 
     @classmethod
-    def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int) -> None:
-        """Serve until gunicorn stops `worker`. `reloads` is the master's number of reloads when it forked."""
+    def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
+        """Serve until gunicorn stops `worker`. The master's numbers of `reloads` and `workers` are as of the fork."""
         masking.mask_logs()
         masking.mask_greenlet_errors()
         logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
@@ -52,10 +55,10 @@ class StockWorker(FastcoreWorker):
         worker.__class__ = cls
         worker.prepare()
         worker.init_signals()
-        worker._serve(service, reloads)
+        worker._serve(service, reloads, workers)
 
-    def _serve(self, service: ServiceDescriptor[Any], reloads: int) -> None:
-        self._reloads = reloads
+    def _serve(self, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
+        self._reloads, self._worker_count = reloads, workers
         try:
             if not self._join(service, reloads):
                 return
@@ -85,7 +88,6 @@ class StockWorker(FastcoreWorker):
         self.metrics.claim()
         stackchunks.install()
         self.wsgi = plan.load()
-        background.spawn(self._watch_store)
         self.run()
 
     @contextlib.contextmanager
@@ -109,7 +111,7 @@ class StockWorker(FastcoreWorker):
             super()._announce_start()
 
     def _abandon_reload(self) -> None:
-        """Roll back the reload whose settings this worker failed to start with. Its replacement uses the old ones."""
+        """Roll back the reload whose settings this worker failed to start with."""
         if not isinstance(sys.exception(), SystemExit):  # Otherwise the service has logged the cause.
             log.error("cannot start with the new settings: %r", sys.exception())
         with self._edit_state() as state:
@@ -135,7 +137,7 @@ class StockWorker(FastcoreWorker):
         while self.alive:
             with StoreLock(self.ppid) as lock:
                 state = SharedState.from_contents(lock.contents)
-                state.workers = [pid for pid in state.workers if is_alive(pid)]
+                state.forget_dead_workers(reloads)
                 if reloads < state.reloads:  # A later reload has already replaced this worker.
                     return False
                 if state.failed:
@@ -145,6 +147,9 @@ class StockWorker(FastcoreWorker):
                 else:
                     if reloads > state.reloads:
                         self._begin_generation(lock, state, service, reloads)
+                    if len(state.workers) >= self._worker_count:  # The reload was refused, and the old workers stay.
+                        lock.replace(state.to_contents())
+                        return False
                     obstacle = self._try_to_enter(state, service)
                     lock.replace(state.to_contents())
                     if not obstacle:
@@ -181,10 +186,13 @@ class StockWorker(FastcoreWorker):
         if not state.directory:
             state.directory = str(process_folder("fastcore-gunicorn-", memory_directory(), owner=self.ppid))
             _inherit_from_previous_master(state)
-        state.reloads, state.workers = reloads, []
+        bound = [bound_address(listener) for listener in self.sockets]
+        state.begin_generation(reloads, bound)
         try:
-            state.configure(service, self.cfg, [bound_address(listener) for listener in self.sockets])
-        except START_ERRORS as error:
+            state.configure(service, self.cfg, bound)
+        except Exception as error:
+            if not isinstance(error, START_ERRORS):
+                log.exception("unexpected error while reading the settings")
             if state.plan:
                 state.roll_back(str(error))
                 return
@@ -232,20 +240,67 @@ class StockWorker(FastcoreWorker):
                 log.error("the fd store process died and could not be replaced: %s", error)
         return self._state
 
-    def _await_successor(self, until: float) -> None:
-        if not is_alive(self._store_pid):  # `_watch_store` has stopped, and the successor needs the running settings.
-            self._refresh_state()
-        super()._await_successor(until)
+    def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
+        """Serve until TERM, unless it comes from a reload that is then refused.
 
-    def successor_awaited(self) -> bool:
-        """A stock master does not announce a reload, so look for the workers that it has just forked."""
-        if self._successors is None:
-            self._successors = self._find_successors()
-        if self.succession.current() > self.generation:
-            return super().successor_awaited()
-        return any(is_alive(pid) for pid in self._successors)
+        gunicorn sends TERM before any worker has read the new settings. If the new workers exit, it is content with
+        the old ones.
+        """
+        while True:
+            watcher = background.spawn(self._watch_store)
+            super()._serve_until_stopped(rejections)
+            self._stopping.set()
+            watcher.join()
+            reloads = self._reloads
+            if not self.has_started or not self._await_refusal():
+                return
+            self.alive = True
+            self._stopping.clear()
+            self._told_to_stop = max(0, self._told_to_stop - (self._reloads - reloads))  # Each reload sent one TERM.
+            if self._told_to_stop:
+                self.alive = False
+            self.generation = self.succession.current()
+            self.succession.serves(self.generation)
+
+    def _await_refusal(self) -> bool:
+        """Wait for the outcome of the reload that is replacing this worker. Return True if there was a refusal."""
+        successors = self._find_successors()
+        while True:
+            is_starting = any(map(is_alive, successors))
+            if not is_alive(self._store_pid):
+                self._refresh_state()
+            try:
+                with self._edit_state() as state:
+                    if (is_refused := self._check_refusal(state, is_starting)) is not None:
+                        return is_refused
+            except OSError:  # The fd store has died, perhaps with the master.
+                return False
+            self.notify()
+            gevent.sleep(RELOAD_POLL_SECONDS)
+
+    def _check_refusal(self, state: SharedState, is_starting: bool) -> bool | None:
+        """Return None while the outcome is open. If this worker must stop, remove it from `state` and return False.
+
+        Args:
+            is_starting: The master has just forked a worker that may not have read the settings yet.
+        """
+        if reloads := max(0, state.reloads - self._reloads):
+            state.forget_dead_workers(state.reloads)
+            if self.pid in state.workers:
+                self._reloads = self._state.reloads = state.reloads
+                self._state.workers = state.workers
+                return True
+            is_starting = self.pid in state.previous_workers and not (self.service and self.service.succeeds)
+        # Any further TERM means that the master is stopping, or has stopped waiting.
+        if is_starting and self._told_to_stop <= max(1, reloads):
+            return None
+        for workers in (state.workers, state.previous_workers):
+            if self.pid in workers:
+                workers.remove(self.pid)
+        return False
 
     def _find_successors(self) -> list[int]:
+        """Return the workers that the master has just forked. A stock master does not announce a reload."""
         known = {*self._refresh_state().workers, *self._state.workers, self._store_pid}
         recently = (time.clock_gettime(time.CLOCK_BOOTTIME) - FORK_SECONDS) * os.sysconf("SC_CLK_TCK")
         since = max(recently, start_ticks(os.getpid()))
