@@ -252,6 +252,10 @@ static bool take_head(mirror *m)
         m->last_len = m->in->used;
         return true;
     }
+    if (rc < 0 && (head.error == FC_HTTP1_HEAD_TOO_LARGE || head.error == FC_HTTP1_TOO_MANY_FIELDS)) {
+        drop(m); /* The target may only have echoed the client's values. */
+        return false;
+    }
     if (rc < 0 || head.status == 101) {
         fail(m);
         return false;

@@ -170,6 +170,15 @@ static void invalid_reply(fc_exchange *ex, const char *detail)
     exchange_fail(ex, PROBLEM_BAD_ANSWER, detail, NULL);
 }
 
+/* Fails the exchange without blaming the upstream: a client can inflate a response head with values that the upstream
+ * echoes, such as the URL in a redirect or the Origin. */
+static void oversized_reply(fc_exchange *ex, const char *detail)
+{
+    if (ex->lease.conn)
+        fc_lease_release(&ex->lease, false, 0, false);
+    invalid_reply(ex, detail);
+}
+
 /* Pass on what is here. False when the exchange is over, one way or the other. */
 static bool relay(fc_exchange *ex)
 {
@@ -232,7 +241,7 @@ static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head 
         fc_http_send(req, buf, buf->data, fc_text_len(&out));
     fc_buf_unref(buf);
     if (!fits) {
-        invalid_reply(ex, "an interim response of the upstream is too large");
+        oversized_reply(ex, "an interim response of the upstream is too large");
         return false;
     }
     if (head->status == 100)
@@ -300,7 +309,7 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     fc_text_put(&out, ex->in->data + ex->pos, joined);
     if (out.overflow) {
         fc_buf_unref(buf);
-        invalid_reply(ex, "the head of the upstream's response is too large");
+        oversized_reply(ex, "the head of the upstream's response is too large");
         return false;
     }
     if (hooked) {
@@ -381,7 +390,11 @@ static bool take_head(fc_exchange *ex)
             return true;
         }
         if (rc < 0) {
-            invalid_reply(ex, fc_http1_error_text((fc_http1_error)head.error));
+            const char *detail = fc_http1_error_text((fc_http1_error)head.error);
+            if (head.error == FC_HTTP1_HEAD_TOO_LARGE || head.error == FC_HTTP1_TOO_MANY_FIELDS)
+                oversized_reply(ex, detail);
+            else
+                invalid_reply(ex, detail);
             return false;
         }
         ex->pos += (uint32_t)rc;
@@ -456,7 +469,7 @@ static void on_read(fc_lease *lease)
         }
         if (!input_room(ex)) {
             if (ex->in && ex->in->used - ex->pos + 3 * CHUNK_ROOM >= FC_BUF_LARGE)
-                invalid_reply(ex, "the head of the upstream's response is too large");
+                oversized_reply(ex, "the head of the upstream's response is too large");
             else
                 exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
             return;

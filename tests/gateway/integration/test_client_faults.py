@@ -30,6 +30,8 @@ def serve(wire: Wire) -> None:
             return
         if action.isdigit():
             wire.send(answer(b"", "Connection: close", status=f"{action} Error"))
+        elif action == "echo":  # as a redirect does that encodes the URL twice
+            wire.send(answer(b"", "Location: /" + "%257C" * len(request.target), status="302 Found"))
         elif action == "large":
             wire.send(answer(b"x" * (8 << 20)))
         elif action != "hang":
@@ -111,6 +113,10 @@ def unknown_method(gateway: Gateway, route: str) -> None:
     repeat_http1(gateway, get(f"{route}/501", method="QUERY"), 501)
 
 
+def inflated_response_head(gateway: Gateway, route: str) -> None:
+    repeat_http1(gateway, get(f"{route}/{'x' * 7000}/echo"), 502)
+
+
 def malformed_body(gateway: Gateway, route: str) -> None:
     repeat_http1(gateway, get(f"{route}/ok", "Transfer-Encoding: chunked", method="POST") + b"1\r\nx\r\nzz\r\n", 400)
 
@@ -166,6 +172,7 @@ CLIENT_FAULTS: list[Behaviour] = [
     upstream_rejects_stalled_upload,
     upstream_closes_on_a_complete_request,
     unknown_method,
+    inflated_response_head,
     malformed_body,
     slow_reader,
     resets,
@@ -244,6 +251,7 @@ def test_client_fault_does_not_count_against_the_mirror(gateway: Gateway) -> Non
     upstream_closes_stalled_upload(gateway, "/mirrored")
     upstream_rejects_stalled_upload(gateway, "/mirrored")
     upstream_closes_on_a_complete_request(gateway, "/mirrored")
+    inflated_response_head(gateway, "/mirrored")
     assert state_of(gateway, "shadow")["breaker"] == "closed"
 
 
