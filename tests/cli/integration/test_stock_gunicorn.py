@@ -283,6 +283,7 @@ def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Pat
     broker.refuse_reload("needs a restart")
 
 
+@pytest.mark.full
 def test_old_workers_stay_if_no_worker_could_start_any_more(start: Start, tmp_path: Path) -> None:
     """The running settings name the same broken files, so new workers cannot fall back on them."""
     port, control = free_ports(2)

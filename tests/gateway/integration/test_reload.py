@@ -176,7 +176,7 @@ def test_put_reports_a_failed_reload_and_restores_the_file(
     gateway = start_gateway(base + ROUTES.format(**targets))
     # A hook that passes validation, but ends any worker that loads it.
     (tmp_path / "picky.py").write_text(
-        f"import os\ndef __getattr__(name):\n    if os.getppid() == {gateway.process.pid}:\n"
+        "import os, sys\ndef __getattr__(name):\n    if 'fastcore.worker' in sys.modules:\n"
         "        os._exit(1)\n    return lambda request: None\n"
     )
     text, workers = gateway.file.read_text(), children(gateway.process.pid)
