@@ -76,16 +76,23 @@ static void on_retry(fc_timer *timer, void *ctx)
     listener_watch(FC_CONTAINER_OF(timer, fc_http_listener, retry), true);
 }
 
-/* Close the oldest connection that has no request in progress, as nginx does when it runs out of connections. */
-static bool evict_idle(fc_http_server *server)
+/* Close the oldest connection that has no request in progress, as nginx does when it runs out of connections. Without
+ * one, close the newest whose request waits for the client, so that established transfers survive a flood. */
+static bool evict_one(fc_http_server *server)
 {
-    fc_http_conn *oldest = NULL;
-    for (fc_http_conn *c = server->conns; c; c = c->next)
-        if (!c->conn.dead && (c->state == FC_HTTP_HEAD || c->state == FC_HTTP_LINGER))
-            oldest = c;
-    if (!oldest)
+    fc_http_conn *idle = NULL, *waiting = NULL;
+    for (fc_http_conn *c = server->conns; c; c = c->next) { /* The newest comes first. */
+        if (c->conn.dead)
+            continue;
+        bool sending = c->conn.out.len > 0;
+        if (c->state == FC_HTTP_HEAD || (!sending && (!c->req || c->req->ended)))
+            idle = c;
+        else if (!waiting && (sending || !c->req->body_done))
+            waiting = c;
+    }
+    if (!idle && !waiting)
         return false;
-    fc_http_conn_kill(oldest, FC_HTTP_SHUTDOWN);
+    fc_http_conn_kill(idle ? idle : waiting, FC_HTTP_SHUTDOWN);
     server->loop->stats.rejected++;
     return true;
 }
@@ -102,7 +109,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
             listener_watch(l, false); /* fc_http_server_left turns it on again */
             return;
         }
-        bool full = server->admin && server->stats.open >= fc_fd_share() && !evict_idle(server);
+        bool full = server->admin && server->stats.open >= fc_fd_share() && !evict_one(server);
         fc_addr peer;
         int fd = fc_accept(loop, io->fd, server->admin ? FC_FD_ADMIN : FC_FD_CLIENT, rejection, &peer);
         if (fd == -ECONNABORTED)

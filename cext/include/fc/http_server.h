@@ -103,7 +103,7 @@ struct fc_http_server {
     struct fc_http_listener *listeners;
     bool draining;
     /* Serves health checks: uses the admin descriptors (fc/accept.h) instead of connections_max, and evicts an idle
-     * connection to admit a new one. */
+     * or stalled connection to admit a new one. */
     bool admin;
     int accept_errno; /* last reason why accepting failed (EMFILE ...), for health; 0 when it works */
     /* Called when the last connection has gone while draining. */

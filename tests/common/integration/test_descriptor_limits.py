@@ -178,6 +178,18 @@ def test_realtime_stays_healthy_while_all_its_ports_are_flooded(
     assert_healthy_and_reporting(server, limit)
 
 
+def test_requests_with_withheld_bodies_do_not_block_health_checks(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    broker = start(stack, "tasks", tmp_path, f"data: {tmp_path}/data\n", 256)
+    head = "POST {} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\n{}\r\n"
+    # The first request is refused without reading its body. The handler of the second waits for the body.
+    for request in (head.format("/livez", ""), head.format("/jobs", "Expect: 100-continue\r\n")):
+        for _ in range(20):
+            client = stack.enter_context(socket.create_connection(("127.0.0.1", broker.control), SECONDS))
+            client.sendall(request.encode())
+            assert client.recv(100).startswith((b"HTTP/1.1 405", b"HTTP/1.1 100"))
+        assert broker.ready()
+
+
 @full
 def test_grpc_flood_leaves_descriptors_for_the_broker_connection(stack: contextlib.ExitStack, tmp_path: Path) -> None:
     (port,) = free_ports(1)
