@@ -43,17 +43,25 @@ static uint64_t active_ms(client *c)
     return c->closing || read > sent ? read : sent; /* The input of a closing client is discarded. */
 }
 
+/* Return when the client must have finished its TLS handshake and authenticated; 0 if it has, or there is no limit. */
+static uint64_t login_deadline_ms(const client *c)
+{
+    const fc_transport *tls = c->conn.transport;
+    uint32_t auth_ms = c->s->settings.auth_ms;
+    return auth_ms && tls && tls->ops->handshaking(&c->conn) ? c->since_ms + auth_ms : c->auth_deadline_ms;
+}
+
 /* Close a client that is idle or has not authenticated in time. */
 static void on_timeout(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
     uint32_t idle_ms = c->s->settings.idle_ms;
-    uint64_t now = fc_loop_now_ms(c->s->loop);
-    if (c->auth_deadline_ms && !c->closing) {
-        if (now >= c->auth_deadline_ms)
+    uint64_t now = fc_loop_now_ms(c->s->loop), login_ms = login_deadline_ms(c);
+    if (login_ms && !c->closing) {
+        if (now >= login_ms)
             client_close(c);
         else
-            fc_conn_deadline(conn, c->auth_deadline_ms);
+            fc_conn_deadline(conn, login_ms);
         return;
     }
     if (!idle_ms && !c->closing)
@@ -154,8 +162,11 @@ int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     c->conn.out_low = OUT_LOW;
     c->id = ++s->next_id;
     c->since_ms = c->heard_ms = fc_loop_now_ms(s->loop);
-    if (s->settings.idle_ms)
-        fc_conn_deadline(&c->conn, c->heard_ms + s->settings.idle_ms);
+    uint32_t first_ms = s->settings.idle_ms;
+    if (securer && s->settings.auth_ms && (!first_ms || s->settings.auth_ms < first_ms))
+        first_ms = s->settings.auth_ms;
+    if (first_ms)
+        fc_conn_deadline(&c->conn, c->since_ms + first_ms);
     client_limits(c);
     c->prev = s->last_client;
     *(s->last_client ? &s->last_client->next : &s->clients) = c;

@@ -253,6 +253,8 @@ static fc_slice tls_protocol(fc_conn *c)
     return (fc_slice){(const char *)name, n};
 }
 
+static bool tls_handshaking(const fc_conn *c) { return !of(c)->shaken; }
+
 static void tls_attach(fc_conn *c) { of(c)->conn = c; }
 
 static const fc_transport_ops transport_ops = {
@@ -265,6 +267,7 @@ static const fc_transport_ops transport_ops = {
     .trouble = tls_trouble,
     .certificate = tls_certificate,
     .protocol = tls_protocol,
+    .handshaking = tls_handshaking,
     .attach = tls_attach,
 };
 

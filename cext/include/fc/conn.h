@@ -40,6 +40,7 @@ typedef struct fc_transport_ops {
     const char *(*trouble)(const fc_conn *c);       /* why it failed, for people; static text or NULL */
     fc_slice (*certificate)(fc_conn *c);            /* of the peer, verified, in DER; empty without one */
     fc_slice (*protocol)(fc_conn *c);               /* agreed on by ALPN; empty: none */
+    bool (*handshaking)(const fc_conn *c);          /* its handshake is unfinished; only for a transport over a socket */
     uint64_t (*progress)(fc_conn *c);               /* fc_conn_progress_ms; only for a transport without a socket */
     void (*attach)(fc_conn *c);                     /* it has moved to `c`; only for a transport over a socket */
 } fc_transport_ops;

@@ -36,6 +36,24 @@ def kv(tmp_path: Path) -> Iterator[KvProcess]:
     process.stop()
 
 
+def test_unfinished_handshake_is_closed_without_a_password(tmp_path: Path) -> None:
+    kv = KvProcess(tmp_path, f"tls: {issue(tmp_path, 'node')}\ntimeouts: {{auth: 2s}}\n")
+    context = ssl.create_default_context(cafile=tmp_path / "node-ca_file.pem")
+    context.load_cert_chain(tmp_path / "node-certificate.pem", tmp_path / "node-key.pem")
+    address = ("127.0.0.1", kv.port)
+    try:
+        with (
+            context.wrap_socket(socket.create_connection(address, SECONDS), server_hostname="localhost") as idle,
+            socket.create_connection(address, SECONDS) as stalled,
+        ):
+            stalled.sendall(b"\x16\x03\x01")
+            assert stalled.recv(100) == b""
+            idle.sendall(b"PING\r\n")
+            assert idle.recv(100) == b"+PONG\r\n"
+    finally:
+        kv.stop()
+
+
 def test_clients_by_tls(kv: KvProcess, tmp_path: Path) -> None:
     issue(tmp_path, "client")
     shown, key, authorities = (tmp_path / f"client-{name}.pem" for name in ("certificate", "key", "ca_file"))

@@ -52,7 +52,7 @@ class Timeouts(Section):
     """Clients that neither send nor read anything for this long are closed, unless they are blocked or subscribed.
     0: never."""
     auth: Timeout = 10_000
-    """If a password is set, a client that has not authenticated within this time is disconnected."""
+    """A client that has not finished its TLS handshake and sent the password, if any, in this time is closed."""
     drain: Timeout = 10_000
     """When stopping: answers that wait for the disk."""
     linger: Annotated[Duration, Field(le=100)] = 2
