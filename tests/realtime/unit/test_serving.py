@@ -14,16 +14,17 @@ import resource
 from fastcore_services.realtime.config import Realtime
 from fastcore_services.realtime.serving import within_files
 resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard}))
-connections = within_files(Realtime(limits={{"connections": 900}})).limits.connections
-print(connections, *resource.getrlimit(resource.RLIMIT_NOFILE))
+settings = within_files(Realtime(limits={{"connections": 900}}))
+print(settings.limits.connections, settings.webhooks.at_once, *resource.getrlimit(resource.RLIMIT_NOFILE))
 """
 
 
 @pytest.mark.parametrize(
     ("soft", "hard", "expected"),
     [
-        (300, 2000, "900 2000 2000"),
-        (300, 1000, "658 1000 1000"),
+        (300, 2000, "900 64 2000 2000"),
+        (300, 1000, "658 64 1000 1000"),
+        (256, 256, "144 32 256 256"),
     ],
 )
 def test_there_are_files_for_all_clients(soft: int, hard: int, expected: str) -> None:

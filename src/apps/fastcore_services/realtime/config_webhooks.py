@@ -35,7 +35,7 @@ class Webhooks(Section):
     collab: Annotated[Webhook, short_for("url")] | None = None
     """Asked about each editor who comes to a room of `/collab/`, with a token or without: what may he do there?"""
     at_once: Annotated[int, Field(ge=1, le=10_000), Whole] = 64
-    """Questions of a worker under way; further ones wait."""
+    """Concurrent webhook calls per worker; further ones wait. The limit on open files can lower it."""
     waiting: Annotated[int, Field(ge=0, le=1_000_000), Whole] = 4_096
     """How many may wait; beyond it clients are answered with a temporary error, and come again."""
 

@@ -15,15 +15,18 @@ from fastcore_services.shared_region import size_region
 
 OTHER_FILES = 32  # A worker has about this many open files before the first client connects.
 OTHER_SHARES = 5  # The reactor reserves four shares of the descriptors, and one more is left for API requests.
+WEBHOOK_SHARES = 2  # The shares that the gateway uses for its upstream connections.
 RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]
 
 
 def within_files(settings: Realtime) -> Realtime:
-    """Return the settings with `limits.connections` lowered to what the limit on open files allows."""
+    """Return the settings with the numbers of clients and webhook calls lowered to fit the limit on open files."""
     files = raise_file_limit()
     connections = min(settings.limits.connections, max(1, files - OTHER_SHARES * descriptor_share() - OTHER_FILES))
     limits = settings.limits.model_copy(update={"connections": connections})
-    return settings.model_copy(update={"limits": limits})
+    calls = min(settings.webhooks.at_once, WEBHOOK_SHARES * descriptor_share())
+    webhooks = settings.webhooks.model_copy(update={"at_once": calls})
+    return settings.model_copy(update={"limits": limits, "webhooks": webhooks})
 
 
 def gunicorn_options(settings: Realtime) -> dict[str, Any]:
