@@ -1,7 +1,9 @@
 """What whoever runs workers asks of them: health, figures, errors that say what is wrong, as many processes as it takes."""
 
+import contextlib
 import json
 import re
+import resource
 import socket
 import ssl
 import subprocess
@@ -100,6 +102,19 @@ def test_operators_quiet_a_child_or_replace_it(broker: BrokerProcess, start: Sta
     worker.has("quick 2")
     assert len(set(worker.processes())) == 2
     worker.says("has ended: the broker told it to go")
+
+
+def test_children_are_replaced_while_the_health_port_is_flooded(broker: BrokerProcess, start: Start) -> None:
+    (port,) = free_ports(1)
+    worker = start(*ONE, "--max-jobs", "1", "--health", f"127.0.0.1:{port}")
+    eventually(lambda: get(port, "/readyz")[0] == 200)
+    resource.prlimit(worker.process.pid, resource.RLIMIT_NOFILE, (100, 100))
+    with contextlib.ExitStack() as held:
+        for _ in range(100):
+            held.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS))
+            assert get(port, "/livez")[0] == 200
+        jobs.quick.enqueue_many([(1,), (2,)])
+        done(broker)
 
 
 def test_figures_outlive_children(broker: BrokerProcess, start: Start) -> None:
