@@ -78,6 +78,22 @@ def test_push_fetch_ack(broker: BrokerProcess) -> None:
         assert broker.counts() == {}
 
 
+@pytest.mark.parametrize("seconds", [-1e308, -1, 1e13, 1e308])
+def test_duration_out_of_range_does_not_fail_the_other_jobs_of_a_report(broker: BrokerProcess, seconds: float) -> None:
+    with broker.connect("w") as worker:
+        for jid in "abcd":
+            worker.push(jid)
+            assert worker.fetch("default") is not None
+        report = {
+            "done": [{"jid": "a"}, {"jid": "b", "ran": seconds}],
+            "failed": [{"jid": "c", "retry_in": seconds}],
+            "released": [{"jid": "d", "delay": seconds}],
+        }
+        assert worker.ask("REPORT", report) == b"{}"
+        counts = broker.counts()
+        assert "leased" not in counts and sum(counts.values()) == 2
+
+
 def test_a_fetch_waits_for_a_job_and_no_longer_than_two_seconds(broker: BrokerProcess) -> None:
     with broker.connect() as producer, broker.connect("w1") as first, broker.connect("w2") as second:
         first.send("FETCH", "q")

@@ -7,7 +7,9 @@ from msgspec import Raw, Struct
 
 from fastcore_services.tasks.core.job import Failure, Job, policy
 from fastcore_services.tasks.core.retry import Random
-from fastcore_services.tasks.core.times import TIME_MAX
+from fastcore_services.tasks.core.times import time_after
+
+RAN_MAX_MS = 30 * 86_400_000
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -63,11 +65,11 @@ def fail(job: Job, told: Failed, now: int, random: Random, crashes_max: int) -> 
         job.run_at = now
         return "dead" if job.crashes >= crashes_max else "waiting"
     backoff = policy(job)
-    seconds = backoff.wait(job.failures, random) if told.retry_in is None else max(0.0, told.retry_in)
+    seconds = backoff.wait(job.failures, random) if told.retry_in is None else told.retry_in
     job.failures += 1
     if job.retry == 0:
         return "gone"
-    run_at = min(now + int(seconds * 1000), TIME_MAX)
+    run_at = time_after(now, seconds)
     too_old = backoff.max_age is not None and run_at > job.created + backoff.max_age * 1000
     if told.final or too_old or job.failures > job.retry:
         return "dead"
@@ -76,8 +78,8 @@ def fail(job: Job, told: Failed, now: int, random: Random, crashes_max: int) -> 
 
 
 def took(told: Done | Failed, claimed: int, now: int) -> float:
-    """Milliseconds that it ran."""
-    return now - claimed if told.ran is None else told.ran * 1000
+    """Return the milliseconds that the job ran, within the range that the metrics can record."""
+    return min(max(0.0, now - claimed if told.ran is None else told.ran * 1000), RAN_MAX_MS)
 
 
 def lost(worker: str) -> Failed:

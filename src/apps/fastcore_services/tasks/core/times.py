@@ -6,6 +6,11 @@ from datetime import UTC, datetime
 TIME_MAX = 253_402_300_799_999  # the end of the year 9999, which RFC 3339 can say; the index could hold more
 
 
+def time_after(now: int, seconds: float) -> int:
+    """Return the time that is `seconds` after `now`, but not before `now` or after TIME_MAX."""
+    return now + int(min(max(0.0, seconds * 1000), TIME_MAX - now))
+
+
 def text_of(ms: int) -> str:
     """RFC 3339 in UTC, to the millisecond."""
     seconds, rest = divmod(ms, 1000)

@@ -10,6 +10,7 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Custom, Job, made_job, to_json
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry import Random
+from fastcore_services.tasks.core.times import time_after
 from fastcore_services.tasks.embedded.database import Lease, Tracked, encode, group_of, to_store
 from fastcore_services.tasks.embedded.waiting import Line
 from fastcore_services.tasks.store import Refused
@@ -143,7 +144,7 @@ class Turn:
         if lease.cancelled:
             self._remove(job, "cancelled")
         else:
-            job.run_at = self._now + int(seconds * 1000)
+            job.run_at = time_after(self._now, seconds)
             self._wait(job)
 
     def bury(self, job: Job) -> None:

@@ -8,7 +8,7 @@ from fastcore_services.tasks.core import chains, limits, reports
 from fastcore_services.tasks.core.job import Custom, Job, made_job
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry import Random
-from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.core.times import text_of, time_after
 from fastcore_services.tasks.postgres.changes import Change, End, Move, Push
 from fastcore_services.tasks.postgres.lanes import Lanes
 from fastcore_services.tasks.postgres.leases import Lease
@@ -130,7 +130,7 @@ class Turn:
             self.drop(row, "cancelled")
         else:
             self._leave(row.job)
-            self._move(row, WAITING, self.now + int(seconds * 1000))
+            self._move(row, WAITING, time_after(self.now, seconds))
 
     def bury(self, row: Found) -> None:
         row.job.died = self.now
