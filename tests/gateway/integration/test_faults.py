@@ -70,12 +70,13 @@ def test_out_of_descriptors(start_gateway: Start, make_upstream: Make) -> None:
     def limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (80, 80))
 
-    gateway = start_gateway(settings(upstream.address), limit=limit)
+    gateway = start_gateway(settings(upstream.address, "timeouts: {header: 10m, idle: 10m}"), limit=limit)
+    worker = gateway.worker  # This asks the admin port, which is not reliable while no descriptor is free.
     with contextlib.ExitStack() as held:
         clients = [held.enter_context(gateway.connect()) for _ in range(100)]
         assert clients[99].read_response().status == 503
         gateway.wait_log("limit of 80 open files")
-        resource.prlimit(gateway.worker, resource.RLIMIT_NOFILE, (20, 80))
+        resource.prlimit(worker, resource.RLIMIT_NOFILE, (3, 80))  # Below any descriptor that may become free.
         waiting = held.enter_context(gateway.connect())
         clients[0].send(get())
         got = clients[0].read_response()
@@ -83,7 +84,7 @@ def test_out_of_descriptors(start_gateway: Start, make_upstream: Make) -> None:
         assert got.problem["type"] == "urn:fastcore:problem:overloaded"
         for client in clients[1:]:
             client.close()
-        resource.prlimit(gateway.worker, resource.RLIMIT_NOFILE, (80, 80))
+        resource.prlimit(worker, resource.RLIMIT_NOFILE, (80, 80))
         clients[0].send(get())  # the connection lives
         assert clients[0].read_response().body == b"ok"
         waiting.send(get())
