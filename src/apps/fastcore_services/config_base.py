@@ -17,6 +17,8 @@ from fastcore_services.yaml_source import Path
 #: Where something is wrong, and what.
 Finding = tuple[Path, str]
 
+NULL_SECRET = "has no value; remove the key, or quote a value that starts with # or &"  # noqa: S105 (a message)
+
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
@@ -96,8 +98,8 @@ def split_url(url: str) -> SplitResult:
         parts.port  # noqa: B018 (validates the port)
     except ValueError:
         raise ValueError("the URL's host or port is invalid; a password in it must be percent-encoded") from None
-    if not url.isprintable() or " " in url:
-        raise ValueError("spaces and control characters in a URL must be percent-encoded")
+    if not url.isprintable() or " " in url or '"' in url.partition("?")[2]:  # Masking in logs would end there.
+        raise ValueError("spaces and control characters in a URL, and quotes in its query, must be percent-encoded")
     return parts
 
 

@@ -25,6 +25,8 @@ _WORD = re.compile(r'[^\s"]+')
 _QUERY = re.compile(r"\?[\w%.~\[\]-]{1,128}[=&]")
 _HOST = re.compile(r"(\[[^]]*]|[^:/?@]*)(:\d+)?([/?]|$)")
 _CREDENTIAL = re.compile(r"""((?i:password) ?= ?|\b(?:Bearer|Basic) (?=[\w.~+/=-]{8}))('(?:[^'\\]|\\.)*'|[^\s"'&]+)""")
+# Redis echoes the arguments of a command that it lacks: HELLO before version 6, or one that has been renamed.
+_REDIS_LOGIN = re.compile(r"(unknown command [`'](?i:auth|hello)[`'], with args beginning with: ).*")
 _CLOSING_PUNCTUATION = "\\':,;)"
 _MASKED = re.compile(rf"(?:^|[=?&]){re.escape(MASK)}(?:$|&)|://{re.escape(MASK)}@")
 
@@ -43,7 +45,8 @@ def mask_url(url: str) -> str:
 
 
 def mask_text(text: str) -> str:
-    """Mask the credentials in URLs, in keyword connection strings and after `Bearer` or `Basic`."""
+    """Mask the credentials in URLs, keyword connection strings and Redis errors, and after `Bearer` or `Basic`."""
+    text = _REDIS_LOGIN.sub(rf"\1{MASK}", text)
     return _CREDENTIAL.sub(rf"\1{MASK}", _WORD.sub(_mask_word, text))
 
 

@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
-from fastcore_services.config_base import Finding, Section
+from fastcore_services.config_base import NULL_SECRET, Finding, Section
 from fastcore_services.settings import InvalidSettings, Loaded, load
 from fastcore_services.settings_file import read_settings, read_token
 from fastcore_services.yaml_source import Path
@@ -58,10 +58,12 @@ class ServiceSettings(Generic[Model]):
 
     def _check_secrets(self, settings: Model) -> Iterator[Finding]:
         for name in self._secrets:
-            secret = getattr(settings, name)
+            secret, file = getattr(settings, name), getattr(settings, f"{name}_file")
             if secret is not None and not secret.get_secret_value():
                 yield (name,), "an empty one protects nothing"
-            if secret is not None and getattr(settings, f"{name}_file") is not None:
+            if secret is None and file is None and name in settings.model_fields_set:
+                yield (name,), NULL_SECRET
+            if secret is not None and file is not None:
                 yield (f"{name}_file",), f"{name} and {name}_file exclude each other"
 
     def _with_secrets(self, loaded: Loaded[Model], settings: Model) -> Model:

@@ -49,6 +49,7 @@ ROUTE = "upstreams: {a: {targets: 'h:1'}}\nroutes: [{path: /, upstream: a, reque
                 "u:CANARY@h",
                 "htp://h?CANARY",
                 "http://h/?k=a CANARY",
+                'http://h/?k=a"CANARY',
                 "http://u:CANARY/@h",
             )
         ),
@@ -66,6 +67,20 @@ def test_validation_errors_do_not_quote_secrets(service: str, text: str) -> None
     problems = importlib.import_module(f"fastcore_services.{service}.config").load_settings(text=text).problems
     assert problems
     assert not re.search("CANARY|7654321", "\n".join(map(str, problems)))
+
+
+@pytest.mark.parametrize("command", ["'AUTH'", "`HELLO`"])
+def test_login_that_redis_echoes_is_masked(command: str) -> None:
+    error = f"unknown command {command}, with args beginning with: "
+    assert mask_text(f"{error}'user' 'a' secret' \nnext line") == f"{error}{MASK}\nnext line"
+
+
+@pytest.mark.parametrize("value", ["", "#secret", "&secret"])
+@pytest.mark.parametrize(("service", "key"), [("kv", "password"), ("tasks", "password"), ("gateway", "control_token")])
+def test_secret_that_yaml_reads_as_null_is_rejected(service: str, key: str, value: str) -> None:
+    config = importlib.import_module(f"fastcore_services.{service}.config")
+    (problem,) = config.load_settings(text=f"{key}: {value}\n", environ={}).problems
+    assert f"{key}: has no value" in str(problem)
 
 
 def test_tracebacks_are_masked() -> None:

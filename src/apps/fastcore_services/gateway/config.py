@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from pydantic import ValidationError
 
 from fastcore_services.addresses import check_addresses
-from fastcore_services.config_base import Finding, Section, listed
+from fastcore_services.config_base import NULL_SECRET, Finding, Section, listed
 from fastcore_services.config_tls import check_control_tls
 from fastcore_services.gateway import config_checks as checks
 from fastcore_services.gateway import provider_keys
@@ -93,6 +93,8 @@ def _findings(loaded: Loaded[Gateway], environ: Mapping[str, str]) -> Iterator[F
         yield ("control_token_file",), "control_token and control_token_file exclude each other"
     if data.get("control_token") == "":
         yield ("control_token",), "an empty token protects nothing"
+    if data.get("control_token", "") is None and data.get("control_token_file") is None:
+        yield ("control_token",), NULL_SECRET
     for name, upstream in upstreams.items():
         yield from checks.check_upstream(name, upstream)
     for index, raw in enumerate(_listed(data.get("routes"))):
