@@ -15,6 +15,7 @@ Nothing waits while it holds the mutex, so a native lock will do for greenlets a
 
 import contextlib
 import hashlib
+import math
 import os
 import socket
 import ssl
@@ -32,6 +33,7 @@ from fastcore.tasks.errors import Refused, Unavailable, WrongPassword
 from fastcore.tasks.tls import Tls
 
 CHUNK = 1 << 18
+UNSENT_MAX = 1 << 15  # Bytes that the kernel may queue. A full send buffer would hide a slow upload's progress.
 ANSWER_MAX = 1 << 30
 ROUNDS_MAX = 1_000_000  # of hashing the password; Faktory's brokers ask for 4,000 to 8,000
 KEEPALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
@@ -76,6 +78,8 @@ class Link:
         self._calls: deque[_Call] = deque()
         self._out: list[bytes] = []
         self._writing = self._led = False
+        self._uploaded_at = -math.inf
+        """When a write that had to wait for the broker last made progress."""
 
     def ask(self, request: bytes, wait: float = 0.0) -> Any:
         """The answer: bytes, None, or a Refused, which is not raised. wait: seconds the broker may let pass on purpose.
@@ -164,6 +168,7 @@ class Link:
             return sock
         sock = socket.create_connection((address.host, address.port), self._timeout)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_MAX)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in KEEPALIVE:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
@@ -223,7 +228,6 @@ class Link:
             self._flush()
 
     def _flush(self) -> None:
-        assert self._sock is not None
         while True:
             with self._mutex:
                 data = b"".join(self._out)
@@ -234,12 +238,20 @@ class Link:
                 if self._tls is not None:
                     data = self._tls.encrypt(data)
             try:
-                self._sock.sendall(data)
+                self._send(data)
             except OSError as error:
                 self.end(_reason(error))
             except BaseException:
                 self.end("a caller was interrupted in the middle of a request")
                 raise
+
+    def _send(self, data: bytes) -> None:
+        """Send all of `data`. Unlike with `sendall`, the timeout restarts whenever the broker accepts more."""
+        assert self._sock is not None
+        sent = self._sock.send(data)
+        while sent < len(data):
+            sent += self._sock.send(memoryview(data)[sent:])
+            self._uploaded_at = time.monotonic()
 
     def _take_turn(self, call: _Call) -> "threading.Lock | None":
         """What it has to wait for; None: it has its answer, or leads."""
@@ -254,12 +266,12 @@ class Link:
             return call.turn
 
     def _read(self, call: _Call, wait: float) -> float:
-        """One piece for all. Returns what is left of `wait`."""
+        """Receive once, on behalf of all callers. Returns what is left of `wait`."""
         assert self._sock is not None
         try:
             data = self._sock.recv(CHUNK)
         except TimeoutError:
-            if wait <= 0:
+            if wait <= 0 and time.monotonic() - self._uploaded_at >= self._timeout:
                 self.end(f"no answer within {self._timeout:g} s")
             return wait - self._timeout
         except OSError as error:

@@ -14,6 +14,8 @@ from websockets.client import ClientProtocol
 from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
+from fastcore.tasks.client import Client
+from fastcore_services.kv.backups.calling import Connection
 from tests.support.fragmenting import Pki
 from tests.support.gateway import http2_frames
 from tests.support.gateway.process import Gateway
@@ -195,6 +197,34 @@ def realtime_publisher(servers: Servers) -> None:
             pass
 
 
+def sdk_upload(size: int) -> None:
+    """Another caller waits for its reply on the same connection during the upload."""
+    with contextlib.closing(RawUpstream()) as broker, ThreadPoolExecutor(2) as pool:
+        broker.listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32768)
+        with Client(f"tcp://{broker.address}", timeout=TIMEOUT) as client:
+            first = pool.submit(client.call, "INFO")
+            with broker.accept() as wire:
+                wire.send(b'+HI {"v":2}\r\n+OK\r\n')
+                wire.read_until(b"INFO \r\n")
+                second = pool.submit(client.call, "PUSH", bytes(size))
+                slow(wire.sock).read(len(b"PUSH \r\n") + size)
+                wire.send(b"+first\r\n+second\r\n")
+                assert (first.result(), second.result()) == (b"first", b"second")
+
+
+def kv_restore_upload() -> None:
+    with (
+        contextlib.closing(RawUpstream()) as node,
+        contextlib.closing(Connection(node.listener.getsockname(), "", None)) as client,
+        node.accept() as wire,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        client._socket.settimeout(TIMEOUT)
+        client._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32768)  # As on a slow link.
+        pool.submit(slow(wire.sock).read, LARGE)
+        client.send(bytes(LARGE))
+
+
 SCENARIOS: dict[str, Callable[[Servers], None]] = {
     "gateway_download": lambda s: download(slow(small_socket(s.gateway.port)), LARGE),
     "gateway_download_from_kernel_buffer": lambda s: download(slow(small_socket(s.gateway.port)), MEDIUM),
@@ -211,6 +241,9 @@ SCENARIOS: dict[str, Callable[[Servers], None]] = {
     "worker_cuts_stalled_client": worker_cuts_stalled_client,
     "kv_reply": kv_reply,
     "kv_cuts_stalled_client": kv_cuts_stalled_client,
+    "kv_restore_upload": lambda _: kv_restore_upload(),
+    "sdk_upload": lambda _: sdk_upload(LARGE),
+    "sdk_upload_from_kernel_buffer": lambda _: sdk_upload(MEDIUM),
     "realtime_publisher": realtime_publisher,
     "realtime_subscriber": lambda s: realtime_subscriber(s, 120),
     "realtime_subscriber_from_kernel_buffer": lambda s: realtime_subscriber(s, 20),

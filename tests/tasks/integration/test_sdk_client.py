@@ -346,6 +346,18 @@ def test_a_broker_that_says_nothing(serve: Callable[..., Broker]) -> None:
         client.call("PUSH")
 
 
+def test_stalled_upload_times_out(serve: Callable[..., Broker]) -> None:
+    done = threading.Event()
+
+    def stop_reading(wire: Wire) -> None:
+        wire.greet()
+        done.wait(SECONDS)
+
+    with Client(serve(stop_reading).url, timeout=0.3) as client, pytest.raises(Unavailable, match="timed out"):
+        client.call("PUSH", bytes(12_000_000))
+    done.set()
+
+
 def test_something_else_listens(serve: Callable[..., Broker]) -> None:
     def http(wire: Wire) -> None:
         wire.sock.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")

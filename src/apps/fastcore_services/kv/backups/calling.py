@@ -41,7 +41,10 @@ class Connection:
         return answer
 
     def send(self, requests: bytes) -> None:
-        self._socket.sendall(requests)
+        """Send all of `requests`. Unlike with `sendall`, the timeout restarts whenever the node accepts more."""
+        rest = memoryview(requests)
+        while rest:
+            rest = rest[self._socket.send(rest) :]
 
     def answer(self) -> Any:
         """The next one. Errors are values here."""
