@@ -176,12 +176,12 @@ class RedisEngine:
             return found, position
         step, last = (1, position.offset) if command == "XRANGE" else (-1, last)
         with link.read_permit(is_long=True):
-            while len(found) < limit:
+            while len(found) < limit and reached != last:
                 previous = reached
                 page, now, reached = read_page(previous + step, last, limit - len(found))
-                if not page:
-                    break
-                if now.epoch != position.epoch or reached != previous + step * len(page):
+                if not page and step < 0 and now.epoch == position.epoch:
+                    break  # The oldest publication has been read.
+                if not page or now.epoch != position.epoch or reached != previous + step * len(page):
                     raise EngineFailed("the history was removed while it was being read")
                 found += page
         return found, position
