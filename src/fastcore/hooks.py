@@ -183,11 +183,16 @@ class Request(_Message):
 
     def __init__(self, head: bytes, body: bytes | None = None, *, client: str = "", user: str | None = None):
         super().__init__(head, body)
-        self.method, target, self._version = self._start.split(" ", 2)
+        self._method, target, self._version = self._start.split(" ", 2)
         self.path, mark, query = target.partition("?")
         self.query: str | None = query if mark else None
         self.client, self.user = client, user
         self._target = target
+
+    @property
+    def method(self) -> str:
+        """Read-only, because retries, caching and response framing depend on the client's method."""
+        return self._method
 
     @property
     def canonical_path(self) -> str:

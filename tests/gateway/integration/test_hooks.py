@@ -41,6 +41,7 @@ ROUTES = {
     "ask-for-body": "{on_request: hook_functions:ask_for_body}",
     "inject": "{on_request: hook_functions:inject}",
     "smuggle": "{on_request: hook_functions:smuggle}",
+    "change-method": "{on_request: hook_functions:change_method}",
     "inject-path": "{on_request: hook_functions:inject_path}",
     "nonsense": "{on_request: hook_functions:return_nonsense}",
 }
@@ -228,7 +229,17 @@ def test_both_and_over_http2(gateway: Gateway, origin: Origin) -> None:
 
 @pytest.mark.parametrize(
     "path",
-    ["failing", "failing-body", "failing-answer", "ask-for-body", "inject", "smuggle", "inject-path", "nonsense"],
+    [
+        "failing",
+        "failing-body",
+        "failing-answer",
+        "ask-for-body",
+        "inject",
+        "smuggle",
+        "inject-path",
+        "nonsense",
+        "change-method",
+    ],
 )
 def test_functions_that_fail(gateway: Gateway, origin: Origin, path: str) -> None:
     got = gateway.ask(post(f"/{path}/", b"body"))

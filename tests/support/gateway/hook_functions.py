@@ -89,6 +89,11 @@ def smuggle(message: Any) -> None:
     message.headers["Transfer-Encoding"] = "chunked"
 
 
+def change_method(request: Request) -> None:
+    request.method = "POST"  # type: ignore[misc]
+    request.headers["X-Changed"] = "1"
+
+
 def inject_path(request: Request) -> None:
     request.path = "/a HTTP/1.1\r\nX-Evil: 1\r\nX:"
 
