@@ -106,7 +106,8 @@ void exchange_cache_drain(fc_exchange *ex)
 
 static bool stays_in_304(fc_slice name)
 {
-    static const char *const names[] = {"Cache-Control", "Content-Location", "Date", "ETag", "Expires", "Vary"};
+    static const char *const names[] = {"Cache-Control", "Content-Location", "Date", "ETag", "Expires", "Set-Cookie",
+                                        "Vary"};
     for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
         if (name.n == strlen(names[i]) && strncasecmp(name.p, names[i], name.n) == 0)
             return true;

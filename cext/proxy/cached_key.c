@@ -41,15 +41,6 @@ static fc_slice take_member(fc_slice *list, const char *separators)
     return member;
 }
 
-static void put_lower(fc_text *out, fc_slice s)
-{
-    char *p = out->p;
-    fc_text_slice(out, s);
-    for (; p < out->p; p++)
-        if (*p >= 'A' && *p <= 'Z')
-            *p |= 0x20;
-}
-
 /* --- keys -------------------------------------------------------------------------------------------------------- */
 
 bool cached_route_transforms(const fc_route *route) { return route->request_edits || route->query_edits || route->hooks; }
@@ -71,9 +62,9 @@ static void put_origin_headers(fc_text *out, const char *base, const fc_http1_he
             }
         } else if (f->id == FC_FIELD_HOST || (f->id != FC_FIELD_X_FORWARDED_FOR && starts_with(name, "X-Forwarded-"))) {
             FC_TEXT_LIT(out, "\n");
-            put_lower(out, name);
+            fc_text_lower(out, name);
             FC_TEXT_LIT(out, ":");
-            (f->id == FC_FIELD_HOST || f->id == FC_FIELD_X_FORWARDED_HOST ? put_lower : fc_text_slice)(out, value);
+            (f->id == FC_FIELD_HOST ? fc_text_lower : fc_text_slice)(out, value);
         }
     }
 }
@@ -89,7 +80,7 @@ bool cached_primary_key(fc_exchange *ex)
     /* The public URL. Without transforms, it and the route determine the forwarded target and Host. */
     fc_text_slice(&out, exchange_scheme(req));
     FC_TEXT_LIT(&out, " ");
-    put_lower(&out, fc_http_slice(req, req->head.authority));
+    fc_text_lower(&out, fc_http_slice(req, req->head.authority));
     FC_TEXT_LIT(&out, " ");
     fc_text_slice(&out, fc_http_slice(req, req->head.target));
     if (transforms) {
@@ -196,7 +187,7 @@ static void put_host(fc_text *out, fc_slice authority)
     const char *colon = authority.n && authority.p[authority.n - 1] != ']' ? memrchr(authority.p, ':', authority.n) : NULL;
     fc_slice host = {authority.p, colon ? (size_t)(colon - authority.p) : authority.n};
     host.n -= host.n && host.p[host.n - 1] == '.';
-    put_lower(out, host);
+    fc_text_lower(out, host);
 }
 
 static bool is_credential(const fc_route_table *table, fc_slice name)

@@ -63,7 +63,10 @@ static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head 
     h->lifetime = fc_lifetime(facts, policy);
     h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate : policy->while_revalidate_s;
     h->if_error = cc->has_if_error ? cc->if_error : policy->if_error_s;
-    h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage;
+    /* An upstream that grants no lifetime expects to check every request, so its response may be for one user only. */
+    bool per_user = !h->lifetime && !cc->has_while_revalidate && !cc->has_if_error &&
+                    fc_request_is_personal(&ex->cache->request, policy);
+    h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage || per_user;
     h->no_cache = cc->no_cache;
     h->declared = fc_reuse_declared(facts);
     h->status = facts->status;
@@ -218,6 +221,9 @@ static bool has_header(const fc_http1_head *head, const char *base, fc_slice nam
  * middleware that did not run the handler: Django's then lacks the `Vary: Cookie` of its 200. */
 static bool lists_dependencies(fc_slice name) { return named(name, "Vary") || named(name, "Cache-Tag"); }
 
+/* These say how to read the stored body. As in browsers, a 304 does not change them: it may carry a framework's defaults. */
+static bool describes_body(fc_slice name) { return named(name, "Content-Type") || named(name, "Content-Encoding"); }
+
 /* Updates the stored headers with those of a 304 (3.2). Both heads are in one buffer, the 304's at offset `shift`, so that
  * all spans in `out` have the same base. */
 static void merge(const fc_http1_head *old, const char *old_base, const fc_http1_head *fresh, const char *base,
@@ -226,12 +232,12 @@ static void merge(const fc_http1_head *old, const char *old_base, const fc_http1
     uint32_t n = 0;
     for (uint32_t i = 0; i < old->fields_len; i++) {
         fc_slice name = at(old_base, old->fields[i].name);
-        if (lists_dependencies(name) || !has_header(fresh, base, name, NULL))
+        if (lists_dependencies(name) || describes_body(name) || !has_header(fresh, base, name, NULL))
             out->fields[n++] = old->fields[i];
     }
     for (uint32_t i = 0; i < fresh->fields_len && n < out->fields_max; i++) {
         fc_slice name = at(base, fresh->fields[i].name), value = at(base, fresh->fields[i].value);
-        if (!exchange_reply_goes_on(base, fresh, &fresh->fields[i]) ||
+        if (!exchange_reply_goes_on(base, fresh, &fresh->fields[i]) || describes_body(name) ||
             (lists_dependencies(name) && has_header(old, old_base, name, &value)))
             continue;
         out->fields[n] = fresh->fields[i];

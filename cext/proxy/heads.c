@@ -220,6 +220,16 @@ fc_addr exchange_client(const fc_http_req *req)
     (!(route)->request_edits ||                                                                                        \
      exchange_request_header_fate((route), (fc_slice){(literal), sizeof(literal) - 1}) == FC_FATE_KEEP)
 
+/* Write the host that the client requested. Cache keys ignore its letter case, so on a cached route the upstream must not see
+ * the case either: its 404 for "EXAMPLE.com" would be stored for every client. */
+static void put_authority(fc_text *out, const fc_http_req *req, const fc_route *route)
+{
+    if (route->cache)
+        fc_text_lower(out, at(req->base, req->head.authority));
+    else
+        fc_text_slice(out, at(req->base, req->head.authority));
+}
+
 /* Write the forwarding headers, except those that the route sets or removes. */
 static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route *route, bool believed)
 {
@@ -251,7 +261,7 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
         }
         if (!has_host && head->authority.len && ROUTE_KEEPS(route, "X-Forwarded-Host")) {
             FC_TEXT_LIT(out, "X-Forwarded-Host: ");
-            fc_text_slice(out, at(req->base, head->authority));
+            put_authority(out, req, route);
             FC_TEXT_LIT(out, "\r\n");
         }
     }
@@ -270,7 +280,7 @@ static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route 
         fc_text_slice(out, exchange_scheme(req));
         if (head->authority.len) {
             FC_TEXT_LIT(out, ";host=\"");
-            fc_text_slice(out, at(req->base, head->authority));
+            put_authority(out, req, route);
             FC_TEXT_LIT(out, "\"");
         }
         FC_TEXT_LIT(out, "\r\n");
@@ -450,7 +460,10 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     FC_TEXT_LIT(&out, " HTTP/1.1\r\n");
     if (route->host_mode != FC_HOST_UPSTREAM) {
         FC_TEXT_LIT(&out, "Host: ");
-        fc_text_slice(&out, route->host_mode == FC_HOST_LITERAL ? route->host : fc_http_slice(req, head->authority));
+        if (route->host_mode == FC_HOST_LITERAL)
+            fc_text_slice(&out, route->host);
+        else
+            put_authority(&out, req, route);
         FC_TEXT_LIT(&out, "\r\n");
     }
     bool has_via = false;

@@ -34,6 +34,16 @@ static inline void fc_text_put(fc_text *t, const char *s, size_t n)
 
 static inline void fc_text_slice(fc_text *t, fc_slice s) { fc_text_put(t, s.p, s.n); }
 
+/* Append `s` with its ASCII letters in lower case. */
+static inline void fc_text_lower(fc_text *t, fc_slice s)
+{
+    char *p = t->p;
+    fc_text_slice(t, s);
+    for (; p < t->p; p++)
+        if (*p >= 'A' && *p <= 'Z')
+            *p |= 0x20;
+}
+
 /* A string literal. */
 #define FC_TEXT_LIT(t, literal) fc_text_put((t), (literal), sizeof(literal) - 1)
 

@@ -43,6 +43,7 @@ routes:
   - {path: /host, upstream: a, cache: true, rewrite: {host: upstream}}
   - {path: /ttl, upstream: a, cache: {default_ttl: 10m}}
   - {path: /assets, upstream: a, cache: {default_ttl: 10m, ignore_cookies: true}}
+  - {path: /stale, upstream: a, cache: {stale_if_error: 1h}}
   - {path: /wait, upstream: a, cache: {wait: 1h}}
   - {path: /id, upstream: a, cache: true, response_headers: {set: {X-Id: "{request.id}"}}}
   - {path: /decompressed, upstream: a, cache: true, compress: {unpack: true}}
@@ -256,6 +257,15 @@ def test_304_with_shorter_vary_does_not_share_entry(site: Site, origin: Origin) 
         assert site.fill("/x", f"Cookie: {user}")["Cookie"] == user
 
 
+def test_304_does_not_change_type_or_coding_of_stored_body(site: Site, origin: Origin) -> None:
+    """Django's `HttpResponse(status=304)` has the default type, text/html."""
+    origin.headers = (SHARED, 'ETag: "1"', "Content-Type: application/json")
+    site.fill("/x")
+    origin.handler = lambda request: not_modified("Content-Type: text/html", "Content-Encoding: gzip")
+    for response in (site.request("/x", "Cache-Control: no-cache"), site.request("/x")):
+        assert (response["Content-Type"], response["Content-Encoding"]) == ("application/json", None)
+
+
 @pytest.mark.parametrize("tag", ["from-200", "from-304"])
 def test_renewed_entry_is_purged_by_old_and_new_tags(site: Site, origin: Origin, tag: str) -> None:
     origin.headers = (SHARED, 'ETag: "1"', "Cache-Tag: from-200")
@@ -290,13 +300,41 @@ def test_hit_without_body_is_not_decompressed(
     assert (response.status, is_hit(response)) == (status, True)
 
 
-def test_cookie_set_by_304_reaches_only_its_client(site: Site, origin: Origin) -> None:
+@pytest.mark.parametrize("lines", [(), ('If-None-Match: "1"',)], ids=["unconditional", "conditional"])
+def test_cookie_set_by_304_reaches_only_its_client(site: Site, origin: Origin, lines: tuple[str, ...]) -> None:
     origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
     site.request("/x")
     origin.handler = lambda request: f"HTTP/1.1 304 Not Modified\r\n{SHARED}\r\nSet-Cookie: s=1\r\n\r\n".encode()
-    assert site.request("/x")["Set-Cookie"] == "s=1"
+    assert site.request("/x", *lines)["Set-Cookie"] == "s=1"
     origin.handler = None
     assert site.request("/x")["Set-Cookie"] is None
+
+
+@pytest.mark.parametrize("expired", ["Cache-Control: public, max-age=0", "Expires: -1"])
+@pytest.mark.parametrize(
+    ("path", "lines", "status"),
+    [("/x", ("Cache-Control: max-stale",), 401), ("/stale", (), 503)],
+    ids=["client", "route"],
+)
+def test_personal_response_without_lifetime_is_never_served_stale(
+    site: Site, origin: Origin, expired: str, path: str, lines: tuple[str, ...], status: int
+) -> None:
+    """Express sends files with `public, max-age=0`, also behind a login."""
+    origin.headers = (expired, 'ETag: "1"')
+    site.request(path, "Cookie: session=ann")
+    origin.handler = lambda request: answer(status=f"{status} Error")
+    assert site.request(path, *lines).status == status
+
+
+@pytest.mark.parametrize("path", ["/x", "/renamed"])
+def test_letter_case_of_host_does_not_poison_entry(site: Site, path: str) -> None:
+    host = site.host
+    site.host = host.upper()
+    site.fill(path)
+    site.fill(path, f"X-Forwarded-Host: {host.upper()}", source=PROXY)
+    site.host = host
+    for seen in (site.fill(path), site.fill(path, f"X-Forwarded-Host: {host}", source=PROXY)):
+        assert (seen["Host"], seen["X-Forwarded-Host"]) == (host, host)
 
 
 @pytest.mark.parametrize("path", ["/host", "/session"])
