@@ -282,7 +282,7 @@ static uint64_t affinity(const fc_exchange *ex, const fc_router_match *match)
     return fc_hash(&proxy_of(req)->hash_key, key.p, key.n);
 }
 
-fc_router_request exchange_router_request(const fc_exchange *ex)
+fc_router_request exchange_router_request(fc_exchange *ex)
 {
     const fc_http_req *req = ex->req;
     const fc_http1_head *head = &req->head;
@@ -297,6 +297,7 @@ fc_router_request exchange_router_request(const fc_exchange *ex)
         .buf = req->base,
         .is_stripped = exchange_strips_header,
         .context = ex,
+        .tested = &ex->tested_headers,
     };
 }
 

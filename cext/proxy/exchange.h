@@ -81,6 +81,7 @@ struct fc_exchange {
     struct cached_use *cache; /* NULL: the cache has nothing to do with it */
     fc_buf *cache_mem;
     bool invalidates;         /* A successful response invalidates the cached responses for this URL. */
+    fc_router_tested tested_headers;
 };
 
 static inline fc_exchange *exchange_of(fc_http_req *req) { return (fc_exchange *)fc_http_app(req); }
@@ -419,7 +420,7 @@ void access_log_write(fc_exchange *ex);
 
 extern const fc_http_ops exchange_http_ops;
 /* Describe the request for the router. */
-fc_router_request exchange_router_request(const fc_exchange *ex);
+fc_router_request exchange_router_request(fc_exchange *ex);
 /* Find the route of the table it holds again, and go on: with who asks, */
 void exchange_enter(fc_exchange *ex);
 /* with the limits that need to know it, */

@@ -291,9 +291,14 @@ static bool trailer_allowed(uint32_t id)
     }
 }
 
-/* Some servers merge trailers into the headers, so a request trailer must pass the same rules as a header. */
+/* Some servers, such as uvicorn, merge trailers into the headers, so a request trailer must pass the same rules as a header.
+ * Route conditions and request hooks run before the trailers arrive, and a hook may check any name. */
 static bool forwards_request_trailer(const fc_exchange *ex, fc_http_field id, fc_slice name)
 {
+    const fc_route_hooks *hooks = ex->route->hooks;
+    if ((hooks && hooks->request >= 0) || fc_router_tested_has(&ex->tested_headers, name) ||
+        fc_header_name_overrides_method(name))
+        return false;
     return exchange_forwards_header(ex, id, name) && exchange_request_header_fate(ex->route, name) == FC_FATE_KEEP;
 }
 

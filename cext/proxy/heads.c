@@ -353,7 +353,7 @@ static void put_rewritten_path(fc_text *out, const fc_route *route, const fc_rou
 }
 
 /* Write the path for the upstream. Returns false if a rewrite made it unsafe. */
-static bool put_path(fc_text *out, const fc_exchange *ex, const fc_router_match *match)
+static bool put_path(fc_text *out, fc_exchange *ex, const fc_router_match *match)
 {
     if (!ex->route->parts) {
         fc_text_slice(out, match->path);

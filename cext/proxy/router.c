@@ -106,11 +106,30 @@ static bool value_holds(const cond *c, const char *p, size_t n, fc_regex_scratch
     return true;
 }
 
+bool fc_router_tested_has(const fc_router_tested *tested, fc_slice name)
+{
+    for (uint32_t i = 0; i < tested->len && !tested->overflow; i++)
+        if (fc_header_name_same(*tested->names[i], name))
+            return true;
+    return tested->overflow;
+}
+
+static void add_tested(fc_router_tested *tested, const fc_slice *name)
+{
+    if (fc_router_tested_has(tested, *name))
+        return;
+    tested->overflow = tested->len == FC_ARRAY_LEN(tested->names);
+    if (!tested->overflow)
+        tested->names[tested->len++] = name;
+}
+
 /* Evaluate a header condition. Sets *ambiguous if the upstream could reach another result: it may use the first, the last
  * or the joined values of a repeated header, read another spelling as this name, or not receive the header. */
 static bool header_holds(const cond *c, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
 {
     bool found = false, repeated = false, tests_value = c->test == FC_COND_EQUALS || c->test == FC_COND_REGEX;
+    if (q->tested != NULL)
+        add_tested(q->tested, &c->name);
     for (uint32_t i = 0; i < q->fields_len; i++) {
         const fc_http1_field *f = &q->fields[i];
         fc_slice name = {q->buf + f->name.off, f->name.len};

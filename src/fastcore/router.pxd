@@ -110,6 +110,9 @@ cdef extern from "fc/router.h" nogil:
         const fc_http1_field *fields
         uint32_t fields_len
         const char *buf
+        void *is_stripped
+        const void *context
+        void *tested
     ctypedef struct fc_router_param:
         fc_slice name
         fc_span value

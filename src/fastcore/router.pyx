@@ -312,6 +312,9 @@ cdef class _Request:
             fields=self.fields,
             fields_len=len(pairs),
             buf=self.buf,
+            is_stripped=NULL,  # Cython leaves omitted members uninitialized.
+            context=NULL,
+            tested=NULL,
         )
 
     def __dealloc__(self):

@@ -161,6 +161,16 @@ fc_router_stats fc_router_get_stats(const fc_router *r);
 
 /* --- matching --------------------------------------------------------------------------------------------------- */
 
+/* The header names of the conditions that were evaluated for a request. Starts zeroed; the names belong to the router. */
+typedef struct fc_router_tested {
+    const fc_slice *names[6];
+    uint8_t len;
+    bool overflow; /* There were more. */
+} fc_router_tested;
+
+/* Return whether a header with this name, in any spelling, might have changed the request's route. */
+bool fc_router_tested_has(const fc_router_tested *tested, fc_slice name);
+
 typedef struct fc_router_request {
     fc_http_method method_id;
     fc_slice method; /* looked at only for FC_METHOD_OTHER */
@@ -173,6 +183,7 @@ typedef struct fc_router_request {
     /* Optional. Returns whether the upstream will not see a header, which makes a condition on it ambiguous. */
     bool (*is_stripped)(const void *context, const fc_http1_field *field);
     const void *context;
+    fc_router_tested *tested; /* Optional. Lookups add to it. */
 } fc_router_request;
 
 typedef struct fc_router_param {

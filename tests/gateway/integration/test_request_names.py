@@ -43,6 +43,8 @@ routes:
     upstream: u
     request_query: {{set: {{tenant: good}}, remove: [debug, "a[b]"], rename: {{q: query}}, default: {{page: "1"}}}}
   - {{path: /hook, upstream: u, hooks: {{on_request: "hook_functions:set_tenant"}}}}
+  - {{path: /role, headers: {{X-Role: admin}}, upstream: u, auth: header_key}}
+  - {{path: /many, headers: {{A: a, B: b, C: c, D: d, E: e, F: f, G: g}}, upstream: u, auth: header_key}}
   - {{path: /header-key, upstream: u, auth: header_key}}
   - {{path: /query-key, upstream: u, auth: query_key}}
   - {{path: /limit/query, upstream: u, rate_limits: [query]}}
@@ -161,6 +163,15 @@ def test_trailers_follow_the_rules_for_headers(proxy: Proxy) -> None:
         assert proxy.forward(request, source).trailers == [("X-Checksum", "1")]
 
 
+@pytest.mark.parametrize(
+    ("path", "trailer"), [("/hook", "X-Tenant: evil"), ("/role", "X-Role: admin"), ("/", "X-HTTP-Method-Override: PUT")]
+)
+def test_trailer_does_not_bypass_hook_or_route_condition(proxy: Proxy, path: str, trailer: str) -> None:
+    """uvicorn adds trailers to the request's headers."""
+    request = get(path, "Transfer-Encoding: chunked", method="POST") + f"0\r\n{trailer}\r\n\r\n".encode()
+    assert proxy.forward(request).trailers == []
+
+
 @pytest.mark.parametrize("suffix", ["Prefix", "Ssl", "Scheme", "Protocol", "Client-Cert", "Port", "Anything-Else"])
 def test_forwarding_header_is_accepted_from_trusted_proxies_only(proxy: Proxy, suffix: str) -> None:
     name = f"X-Forwarded-{suffix}"
@@ -222,3 +233,9 @@ LONG = "v" * 5000
 )
 def test_spellings_of_a_rate_limit_key_share_one_quota(proxy: Proxy, requests: list[bytes]) -> None:
     assert [proxy.gateway.ask(request).status for request in requests] == [200, 200, 429, 429]
+
+
+def test_trailers_are_dropped_after_many_header_conditions(proxy: Proxy) -> None:
+    lines = [f"{name.upper()}: {name}" for name in "abcdef"]
+    request = get("/many", *lines, "Transfer-Encoding: chunked", method="POST") + b"0\r\nG: g\r\n\r\n"
+    assert proxy.forward(request).trailers == []
