@@ -7,6 +7,8 @@ from typing import Any
 
 import falcon
 
+from fastcore.wsgi import ClientDisconnected
+
 log = logging.getLogger("fastcore.control")
 
 
@@ -31,5 +33,7 @@ def _serialize(req: falcon.Request, resp: falcon.Response, error: falcon.HTTPErr
 def _unexpected(req: falcon.Request, resp: falcon.Response, error: Exception, params: dict[str, Any]) -> None:
     if isinstance(error, falcon.HTTPStatus | falcon.HTTPError):
         raise error
+    if isinstance(error, ClientDisconnected):  # Any client can cause this, so it must not fill the log.
+        raise falcon.HTTPBadRequest(description=f"the request body is incomplete: {error}")
     log.error("%s %s failed", req.method, req.path, exc_info=error)
     raise falcon.HTTPInternalServerError(description="an unexpected error; the log has it")

@@ -8,6 +8,7 @@ import pytest
 from prometheus_client import parser as classic
 from prometheus_client.openmetrics import parser as openmetrics
 
+from fastcore.wsgi import ClientDisconnected
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.control import create_app
@@ -153,6 +154,15 @@ def test_an_unexpected_error_says_nothing(caplog: pytest.LogCaptureFixture) -> N
     assert json.loads(answer.text)["title"] == "Internal Server Error"
     assert "private" not in answer.text
     assert "private" in caplog.text
+
+
+def test_client_that_disconnects_is_not_logged_as_an_error(caplog: pytest.LogCaptureFixture) -> None:
+    class Abandoned(Ready):
+        def routes(self) -> list[dict[str, Any]]:
+            raise ClientDisconnected("the client closed the connection")
+
+    assert client(of=Abandoned(settings())).simulate_get("/routes").status_code == 400
+    assert not caplog.text
 
 
 def test_every_answer_has_the_security_headers() -> None:
