@@ -320,11 +320,13 @@ static void answer_unrouted(fc_exchange *ex, fc_router_answer answer, const fc_r
     else if (answer == FC_ROUTER_BAD_PATH)
         problem_answer(ex, match->path_error == FC_PATH_TOO_LONG ? PROBLEM_URL_TOO_LONG : PROBLEM_BAD_REQUEST,
                        fc_path_error_text(match->path_error), NULL);
-    else if (answer == FC_ROUTER_AMBIGUOUS)
-        problem_answer(ex, PROBLEM_BAD_REQUEST, "the request is ambiguous: an upstream could read it as one for another route",
-                       NULL);
-    else
+    else if (answer != FC_ROUTER_AMBIGUOUS)
         problem_answer(ex, PROBLEM_NO_ROUTE, "no route matches this host and path", NULL);
+    else if (!exchange_redirect_to_slash(ex, match->rank))
+        problem_answer(ex, PROBLEM_BAD_REQUEST,
+                       "the request is ambiguous: an upstream could read it as one for a more protected route; "
+                       "if this path is meant to be open, it needs a route of its own",
+                       NULL);
 }
 
 bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)

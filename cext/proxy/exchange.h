@@ -249,6 +249,11 @@ bool exchange_grpc_cut(fc_exchange *ex, enum problem problem);
 
 void exchange_answer_fixed(fc_exchange *ex, const fc_router_match *match);
 
+/* --- slash_redirect.c --------------------------------------------------------------------------------------------- */
+
+/* Redirect an ambiguous request that matched the route of `rank`, if it only lacks a trailing slash. Otherwise return false. */
+bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank);
+
 /* --- admit.c; REQUIRES: the upstream is adaptive ------------------------------------------------------------------- */
 
 /* A place for this exchange; false: answered 503. */

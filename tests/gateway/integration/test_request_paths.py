@@ -56,6 +56,7 @@ routes:
   - {{exact: /cdn, redirect: "//cdn.test{{request.path}}"}}
   - {{exact: /docs, redirect: /docs/}}
   - {{path: /docs/, upstream: u, auth: key}}
+  - {{path: /staff/, upstream: u, auth: key}}
   - {{path: /s3, upstream: u}}
   - {{hosts: [a.test], path: /, upstream: u, priority: -1}}
 """
@@ -242,6 +243,14 @@ def test_inserted_path_does_not_become_the_host_of_a_redirect(gateway: Gateway, 
 )
 def test_letter_case_and_trailing_slash_matter_for_access_checks_only(gateway: Gateway, path: str, status: int) -> None:
     assert statuses(gateway, path) == {status}
+
+
+def test_protected_path_without_its_trailing_slash_is_redirected(gateway: Gateway) -> None:
+    for target, location in [("/staff", "/staff/"), ("/staff?next=%2F&a", "/staff/?next=%2F&a")]:
+        response = gateway.ask(get(target))
+        assert (response.status, response["location"]) == (308, location)
+    assert statuses(gateway, "/staff/") == {401}
+    assert statuses(gateway, "/STAFF") == statuses(gateway, "//staff") == {400}
 
 
 def test_path_with_too_many_variants_is_rejected(gateway: Gateway) -> None:
