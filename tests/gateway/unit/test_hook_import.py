@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.gateway import hook_import
+from fastcore_services.process_folder import is_alive
+from tests.support.waiting import eventually
 
 
 def test_import_that_hangs_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -22,3 +24,15 @@ def test_module_may_print_and_start_threads(tmp_path: Path, capfd: pytest.Captur
     errors = hook_import.find_import_errors(["noisy:missing", "noisy:run"], str(tmp_path))
     assert errors == {"noisy:missing": "noisy:missing: noisy has no function missing"}
     assert "noisy" not in sys.modules and capfd.readouterr().out == ""
+
+
+@pytest.mark.parametrize(("ending", "errors"), [("run = print", 0), ("os._exit(3)", 1)])
+def test_process_forked_by_a_module_is_killed_and_not_awaited(tmp_path: Path, ending: str, errors: int) -> None:
+    pid_file = tmp_path / "pid"
+    (tmp_path / "forking.py").write_text(
+        "import os, pathlib, time\nif not (pid := os.fork()):\n    time.sleep(120)\n    os._exit(0)\n"
+        f"pathlib.Path({str(pid_file)!r}).write_text(str(pid))\n{ending}\n"
+    )
+    found = hook_import.find_import_errors(["forking:run"], str(tmp_path))
+    assert list(found.values()) == ["forking:run: the import ended the process with status 3"] * errors
+    eventually(lambda: not is_alive(int(pid_file.read_text())), "the forked process has exited")

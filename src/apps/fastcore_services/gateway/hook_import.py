@@ -4,6 +4,7 @@ An import can hang, crash or exit, which must not stop the process that checks t
 a hook would also pass that version on to every later worker, so that a reload could not update it.
 """
 
+import contextlib
 import importlib
 import json
 import os
@@ -44,17 +45,7 @@ def find_import_errors(names: Iterable[str], folder: str | None) -> dict[str, st
         return {}
     request = json.dumps([untried, folder, list(map(str, sys.path))]).encode()
     try:
-        ended = subprocess.run(
-            helper_command(__name__),
-            input=request,
-            stdout=subprocess.PIPE,
-            env=helper_environment(),
-            timeout=IMPORT_SECONDS,
-            check=False,
-        )
-        output, failure = ended.stdout, f"the import ended the process with status {ended.returncode}"
-    except subprocess.TimeoutExpired as error:
-        output, failure = error.stdout or b"", f"the import must finish within {IMPORT_SECONDS} s"
+        output, failure = _run_helper(request)
     except OSError as error:
         output, failure = b"", f"cannot start a process to try the import: {error.strerror}"
     results = dict(zip(untried, map(json.loads, output.splitlines()), strict=False))
@@ -62,6 +53,30 @@ def find_import_errors(names: Iterable[str], folder: str | None) -> dict[str, st
         results[stuck] = f"{stuck}: {failure}"
     _importable.update((name, folder) for name, message in results.items() if not message)
     return {name: message for name, message in results.items() if message}
+
+
+def _run_helper(request: bytes) -> tuple[bytes, str]:
+    """Run `main`, and kill the processes that it leaves. Return its output, and why that may be incomplete."""
+    # A pipe would stay open for as long as any process that an import has forked.
+    with os.fdopen(os.memfd_create("hook-imports"), "rb") as output:
+        helper = subprocess.Popen(
+            helper_command(__name__),
+            stdin=subprocess.PIPE,
+            stdout=output,
+            env=helper_environment(),
+            start_new_session=True,
+        )
+        try:
+            helper.communicate(request, IMPORT_SECONDS)
+            failure = f"the import ended the process with status {helper.returncode}"
+        except subprocess.TimeoutExpired:
+            failure = f"the import must finish within {IMPORT_SECONDS} s"
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(helper.pid, signal.SIGKILL)
+            helper.wait()
+        output.seek(0)
+        return output.read(), failure
 
 
 def main() -> None:
