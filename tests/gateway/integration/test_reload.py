@@ -20,7 +20,9 @@ from tests.support.gateway.config_api import control, post, put
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, answer, get
 from tests.support.issuers import ISSUER, Issuer, made
+from tests.support.ports import free_ports
 from tests.support.processes import children
+from tests.support.service_process import ServiceProcess
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -239,6 +241,27 @@ def test_history_comparison_and_rollback(gateway: Gateway, targets: dict[str, st
     last = control(gateway, "GET", "/config/history")[1]["configurations"][-1]
     assert (last["source"], last["by"]) == ("rollback to 1", "127.0.0.1")
     assert post(gateway, "/config/rollback", number=2)[0] == 403
+
+
+def test_rollback_restores_a_start_without_config_file(tmp_path: Path) -> None:
+    listen, admin = free_ports(2)
+
+    class WithoutFile(ServiceProcess):
+        def command_line(self) -> list[str]:
+            return super().command_line()[:-2]
+
+    environment = {
+        "FASTCORE_GATEWAY_LISTEN": f"127.0.0.1:{listen}",
+        "FASTCORE_GATEWAY_CONTROL": f"127.0.0.1:{admin}",
+        "FASTCORE_GATEWAY_WORKERS": "1",
+    }
+    gateway = WithoutFile("gateway", tmp_path, admin, environment)
+    try:
+        gateway.ask("PUT", "/config", {"routes": [{"path": "/", "respond": "hello"}]})
+        assert gateway.post("/config/rollback", {"number": 1})["in_force"]
+        assert [each["routes"] for each in gateway.get("/config/history")["configurations"]] == [0, 1, 0]
+    finally:
+        gateway.stop()
 
 
 def test_only_the_last_are_remembered(start_gateway: Callable[..., Gateway], targets: dict[str, str]) -> None:

@@ -104,8 +104,10 @@ class Reloader:
         return self._change(text, "put", by, save, expect)
 
     def roll_back(self, number: int, *, by: str, save: bool = True) -> dict[str, Any]:
-        """The same with the text of an earlier one. Raises KeyError for one that is not remembered."""
+        """Apply the text of an earlier configuration, as `put` does. Raises KeyError if it is not in the history."""
         text = in_thread(self._history.load, number).text
+        if not text.strip():  # The gateway started without a config file, or with an empty one.
+            text = "{}\n"
         return self._change(text, f"rollback to {number}", by, save, None)
 
     def entries(self) -> list[Entry]:
