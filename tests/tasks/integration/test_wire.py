@@ -94,6 +94,13 @@ def test_duration_out_of_range_does_not_fail_the_other_jobs_of_a_report(broker: 
         assert "leased" not in counts and sum(counts.values()) == 2
 
 
+def test_extreme_beat_timeout_and_scale_wait_are_rejected_by_name(broker: BrokerProcess) -> None:
+    with pytest.raises(OSError, match="beat_timeout must be"):
+        broker.connect("w", beat_timeout=1e308)
+    with broker.connect() as peer, pytest.raises(OSError, match=r"\$\.wait"):
+        peer.ask("SCALE", {"wait": 5e-324})
+
+
 def test_a_fetch_waits_for_a_job_and_no_longer_than_two_seconds(broker: BrokerProcess) -> None:
     with broker.connect() as producer, broker.connect("w1") as first, broker.connect("w2") as second:
         first.send("FETCH", "q")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from fastcore_services.tasks.core.job import BadJob
 from fastcore_services.tasks.core.reports import Released, Report
+from fastcore_services.tasks.core.times import TIME_MAX
 from fastcore_services.tasks.data import alike, extensions, faktory, wire
 from fastcore_services.tasks.data.answers import Answer, told
 from fastcore_services.tasks.data.wire import OK, BadRequest, Hello, Reader
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("fastcore.tasks")
 
 BEAT_LEAST = 3.0  # seconds a worker may be silent: a FETCH that waits takes 2 of them
+BEAT_MOST = TIME_MAX // 1000
 VERBS = {**faktory.VERBS, **extensions.VERBS}
 #: In the order in which they are carried out.
 ALIKE = {b"PUSH": alike.push, b"ACK": alike.ack, b"FETCH": alike.fetch}
@@ -83,8 +85,8 @@ class Commands:
         if hello.wid is not None:
             if not 1 <= len(hello.wid) <= 255:
                 raise BadRequest("wid must be a string of 1 to 255 characters")
-            if hello.beat_timeout is not None and hello.beat_timeout < BEAT_LEAST:
-                raise BadRequest(f"beat_timeout must be a number of seconds from {BEAT_LEAST:g} on")
+            if hello.beat_timeout is not None and not BEAT_LEAST <= hello.beat_timeout <= BEAT_MOST:
+                raise BadRequest(f"beat_timeout must be between {BEAT_LEAST:g} and {BEAT_MOST} seconds")
             timeout = None if hello.beat_timeout is None else int(hello.beat_timeout * 1000)
             told = {name: value for name, value in read_members(rest).items() if name not in ("pwdhash", "holds")}
             peer.worker = self.store.hello(hello.wid, told, now, timeout)

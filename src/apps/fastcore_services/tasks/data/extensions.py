@@ -40,7 +40,7 @@ class Progress(Struct):
 
 class Scale(Struct):
     queues: Annotated[tuple[str, ...], Meta(min_length=1, max_length=QUEUES_MAX)] = ("default",)
-    wait: Annotated[float, Meta(gt=0, le=86_400)] = 5.0
+    wait: Annotated[float, Meta(ge=0.001, le=86_400)] = 5.0
     slots: Annotated[int, Meta(ge=1, le=1_000_000)] = 1
 
 
