@@ -4,6 +4,7 @@ is away."""
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -18,8 +19,9 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 
 from fastcore_services.gateway.config import load_settings
+from fastcore_services.process_folder import is_alive
 from tests.support.gateway.process import Gateway
-from tests.support.http1 import get
+from tests.support.http1 import answer, get
 from tests.support.ports import free_ports
 from tests.support.upstream import RawUpstream, answer_forever
 from tests.support.waiting import SECONDS, eventually
@@ -281,6 +283,24 @@ def test_an_exporter_without_settings_ends() -> None:
     """Its worker was stopped or killed between starting it and telling it: it must not look for a line for ever."""
     program = [sys.executable, "-m", "fastcore_services.gateway.span_exporter"]
     assert subprocess.run(program, input=b'{"region":', timeout=SECONDS).returncode == 0
+
+
+def test_exporter_that_outlives_its_worker_exits_without_traceback(
+    start_gateway: Callable[..., Gateway], target: RawUpstream
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(SECONDS)
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/v1/traces"
+        gateway = start_gateway(text(target, f"export: '{url}', export_every: 20ms, sample: 1"))
+        gateway.ask(get("/orphan"))
+        with listener.accept()[0] as connection:
+            (exporter,) = children(worker := gateway.worker)
+            os.kill(worker, signal.SIGKILL)
+            gateway.wait_log("Booting worker", times=2)
+            connection.sendall(answer(b""))
+            eventually(lambda: not is_alive(exporter), "the exporter has exited")
+    eventually(lambda: gateway.get("/readyz")[0] == 200)
+    gateway.stop()  # This fails if the log contains a traceback.
 
 
 def test_the_exporter_follows_the_lead(

@@ -123,7 +123,10 @@ def main() -> None:
         if taken:
             sent = exporter.export([each for span in taken for each in readable(span, resource)])
             lost = 0 if sent is SpanExportResult.SUCCESS else len(taken)
-            print(json.dumps({"sent": len(taken) - lost, "lost": lost}), flush=True)
+            try:
+                os.write(1, json.dumps({"sent": len(taken) - lost, "lost": lost}).encode() + b"\n")
+            except BrokenPipeError:  # The worker has exited. Its successor's exporter sends the remaining spans.
+                return
         if over and not taken:
             return
         if not over and len(taken) < BATCH and select.select([sys.stdin], [], [], settings["every"])[0]:
