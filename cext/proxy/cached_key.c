@@ -64,7 +64,7 @@ static void put_origin_headers(fc_text *out, const char *base, const fc_http1_he
             FC_TEXT_LIT(out, "\n");
             fc_text_lower(out, name);
             FC_TEXT_LIT(out, ":");
-            (f->id == FC_FIELD_HOST ? fc_text_lower : fc_text_slice)(out, value);
+            fc_text_slice(out, value);
         }
     }
 }
@@ -80,7 +80,8 @@ bool cached_primary_key(fc_exchange *ex)
     /* The public URL. Without transforms, it and the route determine the forwarded target and Host. */
     fc_text_slice(&out, exchange_scheme(req));
     FC_TEXT_LIT(&out, " ");
-    fc_text_lower(&out, fc_http_slice(req, req->head.authority));
+    /* The host is forwarded in lower case, but a transform can copy the client's spelling. */
+    (transforms ? fc_text_slice : fc_text_lower)(&out, fc_http_slice(req, req->head.authority));
     FC_TEXT_LIT(&out, " ");
     fc_text_slice(&out, fc_http_slice(req, req->head.target));
     if (transforms) {

@@ -63,12 +63,9 @@ static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head 
     h->lifetime = fc_lifetime(facts, policy);
     h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate : policy->while_revalidate_s;
     h->if_error = cc->has_if_error ? cc->if_error : policy->if_error_s;
-    /* An upstream that grants no lifetime expects to check every request, so its response may be for one user only. */
-    bool per_user = !h->lifetime && !cc->has_while_revalidate && !cc->has_if_error &&
-                    fc_request_is_personal(&ex->cache->request, policy);
-    h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage || per_user;
+    h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage;
     h->no_cache = cc->no_cache;
-    h->declared = fc_reuse_declared(facts);
+    h->declared = fc_reuse_declared(facts, policy);
     h->status = facts->status;
 }
 

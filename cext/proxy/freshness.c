@@ -350,7 +350,12 @@ static bool says_how_long(const fc_reply_facts *r)
     return r->cc.has_max_age || r->cc.has_s_maxage || r->expires >= 0;
 }
 
-bool fc_reuse_declared(const fc_reply_facts *r) { return says_how_long(r) || r->cc.is_public; }
+bool fc_reuse_declared(const fc_reply_facts *r, const fc_cache_policy *policy)
+{
+    const fc_cache_control *cc = &r->cc;
+    return (says_how_long(r) || cc->is_public) && !cc->no_cache &&
+           (fc_lifetime(r, policy) || cc->while_revalidate || cc->if_error);
+}
 
 bool fc_request_is_personal(const fc_request_facts *q, const fc_cache_policy *policy)
 {
@@ -381,7 +386,7 @@ bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_c
         *why = "no-lifetime";
     else if (fc_lifetime(r, policy) == 0 && !r->has_etag && r->last_modified < 0)
         *why = "no-lifetime"; /* and nothing to validate it by */
-    else if (!fc_reuse_declared(r) && fc_request_is_personal(q, policy))
+    else if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))
         *why = q->authorized ? "authorization" : "cookie";
     return *why == NULL;
 }

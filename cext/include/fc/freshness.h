@@ -70,9 +70,10 @@ typedef struct fc_cache_policy {
     uint64_t item_max;        /* bytes of a body */
 } fc_cache_policy;
 
-/* Returns whether the upstream declared the response reusable, with a lifetime or `public`. Any other response is cached
- * only on our own assumption, and is therefore neither stored from nor served to a personal request. */
-bool fc_reuse_declared(const fc_reply_facts *reply);
+/* Returns whether the upstream declared the response reusable, with a lifetime or `public`, and without revalidation for some
+ * time. Any other response may be for one user only, and is therefore neither stored from nor used for a personal request.
+ * Revalidation would not make that safe: two users' responses can have the same validators. */
+bool fc_reuse_declared(const fc_reply_facts *reply, const fc_cache_policy *policy);
 /* Returns whether the request carries credentials or cookies that may identify a user. */
 bool fc_request_is_personal(const fc_request_facts *request, const fc_cache_policy *policy);
 

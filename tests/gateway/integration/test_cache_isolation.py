@@ -35,6 +35,7 @@ routes:
   - {path: /exchange, upstream: a, cache: true, hooks: {on_request: "hook_functions:exchange_token", timeout: 1m}}
   - {path: /static, upstream: a, cache: {ignore_cookies: true}, request_headers: {remove: [Cookie]}}
   - {path: /renamed, upstream: a, cache: true, request_headers: {rename: {X-Tenant: X-Who}}}
+  - {path: /site, upstream: a, cache: true, request_headers: {set: {X-Site: "{request.host}"}}}
   - {path: /whole, upstream: a, cache: true, request_headers: {remove: [Range]}}
   - {path: /version, headers: {X-Version: "2"}, upstream: b, cache: true, auth: users}
   - {path: /split, split: {shares: [a, b], by: "header:X-Group"}, cache: true}
@@ -326,6 +327,28 @@ def test_personal_response_without_lifetime_is_never_served_stale(
     assert site.request(path, *lines).status == status
 
 
+@pytest.mark.parametrize("control", ["max-age=0", "public, no-cache", "s-maxage=0, stale-if-error=0"])
+@pytest.mark.parametrize(("first", "second"), [("ann", "bob"), ("ann", None), (None, "bob")])
+def test_response_without_lifetime_is_not_revalidated_for_another_user(
+    site: Site, origin: Origin, control: str, first: str | None, second: str | None
+) -> None:
+    """A 304 for If-Modified-Since only means that the second user's own document is no newer."""
+    headers = (f"Cache-Control: {control}", "Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT")
+    origin.handler = lambda request: (
+        not_modified() if request["If-Modified-Since"] else answer(str(request["Cookie"]).encode(), *headers)
+    )
+    for user in (first, second):
+        assert site.request("/x", *([f"Cookie: {user}"] if user else [])).body.decode() == str(user)
+
+
+def test_letter_case_of_host_in_transform_does_not_poison_entry(site: Site) -> None:
+    host = site.host
+    site.host = host.upper()
+    site.fill("/site")
+    site.host = host
+    assert site.fill("/site")["X-Site"] == host
+
+
 @pytest.mark.parametrize("path", ["/x", "/renamed"])
 def test_letter_case_of_host_does_not_poison_entry(site: Site, path: str) -> None:
     host = site.host
@@ -339,7 +362,7 @@ def test_letter_case_of_host_does_not_poison_entry(site: Site, path: str) -> Non
 
 @pytest.mark.parametrize("path", ["/host", "/session"])
 def test_validators_replace_client_conditions_in_forwarded_request(site: Site, origin: Origin, path: str) -> None:
-    origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
+    origin.headers = ("Cache-Control: max-age=10", "Age: 20", 'ETag: "1"')
     site.request(path, "Cookie: session=ann")
     seen = json.loads(site.request(path, "Cookie: session=ann", 'If-None-Match: "0"', "Range: bytes=0-0").body)
     assert (seen["If-None-Match"], seen.get("Range")) == ('"1"', None)
