@@ -352,9 +352,7 @@ static bool says_how_long(const fc_reply_facts *r)
 
 bool fc_reuse_declared(const fc_reply_facts *r, const fc_cache_policy *policy)
 {
-    const fc_cache_control *cc = &r->cc;
-    return (says_how_long(r) || cc->is_public) && !cc->no_cache &&
-           (fc_lifetime(r, policy) || cc->while_revalidate || cc->if_error);
+    return (says_how_long(r) || r->cc.is_public) && !r->cc.no_cache && fc_lifetime(r, policy) > 0;
 }
 
 bool fc_request_is_personal(const fc_request_facts *q, const fc_cache_policy *policy)

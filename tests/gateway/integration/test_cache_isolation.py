@@ -327,7 +327,10 @@ def test_personal_response_without_lifetime_is_never_served_stale(
     assert site.request(path, *lines).status == status
 
 
-@pytest.mark.parametrize("control", ["max-age=0", "public, no-cache", "s-maxage=0, stale-if-error=0"])
+@pytest.mark.parametrize(
+    "control",
+    ["max-age=0", "public, no-cache", "max-age=0, stale-if-error=60", "s-maxage=0, stale-while-revalidate=60"],
+)
 @pytest.mark.parametrize(("first", "second"), [("ann", "bob"), ("ann", None), (None, "bob")])
 def test_response_without_lifetime_is_not_revalidated_for_another_user(
     site: Site, origin: Origin, control: str, first: str | None, second: str | None

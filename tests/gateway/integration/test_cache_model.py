@@ -40,7 +40,7 @@ RESOURCES = {
     "shared": "Cache-Control: s-maxage=600",
     "fresh": "Cache-Control: max-age=600",
     "validated": "Cache-Control: s-maxage=0",
-    "stale": "Cache-Control: public, max-age=0, stale-if-error=600, stale-while-revalidate=600",
+    "stale": "Cache-Control: public, max-age=9, stale-if-error=600, stale-while-revalidate=600\r\nAge: 10",
     "private": "Cache-Control: private, max-age=600\r\nCDN-Cache-Control: max-age=600, &",
     "silent": "X-Nothing: 1",
 }
