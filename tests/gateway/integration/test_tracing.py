@@ -303,16 +303,32 @@ def test_exporter_that_outlives_its_worker_exits_without_traceback(
     gateway.stop()  # This fails if the log contains a traceback.
 
 
-def test_the_exporter_follows_the_lead(
+def test_worker_that_loses_leadership_stops_its_exporter(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:
-    """Workers die, one after the other; whoever leads has an exporter."""
+    """The worker in the lowest slot is the leader, and a new worker takes the lowest free slot."""
+    gateway = start_gateway(text(target, f"export: '{collector.url}', export_every: 20ms, sample: 1"))
+    master, first = gateway.process.pid, gateway.worker
+    os.kill(master, signal.SIGTTIN)
+    eventually(lambda: len(gateway.get("/config")[1]["workers"]) == 2, "the second worker has started")
+    (second,) = set(children(master)) - {first}
+    os.kill(master, signal.SIGTTOU)  # Gunicorn stops its oldest worker.
+    eventually(lambda: exporting_workers(master) == [second])
+    os.kill(master, signal.SIGTTIN)
+    eventually(lambda: len(workers := exporting_workers(master)) == 1 and workers != [second])
+    gateway.ask(get("/handed-over"))
+    collector.pair("/handed-over")
+
+
+def test_spans_are_exported_after_workers_are_killed(
+    start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
+) -> None:
     gateway = start_gateway(text(target, f"export: '{collector.url}', export_every: 20ms, sample: 1"), workers=2)
     for round in range(3):
         gateway.ask(get(f"/lead/{round}"))
         collector.pair(f"/lead/{round}")
+        eventually(lambda: len(exporting_workers(gateway.process.pid)) == 1)
         workers = [pid for pid in children(gateway.process.pid) if "span_exporter" not in command(pid)]
-        assert sum("span_exporter" in command(child) for pid in workers for child in children(pid)) == 1
         os.kill(min(workers), signal.SIGKILL)
         gateway.wait_log("Booting worker", times=3 + round)
         eventually(lambda: gateway.get("/readyz")[0] == 200)
@@ -331,8 +347,16 @@ def test_a_collector_that_is_away(start_gateway: Callable[..., Gateway], target:
     back.close()
 
 
+def exporting_workers(master: int) -> list[int]:
+    """Return the process ID of the parent of each running exporter."""
+    return [worker for worker in children(master) for child in children(worker) if "span_exporter" in command(child)]
+
+
 def children(pid: int) -> list[int]:
-    return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+    try:
+        return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+    except OSError:
+        return []
 
 
 def command(pid: int) -> str:

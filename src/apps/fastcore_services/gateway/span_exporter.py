@@ -117,7 +117,7 @@ def main() -> None:
     queue = SpanQueue(Region.attach(settings["region"]))
     exporter = OTLPSpanExporter(endpoint=settings["export"], headers=settings["headers"], timeout=settings["timeout"])
     resource = Resource.create({"service.name": settings["service_name"], "service.version": __version__})
-    over = False
+    input_closed = False
     while True:
         taken = queue.take(BATCH)
         if taken:
@@ -127,10 +127,12 @@ def main() -> None:
                 os.write(1, json.dumps({"sent": len(taken) - lost, "lost": lost}).encode() + b"\n")
             except BrokenPipeError:  # The worker has exited. Its successor's exporter sends the remaining spans.
                 return
-        if over and not taken:
+        if len(taken) == BATCH:
+            continue
+        if input_closed:  # Other workers may still add spans, so the queue need not ever be empty.
             return
-        if not over and len(taken) < BATCH and select.select([sys.stdin], [], [], settings["every"])[0]:
-            over = not os.read(0, 1)
+        if select.select([sys.stdin], [], [], settings["every"])[0]:
+            input_closed = not os.read(0, 1)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Traces in one worker: the engine is told to stand in them, and the worker that leads looks after the exporter."""
+"""Per-worker tracing: enables spans in the proxy engine, and runs the exporter process in the leader worker."""
 
 import contextlib
 import json
@@ -18,13 +18,13 @@ from fastcore_services.helper_process import helper_command, helper_environment
 
 log = logging.getLogger("fastcore.gateway")
 
-LEAD_SECONDS = 1.0  # between looks whether this worker leads
-FLUSH_SECONDS = 10.0  # of a worker's end: an exporter that is only just starting takes seconds on a busy machine
-AGAIN_SECONDS = 10.0  # before an exporter that ended by itself is started anew
+LEADER_POLL_SECONDS = 1.0
+FLUSH_SECONDS = 10.0  # An exporter that has only just been started can need several seconds on a busy machine.
+RESTART_SECONDS = 10.0
 
 
 class Tracer:
-    """Of one worker. The exporter belongs to the worker that leads, and ends with it; the next one starts its own."""
+    """Tracing state of one worker. The worker runs an exporter for as long as it is the leader."""
 
     def __init__(self, settings: Tracing, proxy: Proxy, region: Region, metrics: Metrics, prefix: str):
         self._settings, self._region, self._metrics = settings, region, metrics
@@ -41,42 +41,47 @@ class Tracer:
                 log.error("tracing: %s; nothing is exported until the next start", error)
         proxy.use_tracing(queue, sample=settings.sample, trust=settings.trust)
         if queue is not None:
-            self._greenlet = background.spawn(self._look_after)
+            self._greenlet = background.spawn(self._supervise_exporter)
 
     def stop(self) -> None:
-        """The exporter sends what is left, and ends; it has FLUSH_SECONDS for that."""
+        """Stop the exporter, and wait up to FLUSH_SECONDS for it to send the queued spans."""
         if self._greenlet is None:
             return
         self._greenlet.kill()
         try:
             with contextlib.suppress(TimeoutError), gevent.Timeout(FLUSH_SECONDS, TimeoutError()):
                 if self._process is None and self._metrics.leads():
-                    self._start()  # stopped before the first was: what is queued has nobody else
+                    self._start()  # No exporter has run yet, and no other worker would send the queued spans.
                 if self._process is not None and self._process.poll() is None:
                     self._process.stdin.close()
                     self._reader.get()
         except OSError as error:
-            log.error("tracing: the exporter could not be told to send what is left (%s)", error)
+            log.error("tracing: failed to flush the queued spans: %s", error)
 
-    def _look_after(self) -> None:
+    def _supervise_exporter(self) -> None:
         while True:
             if not self._metrics.leads():
-                gevent.sleep(LEAD_SECONDS)
-                continue
-            try:
-                status = self._run()
-            except OSError as error:
-                status = str(error)
-            log.error("tracing: the exporter ended (%s); another starts in %g s", status, AGAIN_SECONDS)
-            gevent.sleep(AGAIN_SECONDS)
+                gevent.sleep(LEADER_POLL_SECONDS)
+            elif failure := self._export_while_leader():
+                log.error("tracing: the exporter ended (%s); another starts in %g s", failure, RESTART_SECONDS)
+                gevent.sleep(RESTART_SECONDS)
 
-    def _run(self) -> object:
-        """One exporter, from its start to its end."""
-        self._start()
-        return self._reader.get()
+    def _export_while_leader(self) -> str | None:
+        """Run one exporter. Return the reason if it fails, or None once another worker has become the leader."""
+        try:
+            self._start()
+            while not gevent.wait([self._reader], LEADER_POLL_SECONDS):
+                if not self._metrics.leads():
+                    self._process.stdin.close()
+                    self._reader.get()
+                    self._process = None
+                    return None
+            return f"exit status {self._reader.get()}"
+        except OSError as error:
+            return str(error)
 
     def _start(self) -> None:
-        """`_process` is one that knows its settings: `stop` may end this at any point, and start another then."""
+        """Start an exporter. `stop` may interrupt this, so `_process` is set only after the settings were sent."""
         settings = self._settings
         given = {
             "region": self._region.fd,
