@@ -23,6 +23,7 @@ from fastcore_services.tasks.store import StoreFailed
 
 APART = 0.005  # seconds between two messages of a broker
 SECONDS_AWAY = 1.0  # before it is tried again when the database is away
+START_SECONDS = 30.0  # The broker starts without notifications if the database takes longer than this.
 BYTES_MAX = 7900  # of a message; PostgreSQL's limit is 8000
 
 log = logging.getLogger("fastcore.tasks")
@@ -50,6 +51,7 @@ class Wakeups:
         self._lanes: dict[int, int] = {}
         self._ended: list[str] = []
         self._something, self._closing = threading.Event(), threading.Event()
+        self._first_attempt_done = threading.Event()
         self.listens = False
         self._threads = [
             threading.Thread(target=background.run_restarting, args=[loop], daemon=True)
@@ -57,8 +59,14 @@ class Wakeups:
         ]
 
     def start(self) -> None:
+        """Start the threads, and wait for the first attempt to listen.
+
+        That attempt ends with a poll of the database. If the poll overlapped the first requests, its older result could
+        overwrite theirs and cause needless fetches.
+        """
         for thread in self._threads:
             thread.start()
+        self._first_attempt_done.wait(START_SECONDS)
 
     def ring(self, lanes: Iterable[tuple[int, int]], ended: list[str]) -> None:
         """Lanes that have a job, each from a time on, and tracked jobs that have ended."""
@@ -101,12 +109,14 @@ class Wakeups:
             with contextlib.suppress(psycopg.Error, StoreFailed), self._db.connect() as connection:
                 if not _is_direct(connection):
                     log.info("the database is behind a pooler, where nobody is notified: brokers ask for news instead")
+                    self._first_attempt_done.set()
                     return
                 connection.execute(sql.SQL("LISTEN {}").format(sql.Identifier(self._channel)))
                 self.listens = True
                 if self._closing.is_set():  # `close` may have looked before
                     return
-                self._hear(News(0, is_all=False))  # whatever was told before
+                self._hear(News(0, is_all=False))  # Poll for the notifications that were missed.
+                self._first_attempt_done.set()
                 for note in connection.notifies():
                     if self._closing.is_set():
                         break
@@ -114,6 +124,7 @@ class Wakeups:
                     if news.broker != self._membership.id:
                         self._hear(news)
             self.listens = False
+            self._first_attempt_done.set()
             self._closing.wait(SECONDS_AWAY)
 
 
