@@ -228,6 +228,15 @@ def test_reports_that_are_not_taken(client: Client) -> None:
         client.call("Queue/GetJob", id="a")
 
 
+@pytest.mark.parametrize("seconds", [2**63 - 1, -(2**63)])
+def test_extreme_lease_extension_does_not_end_the_stream(client: Client, seconds: int) -> None:
+    client.enqueue("a")
+    work = client.work()
+    work.job()
+    work.send(progress=[{"id": "a", "reserve_for": {"seconds": seconds}}])
+    assert work.end() == "OK"
+
+
 def test_the_first_message_says_who_works(client: Client) -> None:
     work = client.work()
     work.send(worker={"id": "another"})

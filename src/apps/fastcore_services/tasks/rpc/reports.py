@@ -3,7 +3,7 @@
 import time
 from typing import Any
 
-from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.core.times import text_of, time_after
 from fastcore_services.tasks.rpc.values import json_of, seconds_of
 
 
@@ -41,5 +41,5 @@ def marked(progress: Any) -> dict[str, Any]:
     if progress.description:
         made["desc"] = progress.description
     if progress.HasField("reserve_for"):
-        made["reserve_until"] = text_of(int((time.time() + seconds_of(progress.reserve_for)) * 1000))
+        made["reserve_until"] = text_of(time_after(int(time.time() * 1000), seconds_of(progress.reserve_for)))
     return made
