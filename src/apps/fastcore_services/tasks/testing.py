@@ -20,7 +20,7 @@ from fastcore.tasks.values import to_json
 from fastcore.tasks.verbs import Track, Verbs, from_json
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.data.answers import Later
-from fastcore_services.tasks.data.commands import Commands
+from fastcore_services.tasks.data.commands import BEAT_MOST, Commands
 from fastcore_services.tasks.data.peer import Peer
 from fastcore_services.tasks.data.server import TaskServer
 from fastcore_services.tasks.embedded import EmbeddedStore
@@ -79,7 +79,7 @@ class Broker(Verbs):
         self._mutex = threading.RLock()
         """Tasks and tests may have threads."""
         self._runs = False
-        self.call("HELLO", to_json({"v": 2, "fastcore": 1, "wid": "test", "beat_timeout": YEAR_MS}))
+        self.call("HELLO", to_json({"v": 2, "fastcore": 1, "wid": "test", "beat_timeout": BEAT_MOST}))
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
