@@ -216,9 +216,10 @@ def test_letter_case_of_other_members_is_free(changes: dict[str, Any], document:
 
 def test_small_document_does_not_wait_for_a_large_one() -> None:
     threads, released = JsonThreads(), threading.Event()
+    # Greenlets start in the order in which they were spawned.
     large = gevent.spawn(threads.run, lambda _: b"%d" % released.wait(SECONDS), bytes(1 << 20))
-    gevent.sleep(0)
-    assert threads.run(bytes.upper, b"a" * 2000) == b"A" * 2000
+    small = gevent.spawn(threads.run, bytes.upper, b"a" * 2000)
+    assert small.get() == b"A" * 2000
     released.set()
     assert large.get() == b"1"
 
