@@ -127,18 +127,27 @@ cdef class Channels:
     def publish(self, channel, bytes before not None, bytes after not None=b"", *, bint binary=False,
                 uint32_t history=0, double ttl=0, entry=(0, 0), uint32_t delay=0, uint64_t version=0, version_epoch="",
                 uint64_t offset=0, uint32_t epoch=0, publisher="", bint anonymous=False):
-        """Send a message to all subscribers. Returns the channel's new Position, or None for an old version.
+        """Send a message to all subscribers of a channel.
 
-        The message is `before`; with `after`, the digits of its offset come between the two. history, ttl: how many
-        publications of the channel are kept, and for how many seconds; entry: how many bytes at the beginning and at
-        the end of the message are not. delay: milliseconds that it may wait for others to be sent with it. version: a
-        message is sent only if this is above the channel's last one with the same version_epoch. offset, epoch: given
-        by somebody else who counts, and keeps the history too. publisher: the user whose share of the history this
-        occupies; a full history evicts from the largest share. anonymous: the publisher can change its name at will, so
-        it competes together with all other anonymous ones.
+        Args:
+            before: The message. If `after` is given, the message is `before`, the decimal offset, then `after`.
+            history: The number of publications that the channel's history keeps.
+            ttl: Seconds for which the history keeps them.
+            entry: The numbers of leading and trailing bytes of the message that the history omits.
+            delay: Milliseconds for which delivery may be delayed to batch the message with others.
+            version: The message is sent only if this exceeds the channel's last version with the same `version_epoch`.
+            offset: With `epoch`, the position assigned by an external engine, which then also keeps the history.
+            publisher: The user whose share of the history the message occupies. A full history evicts from the largest
+                share.
+            anonymous: The publisher can choose its name freely, so all anonymous publishers count as one share.
 
-        ValueError: too long for the ring. ChannelsError: no room for another channel. TimeoutError: a process that
-        holds the channels' lock does not run.
+        Returns:
+            The channel's new position, or None if `version` is outdated.
+
+        Raises:
+            ValueError: The message is too large for the ring buffer.
+            ChannelsError: The channel table is full.
+            TimeoutError: A process that holds the channels' lock is not running.
         """
         cdef fc_publication p
         cdef fc_slice name
