@@ -4,77 +4,19 @@ import contextlib
 import gzip
 import json
 import signal
-import threading
 import time
-import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.support.gateway.cache_users import ANN, AUTH, BOB
+from tests.support.gateway.cache_site import PROXY, ROUTES, SHARED, Origin, Site, in_flight, is_hit
+from tests.support.gateway.cache_users import ANN, BOB
 from tests.support.gateway.config_api import post, put
-from tests.support.gateway.process import HOOKS_DIRECTORY, Gateway
-from tests.support.http1 import Message, Wire, answer, get
+from tests.support.gateway.process import Gateway
+from tests.support.http1 import Message, Wire, answer
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, token
-from tests.support.upstream import RawUpstream
-from tests.support.waiting import SECONDS, eventually
-
-SHARED = "Cache-Control: s-maxage=600"
-PROXY = "127.0.0.2"
-
-ROUTES = """\
-routes:
-  - {path: /auth, upstream: a, cache: true, auth: {providers: users, required: false}}
-  - {path: /link, upstream: a, cache: true, auth: links}
-  - {path: /set, upstream: a, cache: true, auth: users, request_headers: {set: {X-Who: "{user}"}}}
-  - {path: /query, upstream: a, cache: true, auth: users, request_query: {set: {who: "{user}"}}}
-  - {path: /token, upstream: a, cache: true, request_headers: {set: {Authorization: "Bearer {header.X-Token}"}}}
-  - {path: /copied, upstream: a, cache: true, request_headers: {set: {X-Who: "{header.X-Id}"}, remove: [X-Id]}}
-  - {path: /exchange, upstream: a, cache: true, hooks: {on_request: "hook_functions:exchange_token", timeout: 1m}}
-  - {path: /static, upstream: a, cache: {ignore_cookies: true}, request_headers: {remove: [Cookie]}}
-  - {path: /renamed, upstream: a, cache: true, request_headers: {rename: {X-Tenant: X-Who}}}
-  - {path: /site, upstream: a, cache: true, request_headers: {set: {X-Site: "{request.host}"}}}
-  - {path: /whole, upstream: a, cache: true, request_headers: {remove: [Range]}}
-  - {path: /version, headers: {X-Version: "2"}, upstream: b, cache: true, auth: users}
-  - {path: /split, split: {shares: [a, b], by: "header:X-Group"}, cache: true}
-  - {path: /session, upstream: a, cache: {default_ttl: 10m}, hooks: {on_request: "hook_functions:check_session", timeout: 1m}}
-  - {path: /tenant, upstream: a, cache: true, hooks: {on_request: "hook_functions:select_tenant", timeout: 1m}}
-  - {path: /host, upstream: a, cache: true, rewrite: {host: upstream}}
-  - {path: /ttl, upstream: a, cache: {default_ttl: 10m}}
-  - {path: /assets, upstream: a, cache: {default_ttl: 10m, ignore_cookies: true}}
-  - {path: /stale, upstream: a, cache: {stale_if_error: 1h}}
-  - {path: /wait, upstream: a, cache: {wait: 1h}}
-  - {path: /id, upstream: a, cache: true, response_headers: {set: {X-Id: "{request.id}"}}}
-  - {path: /decompressed, upstream: a, cache: true, compress: {unpack: true}}
-  - {path: /written, methods: [POST], upstream: a}
-  - {path: /, upstream: a, cache: {max_body: 8MB}}
-"""
-
-
-class Origin:
-    """Two upstreams, which respond with their name and the request that they received unless `handler` is set."""
-
-    def __init__(self) -> None:
-        self.headers: tuple[str, ...] = (SHARED,)
-        self.handler: Callable[[Message], bytes] | None = None
-        self.servers = {name: self._start(name) for name in "ab"}
-
-    def _start(self, name: str) -> RawUpstream:
-        def serve(wire: Wire) -> None:
-            while True:
-                request = wire.read_request()
-                seen = {"upstream": name, "target": request.target, **dict(request.fields)}
-                wire.send(self.handler(request) if self.handler else answer(json.dumps(seen).encode(), *self.headers))
-
-        return RawUpstream().serve(serve)
-
-    def settings(self, a: str = "a", routes: str = ROUTES) -> str:
-        return (
-            f"trusted_proxies: [{PROXY}]\nhooks: {{folder: '{HOOKS_DIRECTORY}'}}\n{AUTH}{routes}upstreams:\n"
-            f"  a: {{targets: ['{self.servers[a].address}']}}\n  b: {{targets: ['{self.servers['b'].address}']}}\n"
-        )
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module")
@@ -96,64 +38,9 @@ def gateway(one_gateway: Callable[..., Gateway], shared_origin: Origin) -> Gatew
     return one_gateway(shared_origin.settings())
 
 
-class Site:
-    """A client that uses a host name of its own, so that tests do not share entries."""
-
-    def __init__(self, gateway: Gateway):
-        self.gateway = gateway
-        self.host = f"{uuid.uuid4().hex}.test"
-
-    def send(self, target: str, *lines: str, method: str = "GET", source: str = "") -> Wire:
-        wire = self.gateway.connect(source, receive_buffer=1 << 16)
-        wire.send(get(target, f"Host: {self.host}", *lines, method=method))
-        return wire
-
-    def request(self, target: str, *lines: str, method: str = "GET", source: str = "") -> Message:
-        with self.send(target, *lines, method=method, source=source) as wire:
-            return wire.read_response(method)
-
-    def hits(self, target: str, *lines: str, source: str = "") -> bool:
-        return is_hit(self.request(target, *lines, source=source))
-
-    def fill(self, target: str, *lines: str, source: str = "") -> Any:
-        """Cache the response, and return the request that the upstream received for it."""
-        first, second = (self.request(target, *lines, source=source) for _ in range(2))
-        assert is_hit(second), first.fields
-        assert second.body == first.body
-        return json.loads(first.body)
-
-    def purge(self, **what: Any) -> None:
-        status, reply = post(self.gateway, "/cache/purge", **what)
-        assert status == 200, reply
-
-
 @pytest.fixture
 def site(gateway: Gateway) -> Site:
     return Site(gateway)
-
-
-def is_hit(response: Message) -> bool:
-    return "; hit" in (response["Cache-Status"] or "")
-
-
-@contextlib.contextmanager
-def in_flight(site: Site, origin: Origin, response: bytes) -> Iterator[list[Message]]:
-    """Hold the upstream's response to a request for /x during the block. The list then holds what the client got."""
-    arrived, release = threading.Event(), threading.Event()
-    received: list[Message] = []
-
-    def hold(request: Message) -> bytes:
-        arrived.set()
-        release.wait(SECONDS)
-        return response
-
-    origin.handler = hold
-    with site.send("/x") as wire:
-        assert arrived.wait(SECONDS)
-        yield received
-        release.set()
-        received.append(wire.read_response())
-    origin.handler = None
 
 
 # --- variants ---------------------------------------------------------------------------------------------------------
@@ -228,57 +115,6 @@ def test_variant_is_not_reused_after_vary_names_another_header(site: Site, origi
     assert site.fill("/x", "X-B: 1")["X-B"] == "1"
 
 
-def test_vary_added_by_304_applies_to_renewed_entry(site: Site, origin: Origin) -> None:
-    origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
-    site.request("/x", "X-A: 1")
-    origin.handler = lambda request: answer(
-        b"", SHARED, "Vary: X-A", status="304 Not Modified" if request["If-None-Match"] else "200 OK"
-    )
-    assert site.request("/x", "X-A: 1").status == 200
-    assert site.hits("/x", "X-A: 1")
-    origin.handler = None
-    assert not site.hits("/x", "X-A: 2")
-
-
-def not_modified(*lines: str) -> bytes:
-    return "\r\n".join(("HTTP/1.1 304 Not Modified", SHARED, *lines, "", "")).encode()
-
-
-def test_304_with_shorter_vary_does_not_share_entry(site: Site, origin: Origin) -> None:
-    """Django's 304 lacks `Vary: Cookie` if only the view, which did not run, reads the session."""
-    origin.headers = (SHARED, 'ETag: "1"', "Vary: Accept-Language, Cookie")
-    for user in ("ann", "bob"):
-        site.fill("/x", f"Cookie: {user}")
-    origin.handler = lambda request: not_modified("Vary: Accept-Language")
-    for _ in range(20):
-        assert "stored" in str(site.request("/x", "Cookie: ann", "Cache-Control: no-cache")["Cache-Status"])
-    origin.handler = None
-    assert site.hits("/x", "Cookie: bob")
-    for user in ("ann", "bob", "eve"):
-        assert site.fill("/x", f"Cookie: {user}")["Cookie"] == user
-
-
-def test_304_does_not_change_type_or_coding_of_stored_body(site: Site, origin: Origin) -> None:
-    """Django's `HttpResponse(status=304)` has the default type, text/html."""
-    origin.headers = (SHARED, 'ETag: "1"', "Content-Type: application/json")
-    site.fill("/x")
-    origin.handler = lambda request: not_modified("Content-Type: text/html", "Content-Encoding: gzip")
-    for response in (site.request("/x", "Cache-Control: no-cache"), site.request("/x")):
-        assert (response["Content-Type"], response["Content-Encoding"]) == ("application/json", None)
-
-
-@pytest.mark.parametrize("tag", ["from-200", "from-304"])
-def test_renewed_entry_is_purged_by_old_and_new_tags(site: Site, origin: Origin, tag: str) -> None:
-    origin.headers = (SHARED, 'ETag: "1"', "Cache-Tag: from-200")
-    site.fill("/x")
-    origin.handler = lambda request: not_modified("Cache-Tag: from-304")
-    site.request("/x", "Cache-Control: no-cache")
-    origin.handler = None
-    assert site.hits("/x")
-    site.purge(tag=tag)
-    assert not site.hits("/x")
-
-
 @pytest.mark.parametrize("path", ["/x", "/renamed"])
 @pytest.mark.parametrize("name", ["X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override"])
 def test_request_with_method_override_bypasses_cache(site: Site, path: str, name: str) -> None:
@@ -301,49 +137,6 @@ def test_hit_without_body_is_not_decompressed(
     assert (response.status, is_hit(response)) == (status, True)
 
 
-@pytest.mark.parametrize("lines", [(), ('If-None-Match: "1"',)], ids=["unconditional", "conditional"])
-def test_cookie_set_by_304_reaches_only_its_client(site: Site, origin: Origin, lines: tuple[str, ...]) -> None:
-    origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
-    site.request("/x")
-    origin.handler = lambda request: f"HTTP/1.1 304 Not Modified\r\n{SHARED}\r\nSet-Cookie: s=1\r\n\r\n".encode()
-    assert site.request("/x", *lines)["Set-Cookie"] == "s=1"
-    origin.handler = None
-    assert site.request("/x")["Set-Cookie"] is None
-
-
-@pytest.mark.parametrize("expired", ["Cache-Control: public, max-age=0", "Expires: -1"])
-@pytest.mark.parametrize(
-    ("path", "lines", "status"),
-    [("/x", ("Cache-Control: max-stale",), 401), ("/stale", (), 503)],
-    ids=["client", "route"],
-)
-def test_personal_response_without_lifetime_is_never_served_stale(
-    site: Site, origin: Origin, expired: str, path: str, lines: tuple[str, ...], status: int
-) -> None:
-    """Express sends files with `public, max-age=0`, also behind a login."""
-    origin.headers = (expired, 'ETag: "1"')
-    site.request(path, "Cookie: session=ann")
-    origin.handler = lambda request: answer(status=f"{status} Error")
-    assert site.request(path, *lines).status == status
-
-
-@pytest.mark.parametrize(
-    "control",
-    ["max-age=0", "public, no-cache", "max-age=0, stale-if-error=60", "s-maxage=0, stale-while-revalidate=60"],
-)
-@pytest.mark.parametrize(("first", "second"), [("ann", "bob"), ("ann", None), (None, "bob")])
-def test_response_without_lifetime_is_not_revalidated_for_another_user(
-    site: Site, origin: Origin, control: str, first: str | None, second: str | None
-) -> None:
-    """A 304 for If-Modified-Since only means that the second user's own document is no newer."""
-    headers = (f"Cache-Control: {control}", "Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT")
-    origin.handler = lambda request: (
-        not_modified() if request["If-Modified-Since"] else answer(str(request["Cookie"]).encode(), *headers)
-    )
-    for user in (first, second):
-        assert site.request("/x", *([f"Cookie: {user}"] if user else [])).body.decode() == str(user)
-
-
 def test_letter_case_of_host_in_transform_does_not_poison_entry(site: Site) -> None:
     host = site.host
     site.host = host.upper()
@@ -363,37 +156,9 @@ def test_letter_case_of_host_does_not_poison_entry(site: Site, path: str) -> Non
         assert (seen["Host"], seen["X-Forwarded-Host"]) == (host, host)
 
 
-@pytest.mark.parametrize("path", ["/host", "/session"])
-def test_validators_replace_client_conditions_in_forwarded_request(site: Site, origin: Origin, path: str) -> None:
-    origin.headers = ("Cache-Control: max-age=10", "Age: 20", 'ETag: "1"')
-    site.request(path, "Cookie: session=ann")
-    seen = json.loads(site.request(path, "Cookie: session=ann", 'If-None-Match: "0"', "Range: bytes=0-0").body)
-    assert (seen["If-None-Match"], seen.get("Range")) == ('"1"', None)
-    assert seen["Host"] == (origin.servers["a"].address if path == "/host" else site.host)
-
-
 def test_range_removed_by_transform_does_not_apply_to_hit(site: Site) -> None:
     site.fill("/whole")
     assert site.request("/whole", "Range: bytes=0-0").status == 200
-
-
-def test_if_match_is_evaluated_by_upstream(site: Site, origin: Origin) -> None:
-    site.fill("/x")
-    origin.handler = lambda request: answer(status="412 Precondition Failed")
-    assert site.request("/x", 'If-Match: "old"', "Range: bytes=1-").status == 412
-    assert site.hits("/x")
-
-
-def test_client_forced_refresh_does_not_wait_for_other_requests(site: Site) -> None:
-    site.fill("/wait")
-    assert not site.hits("/wait", "Cache-Control: no-cache")
-
-
-def test_failed_refresh_does_not_make_next_request_wait(site: Site, origin: Origin) -> None:
-    origin.headers = ("Cache-Control: max-age=1, stale-if-error=600", "Age: 5")
-    site.request("/wait")
-    origin.handler = lambda request: answer(status="503 Service Unavailable")
-    assert [site.request("/wait").status for _ in range(2)] == [200, 200]
 
 
 def test_hit_uses_request_id_of_trusted_proxy(site: Site) -> None:

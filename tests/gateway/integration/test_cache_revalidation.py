@@ -1,0 +1,156 @@
+"""Revalidation of cached responses: conditional requests, 304 responses and the use of stale entries."""
+
+import json
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from tests.support.gateway.cache_site import SHARED, Origin, Site
+from tests.support.gateway.process import Gateway
+from tests.support.http1 import answer
+
+
+@pytest.fixture(scope="module")
+def shared_origin() -> Iterator[Origin]:
+    made = Origin()
+    yield made
+    for server in made.servers.values():
+        server.close()
+
+
+@pytest.fixture(autouse=True)
+def origin(shared_origin: Origin) -> Origin:
+    shared_origin.headers, shared_origin.handler = (SHARED,), None
+    return shared_origin
+
+
+@pytest.fixture(scope="module")
+def gateway(one_gateway: Callable[..., Gateway], shared_origin: Origin) -> Gateway:
+    return one_gateway(shared_origin.settings())
+
+
+@pytest.fixture
+def site(gateway: Gateway) -> Site:
+    return Site(gateway)
+
+
+def not_modified(*lines: str) -> bytes:
+    return "\r\n".join(("HTTP/1.1 304 Not Modified", SHARED, *lines, "", "")).encode()
+
+
+def test_vary_added_by_304_applies_to_renewed_entry(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
+    site.request("/x", "X-A: 1")
+    origin.handler = lambda request: answer(
+        b"", SHARED, "Vary: X-A", status="304 Not Modified" if request["If-None-Match"] else "200 OK"
+    )
+    assert site.request("/x", "X-A: 1").status == 200
+    assert site.hits("/x", "X-A: 1")
+    origin.handler = None
+    assert not site.hits("/x", "X-A: 2")
+
+
+def test_304_with_shorter_vary_does_not_share_entry(site: Site, origin: Origin) -> None:
+    """Django's 304 lacks `Vary: Cookie` if only the view, which did not run, reads the session."""
+    origin.headers = (SHARED, 'ETag: "1"', "Vary: Accept-Language, Cookie")
+    for user in ("ann", "bob"):
+        site.fill("/x", f"Cookie: {user}")
+    origin.handler = lambda request: not_modified("Vary: Accept-Language")
+    for _ in range(20):
+        assert "stored" in str(site.request("/x", "Cookie: ann", "Cache-Control: no-cache")["Cache-Status"])
+    origin.handler = None
+    assert site.hits("/x", "Cookie: bob")
+    for user in ("ann", "bob", "eve"):
+        assert site.fill("/x", f"Cookie: {user}")["Cookie"] == user
+
+
+def test_304_does_not_change_type_or_coding_of_stored_body(site: Site, origin: Origin) -> None:
+    """Django's `HttpResponse(status=304)` has the default type, text/html."""
+    origin.headers = (SHARED, 'ETag: "1"', "Content-Type: application/json")
+    site.fill("/x")
+    origin.handler = lambda request: not_modified("Content-Type: text/html", "Content-Encoding: gzip")
+    for response in (site.request("/x", "Cache-Control: no-cache"), site.request("/x")):
+        assert (response["Content-Type"], response["Content-Encoding"]) == ("application/json", None)
+
+
+@pytest.mark.parametrize("tag", ["from-200", "from-304"])
+def test_renewed_entry_is_purged_by_old_and_new_tags(site: Site, origin: Origin, tag: str) -> None:
+    origin.headers = (SHARED, 'ETag: "1"', "Cache-Tag: from-200")
+    site.fill("/x")
+    origin.handler = lambda request: not_modified("Cache-Tag: from-304")
+    site.request("/x", "Cache-Control: no-cache")
+    origin.handler = None
+    assert site.hits("/x")
+    site.purge(tag=tag)
+    assert not site.hits("/x")
+
+
+@pytest.mark.parametrize("lines", [(), ('If-None-Match: "1"',)], ids=["unconditional", "conditional"])
+def test_cookie_set_by_304_reaches_only_its_client(site: Site, origin: Origin, lines: tuple[str, ...]) -> None:
+    origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
+    site.request("/x")
+    origin.handler = lambda request: f"HTTP/1.1 304 Not Modified\r\n{SHARED}\r\nSet-Cookie: s=1\r\n\r\n".encode()
+    assert site.request("/x", *lines)["Set-Cookie"] == "s=1"
+    origin.handler = None
+    assert site.request("/x")["Set-Cookie"] is None
+
+
+@pytest.mark.parametrize("expired", ["Cache-Control: public, max-age=0", "Expires: -1"])
+@pytest.mark.parametrize(
+    ("path", "lines", "status"),
+    [("/x", ("Cache-Control: max-stale",), 401), ("/stale", (), 503)],
+    ids=["client", "route"],
+)
+def test_personal_response_without_lifetime_is_never_served_stale(
+    site: Site, origin: Origin, expired: str, path: str, lines: tuple[str, ...], status: int
+) -> None:
+    """Express sends files with `public, max-age=0`, also behind a login."""
+    origin.headers = (expired, 'ETag: "1"')
+    site.request(path, "Cookie: session=ann")
+    origin.handler = lambda request: answer(status=f"{status} Error")
+    assert site.request(path, *lines).status == status
+
+
+@pytest.mark.parametrize(
+    "control",
+    ["max-age=0", "public, no-cache", "max-age=0, stale-if-error=60", "s-maxage=0, stale-while-revalidate=60"],
+)
+@pytest.mark.parametrize(("first", "second"), [("ann", "bob"), ("ann", None), (None, "bob")])
+def test_response_without_lifetime_is_not_revalidated_for_another_user(
+    site: Site, origin: Origin, control: str, first: str | None, second: str | None
+) -> None:
+    """A 304 for If-Modified-Since only means that the second user's own document is no newer."""
+    headers = (f"Cache-Control: {control}", "Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT")
+    origin.handler = lambda request: (
+        not_modified() if request["If-Modified-Since"] else answer(str(request["Cookie"]).encode(), *headers)
+    )
+    for user in (first, second):
+        assert site.request("/x", *([f"Cookie: {user}"] if user else [])).body.decode() == str(user)
+
+
+@pytest.mark.parametrize("path", ["/host", "/session"])
+def test_validators_replace_client_conditions_in_forwarded_request(site: Site, origin: Origin, path: str) -> None:
+    origin.headers = ("Cache-Control: max-age=10", "Age: 20", 'ETag: "1"')
+    site.request(path, "Cookie: session=ann")
+    seen = json.loads(site.request(path, "Cookie: session=ann", 'If-None-Match: "0"', "Range: bytes=0-0").body)
+    assert (seen["If-None-Match"], seen.get("Range")) == ('"1"', None)
+    assert seen["Host"] == (origin.servers["a"].address if path == "/host" else site.host)
+
+
+def test_if_match_is_evaluated_by_upstream(site: Site, origin: Origin) -> None:
+    site.fill("/x")
+    origin.handler = lambda request: answer(status="412 Precondition Failed")
+    assert site.request("/x", 'If-Match: "old"', "Range: bytes=1-").status == 412
+    assert site.hits("/x")
+
+
+def test_client_forced_refresh_does_not_wait_for_other_requests(site: Site) -> None:
+    site.fill("/wait")
+    assert not site.hits("/wait", "Cache-Control: no-cache")
+
+
+def test_failed_refresh_does_not_make_next_request_wait(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: max-age=1, stale-if-error=600", "Age: 5")
+    site.request("/wait")
+    origin.handler = lambda request: answer(status="503 Service Unavailable")
+    assert [site.request("/wait").status for _ in range(2)] == [200, 200]
