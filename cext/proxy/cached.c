@@ -297,14 +297,35 @@ static fc_cache_state find_variant(fc_exchange *ex)
     return fc_cache_find(cache, key_slice(use->key), now_ns(ex), &use->item);
 }
 
+static bool has_any(const fc_http1_head *head, const char *base, bool (*is_wanted)(fc_slice name))
+{
+    for (uint32_t i = 0; i < head->fields_len; i++)
+        if (is_wanted((fc_slice){base + head->fields[i].name.off, head->fields[i].name.len}))
+            return true;
+    return false;
+}
+
 static bool forwards_any(const cached_use *use, bool (*is_wanted)(fc_slice name))
 {
-    for (uint32_t i = 0; i < use->forwarded->fields_len; i++) {
-        fc_span name = use->forwarded->fields[i].name;
-        if (is_wanted((fc_slice){use->forwarded_base + name.off, name.len}))
-            return true;
-    }
-    return false;
+    return has_any(use->forwarded, use->forwarded_base, is_wanted);
+}
+
+/* Sets request.has_identity. A hit on a response that is declared reusable does not need it, and skips this search. A
+ * header that only a transform gives a credential's name is usually the gateway's own key for the upstream, so the
+ * client's headers are searched. */
+static void detect_identity(fc_exchange *ex)
+{
+    ex->cache->request.has_identity =
+        ex->hook_changed_headers || has_any(&ex->req->head, ex->req->base, fc_header_name_suggests_credential);
+}
+
+/* Returns whether the entry that was found might not be the response for this request's user. */
+static bool may_differ_for_user(fc_exchange *ex)
+{
+    if (ex->cache->head.declared)
+        return false;
+    detect_identity(ex);
+    return fc_request_is_personal(&ex->cache->request, ex->route->cache);
 }
 
 /* May this request fetch for others, and they wait for it? */
@@ -420,14 +441,14 @@ static bool look(fc_exchange *ex, const fc_router_match *match)
     if (!is_present(state))
         result = miss(ex, true);
     else if (use->item.flags != CACHED_ANSWER || !read_head(ex) || use->request.has_precondition ||
-             (!use->head.declared && fc_request_is_personal(&use->request, ex->route->cache)) ||
-             (result = decide(ex, state)) == CACHE_LOST)
+             may_differ_for_user(ex) || (result = decide(ex, state)) == CACHE_LOST)
         result = miss(ex, false);
     if (result == CACHE_HANDLED)
         return true;
     /* A waiting request needs its head too: `match` lies in memory that the next request reuses. */
     if (!build_forwarded(ex, match) || result == CACHE_WAITING)
         return true;
+    detect_identity(ex);
     fc_cache_stamp stamp;
     fc_cache_stamp_now(cache, &stamp);
     use->epoch = stamp.epoch;

@@ -69,6 +69,7 @@ struct fc_exchange {
     fc_trace trace;         /* span 0: none, tracing is off */
     fc_hook_call *hook;     /* to a function of the route, while it is out or its body is gathered */
     bool collecting;        /* body bytes go to the hook */
+    bool hook_changed_headers; /* Set only for the request hook of a route with a cache. */
     bool has_body;          /* `body` is the request's, whole */
     fc_outq body;
     fc_grow replay;         /* a copy of the body so far, for a retry at an HTTP/2 upstream */

@@ -357,7 +357,7 @@ bool fc_reuse_declared(const fc_reply_facts *r, const fc_cache_policy *policy)
 
 bool fc_request_is_personal(const fc_request_facts *q, const fc_cache_policy *policy)
 {
-    return q->authorized || (q->has_cookie && !policy->ignore_cookies);
+    return q->authorized || q->has_identity || (q->has_cookie && !policy->ignore_cookies);
 }
 
 bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_cache_policy *policy, const char **why)
@@ -385,7 +385,7 @@ bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_c
     else if (fc_lifetime(r, policy) == 0 && !r->has_etag && r->last_modified < 0)
         *why = "no-lifetime"; /* and nothing to validate it by */
     else if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))
-        *why = q->authorized ? "authorization" : "cookie";
+        *why = q->authorized || q->has_identity ? "authorization" : "cookie";
     return *why == NULL;
 }
 

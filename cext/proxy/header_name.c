@@ -1,5 +1,8 @@
 #include "fc/header_name.h"
 
+#include <string.h>
+#include <strings.h>
+
 static bool is_alphanumeric(char c) { return (uint8_t)((c | 0x20) - 'a') < 26 || (uint8_t)(c - '0') < 10; }
 
 /* Return the next byte of the folded name, or 0 at its end. Setting bit 0x20 does not change a digit. */
@@ -46,5 +49,16 @@ bool fc_header_name_overrides_method(fc_slice name)
     for (size_t i = 0; name.n >= 13 && (name.p[0] | 0x20) == 'x' && i < FC_ARRAY_LEN(names); i++)
         if (fc_header_name_same(name, names[i]))
             return true;
+    return false;
+}
+
+bool fc_header_name_suggests_credential(fc_slice name)
+{
+    static const char *const words[] = {"auth", "credential", "jwt", "key", "password", "secret", "session", "token"};
+    for (size_t at = 0; at < name.n; at++)
+        for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
+            if ((name.p[at] | 0x20) == words[i][0] && strlen(words[i]) <= name.n - at &&
+                strncasecmp(name.p + at, words[i], strlen(words[i])) == 0)
+                return true;
     return false;
 }

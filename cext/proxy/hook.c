@@ -108,6 +108,19 @@ static bool adds_dot_segment(const fc_hook_call *call)
     return !same && *after.p == '/' && (fc_path_variant_flags(after) & FC_VARIANT_RESOLVE_DOTS);
 }
 
+/* Return what follows the request line of a valid head. */
+static fc_slice header_lines(const fc_grow *head)
+{
+    const char *eol = memchr(head->p, '\n', head->len);
+    return (fc_slice){eol, (size_t)(head->p + head->len - eol)};
+}
+
+static bool changes_headers(const fc_hook_call *call)
+{
+    fc_slice before = header_lines(&call->head), after = header_lines(&call->new_head);
+    return before.n != after.n || memcmp(before.p, after.p, after.n) != 0;
+}
+
 static bool put_chunk_head(fc_exchange *ex, size_t n)
 {
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, FC_CHUNK_HEAD_MAX);
@@ -198,6 +211,7 @@ static void on_request_settled(fc_hook_call *call)
         problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
         return;
     }
+    ex->hook_changed_headers = changed && ex->route->cache && changes_headers(call);
     ex->state = EX_ROUTE;
     exchange_hooked_request(ex);
 }

@@ -49,6 +49,7 @@ typedef struct fc_request_facts {
     fc_cache_control cc;
     bool authorized; /* Authorization is there, or the route asks for credentials */
     bool has_cookie;
+    bool has_identity; /* Another header may identify the user. Set by the caller. */
     bool has_precondition; /* If-Match or If-Unmodified-Since, which only the upstream can evaluate (4.3.2). */
 } fc_request_facts;
 

@@ -21,5 +21,7 @@ size_t fc_header_name_fold(fc_slice name, char *out, size_t cap);
 bool fc_header_name_is_plain(fc_slice name);
 /* Return whether frameworks may take the request's method from this header, as from X-HTTP-Method-Override. */
 bool fc_header_name_overrides_method(fc_slice name);
+/* Return whether the name suggests a credential, as X-API-Key and Private-Token do. */
+bool fc_header_name_suggests_credential(fc_slice name);
 
 #endif

@@ -288,6 +288,27 @@ def test_default_ttl_entry_is_not_served_to_personal_request(site: Site, origin:
     assert site.hits("/ttl")
 
 
+@pytest.mark.parametrize(
+    ("path", "name"),
+    [
+        *(("/x", name) for name in ("X-API-Key", "apikey", "Private-Token", "X-Auth-User", "X-Session-Id")),
+        ("/identify", "X-Id"),
+    ],
+)
+def test_heuristic_lifetime_does_not_apply_to_custom_credential(
+    site: Site, origin: Origin, path: str, name: str
+) -> None:
+    origin.headers = ("Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT",)
+    site.request(path, f"{name}: user-ann")
+    assert "user-ann" not in site.fill(path).values()
+    assert b"user-bob" in site.request(path, f"{name}: user-bob").body
+
+
+def test_hook_that_changes_no_header_keeps_heuristic_lifetime(site: Site, origin: Origin) -> None:
+    origin.headers = ("Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT",)
+    site.fill("/tenant", "x-tenant: 1", "Accept: a/b", "Accept: c/d", "X-Empty:")
+
+
 def test_ignore_cookies_shares_default_ttl_entry(site: Site, origin: Origin) -> None:
     origin.headers = ()
     site.fill("/assets", "Cookie: a=1")

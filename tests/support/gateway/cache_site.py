@@ -26,6 +26,7 @@ routes:
   - {path: /token, upstream: a, cache: true, request_headers: {set: {Authorization: "Bearer {header.X-Token}"}}}
   - {path: /copied, upstream: a, cache: true, request_headers: {set: {X-Who: "{header.X-Id}"}, remove: [X-Id]}}
   - {path: /exchange, upstream: a, cache: true, hooks: {on_request: "hook_functions:exchange_token", timeout: 1m}}
+  - {path: /identify, upstream: a, cache: true, hooks: {on_request: "hook_functions:identify_if_known", timeout: 1m}}
   - {path: /static, upstream: a, cache: {ignore_cookies: true}, request_headers: {remove: [Cookie]}}
   - {path: /renamed, upstream: a, cache: true, request_headers: {rename: {X-Tenant: X-Who}}}
   - {path: /site, upstream: a, cache: true, request_headers: {set: {X-Site: "{request.host}"}}}

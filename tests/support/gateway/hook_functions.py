@@ -118,5 +118,10 @@ def select_tenant(request: Request) -> None:
     request.path = f"/{request.headers.get('X-Tenant', 'nobody')}{request.path}"
 
 
+def identify_if_known(request: Request) -> None:
+    if "X-Id" in request.headers:
+        request.headers["X-Who"] = request.headers.pop("X-Id")
+
+
 def exchange_token(request: Request) -> None:
     request.headers["X-Who"] = request.headers.pop("X-Token", "nobody")
