@@ -177,9 +177,13 @@ typedef struct canonical {
     char text[CACHED_URL_MAX];
 } canonical;
 
+/* Appends `s` without escapes. '+' means "%2B" in a path and "%20" in a query, so all three become a space. */
 static void put_decoded(fc_text *out, fc_slice s)
 {
-    out->p += fc_query_decode(s, out->p, (size_t)(out->end - out->p));
+    const char *end = out->p + fc_query_decode(s, out->p, (size_t)(out->end - out->p));
+    for (; out->p < end; out->p++)
+        if (*out->p == '+')
+            *out->p = ' ';
     out->overflow |= out->p == out->end;
 }
 

@@ -421,6 +421,8 @@ def test_purge_reaches_entry_by_forwarded_host(site: Site) -> None:
         ("/x", "http://{host}./%78"),
         ("/%78?%61=b+c", "http://{host}/x?a=b%20c"),
         ("/caf%c3%a9", "http://{host}/café"),
+        ("/c++", "http://{host}/c%2B%2B"),
+        ("/c%2b%2b", "http://{host}/c++"),
         ("/a//b", "http://{host}/a//b"),
         ("/b", "http://{host}/a/../b"),
         ("/", "http://{host}"),
