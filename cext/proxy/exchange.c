@@ -358,11 +358,24 @@ static bool url_is_cached(fc_exchange *ex)
     return ex->route->cache || (find_route(ex, &get, &match) == FC_ROUTER_FOUND && ex->table->routes[match.index].cache);
 }
 
+/* Returns whether a method override may turn a safe request into a write. */
+static bool overrides_with_write(const fc_http_req *req)
+{
+    for (uint32_t i = 0; i < req->head.fields_len; i++) {
+        fc_slice method = fc_http_slice(req, req->head.fields[i].value);
+        if (method.n && fc_header_name_overrides_method(fc_http_slice(req, req->head.fields[i].name)) &&
+            !fc_http_list_has(method.p, method.n, "get", 3) && !fc_http_list_has(method.p, method.n, "head", 4))
+            return true;
+    }
+    return false;
+}
+
 void exchange_send_on(fc_exchange *ex)
 {
     if (ex->route->upstream->adaptive && !ex->admitted_ns && !exchange_admit(ex))
         return;
-    ex->invalidates = proxy_of(ex->req)->cache && exchange_is_unsafe(ex->req) && url_is_cached(ex);
+    ex->invalidates =
+        proxy_of(ex->req)->cache && (exchange_is_unsafe(ex->req) || overrides_with_write(ex->req)) && url_is_cached(ex);
     if (ex->mirror_to) {
         exchange_mirror(ex, ex->mirror_to);
         ex->mirror_to = NULL; /* once, however often it is asked */

@@ -452,6 +452,13 @@ def test_invalidation_reaches_all_routes_of_url(site: Site, by: str) -> None:
     assert not any(site.hits(*request) for request in requests)
 
 
+@pytest.mark.parametrize(("method", "invalidates"), [("DELETE", True), ("put", True), ("get", False), ("", False)])
+def test_get_with_unsafe_method_override_invalidates(site: Site, method: str, invalidates: bool) -> None:
+    site.fill("/x")
+    assert site.request("/x", f"X-HTTP-Method-Override: {method}").status == 200
+    assert site.hits("/x") != invalidates
+
+
 @pytest.mark.parametrize("location", ["/written/2", "2#top", "//{host}:80/written/%32"])
 def test_write_through_uncached_route_invalidates(site: Site, origin: Origin, location: str) -> None:
     for number in range(1, 4):
