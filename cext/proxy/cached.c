@@ -226,6 +226,14 @@ bool exchange_cache_answer(fc_exchange *ex)
     return true;
 }
 
+bool cached_entry_exists(const fc_exchange *ex)
+{
+    const fc_cache *cache = proxy_of(ex->req)->cache;
+    fc_cache_item item;
+    return fc_cache_find(cache, key_slice(ex->cache->key), now_ns(ex), &item) != FC_CACHE_MISS &&
+           fc_cache_same(cache, &ex->cache->item);
+}
+
 bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
 {
     cached_use *use = ex->cache;
@@ -234,12 +242,7 @@ bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
         return false;
     fc_stored_facts facts = {.lifetime = h->lifetime, .age = use->age, .if_error = h->if_error,
                              .must_revalidate = h->must_revalidate, .no_cache = h->no_cache};
-    if (!fc_may_reuse_on_error(&facts))
-        return false;
-    /* The entry may have been purged while the upstream was failing. */
-    fc_cache *cache = proxy_of(ex->req)->cache;
-    fc_cache_item item;
-    if (fc_cache_find(cache, key_slice(use->key), now_ns(ex), &item) == FC_CACHE_MISS || !fc_cache_same(cache, &use->item))
+    if (!fc_may_reuse_on_error(&facts) || !cached_entry_exists(ex))
         return false;
     use->detail = why;
     count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
@@ -252,10 +255,10 @@ bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
 /* --- looking up -------------------------------------------------------------------------------------------------- */
 
 enum cache_look {
-    CACHE_FORWARD, /* Send the request to the upstream. */
-    CACHE_HANDLED, /* A response was sent; the exchange may have ended. */
-    CACHE_WAITING, /* Another request is fetching the response. */
-    CACHE_LOST,    /* The entry that was found could not be read. */
+    CACHE_FORWARD,  /* Send the request to the upstream. */
+    CACHE_HANDLED,  /* A response was sent; the exchange may have ended. */
+    CACHE_WAITING,  /* Another request is fetching the response. */
+    CACHE_UNUSABLE, /* The entry that was found could not be read, or may not be validated. */
 };
 
 /* Metadata of what was found, into a buffer of its own. */
@@ -370,6 +373,12 @@ static enum cache_look fetch(fc_exchange *ex, const char *why)
     return CACHE_WAITING;
 }
 
+/* Returns whether the client forbids contacting the upstream (5.2.1.7). */
+static bool only_if_cached(const fc_exchange *ex)
+{
+    return ex->cache->request.cc.only_if_cached && !ex->route->cache->ignore_client;
+}
+
 static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
 {
     cached_use *use = ex->cache;
@@ -386,20 +395,22 @@ static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
     switch (fc_may_reuse(&facts, &use->request.cc, policy->ignore_client)) {
     case FC_REUSE_FRESH:
     case FC_REUSE_STALE:
-        return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_LOST;
+        return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
     case FC_REUSE_WHILE_REVALIDATE:
         /* One request brings the new one; the others need not wait for it. */
         use->validating = true;
-        if (ex->req->head.method_id != FC_METHOD_GET ||
+        if (ex->req->head.method_id != FC_METHOD_GET || only_if_cached(ex) ||
             fc_cache_claim(proxy_of(ex->req)->cache, key_slice(use->key), now_ns(ex) + policy->wait_ms * FC_NS_PER_MS,
                            now_ns(ex)) == 0) {
             use->validating = false;
             count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
-            return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_LOST;
+            return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
         }
         use->claimed = true;
         return ask_origin(ex, "stale");
     case FC_REUSE_VALIDATE:
+        if (only_if_cached(ex))
+            return CACHE_UNUSABLE;
         break;
     }
     use->validating = ex->req->head.method_id == FC_METHOD_GET && (h->etag_len || h->modified_len);
@@ -417,7 +428,7 @@ static enum cache_look miss(fc_exchange *ex, bool coalesce)
     cached_use *use = ex->cache;
     const char *why = memcmp(use->key, use->primary, sizeof use->key) ? "vary-miss" : "uri-miss";
     use->found = use->validating = false;
-    if (use->request.cc.only_if_cached && !ex->route->cache->ignore_client) { /* 5.2.1.7 */
+    if (only_if_cached(ex)) {
         problem_answer(ex, PROBLEM_NOT_CACHED, "no stored answer may be used for this request", NULL);
         return CACHE_HANDLED;
     }
@@ -441,7 +452,7 @@ static bool look(fc_exchange *ex, const fc_router_match *match)
     if (!is_present(state))
         result = miss(ex, true);
     else if (use->item.flags != CACHED_ANSWER || !read_head(ex) || use->request.has_precondition ||
-             may_differ_for_user(ex) || (result = decide(ex, state)) == CACHE_LOST)
+             may_differ_for_user(ex) || (result = decide(ex, state)) == CACHE_UNUSABLE)
         result = miss(ex, false);
     if (result == CACHE_HANDLED)
         return true;

@@ -75,6 +75,11 @@ typedef struct cached_use {
     bool partial, unsatisfiable;
 } cached_use;
 
+/* --- cached.c: lookup --- */
+
+/* Returns whether the entry that was found has been neither purged nor replaced since. */
+bool cached_entry_exists(const struct fc_exchange *ex);
+
 /* --- cached_request.c: the request as forwarded --- */
 
 /* Points ex->cache->forwarded at ex->head_out. Returns false if there is no buffer. REQUIRES ex->head_out. */

@@ -218,8 +218,12 @@ static bool has_header(const fc_http1_head *head, const char *base, fc_slice nam
  * middleware that did not run the handler: Django's then lacks the `Vary: Cookie` of its 200. */
 static bool lists_dependencies(fc_slice name) { return named(name, "Vary") || named(name, "Cache-Tag"); }
 
-/* These say how to read the stored body. As in browsers, a 304 does not change them: it may carry a framework's defaults. */
-static bool describes_body(fc_slice name) { return named(name, "Content-Type") || named(name, "Content-Encoding"); }
+/* These describe the stored bytes. As in browsers, a 304 does not change them: it may carry a framework's defaults, or the
+ * strong ETag of the uncompressed body. */
+static bool describes_body(fc_slice name)
+{
+    return named(name, "Content-Type") || named(name, "Content-Encoding") || named(name, "ETag");
+}
 
 /* Updates the stored headers with those of a 304 (3.2). Both heads are in one buffer, the 304's at offset `shift`, so that
  * all spans in `out` have the same base. */
@@ -320,18 +324,25 @@ static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh,
 
 static bool is_failure(unsigned status) { return status == 500 || (status >= 502 && status <= 504); }
 
-/* Answer with what the origin has confirmed. */
+static bool confirms_entry(const cached_use *use, const char *base, const fc_http1_head *head)
+{
+    fc_reply_facts facts;
+    fc_slice etag = {use->text->data + sizeof(cached_head) + use->head.etag_at, use->head.etag_len};
+    fc_reply_facts_of(head, base, wall_s(), &facts);
+    return fc_confirms(&facts, etag, use->head.last_modified);
+}
+
+/* Handles a 304 for our validators: responds with the renewed entry, or else repeats the request without them. */
 static void answer_confirmed(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len, bool spent)
 {
     cached_use *use = ex->cache;
     fc_proxy *proxy = proxy_of(ex->req);
-    bool usable = renew(ex, base, head, head_len);
+    bool usable = confirms_entry(use, base, head) && cached_entry_exists(ex) && renew(ex, base, head, head_len);
     count(proxy, FC_CELL_CACHE_REVALIDATED, 1);
     fc_lease_release(&ex->lease, spent, exchange_loop(ex)->now_ns - ex->leased_ns, false);
     exchange_drop_input(ex);
     if (usable && exchange_cache_answer(ex))
         return;
-    /* The entry was lost meanwhile: repeat the request without our validators. */
     use->validating = use->found = use->renewed = false;
     cached_set_validators(ex);
     exchange_send_on(ex);

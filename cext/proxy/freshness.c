@@ -338,11 +338,12 @@ static bool understood(unsigned status)
     }
 }
 
-/* Final ones that say how long they may be used are stored as well, but for those that are about one request alone. */
+/* Returns whether the status concerns one request only, and so is never stored, even with a lifetime (see also RFC 6585). */
 static bool about_one_request(unsigned status)
 {
     return status < 200 || status == 206 || status == 304 || status == 401 || status == 407 || status == 412 ||
-           status == 416 || status == 417 || status == 421 || status == 426 || status == 429;
+           status == 416 || status == 417 || status == 421 || status == 426 || status == 428 || status == 429 ||
+           status == 431 || status == 511;
 }
 
 static bool says_how_long(const fc_reply_facts *r)
@@ -478,11 +479,19 @@ bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag,
     return has_none_match ? matches : since;
 }
 
-/* If-Range: strong comparison, or the very date (RFC 9110 13.1.5). */
+bool fc_confirms(const fc_reply_facts *r, fc_slice etag, int64_t last_modified)
+{
+    /* The comparison is weak, because nginx and Django weaken the ETag of a compressed 200 but not that of its 304. */
+    if (r->etag.n)
+        return same(opaque(r->etag), opaque(etag));
+    return r->last_modified < 0 || last_modified < 0 || r->last_modified == last_modified;
+}
+
+/* Returns whether If-Range has the same strong ETag or exactly the same date (RFC 9110 13.1.5). */
 static bool if_range_holds(fc_slice value, fc_slice etag, fc_slice last_modified)
 {
-    if (value.n && (value.p[0] == '"' || value.p[0] == 'W'))
-        return value.p[0] == '"' && same(value, etag);
+    if (value.n && value.p[0] == '"')
+        return same(value, etag);
     return last_modified.n && same(value, last_modified);
 }
 

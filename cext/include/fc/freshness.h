@@ -111,6 +111,9 @@ bool fc_may_reuse_on_error(const fc_stored_facts *stored);
 /* Does If-None-Match or If-Modified-Since say that the client has this one? The first wins (13.2.2). */
 bool fc_not_modified(const fc_http1_head *request, const char *base, fc_slice etag, int64_t last_modified, int64_t now);
 
+/* Returns whether a 304 refers to the stored response with these validators (RFC 9111 4.3.4). One without validators does. */
+bool fc_confirms(const fc_reply_facts *not_modified, fc_slice etag, int64_t last_modified);
+
 typedef enum fc_range_answer { FC_RANGE_NONE, FC_RANGE_PART, FC_RANGE_UNSATISFIABLE } fc_range_answer;
 
 /* One range of bytes of n; several, other units and what is no range are ignored (14.2), as If-Range may ask (13.1.5). */

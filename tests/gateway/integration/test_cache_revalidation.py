@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.gateway.cache_site import SHARED, Origin, Site
+from tests.support.gateway.cache_site import SHARED, Origin, Site, in_flight, is_hit
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import answer
 
@@ -71,6 +71,58 @@ def test_304_does_not_change_type_or_coding_of_stored_body(site: Site, origin: O
     origin.handler = lambda request: not_modified("Content-Type: text/html", "Content-Encoding: gzip")
     for response in (site.request("/x", "Cache-Control: no-cache"), site.request("/x")):
         assert (response["Content-Type"], response["Content-Encoding"]) == ("application/json", None)
+
+
+JANUARY = "Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT"
+FEBRUARY = "Last-Modified: Thu, 01 Feb 2024 00:00:00 GMT"
+
+
+@pytest.mark.parametrize(
+    ("stored", "validators", "body"),
+    [
+        (('ETag: "1"', JANUARY), ('ETag: "2"', JANUARY), b"new"),
+        (('ETag: W/"1"',), ('ETag: W/"2"',), b"new"),
+        ((JANUARY,), ('ETag: "2"',), b"new"),
+        ((FEBRUARY,), (JANUARY,), b"new"),
+        (('ETag: "1"', JANUARY), ('ETag: "1"', FEBRUARY), b"old"),
+        (('ETag: "1"', JANUARY), (JANUARY,), b"old"),
+        (('ETag: "1"', JANUARY), (), b"old"),
+    ],
+)
+def test_304_renews_entry_only_if_its_validators_match(
+    site: Site, origin: Origin, stored: tuple[str, ...], validators: tuple[str, ...], body: bytes
+) -> None:
+    """After a rollback, Django responds to If-Modified-Since with a 304 that has an earlier Last-Modified."""
+    origin.handler = lambda request: answer(b"old", SHARED, *stored)
+    site.request("/x")
+    origin.handler = lambda request: (
+        not_modified(*validators)
+        if request["If-None-Match"] or request["If-Modified-Since"]
+        else answer(b"new", SHARED)
+    )
+    assert site.request("/x", "Cache-Control: no-cache").body == body
+    response = site.request("/x")
+    assert (is_hit(response), response.body) == (True, body)
+
+
+def test_304_does_not_make_weak_etag_strong(site: Site, origin: Origin) -> None:
+    """nginx and Django weaken the ETag of a compressed 200, but not that of a 304."""
+    origin.headers = (SHARED, 'ETag: W/"1"')
+    site.fill("/x")
+    origin.handler = lambda request: not_modified('ETag: "1"')
+    assert site.request("/x", "Cache-Control: no-cache")["ETag"] == 'W/"1"'
+    response = site.request("/x", "Range: bytes=1-", 'If-Range: "1"')
+    assert (is_hit(response), response.status) == (True, 200)
+
+
+@pytest.mark.parametrize("lines", [(), ("Cache-Control: no-store",)], ids=["storable", "unstorable"])
+def test_entry_purged_during_revalidation_is_fetched_again(site: Site, origin: Origin, lines: tuple[str, ...]) -> None:
+    origin.headers = ("Cache-Control: max-age=0", 'ETag: "1"')
+    site.request("/x")
+    with in_flight(site, origin, not_modified(*lines)) as received:
+        site.purge(url=f"http://{site.host}/x")
+        origin.handler = lambda request: answer(b"new")
+    assert received[0].body == b"new"
 
 
 @pytest.mark.parametrize("tag", ["from-200", "from-304"])

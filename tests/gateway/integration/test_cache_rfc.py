@@ -76,7 +76,7 @@ CASES = [
     ),
     *(
         fetched_again("3", f"the status {status} is about one request", FRESH, status=status, last=status)
-        for status in (401, 412, 417, 421, 429)
+        for status in (401, 412, 417, 421, 428, 429, 431, 511)
     ),
     fetched_again("3.3", "206 is not stored: we do not put parts together", FRESH, "Content-Range: bytes 0-3/9", status=206, last=206),
     # --- 3.5: Authorization ---
@@ -150,6 +150,8 @@ CASES = [
     ),
     Case("5.2.1.7", "only-if-cached: 504 when nothing is stored", [FRESH], asks=[{"Cache-Control": "only-if-cached"}], fetched=0, last=504),
     stored("5.2.1.7", "and what is stored otherwise", FRESH, asks=[{}, {"Cache-Control": "only-if-cached"}]),
+    stored("5.2.1.7", "only-if-cached: 504 when the entry needs validation", FRESH, "Age: 150", 'ETag: "x"', asks=[{}, {"Cache-Control": "only-if-cached"}], last=504),
+    stored("5.2.1.7", "only-if-cached does not start a refresh", "Cache-Control: max-age=10, stale-while-revalidate=100", "Age: 20", asks=[{}, {"Cache-Control": "only-if-cached"}]),
     fetched_again("5.4", "Pragma: no-cache where there is no Cache-Control", FRESH, asks=[{}, {"Pragma": "no-cache"}]),
     stored("5.4", "and not where there is one", FRESH, asks=[{}, {"Pragma": "no-cache", "Cache-Control": "max-age=99"}]),
     # --- 4.1: Vary ---
@@ -187,6 +189,7 @@ CASES = [
     stored("RFC 9110, 14.1.1", "an end before the beginning is no range", FRESH, asks=[{}, {"Range": "bytes=3-1"}]),
     stored("RFC 9110, 13.1.5", "If-Range that holds", FRESH, 'ETag: "x"', asks=[{}, {"Range": "bytes=0-0", "If-Range": '"x"'}], last=206),
     stored("RFC 9110, 13.1.5", "If-Range that does not: all of it", FRESH, 'ETag: "x"', asks=[{}, {"Range": "bytes=0-0", "If-Range": '"y"'}]),
+    stored("RFC 9110, 13.1.5", "a date that starts with W is not a weak tag", FRESH, "Last-Modified: Wed, 03 Jan 2024 00:00:00 GMT", asks=[{}, {"Range": "bytes=0-0", "If-Range": "Wed, 03 Jan 2024 00:00:00 GMT"}], last=206),
     stored("RFC 9110, 13.1.5", "a weak tag never holds", FRESH, 'ETag: W/"x"', asks=[{}, {"Range": "bytes=0-0", "If-Range": 'W/"x"'}]),
     stored("RFC 9110, 13.2.2", "If-None-Match comes before Range", FRESH, 'ETag: "x"', asks=[{}, {"Range": "bytes=0-0", "If-None-Match": '"x"'}], last=304),
     # --- 4, 5.1: what is answered ---
