@@ -1,7 +1,8 @@
 """Random traffic through a gateway with the cache on, compared with the same gateway with the cache off.
 
 The upstream's response depends on the URL as it sees it and on the headers that it names in Vary. It also reports when it
-was generated, so a response that is older than a purge or a write that covers it is detected.
+was generated, so a response that is older than a purge or a write that covers it is detected. Like real
+frameworks, it validates some resources by a Last-Modified that all users share, and omits headers from its 304 responses.
 """
 
 import collections
@@ -10,7 +11,7 @@ import gzip
 import hashlib
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from urllib.parse import unquote
 
 import pytest
@@ -38,14 +39,22 @@ VARY = ("X-User", "X-Session", "Accept-Language", "Authorization")
 #: The caching headers of each resource.
 RESOURCES = {
     "shared": "Cache-Control: s-maxage=600",
-    "fresh": "Cache-Control: max-age=600",
+    "fresh": "Cache-Control: max-age=600, stale-if-error=600",
     "validated": "Cache-Control: s-maxage=0",
     "stale": "Cache-Control: public, max-age=9, stale-if-error=600, stale-while-revalidate=600\r\nAge: 10",
     "private": "Cache-Control: private, max-age=600\r\nCDN-Cache-Control: max-age=600, &",
     "silent": "X-Nothing: 1",
+    "dated": "Cache-Control: s-maxage=600",
+    "expired": "Cache-Control: public, max-age=0",
+    "uncertain": "Cache-Control: public, no-cache",
 }
+#: These depend on Cookie without naming it in Vary, and do not declare that they may be reused.
+PERSONAL = ("private", "silent", "expired", "uncertain")
+#: These have Last-Modified in place of an ETag.
+DATED = ("dated", "expired", "uncertain")
+LAST_MODIFIED = "Mon, 01 Jan 2024 00:00:00 GMT"
 TAGS = [f"tag-{number}" for number in range(20)]
-COMPARED = ("Content-Encoding", "Content-Range", "ETag", "X-For", "Access-Control-Allow-Origin")
+COMPARED = ("Content-Encoding", "Content-Range", "ETag", "Last-Modified", "X-For", "Access-Control-Allow-Origin")
 
 
 class Origin:
@@ -67,14 +76,26 @@ class Origin:
             return answer(b"", status="503 Service Unavailable")
         resource = unquote(request.target.partition("?")[0]).rpartition("/")[2]
         used = ["Host", "X-Forwarded-Proto", "X-Forwarded-Host", *VARY]
-        used += ["Cookie"] if resource in ("private", "silent") else []
+        used += ["Cookie"] if resource in PERSONAL else []
         body = repr([name, request.target, *(request[header] for header in used)]).encode() * 30
-        etag = f'"{hashlib.sha256(body).hexdigest()}"'
-        lines = [RESOURCES[resource], f"Vary: {', '.join(VARY)}", f"ETag: {etag}", f"X-Step: {self.step}"]
+        if resource in DATED:
+            validator, condition, value = "Last-Modified", "If-Modified-Since", LAST_MODIFIED
+        else:
+            validator, condition, value = "ETag", "If-None-Match", f'"{hashlib.sha256(body).hexdigest()}"'
+        lines = [RESOURCES[resource], f"Vary: {', '.join(VARY)}", f"{validator}: {value}"]
         lines += ["Content-Type: text/plain", f"Cache-Tag: {','.join(TAGS)},{resource}"]
-        if request["If-None-Match"] == etag:
-            return "\r\n".join(["HTTP/1.1 304 Not Modified", *lines, "", ""]).encode()
-        return answer(body, *lines)
+        if request[condition] == value:
+            return self._not_modified(lines)
+        return answer(body, *lines, f"X-Step: {self.step}")
+
+    def _not_modified(self, lines: list[str]) -> bytes:
+        """Return a 304 in which each of the 200's headers is kept, omitted, or replaced by a middleware's default."""
+        defaults = {"Vary": "Accept-Language", "Content-Type": "text/html", "Cache-Tag": "middleware"}
+        rng, head = random.Random(SEED + self.step), ["HTTP/1.1 304 Not Modified"]
+        for line in lines:
+            name = line.partition(":")[0]
+            head += rng.choice([[line], [], [f"{name}: {defaults[name]}" if name in defaults else line]])
+        return "\r\n".join([*head, "", ""]).encode()
 
 
 @dataclass(frozen=True)
@@ -118,7 +139,12 @@ def random_request(rng: random.Random, path: str, method: str) -> Request:
 def observed(response: Message) -> tuple[object, ...]:
     body = gzip.decompress(response.body) if response["Content-Encoding"] and response.body else response.body
     is_problem = response["Content-Type"] == "application/problem+json"  # These contain the request's id.
-    return response.status, None if is_problem else body, *(response[name] for name in COMPARED)
+    return (
+        response.status,
+        response["Content-Type"],
+        None if is_problem else body,
+        *(response[name] for name in COMPARED),
+    )
 
 
 class Model:
@@ -154,6 +180,13 @@ class Model:
         self.outcomes.update(word for word in ("fwd-status=304", "stale-if-error") if word in status)
         self.outcomes[request.target.split("/")[1]] += "; hit" in status
 
+    def refresh(self, request: Request, others: list[Request]) -> None:
+        """Store a response, revalidate it during and after an outage, and then send other clients' requests for it."""
+        self.read([request], failing=False)
+        for failing in (True, False):
+            self.read([replace(request, lines=(*request.lines, "Cache-Control: no-cache"))], failing)
+        self.read(others, failing=False)
+
     def write(self, request: Request) -> None:
         if request.response(self.cached).status == 200:
             self.purged[request.url] = self.origin.step
@@ -163,7 +196,7 @@ class Model:
         self.purged[name] = self.origin.step
 
 
-@pytest.mark.parametrize("steps", [600, pytest.param(5000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("steps", [500, pytest.param(4000, marks=pytest.mark.full)])
 def test_cache_is_indistinguishable_from_upstream(
     start_gateway: Callable[..., Gateway], make_upstream: Callable[..., RawUpstream], steps: int
 ) -> None:
@@ -179,9 +212,11 @@ def test_cache_is_indistinguishable_from_upstream(
     for _ in range(steps):
         origin.step += 1
         path, action = rng.choice(paths), rng.random()
-        if action < 0.9:
+        if action < 0.7:
             methods = rng.choices(["GET", "HEAD"], [9, 1], k=rng.randint(1, 5))
             model.read([random_request(rng, path, method) for method in methods], failing=action < 0.1)
+        elif action < 0.9:
+            model.refresh(random_request(rng, path, "GET"), [random_request(rng, path, "GET") for _ in range(2)])
         elif action < 0.94:
             model.write(random_request(rng, path, "DELETE"))
         elif action < 0.99:
