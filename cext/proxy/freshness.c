@@ -383,8 +383,10 @@ bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_c
         *why = "set-cookie";
     else if (!says_how_long(r) && !cc->is_public && !cc->no_cache && !understood(r->status))
         *why = "no-lifetime";
-    else if (fc_lifetime(r, policy) == 0 && !r->has_etag && r->last_modified < 0)
-        *why = "no-lifetime"; /* and nothing to validate it by */
+    /* Without a lifetime, every reuse rests on validation. Last-Modified is not enough for that: another user's different
+     * document at the same URL also gets a 304 if it is merely older. */
+    else if (fc_lifetime(r, policy) == 0 && !r->has_etag)
+        *why = "no-lifetime";
     else if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))
         *why = q->authorized || q->has_identity ? "authorization" : "cookie";
     return *why == NULL;

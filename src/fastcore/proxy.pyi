@@ -58,7 +58,7 @@ EDITS: Final[dict[str, int]]
 class CachePolicy:
     route_id: bytes
     default_ttl: float = 0.0
-    heuristic_max: float = 86400.0
+    heuristic_max: float = 0.0
     ttl_max: float = 0.0
     stale_while_revalidate: float = 0.0
     stale_if_error: float = 0.0

@@ -269,7 +269,12 @@ def test_authorization_set_by_transform_prevents_storing(site: Site, origin: Ori
 
 @pytest.mark.parametrize(
     ("path", "headers"),
-    [("/ttl", ()), ("/session", ()), ("/x", ("Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT",)), ("/x", ('ETag: "1"',))],
+    [
+        ("/ttl", ()),
+        ("/session", ()),
+        ("/heuristic", ("Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT",)),
+        ("/x", ('ETag: "1"',)),
+    ],
 )
 def test_undeclared_lifetime_is_not_shared_between_cookies(
     site: Site, origin: Origin, path: str, headers: tuple[str, ...]
@@ -291,7 +296,7 @@ def test_default_ttl_entry_is_not_served_to_personal_request(site: Site, origin:
 @pytest.mark.parametrize(
     ("path", "name"),
     [
-        *(("/x", name) for name in ("X-API-Key", "apikey", "Private-Token", "X-Auth-User", "X-Session-Id")),
+        *(("/heuristic", name) for name in ("X-API-Key", "apikey", "Private-Token", "X-Auth-User", "X-Session-Id")),
         ("/identify", "X-Id"),
     ],
 )

@@ -51,7 +51,9 @@ RESOURCES = {
 #: These depend on Cookie without naming it in Vary, and do not declare that they may be reused.
 PERSONAL = ("private", "silent", "expired", "uncertain")
 #: These have Last-Modified in place of an ETag.
-DATED = ("dated", "expired", "uncertain")
+DATED = ("dated", "expired")
+#: The ETag of these is a version number, and so is the same for all users.
+VERSIONED = ("uncertain",)
 LAST_MODIFIED = "Mon, 01 Jan 2024 00:00:00 GMT"
 TAGS = [f"tag-{number}" for number in range(20)]
 COMPARED = ("Content-Encoding", "Content-Range", "ETag", "Last-Modified", "X-For", "Access-Control-Allow-Origin")
@@ -80,6 +82,8 @@ class Origin:
         body = repr([name, request.target, *(request[header] for header in used)]).encode() * 30
         if resource in DATED:
             validator, condition, value = "Last-Modified", "If-Modified-Since", LAST_MODIFIED
+        elif resource in VERSIONED:
+            validator, condition, value = "ETag", "If-None-Match", '"1"'
         else:
             validator, condition, value = "ETag", "If-None-Match", f'"{hashlib.sha256(body).hexdigest()}"'
         lines = [RESOURCES[resource], f"Vary: {', '.join(VARY)}", f"{validator}: {value}"]

@@ -165,19 +165,27 @@ def test_personal_response_without_lifetime_is_never_served_stale(
 
 @pytest.mark.parametrize(
     "control",
-    ["max-age=0", "public, no-cache", "max-age=0, stale-if-error=60", "s-maxage=0, stale-while-revalidate=60"],
+    [
+        "no-transform",  # This leaves the lifetime to the gateway, which must not guess one by default.
+        "max-age=0",
+        "public, no-cache",
+        "max-age=0, stale-if-error=60",
+        "s-maxage=0, stale-while-revalidate=60",
+    ],
 )
 @pytest.mark.parametrize(("first", "second"), [("ann", "bob"), ("ann", None), (None, "bob")])
+@pytest.mark.parametrize(("credential", "validator"), [("Cookie", JANUARY), ("Cookie", 'ETag: "1"'), ("X-Id", JANUARY)])
 def test_response_without_lifetime_is_not_revalidated_for_another_user(
-    site: Site, origin: Origin, control: str, first: str | None, second: str | None
+    site: Site, origin: Origin, control: str, first: str | None, second: str | None, credential: str, validator: str
 ) -> None:
-    """A 304 for If-Modified-Since only means that the second user's own document is no newer."""
-    headers = (f"Cache-Control: {control}", "Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT")
+    """A 304 may only mean that the second user's own document is no newer, or has the same version number."""
     origin.handler = lambda request: (
-        not_modified() if request["If-Modified-Since"] else answer(str(request["Cookie"]).encode(), *headers)
+        not_modified()
+        if request["If-Modified-Since"] or request["If-None-Match"]
+        else answer(str(request[credential]).encode(), f"Cache-Control: {control}", validator)
     )
     for user in (first, second):
-        assert site.request("/x", *([f"Cookie: {user}"] if user else [])).body.decode() == str(user)
+        assert site.request("/x", *([f"{credential}: {user}"] if user else [])).body.decode() == str(user)
 
 
 @pytest.mark.parametrize("path", ["/host", "/session"])

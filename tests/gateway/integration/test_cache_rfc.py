@@ -237,7 +237,8 @@ def origin() -> Iterator[tuple[RawUpstream, dict[str, bytes], list[str]]]:
 @pytest.fixture(scope="module")
 def gateway(one_gateway: Callable[..., Gateway], origin: Any) -> Gateway:
     return one_gateway(
-        f'upstreams: {{u: {{targets: ["{origin[0].address}"]}}}}\nroutes: [{{path: /, upstream: u, cache: true}}]\n'
+        f'upstreams: {{u: {{targets: ["{origin[0].address}"]}}}}\n'
+        f"routes: [{{path: /, upstream: u, cache: {{heuristic_max: 1d}}}}]\n"
     )
 
 

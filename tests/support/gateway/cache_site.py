@@ -26,7 +26,7 @@ routes:
   - {path: /token, upstream: a, cache: true, request_headers: {set: {Authorization: "Bearer {header.X-Token}"}}}
   - {path: /copied, upstream: a, cache: true, request_headers: {set: {X-Who: "{header.X-Id}"}, remove: [X-Id]}}
   - {path: /exchange, upstream: a, cache: true, hooks: {on_request: "hook_functions:exchange_token", timeout: 1m}}
-  - {path: /identify, upstream: a, cache: true, hooks: {on_request: "hook_functions:identify_if_known", timeout: 1m}}
+  - {path: /identify, upstream: a, cache: {heuristic_max: 1d}, hooks: {on_request: "hook_functions:identify_if_known", timeout: 1m}}
   - {path: /static, upstream: a, cache: {ignore_cookies: true}, request_headers: {remove: [Cookie]}}
   - {path: /renamed, upstream: a, cache: true, request_headers: {rename: {X-Tenant: X-Who}}}
   - {path: /site, upstream: a, cache: true, request_headers: {set: {X-Site: "{request.host}"}}}
@@ -34,9 +34,10 @@ routes:
   - {path: /version, headers: {X-Version: "2"}, upstream: b, cache: true, auth: users}
   - {path: /split, split: {shares: [a, b], by: "header:X-Group"}, cache: true}
   - {path: /session, upstream: a, cache: {default_ttl: 10m}, hooks: {on_request: "hook_functions:check_session", timeout: 1m}}
-  - {path: /tenant, upstream: a, cache: true, hooks: {on_request: "hook_functions:select_tenant", timeout: 1m}}
+  - {path: /tenant, upstream: a, cache: {heuristic_max: 1d}, hooks: {on_request: "hook_functions:select_tenant", timeout: 1m}}
   - {path: /host, upstream: a, cache: true, rewrite: {host: upstream}}
   - {path: /ttl, upstream: a, cache: {default_ttl: 10m}}
+  - {path: /heuristic, upstream: a, cache: {heuristic_max: 1d}}
   - {path: /assets, upstream: a, cache: {default_ttl: 10m, ignore_cookies: true}}
   - {path: /stale, upstream: a, cache: {stale_if_error: 1h}}
   - {path: /wait, upstream: a, cache: {wait: 1h}}

@@ -19,12 +19,14 @@ class Cache(Section):
 
 class RouteCache(Section):
     default_ttl: Duration = 0
-    """How long an answer is fresh that does not say itself; 0: as its Last-Modified suggests."""
+    """The lifetime of responses that do not declare one. Set it only on routes that do not personalize responses."""
     ignore_cookies: bool = False
     """By default, a response that declares neither a lifetime nor `public` is not stored from or served to requests
     with cookies. true shares it between all clients: use it only where cookies do not affect responses."""
-    heuristic_max: Duration = 86_400_000
-    """The most that Last-Modified suggests: a tenth of the time since (RFC 9111, section 4.2.2); 0: nothing."""
+    heuristic_max: Duration = 0
+    """Enables heuristic freshness (RFC 9111, section 4.2.2): without a declared lifetime or `default_ttl`, a response
+    is fresh for a tenth of the time since its Last-Modified, up to this limit. Set it only on routes that do not
+    personalize responses."""
     max_ttl: Duration = 0
     """The most that any answer is fresh; 0: no bound."""
     stale_while_revalidate: Duration = 0
