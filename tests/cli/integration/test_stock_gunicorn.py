@@ -158,6 +158,7 @@ def test_request_in_flight_finishes_after_signal(
     gateway.wait_log("Worker exiting")
 
 
+@pytest.mark.full
 def test_put_moves_the_admin_port_and_refuses_a_taken_one_without_replacing_workers(
     start: Start, upstream: RawUpstream, tmp_path: Path
 ) -> None:
@@ -178,6 +179,7 @@ def test_put_moves_the_admin_port_and_refuses_a_taken_one_without_replacing_work
     assert request(moved, "GET", "/readyz")[0] == request(port, "GET", "/open")[0] == 200
 
 
+@pytest.mark.full
 def test_old_worker_serves_until_its_successor_is_ready(start: Start, upstream: RawUpstream, tmp_path: Path) -> None:
     port, control = free_ports(2)
     os.mkfifo(gate := tmp_path / "gate")
@@ -196,6 +198,7 @@ def test_old_worker_serves_until_its_successor_is_ready(start: Start, upstream: 
     assert request(port, "GET", "/open")[0] == 200
 
 
+@pytest.mark.full
 def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
     start: Start, upstream: RawUpstream, tmp_path: Path
 ) -> None:
@@ -217,6 +220,7 @@ def test_running_settings_survive_a_bad_reload_and_the_death_of_any_process(
     assert gateway.get("/readyz")["status"] == "ready"
 
 
+@pytest.mark.full
 def test_idle_worker_waits_for_the_running_one_to_restore_a_killed_fd_store(start: Start, tmp_path: Path) -> None:
     port, control = free_ports(2)
     node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}")
@@ -231,6 +235,7 @@ def test_idle_worker_waits_for_the_running_one_to_restore_a_killed_fd_store(star
     assert node.ready()
 
 
+@pytest.mark.full
 def test_stopping_worker_restores_a_killed_fd_store(start: Start, tmp_path: Path) -> None:
     port, control = free_ports(2)
     node = start("kv", kv_settings(tmp_path, f"127.0.0.1:{port}"), control, "-b", f"127.0.0.1:{control}", "--preload")
@@ -239,6 +244,7 @@ def test_stopping_worker_restores_a_killed_fd_store(start: Start, tmp_path: Path
     node.refuse_reload("nonsense")
 
 
+@pytest.mark.full
 def test_refused_reload_keeps_the_address_that_gunicorn_has_closed_until_bind_is_reverted(
     start: Start, tmp_path: Path
 ) -> None:
@@ -256,6 +262,7 @@ def test_refused_reload_keeps_the_address_that_gunicorn_has_closed_until_bind_is
     eventually(node.ready, "gunicorn has bound the previous address")
 
 
+@pytest.mark.full
 def test_reload_is_rolled_back_if_the_new_worker_cannot_start(start: Start, tmp_path: Path) -> None:
     port, control, moved = free_ports(3)
     settings = f"listen: [127.0.0.1:{port}]\ndata: {tmp_path / 'jobs'}\n"
@@ -269,6 +276,7 @@ def test_reload_is_rolled_back_if_the_new_worker_cannot_start(start: Start, tmp_
     socket.create_server(("127.0.0.1", moved)).close()
 
 
+@pytest.mark.full
 def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Path) -> None:
     port, control, grpc = free_ports(3)
     data = f"data: {tmp_path / 'jobs'}\n"
@@ -310,6 +318,7 @@ def test_old_workers_stay_if_no_worker_could_start_any_more(start: Start, tmp_pa
     assert request(port, "GET", "/")[0] == 202
 
 
+@pytest.mark.full
 def test_preloaded_master_applies_or_refuses_a_change_of_its_own_options(start: Start, tmp_path: Path) -> None:
     port, control, added = free_ports(3)
     options = tmp_path / "options.py"
@@ -422,6 +431,7 @@ def test_key_survives_kill_and_reload_and_a_surplus_worker_stays_idle(start: Sta
     assert redis_cli("get", "greeting") == "hello"
 
 
+@pytest.mark.full
 def test_worker_that_is_stopped_before_it_has_signal_handlers_exits(start: Start, tmp_path: Path) -> None:
     """gunicorn loses such a signal. After two quick reloads, the stale worker would keep the data directory locked."""
     port, control = free_ports(2)
@@ -434,6 +444,7 @@ def test_worker_that_is_stopped_before_it_has_signal_handlers_exits(start: Start
     broker.wait_log("Booting worker", 2)
 
 
+@pytest.mark.full
 def test_start_up_error_goes_to_the_error_log(tmp_path: Path) -> None:
     port, control = free_ports(2)
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -449,6 +460,7 @@ def test_http_api_off_loopback_requires_the_token(tmp_path: Path) -> None:
     assert "--bind" in output and "control_token" in output
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("service", "settings", "options", "message"),
     [

@@ -93,6 +93,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     assert "Traceback" not in "\n".join(made.lines)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("same_address", [True, False])
 def test_second_up_in_the_same_directory_fails_without_writing(up: Up, same_address: bool) -> None:
     def config_files() -> dict[Path, tuple[int, str]]:

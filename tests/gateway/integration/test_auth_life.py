@@ -206,6 +206,7 @@ def test_a_reload_forgets_what_other_settings_decided(
     assert settled(gateway)["auth_verified_total"] == before + 1
 
 
+@pytest.mark.full
 def test_revocations_outlive_the_gateway(
     start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:

@@ -197,6 +197,7 @@ def test_target_breaker_leaves_the_others_in_use(start_gateway: Start, targets: 
     assert served(gateway, 5) == [500, 500, 503, 503, 503], "both are open now"
 
 
+@pytest.mark.full
 def test_trial_whose_worker_was_killed_expires(start_gateway: Start, targets: Any) -> None:
     (target,) = targets(1)
     more = "breaker: {failures: 1, open: 300ms, trials: 1, trial_timeout: 2s}"
@@ -238,6 +239,7 @@ def test_client_that_leaves_gives_the_trial_back(start_gateway: Start, targets: 
     eventually(lambda: gateway.ask(get()).status == 200, "another trial")
 
 
+@pytest.mark.full
 def test_trial_on_a_connection_that_went_stale(start_gateway: Start, targets: Any) -> None:
     """Its repetition on a fresh connection is the same trial, not a second one."""
     (target,) = targets(1)
@@ -252,6 +254,7 @@ def test_trial_on_a_connection_that_went_stale(start_gateway: Start, targets: An
     assert gateway.figures()["upstream_stale_retries_total"] == 1
 
 
+@pytest.mark.full
 def test_states_survive_a_reload(start_gateway: Start, targets: Any) -> None:
     _, bad = made = targets(2)
     more = CHECKS + "\n    outlier: {failures: 1, ejection: 10m}\n    breaker: {failures: 0, percent: 100}"
@@ -268,6 +271,7 @@ def test_states_survive_a_reload(start_gateway: Start, targets: Any) -> None:
     eventually(lambda: bad.checks > checks)
 
 
+@pytest.mark.full
 def test_answer_is_passed_on_when_nobody_else_may_be_tried(start_gateway: Start, targets: Any) -> None:
     first, second = made = targets(2)
     first.status = second.status = "503 No"
@@ -286,6 +290,7 @@ def test_answer_is_passed_on_when_nobody_else_may_be_tried(start_gateway: Start,
     assert refused.start == "HTTP/1.1 503 Mine", "the target's own answer, for the breaker lets no second try through"
 
 
+@pytest.mark.full
 def test_slow_target_of_three(start_gateway: Start, targets: Any) -> None:
     *_, slow = made = targets(3)
     slow.hold = True
@@ -325,6 +330,7 @@ def test_tcp_check(start_gateway: Start, targets: Any) -> None:
     assert set(served(gateway, 10)) == {200}
 
 
+@pytest.mark.full
 def test_worker_killed_while_it_leads_the_checks(start_gateway: Start, targets: Any) -> None:
     _, bad = made = targets(2)
     gateway = start_gateway(settings(made, CHECKS), workers=2)
@@ -337,6 +343,7 @@ def test_worker_killed_while_it_leads_the_checks(start_gateway: Start, targets: 
     assert set(served(gateway, 10)) == {200} and not bad.requests
 
 
+@pytest.mark.full
 def test_all_targets_unhealthy(start_gateway: Start, targets: Any) -> None:
     made = targets(2)
     for target in made:
@@ -388,6 +395,7 @@ def test_without_a_budget_every_attempt_is_made(start_gateway: Start, targets: A
     assert [len(target.requests) for target in made] == [10] * 3
 
 
+@pytest.mark.full
 def test_slow_start(start_gateway: Start, targets: Any) -> None:
     _, back = made = targets(2)
     back.status = "500 No"

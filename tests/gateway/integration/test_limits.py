@@ -342,6 +342,7 @@ def test_a_reload_keeps_what_did_not_change(start_gateway: Callable[..., Gateway
     assert [gateway.ask(get("/")).status for _ in range(4)] == [200, 200, 200, 429]
 
 
+@pytest.mark.full
 def test_an_upgrade_keeps_them_too(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
     gateway = start_gateway(settings(serving, KEPT % 1, KEPT_ROUTES))
     assert [gateway.ask(get("/kept")).status for _ in range(3)] == [200, 200, 429]
@@ -380,6 +381,7 @@ def test_a_full_table(start_gateway: Callable[..., Gateway], serving: RawUpstrea
 # --- exact over all workers -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_never_above_the_bound_over_four_workers(start_gateway: Callable[..., Gateway], serving: RawUpstream) -> None:
     rate, burst, keys = 50, 20, 3  # The clients must exceed this rate even on a busy machine.
     gateway = start_gateway(

@@ -134,6 +134,7 @@ def test_a_dry_run_refuses_nobody(gateways: Callable[..., Gateway]) -> None:
     assert (count(gateway, "k", "admitted"), count(gateway, "k", "dry_run")) == (2, 3)
 
 
+@pytest.mark.full
 def test_reset_everywhere(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
     limits = "k: {rate: 2, period: 1h, by: ['header:k', ip], shared: true}"
     one, other = gateways(limits), gateways(limits)
@@ -172,6 +173,7 @@ def test_without_redis(
     assert statuses(gateway, *[get("/", "k: new")] * 4) == [200, 200, 200, 429]
 
 
+@pytest.mark.full
 def test_a_redis_that_hangs(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
     gateway = gateways("k: {rate: 3, period: 1h, shared: true, when_gone: local}", timeout="200ms", workers=1)
     redis_server.freeze()
@@ -181,6 +183,7 @@ def test_a_redis_that_hangs(gateways: Callable[..., Gateway], redis_server: Redi
     eventually(lambda: not gone(gateway), "it has found Redis again")
 
 
+@pytest.mark.full
 def test_who_comes_while_redis_is_found_to_be_gone(gateways: Callable[..., Gateway], redis_server: RedisServer) -> None:
     gateway = gateways("k: {rate: 1, period: 1h, shared: true, when_gone: admit}", timeout="200ms", workers=1)
     redis_server.freeze()
@@ -216,6 +219,7 @@ def test_a_client_that_goes_while_it_waits(gateways: Callable[..., Gateway], red
     assert statuses(gateway, get("/")) == [200]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("policy", ["local", "admit", "refuse"])
 @pytest.mark.timeout(SOAK_SECONDS * 2 + 120)
 def test_never_above_the_bound_while_redis_comes_and_goes(

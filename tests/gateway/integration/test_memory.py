@@ -169,6 +169,7 @@ def test_upload_to_a_target_that_reads_in_bursts(gateway: Gateway, bulk: RawUpst
     assert watched.served, "nobody else was served meanwhile"
 
 
+@pytest.mark.full
 def test_idle_connections_are_cheap(gateway: Gateway) -> None:
     """10,000, or what the descriptor limit allows (at least 2,000): each has had an answer and waits for more."""
     limit, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -197,6 +198,7 @@ def settled(gateway: Gateway, worker: int) -> int:
     return min(gateway.resident(worker) for _ in range(6) if not pause.wait(0.5))
 
 
+@pytest.mark.full
 def test_connections_that_come_and_go_leave_nothing(gateway: Gateway) -> None:
     worker = gateway.worker
 

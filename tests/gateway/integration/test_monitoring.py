@@ -98,6 +98,7 @@ def test_statsd_gets_the_figures(start_gateway: Callable[..., Gateway]) -> None:
         assert counted == 20
 
 
+@pytest.mark.full
 def test_histograms_are_by_route_and_by_upstream(exposition: str) -> None:
     for route in ("all", "kept", "asked"):
         assert f'fastcore_gateway_request_duration_seconds_count{{route="{route}"}} 1\n' in exposition

@@ -85,6 +85,7 @@ def test_settings_that_are_put_are_in_force_in_every_worker(gateway: Gateway, ta
     gateway.wait_log("number 2 in force (put)", times=2)
 
 
+@pytest.mark.full
 def test_settings_that_are_not_saved_last_until_the_next_start(gateway: Gateway, targets: dict[str, str]) -> None:
     before = gateway.file.read_text()
     status, told = put(gateway, ROUTES.format(**{**targets, "a": targets["c"]}), "?save=false")
@@ -137,6 +138,7 @@ def test_the_settings_file_is_followed(gateway: Gateway, targets: dict[str, str]
     assert body(gateway, "/new") == b"b"
 
 
+@pytest.mark.full
 def test_a_file_that_is_not_followed(start_gateway: Callable[..., Gateway], targets: dict[str, str]) -> None:
     gateway = start_gateway("reload: {watch: false}\n" + ROUTES.format(**targets))
     gateway.write("reload: {watch: false}\n" + ROUTES.format(**{**targets, "a": targets["c"]}))
@@ -160,6 +162,7 @@ def test_settings_that_need_new_workers(gateway: Gateway, targets: dict[str, str
     assert (got["value"], got["origin"]) == ("other", f"{gateway.file}:4:1")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("setting", "reason"),
     [
@@ -191,6 +194,7 @@ def test_put_reports_a_failed_reload_and_restores_the_file(
     assert put(gateway, f"{base}server_name: other\n" + ROUTES.format(**targets), **token)[0] == 200
 
 
+@pytest.mark.full
 def test_unusable_upstreams_added_by_reload_leave_the_gateway_ready(
     gateway: Gateway, targets: dict[str, str], make_upstream: Callable[..., RawUpstream]
 ) -> None:
@@ -243,6 +247,7 @@ def test_history_comparison_and_rollback(gateway: Gateway, targets: dict[str, st
     assert post(gateway, "/config/rollback", number=2)[0] == 403
 
 
+@pytest.mark.full
 def test_rollback_restores_a_start_without_config_file(tmp_path: Path) -> None:
     listen, admin = free_ports(2)
 
@@ -264,6 +269,7 @@ def test_rollback_restores_a_start_without_config_file(tmp_path: Path) -> None:
         gateway.stop()
 
 
+@pytest.mark.full
 def test_only_the_last_are_remembered(start_gateway: Callable[..., Gateway], targets: dict[str, str]) -> None:
     gateway = start_gateway("reload: {keep: 3}\n" + ROUTES.format(**targets))
     for number in range(5):
@@ -276,6 +282,7 @@ def test_only_the_last_are_remembered(start_gateway: Callable[..., Gateway], tar
     assert control(gateway, "GET", "/config?number=3")[0] == 404
 
 
+@pytest.mark.full
 def test_two_who_change_at_once(gateway: Gateway, targets: dict[str, str]) -> None:
     tag = control(gateway, "GET", "/config")[2]
     assert put(gateway, ROUTES.format(**targets) + "  - {path: /mine, upstream: a}\n", If_Match=tag)[0] == 200
@@ -332,6 +339,7 @@ def test_what_did_not_change_keeps_its_connections(gateway: Gateway, targets: di
     gateway.quiet()
 
 
+@pytest.mark.full
 def test_an_upstream_keeps_its_pool_when_only_its_targets_change(gateway: Gateway, targets: dict[str, str]) -> None:
     with gateway.connect() as client:
         client.send(get("/first"))
@@ -344,6 +352,7 @@ def test_an_upstream_keeps_its_pool_when_only_its_targets_change(gateway: Gatewa
     assert gateway.figures()['endpoint_connects_total{endpoint="' + targets["a"] + '",upstream="a"}'] == 1
 
 
+@pytest.mark.full
 def test_names_of_a_new_upstream_are_looked_up_first(gateway: Gateway, targets: dict[str, str]) -> None:
     for number in range(5):
         name = targets["c"].replace("127.0.0.1", "localhost")
@@ -352,6 +361,7 @@ def test_names_of_a_new_upstream_are_looked_up_first(gateway: Gateway, targets: 
         assert body(gateway, "/") == b"c"
 
 
+@pytest.mark.full
 def test_a_worker_that_replaces_a_dead_one_runs_what_is_in_force(gateway: Gateway, targets: dict[str, str]) -> None:
     settings = ROUTES.format(**{**targets, "a": targets["c"]})
     status, told = put(gateway, settings, "?save=false")
@@ -396,6 +406,7 @@ def test_limits_follow_and_remember(gateway: Gateway, targets: dict[str, str]) -
     assert gateway.ask(get("/first")).status == 429  # a limit that did not change has not forgotten
 
 
+@pytest.mark.full
 def test_nothing_fails_while_settings_change(gateway: Gateway, targets: dict[str, str]) -> None:
     """Clients ask without a pause while routes and upstreams come and go around them."""
     over = threading.Event()
@@ -429,6 +440,7 @@ def test_nothing_fails_while_settings_change(gateway: Gateway, targets: dict[str
     assert min(counts) > 0
 
 
+@pytest.mark.full
 def test_the_folder_of_the_history(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Any
 ) -> None:
@@ -453,6 +465,7 @@ def test_the_folder_of_the_history(
     assert f"reload.directory: {folder}: must be ours, and closed to everybody else (mode 0700)" in refused.stderr
 
 
+@pytest.mark.full
 def test_what_a_killed_gateway_left_in_memory_is_taken_away(
     start_gateway: Callable[..., Gateway], targets: dict[str, str], tmp_path: Path
 ) -> None:

@@ -97,6 +97,7 @@ def answered(gateway: Gateway) -> int:
     return int(gateway.figures()['requests_total{code="2xx",route="#0"}'])
 
 
+@pytest.mark.full
 def test_reloads_fail_no_request(
     start_gateway: Callable[..., Gateway],
     make_upstream: Callable[..., RawUpstream],
@@ -132,6 +133,7 @@ def upgrade(gateway: Gateway, old: int, times: int) -> int:
     return int(new)
 
 
+@pytest.mark.full
 def test_upgrades_fail_no_request(
     start_gateway: Callable[..., Gateway],
     make_upstream: Callable[..., RawUpstream],

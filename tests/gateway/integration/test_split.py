@@ -63,6 +63,7 @@ def asked(gateway: Gateway, times: int, path: str, *lines: str, source: str = ""
     return found
 
 
+@pytest.mark.full
 def test_shares_are_as_large_as_they_say(gateway: Gateway) -> None:
     """Within five standard deviations: of 3,000 requests a third has 1,000 give or take 26."""
     found = asked(gateway, 3000, "/third")

@@ -285,6 +285,7 @@ def test_an_exporter_without_settings_ends() -> None:
     assert subprocess.run(program, input=b'{"region":', timeout=SECONDS).returncode == 0
 
 
+@pytest.mark.full
 def test_exporter_that_outlives_its_worker_exits_without_traceback(
     start_gateway: Callable[..., Gateway], target: RawUpstream
 ) -> None:
@@ -320,6 +321,7 @@ def test_worker_that_loses_leadership_stops_its_exporter(
     collector.pair("/handed-over")
 
 
+@pytest.mark.full
 def test_spans_are_exported_after_workers_are_killed(
     start_gateway: Callable[..., Gateway], target: RawUpstream, collector: Collector
 ) -> None:

@@ -232,8 +232,8 @@ def compressed_zeros(size: int, coding: str) -> bytes:
     return b"".join(map(compressor.process, blocks)) + compressor.finish()
 
 
-@pytest.mark.parametrize("path", ["/", "/cached/zeros"])
-@pytest.mark.parametrize("coding", ["gzip", "br"])
+@pytest.mark.parametrize("path", ["/", pytest.param("/cached/zeros", marks=pytest.mark.full)])
+@pytest.mark.parametrize("coding", ["gzip", pytest.param("br", marks=pytest.mark.full)])
 def test_what_unfolds_waits_for_a_slow_client(
     start_gateway: Callable[..., Gateway], make_upstream: Any, path: str, coding: str
 ) -> None:

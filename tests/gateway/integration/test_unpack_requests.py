@@ -151,6 +151,7 @@ def test_the_limit_is_about_what_it_makes(gateway: Gateway, target: Target) -> N
     assert target.got == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("coding", ["gzip", "br"])
 def test_what_unfolds_waits_for_a_slow_target(
     start_gateway: Callable[..., Gateway], make_upstream: Any, coding: str

@@ -115,6 +115,7 @@ def test_values_survive_a_restart(tmp_path: Path) -> None:
     node.stop()
 
 
+@pytest.mark.full
 def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """From a node to a cluster in which nobody has all, and from there, with a node dead, to another."""
     settings = SETTINGS + "  - {prefix: 'two:', kind: counter, n: 2, w: 2}\nwrite: memory\n"

@@ -74,6 +74,7 @@ def of_cluster(cluster: KvCluster) -> "redis.RedisCluster":
     return redis.RedisCluster("127.0.0.1", cluster.nodes[1].port, decode_responses=True)
 
 
+@pytest.mark.full
 def test_a_node_becomes_a_cluster_and_back(alone: KvProcess, cluster: KvCluster, tmp_path: Path) -> None:
     with alone.client() as client:
         fill(client)
@@ -136,6 +137,7 @@ def test_what_was_answered_before_is_in_it(alone: KvProcess, tmp_path: Path) -> 
     assert [*map(int, numbers)] in ([*range(1, count + 1)], [*range(1, count)])
 
 
+@pytest.mark.full
 def test_damage_is_found_before_anything_is_restored(alone: KvProcess, tmp_path: Path) -> None:
     with alone.client() as client:
         fill(client)

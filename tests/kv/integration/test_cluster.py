@@ -263,6 +263,7 @@ def test_what_was_lost_is_nowhere(cluster: KvCluster) -> None:
         assert client.wait(0, 100) == 0, "the error is reported once"
 
 
+@pytest.mark.full
 def test_a_node_that_loads_sends_clients_away(tmp_path: Path) -> None:
     """Its first file is a pipe here, so it reads for as long as we like."""
     node = KvCluster(tmp_path, 1, "replicas: 1\n").nodes[1]

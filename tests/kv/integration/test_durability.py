@@ -184,6 +184,7 @@ def test_a_reload_changes_settings_and_no_key(kv: KvProcess) -> None:
     eventually(changed, "reloaded")
 
 
+@pytest.mark.full
 def test_a_copy_alone_is_a_backup(kv: KvProcess, tmp_path: Path) -> None:
     with kv.client() as client:
         client.set("k", "v")

@@ -4,6 +4,7 @@ import threading
 from collections import Counter
 from pathlib import Path
 
+import pytest
 import redis
 from redis.cluster import RedisCluster
 
@@ -61,6 +62,7 @@ def is_calm(node: KvProcess, nodes: int) -> bool:
     )
 
 
+@pytest.mark.full
 def test_counts_stay_exact_while_nodes_come_and_go(tmp_path: Path) -> None:
     cluster = KvCluster(tmp_path, groups=GROUPS)
     first = cluster.nodes[1]

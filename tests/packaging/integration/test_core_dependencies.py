@@ -39,6 +39,7 @@ def test_service_serves_a_request(installation: Installation, service: str, tmp_
     SERVICE_CHECKS[service](installation, tmp_path)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("package_type", ["regular", "namespace"])
 def test_project_with_its_own_apps_package_works(installation: Installation, package_type: str, tmp_path: Path) -> None:
     """Many Django projects have a top-level package named `apps`."""

@@ -55,6 +55,7 @@ class MonitoringContract:
             checked = promtool(command, "rules", self.folder / file)
             assert checked.returncode == 0, checked.stdout + checked.stderr
 
+    @pytest.mark.full
     @pytest.mark.parametrize("value", ["vector(1)", "vector(1) > 1"], ids=["always", "never"])
     def test_an_alert_that_fires_always_or_never_would_be_noticed(self, value: str, tmp_path: Path) -> None:
         rules = self.rules()

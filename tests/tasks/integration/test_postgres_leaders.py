@@ -58,6 +58,7 @@ class Stopped:
         self._db.run = self._run
 
 
+@pytest.mark.full
 def test_leaders_that_were_stopped_in_the_middle_of_it(server: PostgresServer) -> None:
     server.forget("fastcore")
     benches = [

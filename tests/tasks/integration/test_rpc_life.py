@@ -128,6 +128,7 @@ def test_a_stream_outlives_the_broker(
     eventually(lambda: client.result(client.ask("health")) == "SERVING")
 
 
+@pytest.mark.full
 def test_a_worker_comes_back_to_a_broker_that_was_started_anew(
     start: Callable[..., BrokerProcess], connect: Callable[..., Client]
 ) -> None:
@@ -156,6 +157,7 @@ def test_a_worker_comes_back_to_a_broker_that_was_started_anew(
     eventually(lambda: not client.is_refused("Queue/Enqueue", job={"job_type": "t"}))
 
 
+@pytest.mark.full
 def test_the_next_broker_takes_away_what_a_killed_one_has_left(tmp_path: Path) -> None:
     [port] = free_ports(1)
     with tempfile.TemporaryDirectory() as folder:  # the path of a socket has to be short
@@ -172,6 +174,7 @@ def test_the_next_broker_takes_away_what_a_killed_one_has_left(tmp_path: Path) -
         assert not there.exists()
 
 
+@pytest.mark.full
 def test_over_a_database(start: Callable[..., BrokerProcess], connect: Callable[..., Client]) -> None:
     database = PostgresServer()
     try:

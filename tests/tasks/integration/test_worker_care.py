@@ -41,6 +41,7 @@ def get(port: int, path: str) -> tuple[int, str]:
         return 0, ""
 
 
+@pytest.mark.full
 def test_health_says_whether_the_broker_is_there(tmp_path: Path, start: Start) -> None:
     own = BrokerProcess(tmp_path / "data")
     (port,) = free_ports(1)
@@ -181,6 +182,7 @@ def test_check(broker: BrokerProcess) -> None:
     assert bad.stderr.endswith("worker_jobs has no fastcore.tasks.App called 'none'\n")
 
 
+@pytest.mark.full
 def test_there_are_as_many_children_as_the_backlog_needs(broker: BrokerProcess, start: Start) -> None:
     """And none without one."""
     worker = start("--autoscale", "0:4", "--wait", "2s")

@@ -81,7 +81,9 @@ class Load:
             thread.join()
 
 
-@pytest.mark.parametrize("keep_alive", [True, False], ids=["keep-alive", "connection per request"])
+@pytest.mark.parametrize(
+    "keep_alive", [True, pytest.param(False, marks=pytest.mark.full)], ids=["keep-alive", "connection per request"]
+)
 def test_hup_under_load_loses_nothing(keep_alive: bool) -> None:
     with Gunicorn(APP, "--keep-alive", "20", workers=2) as server:
         with Load(server.address, keep_alive=keep_alive) as load:
