@@ -118,8 +118,8 @@ def test_hook_code_is_reloaded_and_cannot_stop_the_master(tmp_path: Path) -> Non
         source = "from fastcore.hooks import Answer\nprint('loaded', flush=True)\nrun = lambda _: Answer(%s, '')\n"
         for text, outcome in [
             ("raise SystemExit('no database')", "no database"),
-            ("import os\nos._exit(3)", "ended the process with status 3"),
             (source % "400", COMPLETE),
+            ("import os\nos._exit(3)", "ended the process with status 3"),  # To gunicorn, 3 is a fatal boot error.
             (source % "400 + 4", COMPLETE),
         ]:
             (tmp_path / "changing_hook.py").write_text(text)

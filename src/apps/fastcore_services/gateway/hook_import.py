@@ -55,6 +55,11 @@ def find_import_errors(names: Iterable[str], folder: str | None) -> dict[str, st
     return {name: message for name, message in results.items() if message}
 
 
+def forget_imports() -> None:
+    """Make the next check try every import again, because the modules may have changed."""
+    _importable.clear()
+
+
 def _run_helper(request: bytes) -> tuple[bytes, str]:
     """Run `main`, and kill the processes that it leaves. Return its output, and why that may be incomplete."""
     # A pipe would stay open for as long as any process that an import has forked.

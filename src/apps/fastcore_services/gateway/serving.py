@@ -12,6 +12,7 @@ from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_live import RESTART_ONLY
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.history import History, private_history
+from fastcore_services.gateway.hook_import import forget_imports
 from fastcore_services.gateway.origin import Origin
 from fastcore_services.gateway.service import GatewayApp
 from fastcore_services.gunicorn_app import service_options
@@ -61,6 +62,8 @@ def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]] | None = Non
 def plan(launch: Launch) -> Plan:
     """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
     file, flags = launch.file, launch.flags
+    if launch.is_reload:
+        forget_imports()
     place = place_of(file) if file else ""
     compiled = compile_text(read_settings(file) if file else "", file, flags)
     settings, known = compiled.settings({}, no_turn)
