@@ -348,7 +348,7 @@ static enum cache_look ask_origin(fc_exchange *ex, const char *why)
     return CACHE_FORWARD;
 }
 
-/* Fetch, or wait for who does. */
+/* Fetches the response, or waits for the request that is already fetching it. */
 static enum cache_look fetch(fc_exchange *ex, const char *why)
 {
     cached_use *use = ex->cache;
@@ -359,6 +359,11 @@ static enum cache_look fetch(fc_exchange *ex, const char *why)
     uint64_t wait_ns = ex->route->cache->wait_ms * FC_NS_PER_MS;
     if (fc_cache_claim(cache, key_slice(use->key), now_ns(ex) + wait_ns, now_ns(ex)) != 0) {
         use->claimed = true;
+        return ask_origin(ex, why);
+    }
+    if (use->found && !use->head.lifetime) { /* Each request needs its own validation, so waiting would serialize them. */
+        use->validating = false;
+        use->bypass = true;
         return ask_origin(ex, why);
     }
     if (!use->wait_until_ns) {

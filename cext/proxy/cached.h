@@ -63,6 +63,7 @@ typedef struct cached_use {
     fc_cache_put put;
     struct fc_exchange *exchange;
     bool found, validating, claimed, storing, hit, waited, unsafe, renewed;
+    bool bypass;              /* The response is not stored, because another request is revalidating the entry. */
     const char *forward;      /* Cache-Status: why the origin was asked; NULL while it was not */
     const char *detail;
     uint32_t age, ttl_s;      /* of a hit */
@@ -98,8 +99,8 @@ bool cached_primary_key(struct fc_exchange *ex);
 void cached_variant_key(struct fc_exchange *ex, fc_slice names);
 /* Starts the stamp for this request's response, with the tags of its URL. Returns false if they exceed a limit. */
 bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
-/* Adds the tags in the response's Cache-Tag headers. Returns false if there are too many. */
-bool cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base, const fc_http1_head *head);
+/* Adds the tags in the response's Cache-Tag headers. Returns NULL, or the reason why that is not possible. */
+const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base, const fc_http1_head *head);
 
 /* --- cached_body.c: private copies of bodies --- */
 

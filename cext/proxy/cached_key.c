@@ -8,6 +8,7 @@
 #include "exchange.h"
 #include "cached.h"
 #include "fc/path.h"
+#include "fc/utf8.h"
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
@@ -343,18 +344,27 @@ bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
     return equal(requested.authority, received.authority) || add_url_tags(ex, stamp, received);
 }
 
-bool cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base, const fc_http1_head *head)
+/* Returns whether a purge, which is UTF-8, can name the tag. Django sends Latin-1, or else a MIME encoded word. */
+static bool is_purgeable(fc_slice name)
+{
+    fc_utf8 state = 0;
+    return fc_utf8_check(&state, name.p, name.n) == name.n && fc_utf8_complete(state) && !starts_with(name, "=?");
+}
+
+const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base, const fc_http1_head *head)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
         if (!named(at(base, head->fields[i].name), "Cache-Tag"))
             continue;
         for (fc_slice list = at(base, head->fields[i].value); list.n;) {
             fc_slice name = take_member(&list, ",");
+            if (!is_purgeable(name))
+                return "tag-encoding";
             if (name.n && !add_tag(cache, stamp, FC_PURGE_TAG, name))
-                return false;
+                return "too-many-tags";
         }
     }
-    return true;
+    return NULL;
 }
 
 /* --- purging ----------------------------------------------------------------------------------------------------- */

@@ -61,8 +61,9 @@ static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head 
     h->last_modified = facts->last_modified;
     h->initial_age = fc_initial_age(facts, wall_s(), took);
     h->lifetime = fc_lifetime(facts, policy);
-    h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate : policy->while_revalidate_s;
-    h->if_error = cc->has_if_error ? cc->if_error : policy->if_error_s;
+    /* The route's settings only extend a lifetime. Without one, nothing says that the response may be shared. */
+    h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate : h->lifetime ? policy->while_revalidate_s : 0;
+    h->if_error = cc->has_if_error ? cc->if_error : h->lifetime ? policy->if_error_s : 0;
     h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage;
     h->no_cache = cc->no_cache;
     h->declared = fc_reuse_declared(facts, policy);
@@ -156,8 +157,9 @@ static const char *begin(fc_exchange *ex, const char *base, const fc_http1_head 
         return "url";
     if (facts->vary_len && !set_vary(ex, facts, &stamp))
         return "vary";
-    if (!cached_stamp_response(proxy_of(ex->req)->cache, &stamp, base, head))
-        return "too-many-tags";
+    const char *refused = cached_stamp_response(proxy_of(ex->req)->cache, &stamp, base, head);
+    if (refused)
+        return refused;
     memcpy(&h, text->data, sizeof h);
     return begin_put(ex, (fc_slice){text->data, sizeof h + h.text_len}, &h, &stamp, length) ? NULL : "no-room";
 }
@@ -364,7 +366,7 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
         problem_answer(ex, PROBLEM_BAD_ANSWER, "the upstream responded with an error", NULL);
         return true;
     }
-    if (ex->req->head.method_id == FC_METHOD_GET)
+    if (ex->req->head.method_id == FC_METHOD_GET && !use->bypass)
         store(ex, base, head, head_len);
     return false;
 }

@@ -302,6 +302,11 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
     }
     if (f->date < 0)
         f->date = now;
+    /* A 304 stands for a 200 (RFC 9110 15.4.5), so it cannot confirm an error page or a redirect with equal validators. */
+    if (f->status != 200 && f->status != 304) {
+        f->has_etag = f->weak_etag = false;
+        f->etag = f->last_modified_text = (fc_slice){NULL, 0};
+    }
 }
 
 void fc_request_facts_of(const fc_http1_head *head, const char *base, fc_request_facts *f)
@@ -364,6 +369,7 @@ bool fc_request_is_personal(const fc_request_facts *q, const fc_cache_policy *po
 bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_cache_policy *policy, const char **why)
 {
     const fc_cache_control *cc = &r->cc;
+    bool has_rules = says_how_long(r) || cc->is_public || cc->no_cache;
     *why = NULL;
     if (q->cc.no_store && !policy->ignore_client)
         *why = "request-no-store";
@@ -381,11 +387,12 @@ bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_c
         *why = "vary";
     else if (r->set_cookie && !policy->store_cookies)
         *why = "set-cookie";
-    else if (!says_how_long(r) && !cc->is_public && !cc->no_cache && !understood(r->status))
+    else if (!has_rules && !understood(r->status))
         *why = "no-lifetime";
     /* Without a lifetime, every reuse rests on validation. Last-Modified is not enough for that: another user's different
-     * document at the same URL also gets a 304 if it is merely older. */
-    else if (fc_lifetime(r, policy) == 0 && !r->has_etag)
+     * document at the same URL also gets a 304 if it is merely older. Nor is an ETag from an upstream that does not address
+     * caches: it may be a version number that several users' documents have. */
+    else if (fc_lifetime(r, policy) == 0 && !(r->has_etag && has_rules))
         *why = "no-lifetime";
     else if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))
         *why = q->authorized || q->has_identity ? "authorization" : "cookie";
@@ -445,7 +452,8 @@ fc_reuse fc_may_reuse(const fc_stored_facts *s, const fc_cache_control *q, bool 
         return FC_REUSE_FRESH;
     if (s->must_revalidate)
         return FC_REUSE_VALIDATE;
-    if (q->has_max_stale && !s->invalidated && (q->max_stale_any || staleness(s) <= q->max_stale))
+    /* A response without a lifetime may be restricted to some clients, so a client cannot waive its validation. */
+    if (q->has_max_stale && s->lifetime && !s->invalidated && (q->max_stale_any || staleness(s) <= q->max_stale))
         return FC_REUSE_STALE;
     return s->while_revalidate && staleness(s) < s->while_revalidate ? FC_REUSE_WHILE_REVALIDATE : FC_REUSE_VALIDATE;
 }

@@ -371,6 +371,20 @@ def test_response_that_cannot_be_fully_tagged_is_not_stored(site: Site, origin: 
     assert site.request("/x")["Cache-Status"] == "fastcore; fwd=uri-miss; detail=too-many-tags"
 
 
+@pytest.mark.parametrize("tag", ["caf\xe9", "caf\xe9s", "=?utf-8?b?YSzmnbHkuqw=?="])
+def test_response_with_tag_that_no_purge_can_name_is_not_stored(site: Site, origin: Origin, tag: str) -> None:
+    """Django sends header values in Latin-1, or else as a MIME encoded word."""
+    origin.headers = (SHARED, f"Cache-Tag: {tag}")
+    assert site.request("/x")["Cache-Status"] == "fastcore; fwd=uri-miss; detail=tag-encoding"
+
+
+def test_utf8_tag_purges(site: Site, origin: Origin) -> None:
+    origin.headers = (SHARED, "Cache-Tag: caf\xc3\xa9")
+    site.fill("/x")
+    site.purge(tag="caf\xe9")
+    assert not site.hits("/x")
+
+
 def test_deep_prefix_purges(site: Site) -> None:
     site.fill("/d" * 32)
     site.purge(prefix=f"http://{site.host}{'/d' * 31}/")

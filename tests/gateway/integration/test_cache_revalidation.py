@@ -214,3 +214,61 @@ def test_failed_refresh_does_not_make_next_request_wait(site: Site, origin: Orig
     site.request("/wait")
     origin.handler = lambda request: answer(status="503 Service Unavailable")
     assert [site.request("/wait").status for _ in range(2)] == [200, 200]
+
+
+def test_response_with_only_an_etag_is_not_shared(site: Site, origin: Origin) -> None:
+    """The ETag may be a version number, which is the same in different tenants' documents."""
+    origin.handler = lambda request: (
+        not_modified() if request["If-None-Match"] else answer(str(request["X-Tenant"]).encode(), 'ETag: "1"')
+    )
+    assert [site.request("/x", f"X-Tenant: {tenant}").body for tenant in "ab"] == [b"a", b"b"]
+
+
+@pytest.mark.parametrize("control", ["Cache-Control: no-transform", "Cache-Control: public, max-age=0"])
+@pytest.mark.parametrize(
+    ("path", "lines", "status"),
+    [("/x", ("Cache-Control: max-stale",), 403), ("/stale", (), 503)],
+    ids=["client", "route"],
+)
+def test_client_or_route_cannot_skip_revalidation_of_response_without_lifetime(
+    site: Site, origin: Origin, control: str, path: str, lines: tuple[str, ...], status: int
+) -> None:
+    """nginx sends files with only an ETag, also where it restricts them to certain addresses."""
+    origin.headers = (control, 'ETag: "1"')
+    site.request(path)
+    origin.handler = lambda request: answer(status=f"{status} Error")
+    assert site.request(path, *lines).status == status
+
+
+def test_upstream_can_allow_stale_use_of_response_without_lifetime(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: max-age=0, stale-if-error=60", 'ETag: "1"')
+    site.request("/x")
+    origin.handler = lambda request: answer(status="503 Service Unavailable")
+    assert site.request("/x").status == 200
+
+
+@pytest.mark.parametrize("path", ["/wait", "/background"])
+def test_request_neither_waits_for_nor_shares_revalidation_of_response_without_lifetime(
+    site: Site, origin: Origin, path: str
+) -> None:
+    origin.handler = lambda request: answer(b"ann", "Cache-Control: max-age=0", 'ETag: "ann"')
+    site.request(path)
+    with in_flight(site, origin, b"HTTP/1.1 304 Not Modified\r\n\r\n", path) as received:
+        origin.handler = lambda request: answer(b"bob", "Cache-Control: max-age=0", 'ETag: "bob"')
+        assert site.request(path).body == b"bob"
+    assert received[0].body == b"ann"
+
+
+@pytest.mark.parametrize("status", ["404 Not Found", "301 Moved Permanently"])
+@pytest.mark.parametrize("validator", ['ETag: "1"', JANUARY])
+@pytest.mark.parametrize("control", ["no-transform", "no-cache", "max-age=10"])
+def test_304_does_not_renew_error_or_redirect(
+    site: Site, origin: Origin, status: str, validator: str, control: str
+) -> None:
+    """With `error_page 404 /index.html`, nginx sends the same ETag in a 404 and in a 200."""
+    origin.handler = lambda request: answer(b"", f"Cache-Control: {control}", "Age: 20", validator, status=status)
+    site.request("/x")
+    origin.handler = lambda request: (
+        not_modified(validator) if request["If-None-Match"] or request["If-Modified-Since"] else answer()
+    )
+    assert site.request("/x").status == 200

@@ -40,6 +40,7 @@ routes:
   - {path: /heuristic, upstream: a, cache: {heuristic_max: 1d}}
   - {path: /assets, upstream: a, cache: {default_ttl: 10m, ignore_cookies: true}}
   - {path: /stale, upstream: a, cache: {stale_if_error: 1h}}
+  - {path: /background, upstream: a, cache: {stale_while_revalidate: 1h}}
   - {path: /wait, upstream: a, cache: {wait: 1h}}
   - {path: /id, upstream: a, cache: true, response_headers: {set: {X-Id: "{request.id}"}}}
   - {path: /decompressed, upstream: a, cache: true, compress: {unpack: true}}
@@ -108,8 +109,8 @@ def is_hit(response: Message) -> bool:
 
 
 @contextlib.contextmanager
-def in_flight(site: Site, origin: Origin, response: bytes) -> Iterator[list[Message]]:
-    """Hold the upstream's response to a request for /x during the block. The list then holds what the client got."""
+def in_flight(site: Site, origin: Origin, response: bytes, target: str = "/x") -> Iterator[list[Message]]:
+    """Hold the upstream's response for `target` during the block. The list then holds what the client got."""
     arrived, release = threading.Event(), threading.Event()
     received: list[Message] = []
 
@@ -119,7 +120,7 @@ def in_flight(site: Site, origin: Origin, response: bytes) -> Iterator[list[Mess
         return response
 
     origin.handler = hold
-    with site.send("/x") as wire:
+    with site.send(target) as wire:
         assert arrived.wait(SECONDS)
         yield received
         release.set()
