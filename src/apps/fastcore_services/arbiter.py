@@ -105,15 +105,18 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         if pending.plan.exclusive and self.app.plan.exclusive:
             self._drain(old_workers)
 
-    def spawn_worker(self) -> int:
-        """Fork a worker. If it belongs to a pending reload, its failure to start does not stop the master."""
+    def reap_workers(self) -> None:
+        """Reap exited workers. If one belongs to a reload, its failure to start does not stop the master."""
+        workers = dict(self.WORKERS)
         try:
-            pid: int = super().spawn_worker()
-        except SystemExit as stop:  # Only the child gets here.
-            if self._pending is not None and stop.code in (self.WORKER_BOOT_ERROR, self.APP_LOAD_ERROR):
-                sys.exit(1)
-            raise
-        return pid
+            super().reap_workers()
+        except HaltServer:
+            expendable = self._draining | (self._pending.new_workers if self._pending else set())
+            if not (exited := expendable & (workers.keys() - self.WORKERS.keys())):
+                raise
+            for pid in exited:
+                workers[pid].tmp.close()
+            self.reap_workers()
 
     def manage_workers(self) -> None:
         """Finish a pending reload if its outcome is known, and otherwise maintain the number of serving workers."""

@@ -8,7 +8,7 @@ from typing import Generic, Literal
 from fastcore_services.plan import Plan
 from fastcore_services.service_settings import Flags, Model
 from fastcore_services.settings import InvalidSettings, Loaded
-from fastcore_services.settings_file import read_settings
+from fastcore_services.settings_file import is_empty, read_settings
 from fastcore_services.units import Address
 
 
@@ -53,6 +53,6 @@ class ServiceDescriptor(Generic[Model]):
         An interrupted write leaves such a file. It would reset every setting, including addresses and passwords.
         """
         file = launch.file
-        if launch.is_reload and file and Path(file).is_file() and not read_settings(file).strip():
+        if launch.is_reload and file and Path(file).is_file() and is_empty(read_settings(file)):
             raise InvalidSettings(f"{file}: the file must not be empty; write {{}} to use the default settings")
         return self.make_plan(launch)

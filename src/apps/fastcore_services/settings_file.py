@@ -32,6 +32,12 @@ def read_settings(file: str) -> str:
         raise FileError(file, error) from None
 
 
+def is_empty(text: str) -> bool:
+    """Return whether a YAML text has nothing but comments, document markers or `null`, as a failed template leaves."""
+    lines = text.removeprefix("\ufeff").splitlines()
+    return all(line.partition("#")[0].strip() in ("", "---", "...", "null", "~") for line in lines)
+
+
 def read_token(loaded: Loaded[Any], file: str, setting: str = "control_token_file") -> SecretStr | None:
     """What stands in the file that `setting` names, read once, so that nothing later needs it or its permissions. None:
     it cannot be used, which is among the problems then."""

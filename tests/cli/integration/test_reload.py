@@ -102,7 +102,8 @@ def test_impossible_changes_are_refused_and_keep_the_worker(service: Service) ->
         ]:
             assert reason in service.reload(**changes).partition(REFUSED)[2]
             assert service.ready() and service.serves(service.port) and not service.serves(free)
-    assert "must not be empty" in service.reload("\n").partition(REFUSED)[2]
+    for empty in ("\n", "\ufeff# Generated file\n---\n", "null\n"):
+        assert "must not be empty" in service.reload(empty).partition(REFUSED)[2]
     assert children(service.process.pid) == workers
 
 
@@ -125,6 +126,18 @@ def test_hook_code_is_reloaded_and_cannot_stop_the_master(tmp_path: Path) -> Non
             (tmp_path / "changing_hook.py").write_text(text)
             assert outcome in gateway.reload(**hooked)
         assert gateway.serves(gateway.port)
+
+
+def test_reload_is_refused_if_an_import_exits_with_a_boot_error_status(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "exiting.py").write_text("import os\nos._exit(3)")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    with contextlib.ExitStack() as stack:
+        realtime = Service("realtime", tmp_path)
+        stack.callback(realtime.stop)
+        assert REFUSED in realtime.reload(workers=2, functions={"run": "exiting:run"})
+        assert realtime.serves(realtime.port)
 
 
 def test_pid_file_follows_the_settings(service: Service) -> None:

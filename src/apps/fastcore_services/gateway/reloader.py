@@ -36,7 +36,7 @@ from fastcore_services.gateway.turns import Turns
 from fastcore_services.named_files import place_of
 from fastcore_services.plan import values_of, verify_unchanged
 from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError, read_settings
+from fastcore_services.settings_file import FileError, is_empty, read_settings
 from fastcore_services.threads import in_thread
 
 log = logging.getLogger("fastcore.gateway")
@@ -106,7 +106,7 @@ class Reloader:
     def roll_back(self, number: int, *, by: str, save: bool = True) -> dict[str, Any]:
         """Apply the text of an earlier configuration, as `put` does. Raises KeyError if it is not in the history."""
         text = in_thread(self._history.load, number).text
-        if not text.strip():  # The gateway started without a config file, or with an empty one.
+        if is_empty(text):  # The gateway started without a config file, or with an empty one.
             text = "{}\n"
         return self._change(text, f"rollback to {number}", by, save, None)
 
@@ -144,7 +144,7 @@ class Reloader:
         began = time.monotonic()
         file = Path(self._origin.file).resolve() if save and self._origin.file is not None else None
         try:
-            if not text.strip():  # A failed template or download would otherwise remove every route.
+            if is_empty(text):  # A failed template or download would otherwise remove every route.
                 raise InvalidSettings("the settings must not be empty; send {} to use the defaults")
             if self._plane.settings.control_token is None:
                 self._compiler.check_unprivileged(text, self._active().text)
@@ -305,7 +305,7 @@ class Reloader:
     def _take(self, file: Path, place: str) -> None:
         try:
             text = in_thread(read_settings, str(file))
-            if not text.strip():  # emptied, to be written anew: that comes as another change
+            if is_empty(text):  # emptied, to be written anew: that comes as another change
                 log.warning("settings: %s is empty; the running ones stay", file)
                 return
             compiled = self._compiler.compile(text)
