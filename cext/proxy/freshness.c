@@ -78,6 +78,9 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
         size_t n = equals ? (size_t)(equals - member.p) : member.n;
         fc_slice name = trim((fc_slice){member.p, n});
         fc_slice value = equals ? trim((fc_slice){equals + 1, member.n - n - 1}) : (fc_slice){NULL, 0};
+        /* Some applications separate directives with semicolons. Such a member may hide `private` or `no-store`. */
+        if (memchr(member.p, ';', member.n) && !memchr(member.p, '"', member.n))
+            cc->is_private = true;
         if (is(name, "max-age"))
             set_delta(cc, &cc->has_max_age, &cc->max_age, value);
         else if (is(name, "s-maxage"))

@@ -127,6 +127,8 @@ CASES = [
     fetched_again("5.2.2.5", "no-store", "Cache-Control: no-store, max-age=100"),
     fetched_again("5.2.2.5", "no-store in a second field", FRESH, "Cache-Control: no-store"),
     fetched_again("5.2.2.7", "private", "Cache-Control: private, max-age=100"),
+    fetched_again("5.2.2.7", "private before a semicolon", "Cache-Control: s-maxage=100, private; max-age=100"),
+    fetched_again("5.2.2.5", "no-store after a semicolon", "Cache-Control: max-age=100, must-revalidate; no-store"),
     fetched_again("5.2.2.7", "private with fields may count for all", 'Cache-Control: private="x-a", max-age=100'),
     stored("5.2.2.3", "must-understand overrides no-store for a status that is understood", "Cache-Control: must-understand, no-store, max-age=100"),
     fetched_again("5.2.2.3", "and forbids storing others", "Cache-Control: must-understand, max-age=100", status=299, last=299),
