@@ -40,12 +40,23 @@ static bool next_member(fc_slice *list, fc_slice *member)
     return true;
 }
 
+/* Returns whether a supposed token may be several, as when a list is separated by spaces or semicolons. */
+static bool has_separator(fc_slice s)
+{
+    for (size_t i = 0; i < s.n; i++)
+        if (s.p[i] == ' ' || s.p[i] == '\t' || s.p[i] == ';' || s.p[i] == '"')
+            return true;
+    return false;
+}
+
+static bool is_quoted(fc_slice s) { return s.n >= 2 && s.p[0] == '"' && s.p[s.n - 1] == '"'; }
+
 /* --- Cache-Control ----------------------------------------------------------------------------------------------- */
 
 /* delta-seconds, also as a quoted string (5.2: recipients ought to accept both). */
 static bool delta(fc_slice value, uint32_t *out)
 {
-    if (value.n >= 2 && value.p[0] == '"' && value.p[value.n - 1] == '"')
+    if (is_quoted(value))
         value = (fc_slice){value.p + 1, value.n - 2};
     uint64_t n = 0;
     for (size_t i = 0; i < value.n; i++) {
@@ -78,8 +89,8 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
         size_t n = equals ? (size_t)(equals - member.p) : member.n;
         fc_slice name = trim((fc_slice){member.p, n});
         fc_slice value = equals ? trim((fc_slice){equals + 1, member.n - n - 1}) : (fc_slice){NULL, 0};
-        /* Some applications separate directives with semicolons. Such a member may hide `private` or `no-store`. */
-        if (memchr(member.p, ';', member.n) && !memchr(member.p, '"', member.n))
+        /* A malformed member may hide `private` or `no-store`. */
+        if (has_separator(name) || (has_separator(value) && !is_quoted(value)))
             cc->is_private = true;
         if (is(name, "max-age"))
             set_delta(cc, &cc->has_max_age, &cc->max_age, value);
@@ -237,8 +248,8 @@ static void add_vary(fc_reply_facts *f, fc_slice list)
     while (next_member(&list, &member)) {
         if (!member.n || varies_on(f, member))
             continue;
-        if (is(member, "*") || f->vary_len == FC_VARY_MAX)
-            f->vary_any = true; /* also for more than we keep: never reused is right, if slow */
+        if (is(member, "*") || has_separator(member) || f->vary_len == FC_VARY_MAX)
+            f->vary_any = true; /* Without the complete list of names, the response cannot be reused safely. */
         else
             f->vary[f->vary_len++] = member;
     }
