@@ -33,9 +33,9 @@ def read_settings(file: str) -> str:
 
 
 def is_empty(text: str) -> bool:
-    """Return whether a YAML text has nothing but comments, document markers or `null`, as a failed template leaves."""
-    lines = text.removeprefix("\ufeff").splitlines()
-    return all(line.partition("#")[0].strip() in ("", "---", "...", "null", "~") for line in lines)
+    """Return whether a YAML text has only comments, directives, markers or `null`, as a failed template leaves."""
+    lines = (line.partition("#")[0] for line in text.removeprefix("\ufeff").splitlines() if not line.startswith("%"))
+    return all(word.lower() in ("---", "...", "null", "~") for line in lines for word in line.split())
 
 
 def read_token(loaded: Loaded[Any], file: str, setting: str = "control_token_file") -> SecretStr | None:

@@ -102,7 +102,7 @@ def test_impossible_changes_are_refused_and_keep_the_worker(service: Service) ->
         ]:
             assert reason in service.reload(**changes).partition(REFUSED)[2]
             assert service.ready() and service.serves(service.port) and not service.serves(free)
-    for empty in ("\n", "\ufeff# Generated file\n---\n", "null\n"):
+    for empty in ("\n", "\ufeff# Generated file\n---\n", "null\n", "%YAML 1.2\n--- Null\n"):
         assert "must not be empty" in service.reload(empty).partition(REFUSED)[2]
     assert children(service.process.pid) == workers
 
