@@ -104,8 +104,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         if hasattr(FastcoreWorker, "region"):
             return
         cls.use_region(_inherited_region())
-        master = os.getpid()
-        os.register_at_fork(after_in_child=lambda: _heed_signals(master))
+        _let_booting_workers_stop()
 
     @classmethod
     def use_region(cls, existing: Region | None) -> None:
@@ -385,17 +384,32 @@ def _restrict_to_owner(listener: socket.socket, log: Any) -> None:
             listener.accept()[0].close()
 
 
-def _heed_signals(master: int) -> None:
-    """A worker that is told to stop before it has its own signal handlers must do so. Until then it has the master's,
-    which only queue the signal for a loop that does not run here: gunicorn loses it, and a reload waits in vain."""
-    if os.getppid() != master:  # a fork of a worker's
-        return
+def _let_booting_workers_stop() -> None:
+    """Make each child of this master exit on a stop signal until it installs its own signal handlers.
 
-    def leave(number: int, frame: object) -> None:
-        sys.exit(0)
+    A new worker inherits the master's handlers, which only queue the signal for a loop that does not run in the worker.
+    The signal would be lost, and a reload or shutdown would wait for the graceful timeout.
+    """
+    master, stop_signals = os.getpid(), (signal.SIGTERM, signal.SIGQUIT, signal.SIGINT)
+    saved_masks = []
 
-    for number in (signal.SIGTERM, signal.SIGQUIT, signal.SIGINT):
-        signal.signal(number, leave)
+    def block() -> None:
+        # Python discards the signals that a child receives before `fork` returns, unless they are blocked.
+        if os.getpid() == master:
+            saved_masks.append(signal.pthread_sigmask(signal.SIG_BLOCK, stop_signals))
+
+    def unblock() -> None:
+        if saved_masks:
+            signal.pthread_sigmask(signal.SIG_SETMASK, saved_masks.pop())
+
+    def install_handlers() -> None:
+        if saved_masks:
+            for number in stop_signals:
+                # SystemExit would be ignored if the signal interrupted a finalizer or a weak reference's callback.
+                signal.signal(number, lambda *_: os._exit(0))
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=install_handlers)
 
 
 def _inherited_region() -> Region | None:

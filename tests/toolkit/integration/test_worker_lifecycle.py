@@ -219,6 +219,37 @@ def test_workers_come_and_go_by_ttin_and_ttou() -> None:
             assert client.get("/hello").endswith(b"hello")
 
 
+STOP_FIRST_WORKER = """
+import os, signal
+
+def pre_fork(server, worker):
+    global age
+    age = worker.age
+
+def stop(*_):
+    if age == 1:
+        signal.raise_signal(signal.SIGTERM)
+
+class Finalized:
+    __del__ = stop
+
+def post_worker_init(worker):
+    worker.log.info("Initialized worker %d", worker.age)
+"""
+
+
+@pytest.mark.parametrize(
+    "trigger",
+    ["os.register_at_fork(after_in_child=stop)", "def post_fork(server, worker): Finalized()"],
+    ids=["during the fork", "in a finalizer"],
+)
+def test_worker_exits_on_term_before_it_has_signal_handlers(tmp_path: Path, trigger: str) -> None:
+    config = tmp_path / "config.py"
+    config.write_text(STOP_FIRST_WORKER + trigger)
+    with Gunicorn(APP, "-c", str(config)) as server:
+        assert server.wait_for(r"Initialized worker (\d+)")[0][1] == "2"
+
+
 def test_orphaned_worker_leaves() -> None:
     with Gunicorn(APP) as server:
         worker = server.pids()[0]
