@@ -70,6 +70,11 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             super().halt()
         sys.exit(UNAVAILABLE)
 
+    def stop(self, graceful: bool = True) -> None:
+        if self._pending is not None:
+            self._abandon_generation(self._pending)
+        super().stop(graceful)
+
     def handle_ttin(self) -> None:
         if self.app.single_worker:  # A second worker would fail to lock the data directory, and stop the master.
             log.warning("TTIN ignored: this service supports only one worker")
@@ -177,14 +182,18 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self._finish(pending, pending.old_workers, pending.listeners, pending.pidfile)
         log.info("reload complete; listening at %s", ", ".join(map(str, self.app.plan.addresses)))
 
+    def _abandon_generation(self, pending: PendingReload) -> None:
+        """Let the old workers stop without waiting for this reload's workers to serve."""
+        if pending.new_workers:
+            succession = self.worker_class.succession
+            succession.serves(succession.current())
+
     def _roll_back(self, pending: PendingReload, reason: str) -> None:
         listeners, pidfile = self.LISTENERS, self.pidfile
         self.app.plan, self.app.cfg = pending.plan, pending.cfg
         self.setup(self.app)
         self.num_workers, self.LISTENERS, self.pidfile = pending.num_workers, pending.listeners, pending.pidfile
-        if pending.new_workers:  # No worker must wait for the generation that was abandoned.
-            succession = self.worker_class.succession
-            succession.serves(succession.current())
+        self._abandon_generation(pending)
         self._finish(pending, pending.new_workers, listeners, pidfile)
         pending.plan.refuse_reload(reason)
 

@@ -140,6 +140,24 @@ def test_reload_is_refused_if_an_import_exits_with_a_boot_error_status(
         assert realtime.serves(realtime.port)
 
 
+def test_term_during_a_reload_does_not_wait_for_the_new_workers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    os.mkfifo(gate := tmp_path / "gate")
+    (tmp_path / "slow.py").write_text(f"with open({str(gate)!r}) as gate:\n    gate.read()\ndef run(_): pass\n")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("FASTCORE_REALTIME_TIMEOUTS_DRAIN", "10m")
+    with contextlib.ExitStack() as stack:
+        realtime = Service("realtime", tmp_path)
+        stack.callback(realtime.stop)
+        (old_worker,) = children(realtime.process.pid)
+        realtime.file.write_text(json.dumps(realtime.settings | {"functions": {"run": "slow:run"}}))
+        realtime.process.send_signal(signal.SIGHUP)
+        with gate.open("w"):  # This returns once the new worker is importing the module.
+            realtime.process.terminate()
+            eventually(lambda: old_worker not in children(realtime.process.pid), "the old worker has exited")
+
+
 def test_pid_file_follows_the_settings(service: Service) -> None:
     file = service.directory / "pid"
     assert COMPLETE in service.reload(pid_file=str(file))
