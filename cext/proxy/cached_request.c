@@ -80,7 +80,7 @@ static void put_conditional(const fc_exchange *ex, fc_text *out)
     }
     if (use->head.etag_len)
         put_header(out, (fc_slice){"If-None-Match", 13}, stored + use->head.etag_at, use->head.etag_len);
-    if (use->head.modified_len)
+    if (use->head.modified_len && use->head.lifetime) /* Otherwise only the ETag may confirm it; see fc_may_store. */
         put_header(out, (fc_slice){"If-Modified-Since", 17}, stored + use->head.modified_at, use->head.modified_len);
     if (ex->route->host_mode != FC_HOST_UPSTREAM)
         FC_TEXT_LIT(out, "\r\n");

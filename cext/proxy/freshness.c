@@ -49,7 +49,22 @@ static bool has_separator(fc_slice s)
     return false;
 }
 
-static bool is_quoted(fc_slice s) { return s.n >= 2 && s.p[0] == '"' && s.p[s.n - 1] == '"'; }
+/* Returns whether `s` is exactly one quoted string (RFC 9110 5.6.4). */
+static bool is_quoted(fc_slice s)
+{
+    size_t i = 1;
+    while (i < s.n && s.p[i] != '"')
+        i += s.p[i] == '\\' ? 2 : 1;
+    return i + 1 == s.n && s.p[0] == '"';
+}
+
+static bool contains(fc_slice s, const char *text)
+{
+    for (size_t i = 0, n = strlen(text); i + n <= s.n; i++)
+        if (strncasecmp(s.p + i, text, n) == 0)
+            return true;
+    return false;
+}
 
 /* --- Cache-Control ----------------------------------------------------------------------------------------------- */
 
@@ -125,6 +140,8 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
             cc->no_transform = true;
         else if (is(name, "only-if-cached"))
             cc->only_if_cached = true;
+        else if (contains(name, "private") || contains(name, "no-store") || contains(name, "no-cache"))
+            cc->is_private = true; /* As in nginx, a misspelled restriction still prevents sharing. */
     }
 }
 
@@ -316,6 +333,8 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
     }
     if (f->date < 0)
         f->date = now;
+    if (f->expires > 0 && f->expires <= now) /* A lagging Date must not turn "expires now" into a lifetime. */
+        f->expires = 0;
     /* A 304 stands for a 200 (RFC 9110 15.4.5), so it cannot confirm an error page or a redirect with equal validators. */
     if (f->status != 200 && f->status != 304) {
         f->has_etag = f->weak_etag = false;

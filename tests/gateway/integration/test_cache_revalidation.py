@@ -1,7 +1,9 @@
 """Revalidation of cached responses: conditional requests, 304 responses and the use of stale entries."""
 
 import json
+import time
 from collections.abc import Callable, Iterator
+from email.utils import formatdate
 
 import pytest
 
@@ -186,6 +188,21 @@ def test_response_without_lifetime_is_not_revalidated_for_another_user(
     )
     for user in (first, second):
         assert site.request("/x", *([f"{credential}: {user}"] if user else [])).body.decode() == str(user)
+
+
+def test_response_that_has_expired_on_arrival_is_not_shared(site: Site, origin: Origin) -> None:
+    """A server that caches its Date header, such as uvicorn, makes `Expires: <now>` look like a short lifetime."""
+    date, expires = (formatdate(time.time() - seconds, usegmt=True) for seconds in (90, 30))
+    origin.headers = (f"Date: {date}", f"Expires: {expires}", 'ETag: "1"')
+    site.request("/x", "Cookie: session=ann")
+    assert b"session=ann" not in site.request("/x", "Cache-Control: max-stale").body
+
+
+def test_response_without_lifetime_is_revalidated_only_by_its_etag(site: Site, origin: Origin) -> None:
+    origin.headers = ("Cache-Control: no-cache", 'ETag: "1"', JANUARY)
+    site.request("/x")
+    forwarded = json.loads(site.request("/x").body)
+    assert (forwarded["If-None-Match"], forwarded.get("If-Modified-Since")) == ('"1"', None)
 
 
 @pytest.mark.parametrize("path", ["/host", "/session"])
