@@ -59,7 +59,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         must(!stored || (!facts.cc.is_private && !asked.cc.no_store && !facts.vary_any));
         must(!stored || !facts.cc.no_store || facts.cc.must_understand);
         reuse(&asked, lifetime, age);
-        fc_not_modified(&q, request, facts.etag, facts.last_modified, NOW);
+        fc_not_modified(&q, request, facts.etag, facts.last_modified);
         fc_range_answer part = fc_range_of(&q, request, facts.etag, facts.last_modified_text, 1000, &from, &len);
         must(part != FC_RANGE_PART || (len > 0 && from < 1000 && len <= 1000 - from));
     }

@@ -133,7 +133,6 @@ static void narrow(fc_exchange *ex, fc_http1_head *head, const char *base)
     const fc_http1_head *q = use->forwarded;
     fc_slice etag = {base + use->head.etag_at, use->head.etag_len};
     fc_slice modified = {base + use->head.modified_at, use->head.modified_len};
-    int64_t now = (int64_t)(fc_wall_ns() / FC_NS_PER_S);
     uint64_t n = use->item.value_len;
     use->body_at = 0;
     use->body_left = n;
@@ -142,7 +141,7 @@ static void narrow(fc_exchange *ex, fc_http1_head *head, const char *base)
     head->content_length = n;
     if (head->status != 200)
         return;
-    if (fc_not_modified(q, use->forwarded_base, etag, use->head.last_modified, now)) {
+    if (fc_not_modified(q, use->forwarded_base, etag, use->head.last_modified)) {
         keep_for_304(head, base);
         use->body_left = 0;
         return;

@@ -204,8 +204,7 @@ static int number(const char *p, int digits)
     return n;
 }
 
-static int64_t seconds_of(const char *day, const char *month, const char *year, int year_digits, const char *clock,
-                          int64_t now)
+static int64_t seconds_of(const char *day, const char *month, const char *year, int year_digits, const char *clock)
 {
     struct tm tm = {0};
     const char *found = NULL;
@@ -222,30 +221,25 @@ static int64_t seconds_of(const char *day, const char *month, const char *year, 
     tm.tm_sec = number(clock + 6, 2);
     if (tm.tm_hour < 0 || tm.tm_hour > 23 || tm.tm_min < 0 || tm.tm_min > 59 || tm.tm_sec < 0 || tm.tm_sec > 60)
         return -1;
-    if (year_digits == 2) { /* more than 50 years ahead means the century before */
-        struct tm today;
-        time_t t = (time_t)now;
-        gmtime_r(&t, &today);
-        y += (today.tm_year + 1900) / 100 * 100;
-        if (y > today.tm_year + 1900 + 50)
-            y -= 100;
-    }
+    /* Applications send "01-Jan-70" to mean "expired". RFC 9110's 50-year rule would read it as 2070; nginx does not. */
+    if (year_digits == 2)
+        y += y < 70 ? 2000 : 1900;
     tm.tm_year = y - 1900;
     int64_t made = (int64_t)timegm(&tm);
     return made < 0 ? 0 : made;
 }
 
-int64_t fc_http_date(fc_slice t, int64_t now)
+int64_t fc_http_date(fc_slice t)
 {
     const char *p = t.p;
     if (t.n == 29 && p[3] == ',' && p[4] == ' ' && p[7] == ' ' && p[11] == ' ' && p[16] == ' ' && memcmp(p + 25, " GMT", 4) == 0)
-        return seconds_of(p + 5, p + 8, p + 12, 4, p + 17, now);
+        return seconds_of(p + 5, p + 8, p + 12, 4, p + 17);
     if (t.n == 24 && p[3] == ' ' && p[7] == ' ' && p[10] == ' ' && p[19] == ' ') /* asctime */
-        return seconds_of(p + 8, p + 4, p + 20, 4, p + 11, now);
+        return seconds_of(p + 8, p + 4, p + 20, 4, p + 11);
     const char *comma = memchr(p, ',', t.n); /* RFC 850: Sunday, 06-Nov-94 08:49:37 GMT */
     if (comma && t.n - (size_t)(comma - p) == 24 && comma[1] == ' ' && comma[4] == '-' && comma[8] == '-' &&
         comma[11] == ' ' && memcmp(comma + 20, " GMT", 4) == 0)
-        return seconds_of(comma + 2, comma + 5, comma + 9, 2, comma + 12, now);
+        return seconds_of(comma + 2, comma + 5, comma + 9, 2, comma + 12);
     return -1;
 }
 
@@ -291,7 +285,7 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
             break;
         case 4:
             if (is(name, "Date"))
-                f->date = fc_http_date(value, now);
+                f->date = fc_http_date(value);
             else if (is(name, "ETag")) {
                 f->has_etag = true;
                 f->etag = value;
@@ -301,7 +295,7 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
             break;
         case 7:
             if (is(name, "Expires")) {
-                int64_t when = fc_http_date(value, now);
+                int64_t when = fc_http_date(value);
                 when = when < 0 ? 0 : when;
                 f->expires = f->expires < 0 || when < f->expires ? when : f->expires;
             }
@@ -314,7 +308,7 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
             if (is(name, "Cache-Control"))
                 fc_cache_control_add(&f->cc, value);
             else if (is(name, "Last-Modified")) {
-                f->last_modified = fc_http_date(value, now);
+                f->last_modified = fc_http_date(value);
                 f->last_modified_text = value;
             }
             break;
@@ -505,7 +499,7 @@ static fc_slice opaque(fc_slice tag)
 
 static bool same(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
 
-bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag, int64_t last_modified, int64_t now)
+bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag, int64_t last_modified)
 {
     bool has_none_match = false, matches = false, since = false;
     for (uint32_t i = 0; i < head->fields_len; i++) {
@@ -515,7 +509,7 @@ bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag,
             while (next_member(&value, &member)) /* weak comparison (RFC 9110 13.1.2) */
                 matches |= is(member, "*") || (etag.n && same(opaque(member), opaque(etag)));
         } else if (name.n == 17 && is(name, "If-Modified-Since") && last_modified >= 0) {
-            int64_t when = fc_http_date(value, now);
+            int64_t when = fc_http_date(value);
             since = when >= 0 && last_modified <= when;
         }
     }

@@ -26,9 +26,8 @@ typedef struct fc_cache_control {
 /* Add one field's value. */
 void fc_cache_control_add(fc_cache_control *cc, fc_slice value);
 
-/* Seconds since 1970 of an HTTP-date in any of its three forms (RFC 9110 5.6.7); -1: it is none. `now` resolves the two
- * digits of a year. */
-int64_t fc_http_date(fc_slice text, int64_t now);
+/* Returns the Unix time of an HTTP-date in any of its three forms (RFC 9110 5.6.7), or -1 if `text` is invalid. */
+int64_t fc_http_date(fc_slice text);
 
 typedef struct fc_reply_facts {
     uint16_t status;
@@ -109,7 +108,7 @@ bool fc_may_reuse_on_error(const fc_stored_facts *stored);
 /* --- validators and ranges (RFC 9110 13, 14) ---------------------------------------------------------------------- */
 
 /* Does If-None-Match or If-Modified-Since say that the client has this one? The first wins (13.2.2). */
-bool fc_not_modified(const fc_http1_head *request, const char *base, fc_slice etag, int64_t last_modified, int64_t now);
+bool fc_not_modified(const fc_http1_head *request, const char *base, fc_slice etag, int64_t last_modified);
 
 /* Returns whether a 304 refers to the stored response with these validators (RFC 9111 4.3.4). One without validators does. */
 bool fc_confirms(const fc_reply_facts *not_modified, fc_slice etag, int64_t last_modified);

@@ -187,6 +187,8 @@ CASES = [
     stored("4.3.2", "and before it", FRESH, f"Last-Modified: {date(-100)}", asks=[{}, {"If-Modified-Since": date(-101)}]),
     stored("RFC 9110, 13.1.3", "If-None-Match makes it ignored", FRESH, 'ETag: "x"', f"Last-Modified: {date(-100)}", asks=[{}, {"If-None-Match": '"y"', "If-Modified-Since": date(0)}]),
     stored("RFC 9110, 13.1.3", "one that is no date is ignored", FRESH, f"Last-Modified: {date(-100)}", asks=[{}, {"If-Modified-Since": "yesterday"}]),
+    fetched_again("5.3", "the year 70 is 1970", "Expires: Thu, 01-Jan-70 00:00:01 GMT"),
+    stored("5.3", "the year 69 is 2069", "Expires: Tuesday, 01-Jan-69 00:00:01 GMT"),
     stored("RFC 9110, 5.6.7", "dates in the form of RFC 850", FRESH, "Last-Modified: Sunday, 06-Nov-94 08:49:37 GMT", asks=[{}, {"If-Modified-Since": "Sun, 06 Nov 1994 08:49:37 GMT"}], last=304),
     stored("RFC 9110, 5.6.7", "and of asctime", FRESH, "Last-Modified: Sun Nov  6 08:49:37 1994", asks=[{}, {"If-Modified-Since": "Sun, 06 Nov 1994 08:49:37 GMT"}], last=304),
     stored("RFC 9110, 15.4.5", "304 has the fields a cache needs", FRESH, 'ETag: "x"', "Content-Type: text/plain", asks=[{}, {"If-None-Match": '"x"'}], last=304, fields={"ETag": '"x"', "Cache-Control": "max-age=100", "Content-Type": None}),
