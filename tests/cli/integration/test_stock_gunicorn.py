@@ -303,7 +303,10 @@ def test_old_workers_stay_if_no_worker_could_start_any_more(start: Start, tmp_pa
         "routes: [{path: /, upstream: u, hooks: {on_request: 'changing_hook:run'}}]\n"
     )
     gateway = start("gateway", settings, control, "-w", "2", "-b", f"127.0.0.1:{port}", "--preload")
-    gateway.wait_for_workers(2)
+    eventually(lambda: len(gateway.get("/config")["workers"]) == 2, "both workers have imported the hook")
+    for worker in gateway.workers():  # Only a worker that already serves survives a refused reload.
+        with gateway.only(worker):
+            assert request(port, "GET", "/")[0] == 201
     in_worker = "import os, sys\nrun = print\nif 'gunicorn' in sys.modules:\n    "
     for broken, reason in [
         ("raise SystemExit('no database')", "no database"),
