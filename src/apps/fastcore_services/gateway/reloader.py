@@ -305,7 +305,7 @@ class Reloader:
     def _take(self, file: Path, place: str) -> None:
         try:
             text = in_thread(read_settings, str(file))
-            if is_empty(text):  # emptied, to be written anew: that comes as another change
+            if is_empty(text):  # An editor may have truncated the file; its next write triggers another reload.
                 log.warning("settings: %s is empty; the running ones stay", file)
                 return
             compiled = self._compiler.compile(text)
