@@ -5,7 +5,7 @@ import gzip
 import json
 import signal
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -17,31 +17,6 @@ from tests.support.gateway.process import Gateway
 from tests.support.http1 import Message, Wire, answer
 from tests.support.tokens import AUDIENCE, ISSUER, SECRET, token
 from tests.support.waiting import eventually
-
-
-@pytest.fixture(scope="module")
-def shared_origin() -> Iterator[Origin]:
-    made = Origin()
-    yield made
-    for server in made.servers.values():
-        server.close()
-
-
-@pytest.fixture(autouse=True)
-def origin(shared_origin: Origin) -> Origin:
-    shared_origin.headers, shared_origin.handler = (SHARED,), None
-    return shared_origin
-
-
-@pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], shared_origin: Origin) -> Gateway:
-    return one_gateway(shared_origin.settings())
-
-
-@pytest.fixture
-def site(gateway: Gateway) -> Site:
-    return Site(gateway)
-
 
 # --- variants ---------------------------------------------------------------------------------------------------------
 

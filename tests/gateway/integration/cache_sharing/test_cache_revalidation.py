@@ -2,38 +2,12 @@
 
 import json
 import time
-from collections.abc import Callable, Iterator
 from email.utils import formatdate
 
 import pytest
 
 from tests.support.gateway.cache_site import SHARED, Origin, Site, in_flight, is_hit
-from tests.support.gateway.process import Gateway
 from tests.support.http1 import answer
-
-
-@pytest.fixture(scope="module")
-def shared_origin() -> Iterator[Origin]:
-    made = Origin()
-    yield made
-    for server in made.servers.values():
-        server.close()
-
-
-@pytest.fixture(autouse=True)
-def origin(shared_origin: Origin) -> Origin:
-    shared_origin.headers, shared_origin.handler = (SHARED,), None
-    return shared_origin
-
-
-@pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], shared_origin: Origin) -> Gateway:
-    return one_gateway(shared_origin.settings())
-
-
-@pytest.fixture
-def site(gateway: Gateway) -> Site:
-    return Site(gateway)
 
 
 def not_modified(*lines: str) -> bytes:

@@ -1,0 +1,32 @@
+"""One caching gateway per module, for tests of which requests may share a stored response."""
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from tests.support.gateway.cache_site import SHARED, Origin, Site
+from tests.support.gateway.process import Gateway
+
+
+@pytest.fixture(scope="module")
+def shared_origin() -> Iterator[Origin]:
+    made = Origin()
+    yield made
+    for server in made.servers.values():
+        server.close()
+
+
+@pytest.fixture(autouse=True)
+def origin(shared_origin: Origin) -> Origin:
+    shared_origin.headers, shared_origin.handler = (SHARED,), None
+    return shared_origin
+
+
+@pytest.fixture(scope="module")
+def gateway(one_gateway: Callable[..., Gateway], shared_origin: Origin) -> Gateway:
+    return one_gateway(shared_origin.settings())
+
+
+@pytest.fixture
+def site(gateway: Gateway) -> Site:
+    return Site(gateway)
