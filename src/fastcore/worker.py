@@ -93,6 +93,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     region: ClassVar[Region]
     metrics: ClassVar[Metrics]
     succession: ClassVar[Succession]
+    _next_fork_is_worker: ClassVar[bool] = False
+    _stopped_while_booting: ClassVar[bool] = False
     alive: bool
 
     # --- in the master ---
@@ -130,6 +132,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         _first_worker_of(cfg)
         self.generation = FastcoreWorker.succession.current()
         self.prepare()
+        FastcoreWorker._next_fork_is_worker = True
 
     def prepare(self) -> None:
         """Initialize the attributes that GeventWorker lacks."""
@@ -156,6 +159,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
 
     def init_signals(self) -> None:
         super().init_signals()
+        if FastcoreWorker._stopped_while_booting:
+            sys.exit(0)
         # A signal writes to this pipe: the hub wakes up and handles it at once instead of at the next heartbeat.
         self._signal_watcher = gevent.get_hub().loop.io(self.PIPE[0], 1)
         self._signal_watcher.start(self._on_signal)
@@ -385,28 +390,32 @@ def _restrict_to_owner(listener: socket.socket, log: Any) -> None:
 
 
 def _let_booting_workers_stop() -> None:
-    """Make each child of this master exit on a stop signal until it installs its own signal handlers.
+    """Make each new worker record a stop signal that arrives before `init_signals`, which then exits.
 
     A new worker inherits the master's handlers, which only queue the signal for a loop that does not run in the worker.
     The signal would be lost, and a reload or shutdown would wait for the graceful timeout.
     """
-    master, stop_signals = os.getpid(), (signal.SIGTERM, signal.SIGQUIT, signal.SIGINT)
+    stop_signals = (signal.SIGTERM, signal.SIGQUIT, signal.SIGINT)
     saved_masks = []
 
     def block() -> None:
         # Python discards the signals that a child receives before `fork` returns, unless they are blocked.
-        if os.getpid() == master:
+        if FastcoreWorker._next_fork_is_worker:
+            FastcoreWorker._next_fork_is_worker = False
             saved_masks.append(signal.pthread_sigmask(signal.SIG_BLOCK, stop_signals))
 
     def unblock() -> None:
         if saved_masks:
             signal.pthread_sigmask(signal.SIG_SETMASK, saved_masks.pop())
 
+    def record(number: int, frame: object) -> None:
+        # SystemExit would be ignored here if the signal interrupted a finalizer or a weak reference's callback.
+        FastcoreWorker._stopped_while_booting = True
+
     def install_handlers() -> None:
         if saved_masks:
             for number in stop_signals:
-                # SystemExit would be ignored if the signal interrupted a finalizer or a weak reference's callback.
-                signal.signal(number, lambda *_: os._exit(0))
+                signal.signal(number, record)
         unblock()
 
     os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=install_handlers)

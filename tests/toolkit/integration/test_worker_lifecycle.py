@@ -248,6 +248,7 @@ def test_worker_exits_on_term_before_it_has_signal_handlers(tmp_path: Path, trig
     config.write_text(STOP_FIRST_WORKER + trigger)
     with Gunicorn(APP, "-c", str(config)) as server:
         assert server.wait_for(r"Initialized worker (\d+)")[0][1] == "2"
+        server.wait_for("Worker exiting")  # The first worker has run gunicorn's exit path, including worker_exit.
 
 
 def test_orphaned_worker_leaves() -> None:
