@@ -1,6 +1,7 @@
 /* Copies of a whole keyspace as it was at one moment, without stopping it: a walk over the table writes what has not
  * changed since, and what is about to change is written right before it does. A version tells the two apart, so entries
  * need no mark. Of a large collection a picture is taken instead (collection_ops), and written bit by bit. */
+#include "fc/event.h"
 #include "copy.h"
 
 #include <stdlib.h>
@@ -136,7 +137,7 @@ void copy_before_change(fc_keyspace *k, const entry *e)
     if (k->copy.walked || !is_due(k, e))
         return;
     if (!fc_grow_add(changed, "\0\0\0\0\0\0\0", 8) || !write_entry(k, e, changed))
-        abort(); /* as take_memory does */
+        fc_out_of_memory(0);
     fc_put64(changed->p + begin, changed->len - begin - 8);
 }
 
@@ -172,7 +173,7 @@ int fc_keyspace_copy_begin(fc_keyspace *k)
     p = fc_put_varint(p, k->index);
     fc_put64(head, (uint64_t)(p - head - 8));
     if (!fc_grow_add(&k->copy.changed, head, (size_t)(p - head)))
-        abort();
+        fc_out_of_memory(0);
     return 0;
 }
 

@@ -1,3 +1,4 @@
+#include "fc/event.h"
 #include "entry.h"
 
 #include <stdlib.h>
@@ -193,7 +194,7 @@ void note_ready(fc_keyspace *k, fc_slice key)
 {
     uint32_t n = (uint32_t)key.n;
     if (k->ops != NULL && (!fc_grow_add(&k->ready, (const char *)&n, sizeof n) || !fc_grow_add(&k->ready, key.p, n)))
-        abort();
+        fc_out_of_memory(0);
 }
 
 /* --- strings ------------------------------------------------------------------------------------------------------ */

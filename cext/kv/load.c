@@ -1,4 +1,5 @@
 /* Makes a keyspace of a copy, which may be damaged. */
+#include "fc/event.h"
 #include "copy.h"
 
 #define AHEAD 16u
@@ -36,7 +37,7 @@ static const char *load_part(fc_keyspace *k, const char *p, const char *end)
     fc_slice part;
     p = read_long_slice(p + 1, end, &part);
     if (p != NULL && !fc_grow_add(&k->parts, part.p, part.n))
-        abort(); /* as take_memory does */
+        fc_out_of_memory(0);
     return p;
 }
 

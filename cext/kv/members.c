@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/event.h"
 #include "fc/varint.h"
 #include "internal.h"
 
@@ -174,7 +175,7 @@ void members_keep(members *t, uint32_t at)
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX);
     if (!p->write(members_at(t, at), &text))
-        abort(); /* as take_memory does */
+        fc_out_of_memory(0);
     *k = take_memory(sizeof **k + text.len);
     (*k)->n = text.len;
     memcpy((*k)->p, text.p, text.len);

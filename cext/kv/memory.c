@@ -1,12 +1,13 @@
 #include <stdlib.h>
 
+#include "fc/event.h"
 #include "internal.h"
 
 void *take_memory(size_t n)
 {
     void *p = malloc(n);
     if (FC_UNLIKELY(p == NULL))
-        abort();
+        fc_out_of_memory(n);
     return p;
 }
 
@@ -14,6 +15,6 @@ void *resize_memory(void *p, size_t n)
 {
     p = realloc(p, n);
     if (FC_UNLIKELY(p == NULL))
-        abort();
+        fc_out_of_memory(n);
     return p;
 }

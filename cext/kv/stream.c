@@ -1,3 +1,4 @@
+#include "fc/event.h"
 #include "stream.h"
 
 #define ID_BYTES 16u
@@ -69,7 +70,7 @@ void stream_add(list *l, stream_id id, const fc_slice *texts, uint32_t count)
     for (uint32_t i = 0; i < count; i++)
         made = made && write_text(&item, texts[i]);
     if (!made)
-        abort(); /* as take_memory does */
+        fc_out_of_memory(0);
     list_set(l, list_seek(l, 0), (fc_slice){head, ID_BYTES});
     list_push(l, true, (fc_slice){item.p, item.len});
     fc_grow_reset(&item, 0);

@@ -1,3 +1,4 @@
+#include "fc/event.h"
 #include "table.h"
 
 #include <stdlib.h>
@@ -17,13 +18,13 @@ static bucket *take_segment(uint32_t i)
     if (n >= MAP_MIN) {
         p = mmap(NULL, n, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
         if (p == MAP_FAILED)
-            abort();
+            fc_out_of_memory(n);
         madvise(p, n, MADV_HUGEPAGE); /* with small ones each lookup waits for page tables, too */
         return p;
     }
     p = aligned_alloc(sizeof(bucket), n);
     if (p == NULL)
-        abort();
+        fc_out_of_memory(n);
     return memset(p, 0, n);
 }
 

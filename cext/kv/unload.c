@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "fc/event.h"
 #include "dict.h"
 #include "entry.h"
 #include "list.h"
@@ -40,7 +41,7 @@ static void begin(writer *w, const char *name)
 static void end(writer *w)
 {
     if (w->args.failed)
-        abort(); /* as take_memory does */
+        fc_out_of_memory(0);
     w->command(w->owner, w->key, w->argc, (fc_slice){w->args.p, w->args.n});
 }
 
@@ -120,7 +121,7 @@ static void unload_stream_entry(writer *w, const list *l, list_place at)
     stream_say(l, at, &w->said);
     fc_resp_put_raw(&w->said, "", 1);
     if (w->said.failed)
-        abort();
+        fc_out_of_memory(0);
     const char *id = after_line(w->said.p), *fields = after_line(after_line(id)), *first = after_line(fields);
     begin(w, "XADD");
     fc_resp_put_raw(&w->args, id, (size_t)(fields - id));

@@ -5,6 +5,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include "fc/event.h"
 #include "internal.h"
 
 _Static_assert((int)PROPOSE_URGENT == (int)FC_WAL_URGENT && (int)PROPOSE_UNFLUSHED == (int)FC_WAL_LAZY,
@@ -75,6 +76,8 @@ static int propose(kv_log *log, fc_slice entry, uint32_t how, uint64_t *position
 static void forget(kv_log *log, uint64_t position)
 {
     fc_wal_truncate_before(FC_CONTAINER_OF(log, wal_log, log)->wal, position);
+    fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP, "compacted the write-ahead log after a snapshot (up to position %llu)",
+                 (unsigned long long)position);
 }
 
 static int finish(kv_log *log)

@@ -220,7 +220,8 @@ int replica_open(shard *sh, const fc_raft_members *founders)
 {
     server *s = sh->s;
     replica *r = &sh->replica;
-    fc_raft_group_options options = {.ops = &group_ops, .owner = sh, .members = *founders, .copy = sh->copied.place};
+    fc_raft_group_options options = {.ops = &group_ops, .owner = sh, .members = *founders, .copy = sh->copied.place,
+                                     .event_group = sh->number};
     *r = (replica){.log.ops = &log_ops, .since_ms = fc_loop_now_ms(s->loop), .first_round = 1};
     int error = fc_raft_group_open(s->host, RAFT_NUMBER(sh), &options, &r->group);
     if (!error)

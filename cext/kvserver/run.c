@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/event.h"
 #include "internal.h"
 
 #define OUT_STEP 262144u /* replies gathered before they are sent */
@@ -26,7 +27,7 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     fc_slice *args = batch_args(s, b, it, &argc);
     size_t from = s->out.n;
     if (!args) /* no memory for a list of what is in memory; to go on would be to forget what is in the log */
-        abort();
+        fc_out_of_memory(0);
     if (!it->command->run) {
         if (!c->conn.dead)
             own_of(it->command)->run(c, args, argc);

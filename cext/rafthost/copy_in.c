@@ -126,6 +126,12 @@ int fc_raft_group_restore(group *g, const fc_raft_copy *copy)
     bool own = t->from == g->h->o.id;
     int rc = own ? 0 : fc_raft_restore(g->r, copy->index, copy->term, &copy->members);
     if (rc == 0) {
+        if (own)
+            fc_event_log(FC_EVENT_WARNING, g->event_group, "discarded uncommitted writes by reloading the local snapshot "
+                         "(index %" PRIu64 ")", copy->index);
+        else
+            fc_event_log(FC_EVENT_INFO, g->event_group, "installed a snapshot from node %" PRIu64 " (index %" PRIu64
+                         ", %" PRIu64 " bytes)", t->from, copy->index, t->received);
         g->decided = copy->index;
         g->astray = false;
         g->has_copy = g->has_copy || !own;

@@ -38,6 +38,10 @@ static void end(peer *p, uint64_t has)
 {
     group *g = p->giving.g;
     g->ops->copy_close(g->owner, p->giving.reading);
+    if (p->giving.answered)
+        fc_event_log(has ? FC_EVENT_INFO : FC_EVENT_WARNING, g->event_group,
+                     "%s a snapshot to node %" PRIu64 " (index %" PRIu64 ", %" PRIu64 " bytes)",
+                     has ? "sent" : "stopped sending", p->id, p->giving.copy.index, p->giving.sent);
     p->giving = (giving){0};
     if (!has)
         p->give_after_ms = now_of(p->h) + p->h->o.election_ms;

@@ -31,6 +31,20 @@ static void decide(group *g)
     }
 }
 
+static void log_leader_change(const group *g, const fc_raft_status *s)
+{
+    if (s->leader == g->h->o.id)
+        fc_event_log(FC_EVENT_INFO, g->event_group, "this node was elected leader (term %" PRIu64 ")", s->term);
+    else if (s->leader)
+        fc_event_log(FC_EVENT_INFO, g->event_group, "node %" PRIu64 " was elected leader (term %" PRIu64 ")", s->leader,
+                     s->term);
+    else if (g->led_term)
+        fc_event_log(FC_EVENT_INFO, g->event_group, "this node stepped down as leader (term %" PRIu64 ")", s->term);
+    else
+        fc_event_log(FC_EVENT_INFO, g->event_group, "node %" PRIu64 " is no longer the leader; waiting for an election "
+                     "(term %" PRIu64 ")", g->leader, s->term);
+}
+
 /* After what has been decided: proposals that are, are no longer in doubt. */
 static void tell_leader(group *g)
 {
@@ -38,6 +52,7 @@ static void tell_leader(group *g)
     uint64_t led_term = s.role == FC_RAFT_LEADS ? s.term : 0;
     if ((s.leader == g->leader && led_term == g->led_term) || (g->led_term && g->decided < s.commit && !g->astray))
         return;
+    log_leader_change(g, &s);
     g->leader = s.leader;
     if (led_term && led_term != g->led_term)
         g->led_since_ms = now_of(g->h);
@@ -100,6 +115,8 @@ static void compact(group *g)
         upto--;
     g->copied = 0; /* until there is another */
     fc_raft_compact(g->r, upto);
+    if (upto > s.base)
+        fc_event_log(FC_EVENT_INFO, g->event_group, "compacted the Raft log after a snapshot (up to index %" PRIu64 ")", upto);
 }
 
 void group_turn(group *g)
@@ -226,7 +243,8 @@ int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *op
     group *g = calloc(1, sizeof *g);
     if (!g)
         return -ENOMEM;
-    *g = (group){.number = number, .h = h, .ops = options->ops, .owner = options->owner};
+    *g = (group){.number = number, .h = h, .ops = options->ops, .owner = options->owner,
+                 .event_group = options->event_group};
     g->readings_end = &g->readings;
     g->r = fc_raft_new(&o, &image->state, now_of(h));
     if (!g->r || !load(g, image) || directory_add(&h->groups, g) < 0) {

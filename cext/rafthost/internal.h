@@ -13,7 +13,10 @@
 #ifndef FC_RAFTHOST_INTERNAL_H
 #define FC_RAFTHOST_INTERNAL_H
 
+#include <inttypes.h>
+
 #include "fc/conn.h"
+#include "fc/event.h"
 #include "fc/raft_host.h"
 
 typedef struct fc_raft_host host;
@@ -139,6 +142,7 @@ typedef struct taking { /* a copy, from another node */
 
 struct fc_raft_group {
     uint64_t number;
+    int64_t event_group;
     host *h;
     fc_raft *r;
     const fc_raft_group_ops *ops;
@@ -268,6 +272,7 @@ struct peer {
     uint32_t pause_ms;
     fc_timer retry;
     const char *trouble;
+    const char *logged_trouble; /* Each reason for a failed connection is logged once. */
     fc_grow out; /* of this turn */
     size_t messages_at; /* the frame that takes messages, if has_messages */
     bool has_messages;

@@ -55,7 +55,7 @@ static void on_hello(link_t *l, const char *hello)
     host *h = l->h;
     uint64_t from, to;
     if (!hello_read(hello, &from, &to) || to != h->o.id || from == h->o.id || (l->caller && from != l->peer->id)) {
-        refuse(l, "another node answers at this address");
+        refuse(l, "a different node listens at this address");
         return;
     }
     memcpy(l->caller ? l->shake.called : l->shake.caller, hello, HELLO);
@@ -73,7 +73,7 @@ static void on_proof(link_t *l, const char *proof)
     host *h = l->h;
     uint64_t from, to;
     if (!proof_holds(&l->shake, h->o.secret, !l->caller, proof)) {
-        refuse(l, "it has another secret");
+        refuse(l, "it has a different peer secret");
         return;
     }
     if (!l->caller) {
@@ -113,7 +113,7 @@ static size_t heed(link_t *l, const char *p, size_t n)
     fc_slice content;
     int64_t used = frame_read(p, n, &kind, &content);
     if (used < 0 || (used > 0 && !frame_heed(l->peer, kind, content))) {
-        refuse(l, "it says what makes no sense");
+        refuse(l, "it sent a malformed frame");
         return 0;
     }
     return (size_t)used;
@@ -136,7 +136,7 @@ static void note_end(link_t *l, int error)
     const char *trouble = fc_conn_trouble(&l->conn);
     if (l->peer && l->stage != LINK_STANDS)
         l->peer->trouble = trouble                 ? trouble
-                           : l->stage == LINK_PROOF ? "it turned us away: has it another secret?"
+                           : l->stage == LINK_PROOF ? "it rejected the handshake; the peer secrets may differ"
                            : error                  ? strerror(-error)
                                                     : "it closed the connection";
 }
@@ -191,7 +191,7 @@ static void on_timeout(fc_conn *c)
 {
     link_t *l = FC_CONTAINER_OF(c, link_t, conn);
     if (l->peer)
-        l->peer->trouble = "it does not answer";
+        l->peer->trouble = "the connection timed out";
     link_close(l);
 }
 

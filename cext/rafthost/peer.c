@@ -55,9 +55,10 @@ void peer_stands(peer *p, link_t *l)
         peer_lost(p);
     }
     fc_loop_timer_cancel(p->h->loop, &p->retry);
+    fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP, "connected to node %" PRIu64, p->id);
     p->stands = true;
     p->dropped = false;
-    p->trouble = NULL;
+    p->trouble = p->logged_trouble = NULL;
     p->pause_ms = 0;
     p->since_ms = now_of(p->h);
     p->h->stats.connected++;
@@ -82,8 +83,23 @@ void peer_lost(peer *p)
     }
 }
 
+static void log_disconnect(peer *p)
+{
+    char ip[FC_ADDR_TEXT_MAX];
+    if (p->stands) {
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "lost the connection to node %" PRIu64, p->id);
+    } else if (p->trouble && p->trouble != p->logged_trouble) {
+        p->logged_trouble = p->trouble;
+        fc_addr_text(&p->addr, ip);
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "cannot connect to node %" PRIu64 " at %s port %u: %s", p->id, ip,
+                     p->addr.port, p->trouble);
+    }
+}
+
 void peer_broke(peer *p)
 {
+    if (!p->h->stopped && !p->dropped)
+        log_disconnect(p);
     p->link = NULL;
     peer_lost(p);
     call_later(p);

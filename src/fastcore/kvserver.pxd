@@ -1,5 +1,5 @@
 # The key-value store's server (fc/kvserver.h) for other compiled modules.
-from libc.stdint cimport int8_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int8_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.cnet cimport fc_loop, fc_securer
 from fastcore.disk cimport Disk, fc_disk
@@ -25,6 +25,20 @@ cdef extern from "fc/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
+
+
+cdef extern from "fc/event.h" nogil:
+    enum:
+        FC_EVENT_NO_GROUP
+        FC_EVENT_QUEUE_MAX
+
+    ctypedef struct fc_event:
+        int level
+        int64_t group
+        const char *text
+
+    bint fc_event_take(fc_event *event)
+    void fc_fatal_set_fd(int fd)
 
 
 cdef extern from "fc/raft.h" nogil:

@@ -6,9 +6,11 @@ from typing import Literal, TypedDict, final, type_check_only
 from fastcore.reactor import Reactor
 from fastcore.tls import ClientContext, ServerContext
 
-__all__ = ["Node", "use_one_heap"]
+__all__ = ["Node", "set_fatal_log", "take_events", "use_one_heap"]
 
 def use_one_heap() -> None: ...
+def take_events() -> list[tuple[int, int | None, str]]: ...
+def set_fatal_log(fd: int) -> None: ...
 
 @type_check_only
 class Group(TypedDict):

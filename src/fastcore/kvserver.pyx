@@ -36,7 +36,7 @@ from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
 
-__all__ = ["Node", "use_one_heap"]
+__all__ = ["Node", "set_fatal_log", "take_events", "use_one_heap"]
 
 cdef dict WRITES = {"flushed": FC_KV_FLUSHED, "quorum": FC_KV_QUORUM, "local": FC_KV_LOCAL, "memory": FC_KV_MEMORY}
 cdef dict READS = {"linearizable": FC_KV_LINEARIZABLE, "lease": FC_KV_LEASE, "session": FC_KV_SESSION, "any": FC_KV_ANY}
@@ -120,6 +120,28 @@ def use_one_heap():
     """For a process that is there for a node, before it has threads: all of them share one heap of the C library's.
     Keys are loaded sooner then, into less memory."""
     fc_kvserver_use_one_heap()
+
+
+def take_events():
+    """Remove and return the queued log events of this process's nodes, oldest first.
+
+    Each is a tuple of the `logging` level, the group number or None, and the text. The queue is bounded, so call this
+    regularly.
+    """
+    cdef fc_event event
+    events = []
+    while len(events) <= FC_EVENT_QUEUE_MAX and fc_event_take(&event):
+        group = None if event.group == FC_EVENT_NO_GROUP else event.group
+        events.append((event.level, group, event.text.decode(errors="replace")))
+    return events
+
+
+def set_fatal_log(int fd):
+    """Set the file descriptor that receives the queued events and the reason when a node aborts the process.
+
+    The default is standard error. Python code cannot run at that point, because memory may be exhausted.
+    """
+    fc_fatal_set_fd(fd)
 
 
 @cython.final

@@ -119,6 +119,7 @@ typedef struct fc_raft_group_options {
     void *owner;
     fc_raft_members members; /* of a new group, the same for each; none: who joins one learns them */
     fc_raft_copy copy;       /* that the owner starts from; index 0: none */
+    int64_t event_group;     /* The group's number in log events (fc/event.h). */
 } fc_raft_group_options;
 
 /* --- the host ----------------------------------------------------------------------------------------------------- */

@@ -261,6 +261,7 @@ def test_what_was_lost_is_nowhere(cluster: KvCluster) -> None:
         with pytest.raises(redis.ResponseError, match=r"UNKNOWN .* lost leadership"):
             client.wait(2, 100)
         assert client.wait(0, 100) == 0, "the error is reported once"
+    eventually(lambda: "truncated Raft log entries" in "".join(leader.log), "the truncation is logged")
 
 
 @pytest.mark.full

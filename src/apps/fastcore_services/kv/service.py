@@ -20,6 +20,7 @@ from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.clustered import client_address, identity, part
 from fastcore_services.kv.config import Flags, Kv
 from fastcore_services.kv.control import create_app
+from fastcore_services.kv.events import flush_events, forward_events
 from fastcore_services.kv.figures import CHARTED, Figures
 from fastcore_services.kv.loading import send_clients_away
 from fastcore_services.kv.peer_tls import PeerTlsWatcher
@@ -48,7 +49,7 @@ class KvService:
         self.history: History | None = None
         self.draining = False
         self._peer_tls: PeerTlsWatcher | None = None
-        self._error_log: Any = None
+        self._loggers: list[Any] = []
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Ends the process, and with it the master, when the data cannot be used."""
@@ -62,7 +63,7 @@ class KvService:
         worker.tls = control_context(self.settings.control_tls, worker.region)
         if self.settings.peer_tls is not None:
             self._peer_tls = PeerTlsWatcher(self.settings.peer_tls, worker.region)
-        meanwhile = [background.spawn(_show_life, worker)]
+        meanwhile = [background.spawn(_show_life, worker), background.spawn(forward_events)]
         if clustered:
             meanwhile.append(background.spawn(send_clients_away, clients, tls is not None))
         try:
@@ -77,6 +78,7 @@ class KvService:
             sys.exit(Arbiter.WORKER_BOOT_ERROR)  # another try would find the same
         finally:
             gevent.killall(meanwhile)
+            flush_events()
         self.figures = Figures(self.node, self.cluster, self.settings.limits, worker.metrics)
         self.history = History(worker.metrics, CHARTED, self.figures.count)
         self.node.start(reactor)
@@ -87,7 +89,10 @@ class KvService:
         for sock in clients:
             self.node.listen(sock, None if sock.family == socket.AF_UNIX else tls)
         self.history.start()
-        self._error_log = background.spawn(log_storage_errors, self.node, self.settings.data)
+        self._loggers = [
+            background.spawn(log_storage_errors, self.node, self.settings.data),
+            background.spawn(forward_events),
+        ]
         return [*clients, *peers]
 
     def _told(self, sender: int, text: bytes) -> None:
@@ -119,8 +124,7 @@ class KvService:
     def stop(self) -> None:
         if self.history is not None:
             self.history.stop()
-        if self._error_log is not None:
-            self._error_log.kill(block=False)
+        gevent.killall(self._loggers, block=False)
         if self.cluster is not None:
             self.cluster.stop()
         if self.node is not None:
@@ -128,6 +132,7 @@ class KvService:
                 self.node.stop()
             except OSError as error:
                 log.error("data: %s: %s", self.settings.data, error.strerror)
+        flush_events()
 
     def reopen_logs(self) -> None:
         pass  # all of it goes to standard error

@@ -22,6 +22,7 @@ rumours     what members tell each other about members
 With them:
 
 running     an agent with its greenlets, its file (record) and its connections (links)
+changelog   describes changes of membership and liveness for the log
 transport   carries gossip by UDP
 
 docs/kv/cluster.md tells how they think.

@@ -12,7 +12,9 @@ from gevent.event import AsyncResult, Event
 
 from fastcore_services import background
 from fastcore_services.kv.cluster.agent import CALM, Agent
+from fastcore_services.kv.cluster.changelog import describe_liveness, describe_metadata
 from fastcore_services.kv.cluster.commands import Command
+from fastcore_services.kv.cluster.heard import FRESH
 from fastcore_services.kv.cluster.host import Host
 from fastcore_services.kv.cluster.links import Links
 from fastcore_services.kv.cluster.membership import Address, Membership
@@ -20,6 +22,7 @@ from fastcore_services.kv.cluster.record import save
 from fastcore_services.kv.cluster.rumours import ALIVE, LEFT, Profile, Rumour
 from fastcore_services.kv.cluster.strain import Figures, Strain
 from fastcore_services.kv.cluster.transport import Gossip
+from fastcore_services.kv.events import log_events
 from fastcore_services.threads import in_thread
 
 log = logging.getLogger("fastcore.kv.cluster")
@@ -55,6 +58,8 @@ class Running:
         self._strain = Strain(time.monotonic(), figures(), stall)
         self._wake = Event()
         self._left = False
+        self._started = time.monotonic()
+        self._down: set[int] = set()
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 
     def start(self) -> None:
@@ -111,18 +116,28 @@ class Running:
         agent, now = self.agent, time.monotonic()
         if record := agent.unsaved:
             in_thread(save, self._folder, record)
+            if record.cluster:
+                log_events(describe_metadata(agent.cluster, record.cluster))
             agent.saved(record)
         alive = {one.node for one in self.members.values() if one.state == ALIVE and one.profile.joined}
         unfit = {one.node for one in self.members.values() if one.state == LEFT or one.profile.stalled}
         pause = agent.turn(now, alive, unfit)
         self._links.aim(self._places())
         self._share()
+        self._log_liveness(now)
         if agent.is_out:
             self.retire()
         if self._strain.is_due(now):
             self._strain.look(now, self._figures())
         self._gossip.member.tell(self._profile(self._strain.load, self._strain.is_stalled(now)))
         return pause
+
+    def _log_liveness(self, now: float) -> None:
+        agent = self.agent
+        if agent.cluster is not None and not agent.is_out and now >= self._started + FRESH:
+            down = {node for node in agent.cluster.nodes if agent.heard.silence(node, now) >= FRESH}
+            log_events(describe_liveness(self._down, down, agent.cluster))
+            self._down = down
 
     def _share(self) -> None:
         """A node that is silent keeps its share until it is removed: it may have what nobody else has."""

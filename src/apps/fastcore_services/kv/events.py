@@ -1,0 +1,82 @@
+"""Forwards the C server's log events (fc/event.h) to `logging`, merging events that many groups report at once."""
+
+import contextlib
+import logging
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+
+import gevent
+
+from fastcore.kvserver import set_fatal_log, take_events
+
+log = logging.getLogger("fastcore.kv")
+
+POLL_SECONDS = 0.5
+LINES_MAX = 50
+"""Lines below the ERROR level per batch. Further ones are only counted."""
+
+Event = tuple[int, int | None, str]
+"""The level, the group if there is one, and the text."""
+
+
+def forward_events() -> None:
+    """Log events as they occur. Does not return."""
+    while True:
+        flush_events()
+        gevent.sleep(POLL_SECONDS)
+
+
+def flush_events() -> None:
+    """Log the queued events, and direct fatal errors to the current log file, which changes on rotation."""
+    for handler in logging.getLogger().handlers:
+        if isinstance(handler, logging.StreamHandler):
+            with contextlib.suppress(AttributeError, OSError, ValueError):  # The stream is not an open file.
+                set_fatal_log(handler.stream.fileno())
+    log_events(take_events())
+
+
+def log_events(events: Iterable[Event]) -> None:
+    """Log a batch of events in a bounded number of lines."""
+    lines = 0
+    for level, text in _merge(events):
+        lines += level < logging.ERROR
+        if level >= logging.ERROR or lines <= LINES_MAX:
+            log.log(level, "%s", text)
+    if lines > LINES_MAX:
+        log.warning("suppressed %d more log lines", lines - LINES_MAX)
+
+
+def _merge(events: Iterable[Event]) -> Iterator[tuple[int, str]]:
+    """Yield one line for events of different groups that differ only in their trailing parentheses.
+
+    An event never joins a line that precedes its group's previous event, so each group's events stay in order.
+    """
+    lines: list[tuple[int, str, list[int]]] = []
+    line_of_text: dict[tuple[int, str], int] = {}
+    line_of_group: dict[int, int] = {}
+    for level, group, text in events:
+        if group is None:
+            lines.append((level, text, []))
+            continue
+        key = level, _summary(text)
+        if line_of_text.get(key, -1) <= line_of_group.get(group, -1):
+            line_of_text[key] = len(lines)
+            lines.append((level, text, []))
+        line_of_group[group] = line_of_text[key]
+        lines[line_of_text[key]][2].append(group)
+    for level, text, groups in lines:
+        if len(groups) > 1:
+            yield level, f"groups {format_ranges(groups)}: {_summary(text)}"
+        else:
+            yield level, f"group {groups[0]}: {text}" if groups else text
+
+
+def _summary(text: str) -> str:
+    return text.rpartition(" (")[0] or text if text.endswith(")") else text
+
+
+def format_ranges(numbers: Iterable[int]) -> str:
+    """Return text such as `0-3, 7`."""
+    runs = groupby(enumerate(sorted(numbers)), key=lambda pair: pair[1] - pair[0])
+    ranges = [[number for _, number in run] for _, run in runs]
+    return ", ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in ranges)
