@@ -73,8 +73,27 @@ class TestCluster(EngineContract):
         with running(tmp_path_factory, 2, f"redis: {{urls: '{cluster.url}', cluster: true}}\n") as machines:
             yield machines
 
-    def test_channels_follow_their_slot(self, cluster: RedisCluster, machines: Machines) -> None:
-        with machines[0].connect() as client, ThreadPoolExecutor(1) as pool:
+    def test_slot_migration_begins_a_new_epoch(self, cluster: RedisCluster, machines: Machines) -> None:
+        with machines[0].connect() as client:
+            client.subscribe("migrated", recoverable=True)
+            before = say(machines[1], "migrated", 1)
+            assert client.push()["pub"]["data"] == 1
+            cluster.move(crc16_slot("fastcore{:migrated}"), 0)
+            assert client.push()["unsubscribe"]["code"] == 2500
+            assert not client.subscribe("migrated", recoverable=True, recover=True, **before).get("recovered")
+            say(machines[1], "migrated", 2)
+            assert client.push()["pub"] == {"data": 2, "offset": 1}
+
+    @pytest.mark.full
+    def test_channels_follow_their_slot_without_rollback_detection(
+        self, cluster: RedisCluster, tmp_path_factory: pytest.TempPathFactory
+    ) -> None:
+        settings = f"redis: {{urls: '{cluster.url}', cluster: true, detect_rollbacks: false}}\n"
+        with (
+            running(tmp_path_factory, 2, settings) as machines,
+            machines[0].connect() as client,
+            ThreadPoolExecutor(1) as pool,
+        ):
             client.subscribe("moved", recoverable=True)
             say(machines[1], "moved", -1)
             moving = pool.submit(cluster.move, crc16_slot("fastcore{:moved}"), 0.1)

@@ -1,7 +1,9 @@
 """A client that may publish is never refused for lack of memory, and cannot evict the history of smaller publishers."""
 
+import contextlib
 import json
 from collections.abc import Iterator
+from pathlib import Path
 
 import jwt
 import pytest
@@ -54,3 +56,30 @@ def test_flood_from_reconnecting_client_does_not_evict_history(
     for channel, expected in [("from-backend", data), ("from-client", data), FLOODS[kind][-1]]:
         latest = server.api("history", channel=channel, limit=1, reverse=True)["publications"]
         assert [publication["data"] for publication in latest] == [expected]
+
+
+def test_history_traffic_does_not_evict_idempotency_keys(server: RealtimeProcess) -> None:
+    first = server.api("publish", channel="keyed", data=1, idempotency_key="b")
+    for number in range(10):
+        server.call("batch", {"commands": [{"publish": {"channel": f"other-{number}", "data": "x" * 3_000}}] * 500})
+    assert server.api("publish", channel="keyed", data=1, idempotency_key="b") == first
+
+
+def test_publication_that_the_history_cannot_store_is_refused(server: RealtimeProcess) -> None:
+    with pytest.raises(OSError, match=r"limit is \d+ bytes.*memory\.history"):
+        server.api("publish", channel="oversized", data="x" * 300_000)
+    assert server.api("publish", channel="oversized", data="x" * 300_000, skip_history=True) == {}
+    assert server.api("publish", channel="oversized", data="x" * 260_000)["offset"] == 1
+    assert len(server.api("history", channel="oversized", limit=-1)["publications"]) == 1
+
+
+@pytest.mark.full
+def test_default_history_keeps_a_publication_of_several_megabytes(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        server = RealtimeProcess(tmp_path, workers=1)
+        stack.callback(server.stop)
+        sent = ["small", "x" * (2 << 20), "small"]
+        for data in sent:
+            server.api("publish", channel="large", data=data)
+        history = server.api("history", channel="large", limit=-1)
+        assert [publication["data"] for publication in history["publications"]] == sent

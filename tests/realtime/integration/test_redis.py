@@ -40,7 +40,8 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         relay = held.enter_context(contextlib.closing(Relay(redis.port)))
         machines = []
         for port in (relay.port, redis.port):
-            machines.append(RealtimeProcess(folder, f"{OPEN}redis: 'redis://127.0.0.1:{port}'\n", workers=1))
+            settings = f"{OPEN}redis: {{urls: 'redis://127.0.0.1:{port}', detect_rollbacks: false}}\n"
+            machines.append(RealtimeProcess(folder, settings, workers=1))
             held.callback(machines[-1].stop)
         yield World(redis, relay, *machines)
 

@@ -48,7 +48,8 @@ def test_history_of_several_pages_is_complete(server: RealtimeProcess, query: di
 
 
 def test_concurrent_recoveries_all_succeed(server: RealtimeProcess) -> None:
-    request = {"channel": "large", "recoverable": True, "recover": True, "offset": COUNT - 4}
+    epoch = server.api("history", channel="large")["epoch"]
+    request = {"channel": "large", "recoverable": True, "recover": True, "offset": COUNT - 4, "epoch": epoch}
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(server.connect()) for _ in range(30)]
         with stopped_children(server.process.pid):

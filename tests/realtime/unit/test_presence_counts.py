@@ -21,7 +21,7 @@ SIZE = 1 << 16
 
 
 def new_engine(region: Region, presence_bytes: int = SIZE) -> EmbeddedEngine:
-    return EmbeddedEngine(MagicMock(), Presence(region, presence_bytes), PresenceCounts(region, SIZE))
+    return EmbeddedEngine(MagicMock(), Presence(region, presence_bytes), PresenceCounts(region, SIZE), MagicMock())
 
 
 def enter(engine: EmbeddedEngine, channel: str, user: str, client: str) -> None:

@@ -108,7 +108,7 @@ def lost(topics: Topics, link: Link) -> Callable[[Any], object]:
     topics.came(link)  # type: ignore[arg-type]
     link.confirm()
     answered, command = link.next()
-    assert command[-4:] == (6, "+", REPLAYED, REPLAYED_BYTES)
+    assert command[-5:-1] == (6, "+", REPLAYED, REPLAYED_BYTES)
     return answered
 
 

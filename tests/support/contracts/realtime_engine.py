@@ -162,6 +162,22 @@ class EngineContract:
         assert not late.get("recovered") and "publications" not in late and late["offset"] == 6
         assert not come_back(7, "another").get("recovered")
         assert not come_back(100, begin["epoch"]).get("recovered")
+        assert not come_back(8, "").get("recovered")  # The offset could be from an earlier epoch.
+
+    def test_server_api_returns_more_history_than_clients_may_read(self, machines: Machines) -> None:
+        commands = [{"publish": {"channel": "uncapped", "data": data}} for data in range(500)]
+        machines[0].call("batch", {"commands": commands})
+        for limit, count in ((-1, 500), (500, 500), (400, 400), (1 << 62, 500)):
+            history = machines[-1].api("history", channel="uncapped", limit=limit)
+            assert texts(history["publications"]) == list(range(count))
+        with machines[0].connect() as client:
+            assert len(client.ask("history", channel="uncapped", limit=-1)["history"]["publications"]) == 300
+
+    def test_refused_publication_does_not_use_up_its_idempotency_key(self, machines: Machines) -> None:
+        with pytest.raises(OSError, match="too long"):
+            machines[0].api("publish", channel="retried", data="x" * (1 << 17), idempotency_key="a")
+        assert machines[-1].api("publish", channel="retried", data="short", idempotency_key="a")["offset"] == 1
+        assert texts(machines[0].api("history", channel="retried", limit=-1)["publications"]) == ["short"]
 
     def test_a_forgotten_history_is_another_epoch(self, machines: Machines) -> None:
         first, last = machines[0], machines[-1]

@@ -142,7 +142,7 @@ class Limits(Section):
     """Commands a second of a client, of which twice as many may come at once; 0: any number. Beyond it they are
     answered with error 111."""
     history: Annotated[int, Field(ge=1, le=100_000), Whole] = 300
-    """Publications that a client gets at a time, in recovery and history."""
+    """The most publications that a client receives in one recovery or history reply. The server API has no limit."""
     accept_rate: Count = 2_000
     """New clients a second of a worker; others are answered 503 and come again a little later. 0: any number."""
 
@@ -153,7 +153,11 @@ class Memory(Section):
     ring: Annotated[Size, Field(ge=1 << 16, le=1 << 36), AfterValidator(_power_of_two)] = 64 << 20
     """Publications on their way to clients: how far a slow one may be behind."""
     history: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
-    """Stored publications. When it is full, the publisher that occupies the most loses its oldest ones."""
+    """Stored publications. When it is full, the publisher that occupies the most loses its oldest ones. A publication
+    of more than about a sixteenth of this size is refused in channels with history."""
+    idempotency: Annotated[Size, Field(ge=1 << 20, le=1 << 38)] = 256 << 20
+    """Idempotency keys of the last five minutes, at about 300 bytes each. When it is full, publications with a new key
+    fail with a temporary error. Only the part in use takes memory."""
     channels: Annotated[int, Field(ge=64, le=1 << 26), Whole, AfterValidator(_power_of_two)] = 1 << 17
     """Channels with subscribers or history. Three quarters of them may have subscribers at a time, or about half if the
     rest have history. Channels without unexpired history are evicted first."""

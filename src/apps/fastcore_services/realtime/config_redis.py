@@ -18,6 +18,10 @@ class Redis(Section):
     """The address is one of a Redis Cluster, version 7 or newer, which the channels are spread over."""
     prefix: Annotated[str, Field(min_length=1, max_length=64, pattern="^[^{}]*$")] = "fastcore"
     """Of all keys and channels there."""
+    detect_rollbacks: bool = True
+    """Begin new epochs whenever Redis may have lost writes: after a restart, a failover or a slot migration. It needs
+    the `INFO` command. Turn it off only if Redis never loses an acknowledged write, as with `appendfsync always` and no
+    failover to replicas; otherwise clients can recover with publications missing."""
     timeout: Timeout = 1_000
     """For one answer."""
     waiting: Annotated[int, Field(ge=1_000, le=10_000_000), Whole] = 100_000

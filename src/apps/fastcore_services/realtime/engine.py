@@ -12,6 +12,9 @@ from fastcore.fanout import Client
 from fastcore_services.realtime.config import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position
 
+IDEMPOTENCY_SECONDS = 300
+"""How long an idempotency key is remembered."""
+
 
 class Place(NamedTuple):
     """Where a subscription begins: for `Client.follow`."""
@@ -55,9 +58,16 @@ class Engine(Protocol):
         version_epoch: str = "",
         history: bool = True,
     ) -> Position:
-        """To all subscribers, and into the history if the channel has one. key: a publication with the same within five
-        minutes is the same, and its position is answered. version: what is not newer than the last one (of this
-        version_epoch) goes to nobody. Raises ValueError: longer than an eighth of `memory.ring`."""
+        """Send `entry` to all subscribers, add it to the history if the channel has one, and return its position.
+
+        Args:
+            key: An idempotency key. If a publication with it succeeded within IDEMPOTENCY_SECONDS, nothing is sent
+                and that publication's position is returned.
+            version: The entry is sent only if this exceeds the channel's last version with the same `version_epoch`.
+
+        Raises:
+            ValueError: The entry is too long for the ring buffer or the history.
+        """
 
     def push(self, channel: str, message: bytes) -> None:
         """A finished message to all subscribers; nobody remembers it."""

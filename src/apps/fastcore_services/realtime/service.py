@@ -12,7 +12,6 @@ import gevent.event
 from fastcore.channels import Channels
 from fastcore.fanout import Fanout
 from fastcore.reactor import Reactor
-from fastcore.sharedcache import SharedCache
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services import listening
 from fastcore_services.history import History
@@ -21,7 +20,7 @@ from fastcore_services.realtime.control import create_app
 from fastcore_services.realtime.control.reports import Reports
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.door import Door
-from fastcore_services.realtime.embedded import EmbeddedEngine, Presence, PresenceCounts
+from fastcore_services.realtime.embedded import EmbeddedEngine, IdempotencyKeys, Presence, PresenceCounts, open_history
 from fastcore_services.realtime.engine import Engine
 from fastcore_services.realtime.figures import CHARTED, Figures
 from fastcore_services.realtime.front import Front
@@ -62,7 +61,7 @@ class RealtimeService:
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         settings, memory = self.settings, self.settings.memory
         self.metrics = worker.metrics
-        history = SharedCache(worker.region, section="history", capacity=memory.history)
+        history = open_history(worker.region, memory.history)
         channels = Channels(worker.region, ring=memory.ring, channels=memory.channels, history=history)
         figures = Figures(worker.metrics)
         self.fanout = Fanout(reactor, channels, latency=figures.latency, compress=settings.compress)
@@ -89,7 +88,9 @@ class RealtimeService:
     def _engine(self, worker: FastcoreWorker, figures: Figures) -> Engine:
         presence = Presence(worker.region, self.settings.memory.presence)
         if self.settings.redis is None:
-            return EmbeddedEngine(self.fanout, presence, PresenceCounts(worker.region, counts_bytes(self.settings)))
+            counts = PresenceCounts(worker.region, counts_bytes(self.settings))
+            keys = IdempotencyKeys(worker.region, self.settings.memory.idempotency)
+            return EmbeddedEngine(self.fanout, presence, counts, keys)
         from fastcore_services.realtime.redis import RedisEngine  # what it needs is an extra
 
         return RedisEngine(self.fanout, self.settings.redis, presence, figures)

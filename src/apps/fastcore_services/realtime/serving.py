@@ -47,7 +47,7 @@ def table_bytes(settings: Realtime) -> int:
     memory = settings.memory
     ring = channels.section_size(ring=memory.ring, channels=memory.channels)
     presence = 2 * max(WORKERS_MAX, worker_count(settings)) * memory.presence
-    return ring + 2 * memory.history + presence + counts_bytes(settings)
+    return ring + 2 * (memory.history + memory.idempotency) + presence + counts_bytes(settings)
 
 
 def plan(launch: Launch) -> Plan:

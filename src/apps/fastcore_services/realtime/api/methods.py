@@ -117,8 +117,7 @@ class Methods:
 
     def history(self, request: requests.History) -> bytes:
         options = self._options(request.channel, "history_size")
-        most = self._node.settings.limits.history
-        limit = most if request.limit < 0 else min(request.limit, most)
+        limit = options.history_size if request.limit < 0 else min(request.limit, options.history_size)
         since = Position(request.since.offset, request.since.epoch) if request.since is not None else None
         publications, position = self._node.engine.history(request.channel, options, since, limit, request.reverse)
         if since is not None and since.epoch not in ("", position.epoch):

@@ -11,6 +11,13 @@ class Position(NamedTuple):
     offset: int = 0
     epoch: str = ""
 
+    def belongs_to(self, epoch: str) -> bool:
+        """Return whether recovery from this position is possible in `epoch`.
+
+        An offset without an epoch could be from an earlier epoch, so it is accepted only if it is 0.
+        """
+        return self.epoch == epoch or self == (0, "")
+
 
 class Entry(NamedTuple):
     """A publication. `data`, `info` and `tags` are JSON without line breaks."""

@@ -46,7 +46,10 @@ def publish(session: "Session", request: PublishRequest) -> bytes:
         raise Refused(codes.BAD_REQUEST)
     info = session.client_info(session.subscriptions.get(request.channel))
     entry = Entry(data, info, publisher=session.user or session.id, is_anonymous=not session.user)
-    session.node.engine.publish(request.channel, entry, options)
+    try:
+        session.node.engine.publish(request.channel, entry, options)
+    except ValueError as error:
+        raise Refused(codes.ErrorCode(codes.BAD_REQUEST.code, f"{codes.BAD_REQUEST.message}: {error}")) from None
     session.node.figures.published(request.channel)
     return b"{}"
 

@@ -6,25 +6,33 @@ from collections.abc import Callable
 from fastcore.channels import Channels, ChannelsError
 from fastcore.fanout import Client, Fanout
 from fastcore.sharedcache import SharedCache
+from fastcore.shm import Region
 from fastcore.skiplist import SkipListFull
 from fastcore_services.realtime.config import ChannelOptions
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
+from fastcore_services.realtime.embedded.idempotency import IdempotencyKeys
 from fastcore_services.realtime.embedded.presence import Presence
 from fastcore_services.realtime.embedded.presence_counts import PresenceCounts
 from fastcore_services.realtime.engine import EngineFailed, Gone, Place
 
 EVERYBODY = "\x00workers"  # no client's channel has such a name
-SAME_FOR = 300.0  # seconds that an idempotency key is remembered
+HISTORY_SHARDS = 8
+ENTRY_OVERHEAD = 64  # The history's key for a publication, and the digits of its offset.
+
+
+def open_history(region: Region, capacity: int) -> SharedCache:
+    """Open the history with the largest entry size that the cache allows, which is just under half a shard."""
+    item_max = min(capacity // HISTORY_SHARDS // 2 - 1024, 1 << 30)
+    return SharedCache(region, section="history", capacity=capacity, shards=HISTORY_SHARDS, item_max=item_max)
 
 
 class EmbeddedEngine:
     waits = False
 
-    def __init__(self, fanout: Fanout, presence: Presence, counts: PresenceCounts):
+    def __init__(self, fanout: Fanout, presence: Presence, counts: PresenceCounts, keys: IdempotencyKeys):
         self._fanout = fanout
         self._channels: Channels = fanout.channels
-        self._history = fanout.channels.history or SharedCache(fanout.channels.region, section="history")
-        self._presence, self._counts = presence, counts
+        self._presence, self._counts, self._keys = presence, counts, keys
 
     def start(self, heard: Callable[[bytes], None], gap: Callable[[int], None], gone: Gone) -> None:
         self._fanout.on_gap = gap
@@ -55,40 +63,43 @@ class EmbeddedEngine:
         version_epoch: str = "",
         history: bool = True,
     ) -> Position:
-        remembered = f"key\0{channel}\0{key}".encode() if key else b""
-        if key and not self._history.add(remembered, b"", SAME_FOR):
-            return self._same(channel, remembered)
         numbered = history and bool(options.history_size)
         before, after, cut = push_parts(channel, entry, numbered)
-        try:
-            where = self._channels.publish(
-                channel,
-                before,
-                after,
-                history=options.history_size if numbered else 0,
-                ttl=options.history_ttl / 1000,
-                entry=cut,
-                delay=options.batch,
-                version=version,
-                version_epoch=version_epoch,
-                publisher=entry.publisher,
-                anonymous=entry.is_anonymous,
-            )
-        except (ChannelsError, TimeoutError) as error:
-            if key:
-                self._history.delete(remembered)
-            raise EngineFailed(str(error)) from None
-        position = Position()
-        if numbered:
-            position = self._position(channel) if where is None else Position(where.offset, epoch_text(where.epoch))
-        if key:
-            self._history.set(remembered, f"{position.offset} {position.epoch}".encode(), SAME_FOR)
-        return position
 
-    def _same(self, channel: str, remembered: bytes) -> Position:
-        """Of the publication that had the key; where the channel stands while that is still under way."""
-        offset, _, epoch = (self._history.get(remembered) or b"").decode().partition(" ")
-        return Position(int(offset), epoch) if offset else self._position(channel)
+        def send() -> Position:
+            if numbered:
+                self._check_history_size(len(before) + len(after) - sum(cut))
+            try:
+                where = self._channels.publish(
+                    channel,
+                    before,
+                    after,
+                    history=options.history_size if numbered else 0,
+                    ttl=options.history_ttl / 1000,
+                    entry=cut,
+                    delay=options.batch,
+                    version=version,
+                    version_epoch=version_epoch,
+                    publisher=entry.publisher,
+                    anonymous=entry.is_anonymous,
+                )
+            except (ChannelsError, TimeoutError) as error:
+                raise EngineFailed(str(error)) from None
+            if not numbered:
+                return Position()
+            return self._position(channel) if where is None else Position(where.offset, epoch_text(where.epoch))
+
+        return self._keys.publish_once(channel, key, send) if key else send()
+
+    def _check_history_size(self, size: int) -> None:
+        """Raise ValueError if the history cannot store a publication of `size` bytes."""
+        assert self._channels.history is not None
+        limit = self._channels.history.item_max - ENTRY_OVERHEAD
+        if size > limit:
+            raise ValueError(
+                f"a publication of {size} bytes is too long for the history: the limit is {limit} bytes, about a "
+                f"sixteenth of memory.history"
+            )
 
     def _position(self, channel: str) -> Position:
         where = self._channels.position(channel)
@@ -117,8 +128,8 @@ class EmbeddedEngine:
         return Place(where.slot, where.ring, position, missed)
 
     def _missed(self, channel: str, epoch: int, position: Position, since: Position, limit: int) -> list[bytes] | None:
-        """All of it, or None. A client without an epoch has seen nothing yet, or believes any."""
-        if since.epoch not in ("", position.epoch) or not 0 <= position.offset - since.offset <= limit:
+        """Return all publications after `since`, or None if any of them is unavailable."""
+        if not since.belongs_to(position.epoch) or not 0 <= position.offset - since.offset <= limit:
             return None
         return self._channels.entries(channel, epoch, since.offset + 1, position.offset)
 

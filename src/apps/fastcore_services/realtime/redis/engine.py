@@ -13,7 +13,7 @@ from fastcore_services.realtime.config import ChannelOptions
 from fastcore_services.realtime.config_redis import Redis
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
 from fastcore_services.realtime.embedded.presence import Presence
-from fastcore_services.realtime.engine import EngineFailed, Gone, Place
+from fastcore_services.realtime.engine import IDEMPOTENCY_SECONDS, EngineFailed, Gone, Place
 from fastcore_services.realtime.figures import Figures
 from fastcore_services.realtime.redis import scripts
 from fastcore_services.realtime.redis.presence import SharedPresence
@@ -25,7 +25,6 @@ EVERYBODY = "\x00workers"  # no client's channel has such a name
 ORDERS = 10_000  # of other workers that may wait to be carried out
 HEAD_BYTES = 40  # of a frame, and the digits of an offset
 PAGE_BYTES = 256 << 10  # A reply from the history ends with the publication that reaches this size.
-SAME_FOR = 300  # seconds that an idempotency key is remembered
 
 
 class RedisEngine:
@@ -85,7 +84,8 @@ class RedisEngine:
             new_epoch(),
             f"{version:020d}" if version else "",
             version_epoch,
-            SAME_FOR if key else 0,
+            IDEMPOTENCY_SECONDS if key else 0,
+            self._topics.detects_rollbacks,
         )
         offset, _, epoch = self._topics.ask(channel, *command).decode().partition(" ")
         return Position(int(offset), epoch)
@@ -134,13 +134,17 @@ class RedisEngine:
     def _missed(
         self, channel: str, options: ChannelOptions, position: Position, since: Position, limit: int
     ) -> tuple[Position, list[bytes] | None]:
-        """Where the channel stands, and all of it, or None. A client without an epoch has seen nothing yet, or believes
-        any. He may be ahead of us, coming from a worker that has heard more."""
-        if since.epoch not in ("", position.epoch):
+        """Return the channel's position and all publications after `since`, or None if any of them is unavailable.
+
+        `since` may be ahead of `position` if the client comes from a worker that has received more.
+        """
+        if not since.belongs_to(position.epoch):
             return position, None
         if since.offset == position.offset:
             return position, []
         missed, now = self._read(channel, options, "XRANGE", since.offset + 1, "+", limit)
+        if not now.epoch:  # The epoch has ended. The next publication makes subscribers resubscribe.
+            return position, None
         is_all = now.epoch == position.epoch and now.offset - since.offset == len(missed)
         return now, missed if is_all else None
 

@@ -4,7 +4,7 @@ Of a channel called `news` these keys are there, with `fastcore` as the prefix. 
 cluster; the colon behind the first makes that true for any name.
 
     fastcore{:news}            where it is published (PUBLISH, in a cluster SPUBLISH)
-    fastcore{:news}:meta       hash: epoch, offset; version, version_epoch
+    fastcore{:news}:meta       hash: epoch, offset, replication_id; version, version_epoch
     fastcore{:news}:history    stream: publications by offset and the millisecond at which they came
     fastcore{:news}:key:K      position of the publication with the idempotency key K
     fastcore{:news}:present    hash: client id to ClientInfo
@@ -49,34 +49,59 @@ end
 """
 
 
+# A server that restarts or is promoted may have lost its latest writes, and would then assign the same offsets again.
+# Both events change its replication ID, so an epoch is valid only under the ID that it began with. The ID is read on
+# every call, because a server can also be demoted, resynchronized and promoted again while a connection stays open.
+_EPOCHS = """
+local function replication_id()
+  local info = redis.pcall('INFO', 'replication')
+  local at = type(info) == 'string' and string.find(info, 'master_replid:', 1, true)
+  if not at then
+    error({err = 'ERR cannot read the replication ID; allow the INFO command, or see redis.detect_rollbacks'})
+  end
+  return string.sub(info, at + 14, at + 53)
+end
+-- Returns the channel's epoch and offset. If it has no valid epoch, `fresh` begins; an empty `fresh` means none does.
+local function current_epoch(fresh, detects_rollbacks)
+  local id = detects_rollbacks == '1' and replication_id() or ''
+  local meta = redis.call('HMGET', KEYS[1], 'epoch', 'offset', 'replication_id')
+  if meta[1] and (id == '' or meta[3] == id) then return meta[1], meta[2] end
+  if fresh ~= '' then
+    redis.call('HSET', KEYS[1], 'epoch', fresh, 'offset', 0, 'replication_id', id)
+    redis.call('DEL', KEYS[2])
+    if redis.call('PTTL', KEYS[1]) < UNUSED_MS then redis.call('PEXPIRE', KEYS[1], UNUSED_MS) end
+  end
+  return fresh, '0'
+end
+"""
+
+
 def _script(text: str) -> Script:
     text = _SHARED + text
     return Script(text, hashlib.sha1(text.encode(), usedforsecurity=False).hexdigest())
 
 
-# KEYS: meta, history, idempotency key. ARGV: PUBLISH or SPUBLISH; channel; message before and behind its offset; bytes
-# at its beginning and end that are not kept; history's size (0: not numbered) and milliseconds; patience; an epoch,
-# should one begin; version ('': none) in 20 digits, which Lua's numbers could not hold, and its epoch; seconds for
-# which the key counts (0: there is none). Answer: offset and epoch, of what is not numbered 0 and nothing.
+# KEYS: meta, history, idempotency key. ARGV: PUBLISH or SPUBLISH; the channel; the message before and after its offset;
+# the numbers of leading and trailing bytes that the history omits; the history's size (0: the message has no offset)
+# and TTL in milliseconds; the batching delay; the epoch to begin if there is none; the version ('': none) as 20 digits,
+# which a Lua number could not hold, and its epoch; the idempotency key's TTL in seconds (0: no key); 1 to detect
+# rollbacks. Returns the offset and epoch, or '0 ' for a message without an offset.
 PUBLISH = _script(
-    """
-local verb, channel, before, after, head, tail, size, ttl, patience, fresh, version, version_epoch, same_for =
-  unpack(ARGV)
+    _EPOCHS
+    + """
+local verb, channel, before, after, head, tail, size, ttl, patience, fresh, version, version_epoch, same_for,
+  detects_rollbacks = unpack(ARGV)
 if same_for ~= '0' then
   local same = redis.call('GET', KEYS[3])
   if same then return same end
 end
-local meta = redis.call('HMGET', KEYS[1], 'epoch', 'offset', 'version', 'version_epoch')
-local epoch, offset = meta[1] or '', meta[2] or '0'
-local is_old = version ~= '' and meta[3] and meta[4] == version_epoch and meta[3] >= version
+local epoch, offset
+if size ~= '0' then epoch, offset = current_epoch(fresh, detects_rollbacks) end
+local last = version ~= '' and redis.call('HMGET', KEYS[1], 'version', 'version_epoch')
+local is_old = last and last[1] and last[2] == version_epoch and last[1] >= version
 if not is_old then
   local message, number = before .. after, '0 0'
   if size ~= '0' then
-    if epoch == '' then
-      epoch = fresh
-      redis.call('HSET', KEYS[1], 'epoch', epoch)
-      redis.call('DEL', KEYS[2])
-    end
     offset = string.format('%.0f', redis.call('HINCRBY', KEYS[1], 'offset', 1))
     message, number = before .. offset .. after, offset .. ' ' .. epoch
     local id, entry = offset .. '-' .. now, string.sub(message, head + 1, -tail - 1)
@@ -95,20 +120,14 @@ return position
 )
 
 # KEYS: meta, history. ARGV: the epoch to start if there is none ('': do not start one); the history's TTL in
-# milliseconds; XRANGE or XREVRANGE, from, to; the maximum number of publications; the bytes after which to stop.
-# Returns the channel's offset and epoch, the publications, and the offset of the last of them.
+# milliseconds; XRANGE or XREVRANGE, from, to; the maximum number of publications; the bytes after which to stop; 1 to
+# detect rollbacks. Returns the channel's offset and epoch, the publications, and the offset of the last of them.
 READ = _script(
-    """
-local fresh, ttl, verb, first, last, limit, max_bytes = unpack(ARGV)
-local meta = redis.call('HMGET', KEYS[1], 'epoch', 'offset')
-local epoch, offset = meta[1], meta[2] or '0'
-if not epoch then
-  if fresh == '' then return {'0', '', {}, '0'} end
-  epoch = fresh
-  redis.call('HSET', KEYS[1], 'epoch', epoch, 'offset', 0)
-  redis.call('PEXPIRE', KEYS[1], UNUSED_MS)
-  redis.call('DEL', KEYS[2])
-end
+    _EPOCHS
+    + """
+local fresh, ttl, verb, first, last, limit, max_bytes, detects_rollbacks = unpack(ARGV)
+local epoch, offset = current_epoch(fresh, detects_rollbacks)
+if epoch == '' then return {'0', '', {}, '0'} end
 local found, reached, bytes_left = {}, '0', tonumber(max_bytes)
 if limit ~= '0' then forget_old(KEYS[2], ttl) end
 while #found < tonumber(limit) and bytes_left > 0 do

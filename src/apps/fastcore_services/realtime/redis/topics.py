@@ -82,6 +82,7 @@ class Topics:
     def __init__(self, fanout: Fanout, settings: Redis, figures: Figures):
         self._fanout, self._ring, self._figures = fanout, fanout.channels, figures
         self._prefix, self._timeout = settings.prefix, settings.timeout / 1000
+        self.detects_rollbacks = int(settings.detect_rollbacks)
         self._topics: dict[bytes, Topic] = {}
         self._unheard: set[Topic] = set()
         """What should be heard and is not."""
@@ -220,7 +221,9 @@ class Topics:
         if isinstance(first, int):  # a client may say anything
             first = min(max(first, 0), OFFSET_MAX)
         epoch = new_epoch() if is_begun else ""
-        return scripts.READ.call(keys, epoch, history_ttl, command, first, last, limit, max_bytes)
+        return scripts.READ.call(
+            keys, epoch, history_ttl, command, first, last, limit, max_bytes, self.detects_rollbacks
+        )
 
     def _on_confirmed(self, topic: Topic, answer: Any) -> None:
         if isinstance(answer, Exception):
