@@ -1,12 +1,15 @@
 """Where a broker listens, as users write it."""
 
 import os
+import re
 import ssl
+from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 PORT = 7419
 SCHEMES = ("tcp", "tls", "tcp+tls", "unix")
+_SEPARATOR = re.compile(r",\s*(?=[a-zA-Z+]+://)")  # A comma elsewhere may be part of a password or a path.
 
 
 class Address(NamedTuple):
@@ -24,10 +27,47 @@ class Address(NamedTuple):
         return f"{'tls' if self.tls else 'tcp'}://{self.host}:{self.port}"
 
 
-def read_address(url: str | None, tls: ssl.SSLContext | None = None) -> Address:
-    """url: None is FASTCORE_TASKS_URL, else tcp://127.0.0.1:7419. tls: what certificates are judged by, if not by those
-    the system trusts. Raises ValueError."""
-    url = url or os.environ.get("FASTCORE_TASKS_URL") or f"tcp://127.0.0.1:{PORT}"
+Brokers = str | Address | Sequence[str | Address] | None
+"""One address or several. A string may hold several URLs, separated by commas."""
+
+
+def read_addresses(brokers: Brokers, tls: ssl.SSLContext | None = None) -> tuple[Address, ...]:
+    """Parse the addresses of one or more brokers.
+
+    Args:
+        brokers: None means FASTCORE_TASKS_URL or, if that is not set, tcp://127.0.0.1:7419.
+        tls: Verifies the brokers' certificates. The default trusts the system's certificate authorities.
+
+    Raises:
+        ValueError: A URL is invalid, or the list is empty.
+    """
+    if brokers is None or brokers == "":
+        brokers = os.environ.get("FASTCORE_TASKS_URL") or f"tcp://127.0.0.1:{PORT}"
+    addresses: list[Address] = []
+    for entry in [brokers] if isinstance(brokers, str | Address) else brokers:
+        if isinstance(entry, Address):
+            addresses.append(entry)
+        else:
+            addresses += [_parse_url(url.strip(), tls) for url in _SEPARATOR.split(entry)]
+    if not addresses:
+        raise ValueError("at least one broker URL is required")
+    return tuple(addresses)
+
+
+def read_address(url: str | None) -> Address:
+    """Parse the address of exactly one broker. Otherwise the same as `read_addresses`."""
+    address, *others = read_addresses(url)
+    if others:
+        raise ValueError(f"exactly one broker URL is required, not {len(others) + 1}; use a load balancer for several")
+    return address
+
+
+def describe(addresses: Sequence[Address]) -> str:
+    """Return the addresses for a message, without passwords."""
+    return ", ".join(map(str, addresses))
+
+
+def _parse_url(url: str, tls: ssl.SSLContext | None) -> Address:
     try:
         parts = urlsplit(url)
         port = parts.port or PORT

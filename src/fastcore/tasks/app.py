@@ -38,14 +38,15 @@ class _Decorator(Protocol):
 
 class App:
     """url: `tcp://:password@host:7419`, `tls://...` or `unix:///path`; by default FASTCORE_TASKS_URL, else the broker
-    of this machine. timeout: seconds in which a call finds a broker that answers, or raises Unavailable. tls: what its
+    of this machine. To fail over between brokers that share a database, pass a list, or separate the URLs with commas.
+    timeout: seconds in which a call finds a broker that answers, or raises Unavailable. tls: what its
     certificate is judged by, if not by what the system trusts. codecs: by name, for tasks with `codec=`.
 
     Nothing connects before the first job is enqueued. Threads, greenlets and forked children may use the same one."""
 
     def __init__(
         self,
-        url: str | None = None,
+        url: str | Sequence[str] | None = None,
         *,
         timeout: float = 10.0,
         tls: ssl.SSLContext | None = None,

@@ -81,6 +81,11 @@ class Link:
         self._uploaded_at = -math.inf
         """When a write that had to wait for the broker last made progress."""
 
+    @property
+    def was_opened(self) -> bool:
+        """Whether the handshake succeeded. If not, no request has been sent."""
+        return self._sock is not None
+
     def ask(self, request: bytes, wait: float = 0.0) -> Any:
         """The answer: bytes, None, or a Refused, which is not raised. wait: seconds the broker may let pass on purpose.
         Raises Lost, WrongPassword."""
@@ -191,6 +196,8 @@ class Link:
         sock.sendall(line if self._tls is None else self._tls.encrypt(line))
         answer = self._hear(sock)
         if isinstance(answer, Refused):
+            if answer.code == "UNAVAILABLE":
+                raise Lost(str(answer))
             raise WrongPassword(f"{address}: {answer}") if "pwdhash" in hello else answer
 
     def _proof(self) -> dict[str, str]:

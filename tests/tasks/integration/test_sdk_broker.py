@@ -64,7 +64,7 @@ def app(broker: BrokerProcess) -> Iterator[App]:
 @pytest.fixture
 def worker(app: App) -> Iterator[Client]:
     """One that runs jobs of `default`, in a thread."""
-    client = Client(app.broker.address, wid="sdk-test")  # type: ignore[attr-defined]
+    client = Client(app.broker.addresses, wid="sdk-test")  # type: ignore[attr-defined]
     ended = threading.Event()
 
     def run() -> None:
@@ -220,7 +220,7 @@ def test_cancelling(app: App, worker: Client) -> None:
     assert started.wait(SECONDS)
     assert handle.state == "working" and handle.cancel() == "told"
     jid = handle.id
-    with Client(app.broker.address, wid="sdk-test") as beats:  # type: ignore[attr-defined]
+    with Client(app.broker.addresses, wid="sdk-test") as beats:  # type: ignore[attr-defined]
         eventually(lambda: jid in beats.beat()[1])
         runs[jid].cancelled = True
         assert handle.get(SECONDS) == "stopped"

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 import trustme
 
-from fastcore.tasks import Refused, Unavailable, WrongPassword
+from fastcore.tasks import App, Refused, Unavailable, WrongPassword
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import NotUnique
 from tests.support.forks import forked
@@ -529,3 +529,71 @@ def test_a_client_that_is_dropped_closes_its_connection(serve: Callable[..., Bro
     Client(serve(note).url).call("PUSH")
     gc.collect()
     assert ended.wait(SECONDS)
+
+
+# --- failover ---
+
+DATABASE_DOWN = b"-UNAVAILABLE the database is unavailable\r\n"
+
+
+def hangs(wire: Wire) -> None:
+    wire.greet()
+    while wire.line():
+        pass
+
+
+def lacks_database(wire: Wire) -> None:
+    wire.greet()
+    while wire.answer(DATABASE_DOWN):
+        pass
+
+
+FAULTS: dict[str, Callable[[Wire], Any]] = {
+    "closes": lambda wire: (wire.greet(), wire.line()),
+    "hangs": hangs,
+    "never-greets": lambda wire: wire.line(),
+    "rejects-hello": lambda wire: wire.greet(answer=DATABASE_DOWN),
+    "lacks-database": lacks_database,
+}
+
+
+@pytest.mark.parametrize("form", ["list", "string", "environment"])
+def test_app_accepts_several_urls(serve: Callable[..., Broker], form: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    urls = [f"tcp://:pass,word@127.0.0.1:{free_ports(1)[0]}", serve(echo).url]
+    monkeypatch.setenv("FASTCORE_TASKS_URL", ",".join(urls) if form == "environment" else "invalid")
+    app = App(urls if form == "list" else ", ".join(urls) if form == "string" else None)
+    assert app.broker.call("FETCH", b"q") == b"FETCH q"
+    app.close()
+
+
+@pytest.mark.parametrize("urls", [[], "tcp://:secret@a:1,b:2", "tcp://a:1,http://:secret@b:2"])
+def test_invalid_url_lists_are_rejected_without_showing_passwords(urls: Any) -> None:
+    with pytest.raises(ValueError, match="URL") as error:
+        App(urls)
+    assert "secret" not in str(error.value)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_call_fails_over_to_the_next_broker_and_stays_there(serve: Callable[..., Broker], fault: str) -> None:
+    healthy = serve(echo).url
+    with Client([serve(FAULTS[fault]).url, healthy], timeout=6) as client:
+        assert client.call("PUSH", b"a") == b"PUSH a"
+        assert str(client.addresses[0]) == healthy
+
+
+def test_call_retries_while_the_database_is_down(serve: Callable[..., Broker]) -> None:
+    behaviours = iter([lacks_database, lacks_database, echo])
+    with Client(serve(lambda wire: next(behaviours)(wire)).url, timeout=SECONDS) as client:
+        assert client.call("PUSH", b"a") == b"PUSH a"
+
+
+def test_call_raises_unavailable_if_the_database_stays_down(serve: Callable[..., Broker]) -> None:
+    with Client(serve(lacks_database).url, timeout=0.5) as client, pytest.raises(Unavailable):
+        client.call("PUSH", b"a")
+
+
+def test_fetch_that_was_sent_is_not_repeated_on_another_broker(serve: Callable[..., Broker]) -> None:
+    with Client([serve(FAULTS["closes"]).url, serve(echo).url]) as client:
+        with pytest.raises(Unavailable):
+            client.call("FETCH", b"q")
+        assert client.call("FETCH", b"q") == b"FETCH q"

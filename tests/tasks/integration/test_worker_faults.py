@@ -15,6 +15,7 @@ from fastcore.tasks.worker.fetcher import Fetcher
 from fastcore.tasks.worker.hand import Hand
 from fastcore.tasks.worker.ledger import Ledger
 from fastcore.tasks.worker.pace import Pace
+from tests.support.ports import free_ports
 from tests.support.tasks import worker_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_fixtures import ONE, Start, a_broker, done, enqueues, failure, starts_workers
@@ -160,6 +161,7 @@ def test_jobs_in_an_answer_that_was_lost_come_again(broker: BrokerProcess) -> No
         call = fetcher._client.call
 
         def lose(verb: str, argument: bytes) -> bytes:
+            fetcher._client.call = call  # type: ignore[method-assign]
             assert b"quick" in (call(verb, argument) or b"")
             raise Unavailable("the answer was lost")
 
@@ -195,3 +197,11 @@ def test_a_broker_is_killed_under_load(tmp_path: Path) -> None:
     assert lines[f"begins {gate}"] == 1, "its lease outlived the broker"
     assert worker.stop() == 0
     own.stop()
+
+
+def test_broker_flag_replaces_the_apps_url_and_fails_over(broker: BrokerProcess, start: Start) -> None:
+    (closed,) = free_ports(1)
+    worker = start(*ONE, f"--broker=tcp://127.0.0.1:{closed}", f"--broker=tcp://127.0.0.1:{broker.port}", port=closed)
+    jobs.quick.enqueue(1)
+    worker.has("quick 1")
+    done(broker)

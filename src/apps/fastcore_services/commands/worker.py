@@ -35,7 +35,8 @@ EXAMPLES = f"""\
   kill -TERM <pid>    no more jobs; those that run have --grace to end, and what is left is handed back at once
   kill -HUP <pid>     new processes, with new code; each old one goes when its jobs have ended
 
-The broker is the App's: App("tcp://..."), or FASTCORE_TASKS_URL, or the one of this machine. Flags that take a value
+The brokers come from --broker, App("tcp://...") or FASTCORE_TASKS_URL, in that order; the default is the broker on this
+machine. With several URLs, separated by commas, the worker fails over between them. Flags that take a value
 are also environment variables, as in {VARIABLES}CONCURRENCY=4."""
 
 
@@ -51,6 +52,12 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         action="append",
         metavar="NAME[=POOL:N]",
         help="only from these, in this order; with a pool it has processes of its own (all queues of the App)",
+    )
+    parser.add_argument(
+        "--broker",
+        action="append",
+        metavar="URL[,URL]",
+        help="use these brokers instead of the App's; may be repeated",
     )
 
     def flag(name: str, text: str, default: str | None = None, **options: Any) -> None:
@@ -116,8 +123,16 @@ def _read(parse: Callable[[str], T], text: str) -> T:
 
 
 def run(arguments: argparse.Namespace) -> int:
+    from fastcore.tasks.address import read_addresses
+
+    arguments.broker = ",".join(arguments.broker or ()) or os.environ.get(f"{VARIABLES}BROKER")
+    if arguments.broker:
+        try:
+            read_addresses(arguments.broker)
+        except ValueError as error:
+            raise CommandError(f"--broker: {error}", USAGE) from None
     if arguments.check:
-        return check(arguments.app)
+        return check(arguments.app, arguments.broker)
     from fastcore.tasks.worker.service import serve
 
     try:
@@ -206,15 +221,16 @@ def _group(
     return Group(queues=tuple(queues), pool=pool, slots=slots, least=least, most=most)
 
 
-def check(place: str) -> int:
+def check(place: str, urls: str | None) -> int:
     """Prints its tasks, and whether its broker answers. Raises CommandError."""
     from msgspec import structs
 
     from fastcore.tasks import App, TasksError
-    from fastcore.tasks.client import Client
+    from fastcore.tasks.worker.child import select_brokers
 
     try:
         app = App.load(place)
+        client = select_brokers(app, urls)
     except Exception as error:
         traceback.print_exc()
         raise CommandError(f"{place} cannot be loaded: {error}", CONFIG) from None
@@ -222,10 +238,9 @@ def check(place: str) -> int:
         usual = structs.asdict(type(task.terms)())
         said = (f"{key}={value!r}" for key, value in structs.asdict(task.terms).items() if value != usual[key])
         print(f"{name}{inspect.signature(task.function)}  {' '.join(said)}".rstrip())
-    assert isinstance(app.broker, Client)
     try:
-        app.broker.call("INFO")
+        client.call("INFO")
     except TasksError as error:
         raise CommandError(str(error), UNAVAILABLE) from None
-    print(f"{place}: ok ({len(app.tasks)} tasks; the broker at {app.broker.address} answers)")
+    print(f"{place}: ok ({len(app.tasks)} tasks; the broker at {client.addresses[0]} answers)")
     return OK

@@ -51,14 +51,23 @@ def main() -> None:
         signal.signal(told, _leave_it_to_the_supervisor)
     try:
         app = App.load(order.app)
-        if not isinstance(app.broker, Client):
-            raise ValueError("this App has no broker to take jobs from")
+        broker = select_brokers(app, os.environ.get(messages.BROKER_VARIABLE))
     except Exception:
         traceback.print_exc()
         sys.exit(NOT_LOADED)
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")  # if the App has not done so
-    Child(order, app, app.broker).run()
+    Child(order, app, broker).run()
     app.close()
+
+
+def select_brokers(app: App, urls: str | None) -> Client:
+    """Return the App's client, after pointing it at `urls` if they are given. Raises ValueError."""
+    if not isinstance(app.broker, Client):
+        raise ValueError("this App has no broker to take jobs from")
+    if urls:
+        app.close()
+        app.broker = Client(urls, timeout=app.broker.timeout, tls=app.broker.tls)
+    return app.broker
 
 
 def _leave_it_to_the_supervisor(*_: object) -> None:
@@ -80,15 +89,15 @@ class Child:
         self._control = socket.socket(fileno=order.control)
         self._hand = hand = Hand(order.ledger, order.pipe, order.slots, self._more)
         pace = Pace(order.slots)
-        address, hello = broker.address, {"beat_timeout": order.timeout}
+        brokers, hello = broker.addresses, {"beat_timeout": order.timeout}
         queues = order.queues or _queues(app, order.others)
-        self._reporter = Reporter(Client(address, wid=order.wid, hello=hello), hand, pace, self._more)
-        self._fetcher = Fetcher(address, order.wid, hello, queues, hand, pace, self._refuse, order.max_jobs, self._last)
+        self._reporter = Reporter(Client(brokers, wid=order.wid, hello=hello), hand, pace, self._more)
+        self._fetcher = Fetcher(brokers, order.wid, hello, queues, hand, pace, self._refuse, order.max_jobs, self._last)
         module, name = POOLS[order.pool]
         made = getattr(importlib.import_module(f"fastcore.tasks.worker.{module}"), name)
         self._pool: Pool = made(app, hand, self._put)
         self._pace = pace
-        where = (address.host, address.port, address.path, address.password, address.tls is not None)
+        where = [(one.host, one.port, one.path, one.password, one.tls is not None) for one in brokers]
         messages.send(self._control, Ready(where, queues))
 
     def run(self) -> None:

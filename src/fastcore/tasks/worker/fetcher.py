@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore.tasks.address import Address
+from fastcore.tasks.address import Brokers
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import Refused, TasksError
 from fastcore.tasks.received import Received
@@ -44,7 +44,7 @@ class Fetcher:
 
     def __init__(
         self,
-        address: Address,
+        brokers: Brokers,
         wid: str,
         hello: dict[str, Any],
         queues: tuple[str, ...],
@@ -54,10 +54,10 @@ class Fetcher:
         most: int | None,
         last: Callable[[], None],
     ):
-        self._address, self._wid, self._hello, self._queues = address, wid, hello, queues
+        self._hello, self._queues, self._epoch = hello, queues, 0
         self._hand, self._pace, self._refuse = hand, pace, refuse
         self._left, self._last = most, last
-        self._client = self._connect()
+        self._client = Client(brokers, wid=wid, hello=self._next_hello)
         self._wake = threading.Event()
         self._stopped = False
         self._thread = vital(self._run, "fetcher")
@@ -92,13 +92,16 @@ class Fetcher:
                 self._wake.wait(pause * random.uniform(0.5, 1.0))  # noqa: S311 (so that not all come back at once)
                 pause = min(max(PAUSES[0], pause * 2), PAUSES[1])
                 self._client.close()
-                self._client = self._connect()
         if self._left == 0:
             self._last()
 
-    def _connect(self) -> Client:
-        """Jobs in an answer that was lost are leased by nobody who knows of them: the broker hears which have come."""
-        return Client(self._address, wid=self._wid, hello={**self._hello, "holds": self._hand.jids()})
+    def _next_hello(self) -> dict[str, Any]:
+        """Return the HELLO of a new connection. The broker releases the jobs whose fetch reply was lost.
+
+        The epoch fences requests on earlier connections, which a stalled broker may still execute.
+        """
+        self._epoch += 1
+        return {**self._hello, "holds": self._hand.jids(), "epoch": self._epoch}
 
     def _room(self) -> int:
         """How many to ask for. None: it has waited for `more`.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 
-from fastcore.tasks.address import Address
+from fastcore.tasks.address import Brokers
 from fastcore.tasks.client import Client
 from fastcore.tasks.errors import Refused, TasksError, Unavailable
 from fastcore.tasks.job import time_text
@@ -20,6 +20,7 @@ from fastcore.tasks.values import to_json
 log = logging.getLogger("fastcore.tasks.worker")
 
 BEATS = 3  # in the time after which the broker takes a child for lost
+BEAT_SECONDS_MAX = 2.0  # A beat also reconnects. With PostgreSQL, a worker without connections has 5 s to do that.
 FIRST_ANSWER = 2.0  # seconds; without it the broker is away. Later it may be as silent as a child may
 PATIENCE_LEAST = 3.0  # seconds for an answer
 CLOCKS_DIFFER = 60.0  # seconds, at most, between here and the broker
@@ -49,7 +50,7 @@ class Keeper(threading.Thread):
 
     def __init__(
         self,
-        address: Address,
+        brokers: Brokers,
         wid: str,
         pid: int,
         timeout: float,
@@ -58,7 +59,7 @@ class Keeper(threading.Thread):
     ):
         super().__init__(name=f"keeper of {wid}", daemon=True)
         patience = max(PATIENCE_LEAST, timeout / BEATS)
-        self._client = Client(address, wid=wid, hello={"beat_timeout": timeout, "pid": pid}, timeout=patience)
+        self._client = Client(brokers, wid=wid, hello={"beat_timeout": timeout, "pid": pid}, timeout=patience)
         self._timeout = timeout
         self._rss_kb, self._cancelled = rss_kb, cancelled
         self._said: queue.SimpleQueue[Report | Prolong] = queue.SimpleQueue()
@@ -92,7 +93,7 @@ class Keeper(threading.Thread):
         while True:
             now = time.monotonic()
             if now >= next_beat:
-                next_beat = now + self._timeout / BEATS
+                next_beat = now + min(self._timeout / BEATS, BEAT_SECONDS_MAX)
                 self._beat()
             if said is None:
                 with contextlib.suppress(queue.Empty):

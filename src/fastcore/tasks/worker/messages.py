@@ -13,14 +13,17 @@ TIME_OVER = signal.SIGRTMIN + 5
 """A signal, for it gets a child out of what it waits for."""
 SHOW_STACKS = signal.SIGRTMIN + 6
 """A child writes the stacks of all its threads to standard error: without the interpreter, which may be what hangs."""
+BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
+"""Overrides the App's brokers. It is not part of the Order, because URLs contain passwords and arguments are public."""
 NOT_LOADED = 78
 """Exit status of a child whose App cannot be imported: EX_CONFIG."""
 
 
 class Ready(Struct, tag=True):
-    """The App is loaded. Where its broker is: host, port, path of a Unix socket, password, whether by TLS."""
+    """The App is loaded."""
 
-    broker: tuple[str, int, str, str, bool]
+    brokers: list[tuple[str, int, str, str, bool]]
+    """For each broker: host, port, Unix socket path, password, and whether it uses TLS."""
     queues: tuple[str, ...]
 
 

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import Struct
 
-from fastcore.tasks.address import Address
+from fastcore.tasks.address import Brokers
 from fastcore.tasks.outcome import Done, Failed, Released
 from fastcore.tasks.worker import evidence, messages
 from fastcore.tasks.worker.keeper import Keeper, Report
@@ -126,7 +126,10 @@ class Process:
         # gevent must patch the standard library before anything is imported.
         patched = ["gevent.monkey", "--module"] if group.pool == "greenlets" else []
         command = [sys.executable, "-P", "-m", *patched, MODULE, msgspec.json.encode(order).decode()]
-        self._process = subprocess.Popen(command, stderr=subprocess.PIPE, pass_fds=fds, start_new_session=True)
+        environment = {**os.environ, messages.BROKER_VARIABLE: settings.broker} if settings.broker else None
+        self._process = subprocess.Popen(
+            command, stderr=subprocess.PIPE, pass_fds=fds, start_new_session=True, env=environment
+        )
         assert self._process.stderr is not None
         self.stderr = self._process.stderr.fileno()
         os.set_blocking(self.stderr, False)
@@ -157,10 +160,10 @@ class Process:
 
     # --- what it is told ---
 
-    def introduce(self, broker: Address) -> Keeper:
-        """It has loaded the App, and this is its broker. When the broker knows of it, it begins to work."""
+    def introduce(self, brokers: Brokers) -> Keeper:
+        """It has loaded the App, and these are its brokers. When the broker knows of it, it begins to work."""
         self.keeper = Keeper(
-            broker,
+            brokers,
             self.wid,
             self.pid,
             self._timeout,

@@ -43,9 +43,9 @@ class Scaler(threading.Thread):
         client: Client | None = None
         while True:
             time.sleep(ASK_SECONDS)
-            if self._team.broker is None:  # no child has loaded the App yet
+            if not self._team.brokers:  # no child has loaded the App yet
                 continue
-            client = client or Client(self._team.broker)
+            client = client or Client(self._team.brokers)
             asked = {"queues": self._team.queues, "wait": self._wait, "slots": self._team.group.slots}
             try:
                 answer = client.call("SCALE", to_json(asked))

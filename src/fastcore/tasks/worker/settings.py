@@ -24,6 +24,8 @@ class Settings(Struct, frozen=True, kw_only=True):
     app: str
     """module:name"""
     groups: tuple[Group, ...]
+    broker: str | None = None
+    """Broker URLs, separated by commas, that replace those of the App."""
     wait: float = 5.0
     """Seconds that 19 of 20 jobs may wait, where the number of children is not fixed."""
     grace: float = 25.0

@@ -11,7 +11,7 @@ import sys
 import time
 from collections import Counter
 
-from fastcore.tasks.address import Address
+from fastcore.tasks.address import Address, describe
 from fastcore.tasks.worker import evidence
 from fastcore.tasks.worker.files import Files
 from fastcore.tasks.worker.keeper import Keeper
@@ -38,7 +38,7 @@ class Team:
         self.group = group
         self.size = max(1, group.least)
         self.queues = group.queues
-        self.broker: Address | None = None
+        self.brokers: list[Address] = []
         self.working = 0
         self.failures = 0
         self.next_start = 0.0
@@ -140,11 +140,13 @@ class Supervisor:
         """False: that was all."""
         message = child.hear()
         if isinstance(message, Ready):
-            host, port, path, password, tls = message.broker
             team = self._team(child)
-            team.broker = Address(host, port, path, password, self._tls if tls else None)
+            team.brokers = [
+                Address(host, port, path, password, self._tls if tls else None)
+                for host, port, path, password, tls in message.brokers
+            ]
             team.queues, team.failures = message.queues, 0
-            self._keepers.append(child.introduce(team.broker))
+            self._keepers.append(child.introduce(team.brokers))
         elif isinstance(message, Last):
             child.leaving, child.told_to_stop = f"it has had {self.settings.max_jobs} jobs", True
         return message is not None
@@ -187,7 +189,7 @@ class Supervisor:
         team.next_start = time.monotonic() + pause * random.uniform(0.5, 1.0)  # noqa: S311
         self.endings["not loaded"] += 1
         log.error("%s could not be loaded: %s", self.settings.app, ending.verdict.why)
-        if ending.status == NOT_LOADED and team.broker is None and not self.settings.reload:
+        if ending.status == NOT_LOADED and not team.brokers and not self.settings.reload:
             self._status = NOT_LOADED  # it never could: whoever started this should see it
             self._stop(0.0)
 
@@ -243,8 +245,9 @@ class Supervisor:
             log.info("the task queue at %s answers", self.broker)
 
     @property
-    def broker(self) -> Address | None:
-        return next((team.broker for team in self.teams if team.broker is not None), None)
+    def broker(self) -> str | None:
+        """The brokers' addresses for messages, or None until a child has loaded the App."""
+        return next((describe(team.brokers) for team in self.teams if team.brokers), None)
 
     def _judge(self, child: Process, keeper: Keeper, now: float) -> None:
         """Whether it is still of use."""
