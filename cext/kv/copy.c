@@ -51,7 +51,7 @@ static picture *picture_of(const fc_keyspace *k, const void *value)
     return NULL;
 }
 
-static bool take_picture(fc_keyspace *k, const entry *e)
+bool take_picture(fc_keyspace *k, const entry *e)
 {
     if (picture_of(k, e->value) != NULL)
         return true;
@@ -77,7 +77,7 @@ bool copy_keeps(fc_keyspace *k, const void *value)
     return p != NULL;
 }
 
-static void end_first_picture(fc_keyspace *k)
+void end_first_picture(fc_keyspace *k)
 {
     picture first = k->copy.pictures[0];
     memmove(k->copy.pictures, k->copy.pictures + 1, --k->copy.picture_n * sizeof first);
@@ -103,12 +103,6 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 }
 
 /* --- the walk ----------------------------------------------------------------------------------------------------- */
-
-/* Is it in the copy, and not written yet? */
-static inline bool is_due(const fc_keyspace *k, const entry *e)
-{
-    return e->version <= k->copy.since && reversed(e->hash) >= k->copy.at;
-}
 
 static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
 {
@@ -136,6 +130,10 @@ void copy_before_change(fc_keyspace *k, const entry *e)
     size_t begin = changed->len;
     if (k->copy.walked || !is_due(k, e))
         return;
+    if (k->copy.checksum.counted) {
+        checksum_before_change(k, e);
+        return;
+    }
     if (!fc_grow_add(changed, "\0\0\0\0\0\0\0", 8) || !write_entry(k, e, changed))
         fc_out_of_memory(0);
     fc_put64(changed->p + begin, changed->len - begin - 8);
@@ -201,6 +199,8 @@ void fc_keyspace_copy_end(fc_keyspace *k)
 {
     while (k->copy.picture_n > 0)
         end_first_picture(k);
+    if (k->copy.checksum.counted)
+        checksum_end(k);
     free(k->copy.pictures);
     fc_grow_reset(&k->copy.changed, 0);
     k->copy.pictures = NULL;

@@ -18,4 +18,18 @@
 #define COPY_PART 'P'
 #define COPY_IN_PARTS 128u /* a flag beside those of entries */
 
+/* Is it in the copy, and not written yet? */
+static inline bool is_due(const fc_keyspace *k, const entry *e)
+{
+    return e->version <= k->copy.since && reversed(e->hash) >= k->copy.at;
+}
+
+/* Queues a large collection in its current state. False: out of memory. */
+bool take_picture(fc_keyspace *k, const entry *e);
+void end_first_picture(fc_keyspace *k);
+
+/* checksum.c, which shares the walk. */
+void checksum_before_change(fc_keyspace *k, const entry *e);
+void checksum_end(fc_keyspace *k);
+
 #endif

@@ -20,12 +20,28 @@ typedef struct dying {
     kv_type type;
 } dying;
 
+/* The running checksum of one value (checksum.c). */
+typedef struct value_checksum {
+    uint64_t key; /* Hash of the key's name, type and expiry time. */
+    uint64_t sum, items;
+    uint64_t first; /* Hash of the first half of a pair. */
+    bool started;
+} value_checksum;
+
+typedef struct keyspace_checksum {
+    struct dict *counted; /* Hashes of the keys that were added ahead of the walk. NULL: no checksum is running. */
+    uint64_t now_ms, sum;
+    size_t work; /* Bytes hashed in the current step. */
+    fc_grow scratch;
+} keyspace_checksum;
+
 /* A large collection that a copy writes bit by bit, as it was when its key's record was made. */
 typedef struct picture {
     void *value;
     kv_type type;
     bool orphaned; /* its key has something else, or is gone: to be freed in the end */
     fc_grow head;
+    value_checksum checksum;
 } picture;
 
 struct fc_keyspace {
@@ -53,6 +69,7 @@ struct fc_keyspace {
         size_t given;    /* and how much of that has been given out */
         picture *pictures;
         uint32_t picture_n, picture_room;
+        keyspace_checksum checksum;
     } copy;
     fc_grow parts; /* of a large value that is being loaded */
 };

@@ -106,6 +106,8 @@ bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
                            .members = *fc_raft_group_members(sh->replica.group),
                            .changing = status.changing,
                            .decided = sh->decided,
+                           .checksum_index = sh->checksum.index,
+                           .checksum = sh->checksum.value,
                            .keys = keys.keys,
                            .bytes = keys.bytes};
     if (status.raft.role == FC_RAFT_LEADS)

@@ -11,6 +11,7 @@
  * copy.c      making files with all that a shard has; copy_file.c, copy_load.c  reading them; backup.c  giving them out;
  *             unpack.c  turning them into commands for another store
  * replica.c   the log of several nodes: who leads, and what that means for clients; replica_copy.c  copies among them
+ * checksum.c  checksums of replicas at a common log index
  * wait.c      have other nodes what a client has written?
  * nodes.c     what nodes tell each other besides; groups.c  what the cluster's management asks for
  * available.c keys that can always be written
@@ -410,6 +411,7 @@ struct fc_kvserver {
     uint32_t copied_next; /* the shard whose turn it is */
     uint64_t copy_after_ms; /* by the monotonic clock: the last one has failed */
     fc_timer housekeeping;
+    fc_timer checksum_timer;
     uint64_t commands_before, commands_a_second;
     counts counts;
     uint64_t bytes_peak;      /* of all keys */

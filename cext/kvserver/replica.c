@@ -81,6 +81,7 @@ static void on_led_by(void *owner, uint64_t leader)
     r->leads = false;
     r->leader = leader;
     r->first_round = r->rounds + 1;
+    sh->checksum.proposed_index = 0;
     if (!leader)
         r->since_ms = fc_loop_now_ms(s->loop);
     shard_lost(sh, KV_UNKNOWN_LEADER);
@@ -129,6 +130,7 @@ static void on_decided(void *owner, const fc_raft_decided *e)
         leave(sh, -EILSEQ);
     else
         sh->decided = e->index;
+    checksum_if_requested(sh, e);
     if (sh->s->held_first)
         clients_release_held(sh->s);
     if (sh->number == 0)

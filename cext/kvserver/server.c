@@ -457,6 +457,7 @@ int fc_kvserver_stop(fc_kvserver *s)
     if (available_quiet(s))
         close_idle(s);
     int error = end_logs(s), another = available_stop(s);
+    fc_loop_timer_cancel(s->loop, &s->checksum_timer);
     while (s->clients)
         client_close(s->clients);
     s->stopped = true;

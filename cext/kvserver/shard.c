@@ -44,6 +44,7 @@ void shard_use_keyspace(shard *sh, fc_keyspace *k)
     static const fc_keyspace_ops ops = {.ready = on_key_ready};
     give_keyspace(sh->keyspace);
     sh->keyspace = k;
+    sh->checksum = (replica_checksum){0};
     fc_keyspace_listen(k, &ops, sh->s);
 }
 
@@ -166,7 +167,8 @@ static bool runs_now(const shard *sh, const batch *b)
  * decided state alone, so it begins when nothing is ahead any more. */
 static bool runs_ahead(const shard *sh, const batch *b)
 {
-    return b->write >= (sh->s->alone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !sh->proposed && !sh->copy_asked;
+    return b->write >= (sh->s->alone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !sh->proposed && !sh->copy_asked &&
+           sh->checksum.proposed_index <= sh->decided;
 }
 
 static void run_ahead(shard *sh, batch *b)

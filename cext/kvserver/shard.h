@@ -103,6 +103,18 @@ int replica_take_begin(void *owner, const fc_raft_copy *copy);
 int replica_take(void *owner, uint64_t offset, const char *p, size_t n, bool last);
 void replica_take_end(shard *sh);
 
+/* --- checksum.c --------------------------------------------------------------------------------------------------- */
+
+typedef struct replica_checksum {
+    uint64_t proposed_index; /* Of this leader's last request. No later write may be applied before it. */
+    uint64_t running_index;  /* 0: none is running. */
+    uint64_t index, value;   /* The latest result. */
+} replica_checksum;
+
+/* Starts a checksum if the entry that was just applied requests one. */
+void checksum_if_requested(shard *sh, const fc_raft_decided *e);
+void checksum_abandon(shard *sh);
+
 /* --- shard.c ------------------------------------------------------------------------------------------------------ */
 
 struct shard {
@@ -111,6 +123,7 @@ struct shard {
     fc_keyspace *keyspace;
     kv_log *log; /* NULL: a write is decided by being asked for */
     replica replica;
+    replica_checksum checksum;
     int error;   /* it cannot go on here */
 
     batch *gathering;               /* NULL: nothing */

@@ -49,6 +49,8 @@ cdef extern from "fc/keyspace.h" nogil:
     uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
     int fc_keyspace_copy_begin(fc_keyspace *k)
     int fc_keyspace_copy_next(fc_keyspace *k, size_t bytes, fc_grow *out)
+    int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
+    bint fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum)
     void fc_keyspace_copy_end(fc_keyspace *k)
     int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used)
 

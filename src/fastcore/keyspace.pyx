@@ -135,6 +135,24 @@ cdef class Keyspace:
             fc_keyspace_copy_end(self.k)
             self.copying = False
 
+    def checksum(self, uint64_t now, *, size_t step_bytes=65536):
+        """Compute a checksum of the keys that exist at `now`, in milliseconds since 1970.
+
+        Yields None after each step of about `step_bytes`, and finally the checksum. Commands may run between steps;
+        the result describes the keyspace at the first step. Raises RuntimeError if a snapshot or checksum is running.
+        """
+        cdef uint64_t result = 0
+        if self.copying or fc_keyspace_checksum_begin(self.k, now) < 0:
+            raise RuntimeError("a snapshot or checksum is already running")
+        self.copying = True
+        try:
+            while fc_keyspace_checksum_next(self.k, step_bytes or <size_t>1, &result):
+                yield None
+        finally:
+            fc_keyspace_copy_end(self.k)
+            self.copying = False
+        yield result
+
     cdef tuple next_piece(self, size_t piece_bytes):
         cdef fc_grow piece
         fc_grow_init(&piece, REPLY_MAX)

@@ -116,7 +116,7 @@ cdef extern from "fc/kvserver.h" nogil:
         uint64_t leader, term
         fc_raft_members members
         bint changing
-        uint64_t decided, keys, bytes
+        uint64_t decided, keys, bytes, checksum_index, checksum
         uint32_t up, ready
 
     ctypedef struct fc_kv_call:
@@ -194,6 +194,7 @@ cdef extern from "fc/kvserver.h" nogil:
     int fc_kvserver_share(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
     bint fc_kvserver_next_group(fc_kvserver *s, uint32_t from_, fc_kv_group *group)
     int fc_kvserver_change(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
+    int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
     int fc_kvserver_transfer(fc_kvserver *s, uint32_t number, uint64_t to)
     void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uint32_t argc, fc_kv_call *call)
     fc_slice fc_kvserver_document(fc_kvserver *s)

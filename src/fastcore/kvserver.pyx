@@ -360,7 +360,7 @@ cdef class Node:
             ids = [g.members.all[i].id for i in range(g.members.len)]
             found.append({
                 "number": g.number, "leader": g.leader, "term": g.term, "changing": g.changing, "decided": g.decided,
-                "keys": g.keys, "bytes": g.bytes,
+                "keys": g.keys, "bytes": g.bytes, "checksum_index": g.checksum_index, "checksum": g.checksum,
                 "members": {ids[i]: ROLES[g.members.all[i].role] for i in range(g.members.len)},
                 "up": [ids[i] for i in range(g.members.len) if g.up >> i & 1],
                 "ready": [ids[i] for i in range(g.members.len) if g.ready >> i & 1],
@@ -383,6 +383,16 @@ cdef class Node:
     def transfer(self, uint32_t number, uint64_t to):
         """Another member is to lead a group. Raises as `change`."""
         check_raft(fc_kvserver_transfer(self.started(), number, to), "voter")
+
+    def checksum(self, uint32_t number):
+        """Make all replicas of a group compute a checksum at one log index.
+
+        Each node's `groups()` reports the result as `checksum` and `checksum_index`.
+
+        Raises:
+            BlockingIOError: This node is not the group's leader, or its previous checksum is still running.
+        """
+        check(fc_kvserver_checksum(self.started(), number))
 
     def call(self, uint32_t number, args, answered):
         """A command as clients have them, in the keys of a group that this node leads. answered: called with one reply,

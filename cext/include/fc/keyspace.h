@@ -138,6 +138,11 @@ int fc_keyspace_copy_begin(fc_keyspace *k);
 /* Adds about `bytes` of it to `out`. 1: there is more; 0: that was all; negative: no memory. */
 int fc_keyspace_copy_next(fc_keyspace *k, size_t bytes, fc_grow *out);
 void fc_keyspace_copy_end(fc_keyspace *k); /* also to give it up */
+/* Starts a checksum of the keys that exist at now_ms. It does not depend on hash seeds, encodings or lazy expiry. It
+ * takes the place of a snapshot: -1 if either is running, and fc_keyspace_copy_end must end it. */
+int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms);
+/* Hashes about `bytes` of data. Returns true if there is more; otherwise sets *checksum. */
+bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum);
 /* So many keys are about to come into an empty one: its table need not grow step by step. */
 void fc_keyspace_expect(fc_keyspace *k, uint64_t keys);
 /* Pieces in their order make the same keyspace again, in an empty one, with versions and time. 0, or -1: they are

@@ -200,6 +200,7 @@ typedef struct fc_kv_group {
     fc_raft_members members; /* as this node knows them */
     bool changing;           /* a change of members is under way */
     uint64_t decided, keys, bytes;
+    uint64_t checksum_index, checksum; /* The latest checksum of this replica. Index 0: there is none. */
     /* Where this node leads: which members, by their places, have answered lately; and which have all but the log's last
      * moments. */
     uint32_t up, ready;
@@ -210,6 +211,9 @@ bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group);
 /* Members from now on; another leader. Where this node leads; errors of fc/raft.h, or -ENOENT. */
 int fc_kvserver_change(fc_kvserver *s, uint32_t number, const fc_raft_members *members);
 int fc_kvserver_transfer(fc_kvserver *s, uint32_t number, uint64_t to);
+/* Makes all replicas of a group compute a checksum at one log index. 0, or -EAGAIN if this node is not the leader or
+ * is busy. */
+int fc_kvserver_checksum(fc_kvserver *s, uint32_t number);
 
 typedef struct fc_kv_call { /* embedded in who calls; ours until it is answered, which always happens */
     void (*answered)(struct fc_kv_call *call, fc_slice reply); /* one reply, in protocol 2; good until it returns */

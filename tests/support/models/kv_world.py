@@ -101,6 +101,9 @@ class Host:
     def stats(self) -> dict[str, int]:
         return {"available_keys": 0}
 
+    def checksum(self, number: int) -> None:
+        """Do nothing, because simulated groups have no keys."""
+
     def groups(self) -> list[Member]:
         return [self._member(number, self.world.groups[number]) for number in sorted(self.open)]
 
@@ -123,6 +126,8 @@ class Host:
             "decided": group.has[self.id],
             "keys": 0,
             "bytes": 0,
+            "checksum_index": 0,
+            "checksum": 0,
         }
 
     def _led(self, number: int) -> Group:

@@ -2,7 +2,7 @@
 
 import argparse
 
-from fastcore_services.commands import kv_backup, kv_bench, kv_cluster, kv_remove, kv_setup, kv_status
+from fastcore_services.commands import kv_backup, kv_bench, kv_cluster, kv_remove, kv_setup, kv_status, kv_verify
 from fastcore_services.commands.common import command, flags
 from fastcore_services.commands.service import run_service
 from fastcore_services.kv.config import CONFIG_VARIABLE
@@ -40,6 +40,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     kv_setup.add(commands)
     kv_status.add(commands)
+    kv_verify.add(commands)
     kv_remove.add(commands)
     kv_cluster.add(commands)
     kv_bench.add(commands)

@@ -11,6 +11,7 @@ from fastcore_services.commands.common import command
 from fastcore_services.commands.kv_control import Control, add_node_flags
 from fastcore_services.exits import FAILED, OK
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
+from fastcore_services.kv.trouble import diverged
 from fastcore_services.progress import readable_bytes
 
 WATCH_SECONDS = 1.0
@@ -41,7 +42,11 @@ def run(arguments: argparse.Namespace) -> int:
         text = msgspec.json.encode(cluster).decode() if arguments.json else "\n".join(lines(cluster))
         print(f"{CLEAR if arguments.watch and sys.stdout.isatty() else ''}{text}", flush=True)
         if not arguments.watch:
-            return OK if all(group.leader for group in cluster.groups) and cluster.groups else FAILED
+            return (
+                OK
+                if all(group.leader and not group.mismatch for group in cluster.groups) and cluster.groups
+                else FAILED
+            )
         try:
             time.sleep(WATCH_SECONDS)
         except KeyboardInterrupt:
@@ -60,6 +65,8 @@ def lines(cluster: ClusterView) -> Iterator[str]:
     yield from table([HEAD, *(row(node) for node in cluster.nodes)])
     yield ""
     yield from _unled(cluster)
+    for trouble in diverged(cluster.groups):
+        yield from (trouble.what, trouble.do)
     yield from _moving(cluster)
 
 

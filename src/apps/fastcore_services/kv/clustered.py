@@ -59,9 +59,11 @@ def part(settings: Kv, node: Node) -> Running:
         stats = node.stats()
         return Figures(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9)
 
+    agent = Agent(node, me, known, founding)
+    agent.checksums.interval = settings.checksum_interval / 1000
     return Running(
         node,
-        Agent(node, me, known, founding),
+        agent,
         Path(settings.data),
         transport.bound(settings.peer_listen.host, settings.peer_listen.port),
         settings.peer_secret.get_secret_value().encode(),

@@ -175,6 +175,9 @@ class Kv(Section):
     """Other levels for keys that begin in some way; the first that fits counts."""
     available: Annotated[tuple[Available, ...], Field(max_length=SPACES_MAX)] = ()
     """Keys that can always be written, on both sides of a partition too, by their prefixes; the same on each node."""
+    checksum_interval: Duration = 600_000
+    """In a cluster: the time between comparisons of each group's replicas by checksum. 0 disables the background check;
+    `fastcore kv verify` still works."""
     pid_file: str | None = None
     """The master writes its process id here."""
     timeouts: Timeouts = Timeouts()

@@ -27,6 +27,16 @@ class Wanted(Struct, frozen=True, forbid_unknown_fields=True):
     replicas: Replicas
 
 
+class ChecksumGroups(Struct, frozen=True, forbid_unknown_fields=True):
+    groups: list[int] | None = None
+    """The default is all groups."""
+
+
+class ChecksumsRequested(Struct, frozen=True):
+    applied: dict[int, int]
+    """By group: the last applied log index that this node knows of. The new checksums have higher indexes."""
+
+
 REFUSALS = {
     404: "there is no such node",
     409: "it cannot be done now; the detail says why",
@@ -51,6 +61,15 @@ class ClusterViews:
                 schema=Changed,
                 body=Wanted,
                 refusals=REFUSALS,
+            ),
+            Endpoint(
+                "/cluster/checksums",
+                "Start checksums of all replicas. The results appear in `/cluster`.",
+                self._start_checksums,
+                method="POST",
+                schema=ChecksumsRequested,
+                body=ChecksumGroups,
+                refusals={404: "there is no such group", 503: "this node is not part of a cluster"},
             ),
         ]
 
@@ -86,6 +105,22 @@ class ClusterViews:
         except msgspec.DecodeError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         self._ask(resp, Replicate(wanted.replicas))
+
+    def _start_checksums(self, req: falcon.Request, resp: falcon.Response) -> None:
+        try:
+            groups = msgspec.json.decode(req.bounded_stream.read() or b"{}", type=ChecksumGroups).groups
+        except msgspec.DecodeError as error:
+            raise falcon.HTTPBadRequest(description=str(error)) from None
+        agent = self._running().agent
+        if agent.cluster is None or agent.trouble():
+            raise falcon.HTTPServiceUnavailable(description=agent.trouble())
+        numbers = set(agent.cluster.groups if groups is None else groups)
+        if unknown := numbers - agent.cluster.groups.keys():
+            raise falcon.HTTPNotFound(description=f"there is no group {min(unknown)}")
+        words = agent.heard.words(time.monotonic()).values()
+        applied = {i: max((w.copies[i].decided for w in words if i in w.copies), default=0) for i in numbers}
+        agent.request_checksums(numbers)
+        resp.data, resp.content_type = msgspec.json.encode(ChecksumsRequested(applied)), falcon.MEDIA_JSON
 
     def _running(self) -> Running:
         if self._service.cluster is None:

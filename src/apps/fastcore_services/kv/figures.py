@@ -140,6 +140,7 @@ class ClusterFigures:
         }
         self._moves = metrics.gauge(f"{PREFIX}_moves", "Copies of groups that are not yet where they belong")
         self._degraded = metrics.gauge(f"{PREFIX}_degraded_groups", "Groups one of whose nodes does not answer")
+        self._diverged = metrics.gauge(f"{PREFIX}_diverged_groups", "Groups whose replicas have different checksums")
         self._lag = metrics.gauge(f"{PREFIX}_lag_entries", "Entries of logs that others have, and this node lacks")
         self._stalled = metrics.gauge(
             f"{PREFIX}_stalled", "1 while this node's disk or processor does not keep up: it leads nothing"
@@ -153,6 +154,7 @@ class ClusterFigures:
             gauge.set(states[state])
         self._moves.set(shown.moves)
         self._degraded.set(degraded(shown))
+        self._diverged.set(sum(group.mismatch is not None for group in shown.groups))
         me = next((node for node in shown.nodes if node.id == shown.node), None)
         self._lag.set(me.lag if me else 0)
         self._stalled.set(int(me.stalled) if me else 0)

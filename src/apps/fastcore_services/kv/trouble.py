@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from msgspec import Struct
 
+from fastcore_services.kv.cluster import checksums
 from fastcore_services.kv.cluster.state import SLOTS
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
 
@@ -60,6 +61,7 @@ def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
     if not cluster.nodes:
         return
     yield from _unled(cluster.groups)
+    yield from diverged(cluster.groups)
     yield from _away(cluster)
     if nodes := [node for node in cluster.nodes if node.stalled]:
         yield Trouble(
@@ -77,6 +79,14 @@ def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
             f"Each key is kept {usable} times, not {cluster.replicas}: there are no more nodes.",
             "Add nodes (`fastcore kv join`).",
         )
+
+
+def diverged(groups: Collection[GroupView]) -> Iterator[Trouble]:
+    """Report the groups whose replicas have different checksums."""
+    if mismatches := [group.mismatch for group in groups if group.mismatch]:
+        nodes = ", ".join(map(str, sorted({node for mismatch in mismatches for node in mismatch.diverged})))
+        what = f"Replicas differ in {len(mismatches)} group(s), first in {mismatches[0].describe()}."
+        yield Trouble(f"{what} Diverged node(s): {nodes}.", checksums.ADVICE, True)
 
 
 def _unled(groups: Collection[GroupView]) -> Iterator[Trouble]:

@@ -11,6 +11,7 @@ founding    the first document
 
 agent       the part of each node: follows the document, and leads the others while it leads group 0
 copies      the groups that it has
+checksums   compares replicas
 register    how the document is changed
 heard       what nodes say of themselves
 messages    all that they tell each other

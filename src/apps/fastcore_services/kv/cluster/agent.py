@@ -16,12 +16,13 @@ import msgspec
 from msgspec.structs import replace
 
 from fastcore_services.kv.cluster import messages, state
+from fastcore_services.kv.cluster.checksums import Checksums
 from fastcore_services.kv.cluster.commands import Command, Join
 from fastcore_services.kv.cluster.copies import Copies
 from fastcore_services.kv.cluster.founding import Founding
 from fastcore_services.kv.cluster.heard import Heard
 from fastcore_services.kv.cluster.host import Host
-from fastcore_services.kv.cluster.messages import Answer, Ask, Document, HandOver, Message, Word
+from fastcore_services.kv.cluster.messages import Answer, Ask, ChecksumRequest, Document, HandOver, Message, Word
 from fastcore_services.kv.cluster.plan import STOCK, Pace, decide
 from fastcore_services.kv.cluster.record import Record
 from fastcore_services.kv.cluster.register import PATIENCE, Answered, Register
@@ -53,6 +54,7 @@ class Agent:
         """Why the cluster does not take this node."""
         self._host, self._founding, self._pace = host, founding, pace
         self._copies, self._register = Copies(host, self.me.id), Register(host)
+        self.checksums = Checksums(host)
         self._seen: bytes | None = None
         self._told: tuple[float, object] = (float("-inf"), None)
         self._chair_since: float | None = None
@@ -104,6 +106,11 @@ class Agent:
         self._asked[self._number] = _Asked(command, answered, self._now + PATIENCE)
         self._press(self._number)
 
+    def request_checksums(self, groups: Iterable[int]) -> None:
+        request = ChecksumRequest(tuple(groups))
+        self._tell(0, request)
+        self._tell(self.me.id, request)
+
     def _press(self, number: int) -> None:
         asked = self._asked[number]
         if chair := self.heard.chair(self._now):
@@ -125,10 +132,11 @@ class Agent:
             return CALM
         copies, leads = self._copies.follow(self.cluster)
         self._say(Word(self.cluster.epoch, "", copies, leads, self._host.stats()["available_keys"]))
+        self.checksums.turn(self.cluster, self.me.id, self.heard.words(now), now)
         self._present(self.cluster)
         self._make_sure()
         if META in leads:
-            self._preside(self.cluster, alive, unfit)
+            self._preside(self.cluster, alive, {*unfit, *self.checksums.diverged})
         else:
             self._chair_since = None
         self._register.turn(now)
@@ -255,6 +263,8 @@ class Agent:
                     self._asked.pop(number).answered(epoch, refused)
             case HandOver(group, to):
                 self._hand_over(group, to)
+            case ChecksumRequest(groups):
+                self.checksums.request(groups)
         return True
 
     def _help(self, sender: int, word: Word) -> None:

@@ -43,7 +43,10 @@ class Copies:
             for number, member in here.items()
             if member["leader"] == self._me
         }
-        copies = {i: Copy(one["decided"], one["keys"], one["bytes"], one["leader"]) for i, one in here.items()}
+        copies = {
+            i: Copy(one["decided"], one["keys"], one["bytes"], one["leader"], one["checksum_index"], one["checksum"])
+            for i, one in here.items()
+        }
         return copies, leads
 
     def _is_named(self, cluster: Cluster, number: int) -> bool:

@@ -25,6 +25,9 @@ class Member(TypedDict):
     """Entries of its log that have happened here."""
     keys: int
     bytes: int
+    checksum_index: int
+    """The log index of the latest checksum. 0 means none."""
+    checksum: int
 
 
 class Host(Protocol):
@@ -62,6 +65,9 @@ class Host(Protocol):
 
     def transfer(self, number: int, to: int) -> None:
         """The same; another is to lead."""
+
+    def checksum(self, number: int) -> None:
+        """Make all replicas compute a checksum. Raises BlockingIOError if this node is not the leader or is busy."""
 
     def call(self, number: int, args: Sequence[bytes], answered: Callable[[bytes], object]) -> None:
         """A Redis command in this group; `answered` gets the reply as in RESP2."""

@@ -14,6 +14,8 @@ class Copy(Struct, frozen=True, array_like=True):
     bytes: int
     leader: int
     """0: none is known."""
+    checksum_index: int = 0
+    checksum: int = 0
 
 
 class Lead(Struct, frozen=True, array_like=True):
@@ -66,7 +68,13 @@ class HandOver(Struct, frozen=True, tag=5, array_like=True):
     to: int
 
 
-Message = Word | Document | Ask | Answer | HandOver
+class ChecksumRequest(Struct, frozen=True, tag=16, array_like=True):
+    """To all nodes: start checksums of those of these groups that the receiver leads."""
+
+    groups: tuple[int, ...]
+
+
+Message = Word | Document | Ask | Answer | HandOver | ChecksumRequest
 
 encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(Message).decode

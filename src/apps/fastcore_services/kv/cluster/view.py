@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from fastcore_services.kv.cluster.agent import Agent
+from fastcore_services.kv.cluster.checksums import Mismatch, reported
 from fastcore_services.kv.cluster.messages import Word
 from fastcore_services.kv.cluster.rumours import Rumour
 from fastcore_services.kv.cluster.state import META, Cluster, Group, Node
@@ -53,6 +54,10 @@ class GroupView(Struct, frozen=True):
     keys: int
     lag: dict[int, int]
     """Entries that a copy lacks, by node."""
+    checksums: dict[int, tuple[int, str]] = {}
+    """The log index and the value of each node's latest checksum."""
+    mismatch: Mismatch | None = None
+    """Set while replicas are known to differ."""
 
 
 class ClusterView(Struct, frozen=True):
@@ -76,7 +81,10 @@ def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView
     if cluster is None:
         return ClusterView(0, 0, agent.me.id, 0, 0, agent.trouble(), [], [])
     leaders = {number: node for number, (node, _) in agent.heard.leaders(now).items()}
-    groups = [_group(number, group, leaders.get(number, 0), words) for number, group in cluster.groups.items()]
+    groups = [
+        _group(number, group, leaders.get(number, 0), words, agent.checksums.mismatches.get(number))
+        for number, group in cluster.groups.items()
+    ]
     return ClusterView(
         cluster.epoch,
         cluster.replicas,
@@ -89,7 +97,7 @@ def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView
     )
 
 
-def _group(number: int, group: Group, leader: int, words: Mapping[int, Word]) -> GroupView:
+def _group(number: int, group: Group, leader: int, words: Mapping[int, Word], mismatch: Mismatch | None) -> GroupView:
     copies = {
         node: words[node].copies[number] for node in group.members if node in words and number in words[node].copies
     }
@@ -105,6 +113,8 @@ def _group(number: int, group: Group, leader: int, words: Mapping[int, Word]) ->
         group.goal,
         max((copy.keys for copy in copies.values()), default=0),
         {node: decided - copy.decided for node, copy in copies.items()},
+        checksums=reported(number, group.members, words),
+        mismatch=mismatch,
     )
 
 

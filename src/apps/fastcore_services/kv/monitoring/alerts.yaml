@@ -75,6 +75,13 @@ groups:
           summary: "{{ $value }} copies have not got any nearer to where they belong for an hour"
           description: Whoever is to take them is away or has no room. The page of groups shows what each waits for.
 
+      - alert: KvReplicasDiverged
+        expr: max by (job) (fastcore_kv_diverged_groups) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "Replicas of {{ $value }} groups hold different data"
+          description: "`fastcore kv status` names the node that differs. Stop it, run `fastcore kv repair --replace`, and start it again."
+
       - alert: KvBehind
         expr: min by (instance) (min_over_time(fastcore_kv_lag_entries[10m])) > 10000
         labels: {severity: ticket}

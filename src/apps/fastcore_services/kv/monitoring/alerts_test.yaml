@@ -94,6 +94,15 @@ tests:
       - expr: ALERTS{alertname="KvStuck",alertstate="firing"}
         eval_time: 80m
         exp_samples: [{labels: 'ALERTS{alertname="KvStuck", alertstate="firing", job="b", severity="ticket"}', value: 1}]
+  - name: KvReplicasDiverged
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_kv_diverged_groups{job="b"}', values: '0x5 1x5'}
+      - {series: 'fastcore_kv_diverged_groups{job="c"}', values: '1x5 0x5'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="KvReplicasDiverged",alertstate="firing"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="KvReplicasDiverged", alertstate="firing", job="b", severity="page"}', value: 1}]
   - name: KvBehind
     interval: 1m
     input_series:

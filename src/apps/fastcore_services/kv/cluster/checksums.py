@@ -1,0 +1,109 @@
+"""Background comparison of replicas by their checksums.
+
+A group's leader requests a checksum through the group's log, so all replicas compute it at the same index. Nodes
+include their latest results in their status messages, and every node compares them.
+"""
+
+import contextlib
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping
+
+from msgspec import Struct
+
+from fastcore_services.kv.cluster.host import Host
+from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.state import Cluster
+
+log = logging.getLogger("fastcore.kv.cluster")
+
+INTERVAL = 600.0
+ADVICE = (
+    "Stop the node that differs, run `fastcore kv repair --replace` with its settings, and start it again. "
+    "If no checksum has a majority, compare the data with READONLY and replace the nodes that are wrong, one at a time."
+)
+
+
+class Mismatch(Struct, frozen=True):
+    """Replicas of a group had different data at one log index."""
+
+    group: int
+    index: int
+    checksums: dict[int, str]
+    """By node."""
+
+    @property
+    def diverged(self) -> list[int]:
+        """The nodes that differ from the majority, or all of them if there is no majority."""
+        value, count = Counter(self.checksums.values()).most_common(1)[0]
+        has_majority = 2 * count > len(self.checksums)
+        return sorted(node for node, checksum in self.checksums.items() if checksum != value or not has_majority)
+
+    def describe(self) -> str:
+        results = ", ".join(f"node {node}: {checksum}" for node, checksum in sorted(self.checksums.items()))
+        return f"group {self.group} at log index {self.index} ({results})"
+
+
+def reported(number: int, members: Iterable[int], words: Mapping[int, Word]) -> dict[int, tuple[int, str]]:
+    """Return the log index and the value of each member's latest checksum of a group."""
+    replicas = {node: words[node].copies.get(number) for node in members if node in words}
+    return {node: (r.checksum_index, f"{r.checksum:016x}") for node, r in replicas.items() if r and r.checksum_index}
+
+
+class Checksums:
+    """Requests checksums of the groups that this node leads, and tracks the mismatches of all groups."""
+
+    def __init__(self, host: Host):
+        self.interval = INTERVAL
+        """Seconds between checksums of a group. 0 means only on request."""
+        self.mismatches: dict[int, Mismatch] = {}
+        self._host = host
+        self._latest: dict[int, tuple[int, float]] = {}
+        """By group: the index of this node's latest checksum, and when it was first seen."""
+        self._compared = float("-inf")
+
+    @property
+    def diverged(self) -> set[int]:
+        return {node for mismatch in self.mismatches.values() for node in mismatch.diverged}
+
+    def request(self, groups: Iterable[int]) -> None:
+        """Start checksums of those groups that this node leads, unless one is running."""
+        for number in groups:
+            with contextlib.suppress(BlockingIOError):
+                self._host.checksum(number)
+
+    def turn(self, cluster: Cluster, me: int, words: Mapping[int, Word], now: float) -> None:
+        """At most once per second, compare the reported checksums and start the one that is most overdue."""
+        if now < self._compared + 1:
+            return
+        self._compared, own = now, words[me]
+        for number, group in cluster.groups.items():
+            self._compare(number, group.members, reported(number, group.members, words))
+        for number, replica in own.copies.items():
+            if number not in self._latest or self._latest[number][0] != replica.checksum_index:
+                self._latest[number] = replica.checksum_index, now
+        since, number = min(((self._latest[number][1], number) for number in own.leads), default=(now, 0))
+        if self.interval and now >= since + self.interval:
+            self._latest[number] = self._latest[number][0], now
+            self.request([number])
+
+    def _compare(self, number: int, members: Collection[int], results: Mapping[int, tuple[int, str]]) -> None:
+        """Keep a mismatch until its replicas agree at a later index, or those that differed have left the group."""
+        known = self.mismatches.get(number)
+        by_index: dict[int, dict[int, str]] = defaultdict(dict)
+        if known:
+            by_index[known.index] = {node: value for node, value in known.checksums.items() if node in members}
+        for node, (index, value) in results.items():
+            if not known or index >= known.index:
+                by_index[index][node] = value
+        found = None
+        for index, values in sorted(by_index.items()):
+            if found and not values.keys() >= found.checksums.keys():
+                continue
+            found = Mismatch(number, index, values) if len(set(values.values())) > 1 else None
+        if found:
+            self.mismatches[number] = found
+            if not known or known.diverged != found.diverged:
+                log.error("replica checksum mismatch in %s. %s", found.describe(), ADVICE)
+        elif self.mismatches.pop(number, None):
+            log.info("the replicas of group %d match again", number)

@@ -1,0 +1,65 @@
+"""Replicas are compared in the background and on demand."""
+
+import json
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.damage import forge_snapshots, kv_command, take_snapshot
+from tests.support.waiting import eventually
+
+SETTINGS = "limits: {request: 1MB, segment: 4MB}\nchecksum_interval: 1s\n"
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[KvCluster]:
+    made = KvCluster(tmp_path, settings=SETTINGS)
+    yield made
+    made.stop()
+
+
+@pytest.mark.full
+def test_replicas_match_under_local_writes_and_expiring_keys(cluster: KvCluster) -> None:
+    cluster.wait_until_level()
+    leader, stop = cluster.leader(), threading.Event()
+
+    def write() -> None:
+        with leader.client() as client:
+            client.execute_command("CONSISTENCY", "WRITE", "local")
+            while not stop.is_set():
+                number = client.incr("counter")
+                client.set(f"key{number % 500}", number, px=1 + number % 50)
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        checks = [kv_command("verify", "-c", leader.file, "--json") for _ in range(3)]
+        assert writer.is_alive()
+    finally:
+        stop.set()
+        writer.join()
+    assert [check.returncode for check in checks] == [0, 0, 0], checks
+    results = [json.loads(check.stdout)[1]["checksums"] for check in checks]
+    assert all(len(result) == 3 for result in results) and len({result["1"] for result in results}) == 3
+    assert not any("mismatch" in line for node in cluster.living for line in node.log)
+
+
+def test_diverged_replica_is_reported(cluster: KvCluster) -> None:
+    call = Follower(cluster)
+    call("SET", "key", "original value")
+    call.close()
+    healthy, diverged = cluster.nodes[1], cluster.nodes[3]
+    take_snapshot(diverged, b"original value")
+    diverged.stop()
+    forge_snapshots(diverged.data, b"original value", b"modified value")
+    diverged.start()
+
+    eventually(lambda: "Diverged node(s): 3." in str(healthy.get("/trouble")), "the background check finds it", 60)
+    assert any("replica checksum mismatch in group 1" in line for line in healthy.log)
+    assert "\nfastcore_kv_diverged_groups 1" in healthy.get("/metrics")
+    for name in "status", "verify":
+        shown = kv_command(name, "-c", healthy.file)
+        assert shown.returncode == 1 and "Replicas differ" in shown.stdout and "kv repair --replace" in shown.stdout

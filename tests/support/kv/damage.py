@@ -1,0 +1,78 @@
+"""Ways to damage the data directory of a stopped node, and to follow the advice that it prints."""
+
+import re
+import shlex
+import struct
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from fastcore.hashing import crc32c, crc32c_mask
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import eventually
+
+SNAPSHOT_HEADER = 368
+
+
+def kv_command(*arguments: object) -> subprocess.CompletedProcess[str]:
+    """Run `fastcore kv ...`. The result's `stdout` includes standard error."""
+    command = [sys.executable, "-m", "fastcore_services.cli", "kv", *map(str, arguments)]
+    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
+
+
+def follow_advice(text: str, containing: str = "") -> subprocess.CompletedProcess[str]:
+    """Run the last `fastcore kv repair` command that `text` quotes, exactly as it is written."""
+    quoted = [line for line in re.findall(r"`fastcore kv (repair[^`]*)`", text) if containing in line]
+    assert quoted, text
+    return kv_command(*shlex.split(quoted[-1]))
+
+
+def failed_start(node: KvProcess) -> str:
+    """Start a node that must refuse to run, and return its log."""
+    node.log.clear()
+    with pytest.raises(AssertionError, match="did not start"):
+        node.start()
+    return "".join(node.log)
+
+
+def take_snapshot(node: KvProcess, containing: bytes) -> Path:
+    with node.client() as client:
+
+        def found() -> Path | None:
+            client.bgsave()
+            try:
+                return next((file for file in node.data.glob("*.copy") if containing in file.read_bytes()), None)
+            except FileNotFoundError:  # A newer snapshot has replaced it.
+                return None
+
+        file = eventually(found, "a snapshot")
+    assert file is not None
+    return file
+
+
+def flip_byte(directory: Path, pattern: str, marker: bytes) -> Path:
+    """Damage the first occurrence of `marker` in the files that match `pattern`, and return the file."""
+    file = next(file for file in sorted(directory.glob(pattern)) if marker in file.read_bytes())
+    with file.open("r+b") as stream:
+        stream.seek(file.read_bytes().index(marker))
+        stream.write(bytes([marker[0] ^ 1]))
+    return file
+
+
+def forge_snapshots(directory: Path, old: bytes, new: bytes) -> None:
+    """Replace bytes in snapshots and correct their CRCs, as if memory had been corrupted before they were written."""
+    for file in directory.glob("*.copy"):
+        data = bytearray(file.read_bytes().replace(old, new))
+        offset, crc = SNAPSHOT_HEADER, crc32c(data[:SNAPSHOT_HEADER])
+        while offset < len(data):
+            (length,) = struct.unpack_from("<I", data, offset)
+            crc = crc32c(data[offset + 8 : offset + 8 + length], crc)
+            struct.pack_into("<I", data, offset + 4, crc32c_mask(crc))
+            offset += 8 + length
+        file.write_bytes(data)
+
+
+def contents(directory: Path) -> dict[str, bytes]:
+    return {str(file.relative_to(directory)): file.read_bytes() for file in directory.rglob("*") if file.is_file()}
