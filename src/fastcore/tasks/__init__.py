@@ -10,6 +10,7 @@ from fastcore.tasks.handle import Handle
 from fastcore.tasks.job import Job
 from fastcore.tasks.options import Options
 from fastcore.tasks.task import Task
+from fastcore.tasks.values import Unsendable
 from fastcore.tasks.worker.limits import SoftTimeLimit
 
 __all__ = [
@@ -34,6 +35,7 @@ __all__ = [
     "Task",
     "TasksError",
     "Unavailable",
+    "Unsendable",
     "WrongPassword",
     "chain",
     "chord",

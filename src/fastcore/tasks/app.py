@@ -18,6 +18,7 @@ from fastcore.tasks.handle import Handles
 from fastcore.tasks.job import Job
 from fastcore.tasks.middleware import Entered, Middleware, around
 from fastcore.tasks.options import Options, Said
+from fastcore.tasks.registry import TypeRegistry
 from fastcore.tasks.task import Task
 from fastcore.tasks.testing import Eager
 from fastcore.tasks.values import Unsendable, to_json
@@ -25,6 +26,7 @@ from fastcore.tasks.verbs import Over, Transport, Verbs, from_json
 
 P = ParamSpec("P")
 R = TypeVar("R")
+T = TypeVar("T")
 
 PUSH = "SELECT fastcore.push(%s)"  # a list of jobs, as JSON
 
@@ -61,6 +63,8 @@ class App:
         self.around_runs: list[Entered[Context]] = []
         self._around_enqueues: list[Entered[Job]] = []
         self._codecs = {"msgpack": MSGPACK, **(codecs or {})}
+        self.types = TypeRegistry()
+        """The explicitly registered types."""
         self._declared: dict[str, dict[str, Any]] = {}
 
     @staticmethod
@@ -112,8 +116,11 @@ class App:
             there = self.tasks.get(task.name)
             if there is not None and _place(there.function) != _place(function):
                 raise ValueError(f"two tasks are called {task.name!r}: give one of them a name=")
+            is_periodic = cron is not None or every is not None
+            if tz != "UTC" and not is_periodic:
+                raise ValueError("tz requires cron")
             self.tasks[task.name] = task
-            if cron or every:
+            if is_periodic:
                 self._declared[task.name] = {"cron": cron, "every": every, "tz": tz}
             return task
 
@@ -131,6 +138,27 @@ class App:
             raise NotImplementedError(f"{name} runs elsewhere")
 
         return Task(self, function, name, Options(**said))
+
+    def register_type(
+        self,
+        cls: type[T],
+        *,
+        encode: Callable[[T], Any] | None = None,
+        decode: Callable[[Any], T] | None = None,
+        name: str | None = None,
+    ) -> type[T]:
+        """Allow instances of `cls` in the arguments and results of every task. Also works as a class decorator.
+
+        Producers and workers must both register the class. Each subclass needs its own registration.
+
+        Args:
+            encode: Converts an instance to supported values. Not needed for enums, dataclasses, named tuples,
+                Structs and pydantic models.
+            decode: Reverses `encode`.
+            name: The class's name in jobs, as "module:Class". Pass the old name after renaming a class.
+        """
+        self.types.register(cls, encode, decode, name)
+        return cls
 
     def codec(self, name: str) -> Codec:
         try:
@@ -167,18 +195,12 @@ class App:
 
     def send(self, job: Job) -> None:
         with self._around([job]):
-            try:
-                self.broker.push(job)
-            except Unsendable as error:
-                raise self._explained(error, [job]) from None
+            self.broker.push(job)
 
     def send_many(self, jobs: Sequence[Job]) -> None:
         """Raises ManyRefused."""
         with self._around(jobs):
-            try:
-                refused = self.broker.push_many(jobs)
-            except Unsendable as error:
-                raise self._explained(error, jobs) from None
+            refused = self.broker.push_many(jobs)
         if refused:
             raise ManyRefused(refused, len(jobs))
 
@@ -194,24 +216,21 @@ class App:
                 await cursor.execute(PUSH, (self._texts(jobs),))
 
     def _texts(self, jobs: Sequence[Job]) -> list[str]:
-        try:
-            return [to_json(job).decode() for job in jobs]
-        except Unsendable as error:
-            raise self._explained(error, jobs) from None
+        return [to_json(job).decode() for job in jobs]
 
     def _around(self, jobs: Sequence[Job]) -> contextlib.AbstractContextManager[None]:
-        if not self._around_enqueues:
-            return _NOTHING
+        return self._run_middleware(jobs) if self._around_enqueues else _NOTHING
+
+    @contextlib.contextmanager
+    def _run_middleware(self, jobs: Sequence[Job]) -> Iterator[None]:
         for job in jobs:
             job.custom = dict(job.custom)
-        return around(self._around_enqueues, jobs)
-
-    def _explained(self, error: Unsendable, jobs: Sequence[Job]) -> Unsendable:
-        """With the name of the argument."""
-        for job in jobs:
-            if (task := self.tasks.get(job.jobtype)) is not None and (why := task.unsendable(job)):
-                return Unsendable(why)
-        return error
+        with around(self._around_enqueues, jobs):
+            for job in jobs:
+                values = [*job.args, *job.custom.get("kwargs", {}).values()]
+                if from_json(to_json(values)) != values:
+                    raise Unsendable(f"{job.jobtype}: middleware must add only plain JSON values to the arguments")
+            yield
 
     # --- schedules ---
 
@@ -235,6 +254,8 @@ class App:
         draft = job if isinstance(job, Draft) else job.job()
         if any(step.task.terms.expires is not None for step in draft.steps):
             raise ValueError(f"{name}: expires= counts from now, and would be over for all later times")
+        if any(step.task.terms.id is not None for step in draft.steps):
+            raise ValueError(f"{name}: a scheduled job must not have an id, because each tick gets its own")
         said = {"name": name, "cron": cron, "every": every, "tz": tz, "missed": missed, "paused": paused}
         sent = from_json(to_json(draft.made()[0]), type=dict[str, Any])
         for each in (sent, *sent.get("custom", {}).get("then", ())):

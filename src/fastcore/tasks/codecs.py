@@ -1,22 +1,210 @@
-"""Other ways than JSON to write arguments and results: one text in base64, where JSON has a value of its own."""
+"""Encoding of arguments and results, so that they arrive equal and with the same types.
+
+A value that the format cannot represent is replaced by a type tag: `{"$fastcore": name, "value": state}` in JSON, and
+extension type 1 with the contents `[name, state]` in MessagePack. PROTOCOL.md specifies both.
+"""
 
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+import msgpack
 import msgspec
+
+from fastcore.plainjson import MAX_DEPTH, TAG, is_plain
+from fastcore.tasks.converters import Converter, UnsupportedValueError, type_name
+from fastcore.tasks.masking import MASKED, SECRET_PREFIX
+from fastcore.tasks.registry import TypeRegistry
+from fastcore.tasks.values import ValuePathError, to_json
+
+EXTENSION_TYPE = 1
+CODEC_TAG = "codec"
+"""Tags a result that a codec has encoded. Its state is the codec's name and the text."""
+JSON_INTEGERS = range(-(10**300), 10**300)  # The broker refuses numbers beyond the range of a double.
+MSGPACK_INTEGERS = range(-(2**63), 2**64)
 
 
 class Codec(NamedTuple):
+    """Two functions that convert a value to bytes and back, for example to encrypt it.
+
+    `encode` receives JSON values in which the supported types are already tagged. Other objects are passed unchanged.
+    """
+
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
 
-    def pack(self, value: Any) -> str:
-        return b64encode(self.encode(value)).decode()
 
-    def unpack(self, text: str) -> Any:
-        return self.decode(b64decode(text))
+MSGPACK = Codec(
+    lambda value: msgpack.packb(value, buf_size=1024),
+    lambda data: msgpack.unpackb(data, timestamp=3, strict_map_key=False),
+)
 
 
-#: Has bytes and times as they are.
-MSGPACK = Codec(msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder().decode)
+def _explain(error: Exception) -> str:
+    """Describe an error without quoting third-party messages, which may contain the value."""
+    return str(error) if isinstance(error, UnsupportedValueError) else type_name(type(error))
+
+
+class Encoder:
+    """Tags the values of one job or one result."""
+
+    def __init__(self, types: TypeRegistry, codec: Codec | None = None):
+        self._types, self._codec = types, codec
+        self._is_binary = codec is MSGPACK
+        self._has_secrets = False
+
+    def encode(self, value: Any) -> Any:
+        """Return `value` with type tags. Raises ValuePathError."""
+        try:
+            return value if is_plain(value) else self._encode(value, 0)
+        except RecursionError:
+            raise ValuePathError("is nested too deeply") from None
+
+    def pack(self, encoded: Any) -> str:
+        """Return the codec's output for encoded values, as Base64 text."""
+        assert self._codec is not None
+        text = b64encode(self._codec.encode(encoded)).decode()
+        return SECRET_PREFIX + text if self._has_secrets else text
+
+    def _encode(self, value: Any, depth: int) -> Any:
+        cls = type(value)
+        if cls is not list and cls is not dict and (is_plain(value) or self._is_native(value)):
+            return value
+        if depth >= MAX_DEPTH:
+            raise ValuePathError(f"must not contain itself or be nested more than {MAX_DEPTH} levels deep")
+        if cls is list:
+            items = []
+            try:
+                for item in value:
+                    items.append(self._encode(item, depth + 1))  # noqa: PERF401 (the length locates an error)
+            except ValuePathError as error:
+                raise error.inside(len(items)) from None
+            return items
+        if cls is dict:
+            return self._encode_dict(value, depth)
+        converter = self._types.for_class(cls)
+        if converter is not None:
+            return self._encode_object(converter, value, depth)
+        if isinstance(value, str):
+            return self._encode(str.__str__(value), depth)
+        if self._codec is None or self._is_binary or not self._codec_preserves(self._codec, value):
+            raise ValuePathError(
+                f"the type {type_name(cls)} is not supported; name it in the task's annotations if it is an enum,"
+                " a dataclass, a named tuple, a Struct or a pydantic model, or pass it to App.register_type"
+            )
+        return value
+
+    def _is_native(self, value: Any) -> bool:
+        if type(value) is int:
+            return value in (MSGPACK_INTEGERS if self._is_binary else JSON_INTEGERS)
+        return self._is_binary and type(value) in (bytes, float)
+
+    @staticmethod
+    def _codec_preserves(codec: Codec, value: Any) -> bool:
+        try:
+            return type(codec.decode(codec.encode(value))) is type(value)
+        except Exception:
+            return False
+
+    def _encode_dict(self, value: dict[Any, Any], depth: int) -> Any:
+        is_object = TAG not in value and all(type(key) is str and is_plain(key) for key in value)
+        depth += 1 if is_object else 3
+        pairs = []
+        for key, item in value.items():
+            try:
+                pairs.append([self._encode(key, depth), self._encode(item, depth)])
+            except ValuePathError as error:
+                raise error.inside(key) from None
+        if not is_object and all(type(key) is str and key != TAG for key, _ in pairs):
+            is_object = len(dict(pairs)) == len(pairs)  # The keys were instances of str subclasses.
+        return dict(pairs) if is_object else self._tag("dict", pairs)
+
+    def _encode_object(self, converter: Converter, value: Any, depth: int) -> Any:
+        try:
+            state = converter.dump(value)
+        except Exception as error:
+            raise ValuePathError(f"cannot encode this {type_name(converter.cls)}: {_explain(error)}") from None
+        if converter.secret:
+            self._has_secrets = True
+            try:
+                text = to_json(Encoder(self._types)._encode(state, depth + 1))
+            except ValuePathError as error:
+                raise ValuePathError(error.reason) from None  # The path would reveal keys inside the secret.
+            return self._tag(converter.name, SECRET_PREFIX + b64encode(text).decode())
+        state = self._encode(state, depth + 1)
+        if converter.cls in (set, frozenset):
+            state.sort(key=repr)  # Equal sets must be equal on the wire, where `unique_for` compares them.
+        return self._tag(converter.name, state)
+
+    def _tag(self, name: str, state: Any) -> Any:
+        if self._is_binary:
+            return msgpack.ExtType(EXTENSION_TYPE, MSGPACK.encode([name, state]))
+        return {TAG: name, "value": state}
+
+
+class Decoder:
+    """Restores tagged values. `find_codec` returns a codec by name, or raises ValueError."""
+
+    def __init__(self, types: TypeRegistry, find_codec: Callable[[str], Codec]):
+        self._types, self._find_codec = types, find_codec
+        self._saw_tags = False
+
+    def decode(self, value: Any) -> tuple[Any, bool]:
+        """Return the restored value, and whether it had type tags. Raises ValuePathError."""
+        self._saw_tags = False
+        try:
+            return (value, False) if is_plain(value) else (self._decode(value), self._saw_tags)
+        except RecursionError:
+            raise ValuePathError("is nested too deeply") from None
+
+    def unpack(self, codec: str, text: str) -> Any:
+        """Reverse `Encoder.pack`. The result still has its type tags."""
+        return self._find_codec(codec).decode(_read_base64(text))
+
+    def _decode(self, value: Any) -> Any:
+        cls = type(value)
+        if cls is msgpack.ExtType:
+            if value.code != EXTENSION_TYPE:
+                raise ValuePathError(f"has the unknown MessagePack extension type {value.code}")
+            return self._decode_tag(MSGPACK.decode(value.data))
+        if cls is dict and TAG in value:
+            return self._decode_tag([value[TAG], value["value"]] if value.keys() == {TAG, "value"} else None)
+        if cls is not list and cls is not dict:
+            return value
+        restored = value.copy()
+        for key, item in enumerate(value) if cls is list else value.items():
+            try:
+                restored[key] = self._decode(item)
+            except ValuePathError as error:
+                raise error.inside(key) from None
+        return restored
+
+    def _decode_tag(self, tag: Any) -> Any:
+        if type(tag) is not list or len(tag) != 2 or type(tag[0]) is not str:
+            raise ValuePathError("has a malformed type tag")
+        name, state = tag
+        if name == CODEC_TAG:
+            return self._decode(self.unpack(*state))
+        converter = self._types.for_name(name)
+        if converter is None:
+            raise ValuePathError(
+                f"has the type {name!r:.200}, which this process does not know; name it in the task's annotations or"
+                " pass it to App.register_type"
+            )
+        self._saw_tags = True
+        try:
+            state = self._decode(msgspec.json.decode(_read_base64(state)) if converter.secret else state)
+            return converter.load(state)
+        except ValuePathError as error:
+            if not converter.secret:
+                raise
+            reason = error.reason
+        except Exception as error:
+            reason = _explain(error)
+        raise ValuePathError(f"cannot decode this {type_name(converter.cls)}: {reason}")
+
+
+def _read_base64(text: str) -> bytes:
+    if text == MASKED:
+        raise ValuePathError("contains a masked secret, which must not be copied from the HTTP API or the web UI")
+    return b64decode(text.removeprefix(SECRET_PREFIX), validate=True)

@@ -1,7 +1,9 @@
 """Running a job: its task, with middleware and context, and what is reported of it."""
 
 import asyncio
+import inspect
 import traceback
+import types
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
 
@@ -10,11 +12,13 @@ from msgspec import Raw
 
 from fastcore.tasks import eventloop
 from fastcore.tasks.context import Context, Discard, Retry, Snooze
+from fastcore.tasks.masking import mask_secrets
 from fastcore.tasks.middleware import Entered, around
 from fastcore.tasks.outcome import Done, Failed, Outcome, Released
 from fastcore.tasks.received import Received
 from fastcore.tasks.task import Task
 from fastcore.tasks.tracing import span_of
+from fastcore.tasks.values import to_json
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
@@ -24,6 +28,8 @@ ERRTYPE_MAX, MESSAGE_MAX, BACKTRACE_MAX, LINE_MAX = 100, 1000, 50, 1000
 
 #: Whoever runs the worker ends it: that is not the task's doing.
 _OUTSIDE = (KeyboardInterrupt, SystemExit, GreenletExit)
+_COMMON_RESULTS = frozenset((type(None), bool, int, float, str, list, dict))
+_GENERATORS = (types.GeneratorType, types.AsyncGeneratorType)
 _OURS = "fastcore.tasks"
 _NOTHING: AbstractContextManager[Any] = nullcontext()
 
@@ -51,11 +57,11 @@ async def execute_async(app: "App", job: Received) -> Outcome:
     with Context(app, job) as context:
         try:
             task = task_of(app, job)
-            args, kwargs = task.arguments(job)
+            args, kwargs = task.signature.decode(job)
             with _surroundings(app, context):
                 result = task.function(*args, **kwargs)
-                if task.is_async:
-                    result = await result
+                if type(result) not in _COMMON_RESULTS:
+                    result = await _finish(result)
             return done(task, job, result)
         except _OUTSIDE:
             raise
@@ -69,10 +75,21 @@ async def execute_async(app: "App", job: Received) -> Outcome:
 
 def run(task: Task[..., Any], context: Context) -> Any:
     """Its result. Raises what it raises."""
-    args, kwargs = task.arguments(context.job)
+    args, kwargs = task.signature.decode(context.job)
     with _surroundings(task.app, context):
         result = task.function(*args, **kwargs)
-        return eventloop.run(result) if task.is_async else result
+        if type(result) in _COMMON_RESULTS or not (inspect.isawaitable(result) or isinstance(result, _GENERATORS)):
+            return result
+        return eventloop.run(_finish(result))
+
+
+async def _finish(result: Any) -> Any:
+    """Await whatever a task returned. A decorator can hide that the function is `async def` or a generator."""
+    while inspect.isawaitable(result):
+        result = await result
+    if isinstance(result, _GENERATORS):
+        raise Discard("the task returned a generator, whose body has not run; a task must not be a generator")
+    return result
 
 
 def task_of(app: "App", job: Received) -> Task[..., Any]:
@@ -97,7 +114,8 @@ def done(task: Task[..., Any], job: Received, result: Any) -> Outcome:
     if not ("track" in custom or "then" in custom or "bid" in custom):
         return Done(job.jid, job.token)
     try:
-        return Done(job.jid, job.token, Raw(task.write_result(result)))
+        encoded = task.signature.encode_result(result, custom.get("codec", task.terms.codec))
+        return Done(job.jid, job.token, Raw(to_json(encoded)))
     except Exception as error:  # a codec's as well
         why = f"it was done, but its result cannot be sent: {error}"
         return Failed(job.jid, job.token, "Unsendable", _plain(why, MESSAGE_MAX), final=True)
@@ -135,4 +153,4 @@ def ended(job: Received, error: BaseException) -> Outcome:
 
 def _plain(text: str, most: int) -> str:
     """What UTF-8 can say of it: a report that cannot be sent would take others with it."""
-    return text[:most].encode("utf-8", "replace").decode()
+    return mask_secrets(text)[:most].encode("utf-8", "replace").decode()

@@ -35,6 +35,8 @@ class Draft(Generic[R]):
 
     def enqueue(self, *, in_: float | None = None, at: datetime | None = None) -> Handle[R]:
         """Now, in so many seconds, or at a moment. The handle is the last step's. Raises as `Task.enqueue`."""
+        if in_ is not None and at is not None:
+            raise ValueError("in_ and at must not be given together")
         app = self.task.app
         job, handle = self.made(app.clock() + in_ if in_ is not None else at.timestamp() if at is not None else None)
         app.send(job)
@@ -45,11 +47,11 @@ class Draft(Generic[R]):
     ) -> tuple[Job, Handle[R]]:
         """The job to push, and the last step's handle. before: whose result it gets; above: what must be done first."""
         jobs: list[Job] = []
-        track = self.steps[-1].task.terms.track  # who asks for the last result must hear of an earlier failure
+        track = self.steps[-1].task.terms.wire_track  # who asks for the last result must hear of an earlier failure
         for step in self.steps:
             job = _job(step, before, None if jobs else at)
             if track:
-                job.custom.setdefault("track", int(track))
+                job.custom.setdefault("track", track)
             handle: Handle[Any] = Handle(step.task, job.jid, above)
             jobs.append(job)
             before, above = step.task, [handle]
@@ -66,8 +68,6 @@ def _job(step: Draft[Any], before: "Task[..., Any] | None", at: float | None) ->
     job.custom = dict(job.custom)
     if takes:
         job.custom["takes_result"] = True
-        if before is not None and before.codec is not None:
-            job.custom["result_codec"] = before.terms.codec
     return job
 
 
@@ -100,8 +100,6 @@ class Chord(Generic[R]):
 
     def __init__(self, jobs: Iterable[Draft[Any]], callback: Draft[R], complete: Draft[Any] | None):
         self.jobs, self.callback, self.complete = list(jobs), callback, complete
-        if len({job.steps[-1].task.terms.codec for job in self.jobs}) > 1:
-            raise ValueError("jobs of a chord have one codec: their results come together")
 
     def enqueue(self) -> Handle[R]:
         """The handle is the callback's. Raises ManyRefused when some were not taken; then the callback does not
@@ -112,9 +110,9 @@ class Chord(Generic[R]):
             job, handle = draft.made()
             jobs.append(job)
             handles.append(handle)
-            if track := self.callback.steps[-1].task.terms.track:
+            if track := self.callback.steps[-1].task.terms.wire_track:
                 for step in (job, *job.custom.get("then", ())):
-                    step.custom.setdefault("track", int(track))
+                    step.custom.setdefault("track", track)
         before = self.jobs[0].steps[-1].task if self.jobs else self.callback.task
         last, handle_of_last = self.callback.made(before=before, above=handles)
         callbacks = {"success": last}

@@ -77,7 +77,8 @@ class Handle(Generic[R]):
                 raise TimeoutError(f"job {self.id} of {self._task.name} is still {known.state}")
             known = app.broker.wait(self.id, left)
         if known.state == "success":
-            return self._task.read_result(known.result)
+            result: R = self._task.signature.decode_result(known.result)
+            return result
         raise failed(self.id, known)
 
 

@@ -7,6 +7,8 @@ from typing import Any
 
 from msgspec import Struct
 
+from fastcore.tasks.masking import masked_repr
+
 
 class Job(Struct, omit_defaults=True, kw_only=True):
     jid: str
@@ -19,6 +21,8 @@ class Job(Struct, omit_defaults=True, kw_only=True):
     retry: int | None = None
     custom: dict[str, Any] = {}
     """Shared by jobs of a task that differ in nothing here: who changes it copies it first."""
+
+    __repr__ = masked_repr
 
 
 def new_jid() -> str:

@@ -8,6 +8,7 @@ from typing import Any, Literal, TypedDict
 from msgspec import Struct
 
 from fastcore.limiter_quota import Quota
+from fastcore.plainjson import is_plain
 from fastcore.tasks.backoff import Backoff, read_backoff
 
 YEAR = 366 * 86_400
@@ -53,7 +54,7 @@ class Options(Struct, frozen=True, kw_only=True):
     priority: int | None = None
     """0 to 255, 255 first; 128 without one."""
     retry: int | None = None
-    """How often it is tried again, then it is dead; 25 without one. -1: it is dead when it fails; 0: it is gone."""
+    """The number of retries before the job is dead-lettered; the default is 25. 0 and -1 both mean no retries."""
     backoff: Backoff | float | Sequence[float] | None = None
     """How long it waits in between: a policy, seconds, or seconds for each time."""
     timeout: float | None = None
@@ -88,6 +89,12 @@ class Options(Struct, frozen=True, kw_only=True):
                 raise ValueError(f"{name} must be from {least} to {most}, not {value!r}")
         if self.unique_until not in ("success", "start", "end"):
             raise ValueError(f"unique_until must be success, start or end, not {self.unique_until!r}")
+        if self.id == "":
+            raise ValueError("id must not be empty")
+        if self.unique_for is None and (self.unique_key is not None or self.unique_until != "success"):
+            raise ValueError("unique_key and unique_until require unique_for")
+        if not is_plain(dict(self.custom)):
+            raise ValueError("custom must contain only plain JSON values")
         if self.unique_for is not None and self.codec is not None and self.unique_key is None:
             raise ValueError(
                 "unique_for needs a unique_key where a codec writes the arguments: nobody else can compare them"
@@ -99,6 +106,11 @@ class Options(Struct, frozen=True, kw_only=True):
     def varies(self) -> bool:
         """Whether two jobs of the task may differ in `custom`."""
         return self.expires is not None or callable(self.unique_key) or callable(self.limit_key)
+
+    @property
+    def wire_track(self) -> int:
+        """The value of `custom.track`. There, 1 means True, so one second is rounded up to two."""
+        return int(self.track) if self.track is True or not self.track else max(2, math.ceil(self.track))
 
     def wire(self, name: str) -> dict[str, Any]:
         """`custom`, but for what varies. name: the task's."""
@@ -121,7 +133,7 @@ class Options(Struct, frozen=True, kw_only=True):
                 limit["rate"], limit["per"] = read_rate(self.rate)
             made["limit"] = limit
         if self.track:
-            made["track"] = int(self.track)
+            made["track"] = self.wire_track
         return made
 
 

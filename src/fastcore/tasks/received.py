@@ -4,6 +4,8 @@ from typing import Any
 
 from msgspec import Struct
 
+from fastcore.tasks.masking import masked_repr
+
 
 class Failure(Struct):
     """The last time it failed."""
@@ -26,6 +28,8 @@ class Received(Struct):
     failure: Failure | None = None
     created_at: str = ""
     enqueued_at: str = ""
+
+    __repr__ = masked_repr
 
     @property
     def token(self) -> int | None:

@@ -1,41 +1,89 @@
-"""A task's parameters: which calls are good, how arguments travel, and what they are when they arrive."""
+"""A task's parameters and result: which calls are valid, and how their values are encoded and restored."""
 
 import inspect
 import logging
 import sys
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from inspect import Parameter
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from fastcore.tasks import values
+from fastcore.plainjson import TAG, are_instances, are_plain
+from fastcore.tasks.annotations import Check, compile_check, convert, instance_classes, resolve
+from fastcore.tasks.codecs import CODEC_TAG, Decoder, Encoder
+from fastcore.tasks.received import Received
+from fastcore.tasks.registry import TypeRegistry
+from fastcore.tasks.values import Unsendable, ValuePathError
+
+if TYPE_CHECKING:
+    from fastcore.tasks.app import App
 
 log = logging.getLogger("fastcore.tasks")
 
+Arguments = tuple[Sequence[Any], Mapping[str, Any]]
+
+VARIADIC_FAST_MAX = 16  # Calls with more values in *args than this take the slower check.
+
+
+class _Slot(NamedTuple):
+    """A parameter or the result."""
+
+    name: str
+    annotation: Any
+    check: Check
+
+
+class _Annotations(NamedTuple):
+    positional: list[_Slot]
+    variadic: _Slot
+    keyword: dict[str, _Slot]
+    variadic_keyword: _Slot
+    result: _Slot
+    types: TypeRegistry
+
+    def at(self, index: int) -> _Slot:
+        return self.positional[index] if index < len(self.positional) else self.variadic
+
+    def named(self, name: str) -> _Slot:
+        return self.keyword.get(name) or self.variadic_keyword._replace(name=name)
+
 
 class Signature:
-    def __init__(self, function: Callable[..., Any], name: str):
-        self._function, self._name = function, name
+    def __init__(self, app: "App", function: Callable[..., Any], name: str):
+        self._app, self._function, self._name = app, function, name
         self._signature = inspect.signature(function)
         parameters = self._signature.parameters.values()
-        by_place = [
+        self._positional = [
             one for one in parameters if one.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
         ]
-        #: So many arguments are good if none of them has a name: what most calls are, checked in no time.
-        self.least = sum(one.default is Parameter.empty for one in by_place)
-        self.most = sys.maxsize if any(one.kind is Parameter.VAR_POSITIONAL for one in parameters) else len(by_place)
+        # A call without keywords is valid if its number of arguments is in this range, which avoids `bind`.
+        self._least = sum(one.default is Parameter.empty for one in self._positional)
+        is_variadic = any(one.kind is Parameter.VAR_POSITIONAL for one in parameters)
+        self._most = sys.maxsize if is_variadic else len(self._positional)
         if any(one.kind is Parameter.KEYWORD_ONLY and one.default is Parameter.empty for one in parameters):
-            self.most = -1  # none are
-        self._kinds: dict[str, Any] | None = None
-        self.returns: Any = None
-        """What the result is made of when it arrives; None: nothing but JSON's."""
+            self._most = -1
+        self._resolved: _Annotations | None = None
+        self._classes: tuple[Any, ...] = ()
+        """By position, the classes whose instances match the annotation. Empty until the annotations are resolved."""
 
-    def bind(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], given: int = 0
-    ) -> tuple[Sequence[Any], Mapping[str, Any]]:
-        """As they travel: by place as far as can be, so that workers in other languages need no names. given: so many
-        others come before them. Raises TypeError."""
-        if not kwargs and self.least <= len(args) + given <= self.most:
+    @property
+    def types(self) -> TypeRegistry:
+        return self._annotations.types
+
+    def is_plain_call(self, args: Sequence[Any]) -> bool:
+        """Return True if these positional arguments are valid and need no encoding. False proves nothing."""
+        return self._least <= len(args) <= self._most and are_instances(args, self._classes) and are_plain(args)
+
+    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], given: int = 0) -> Arguments:
+        """Make arguments positional where possible, so that workers in other languages need no names.
+
+        Args:
+            given: The number of leading arguments that the broker will add.
+
+        Raises:
+            TypeError: The arguments do not fit the parameters.
+        """
+        if not kwargs and self._least <= len(args) + given <= self._most:
             return args, kwargs
         try:
             bound = self._signature.bind(*[None] * given, *args, **kwargs)
@@ -43,48 +91,128 @@ class Signature:
             raise TypeError(f"{self._name}{self._signature}: {error}") from None
         return bound.args[given:], bound.kwargs
 
-    def read(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], Mapping[str, Any]]:
-        """As they arrive, to what their annotations say. Raises TypeError, msgspec.ValidationError."""
-        kinds = self._kinds
-        if kinds is None:
-            kinds = self._kinds = self._annotated()
-        if not kinds:
-            return args, kwargs
-        bound = self._signature.bind(*args, **kwargs)
-        for name, value in bound.arguments.items():
-            if name in kinds:
-                bound.arguments[name] = values.read(value, kinds[name])
-        return bound.args, bound.kwargs
+    def encode(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], given: int, codec: str | None
+    ) -> tuple[Sequence[Any], dict[str, Any]]:
+        """Return a job's `args`, and the members of `custom` that belong to them. Raises Unsendable."""
+        annotations = self._annotations
+        encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
+        positional = [self._encode(encoder, annotations.at(index), value) for index, value in enumerate(args, given)]
+        keyword = {name: self._encode(encoder, annotations.named(name), value) for name, value in kwargs.items()}
+        if not are_plain(keyword):
+            raise Unsendable(f"{self._name}: argument names must be valid Unicode")
+        if codec is not None:
+            return [encoder.pack([positional, keyword])], {"codec": codec}
+        custom: dict[str, Any] = {"kwargs": keyword} if keyword else {}
+        if not (are_plain(positional) and are_plain(keyword.values())):
+            custom["typed"] = True
+        return positional, custom
 
-    def read_result(self, result: Any) -> Any:
-        if self._kinds is None:
-            self._kinds = self._annotated()
-        return result if self.returns is None else values.read(result, self.returns)
+    def decode(self, job: Received) -> Arguments:
+        """Return the arguments for the function. Raises TypeError, and whatever a codec raises."""
+        args, custom = job.args, job.custom
+        if _ENCODING_MEMBERS.isdisjoint(custom) and are_instances(args, self._classes):
+            return args, _NO_KEYWORDS
+        annotations, kwargs = self._annotations, custom.get("kwargs") or {}
+        decoder = Decoder(annotations.types, self._app.codec)
+        if "codec" in custom:
+            own, kwargs = decoder.unpack(custom["codec"], args[-1])
+            args = [*args[:-1], *own]
+        # Without these members, the job is plain JSON even if a value looks like a tag. Only results are always typed.
+        typed = decoder if "codec" in custom or custom.get("typed") else None
+        first = decoder if custom.get("takes_result") else typed
+        return (
+            [self._decode(typed if index else first, annotations.at(index), value) for index, value in enumerate(args)],
+            {name: self._decode(typed, annotations.named(name), value) for name, value in kwargs.items()},
+        )
 
-    def name_of(self, place: int) -> str:
-        """Of an argument by place, for people."""
-        kinds = (Parameter.KEYWORD_ONLY, Parameter.VAR_KEYWORD)
-        names = [name for name, one in self._signature.parameters.items() if one.kind not in kinds]
-        return names[min(place, len(names) - 1)] if names else str(place)  # a codec's text has no name
+    def encode_result(self, result: Any, codec: str | None) -> Any:
+        """Return the result as JSON values. It names its codec, so any reader can decode it. Raises Unsendable."""
+        annotations = self._annotations
+        encoder = Encoder(annotations.types, None if codec is None else self._app.codec(codec))
+        encoded = self._encode(encoder, annotations.result, result)
+        return encoded if codec is None else {TAG: CODEC_TAG, "value": [codec, encoder.pack(encoded)]}
 
-    def _annotated(self) -> dict[str, Any]:
-        """Kinds of the parameters that JSON writes as something else. Asked for when the first job comes: by then all
-        names of the module are there."""
+    def decode_result(self, result: Any) -> Any:
+        """Raises TypeError, and whatever a codec raises."""
+        annotations = self._annotations
+        return self._decode(Decoder(annotations.types, self._app.codec), annotations.result, result)
+
+    def _encode(self, encoder: Encoder, slot: _Slot, value: Any) -> Any:
         try:
-            hints = typing.get_type_hints(self._function)
+            encoded = encoder.encode(value)  # This comes first because it rejects cycles.
+            slot.check(value)
+        except ValuePathError as error:
+            raise Unsendable(self._describe(error, slot)) from None
+        return encoded
+
+    def _decode(self, decoder: Decoder | None, slot: _Slot, value: Any) -> Any:
+        try:
+            value, had_tags = (value, False) if decoder is None else decoder.decode(value)
+            try:
+                slot.check(value)
+            except ValuePathError:
+                if had_tags:  # It already has the type that it was sent with.
+                    raise
+            else:
+                return value
+            return convert(value, slot.annotation, self.types.custom_loaders)
+        except ValuePathError as error:
+            message = self._describe(error, slot)
+        raise TypeError(message)
+
+    def _describe(self, error: ValuePathError, slot: _Slot) -> str:
+        if slot is self._annotations.result:
+            return error.describe(f"{self._name}: result", "result")
+        return error.describe(f"{self._name}: argument {slot.name!r}", slot.name)
+
+    @property
+    def _annotations(self) -> _Annotations:
+        """Resolved for the first job, when every name in the module is defined. A lock would not survive a fork."""
+        if self._resolved is None:
+            self._resolved = self._resolve()
+        return self._resolved
+
+    def _resolve(self) -> _Annotations:
+        parameters = self._signature.parameters
+        slots = {
+            name: self._slot(name, one.annotation, is_optional=one.default is None) for name, one in parameters.items()
+        }
+        by_kind = {one.kind: slots[name] for name, one in parameters.items()}
+        unannotated = self._slot("args", Any)
+        positional = [slots[one.name] for one in self._positional]
+        variadic = by_kind.get(Parameter.VAR_POSITIONAL, unannotated)
+        keyword_kinds = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+        result = self._slot("return", self._signature.return_annotation)
+        if typing.get_origin(result.annotation) in (Awaitable, Coroutine):
+            result = self._slot("return", (typing.get_args(result.annotation) or [Any])[-1])
+        types = TypeRegistry(self._app.types, lambda: [task.signature.types for task in self._app.tasks.values()])
+        types.add_annotations([slot.annotation for slot in (*slots.values(), result)])
+        self._classes = tuple(
+            instance_classes(one.annotation) for one in [*positional, *[variadic] * VARIADIC_FAST_MAX]
+        )
+        return _Annotations(
+            positional,
+            variadic,
+            {name: slots[name] for name, one in parameters.items() if one.kind in keyword_kinds},
+            by_kind.get(Parameter.VAR_KEYWORD, unannotated),
+            result,
+            types,
+        )
+
+    def _slot(self, name: str, annotation: Any, is_optional: bool = False) -> _Slot:
+        function = inspect.unwrap(getattr(self._function, "func", self._function))  # `func`: of functools.partial
+        module = sys.modules.get(getattr(function, "__module__", ""))
+        namespace = getattr(function, "__globals__", None) or getattr(module, "__dict__", {})
+        try:
+            annotation = Any if annotation is Parameter.empty else resolve(annotation, namespace)
         except Exception as error:
-            log.warning("%s: its annotations cannot be read, so arguments come as JSON has them: %s", self._name, error)
-            return {}
-        found = {}
-        for name, one in self._signature.parameters.items():
-            kind = hints.get(name)
-            if not values.is_written(kind):
-                continue
-            if one.kind is Parameter.VAR_POSITIONAL:
-                kind = tuple[kind, ...]  # type: ignore[valid-type]
-            elif one.kind is Parameter.VAR_KEYWORD:
-                kind = dict[str, kind]  # type: ignore[valid-type]
-            found[name] = typing.Optional[kind] if one.default is None else kind  # noqa: UP045 (kind is a value here)
-        if values.is_written(hints.get("return")):
-            self.returns = hints["return"]
-        return found
+            log.warning("%s: %r is treated as unannotated: %s", self._name, name, error)
+            annotation = Any
+        if is_optional and annotation is not Any:
+            annotation = typing.Optional[annotation]  # noqa: UP045 (built at run time)
+        return _Slot(name, annotation, compile_check(annotation))
+
+
+_ENCODING_MEMBERS = frozenset(("kwargs", "codec", "typed", "takes_result"))
+_NO_KEYWORDS: Mapping[str, Any] = {}

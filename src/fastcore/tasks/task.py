@@ -14,10 +14,8 @@ from fastcore.tasks.flow import Draft
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, new_jid, time_text
 from fastcore.tasks.options import Options, Said
-from fastcore.tasks.received import Received
 from fastcore.tasks.signature import Signature
 from fastcore.tasks.tracing import traceparent
-from fastcore.tasks.values import Unsendable, to_json
 
 if TYPE_CHECKING:
     from fastcore.tasks.app import App
@@ -25,22 +23,27 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
+_sorted_json = msgspec.json.Encoder(order="deterministic").encode
+
 
 class Task(Generic[P, R]):
     """Made by `App.task`. Called, it is the function: at once, here, and no job."""
 
     def __init__(self, app: "App", function: Callable[P, Any], name: str, terms: Options):
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"task {name} must not be a generator, because calling one does not run its body")
         functools.update_wrapper(self, function)
         self.app, self.function, self.name = app, function, name
-        self.signature = Signature(function, name)
-        self.is_async = inspect.iscoroutinefunction(function)
+        self.signature = Signature(app, function, name)
         self._settle(terms)
 
     def _settle(self, terms: Options) -> None:
         self.terms = terms
-        self.codec = None if terms.codec is None else self.app.codec(terms.codec)
+        if terms.codec is not None:
+            self.app.codec(terms.codec)
         self._custom = terms.wire(self.name)
-        self._varies = terms.varies or self.codec is not None
+        self._varies = terms.varies or terms.codec is not None
+        self._retry = -1 if terms.retry == 0 else terms.retry  # On the wire, 0 deletes a failed job.
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Any:
         return self.function(*args, **kwargs)
@@ -58,8 +61,14 @@ class Task(Generic[P, R]):
     # --- enqueue ---
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Returns when the job is on the broker's disk. Raises TypeError (these are no arguments of the task, or JSON
-        has nothing for one), Refused (NotUnique among them), Unavailable."""
+        """Enqueue a call, and return once the broker has stored it durably.
+
+        Raises:
+            TypeError: The arguments do not fit the parameters.
+            Unsendable: An argument does not match its annotation, or would not arrive unchanged.
+            Refused: The broker rejected the job, for example as NotUnique.
+            Unavailable: No broker responded in time.
+        """
         return self._send(args, kwargs)
 
     def enqueue_in(self, seconds: float, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
@@ -117,12 +126,11 @@ class Task(Generic[P, R]):
 
     def job_of(self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None, given: int = 0) -> Job:
         """at: seconds since 1970. given: how many arguments come before these when it is pushed. Raises TypeError."""
-        args, kwargs = self.signature.bind(args, kwargs, given)
         custom, parent = self._custom, traceparent()
-        if parent is not None or kwargs or self._varies:
-            args, custom = self._vary(args, kwargs, at)
-            if parent is not None:
-                custom["traceparent"] = parent
+        if kwargs or given or self._varies or not self.signature.is_plain_call(args):
+            args, custom = self._encode(args, kwargs, at, given)
+        if parent is not None:
+            custom = {**custom, "traceparent": parent}
         terms = self.terms
         return Job(
             jid=terms.id or new_jid(),
@@ -131,15 +139,18 @@ class Task(Generic[P, R]):
             queue=terms.queue,
             at=None if at is None else time_text(at),
             reserve_for=terms.timeout,
-            retry=terms.retry,
+            retry=self._retry,
             custom=custom,
         )
 
-    def _vary(
-        self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None
+    def _encode(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None, given: int
     ) -> tuple[Sequence[Any], dict[str, Any]]:
-        """What is this call's own. Names go into `custom.kwargs`, and what a codec has written is one text."""
-        terms, custom = self.terms, dict(self._custom)
+        """Return the job's `args` and `custom`."""
+        terms = self.terms
+        args, kwargs = self.signature.bind(args, kwargs, given)
+        encoded, custom = self.signature.encode(args, kwargs, given, terms.codec)
+        custom = self._custom | custom
         if isinstance(terms.expires, datetime):
             custom["expires_at"] = time_text(terms.expires)
         elif terms.expires is not None:
@@ -150,41 +161,5 @@ class Task(Generic[P, R]):
             if callable(terms.unique_key):
                 custom["unique_key"] = terms.unique_key(*args, **kwargs)
             elif terms.unique_key is None and kwargs:  # a broker compares `args` alone
-                custom["unique_key"] = hashlib.sha256(to_json([args, dict(kwargs)])).hexdigest()
-        if self.codec is not None:
-            custom["codec"] = terms.codec
-            return [self.codec.pack([args, dict(kwargs)])], custom
-        if kwargs:
-            custom["kwargs"] = kwargs
-        return args, custom
-
-    def arguments(self, job: Received) -> tuple[Sequence[Any], Mapping[str, Any]]:
-        """As the function takes them. Raises what a codec does, TypeError, msgspec.ValidationError."""
-        args, custom = job.args, job.custom
-        kwargs: Mapping[str, Any] = custom.get("kwargs") or {}
-        if "codec" in custom:
-            own, kwargs = self.app.codec(custom["codec"]).unpack(args[-1])
-            args = [*args[:-1], *own]
-        if "result_codec" in custom:
-            codec = self.app.codec(custom["result_codec"])
-            first, *others = args
-            args = [[codec.unpack(one) for one in first] if isinstance(first, list) else codec.unpack(first), *others]
-        return self.signature.read(args, kwargs)
-
-    def write_result(self, result: Any) -> bytes:
-        """JSON. Raises Unsendable."""
-        return to_json(result if self.codec is None else self.codec.pack(result))
-
-    def read_result(self, result: Any) -> R:
-        made: R = self.signature.read_result(result if self.codec is None else self.codec.unpack(result))
-        return made
-
-    def unsendable(self, job: Job) -> str:
-        """Which argument JSON has nothing for, and why; empty: none."""
-        by_place = [(self.signature.name_of(place), value) for place, value in enumerate(job.args)]
-        for name, value in (*by_place, *job.custom.get("kwargs", {}).items()):
-            try:
-                to_json(value)
-            except Unsendable as error:
-                return f"{self.name}: argument {name!r}: {error}"
-        return ""
+                custom["unique_key"] = hashlib.sha256(_sorted_json([encoded, custom["kwargs"]])).hexdigest()
+        return encoded, custom

@@ -1,59 +1,45 @@
-"""What JSON makes of Python's values, and back.
+"""The JSON of requests, and the errors for values that cannot be sent or received."""
 
-JSON has fewer types than Python: a datetime arrives as text, a tuple as a list. Where an annotation names such a type,
-what arrived is made that again; other annotations are not looked at. NaN and infinities arrive as None.
-"""
-
-import dataclasses
-import typing
-from datetime import date, time, timedelta
-from decimal import Decimal
-from enum import Enum
-from typing import Any
-from uuid import UUID
+from typing import Any, Self
 
 import msgspec
 
-#: What is written as something else. A datetime is a date.
-_WRITTEN = (date, time, timedelta, Decimal, UUID, Enum, bytes, bytearray, set, frozenset, tuple, msgspec.Struct)
-_CANNOT = (TypeError, ValueError, OverflowError, RecursionError)
+PATH_MAX = 12  # steps of a path that an error shows
+
+_encode = msgspec.json.Encoder().encode
 
 
 class Unsendable(TypeError):
-    """JSON has nothing for a value; the text says which."""
+    """An argument or a result would not arrive unchanged. The message names it."""
 
 
-def _dump(value: Any) -> Any:
-    """Of pydantic's models, without importing it."""
-    if callable(dump := getattr(value, "model_dump", None)):
-        return dump(mode="json")
-    raise TypeError(f"JSON has nothing for the type {type(value).__qualname__}")
+class ValuePathError(ValueError):
+    """A problem inside a nested value. Each container adds its step to the path while the error propagates."""
 
+    def __init__(self, reason: str):
+        super().__init__(reason)
+        self.reason = reason
+        self.path: list[str] = []
 
-def _load(kind: Any, value: Any) -> Any:
-    return kind.model_validate(value)
+    def inside(self, key: Any) -> Self:
+        """Prepend an index, a key or a field name to the path."""
+        if type(key) is str and key.isidentifier():
+            self.path.insert(0, f".{key[:100]}")
+        elif type(key) is str or (type(key) is int and key.bit_length() <= 64):
+            self.path.insert(0, f"[{key!r:.100}]")
+        else:
+            self.path.insert(0, f"[<{type(key).__name__}>]")
+        return self
 
-
-_encode = msgspec.json.Encoder(enc_hook=_dump).encode
+    def describe(self, subject: str, root: str) -> str:
+        """Return the message. `subject` names the whole value, and the path starts with `root`."""
+        path = "".join(self.path[:PATH_MAX]) + ("..." if len(self.path) > PATH_MAX else "")
+        return f"{subject}: {f'at {root}{path}: ' if path else ''}{self.reason}"
 
 
 def to_json(value: Any) -> bytes:
-    """Raises Unsendable."""
+    """Encode a request whose arguments and results have already been tagged. Raises Unsendable."""
     try:
         return _encode(value)
-    except _CANNOT as error:
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise Unsendable(str(error)) from None
-
-
-def is_written(kind: Any) -> bool:
-    """Whether JSON has values of this annotation as something else."""
-    if inner := typing.get_args(kind):
-        return is_written(typing.get_origin(kind)) or any(is_written(one) for one in inner)
-    if not isinstance(kind, type):
-        return False
-    return issubclass(kind, _WRITTEN) or dataclasses.is_dataclass(kind) or hasattr(kind, "model_validate")
-
-
-def read(value: Any, kind: Any) -> Any:
-    """What JSON made of a value of this kind is one again. Raises msgspec.ValidationError."""
-    return msgspec.convert(value, kind, str_keys=True, dec_hook=_load)

@@ -123,7 +123,7 @@ def test_figures_outlive_children(broker: BrokerProcess, start: Start) -> None:
     jobs.quick.enqueue_many([(n,) for n in range(10)])
     jobs.leave.options(retry=0).enqueue()
     start(*ONE, "--max-jobs", "4", "--health", f"127.0.0.1:{port}")
-    done(broker)
+    eventually(lambda: broker.counts() == {"dead": 1}, "every job to end")
 
     def figures() -> dict[str, int]:
         found = re.findall(r"^fastcore_worker_(\S+) (\d+)$", get(port, "/metrics")[1], re.MULTILINE)

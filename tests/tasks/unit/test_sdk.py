@@ -291,7 +291,7 @@ def test_calls_are_checked_when_they_are_enqueued(app: App, wire: Recorder) -> N
     assert wire.asked == []
 
 
-def test_what_json_cannot_say_is_named(app: App, wire: Recorder) -> None:
+def test_unsupported_argument_is_named(app: App, wire: Recorder) -> None:
     @app.task
     def mail(to: Any, *more: Any, **others: Any) -> None: ...
 
@@ -299,9 +299,8 @@ def test_what_json_cannot_say_is_named(app: App, wire: Recorder) -> None:
     circle.append(circle)
     for args, kwargs, name in [
         ((object(),), {}, "to"),
-        (("a", "b", {(1, 2): 3}), {}, "more"),
+        (("a", "b", {print: 3}), {}, "more"),
         (("a",), {"body": {"x": [print]}}, "body"),
-        (("\ud800",), {}, "to"),
         ((circle,), {}, "to"),
     ]:
         for enqueue in (mail.enqueue, lambda *a, **k: app.enqueue_many([mail.job(1), mail.job(*a, **k)])):
@@ -369,15 +368,6 @@ def test_annotated_arguments_arrive_as_they_were(app: App) -> None:
     assert got[1] == (*values, None, {})
 
 
-def test_other_annotations_are_not_looked_at(app: App) -> None:
-    @app.task(track=True)
-    def loose(a: int, b: "Nowhere" = None) -> Any:  # type: ignore[name-defined]  # noqa: F821
-        return a
-
-    with app.eager():
-        assert loose.enqueue("no number").get() == "no number"  # type: ignore[arg-type]
-
-
 # --- other ways to write arguments ---
 
 
@@ -391,7 +381,7 @@ def test_msgpack(app: App, wire: Recorder) -> None:
     assert len(wire.job["args"]) == 1 and isinstance(wire.job["args"][0], str)
     assert wire.job["custom"] == {"track": 1, "codec": "msgpack"}
     with app.eager():
-        assert keep.enqueue(b"\0\1", when=when).get() == [b"\0\1", when]
+        assert keep.enqueue(b"\0\1", when=when).get() == (b"\0\1", when)
 
 
 def test_a_codec_of_the_users(wire: Recorder) -> None:
@@ -410,11 +400,9 @@ def test_a_codec_of_the_users(wire: Recorder) -> None:
 
     with app.eager() as broker:
         assert secret.enqueue(5).get() == "secret 5"
-        assert chain(secret.job(1), plain.job(2)).enqueue().get() == ["secret 1", 2]
-        assert chord([secret.job(1), secret.job(2)], plain.job(3)).enqueue().get() == [["secret 1", "secret 2"], 3]
+        assert chain(secret.job(1), plain.job(2)).enqueue().get() == ("secret 1", 2)
+        assert chord([secret.job(1), secret.job(2)], plain.job(3)).enqueue().get() == (["secret 1", "secret 2"], 3)
         assert "secret" not in str([job.args for job in broker.jobs])
-    with pytest.raises(ValueError, match="one codec"):
-        chord([secret.job(1), plain.job("a", 1)], plain.job(3))
 
 
 # --- flows ---

@@ -9,12 +9,14 @@ answers somebody syncs first. Every method may be called from any greenlet. All 
 of order.
 """
 
+import fnmatch
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Literal, Protocol
 
 from msgspec import Struct
 
+from fastcore.tasks.masking import mask_secrets
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import BadJob, Job
@@ -81,6 +83,15 @@ class Filter(Struct, kw_only=True, frozen=True):
     """A glob over the job's JSON, as Redis' SCAN MATCH: Faktory calls it regexp."""
     newest_first: bool = False
     """Of dead ones: who died last comes first."""
+
+    def matches(self, job: Job) -> bool:
+        """Return whether the filter selects `job`. Secrets are masked first, or a search could reveal them."""
+        return (
+            (self.jids is None or job.jid in self.jids)
+            and (self.jobtype is None or job.jobtype == self.jobtype)
+            and (self.queue is None or job.queue == self.queue)
+            and (not self.text or fnmatch.fnmatchcase(mask_secrets(job.handed_out(0).decode()), self.text))
+        )
 
 
 class Page(Struct):

@@ -112,4 +112,5 @@ def only(req: falcon.Request, names: Any) -> None:
     """A filter with a slip of the pen must not choose everything."""
     for name in req.params:
         if name not in names:
-            raise falcon.HTTPBadRequest(description=f"{name!r} is none of: {', '.join(names)}")
+            supported = ", ".join(names) or "none"
+            raise falcon.HTTPBadRequest(description=f"unknown parameter {name!r}; supported: {supported}")

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 import falcon
 import msgspec
 
+from fastcore.tasks.masking import mask_secrets
 from fastcore_services import control_plane, openapi, pages
 from fastcore_services.audit import AuditTrail
 from fastcore_services.control_guard import data_plane_auth
@@ -45,9 +46,13 @@ def create_app(service: "TaskService") -> "falcon.App[Any, Any]":
         data_plane=data_plane_auth(service.settings.password, service.settings.tls),
         outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, in_thread, but=PRODUCERS)],
     )
-    # Numbers with more digits than a double has are answered as they were sent.
-    app.resp_options.media_handlers[falcon.MEDIA_JSON] = falcon.media.JSONHandler(dumps=msgspec.json.encode)
+    app.resp_options.media_handlers[falcon.MEDIA_JSON] = falcon.media.JSONHandler(dumps=_serialize)
     return app
+
+
+def _serialize(media: Any) -> str:
+    """Return a response's JSON with its secrets masked. Raw values keep the digits that they were sent with."""
+    return mask_secrets(msgspec.json.encode(media).decode())
 
 
 class Plane:

@@ -5,7 +5,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from fastcore_services.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, known, sent
-from fastcore_services.tasks.control.job_documents import SentJob
+from fastcore_services.tasks.control.job_documents import SentJob, check_sent_job
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.data.extensions import Batch, new_group
 from fastcore_services.tasks.data.wire import BadRequest
@@ -18,6 +18,10 @@ class SentBatch(Struct):
     """Pushed when each of its jobs has ended."""
     success: SentJob | UnsetType = UNSET
     """Pushed when each of its jobs is done."""
+
+
+class _StrictBatch(Batch, forbid_unknown_fields=True):
+    pass
 
 
 class BatchState(Struct):
@@ -58,9 +62,11 @@ class BatchViews:
         )
 
     def open(self, req: falcon.Request, resp: falcon.Response) -> None:
-        asked = sent(req, Batch)
+        asked = sent(req, _StrictBatch)
 
         def do(store: JobStore, now: int) -> Group:
+            check_sent_job(bytes(asked.complete))
+            check_sent_job(bytes(asked.success))
             group = new_group(asked, now)
             store.open_group(group, now)
             return group

@@ -5,7 +5,8 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore_services.tasks.core.job import Job
+from fastcore.tasks.masking import MASKED
+from fastcore_services.tasks.core.job import BadJob, Job
 from fastcore_services.tasks.core.times import text_of
 from fastcore_services.tasks.store import Track
 
@@ -16,8 +17,8 @@ STATE_OF: dict[str, str] = {"enqueued": "ready", "working": "leased", "failed": 
 
 
 class SentJob(Struct):
-    """PROTOCOL.md has its members, and what `custom` may say. A `jid` is made for one that has none: but who sends a
-    job again, because no answer came, must have named it."""
+    """A job as PROTOCOL.md describes it, with options such as `priority` in `custom`. Unknown members are rejected. A
+    job without a `jid` gets a random one."""
 
     jobtype: str
     args: list[Any]
@@ -28,6 +29,30 @@ class SentJob(Struct):
     retry: int = 25
     reserve_for: int = 1800
     custom: dict[str, Any] = {}
+
+
+_SENT_MEMBERS = frozenset((*SentJob.__struct_fields__, "backtrace", "created_at", "enqueued_at"))
+
+
+def check_sent_job(text: bytes) -> None:
+    """Reject the parts of a job that would have no effect. `read_job` reports all other errors. Raises BadJob."""
+    if MASKED.encode() in text:
+        raise BadJob("the job contains a masked secret; send the secret itself")
+    try:
+        pending = [msgspec.json.decode(text)]
+    except (msgspec.DecodeError, RecursionError):
+        return
+    while pending:
+        job = pending.pop()
+        if not isinstance(job, dict):
+            continue
+        if unknown := sorted(job.keys() - _SENT_MEMBERS):
+            raise BadJob(
+                f"unknown job member {unknown[0]!r}: use `at` for a start time, and `custom` for options such as"
+                " `priority` and for your own data"
+            )
+        if isinstance(custom := job.get("custom"), dict) and isinstance(custom.get("then"), list):
+            pending += custom["then"]
 
 
 class Taken(Struct):

@@ -10,7 +10,15 @@ from msgspec import Raw
 from fastcore.tasks.job import new_jid
 from fastcore_services.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, body, only, pieces, refusal
-from fastcore_services.tasks.control.job_documents import ListedJob, SentJob, Taken, WholeJob, listed_job, whole_job
+from fastcore_services.tasks.control.job_documents import (
+    ListedJob,
+    SentJob,
+    Taken,
+    WholeJob,
+    check_sent_job,
+    listed_job,
+    whole_job,
+)
 from fastcore_services.tasks.core.job import BadJob, Job, read_job, to_json
 from fastcore_services.tasks.store import STATES, Filter, JobStore, Page, State
 
@@ -113,6 +121,7 @@ class JobViews:
     # --- taking ---
 
     def push(self, req: falcon.Request, resp: falcon.Response) -> None:
+        only(req, ())
         text = body(req)
         is_one = text.lstrip()[:1] != b"["
         try:
@@ -126,6 +135,7 @@ class JobViews:
         jobs: dict[int, Job] = {}
         for place, one in enumerate(texts):
             try:
+                check_sent_job(bytes(one))
                 jobs[place] = read_job(_named(one), now)
             except BadJob as problem:
                 if is_one:

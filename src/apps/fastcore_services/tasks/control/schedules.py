@@ -4,8 +4,11 @@ import falcon
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
+from fastcore.tasks.job import new_jid
+from fastcore.tasks.masking import MASKED, mask_secrets
 from fastcore_services.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, known, refusal, sent
+from fastcore_services.tasks.control.job_documents import check_sent_job
 from fastcore_services.tasks.core.cron import Schedule as Kept
 from fastcore_services.tasks.core.job import read_job
 from fastcore_services.tasks.core.times import text_of
@@ -64,6 +67,10 @@ class ScheduleViews:
         def do(store: JobStore, now: int) -> None:
             schedule = msgspec.convert(members | {"name": name}, Kept)
             schedule.check(now)
+            if (stored := _stored_job_if_unchanged(store, schedule)) is not None:
+                schedule.job = stored
+            else:
+                check_sent_job(bytes(schedule.job))
             store.set_schedule(schedule, now)
 
         try:
@@ -92,7 +99,7 @@ class ScheduleViews:
 
     def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         def do(store: JobStore, now: int) -> str:
-            job = read_job(_find(store, name).job_at(now), now)
+            job = read_job(_find(store, name).job_with_id(new_jid()), now)
             [refused] = store.push([job], now)
             if refused is not None:
                 raise refusal(refused)
@@ -103,6 +110,17 @@ class ScheduleViews:
 
 def _find(store: JobStore, name: str) -> Kept:
     return known(next((schedule for schedule in store.schedules() if schedule.name == name), None), "schedule")
+
+
+def _stored_job_if_unchanged(store: JobStore, sent: Kept) -> Raw | None:
+    """Return the stored job if `sent` repeats what GET returned, so that saving a schedule keeps its secrets."""
+    for stored in store.schedules():
+        if stored.name == sent.name and MASKED.encode() in bytes(sent.job):
+            shown = msgspec.json.decode(mask_secrets(bytes(stored.job).decode()))
+            # Comparing text distinguishes 1 from 1.0 and true.
+            if len({msgspec.json.encode(job, order="sorted") for job in (shown, msgspec.json.decode(sent.job))}) == 1:
+                return stored.job
+    return None
 
 
 def _told(schedule: Kept, now: int) -> Schedule:

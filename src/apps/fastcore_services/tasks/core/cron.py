@@ -52,6 +52,12 @@ class Schedule(Struct, omit_defaults=True):
                 next(CronSim(self.cron, datetime.now(UTC)))
             except (CronSimError, StopIteration):
                 raise BadJob(f"cron: {self.cron!r} is no cron expression of five fields that ever comes") from None
+        try:
+            members = msgspec.json.decode(self.job, type=dict[str, Raw])
+        except (msgspec.DecodeError, RecursionError) as problem:
+            raise BadJob(f"job: {problem}") from None
+        if "jid" in members or "at" in members:
+            raise BadJob("a schedule's job must have neither jid nor at, because each tick sets them")
         read_job(self.job_at(now), now)
 
     def next(self, after: int) -> int | None:
@@ -72,9 +78,12 @@ class Schedule(Struct, omit_defaults=True):
 
     def job_at(self, tick: int) -> bytes:
         """The job's JSON, with a jid that is this tick's."""
+        return self.job_with_id(f"cron-{self.name}-{tick // 1000}")
+
+    def job_with_id(self, jid: str) -> bytes:
         members = msgspec.json.decode(self.job, type=dict[str, Raw])
         members.pop("at", None)
-        members["jid"] = Raw(msgspec.json.encode(f"cron-{self.name}-{tick // 1000}"))
+        members["jid"] = Raw(msgspec.json.encode(jid))
         return msgspec.json.encode(members)
 
 

@@ -67,7 +67,7 @@ def fail(job: Job, told: Failed, now: int, random: Random, crashes_max: int) -> 
     backoff = policy(job)
     seconds = backoff.wait(job.failures, random) if told.retry_in is None else told.retry_in
     job.failures += 1
-    if job.retry == 0:
+    if job.retry == 0 and not told.final:
         return "gone"
     run_at = time_after(now, seconds)
     too_old = backoff.max_age is not None and run_at > job.created + backoff.max_age * 1000

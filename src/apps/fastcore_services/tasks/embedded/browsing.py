@@ -1,6 +1,5 @@
 """What operators see of an embedded store, and change in it by hand."""
 
-import fnmatch
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -86,7 +85,7 @@ class Browsing:
         mark: str | None = None
         for looked_at, (jid, mark) in enumerate(self._in_state(state, chosen, now, after or ""), 1):
             job = self._held.find(jid)
-            if job is not None and self._is(job, state, now) and matches(job, chosen):
+            if job is not None and self._is(job, state, now) and chosen.matches(job):
                 found.append(job)
             if len(found) == limit or looked_at == LOOKED_AT:
                 return Page(found, mark)
@@ -282,12 +281,3 @@ def _used(line: Line, now: int) -> str:
     opens = opens_at(line.limit, line.usage, now)
     when = "until one of them ends" if opens is None else f"until {text_of(opens)}"
     return f"{line.usage.running} run, {when}"
-
-
-def matches(job: Job, chosen: Filter) -> bool:
-    return (
-        (chosen.jids is None or job.jid in chosen.jids)
-        and (chosen.jobtype is None or job.jobtype == chosen.jobtype)
-        and (chosen.queue is None or job.queue == chosen.queue)
-        and (not chosen.text or fnmatch.fnmatchcase(job.handed_out(0).decode(), chosen.text))
-    )

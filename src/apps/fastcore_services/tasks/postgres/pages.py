@@ -1,7 +1,6 @@
 """Jobs in a state, page by page. Each part is read along an index; a page goes on behind the last job that was looked
 at."""
 
-import fnmatch
 from collections.abc import Iterator
 from typing import LiteralString
 
@@ -50,7 +49,7 @@ def page(db: Connections, lanes: Lanes, state: State, chosen: Filter, now: int, 
     jobs: list[Job] = []
     mark: str | None = None
     for looked_at, (job, mark) in enumerate(_from(db, parts(state, chosen, lanes), now, after), 1):
-        if matches(job, chosen):
+        if chosen.matches(job):
             jobs.append(job)
         if len(jobs) == limit or looked_at == LOOKED_AT:
             return Page(jobs, mark)
@@ -86,12 +85,3 @@ def _from(db: Connections, all_parts: list[Part], now: int, after: str | None) -
             yield found(row[:WIDTH]).job, msgspec.json.encode([number, *key]).decode()
         if len(rows) < AT_ONCE:
             number, key = number + 1, []
-
-
-def matches(job: Job, chosen: Filter) -> bool:
-    return (
-        (chosen.jids is None or job.jid in chosen.jids)
-        and (chosen.jobtype is None or job.jobtype == chosen.jobtype)
-        and (chosen.queue is None or job.queue == chosen.queue)
-        and (not chosen.text or fnmatch.fnmatchcase(job.handed_out(0).decode(), chosen.text))
-    )

@@ -227,7 +227,7 @@ class Admin:
 
     async def set_schedule(self, request: Any) -> Any:
         schedule = request.schedule
-        told: dict[str, Any] = {"job": sent(schedule.job), "paused": schedule.paused}
+        told: dict[str, Any] = {"job": sent(schedule.job, schedule.job.id), "paused": schedule.paused}
         match schedule.WhichOneof("when"):
             case "cron":
                 told["cron"] = schedule.cron

@@ -1,0 +1,16 @@
+"""Checks that run for every job of `fastcore.tasks`: they find the calls whose arguments need no encoding."""
+
+from collections.abc import Iterable
+from typing import Any
+
+MAX_DEPTH: int
+TAG: str
+
+def is_plain(value: object) -> bool:
+    """Return whether JSON and MessagePack both restore `value` with the same types, and it contains no type tag."""
+
+def are_plain(values: Iterable[object]) -> bool:
+    """Return whether `is_plain` holds for each of `values`."""
+
+def are_instances(values: Iterable[object], classes: tuple[Any, ...]) -> bool:
+    """Return whether each of `values` is an instance of the class at the same index. Missing classes never match."""

@@ -1,0 +1,273 @@
+"""How each supported type is reduced to simpler values and rebuilt from them.
+
+Objects are rebuilt from their state, as `copy.copy` does. Running a constructor or a validator a second time could
+change the value.
+"""
+
+import copy
+import dataclasses
+import functools
+import ipaddress
+import sys
+from base64 import b64decode, b64encode
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Collection, Mapping
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from enum import Enum, Flag
+from fractions import Fraction
+from inspect import ismemberdescriptor
+from pathlib import PosixPath, PurePosixPath, PureWindowsPath
+from typing import Any, NamedTuple
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+_DEFAULT_FACTORIES = {"none": None, **{cls.__name__: cls for cls in (list, dict, set, int, float, str, bool)}}
+
+
+class Converter(NamedTuple):
+    """`dump` returns a value that is encoded in turn, and `load` receives an equal one."""
+
+    name: str
+    cls: type
+    dump: Callable[[Any], Any]
+    load: Callable[[Any], Any]
+    secret: bool = False
+
+
+class UnsupportedValueError(ValueError):
+    """Raised by the converters of this module. The message never contains the value, so it is safe to log."""
+
+
+def _dump_bytes(value: bytes) -> str:
+    return b64encode(value).decode()
+
+
+def _dump_moment(value: datetime | time) -> Any:
+    """Return ISO 8601 text. Add the zone and the fold if that text alone would lose them."""
+    zone = value.tzinfo
+    if zone is not None and type(zone) not in (timezone, ZoneInfo):
+        offset = zone.utcoffset(None)  # Only a zone with a fixed offset has one, such as pydantic's or pytz.UTC.
+        if offset is None:
+            raise UnsupportedValueError(f"its tzinfo must be a ZoneInfo or a fixed offset, not {type_name(type(zone))}")
+        zone = timezone(offset)
+        value = value.replace(tzinfo=zone)
+    is_simple = zone is None or (type(zone) is timezone and len(_dump_timezone(zone)) == 1)
+    if is_simple and not value.fold and not (value.utcoffset() or timedelta()).microseconds:
+        return value.isoformat()
+    return [value.replace(tzinfo=None).isoformat(), zone, value.fold]
+
+
+def _load_moment(cls: Any, state: Any) -> Any:
+    if isinstance(state, str):
+        return cls.fromisoformat(state)
+    text, zone, fold = state
+    return cls.fromisoformat(text).replace(tzinfo=zone, fold=fold)
+
+
+def _dump_timezone(zone: timezone) -> list[Any]:
+    offset, name = zone.utcoffset(None), zone.tzname(None)
+    return [offset] if name == timezone(offset).tzname(None) else [offset, name]
+
+
+def _dump_zone_info(zone: ZoneInfo) -> str:
+    if zone.key is None:
+        raise UnsupportedValueError("a ZoneInfo must have a key")
+    return zone.key
+
+
+def _dump_defaultdict(value: defaultdict[Any, Any]) -> list[Any]:
+    for name, factory in _DEFAULT_FACTORIES.items():
+        if factory is value.default_factory:
+            return [name, dict(value)]
+    raise UnsupportedValueError("its default_factory must be list, dict, set, int, float, str or bool")
+
+
+def _fixed(cls: type, dump: Callable[[Any], Any], load: Callable[[Any], Any] | None = None) -> Converter:
+    return Converter(cls.__name__, cls, dump, load or cls)
+
+
+_ADDRESSES = [
+    getattr(ipaddress, f"IPv{version}{kind}") for version in "46" for kind in ("Address", "Network", "Interface")
+]
+FIXED = [
+    # These four are tagged only when the format cannot represent the value.
+    _fixed(int, hex, lambda text: int(text, 16)),
+    _fixed(float, repr),
+    _fixed(str, lambda text: text.encode("utf-8", "surrogatepass"), lambda data: data.decode("utf-8", "surrogatepass")),
+    _fixed(dict, lambda value: [list(pair) for pair in value.items()]),
+    *(_fixed(cls, list) for cls in (tuple, set, frozenset)),
+    *(_fixed(cls, str) for cls in (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_ADDRESSES)),
+    _fixed(bytes, _dump_bytes, b64decode),
+    _fixed(bytearray, bytes),
+    _fixed(complex, lambda value: [value.real, value.imag], lambda parts: complex(*parts)),
+    _fixed(Fraction, lambda value: [value.numerator, value.denominator], lambda parts: Fraction(*parts)),
+    _fixed(range, lambda value: [value.start, value.stop, value.step], lambda parts: range(*parts)),
+    _fixed(date, date.isoformat, date.fromisoformat),
+    *(_fixed(cls, _dump_moment, functools.partial(_load_moment, cls)) for cls in (datetime, time)),
+    _fixed(timedelta, lambda value: [value.days, value.seconds, value.microseconds], lambda parts: timedelta(*parts)),
+    _fixed(timezone, _dump_timezone, lambda parts: timezone(*parts)),
+    _fixed(ZoneInfo, _dump_zone_info),
+    *(_fixed(cls, dict) for cls in (OrderedDict, Counter)),
+    _fixed(defaultdict, _dump_defaultdict, lambda parts: defaultdict(_DEFAULT_FACTORIES[parts[0]], parts[1])),
+    _fixed(deque, lambda value: [list(value), value.maxlen], lambda parts: deque(*parts)),
+    _fixed(msgspec.UnsetType, lambda _: None, lambda _: msgspec.UNSET),
+]
+
+
+@functools.cache
+def fixed_secrets() -> list[Converter]:
+    """Return the rest of the fixed list. It is separate because importing pydantic is slow."""
+    from pydantic import SecretBytes, SecretStr
+
+    return [Converter(cls.__name__, cls, cls.get_secret_value, cls, True) for cls in (SecretStr, SecretBytes)]
+
+
+def type_name(cls: type) -> str:
+    return cls.__qualname__ if cls.__module__ == "builtins" else f"{cls.__module__}.{cls.__qualname__}"
+
+
+def derive_converter(cls: Any) -> Converter | None:
+    """Return a converter for one of the application's classes, or None if its structure is not supported."""
+    make = functools.partial(Converter, f"{cls.__module__}:{cls.__qualname__}", cls)
+    if issubclass(cls, Flag):
+        return make(lambda member: member.value, cls)
+    if issubclass(cls, Enum):
+        return make(_dump_member, cls.__members__.__getitem__)
+    if issubclass(cls, str):
+        return make(str.__str__, functools.partial(str.__new__, cls))
+    if issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        return make(_dump_named_tuple, functools.partial(_load_named_tuple, cls))
+    if issubclass(cls, msgspec.Struct):
+        return make(_dump_struct, functools.partial(_load_struct, cls))
+    if dataclasses.is_dataclass(cls) and cls.__new__ is object.__new__:
+        return make(_dump_dataclass, functools.partial(_load_dataclass, cls))
+    if "pydantic" in sys.modules:
+        import pydantic
+        import pydantic.networks
+
+        if issubclass(cls, pydantic.BaseModel):
+            return make(_dump_model, functools.partial(_load_model, cls))
+        if issubclass(cls, pydantic.SecretStr | pydantic.SecretBytes | pydantic.Secret):
+            return make(cls.get_secret_value, cls, True)
+        if cls.__module__ == pydantic.networks.__name__ and hasattr(cls, "unicode_string"):  # a URL or a DSN
+            return make(str, cls)
+    return None
+
+
+def _dump_member(member: Enum) -> str:
+    if type(member).__members__.get(member._name_) is not member:
+        raise UnsupportedValueError("it must be a declared member of its enum")
+    return member._name_
+
+
+def _check_fields(received: Collection[str], fields: Collection[str], defaults: Collection[str]) -> None:
+    """Check the fields of an object that may have been encoded with another version of its class."""
+    if unknown := [name for name in received if name not in fields]:
+        raise UnsupportedValueError(f"this version of the class has no field {unknown[0]!r}")
+    if missing := [name for name in fields if name not in received and name not in defaults]:
+        raise UnsupportedValueError(f"the required field {missing[0]!r} is missing")
+
+
+def _other_attributes(value: Any, fields: Collection[str]) -> dict[str, Any]:
+    """Return the instance attributes that are neither fields nor caches."""
+    slots = [name for base in type(value).__mro__ for name, slot in vars(base).items() if ismemberdescriptor(slot)]
+    attributes = {name: getattr(value, name) for name in slots if hasattr(value, name)} | getattr(value, "__dict__", {})
+    return {
+        name: attribute
+        for name, attribute in attributes.items()
+        if name not in fields
+        and not name.startswith("__")
+        and not isinstance(getattr(type(value), name, None), functools.cached_property)
+    }
+
+
+def _with_attributes(value: Any, fields: dict[str, Any]) -> dict[str, Any]:
+    others = _other_attributes(value, fields)
+    return {**fields, "__dict__": others} if others else fields
+
+
+def _set_attributes(value: Any, attributes: Mapping[str, Any]) -> Any:
+    for name, attribute in attributes.items():
+        if name.startswith("__"):
+            raise UnsupportedValueError(f"the attribute {name!r} must not be set")
+        object.__setattr__(value, name, attribute)
+    return value
+
+
+def _dump_named_tuple(value: Any) -> dict[str, Any]:
+    return _with_attributes(value, dict(zip(value._fields, value, strict=True)))
+
+
+def _load_named_tuple(cls: Any, state: dict[str, Any]) -> Any:
+    others = state.pop("__dict__", {})
+    _check_fields(state, cls._fields, cls._field_defaults)
+    fields = cls._field_defaults | state
+    return _set_attributes(tuple.__new__(cls, [fields[name] for name in cls._fields]), others)
+
+
+def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
+    return _with_attributes(value, msgspec.structs.asdict(value))
+
+
+def _load_struct(cls: Any, state: dict[str, Any]) -> Any:
+    others = state.pop("__dict__", {})
+    _check_fields(state, cls.__struct_fields__, cls.__struct_fields__)
+    value = cls(**copy.deepcopy(state) if hasattr(cls, "__post_init__") else state)
+    for name, field in state.items():  # A Struct cannot be created without running __post_init__, so undo its changes.
+        msgspec.structs.force_setattr(value, name, field)
+    if others:
+        vars(value).update(others)
+    return value
+
+
+def _dump_dataclass(value: Any) -> dict[str, Any]:
+    names = [field.name for field in dataclasses.fields(value)]
+    return _with_attributes(value, {name: getattr(value, name) for name in names if hasattr(value, name)})
+
+
+def _load_dataclass(cls: Any, state: dict[str, Any]) -> Any:
+    others = state.pop("__dict__", {})
+    fields = {field.name: field for field in dataclasses.fields(cls)}
+    for name, field in fields.items():
+        if name not in state and field.default is not dataclasses.MISSING:
+            state[name] = field.default
+        elif name not in state and field.default_factory is not dataclasses.MISSING:
+            state[name] = field.default_factory()
+    _check_fields(state, fields, [name for name, field in fields.items() if not field.init])
+    return _set_attributes(object.__new__(cls), state | others)
+
+
+def _dump_model(model: Any) -> dict[str, Any]:
+    """Return a pydantic model's fields by name, which bypasses aliases, serializers and `exclude`."""
+    state = {name: model.__dict__[name] for name in type(model).model_fields if name in model.__dict__}
+    if model.model_fields_set != state.keys():
+        state["__fields_set__"] = sorted(model.model_fields_set)
+    if model.__pydantic_extra__ is not None:
+        state["__extra__"] = model.__pydantic_extra__
+    if model.__pydantic_private__ is not None:
+        state["__private__"] = model.__pydantic_private__
+    return state
+
+
+def _load_model(cls: Any, state: dict[str, Any]) -> Any:
+    extra = state.pop("__extra__", {} if cls.model_config.get("extra") == "allow" else None)
+    private = state.pop("__private__", None)
+    fields_set = state.pop("__fields_set__", None)
+    fields = cls.model_fields
+    _check_fields(state, fields, [name for name, field in fields.items() if not field.is_required()])
+    values: dict[str, Any] = {}
+    for name, field in fields.items():
+        values[name] = (
+            state[name] if name in state else field.get_default(call_default_factory=True, validated_data=values)
+        )
+    model = cls.__new__(cls)
+    object.__setattr__(model, "__dict__", values)
+    object.__setattr__(model, "__pydantic_fields_set__", set(state if fields_set is None else fields_set))
+    if not cls.__pydantic_root_model__:
+        object.__setattr__(model, "__pydantic_extra__", extra)
+    if not cls.__pydantic_root_model__ or private is not None:
+        object.__setattr__(model, "__pydantic_private__", private)
+    return model

@@ -1,0 +1,23 @@
+"""Secrets inside jobs. They travel as marked Base64 text, so they can be masked in any text without parsing it.
+
+This is not encryption: a client of the data plane, or of the store, can read them.
+"""
+
+import re
+from typing import Any
+
+SECRET_PREFIX = "$fastcore-secret:"  # noqa: S105 (a marker, not a password)
+MASKED = SECRET_PREFIX + "**********"
+
+_SECRET = re.compile(re.escape(SECRET_PREFIX) + "[A-Za-z0-9+/=]+")
+
+
+def mask_secrets(text: str) -> str:
+    """Replace every encoded secret in `text` with asterisks."""
+    return _SECRET.sub(MASKED, text)
+
+
+def masked_repr(job: Any) -> str:
+    """Return the repr of a Struct, with its secrets masked."""
+    fields = ", ".join(f"{name}={getattr(job, name)!r}" for name in job.__struct_fields__)
+    return mask_secrets(f"{type(job).__name__}({fields})")

@@ -1,0 +1,89 @@
+"""The types that a job may contain. A name in a payload is only ever looked up here, never imported."""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any
+
+from fastcore.tasks.annotations import find_classes
+from fastcore.tasks.converters import FIXED, Converter, derive_converter, fixed_secrets
+
+
+class TypeRegistry:
+    """The fixed list and some of the application's classes.
+
+    Args:
+        parent: The App's explicit registrations, which take precedence over classes found in annotations.
+        others: Returns further registries for decoding, because a workflow step receives other tasks' results.
+    """
+
+    def __init__(
+        self, parent: "TypeRegistry | None" = None, others: Callable[[], Iterable["TypeRegistry"]] = lambda: ()
+    ):
+        self._parent, self._others = parent, others
+        self._by_class: dict[type, Converter] = {}
+        self._by_name: dict[str, Converter] = {}
+        self.custom_loaders: dict[type, Callable[[Any], Any]] = {} if parent is None else parent.custom_loaders
+        """The `decode` functions that were registered. They also convert other clients' JSON."""
+
+    def register(
+        self, cls: type, encode: Callable[[Any], Any] | None, decode: Callable[[Any], Any] | None, name: str | None
+    ) -> None:
+        """Implement `App.register_type`."""
+        if (encode is None) != (decode is None):
+            raise TypeError("encode and decode must be given together")
+        if cls in _FIXED_BY_CLASS or cls in (list, bool, type(None)):
+            raise ValueError(f"{cls.__name__} is built in and must not be registered")
+        if encode is not None and decode is not None:
+            converter = Converter(f"{cls.__module__}:{cls.__qualname__}", cls, encode, decode)
+            self.custom_loaders[cls] = decode
+        elif (derived := derive_converter(cls)) is not None:
+            converter = derived
+        else:
+            raise TypeError(f"{cls.__qualname__} needs encode and decode functions")
+        if name is not None:
+            if ":" not in name:
+                raise ValueError(f"name must have the form 'module:Class', not {name!r}")
+            converter = converter._replace(name=name)
+        self._by_class[cls] = self._by_name[converter.name] = converter
+        self.add_annotations([cls])
+
+    def add_annotations(self, annotations: Iterable[Any]) -> None:
+        """Add the supported classes that `annotations` name."""
+        for cls in find_classes(annotations):
+            if cls not in self._by_class and (converter := derive_converter(cls)) is not None:
+                self._by_class[cls] = converter
+                self._by_name.setdefault(converter.name, converter)
+
+    def for_class(self, cls: type) -> Converter | None:
+        """Return the converter for exactly this class, if its name leads back to it."""
+        if (converter := _FIXED_BY_CLASS.get(cls)) is not None:
+            return converter
+        if cls.__module__ == "pydantic.types" and (found := [one for one in fixed_secrets() if one.cls is cls]):
+            return found[0]
+        for registry in self._own():
+            if (converter := registry._by_class.get(cls)) is not None:
+                return converter if self.for_name(converter.name) is converter else None
+        return None
+
+    def for_name(self, name: str) -> Converter | None:
+        """Return the converter that decodes the tag `name`."""
+        if ":" not in name:
+            return _FIXED_BY_NAME.get(name) or next((one for one in fixed_secrets() if one.name == name), None)
+        for registry in self._own():
+            if name in registry._by_name:
+                return registry._by_name[name]
+        for registry in self._others():
+            if name in registry._by_name:
+                return registry._by_name[name]
+        # The producer may know an annotated class under another module: it runs as __main__, or the class has moved.
+        suffix = name[name.index(":") :]
+        found = [converter for converter in self._by_class.values() if converter.name.endswith(suffix)]
+        return found[0] if len(found) == 1 else None
+
+    def _own(self) -> Iterator["TypeRegistry"]:
+        if self._parent is not None:
+            yield self._parent
+        yield self
+
+
+_FIXED_BY_CLASS = {converter.cls: converter for converter in FIXED}
+_FIXED_BY_NAME = {converter.name: converter for converter in FIXED}

@@ -1,0 +1,167 @@
+"""Input that once was accepted and then had no effect is now either honoured or rejected."""
+
+import asyncio
+import json
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+import pytest
+from pydantic import SecretStr
+
+from fastcore.tasks import App, Discard, eventloop
+from fastcore.tasks.execution import execute, execute_async
+from fastcore.tasks.outcome import Failed
+from fastcore.tasks.received import Received
+from fastcore_services.tasks.testing import Broker
+from tests.support.tasks import typed_jobs
+from tests.support.tasks.control_plane import ControlPlane
+from tests.support.tasks.typed_jobs import logged
+
+JOB = {"jobtype": "t", "args": []}
+
+
+@pytest.fixture
+def app() -> Iterator[App]:
+    yield App()
+    eventloop.stop()
+
+
+@pytest.fixture
+def plane() -> ControlPlane:
+    return ControlPlane()
+
+
+def run_both_ways(app: App, name: str) -> list[Any]:
+    job = Received("a", name, [], custom={"track": 60})
+    return [execute(app, job), asyncio.run(execute_async(app, job))]
+
+
+def test_any_awaitable_that_a_task_returns_is_awaited(app: App) -> None:
+    class Later:
+        def __await__(self) -> Any:
+            return asyncio.sleep(0, 5).__await__()
+
+    @app.task
+    @logged
+    async def decorated() -> int:
+        return 5
+
+    @app.task
+    async def forgets_await() -> Any:
+        return Later()
+
+    app.task(name="awaitable")(lambda: Later())
+    for name in app.tasks:
+        assert [bytes(outcome.result) for outcome in run_both_ways(app, name)] == [b"5", b"5"]
+
+
+def test_generator_task_is_rejected(app: App) -> None:
+    def rows() -> Iterator[int]:
+        yield 1
+
+    with pytest.raises(TypeError, match="must not be a generator"):
+        app.task(rows)
+    app.task(logged(rows))
+    for outcome in run_both_ways(app, "rows"):
+        assert isinstance(outcome, Failed) and outcome.final and "returned a generator" in outcome.message
+
+
+@pytest.mark.parametrize("error", [Discard("no use"), KeyError("bug")], ids=["discard", "failure"])
+def test_job_without_retries_is_dead_lettered(app: App, error: Exception) -> None:
+    @app.task(retry=0)
+    def fail() -> None:
+        raise error
+
+    with Broker(app) as broker:
+        handle = fail.enqueue()
+        assert broker.run_until_idle() == 1
+        assert [job.jid for job in broker.jobs("dead")] == [handle.id]
+
+
+def test_discard_dead_letters_another_clients_job_without_retries(plane: ControlPlane) -> None:
+    plane.bury("a", retry=0)
+    assert plane.get("/jobs/a")["state"] == "dead"
+
+
+def test_one_second_of_tracking_is_not_half_an_hour(app: App) -> None:
+    task = app.task(name="t", track=1)(lambda: None)
+    with Broker(app) as broker:
+        handle = task.enqueue()
+        broker.clock.forward(seconds=5)
+        assert handle.state == "unknown"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"id": ""}, {"unique_key": "k"}, {"unique_until": "end"}, {"tz": "Asia/Tokyo"}, {"custom": {"a": Decimal(1)}}],
+    ids=lambda options: next(iter(options)),
+)
+def test_option_without_effect_is_rejected(app: App, options: dict[str, Any]) -> None:
+    with pytest.raises(ValueError, match=next(iter(options))):
+        app.task(**options)(print)
+
+
+def test_conflicting_times_and_scheduled_ids_are_rejected(app: App) -> None:
+    task = app.task(name="t")(lambda: None)
+    with app.eager():
+        with pytest.raises(ValueError, match="in_ and at"):
+            task.job().enqueue(in_=5, at=datetime.now(UTC))
+        with pytest.raises(ValueError, match="must not have an id"):
+            app.schedule("s", task.options(id="a"), every=60)
+
+
+@pytest.mark.parametrize("member", ["priority", "delay", "unique_for", "kwargs"])
+def test_http_api_rejects_unknown_job_members(plane: ControlPlane, member: str) -> None:
+    job = {**JOB, member: 60}
+    for method, path, body in [
+        ("POST", "/jobs", job),
+        ("POST", "/jobs", {**JOB, "custom": {"then": [job]}}),
+        ("POST", f"/jobs?{member}=60", JOB),
+        ("POST", "/batches", {"success": job}),
+        ("POST", "/batches", {member: 60}),
+        ("PUT", "/schedules/s", {"every": 60, "job": job}),
+    ]:
+        response = plane.ask(method, path, body)
+        assert response.status_code == 400 and member in response.json["detail"]
+    assert member in plane.ask("POST", "/jobs", [job]).json["errors"]["0"]
+    assert plane.get("/status")["jobs"]["ready"] == 0
+
+
+@pytest.mark.parametrize("member", [{"jid": "a"}, {"at": "2030-01-01T00:00:00Z"}], ids=["jid", "at"])
+def test_schedule_rejects_members_that_each_tick_replaces(plane: ControlPlane, member: dict[str, str]) -> None:
+    assert plane.ask("PUT", "/schedules/s", {"every": 60, "job": JOB | member}).status_code == 400
+
+
+def test_running_a_schedule_twice_in_one_second_enqueues_two_jobs(plane: ControlPlane) -> None:
+    plane.ask("PUT", "/schedules/s", {"every": 60, "job": JOB})
+    for _ in range(2):
+        plane.ask("POST", "/schedules/s/run", {})
+    assert plane.get("/status")["jobs"]["ready"] == 2
+
+
+def job_with_secret() -> dict[str, Any]:
+    job = json.loads(msgspec.json.encode(typed_jobs.identity.job_of([SecretStr("hunter2")], {})))
+    del job["jid"]
+    return job
+
+
+def test_saving_a_masked_schedule_keeps_its_secret(plane: ControlPlane) -> None:
+    job = job_with_secret()
+    plane.ask("PUT", "/schedules/s", {"every": 60, "job": job})
+    shown = plane.get("/schedules/s")
+    assert shown["job"] != job
+    assert plane.ask("PUT", "/schedules/s", shown | {"every": 5}).status_code == 204
+    assert plane.ask("PUT", "/schedules/s", shown | {"job": shown["job"] | {"queue": "other"}}).status_code == 400
+    assert plane.ask("POST", "/jobs", shown["job"]).status_code == 400
+    [stored] = plane.store.schedules()
+    assert (stored.every, json.loads(bytes(stored.job))) == (5, job)
+
+
+def test_search_cannot_probe_a_secret(plane: ControlPlane) -> None:
+    job = job_with_secret()
+    plane.ask("POST", "/jobs", job)
+    assert len(plane.get("/jobs?state=ready&text=SecretStr")) == 1
+    assert plane.get(f"/jobs?state=ready&text={job['args'][0]['value'][:22]}") == []

@@ -1,0 +1,358 @@
+"""What the SDK sends for an argument, what it refuses, and what it makes of other clients' JSON."""
+
+import base64
+import dataclasses
+import enum
+import json
+import pickle
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from datetime import UTC, date, datetime, timedelta, tzinfo
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, Literal, NewType
+from uuid import UUID
+
+import msgpack
+import msgspec
+import pytest
+from django.utils.safestring import SafeString
+from hypothesis import given, settings
+from pydantic import BaseModel, ConfigDict, EmailStr, Field, SecretStr, create_model
+
+from fastcore.tasks import App, Codec, Job, JobFailed, Unsendable, chain
+from fastcore.tasks.execution import execute
+from fastcore.tasks.outcome import Done, Failed
+from fastcore.tasks.received import Received
+from fastcore_services.tasks.testing import Broker
+from tests.support.tasks import typed_jobs as jobs
+from tests.support.tasks.typed_jobs import describe
+from tests.support.tasks.value_strategies import VALUES
+
+ID = UUID(int=5)
+UserId = NewType("UserId", UUID)
+
+
+class Receiver:
+    """An App with one task, whose parameter `value` has the given annotation."""
+
+    def __init__(self, annotation: Any = Any, app: App | None = None, **options: Any):
+        self.app, self.received = app or App(), []
+
+        def take(value: Any) -> None:
+            self.received.append(value)
+
+        take.__annotations__["value"] = annotation
+        self.task = self.app.task(**options)(take)
+
+    def send(self, value: Any) -> Any:
+        with self.app.eager():
+            self.task.enqueue(value)
+        return self.received.pop()
+
+    def wire(self, value: Any) -> dict[str, Any]:
+        return json.loads(msgspec.json.encode(self.task.job_of([value], {})))
+
+    def run(self, job: dict[str, Any]) -> Any:
+        """Return the argument that the task receives from `job`, or the failure."""
+        outcome = execute(self.app, msgspec.convert({"jid": "a", "jobtype": "take", **job}, Received))
+        return self.received.pop() if isinstance(outcome, Done) else outcome
+
+
+@settings(max_examples=100)
+@given(VALUES)
+def test_values_round_trip_in_eager_mode(value: Any) -> None:
+    with jobs.app.eager():
+        for codec in (None, "msgpack"):
+            returned, _, received = jobs.echo.options(codec=codec).enqueue(value).get()
+            assert (describe(returned), received) == (describe(value), describe([value, None]))
+
+
+def test_values_round_trip_through_the_test_broker() -> None:
+    value = {(1, 2): [Decimal("1.10"), float("inf"), b"\xff", 10**5000]}
+    with Broker(jobs.app):
+        assert describe(chain(jobs.identity.job(value), jobs.identity.job()).enqueue().get()) == describe(value)
+
+
+def test_plain_json_is_sent_as_it_is() -> None:
+    value = {"a": [1, 1.0, -0.0, True, None, "é\0", 2**70], "$type": "x"}
+    assert json.dumps(Receiver().wire(value)["args"]) == json.dumps([value])
+    assert "custom" not in Receiver(dict[str, list[int]]).wire({"a": [1]})
+
+
+def test_tags_follow_the_protocol() -> None:
+    job = Receiver().wire([1, Decimal("9.50")])
+    assert (job["args"], job["custom"]) == ([[1, {"$fastcore": "Decimal", "value": "9.50"}]], {"typed": True})
+    [text] = Receiver(codec="msgpack").wire([b"\0", ID])["args"]
+    extension = msgpack.ExtType(1, msgpack.packb(["UUID", str(ID)]))
+    assert msgpack.unpackb(base64.b64decode(text)) == [[[b"\0", extension]], {}]
+
+
+def test_aliased_model_fields_keep_their_values() -> None:
+    request = jobs.Request(userId=7, dryRun=True)
+    received = Receiver(jobs.Request).send(request)
+    assert received == request and received.dry_run is True
+
+
+def test_parsed_time_zone_arrives_as_a_fixed_offset() -> None:
+    invoice = jobs.Invoice(kind=1, issued="2026-01-02T03:04:05+02:00")
+    received = Receiver(jobs.Invoice).send(invoice)
+    assert received == invoice and received.issued.utcoffset() == timedelta(hours=2)
+
+
+def test_unknown_str_subclass_arrives_as_str() -> None:
+    received = Receiver().send({SafeString("key"): SafeString("<b>")})
+    assert describe(received) == describe({"key": "<b>"})
+    assert type(Receiver(SafeString).send(SafeString("<b>"))) is SafeString
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (float, 1),
+        (int, True),
+        (date, datetime(2026, 1, 2, tzinfo=UTC)),
+        (UUID | str, str(ID)),
+        (Sequence[int], (1, 2)),
+        (UserId, ID),
+        (EmailStr, "a@example.org"),
+        (jobs.Box[jobs.Color], jobs.Box(jobs.Color.RED)),
+        (Literal[jobs.Level.LOW], jobs.Level.LOW),
+        ("Undefined", Decimal(1)),
+    ],
+    ids=range(10),
+)
+def test_annotation_never_converts_a_matching_value(annotation: Any, value: Any) -> None:
+    assert describe(Receiver(annotation).send(value)) == describe(value)
+
+
+class Seasonal(tzinfo):
+    def utcoffset(self, moment: datetime | None) -> timedelta | None:
+        return None if moment is None else timedelta(hours=moment.month % 2)
+
+
+class Numbers(list[int]):
+    pass
+
+
+def nested(depth: int) -> list[Any]:
+    return [nested(depth - 1)] if depth > 1 else []
+
+
+def cycle() -> Any:
+    box = jobs.Box[Any](None)
+    box.content = {"again": box}
+    return box
+
+
+REFUSED: dict[str, tuple[Any, Callable[[], Any], str]] = {
+    "wrong type": (UUID, lambda: "nope", "must be uuid.UUID as annotated, not str"),
+    "text of a uuid": (UUID, lambda: str(ID), "must be uuid.UUID"),
+    "none": (int, lambda: None, "must be int"),
+    "wrong item": (dict[str, list[int]], lambda: {"a b": [1, "2"]}, r"at value\['a b'\]\[1\]: must be int"),
+    "wrong key": (dict[int, int], lambda: {"1": 1}, "a key must be int"),
+    "tuple for list": (list[int], lambda: (1,), r"must be list\[int\] as annotated, not tuple"),
+    "short tuple": (tuple[int, int], lambda: (1,), "must have 2 items"),
+    "inside a union": (list[int] | None, lambda: ["1"], r"at value\[0\]: must be int"),
+    "literal": (Literal[1], lambda: True, "must be one of 1"),
+    "typed dict": (jobs.Line, lambda: {"price": 1.5}, r"at value\.price: must be decimal.Decimal"),
+    "missing key": (jobs.Line, dict, "must have the key 'price'"),
+    "dict for model": (jobs.Request, lambda: {"userId": 1}, "must be .*Request"),
+    "unknown subclass": (jobs.Request, lambda: jobs.UrgentRequest(userId=1), "UrgentRequest is not supported"),
+    "unknown enum": (int, lambda: jobs.Level.LOW, "Level is not supported"),
+    "list subclass": (list[int], Numbers, "Numbers is not supported"),
+    "object": (jobs.Box, lambda: jobs.Box([1, {"f": print}]), r"at value\.content\[1\]\.f: the type builtin_"),
+    "time zone": (Any, lambda: datetime(2026, 1, 1, tzinfo=Seasonal()), "tzinfo must be a ZoneInfo or a fixed"),
+    "factory": (Any, lambda: defaultdict(lambda: 1), "default_factory must be"),
+    "cycle": (jobs.Box, cycle, r"at value\.content\.again.*must not contain itself"),
+    "depth": (Any, lambda: nested(201), "more than 200 levels"),
+}
+
+
+@pytest.mark.parametrize("codec", [None, "msgpack"])
+@pytest.mark.parametrize("case", REFUSED)
+def test_value_that_would_change_is_refused_by_name(case: str, codec: str | None) -> None:
+    annotation, make, message = REFUSED[case]
+    receiver = Receiver(annotation, codec=codec)
+    with receiver.app.eager() as broker:
+        for _ in range(2):  # The first call of a task resolves its annotations, and later ones take a shortcut.
+            with pytest.raises(Unsendable, match=f"^take: argument 'value': .*{message}"):
+                receiver.task.enqueue(make())
+    assert broker.jobs == []
+
+
+def test_deepest_allowed_values_round_trip() -> None:
+    assert Receiver().send(nested(200)) == nested(200)
+    value: Any = ()
+    for _ in range(99):
+        value = (value,)
+    assert Receiver().send(value) == Receiver(codec="msgpack").send(value) == value
+
+
+def test_refused_type_is_accepted_after_registration() -> None:
+    receiver = Receiver(jobs.Request)
+    receiver.app.register_type(jobs.UrgentRequest)
+    assert type(receiver.send(jobs.UrgentRequest(userId=1))) is jobs.UrgentRequest
+    with pytest.raises(TypeError, match="needs encode and decode"):
+        receiver.app.register_type(Numbers)
+
+
+def test_two_classes_with_one_name_are_not_confused() -> None:
+    first, second = (create_model("Twin", number=(int, ...)) for _ in range(2))
+    receiver, outcomes = Receiver(first | second), set()
+    for cls in (first, second):
+        try:
+            outcomes.add(type(receiver.send(cls(number=1))) is cls)
+        except Unsendable:
+            outcomes.add("refused")
+    assert outcomes == {True, "refused"}
+
+
+def test_result_that_contradicts_its_annotation_fails_the_job() -> None:
+    app = App()
+
+    @app.task(track=True)
+    def lookup() -> list[UUID]:
+        return [str(ID)]  # type: ignore[list-item]
+
+    with app.eager(), pytest.raises(JobFailed, match=r"lookup: result: at result\[0\]: must be uuid.UUID"):
+        lookup.enqueue().get()
+
+
+def test_result_is_not_converted_for_the_next_step() -> None:
+    app = App()
+
+    @app.task
+    def first() -> tuple[jobs.Point]:
+        return (jobs.Point(1.0),)
+
+    wants_list, unannotated = Receiver(list[jobs.Point], app), Receiver(Any, app, name="unannotated")
+    with app.eager():
+        chain(first.job(), unannotated.task.job()).enqueue()
+        with pytest.raises(TypeError, match="take: argument 'value': must be list"):
+            chain(first.job(), wants_list.task.job()).enqueue()
+    assert unannotated.received == [(jobs.Point(1.0),)]
+
+
+def test_result_is_decoded_by_a_handle_without_the_codec_option() -> None:
+    with jobs.app.eager():
+        jid = jobs.identity.options(codec="msgpack").enqueue(b"\0").id
+        assert jobs.identity.handle(jid).get() == b"\0"
+
+
+def test_custom_codec_keeps_types_or_refuses() -> None:
+    codecs = {
+        "json": Codec(lambda value: json.dumps(value).encode(), json.loads),
+        "lossy": Codec(msgspec.json.encode, msgspec.json.decode),
+        "pickle": Codec(pickle.dumps, pickle.loads),
+    }
+    value = {1: (ID, b"")}
+    assert describe(Receiver(app=App(codecs=codecs), codec="json").send(value)) == describe(value)
+    assert Receiver(app=App(codecs=codecs), codec="pickle").send((jobs.Point(1.0),)) == (jobs.Point(1.0),)
+    with pytest.raises(Unsendable, match="Point is not supported"):
+        Receiver(app=App(codecs=codecs), codec="lossy").send(jobs.Point(1.0))
+
+
+def test_middleware_cannot_add_a_value_that_would_change() -> None:
+    receiver = Receiver()
+
+    @receiver.app.around_enqueue
+    def replace(job: Job) -> Any:
+        job.args = [ID]
+        yield
+
+    with pytest.raises(Unsendable, match="middleware"):
+        receiver.send(1)
+
+
+def test_equal_sets_are_encoded_equally() -> None:
+    assert list({0, 8}) != list({8, 0})
+    assert Receiver().wire({0, 8})["args"] == Receiver().wire({8, 0})["args"]
+
+
+# --- other clients, and other versions of a class ---
+
+
+class Strict(BaseModel):
+    model_config = ConfigDict(strict=True)
+    day: date
+    dry_run: bool = Field(False, alias="dryRun")
+
+
+@pytest.mark.parametrize(
+    ("annotation", "sent", "expected"),
+    [
+        (UUID, str(ID), ID),
+        (dict[int, Decimal | None], {"1": "9.50"}, {1: Decimal("9.50")}),
+        (bytes, "AP8=", b"\0\xff"),
+        (jobs.Point, {"x": 1.5}, jobs.Point(1.5)),
+        (list[Path], ["/a"], [Path("/a")]),
+        (SecretStr, "hunter2", SecretStr("hunter2")),
+        (Strict, {"day": "2026-01-02", "dryRun": True}, Strict(day=date(2026, 1, 2), dryRun=True)),
+        (Strict, {"day": "2026-01-02", "dry_run": True}, Strict(day=date(2026, 1, 2), dryRun=True)),
+        (Strict | jobs.Request, {"userId": 1, "cents": 2}, jobs.Request(userId=1, cents=2)),
+        (Any, {"$fastcore": "Decimal", "value": "1"}, {"$fastcore": "Decimal", "value": "1"}),
+    ],
+    ids=range(10),
+)
+def test_plain_json_from_other_clients_is_converted(annotation: Any, sent: Any, expected: Any) -> None:
+    assert describe(Receiver(annotation).run({"args": [sent]})) == describe(expected)
+
+
+def test_conversion_error_names_the_argument_and_quotes_no_secret() -> None:
+    failure = Receiver(jobs.Request).run({"args": [{"password": "hunter2"}]})
+    assert "take: argument 'value'" in failure.message and "userId" in failure.message
+    assert "hunter2" not in repr(failure)
+
+
+@pytest.mark.parametrize("name", ["this:s", "os:system", "builtins:eval", "eval", "subprocess:Popen"])
+def test_name_in_a_payload_is_never_imported(name: str) -> None:
+    failure = Receiver().run({"args": [{"$fastcore": name, "value": "1"}], "custom": {"typed": True}})
+    assert isinstance(failure, Failed) and "does not know" in failure.message
+    assert "this" not in sys.modules
+
+
+@pytest.mark.parametrize(
+    "tag",
+    [{"$fastcore": "UUID"}, {"$fastcore": [], "value": 1}, {"$fastcore": "date", "value": 5}],
+    ids=["no value", "no name", "wrong state"],
+)
+def test_malformed_tag_fails_the_job(tag: Any) -> None:
+    failure = Receiver().run({"args": [[tag]], "custom": {"typed": True}})
+    assert "take: argument 'value': at value[0]: " in failure.message
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "model"])
+def test_queued_job_survives_a_new_optional_field_but_never_loses_one(kind: str) -> None:
+    def version(**fields: Any) -> Any:
+        if kind == "model":
+            return create_model("Order", **{name: (int, default) for name, default in fields.items()})
+        specs = [(name, int) if default is ... else (name, int, default) for name, default in fields.items()]
+        return dataclasses.make_dataclass("Order", specs)
+
+    old, extended = version(a=...), version(a=..., b=2)
+    job = Receiver(old).wire(old(a=1))
+    assert Receiver(extended).run(job) == extended(a=1)
+    assert "the required field 'b' is missing" in Receiver(version(a=..., b=...)).run(job).message
+    assert "has no field 'a'" in Receiver(version(b=2)).run(job).message
+
+
+def test_queued_job_survives_a_moved_or_renamed_class() -> None:
+    old = enum.Enum("Kind", "A", module="__main__")
+    moved, renamed = enum.Enum("Kind", "A", module="shop"), enum.Enum("Sort", "A", module="shop")
+    job = Receiver(old).wire(old.A)
+    assert Receiver(moved).run(job) is moved.A
+    receiver = Receiver(renamed)
+    assert "does not know" in receiver.run(job).message
+    receiver.app.register_type(renamed, name="__main__:Kind")
+    assert receiver.run(job) is renamed.A
+
+
+@pytest.mark.parametrize("codec", [None, "msgpack"])
+def test_repr_of_a_job_masks_secrets(codec: str | None) -> None:
+    receiver = Receiver(codec=codec)
+    with receiver.app.eager() as broker:
+        receiver.task.enqueue(SecretStr("hunter2"))
+    for job in (broker.jobs[0], receiver.task.job_of([SecretStr("hunter2")], {})):
+        assert "$fastcore-secret:**********'" in repr(job)
