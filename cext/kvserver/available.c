@@ -59,9 +59,7 @@ static void look_at_nodes(available *x)
     bool changed = false;
     for (uint32_t i = 0; i < x->nodes_count; i++) {
         fc_available_node *n = &x->nodes[i];
-        fc_raft_peer_status p;
-        bool connected = n->id == x->s->settings.id ||
-                         (fc_raft_host_next_peer(x->s->host, n->id - 1, &p) && p.id == n->id && p.connected);
+        bool connected = n->id == x->s->settings.id || fc_kvserver_is_connected(x->s, n->id);
         changed |= connected != n->connected;
         n->connected = connected;
     }

@@ -13,6 +13,18 @@
 #define TELL_MS 1000u
 #define TOLD_KEPT 65536u
 
+void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
+{
+    if (s->host)
+        fc_raft_host_set_cluster_id(s->host, id);
+}
+
+bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
+{
+    fc_raft_peer_status p;
+    return s->host && fc_raft_host_next_peer(s->host, id - 1, &p) && p.id == id && p.connected;
+}
+
 /* --- looking ------------------------------------------------------------------------------------------------------ */
 
 static known_node *find(server *s, uint64_t id)

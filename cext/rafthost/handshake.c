@@ -4,7 +4,9 @@
  *     caller: proof            called: proof            HMAC-SHA256 over who proves, and both hellos
  *
  * The caller proves first: who merely knocks at our port learns nothing that he could try secrets on. A proof holds for
- * these two nodes, in these roles, and for these numbers, so none can be used again or be sent back. */
+ * these two nodes, in these roles, and for these numbers, so none can be used again or be sent back.
+ *
+ * Each hello contains its sender's cluster ID, so the proofs authenticate both IDs. */
 #include <errno.h>
 #include <openssl/crypto.h>
 #include <openssl/evp.h>
@@ -15,13 +17,14 @@
 #include "fc/varint.h"
 #include "internal.h"
 
-static const char MAGIC[8] = "fcraft1\n";
+static const char MAGIC[8] = "fcraft2\n";
 
-int hello_write(char hello[HELLO], uint64_t from, uint64_t to)
+int hello_write(char hello[HELLO], uint64_t from, uint64_t to, const char cluster_id[FC_RAFT_CLUSTER_ID])
 {
     memcpy(hello, MAGIC, sizeof MAGIC);
     fc_put64(hello + 8, from);
     fc_put64(hello + 16, to);
+    memcpy(hello + 24 + NONCE, cluster_id, FC_RAFT_CLUSTER_ID);
     return getrandom(hello + 24, NONCE, 0) == NONCE ? 0 : -EIO;
 }
 

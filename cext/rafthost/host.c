@@ -224,6 +224,15 @@ int fc_raft_host_start(host *h, fc_loop *loop)
     return 0;
 }
 
+void fc_raft_host_set_cluster_id(host *h, const char id[FC_RAFT_CLUSTER_ID])
+{
+    if (!memcmp(h->cluster_id, id, sizeof h->cluster_id))
+        return;
+    memcpy(h->cluster_id, id, sizeof h->cluster_id);
+    while (h->links)
+        link_close(h->links);
+}
+
 void fc_raft_host_retire(host *h)
 {
     for (uint32_t i = 0; i < h->groups.len; i++) {

@@ -213,16 +213,17 @@ bool frame_heed(peer *p, uint8_t kind, fc_slice content);
 
 #define NONCE 32u
 #define PROOF 32u
-#define HELLO (8u + 8u + 8u + NONCE) /* "fcraft1\n", who speaks, to whom, a fresh number */
+#define HELLO (8u + 8u + 8u + NONCE + FC_RAFT_CLUSTER_ID) /* "fcraft2\n", sender, recipient, nonce, cluster ID */
 
 typedef struct handshake {
     char caller[HELLO], called[HELLO];
 } handshake;
 
 /* 0 or -errno: no random numbers. */
-int hello_write(char hello[HELLO], uint64_t from, uint64_t to);
+int hello_write(char hello[HELLO], uint64_t from, uint64_t to, const char cluster_id[FC_RAFT_CLUSTER_ID]);
 /* False: it is none. */
 bool hello_read(const char hello[HELLO], uint64_t *from, uint64_t *to);
+static inline const char *hello_cluster_id(const char hello[HELLO]) { return hello + HELLO - FC_RAFT_CLUSTER_ID; }
 bool proof_write(const handshake *s, const char *secret, bool caller, char proof[PROOF]);
 bool proof_holds(const handshake *s, const char *secret, bool caller, const char proof[PROOF]);
 
@@ -337,6 +338,7 @@ typedef struct listener {
 
 struct fc_raft_host {
     fc_raft_host_options o;
+    char cluster_id[FC_RAFT_CLUSTER_ID];
     fc_disk *disk;
     fc_loop *loop;
     journal journal;

@@ -62,10 +62,22 @@ static void on_hello(link_t *l, const char *hello)
     l->stage = LINK_PROOF;
     if (l->caller)
         prove(l);
-    else if (hello_write(l->shake.called, h->o.id, from) < 0)
+    else if (hello_write(l->shake.called, h->o.id, from, h->cluster_id) < 0)
         link_close(l);
     else
         say(l, l->shake.called, HELLO);
+}
+
+/* Return why the other node's cluster ID is not acceptable, or NULL. */
+static const char *check_cluster_id(const link_t *l)
+{
+    static const char none[FC_RAFT_CLUSTER_ID];
+    const char *ours = l->h->cluster_id, *theirs = hello_cluster_id(l->caller ? l->shake.called : l->shake.caller);
+    if (!memcmp(ours, theirs, sizeof none))
+        return NULL;
+    return !memcmp(theirs, none, sizeof none) ? "it has not joined the cluster yet"
+           : !memcmp(ours, none, sizeof none) ? "it belongs to a cluster that this node has not joined yet"
+                                              : "it belongs to a different cluster (cluster ID mismatch)";
 }
 
 static void on_proof(link_t *l, const char *proof)
@@ -74,6 +86,13 @@ static void on_proof(link_t *l, const char *proof)
     uint64_t from, to;
     if (!proof_holds(&l->shake, h->o.secret, !l->caller, proof)) {
         refuse(l, "it has a different peer secret");
+        return;
+    }
+    const char *mismatch = check_cluster_id(l);
+    if (mismatch) {
+        if (!l->caller)
+            prove(l); /* The caller can then report the mismatch instead of a wrong secret. */
+        refuse(l, mismatch);
         return;
     }
     if (!l->caller) {
@@ -181,7 +200,7 @@ static void on_connected(fc_conn *c)
 {
     link_t *l = FC_CONTAINER_OF(c, link_t, conn);
     l->stage = LINK_HELLO;
-    if (hello_write(l->shake.caller, l->h->o.id, l->peer->id) < 0)
+    if (hello_write(l->shake.caller, l->h->o.id, l->peer->id, l->h->cluster_id) < 0)
         link_close(l);
     else
         say(l, l->shake.caller, HELLO);

@@ -39,6 +39,30 @@ static void another_secret_stays_outside(void)
     end();
 }
 
+static const char NO_CLUSTER[FC_RAFT_CLUSTER_ID], OURS[FC_RAFT_CLUSTER_ID] = "ours", THEIRS[FC_RAFT_CLUSTER_ID] = "theirs";
+
+static bool reports(uint64_t node, uint64_t other, const char *reason)
+{
+    fc_raft_peer_status s;
+    return fc_raft_host_next_peer(nodes[node].h, other - 1, &s) && s.trouble && strstr(s.trouble, reason);
+}
+
+static void node_of_another_cluster_is_refused(void)
+{
+    begin(3, 1);
+    for (uint64_t id = 1; id <= 2; id++)
+        fc_raft_host_set_cluster_id(nodes[id].h, OURS);
+    AWAIT(reports(1, 3, "has not joined"));
+    fc_raft_host_set_cluster_id(nodes[3].h, THEIRS);
+    AWAIT(reports(1, 3, "different cluster") && reports(3, 1, "different cluster"));
+    AWAIT(write_one(1, 1));
+    run_for(50);
+    CHECK(!is_connected(3, 1) && !is_connected(3, 2) && nodes[3].owners[1].effects.count == 0);
+    fc_raft_host_set_cluster_id(nodes[3].h, OURS);
+    AWAIT(have_all(1, 1));
+    end();
+}
+
 static int dial(uint64_t id)
 {
     struct sockaddr_in in = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK),
@@ -61,7 +85,7 @@ static int pretend(const char *secret, handshake *shake)
 {
     int fd = dial(1);
     char proof[PROOF];
-    CHECK(hello_write(shake->caller, 4, 1) == 0);
+    CHECK(hello_write(shake->caller, 4, 1, NO_CLUSTER) == 0);
     CHECK(send(fd, shake->caller, HELLO, 0) == HELLO);
     CHECK(hear(fd, shake->called, HELLO));
     CHECK(proof_write(shake, secret, true, proof));
@@ -82,7 +106,7 @@ static void strangers_learn_nothing(void)
     close(fd);
 
     fd = dial(1); /* who wants somebody else */
-    CHECK(hello_write(text, 4, 2) == 0 && send(fd, text, HELLO, 0) == HELLO);
+    CHECK(hello_write(text, 4, 2, NO_CLUSTER) == 0 && send(fd, text, HELLO, 0) == HELLO);
     CHECK(!hear(fd, text, 1));
     close(fd);
 
@@ -348,6 +372,7 @@ static void idle_groups_cost_little(void)
 int main(void)
 {
     another_secret_stays_outside();
+    node_of_another_cluster_is_refused();
     strangers_learn_nothing();
     garbage_ends_the_connection();
     nodes_talk_by_tls();

@@ -184,6 +184,8 @@ cdef extern from "fc/kvserver.h" nogil:
     int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
     int fc_kvserver_listen_peers(fc_kvserver *s, int fd)
+    void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
+    bint fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
     int fc_kvserver_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr)
     void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id)
     void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text)

@@ -272,6 +272,20 @@ cdef class Node:
         check(fc_kvserver_listen_peers(self.s, socket.fileno()))
         self.sockets.append(socket)
 
+    def set_cluster_id(self, str cluster_id not None):
+        """Connect only to nodes with the same ID: 32 hexadecimal digits, or "" (the default) for no cluster.
+
+        A change closes all connections to other nodes.
+        """
+        cdef bytes raw = bytes.fromhex(cluster_id) if cluster_id else bytes(16)
+        if len(raw) != 16:
+            raise ValueError(f"the cluster ID must have 32 hexadecimal digits, not {cluster_id!r}")
+        fc_kvserver_set_cluster_id(self.started(), raw)
+
+    def is_connected(self, uint64_t id):
+        """Return whether this node has a connection to the other node."""
+        return fc_kvserver_is_connected(self.use(), id)
+
     def peer(self, uint64_t id, str address, uint16_t port):
         """Where another node is: an IP address. Again when it has moved."""
         cdef fc_addr addr

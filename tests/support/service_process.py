@@ -20,19 +20,23 @@ class ServiceProcess:
     token = ""
     """The bearer token for the control plane, if it needs one."""
 
-    def __init__(self, command: str, file: Path, control: int, environment: dict[str, str] | None = None):
+    def __init__(
+        self, command: str, file: Path, control: int, environment: dict[str, str] | None = None, start: bool = True
+    ):
         """environment: of its process, besides this one's."""
         self.file, self.control = file, control
         self._command, self._environment = command, environment or {}
         self.log: list[str] = []
         self.up = threading.Event()
         """Set while it is not being killed or started."""
-        self.start()
+        if start:
+            self.start()
 
     def command_line(self) -> list[str]:
         return [sys.executable, "-m", "fastcore_services.cli", self._command, "-c", str(self.file)]
 
-    def start(self) -> None:
+    def launch(self) -> None:
+        """Start the process without waiting until it is ready."""
         self.process = subprocess.Popen(
             self.command_line(),
             env={**os.environ, **self._environment},
@@ -42,6 +46,9 @@ class ServiceProcess:
         )
         self._reader = threading.Thread(target=self._read, args=[self.process], daemon=True)
         self._reader.start()
+
+    def start(self) -> None:
+        self.launch()
         try:
             eventually(self.ready, "ready")
         except BaseException:

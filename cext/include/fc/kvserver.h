@@ -152,6 +152,10 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop);
 int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer);
 /* The same for other nodes. */
 int fc_kvserver_listen_peers(fc_kvserver *s, int fd);
+/* Set the 16-byte cluster ID that other nodes must share; see fc_raft_host_set_cluster_id. */
+void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id);
+/* Return whether this node has a connection to the other node. */
+bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id);
 /* Where another node is; again when it has moved. 0 or -errno. */
 int fc_kvserver_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr);
 /* It is no node any more. */

@@ -45,6 +45,7 @@
 #include "fc/wal.h"
 
 #define FC_RAFT_SECRET_MAX 512u
+#define FC_RAFT_CLUSTER_ID 16u /* bytes */
 
 typedef struct fc_raft_host fc_raft_host;
 typedef struct fc_raft_group fc_raft_group;
@@ -130,6 +131,9 @@ int fc_raft_host_open(fc_disk *disk, const fc_raft_host_options *options, fc_raf
 int fc_raft_host_start(fc_raft_host *h, fc_loop *loop);
 /* Takes connections from a listening socket, which stays the caller's. 0 or -errno. */
 int fc_raft_host_listen(fc_raft_host *h, int fd);
+/* Set the cluster ID, which is all zeros at first. Nodes connect only if their IDs are equal. A change closes all
+ * connections. */
+void fc_raft_host_set_cluster_id(fc_raft_host *h, const char id[FC_RAFT_CLUSTER_ID]);
 /* Where a node is; again when it has moved. 0, -EINVAL: it is this one, -ENOMEM, or -ENOSPC: peers_max. */
 int fc_raft_host_peer(fc_raft_host *h, uint64_t id, const fc_addr *addr);
 /* He is no node any more: his connection is closed. He may come back by himself while he has the secret. */

@@ -14,6 +14,7 @@ import pytest
 import redis
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from tests.support.kv.cluster import single_node_cluster
 from tests.support.ports import free_ports
 from tests.support.processes import children, command_line
 from tests.support.service_process import ServiceProcess
@@ -102,8 +103,8 @@ def test_kv_accepts_writes_while_all_its_ports_are_flooded(
     stack: contextlib.ExitStack, tmp_path: Path, limit: int, stock: bool
 ) -> None:
     (peer,) = free_ports(1)
-    cluster = f"node: 1\npeers: ['1=127.0.0.1:{peer}']\npeer_listen: '127.0.0.1:{peer}'\npeer_secret: {'s' * 32}\n"
-    settings = f"data: {tmp_path}/data\npassword: pw\ntimeouts: {{auth: 10m}}\n{SMALL_LOG}{cluster if stock else ''}"
+    cluster = single_node_cluster(tmp_path / "data", peer) + f"peer_secret: {'s' * 32}\n" if stock else ""
+    settings = f"data: {tmp_path}/data\npassword: pw\ntimeouts: {{auth: 10m}}\n{SMALL_LOG}{cluster}"
     kv = start(stack, "kv", tmp_path, settings, limit, stock)
     kv.token = "pw"
     client = stack.enter_context(redis.Redis(port=kv.port, password="pw", retry=None, socket_timeout=SECONDS))

@@ -18,6 +18,7 @@ import redis
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
+from tests.support.kv.cluster import single_node_cluster
 from tests.support.ports import free_ports
 from tests.support.service_process import ServiceProcess
 from tests.support.stock_gunicorn import gunicorn_command
@@ -250,7 +251,7 @@ def test_kv_data_and_backups_are_private(stack: contextlib.ExitStack, tmp_path: 
     (peer,) = free_ports(1)
     settings = (
         f"data: {tmp_path}/data\npassword: CANARY-1\nlimits: {{request: 256KB, segment: 1MB}}\ngroups: 1\n"
-        f"node: 1\npeers: ['1=127.0.0.1:{peer}']\npeer_listen: '127.0.0.1:{peer}'\npeer_secret: CANARY-2-of-all-peers\n"
+        f"{single_node_cluster(tmp_path / 'data', peer)}peer_secret: CANARY-2-of-all-peers\n"
     )
     kv = start(stack, "kv", tmp_path, settings)
     stack.enter_context(redis.Redis(port=kv.port, password="CANARY-1")).set("key", "value")

@@ -19,6 +19,7 @@ from fastcore_services.realtime import config as realtime
 from fastcore_services.tasks import config as tasks
 from tests.support.fragmenting import Pki
 from tests.support.http1 import Wire, get
+from tests.support.kv.cluster import single_node_cluster
 from tests.support.ports import free_ports
 from tests.support.realtime.process import OPEN, Client
 from tests.support.service_process import ServiceProcess
@@ -158,7 +159,7 @@ def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
 @pytest.mark.full
 def test_kv_status_uses_https(pki: Pki) -> None:
     [peer] = free_ports(1)
-    cluster = f"node: 1\npeer_listen: 127.0.0.1:{peer}\npeers: [1=127.0.0.1:{peer}]\npeer_secret: a secret of all nodes"
+    cluster = single_node_cluster(pki.pem.with_name("data"), peer) + "peer_secret: a secret of all nodes"
     node = SecureService("kv", pki, cluster)
 
     def status(*options: object) -> subprocess.CompletedProcess[str]:

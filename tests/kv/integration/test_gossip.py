@@ -7,6 +7,7 @@ import gevent
 import pytest
 from gevent import socket
 from gevent.event import Event
+from gevent.queue import Queue
 
 from fastcore_services.kv.cluster.calling import call
 from fastcore_services.kv.cluster.membership import STOCK, Changed, Membership
@@ -27,7 +28,8 @@ class Watched(Gossip):
         places = [("localhost", port) for port in seeds]
         member = Membership(node, Profile("127.0.0.1", self.port), random.Random(node), seeds=places, options=QUICK)
         self.news = Event()
-        super().__init__(sock, member, secret, self._tell)
+        self.outsiders = Queue()
+        super().__init__(sock, member, secret, self._tell, lambda datagram, _: self.outsiders.put(datagram))
         self.start()
 
     def _tell(self, changed: Changed) -> None:
@@ -89,21 +91,26 @@ def test_names_that_nobody_knows(started, monkeypatch):
         raise socket.gaierror("unknown")
 
     monkeypatch.setattr("fastcore_services.kv.cluster.transport.socket.getaddrinfo", unknown)
-    member.member._seeds = [("nowhere", 1)]
+    member.member.seeds = [("nowhere", 1)]
     with gevent.Timeout(20):
         while not member.unsent:
             gevent.sleep(0.01)
 
 
-def test_who_knocks_is_told_who_is_there(started):
-    started.append(first := Watched(1, []))
-    started.append(second := Watched(2, [first.port]))
-    second.wait_for({1: ALIVE, 2: ALIVE})
+def test_node_without_a_cluster_responds_only_to_the_right_secret(started):
+    started.append(member := Watched(1, []))
     pool = gevent.get_hub().threadpool
-    members, own = pool.apply(call, (("localhost", second.port), SECRET))
-    assert {one.node for one in members} == {1, 2} and own == "127.0.0.1"
+    assert pool.apply(call, (("localhost", member.port), SECRET)) == (0, "127.0.0.1")
     with pytest.raises(TimeoutError):
-        pool.apply(call, (("localhost", second.port), b"another secret that is long"))
+        pool.apply(call, (("localhost", member.port), b"another secret that is long"))
+
+
+def test_gossip_of_another_cluster_is_not_believed(started):
+    started.append(member := Watched(1, []))
+    started.append(outsider := Watched(2, [member.port]))
+    member.cluster_id, outsider.cluster_id = "a" * 32, "b" * 32
+    assert member.outsiders.get(timeout=20).cluster_id == "b" * 32
+    assert set(member.member.members) == {1} and set(outsider.member.members) == {2}
 
 
 def test_flood_of_unauthenticated_datagrams_does_not_block_the_event_loop(started, monkeypatch):

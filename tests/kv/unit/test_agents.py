@@ -7,8 +7,11 @@ from math import ceil, floor
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
+from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan, PeersMissingError
 from fastcore_services.kv.cluster.commands import Command, Drain, Remove, Replicate
+from fastcore_services.kv.cluster.record import Record
 from fastcore_services.kv.cluster.state import META, Node
 from tests.support.models.kv_world import World
 
@@ -49,14 +52,43 @@ def test_a_cluster_begins_and_its_leaders_are_levelled():
     assert all(len(process.host.placed) == 16 for process in world.running.values())
 
 
-def test_a_minority_founds_nothing():
+def test_nodes_with_empty_directories_wait_for_the_bootstrap():
     world = World(2)
-    world.found(5, groups=4)
-    for node in (3, 4, 5):
-        world.kill(node)
+    world.start_peers(3, groups=4)
     world.run(60)
     assert not world.groups
-    assert "most of the nodes" in world.running[1].agent.trouble()
+    assert "fastcore kv bootstrap" in world.running[1].agent.trouble()
+
+
+def test_bootstrap_requires_every_peer():
+    world = World(2)
+    world.start_peers(5, groups=4)
+    world.kill(5)
+    world.run(10)
+    with pytest.raises(PeersMissingError, match="cannot reach node 5"):
+        world.running[1].agent.bootstrap()
+
+
+def test_bootstrap_requires_equal_settings():
+    world = World(2)
+    world.start_peers(3, groups=4)
+    world.kill(3)
+    world.start(world.says[3], BootstrapPlan(list(world.says.values()), 5, 3))
+    world.run(10)
+    with pytest.raises(BootstrapError, match="must be the same on node 3"):
+        world.running[1].agent.bootstrap()
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_concurrent_bootstraps_create_one_cluster(seed):
+    world = World(seed)
+    world.start_peers(5, groups=4)
+    assert world.run(30, lambda: sum(world.bootstrap(node) for node in (5, 4, 3, 2, 1)) == 5)
+    settle(world)
+    assert len({record.cluster_id for record in world.records.values()}) == 1
+    assert set(world.latest().nodes) == {1, 2, 3, 4, 5}
+    with pytest.raises(BootstrapError, match="already been bootstrapped"):
+        world.running[2].agent.bootstrap()
 
 
 def test_nodes_join_and_one_leaves():
@@ -82,22 +114,40 @@ def test_nodes_join_and_one_leaves():
     assert 2 not in world.latest().nodes, "who has been removed stays so"
 
 
-def test_a_lost_disk_is_noticed():
+@pytest.mark.parametrize("seconds", [0.3, 1, 30])
+def test_wiped_node_rejoins_under_a_new_id(seconds):
+    """The model fails if a node votes in a group whose log it has lost, even right after the bootstrap."""
+    world = World(4)
+    world.found(3, groups=4)
+    world.run(seconds)
+    node = 2
+    for _ in range(2):
+        world.wipe(node)
+        world.start(replace(world.says.pop(node), id=2), world.plan)
+        assert world.run(120, lambda node=node: world.is_settled() and node not in world.latest().nodes)
+        [node] = set(world.latest().nodes) - {1, 3}
+        assert world.latest().nodes[node].alias == 2 and len(world.running[node].host.open) == 5
+
+
+def test_second_machine_with_the_number_of_a_live_node_does_not_evict_it():
     world = World(4)
     world.found(3, groups=4)
     settle(world)
-    world.kill(2)
-    del world.records[2]
-    del world.epochs[2]
-    for group in world.groups.values():
-        group.has.pop(2)
-        group.forgotten.add(2)
-    world.start(world.says[2], world.founding)
-    world.run(10)
-    assert "was another one" in world.running[2].agent.trouble()
-    assert not world.running[2].host.open
+    world.records[9] = Record(9, "another directory", alias=2)
     world.start(newcomer(9))
-    assert world.run(120, lambda: not world.latest().held_by(2)), "given up, and replaced"
+    settle(world)
+    assert {node.id for node in world.latest().usable()} == {1, 2, 3, 9}
+
+
+def test_nodes_can_swap_addresses():
+    world = World(4)
+    world.found(3, groups=4)
+    settle(world)
+    for node, other in ((1, 2), (2, 1)):
+        world.kill(node)
+        world.start(replace(world.says[node], host=f"host{other}"), world.plan)
+    settle(world)
+    assert [node.host for node in world.latest().usable()] == ["host2", "host1", "host3"]
 
 
 def test_who_was_given_up_stays_so_whoever_leads():
@@ -153,8 +203,7 @@ def test_whatever_happens_it_comes_to_rest(seed, nodes, zones, happens):
 
 def start_all(world: World) -> None:
     for node in set(world.says) - set(world.running):
-        founders = world.founding.cluster.nodes if world.founding else {}
-        world.start(world.says[node], world.founding if node in founders else None)
+        world.start(world.says[node], world.plan if world.plan and node in world.plan.nodes else None)
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -21,8 +21,7 @@ def small() -> Cluster:
 @pytest.mark.parametrize(
     ("command", "reason"),
     [
-        (Join(Node(4, "10.0.0.1", 6382)), "node 1 has this address"),
-        (Join(Node(3, "10.0.0.3", 6382, home="new")), "node 3 has another data directory"),
+        (Join(Node(3, "10.0.0.3", 6382, home="new")), "node ID 3 belongs to another data directory"),
         (Drain(9), "there is no node 9"),
         (Remove(1), "node 1 has to do with 3 groups"),
         (Assign(6, {1: (1, 3)}), "made for epoch 6, and this is 7"),
@@ -37,6 +36,15 @@ def small() -> Cluster:
 def test_refusals(command, reason):
     with pytest.raises(Refused, match=reason):
         apply(small(), commands.decode(commands.encode(command)))
+
+
+@pytest.mark.parametrize(
+    "new", [Node(4, "10.0.0.1", 6382), Node(4, "10.0.0.4", 6382, alias=1)], ids=["address", "number"]
+)
+def test_new_node_in_the_place_of_an_old_one_replaces_it(new):
+    cluster = apply(small(), Join(new))
+    assert [node.id for node in cluster.nodes.values() if node.failed and node.replaced] == [1]
+    assert apply(cluster, Join(NODES[0])).nodes[1] == NODES[0]
 
 
 def test_as_many_nodes_must_stay_as_there_are_copies():

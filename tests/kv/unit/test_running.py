@@ -22,7 +22,7 @@ def live(tmp_path: Path) -> Iterator[Live]:
 def test_a_cluster_from_its_beginning(live: Live) -> None:
     first, second = live.found(2)
     seed = first.agent.me.port
-    third = live.start("third", 0, 0, None, seed)
+    third = live.start("third", 0, seed)
     live.wait(lambda: live.world.is_settled())
     cluster = third.agent.cluster
     assert cluster and set(cluster.nodes) == {1, 2, third.agent.me.id}
@@ -38,5 +38,5 @@ def test_a_cluster_from_its_beginning(live: Live) -> None:
     known = third.agent.me.id
     live.stop(known)
     assert record.load(live.folder / "third") == third.agent.record
-    again = live.start("third", 0, third.agent.me.port, None, seed)
+    again = live.start("third", third.agent.me.port, seed)
     assert again.agent.me.id == known and len(live.world.running[known].host.open) == 3, "before anybody answers"

@@ -7,19 +7,35 @@ from typing import Any
 
 import redis
 
+from fastcore_services.commands.kv_files import bootstrap_nodes
+from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
+from fastcore_services.kv.cluster.state import Node
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually
+
+
+def single_node_cluster(data: Path, peer_port: int) -> str:
+    """Bootstrap a cluster of one node in `data`, and return its settings except for `data` and `peer_secret`."""
+    bootstrap_directories({data: Node(1, "127.0.0.1", peer_port)}, groups=1, replicas=1)
+    return f"node: 1\npeers: ['1=127.0.0.1:{peer_port}']\npeer_listen: '127.0.0.1:{peer_port}'\n"
 
 
 class KvCluster:
     """One group of keys, so that one node leads. settings: YAML for each node.
 
     via: Given a node's peer port, returns the port at which the other nodes reach it.
+    start: False only writes the settings files; the cluster is neither bootstrapped nor started.
     """
 
     def __init__(
-        self, folder: Path, count: int = 3, settings: str = "", groups: int = 1, via: Callable[[int], int] = int
+        self,
+        folder: Path,
+        count: int = 3,
+        settings: str = "",
+        groups: int = 1,
+        via: Callable[[int], int] = int,
+        start: bool = True,
     ):
         ports = free_ports(count)
         peers = ", ".join(f"{i}=127.0.0.1:{via(port)}" for i, port in enumerate(ports, 1))
@@ -28,10 +44,15 @@ class KvCluster:
             own = f"node: {number}\npeer_listen: 127.0.0.1:{ports[number - 1]}\n"
             own += "timeouts: {stall: 10s}\n"  # who leads goes on leading, whatever else this machine's disk has to do
             return KvProcess(
-                folder, f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\ngroups: {groups}\n{settings}"
+                folder,
+                f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\ngroups: {groups}\n{settings}",
+                start=False,
             )
 
-        self.nodes = dict(zip(range(1, count + 1), self._together(node, range(1, count + 1)), strict=True))
+        self.nodes = {number: node(number) for number in range(1, count + 1)}
+        if start:
+            bootstrap_nodes([one.file for one in self.nodes.values()])
+            self._together(KvProcess.start, self.nodes.values())
 
     def _together(self, act: Callable[[Any], Any], what: Any) -> list[Any]:
         """A node is ready when there is a leader, which takes most of them."""
@@ -42,6 +63,15 @@ class KvCluster:
         """All that do not live."""
         living = self.living
         self._together(lambda node: node.start(), [node for node in self.nodes.values() if node not in living])
+
+    def launch(self) -> None:
+        """Start all nodes without waiting until they are ready."""
+        for node in self.nodes.values():
+            node.launch()
+
+    def kill(self) -> None:
+        for node in self.nodes.values():
+            node.kill()
 
     def stop(self) -> None:
         self._together(lambda node: node.stop() if node.process.poll() is None else node.kill(), self.nodes.values())

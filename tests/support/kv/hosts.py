@@ -14,6 +14,7 @@ from pathlib import Path
 
 import redis
 
+from fastcore_services.commands.kv_files import bootstrap_nodes
 from tests.support.waiting import SECONDS
 
 PORT, PEER_PORT, CONTROL_PORT = 6380, 6382, 6381
@@ -34,7 +35,7 @@ class Host:
     def __init__(self, number: int, folder: Path, settings: str):
         self._deaf = Counter[str]()
         self.number, self.ip, self.name = number, f"10.0.0.{number}", f"n{number}"
-        self._disk, self._file, self.log = folder / self.name, folder / f"{self.name}.yaml", folder / f"{self.name}.log"
+        self._disk, self.file, self.log = folder / self.name, folder / f"{self.name}.yaml", folder / f"{self.name}.log"
         self._broken, self._shim = folder / f"{self.name}.broken", folder / SHIM
         self._filler = self._disk / "filler"
         self.is_down = False
@@ -47,12 +48,11 @@ class Host:
         _run("ip", "-n", self.name, "address", "add", f"{self.ip}/24", "dev", "eth0")
         for device in "lo", "eth0":
             _run("ip", "-n", self.name, "link", "set", device, "up")
-        self._file.write_text(
+        self.file.write_text(
             f"peer_listen: '{self.ip}:{PEER_PORT}'\npeer_secret: {PEER_SECRET}\n"
             f"listen: ['{self.ip}:{PORT}']\npassword: {PASSWORD}\ncontrol: '127.0.0.1:{CONTROL_PORT}'\n"
             f"data: {self._disk / 'kv'}\n{settings}"
         )
-        self.start()
 
     # --- its process ---
 
@@ -70,7 +70,7 @@ class Host:
                     "fastcore_services.cli",
                     "kv",
                     "-c",
-                    str(self._file),
+                    str(self.file),
                 ],
                 env={
                     **os.environ,
@@ -182,13 +182,19 @@ def make_hosts(folder: Path, count: int, settings: str) -> list[Host]:
     _run("ip", "link", "set", "switch", "up")
     numbers = range(1, count + 1)
     peers = ", ".join(f"{number}=10.0.0.{number}:{PEER_PORT}" for number in numbers)
-    return [Host(number, folder, f"node: {number}\npeers: [{peers}]\n{settings}") for number in numbers]
+    hosts = [Host(number, folder, f"node: {number}\npeers: [{peers}]\n{settings}") for number in numbers]
+    bootstrap_nodes([host.file for host in hosts])
+    for host in hosts:
+        host.start()
+    return hosts
 
 
 def join(hosts: Sequence[Host], folder: Path, settings: str) -> Host:
     """One more, that gets its share of the keys."""
     known = ", ".join(f"'{host.ip}:{PEER_PORT}'" for host in hosts)
-    return Host(len(hosts) + 1, folder, f"join: [{known}]\n{settings}")
+    host = Host(len(hosts) + 1, folder, f"join: [{known}]\n{settings}")
+    host.start()
+    return host
 
 
 Fault = contextlib.AbstractContextManager[None]

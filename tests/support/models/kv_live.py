@@ -10,7 +10,7 @@ from gevent.event import Event
 
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.cluster.agent import Agent
-from fastcore_services.kv.cluster.founding import Founding
+from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.cluster.state import Node
 from fastcore_services.kv.cluster.strain import Figures
@@ -38,14 +38,17 @@ class Live:
             self._went_on.clear()
             gevent.sleep(0.01)
 
-    def start(self, name: str, number: int, port: int, founding: Founding | None, *seeds: int) -> Running:
+    def start(self, name: str, port: int, *seeds: int) -> Running:
         folder = self.folder / name
-        known = record.load(folder) or record.begin(folder, number)
+        known = record.load(folder) or record.begin(folder, 0)
+        (folder / record.SERVER_ID_FILE).touch()
         host = Host(self.world, known.node)
         sock = bound("127.0.0.1", port)
-        agent = Agent(host, Node(known.node, "localhost", sock.getsockname()[1], f"{name}:6380"), known, founding)
+        agent = Agent(host, Node(known.node, "localhost", sock.getsockname()[1], f"{name}:6380"), known, None)
         places = [("127.0.0.1", seed) for seed in seeds]
-        running = Running(host, agent, folder, sock, SECRET, places, lambda: Figures(0, 0, 0), stall=10)
+        running = Running(
+            host, agent, folder, sock, SECRET, places, lambda: Figures(0, 0, 0), stall=10, restart=lambda: None
+        )
         running.host = host  # type: ignore[attr-defined]
         self.nodes[known.node] = self.world.running[known.node] = running
         running.start()
@@ -62,8 +65,9 @@ class Live:
 
     def found(self, count: int, groups: int = 2, replicas: int = 2) -> list[Running]:
         ports = free_ports(count)
-        founding = Founding([Node(i, "localhost", port) for i, port in enumerate(ports, 1)], groups, replicas)
-        return [self.start(f"node{i}", i, port, founding) for i, port in enumerate(ports, 1)]
+        nodes = {self.folder / f"node{i}": Node(i, "localhost", port) for i, port in enumerate(ports, 1)}
+        bootstrap_directories(nodes, groups, replicas)
+        return [self.start(folder.name, node.port) for folder, node in nodes.items()]
 
     def close(self) -> None:
         for node in list(self.nodes):

@@ -1,6 +1,7 @@
 """Nodes of the key-value store as their cluster sees them: raft groups without logs or elections, whose members come,
 go and lead as raft would have it, and a network that is slow and loses texts. It checks what the cluster must not do."""
 
+import contextlib
 import heapq
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 
 from fastcore_services.kv.cluster import state
 from fastcore_services.kv.cluster.agent import Agent
-from fastcore_services.kv.cluster.founding import Founding
+from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan
 from fastcore_services.kv.cluster.host import Member
 from fastcore_services.kv.cluster.placement import goals
 from fastcore_services.kv.cluster.plan import Pace
@@ -56,6 +57,12 @@ class Host:
         """Leader and term of each group."""
         self.placed: Sequence[tuple[int, int, int, Collection[int]]] = ()
         self.peers: set[int] = set()
+
+    def set_cluster_id(self, cluster_id: str) -> None:
+        pass  # World.reaches compares the IDs.
+
+    def is_connected(self, id: int) -> bool:
+        return self.world.reaches(self.id, id)
 
     def peer(self, id: int, address: str, port: int) -> None:
         self.peers.add(id)
@@ -188,9 +195,10 @@ class Host:
 class Process:
     """An agent and what it runs on."""
 
-    def __init__(self, world: "World", record: Record, founding: Founding | None):
+    def __init__(self, world: "World", record: Record, plan: BootstrapPlan | None):
         self.host = Host(world, record.node)
-        self.agent = Agent(self.host, world.says[record.node], record, founding, PACE)
+        self.agent = Agent(self.host, world.says[record.node], record, plan, PACE)
+        self.plan = plan
 
     def told(self, sender: int, text: bytes) -> None:
         if self.agent.told(sender, text):
@@ -213,7 +221,7 @@ class World:
         self.records: dict[int, Record] = {}
         """What is on the disks."""
         self.says: dict[int, Node] = {}
-        self.founding: Founding | None = None
+        self.plan: BootstrapPlan | None = None
         self._arrives: dict[tuple[int, int], float] = {}
         self.cut: set[frozenset[int]] = set()
         """Pairs that do not hear each other."""
@@ -237,17 +245,38 @@ class World:
 
     # --- nodes -------------------------------------------------------------------------------------------------------
 
-    def found(self, nodes: int, groups: int, replicas: int = 3, zones: int = 1) -> None:
+    def start_peers(self, nodes: int, groups: int, replicas: int = 3, zones: int = 1) -> None:
+        """Start nodes with empty directories and the same `peers`."""
         named = [Node(i, f"host{i}", 6382) for i in range(1, nodes + 1)]
-        self.founding = Founding(named, groups, replicas)
+        self.plan = BootstrapPlan(named, groups, replicas)
         for node in named:
-            self.start(replace(node, clients=f"host{node.id}:6380", zone=f"zone{node.id % zones}"), self.founding)
+            self.start(replace(node, clients=f"host{node.id}:6380", zone=f"zone{node.id % zones}"), self.plan)
 
-    def start(self, says: Node, founding: Founding | None = None) -> None:
+    def found(self, nodes: int, groups: int, replicas: int = 3, zones: int = 1) -> None:
+        """Start nodes and bootstrap them."""
+        self.start_peers(nodes, groups, replicas, zones)
+        assert self.run(30, lambda: self.bootstrap(nodes))
+
+    def bootstrap(self, node: int) -> bool:
+        """Request the bootstrap through `node`, and return whether it has a cluster ID."""
+        with contextlib.suppress(BootstrapError):
+            self.running[node].agent.bootstrap()
+        return bool(self.records[node].cluster_id)
+
+    def start(self, says: Node, plan: BootstrapPlan | None = None) -> None:
         self.says[says.id] = says
         record = self.records.setdefault(says.id, Record(says.id, f"{self.random.getrandbits(64):x}"))
-        process = self.running[says.id] = Process(self, record, founding)
+        process = self.running[says.id] = Process(self, record, plan)
         self.at(self.random.random(), lambda: self._turn(process))
+
+    def wipe(self, node: int) -> None:
+        """Kill a node and erase its disk."""
+        self.kill(node)
+        del self.records[node]
+        self.epochs.pop(node, None)
+        for group in self.groups.values():
+            group.has.pop(node, None)
+            group.forgotten.add(node)
 
     def kill(self, node: int) -> None:
         del self.running[node]
@@ -259,14 +288,33 @@ class World:
         if record := agent.unsaved:
             self.records[record.node] = record
             agent.saved(record)
-            assert record.cluster and record.cluster.epoch >= self.epochs.get(record.node, 0), "documents never go back"
-            self.epochs[record.node] = record.cluster.epoch
+            if record.node != agent.me.id:
+                del self.running[agent.me.id], self.records[agent.me.id]
+                self.start(replace(self.says.pop(agent.me.id), id=record.node), process.plan)
+                return
+            epoch = record.cluster.epoch if record.cluster else 0
+            assert epoch >= self.epochs.get(record.node, 0), "documents never go back"
+            self.epochs[record.node] = epoch
+        self._invite(agent)
         self.at(agent.turn(self.now), lambda: self._turn(process))
+
+    def _invite(self, agent: Agent) -> None:
+        """Do what gossip does for a node that has no cluster."""
+        for node in self.running:
+            member = self.records[node]
+            if member.joined and member.cluster and not agent.record.cluster_id and not self._is_cut(node, agent.me.id):
+                known = member.cluster.nodes.get(agent.me.id)
+                agent.accept_invitation(member.cluster_id, known.home if known else "")
 
     # --- network -----------------------------------------------------------------------------------------------------
 
+    def _is_cut(self, one: int, other: int) -> bool:
+        return frozenset((one, other)) in self.cut
+
     def reaches(self, one: int, other: int) -> bool:
-        return one in self.running and other in self.running and frozenset((one, other)) not in self.cut
+        if one not in self.running or other not in self.running or self._is_cut(one, other):
+            return False
+        return bool(self.running[one].agent.record.cluster_id == self.running[other].agent.record.cluster_id)
 
     def reached(self, node: int) -> list[int]:
         return [other for other in self.running if self.reaches(node, other)]
@@ -275,12 +323,13 @@ class World:
         if not self.reaches(sender, to) or self.random.random() < self.loss:
             return
         process = self.running[to]
+        cluster_id = process.agent.record.cluster_id
         # in order, as on a connection
         when = max(self.now + self.random.expovariate(100), self._arrives.get((sender, to), 0))
         self._arrives[sender, to] = when
 
         def arrive() -> None:
-            if self.running.get(to) is process:
+            if self.running.get(to) is process and process.agent.record.cluster_id == cluster_id:
                 process.told(sender, text)
 
         self.at(when - self.now, arrive)
@@ -333,7 +382,7 @@ class World:
 
     def is_settled(self) -> bool:
         """All who run know the same, have what they are to have, and nothing is under way."""
-        if META not in self.groups or not self.groups[META].log:
+        if META not in self.groups or not self.groups[META].log or len(self.groups) < len(self.latest().groups):
             return False
         cluster = self.latest()
         if goals(cluster) != {number: group.goal for number, group in cluster.groups.items()}:

@@ -2,7 +2,16 @@
 
 import argparse
 
-from fastcore_services.commands import kv_backup, kv_bench, kv_cluster, kv_remove, kv_setup, kv_status, kv_verify
+from fastcore_services.commands import (
+    kv_backup,
+    kv_bench,
+    kv_bootstrap,
+    kv_cluster,
+    kv_remove,
+    kv_setup,
+    kv_status,
+    kv_verify,
+)
 from fastcore_services.commands.common import command, flags
 from fastcore_services.commands.service import run_service
 from fastcore_services.kv.config import CONFIG_VARIABLE
@@ -14,6 +23,7 @@ EXAMPLES = """\
   fastcore kv --write memory               answers writes at once: a crash loses what came after the last copy
   fastcore kv cluster --nodes 3            a cluster on this machine, to try
   fastcore kv init --host 10.0.0.1         the first node of one on several machines; others `join` it
+  fastcore kv bootstrap -c kv.yaml         once, to create a cluster from the running nodes in `peers`
   fastcore kv bench                        how much it can do
   fastcore kv backup DIR                   all keys of a running node or cluster; `restore` brings them back
   fastcore kv -c kv.yaml --listen :6380    for other machines: needs `password_file` in the file
@@ -39,6 +49,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.set_defaults(run=run)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")
     kv_setup.add(commands)
+    kv_bootstrap.add(commands)
     kv_status.add(commands)
     kv_verify.add(commands)
     kv_remove.add(commands)

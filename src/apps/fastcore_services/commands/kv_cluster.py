@@ -6,7 +6,7 @@ from pathlib import Path
 
 from fastcore_services import listening, supervisor
 from fastcore_services.commands.common import command
-from fastcore_services.commands.kv_files import PEERS_SECRET, free_ports, write_secret
+from fastcore_services.commands.kv_files import PEERS_SECRET, bootstrap_nodes, free_ports, write_secret
 from fastcore_services.commands.kv_files import write_settings as write_file
 from fastcore_services.exits import CONFIG, CommandError
 from fastcore_services.helper_process import helper_command
@@ -60,7 +60,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def write_settings(folder: Path, count: int) -> list[Path]:
-    """A file for each node, with ports that are free now and stay its own."""
+    """Write a settings file with free ports for each node, and bootstrap the cluster."""
     if not 1 <= count <= NODES_MAX:
         raise CommandError(f"--nodes: 1 to {NODES_MAX}", CONFIG)
     folder.mkdir(0o700, parents=True, exist_ok=True)
@@ -81,6 +81,7 @@ def write_settings(folder: Path, count: int) -> list[Path]:
             "limits": SMALL,
         }
         write_file(file, settings)
+    bootstrap_nodes(files)
     return files
 
 

@@ -83,10 +83,11 @@ class Control:
         if answer.status == 400 and b"HTTPS" in body and self._tls is None:
             raise CommandError(f"{self._address} requires HTTPS: use -c, --tls or --ca", UNAVAILABLE)
         document = json.loads(body) if "json" in (answer.getheader("Content-Type") or "") else {}
-        if answer.status == 404 and path == "/cluster":
-            raise CommandError(f"{self._address}: this node stands alone", FAILED)
+        if answer.status == 404 and path in ("/cluster", "/cluster/bootstrap"):
+            raise CommandError(f"{self._address}: this node is standalone", FAILED)
         if answer.status >= 400:
-            raise CommandError(document.get("detail") or f"{self._address}: {answer.status} {answer.reason}", FAILED)
+            detail = document.get("detail") or f"{self._address}: {answer.status} {answer.reason}"
+            raise CommandError(detail, UNAVAILABLE if answer.status == 503 else FAILED)
         return document
 
 

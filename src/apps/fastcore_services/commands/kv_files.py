@@ -3,10 +3,15 @@
 import json
 import secrets
 import socket
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+
+from fastcore_services.exits import CONFIG, CommandError
+from fastcore_services.kv.clustered import bootstrap_local
+from fastcore_services.kv.config import checked
+from fastcore_services.settings import InvalidSettings
 
 PEERS_SECRET = "peers.secret"  # noqa: S105  names of files
 CLIENTS_SECRET = "clients.secret"  # noqa: S105
@@ -16,6 +21,16 @@ def write_settings(file: Path, settings: Mapping[str, Any], comment: str = "") -
     """JSON is YAML."""
     head = "".join(f"# {line}\n" for line in comment.splitlines())
     file.write_text(head + "".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items()))
+
+
+def bootstrap_nodes(files: Sequence[Path]) -> str:
+    """Create a cluster from the nodes with these new settings files, and return its ID."""
+    try:
+        return bootstrap_local([settings for file in files if (settings := checked(str(file)).settings)])
+    except InvalidSettings as error:
+        raise CommandError(str(error), CONFIG) from None
+    except OSError as error:
+        raise CommandError(f"{error.filename}: {error.strerror}", CONFIG) from None
 
 
 def write_secret(file: Path, secret: str = "") -> Path:

@@ -9,7 +9,14 @@ from pathlib import Path
 from typing import Any
 
 from fastcore_services.commands.common import command
-from fastcore_services.commands.kv_files import CLIENTS_SECRET, PEERS_SECRET, free_ports, write_secret, write_settings
+from fastcore_services.commands.kv_files import (
+    CLIENTS_SECRET,
+    PEERS_SECRET,
+    bootstrap_nodes,
+    free_ports,
+    write_secret,
+    write_settings,
+)
 from fastcore_services.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.calling import call
 from fastcore_services.kv.config import SECRET_MIN
@@ -21,7 +28,8 @@ INIT = f"""\
   fastcore kv init                                  in {FOLDER}, for other nodes on this machine
   fastcore kv init --host 10.0.0.1 --dir /srv/kv    for other machines, which find it there
 
-It writes settings and secrets, and says how to start the node and how others join it."""
+It writes settings and secrets, bootstraps a cluster of one node in the data directory, and prints how to start the
+node and how others join it."""
 JOIN = f"""\
   fastcore kv join 127.0.0.1:6382 --secrets {FOLDER} --dir {FOLDER}-2      on the same machine
   fastcore kv join 10.0.0.1:6382 --dir /srv/kv                             with the secrets in /srv/kv
@@ -55,6 +63,7 @@ def init(arguments: argparse.Namespace) -> int:
     if not at.is_loopback:
         write_secret(folder / CLIENTS_SECRET)
     peer, file = _write(folder, arguments, arguments.host, secret, {"node": 1})
+    cluster_id = bootstrap_nodes([file])
     copied = [] if at.is_loopback else [f"  scp {shlex.quote(str(folder))}/*.secret MACHINE:DIR/"]
     elsewhere = (
         f"--secrets {shlex.quote(str(folder))} --dir {shlex.quote(str(folder))}-2" if at.is_loopback else "--dir DIR"
@@ -62,7 +71,7 @@ def init(arguments: argparse.Namespace) -> int:
     print(
         "\n".join(
             [
-                "Start the first node:",
+                f"Bootstrapped cluster {cluster_id}. Start its first node:",
                 f"  fastcore kv -c {shlex.quote(str(file))}",
                 "",
                 "Prepare each further one:",
@@ -98,7 +107,7 @@ def join(arguments: argparse.Namespace) -> int:
 
 def _new_folder(name: str) -> Path:
     folder = Path(name)
-    if (folder / "kv.yaml").exists():
+    if (folder / "kv.yaml").exists() or any(folder.glob("data/*")):
         raise CommandError(f"{folder} has a node already: name another folder by --dir", CONFIG)
     folder.mkdir(0o700, parents=True, exist_ok=True)
     return folder
@@ -147,11 +156,13 @@ def _call(places: list[Address], secret: str) -> tuple[int, str]:
     troubles = []
     for place in places:
         try:
-            members, own = call((place.host, place.port), secret.encode())
+            members_up, own = call((place.host, place.port), secret.encode())
         except socket.gaierror as error:
             troubles.append(f"{place}: {error.strerror}")
         except OSError:
             troubles.append(f"{place}: no node with this secret answers there (its peer_listen; it needs UDP as well)")
         else:
-            return sum(one.up for one in members), own
+            if members_up:
+                return members_up, own
+            troubles.append(f"{place}: that node does not belong to a cluster yet")
     raise CommandError("\n".join(troubles), UNAVAILABLE)

@@ -1,13 +1,16 @@
 """From settings to this node's part in a cluster."""
 
 import errno
+import os
+import signal
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from fastcore.kvserver import Node
 from fastcore_services.kv.cluster import record, transport
 from fastcore_services.kv.cluster.agent import Agent
-from fastcore_services.kv.cluster.founding import Founding
+from fastcore_services.kv.cluster.bootstrap import BootstrapPlan, bootstrap_directories
 from fastcore_services.kv.cluster.record import Record
 from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.cluster.state import Node as Described
@@ -20,8 +23,9 @@ def identity(settings: Kv) -> Record:
     """Who the node in this directory is; a new one becomes somebody. Blocks for the disk. Raises OSError."""
     folder = Path(settings.data)
     known = record.load(folder) or record.begin(folder, settings.node)
-    if settings.node not in (0, known.node):
-        raise OSError(errno.EINVAL, f"this is the directory of node {known.node}, not {settings.node}")
+    number = known.alias or known.node
+    if settings.node not in (0, number):
+        raise OSError(errno.EINVAL, f"this is the directory of node {number}, not {settings.node}")
     return known
 
 
@@ -37,29 +41,30 @@ def client_address(settings: Kv) -> Address:
     return settings.announce or Address(peer_address(settings).host if settings.is_clustered else "", port)
 
 
+def describe_node(settings: Kv) -> Described:
+    """Return this node's entry for the cluster metadata, without the identity of its data directory."""
+    at, clients = peer_address(settings), str(client_address(settings))
+    return Described(settings.node, at.host, at.port, clients=clients, zone=settings.zone, weight=settings.weight)
+
+
+def bootstrap_local(nodes: Sequence[Kv]) -> str:
+    """Bootstrap a cluster whose nodes are all on this machine and have never run. Return its ID. Raises OSError."""
+    directories = {Path(settings.data): describe_node(settings) for settings in nodes}
+    return bootstrap_directories(directories, nodes[0].groups, nodes[0].replicas)
+
+
 def part(settings: Kv, node: Node) -> Running:
     """REQUIRES: `node` has the directory. Raises OSError."""
     assert settings.peer_secret is not None
-    at = peer_address(settings)
-    known = identity(settings)
-    me = Described(
-        known.node,
-        at.host,
-        at.port,
-        clients=str(client_address(settings)),
-        zone=settings.zone,
-        weight=settings.weight,
-    )
-    founding = None
-    if settings.peers:
-        named = [Described(peer.node, peer.address.host, peer.address.port) for peer in settings.peers]
-        founding = Founding(named, settings.groups, settings.replicas)
+    peers = [Described(peer.node, peer.address.host, peer.address.port) for peer in settings.peers]
+    plan = BootstrapPlan(peers, settings.groups, settings.replicas) if peers else None
+    seeds = [*settings.join, *(peer.address for peer in settings.peers if peer.node != settings.node)]
 
     def figures() -> Figures:
         stats = node.stats()
         return Figures(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9)
 
-    agent = Agent(node, me, known, founding)
+    agent = Agent(node, describe_node(settings), identity(settings), plan)
     agent.checksums.interval = settings.checksum_interval / 1000
     return Running(
         node,
@@ -67,7 +72,8 @@ def part(settings: Kv, node: Node) -> Running:
         Path(settings.data),
         transport.bound(settings.peer_listen.host, settings.peer_listen.port),
         settings.peer_secret.get_secret_value().encode(),
-        [(address.host, address.port) for address in settings.join],
+        [(address.host, address.port) for address in seeds],
         figures,
         settings.timeouts.stall / 1000,
+        restart=lambda: os.kill(os.getpid(), signal.SIGTERM),  # gunicorn's master replaces the worker.
     )

@@ -139,10 +139,12 @@ class Kv(Section):
     tls: Tls | None = None
     """With it all addresses of `listen` speak TLS, but unix sockets: clients say `rediss://`."""
     peers: Annotated[tuple[PeerAddress, ...], Listed, Field(max_length=PEERS_MAX)] = ()
-    """The nodes that begin a cluster together, this one among them, as `1=10.0.0.1:6382`; the same on each. Later ones
-    `join`. Neither: this node stands alone."""
+    """The initial nodes of a cluster, including this one, as `1=10.0.0.1:6382`; the same on each. They wait until
+    `fastcore kv bootstrap` has run once, and afterwards use the list to find each other. Later nodes use `join`. With
+    neither setting, the node is standalone."""
     node: Annotated[int, Field(ge=0, lt=1 << 53), Whole] = 0
-    """With `peers`: which of them this one is, for as long as its directory lives."""
+    """With `peers`: this node's number in that list. A node that has lost its data keeps the setting, but rejoins
+    under a new ID."""
     join: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=PEERS_MAX)] = ()
     """Nodes of a running cluster, by their addresses for other nodes: this one gets its share of the keys."""
     groups: Annotated[int, Field(ge=1, lt=GROUPS_MAX), Whole] = 64

@@ -8,6 +8,7 @@ import gevent
 import msgspec
 from msgspec import Struct
 
+from fastcore_services.kv.cluster.bootstrap import BootstrapError, PeersMissingError
 from fastcore_services.kv.cluster.commands import Command, Drain, Fail, Remove, Replicate, Resume
 from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.cluster.state import Replicas
@@ -21,6 +22,10 @@ if TYPE_CHECKING:
 class Changed(Struct, frozen=True):
     epoch: int
     """Of the document that has the change."""
+
+
+class Bootstrapped(Struct, frozen=True):
+    cluster_id: str
 
 
 class Wanted(Struct, frozen=True, forbid_unknown_fields=True):
@@ -49,6 +54,17 @@ class ClusterViews:
         self._service = service
         self.endpoints = [
             Endpoint("/cluster", "Nodes, groups, and what is on its way.", self._show, schema=ClusterView),
+            Endpoint(
+                "/cluster/bootstrap",
+                "Create a new cluster from the nodes in `peers`. This is needed once.",
+                self._bootstrap,
+                method="POST",
+                schema=Bootstrapped,
+                refusals={
+                    409: "the cluster exists already, or the nodes' settings differ",
+                    503: "a node in `peers` is not reachable yet",
+                },
+            ),
             self._change("/cluster/nodes/{node}/drain", "Others get what this node has; it serves until then.", Drain),
             self._change("/cluster/nodes/{node}/resume", "It is to have its share after all.", Resume),
             self._change("/cluster/nodes/{node}/fail", "It will not return: others get what it had now.", Fail),
@@ -98,6 +114,14 @@ class ClusterViews:
     def _show(self, req: falcon.Request, resp: falcon.Response) -> None:
         resp.data = msgspec.json.encode(self._view())
         resp.content_type = falcon.MEDIA_JSON
+
+    def _bootstrap(self, req: falcon.Request, resp: falcon.Response) -> None:
+        try:
+            resp.media = {"cluster_id": self._running().bootstrap()}
+        except PeersMissingError as error:
+            raise falcon.HTTPServiceUnavailable(description=str(error)) from None
+        except BootstrapError as error:
+            raise falcon.HTTPConflict(description=str(error)) from None
 
     def _replicate(self, req: falcon.Request, resp: falcon.Response) -> None:
         try:

@@ -7,7 +7,8 @@ commands    what changes it
 placement   where copies belong
 levelling   so that each node has its share
 plan        the next safe steps towards that, and who should lead
-founding    the first document
+bootstrap   the one-time creation of a cluster
+foreign     nodes of other clusters that have been refused
 
 agent       the part of each node: follows the document, and leads the others while it leads group 0
 copies      the groups that it has

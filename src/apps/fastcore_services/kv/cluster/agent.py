@@ -6,6 +6,7 @@ puts `unsaved` on the disk and says so by `saved`; only then it is followed. So 
 behind what it has done.
 """
 
+import contextlib
 import logging
 import secrets
 from collections.abc import Collection, Iterable
@@ -16,15 +17,25 @@ import msgspec
 from msgspec.structs import replace
 
 from fastcore_services.kv.cluster import messages, state
+from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan, new_cluster_id
 from fastcore_services.kv.cluster.checksums import Checksums
 from fastcore_services.kv.cluster.commands import Command, Join
 from fastcore_services.kv.cluster.copies import Copies
-from fastcore_services.kv.cluster.founding import Founding
+from fastcore_services.kv.cluster.foreign import ForeignNodes
 from fastcore_services.kv.cluster.heard import Heard
 from fastcore_services.kv.cluster.host import Host
-from fastcore_services.kv.cluster.messages import Answer, Ask, ChecksumRequest, Document, HandOver, Message, Word
+from fastcore_services.kv.cluster.messages import (
+    Answer,
+    Ask,
+    Bootstrap,
+    ChecksumRequest,
+    Document,
+    HandOver,
+    Message,
+    Word,
+)
 from fastcore_services.kv.cluster.plan import STOCK, Pace, decide
-from fastcore_services.kv.cluster.record import Record
+from fastcore_services.kv.cluster.record import Record, new_node_id
 from fastcore_services.kv.cluster.register import PATIENCE, Answered, Register
 from fastcore_services.kv.cluster.state import META, Cluster, Node
 
@@ -35,6 +46,8 @@ CALM = 1.0
 BUSY = 0.2
 """While something goes on: a copy moves in three steps, and each step waits for some turns."""
 ASKED_MAX = 1000
+JOIN_SECONDS = 10.0
+"""Time to join one cluster before an invitation from another is accepted."""
 
 
 class _Asked(NamedTuple):
@@ -45,14 +58,18 @@ class _Asked(NamedTuple):
 
 
 class Agent:
-    """me: what this node says of itself; `home` is the record's. founding: None: it joins others."""
+    """Args:
+    me: This node's addresses, zone and weight. Its identity comes from `record`.
+    plan: The cluster that `bootstrap` would create, or None if the node can only join one.
+    """
 
-    def __init__(self, host: Host, me: Node, record: Record, founding: Founding | None, pace: Pace = STOCK):
-        self.me, self.record, self.heard = replace(me, id=record.node, home=record.home), record, Heard()
+    def __init__(self, host: Host, me: Node, record: Record, plan: BootstrapPlan | None, pace: Pace = STOCK):
+        self.me = replace(me, id=record.node, home=record.home, alias=record.alias)
+        self.record, self.heard, self.foreign = record, Heard(), ForeignNodes()
         self.unsaved: Record | None = None
         self.refused = ""
         """Why the cluster does not take this node."""
-        self._host, self._founding, self._pace = host, founding, pace
+        self._host, self._plan, self._pace = host, plan, pace
         self._copies, self._register = Copies(host, self.me.id), Register(host)
         self.checksums = Checksums(host)
         self._seen: bytes | None = None
@@ -63,6 +80,9 @@ class Agent:
         self._number = secrets.randbits(48)  # an answer to who was here before a restart is not taken for another
         self._joining = self._assuring = False
         self._now = 0.0
+        self._invited_at = -inf
+        if record.cluster:
+            self._follow(record.cluster)  # Marks a directory from `bootstrap_directories` as joined.
 
     # --- what the owner sees -----------------------------------------------------------------------------------------
 
@@ -71,26 +91,89 @@ class Agent:
         return self.record.cluster
 
     def known_nodes(self) -> Collection[Node]:
-        """This one among them. None: it joins, and others must be found."""
-        cluster = self.cluster or (self._founding.cluster if self._founding else None)
-        return cluster.nodes.values() if cluster else ()
+        """Return the cluster's nodes, or those of `peers` before bootstrap. A joining node knows none."""
+        if self.cluster:
+            return self.cluster.nodes.values()
+        return self._plan.nodes.values() if self._plan and not self.record.cluster_id else ()
 
     @property
     def is_out(self) -> bool:
-        """This node has no part in the cluster, and never will: it should be silent."""
-        if self.cluster is None:
-            return False
-        known = self.cluster.nodes.get(self.me.id)
-        return self.record.joined if known is None else known.home not in ("", self.me.home)
+        """Whether this node has been removed from the cluster, which is permanent."""
+        return self.record.joined and not (self.cluster and self._is_named(self.cluster))
+
+    def _is_named(self, cluster: Cluster) -> bool:
+        return self.me.id in cluster.nodes and cluster.nodes[self.me.id].home == self.me.home
 
     def trouble(self) -> str:
-        """Why this node has no part in a cluster; empty: it has."""
-        if self.cluster is None:
-            words = self.heard.words(self._now)
-            return self._founding.trouble(words) if self._founding else "no cluster yet: none of `join` has answered"
-        if self.me.id in self.cluster.nodes:
-            return f"the directory of node {self.me.id} was another one: begin anew with `join`" if self.is_out else ""
-        return f"node {self.me.id} has been removed from the cluster" if self.is_out else self.refused or "joining"
+        """Return why this node is not a working member of a cluster, or "" if it is."""
+        if self.is_out:
+            return f"node {self.me.id} has been removed from the cluster"
+        if self.record.joined:
+            return self._explain_mismatch()
+        if self.record.cluster_id:
+            return self.refused or (
+                f"waiting to be admitted to cluster {self.record.cluster_id}, which requires a majority of its nodes"
+            )
+        if self._plan:
+            return (
+                "waiting for a cluster: this node has no data and has not reached any member. If the cluster is new, "
+                "run `fastcore kv bootstrap` once. If this node lost its data, do not bootstrap: it rejoins when the "
+                "other nodes are reachable"
+            )
+        return "waiting for a cluster: no member has responded at the addresses in `join`"
+
+    def _explain_mismatch(self) -> str:
+        """Return a reason if this node is alone among the nodes of another cluster."""
+        assert self.cluster is not None
+        foreign = self.foreign.list_recent(self._now)
+        if not foreign or self.heard.words(self._now).keys() - {self.me.id}:
+            return ""
+        largest = max(foreign, key=lambda node: node.members_up)
+        if len(self.cluster.nodes) == 1 and largest.members_up == 1:
+            return ""
+        return (
+            f"cluster ID mismatch: this data directory belongs to cluster {self.record.cluster_id}, but node "
+            f"{largest.id} at {largest.address} belongs to cluster {largest.cluster_id}"
+        )
+
+    def bootstrap(self) -> None:
+        """Request the creation of the cluster. Repeat the call until the record has a cluster ID.
+
+        Raises:
+            BootstrapError: The cluster cannot be created, or not yet.
+        """
+        latest = self.unsaved or self.record
+        if latest.cluster_id:
+            raise BootstrapError(f"the cluster has already been bootstrapped; its ID is {latest.cluster_id}")
+        if self._plan is None:
+            raise BootstrapError("only a node with `peers` can bootstrap a cluster; this one has `join`")
+        cluster = self._plan.build_metadata(self.heard.words(self._now))
+        if self._plan.coordinator == self.me.id:
+            self.unsaved = replace(latest, cluster_id=new_cluster_id(), cluster=cluster, joined=True)
+        else:
+            self._tell(self._plan.coordinator, Bootstrap())
+
+    def accept_invitation(self, cluster_id: str, home: str) -> None:
+        """Start to join the cluster of a member that has responded, unless this node already belongs to one.
+
+        Only the initial nodes use the numbers from their settings as IDs. Any other directory could be the successor
+        of one that voted under that ID, so it takes a new ID and joins as a learner.
+
+        Args:
+            home: The data directory that the cluster has on record for this node's ID, if any.
+        """
+        latest = self.unsaved or self.record
+        if latest.joined or self._now < self._invited_at + JOIN_SECONDS:
+            return
+        self._invited_at, self._seen, self.heard, self.refused = self._now, None, Heard(), ""
+        self.unsaved = replace(latest, cluster_id=cluster_id, cluster=None)
+        if home != self.me.home and (home or (self._plan and not latest.alias)):
+            self._take_new_id()
+
+    def _take_new_id(self) -> None:
+        latest = self.unsaved or self.record
+        alias = latest.alias or (self.me.id if self._plan else 0)
+        self.unsaved = replace(latest, node=new_node_id(), alias=alias, cluster=None)
 
     def saved(self, record: Record) -> None:
         self.record = record
@@ -125,7 +208,8 @@ class Agent:
         self._learn(self._host.document)
         self._ask_again(now)
         if self.cluster is None:
-            return self._found(now)
+            self._announce_waiting()
+            return BUSY
         if self.is_out:
             for number in self._host.kept:
                 self._host.drop_group(number)
@@ -143,14 +227,9 @@ class Agent:
         is_calm = self.heard.chair(now) and self._register.is_idle and not self.unsaved and not is_moving(self.cluster)
         return CALM if is_calm else BUSY
 
-    def _found(self, now: float) -> float:
-        if self._founding is None:
-            self._say(Word())
-        elif self.unsaved is None:
-            self._say(Word(founds=self._founding.name))
-            if self._founding.is_agreed(self.me.id, self.heard.words(now)):
-                self._follow(self._founding.cluster)
-        return BUSY
+    def _announce_waiting(self) -> None:
+        plan = None if self.record.cluster_id else self._plan
+        self._say(Word(plan=plan.fingerprint, candidate=self.me) if plan else Word())
 
     def _say(self, word: Word) -> None:
         """At once when something has changed that others act on, else each second."""
@@ -232,13 +311,19 @@ class Agent:
 
     def _follow(self, cluster: Cluster) -> None:
         latest = self.unsaved or self.record
-        if latest.cluster != cluster:
-            self.unsaved = replace(latest, cluster=cluster, joined=latest.joined or self.me.id in cluster.nodes)
+        updated = replace(latest, cluster=cluster, joined=latest.joined or self._is_named(cluster))
+        if not updated.joined and self.me.id in cluster.nodes:  # Another node has drawn the same ID.
+            self._take_new_id()
+        elif updated != latest:
+            self.unsaved = updated
 
     # --- what others say ---------------------------------------------------------------------------------------------
 
     def told(self, sender: int, text: bytes) -> bool:
-        """Is a turn due now?"""
+        """Handle a message from another node, and return whether a turn is due now."""
+        latest = self.unsaved or self.record
+        if (latest.cluster_id, latest.node) != (self.record.cluster_id, self.me.id):
+            return False  # It arrived on a connection that was verified for the previous identity.
         try:
             return self._hear(sender, messages.decode(text))
         except msgspec.DecodeError as error:
@@ -265,6 +350,9 @@ class Agent:
                 self._hand_over(group, to)
             case ChecksumRequest(groups):
                 self.checksums.request(groups)
+            case Bootstrap():
+                with contextlib.suppress(BootstrapError):  # The sender makes the same checks and reports them.
+                    self.bootstrap()
         return True
 
     def _help(self, sender: int, word: Word) -> None:

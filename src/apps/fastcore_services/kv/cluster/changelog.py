@@ -35,7 +35,8 @@ def describe_liveness(down_before: Collection[int], down: Collection[int], clust
 def _describe_node(old: Node | None, new: Node) -> Iterator[Event]:
     address = Address(new.host, new.port)
     if old is None:
-        yield INFO, None, f"node {new.id} joined the cluster from {address}"
+        alias = f"; its settings call it node {new.alias}" if new.alias else ""
+        yield INFO, None, f"node {new.id} joined the cluster from {address}{alias}"
         return
     if (old.host, old.port) != (new.host, new.port):
         yield WARNING, None, f"node {new.id} changed its peer address from {Address(old.host, old.port)} to {address}"

@@ -125,12 +125,15 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
     known = cluster.nodes.get(node.id)
     if not known and len(cluster.nodes) >= NODES_MAX:
         raise Refused(f"at most {NODES_MAX} nodes")
-    if known and known.home and known.home != node.home:
-        raise Refused(f"node {node.id} has another data directory; what is new must join under a new number")
-    for other in cluster.nodes.values():
-        if (other.host, other.port) == (node.host, node.port) and other.id != node.id and not other.failed:
-            raise Refused(f"node {other.id} has this address, and has not been given up yet")
-    return _with_node(cluster, replace(node, draining=known is not None and known.draining, failed=False))
+    if known and known.home != node.home:
+        raise Refused(f"node ID {node.id} belongs to another data directory")
+    if known:  # Its new address may be one that another node has not yet reported leaving.
+        return _with_node(cluster, replace(node, draining=known.draining))
+    # A new node in the place of an old one means that the old disk is lost. If it is not, its own Join undoes this.
+    for other in list(cluster.nodes.values()):
+        if node.alias == (other.alias or other.id) or (node.host, node.port) == (other.host, other.port):
+            cluster = _with_node(cluster, replace(other, failed=True, replaced=True))
+    return _with_node(cluster, node)
 
 
 def _assign(cluster: Cluster, epoch: int, goals: dict[int, tuple[int, ...]]) -> Cluster:

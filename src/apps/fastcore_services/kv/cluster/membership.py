@@ -141,7 +141,7 @@ class Membership:
         self.health = 0
         """0: this member seems to be well; the slower it seems, the greater, up to health_max."""
         self._random = random
-        self._seeds = [seed for seed in seeds if seed != (profile.host, profile.port)]
+        self.seeds = seeds
         self._rumours = Rumours()
         self._rumours.hear(Rumour(node, incarnation, ALIVE, profile))
         self._actions: list[Action] = []
@@ -315,7 +315,8 @@ class Membership:
     def _look_for_the_lost(self) -> None:
         """Who was given up may only have been cut off. When it hears what is said of it, it takes it back."""
         lost = [one for one in self._rumours if one.state == DEAD]
-        places = [(one.node, self._address(one.node)) for one in lost] + [(0, seed) for seed in self._seeds]
+        seeds = [seed for seed in self.seeds if seed != self._address(self.node)]
+        places = [(one.node, self._address(one.node)) for one in lost] + [(0, seed) for seed in seeds]
         alone = not any(one.up and one.node != self.node for one in self._rumours)
         for node, place in places if alone else self._random.sample(places, min(1, len(places))):
             self._number += 1

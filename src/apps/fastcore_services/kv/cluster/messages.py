@@ -4,6 +4,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_services.kv.cluster.commands import Command
+from fastcore_services.kv.cluster.state import Node
 
 
 class Copy(Struct, frozen=True, array_like=True):
@@ -33,12 +34,14 @@ class Word(Struct, frozen=True, tag=1, array_like=True):
 
     epoch: int = 0
     """Of the document it has; 0: none."""
-    founds: str = ""
-    """Without a document: which one it would found a cluster with (founding.py)."""
+    plan: str = ""
+    """Before bootstrap: `BootstrapPlan.fingerprint`."""
     copies: dict[int, Copy] = {}
     leads: dict[int, Lead] = {}
     available: int = 0
     """Keys that it has of those that can always be written, with what is left of deleted ones."""
+    candidate: Node | None = None
+    """Before bootstrap: the node's entry for the first cluster metadata."""
 
 
 class Document(Struct, frozen=True, tag=2, array_like=True):
@@ -74,7 +77,11 @@ class ChecksumRequest(Struct, frozen=True, tag=16, array_like=True):
     groups: tuple[int, ...]
 
 
-Message = Word | Document | Ask | Answer | HandOver | ChecksumRequest
+class Bootstrap(Struct, frozen=True, tag=9, array_like=True):
+    """To `BootstrapPlan.coordinator`: an operator has requested the bootstrap."""
+
+
+Message = Word | Document | Ask | Answer | HandOver | ChecksumRequest | Bootstrap
 
 encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(Message).decode

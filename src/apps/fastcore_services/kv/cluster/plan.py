@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from fastcore_services.kv.cluster.commands import Assign, Command, Fail, Move, Return
+from fastcore_services.kv.cluster.commands import Assign, Command, Fail, Move, Remove, Return
 from fastcore_services.kv.cluster.levelling import level
 from fastcore_services.kv.cluster.placement import goals
 from fastcore_services.kv.cluster.state import Cluster, Group
@@ -88,7 +88,10 @@ def decide(
 
 def _lost_and_found(cluster: Cluster, silent: Mapping[int, float], pace: Pace) -> Iterator[Command]:
     for number, node in cluster.nodes.items():
-        if node.failed and silent.get(number, 0) < pace.silence:
+        if node.replaced:
+            if silent.get(number, 0) >= pace.silence and not cluster.held_by(number):
+                yield Remove(number)
+        elif node.failed and silent.get(number, 0) < pace.silence:
             yield Return(number)
         elif not node.failed and silent.get(number, 0) >= pace.patience:
             yield Fail(number)

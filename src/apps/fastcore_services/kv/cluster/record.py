@@ -1,4 +1,4 @@
-"""What a node remembers of its cluster, beside its groups: who it is, and the latest document it has followed."""
+"""The file `cluster.json` in a data directory: the node's identity, its cluster ID and the latest cluster metadata."""
 
 import errno
 import os
@@ -11,8 +11,11 @@ from msgspec import Struct
 from fastcore_services.kv.cluster.state import Cluster, NodeId
 
 NAME = "cluster.json"
+SERVER_ID_FILE = "node"
+"""The C server writes its node ID to this file when it first opens the directory."""
 IDS = range(100_000, 1_000_000)
 """Drawn by who joins: short, as people type them. If one is taken the cluster refuses it, before it holds anything."""
+REJOIN = "Move the directory away and start the node again to let it rejoin its cluster as a new member"
 
 
 class Record(Struct, frozen=True, omit_defaults=True):
@@ -22,27 +25,64 @@ class Record(Struct, frozen=True, omit_defaults=True):
     joined: bool = False
     """A document has named this node. If later ones do not, it has been removed."""
     cluster: Cluster | None = None
+    cluster_id: str = ""
+    """Random, created at bootstrap, and verified by peers. It is provisional until the node has joined."""
+    alias: int = 0
+    """state.Node.alias"""
 
 
 _decode = msgspec.json.Decoder(Record).decode
 
 
 def load(folder: Path) -> Record | None:
-    """None: the directory is new. Raises OSError, also for a file that makes no sense."""
+    """Return the record of a data directory, or None if the directory is new. Never modifies the directory.
+
+    Raises:
+        OSError: The directory cannot be used by a cluster node.
+    """
+    was_opened = (folder / SERVER_ID_FILE).exists()
     try:
-        return _decode((folder / NAME).read_bytes())
+        record = _decode((folder / NAME).read_bytes())
     except FileNotFoundError:
+        if was_opened:
+            reason = f"{NAME} is missing, so this directory is incomplete or belongs to a standalone node"
+            raise OSError(errno.EINVAL, f"{reason}. {REJOIN}") from None
         return None
     except msgspec.DecodeError as error:
-        raise OSError(errno.EINVAL, f"{NAME}: {error}") from None
+        raise OSError(errno.EINVAL, f"{NAME} is corrupt ({error}). {REJOIN}") from None
+    if record.cluster and not record.cluster_id:
+        raise OSError(
+            errno.EINVAL,
+            "this directory has an older format without a cluster ID. Start the cluster with the version that wrote it "
+            "and run `fastcore kv backup`; then bootstrap a cluster in empty directories and run `fastcore kv restore`",
+        )
+    if record.joined and not was_opened:
+        raise OSError(errno.EINVAL, f"the file `{SERVER_ID_FILE}` is missing, so data has been lost. {REJOIN}")
+    return record
+
+
+def new_home() -> str:
+    """Return a random ID for a data directory."""
+    return secrets.token_hex(8)
+
+
+def new_node_id() -> int:
+    """Return a random ID for a node that joins a cluster."""
+    return secrets.choice(IDS)
 
 
 def begin(folder: Path, node: int) -> Record:
-    """For a new directory. node: 0: one is drawn."""
-    record = Record(node or secrets.choice(IDS), secrets.token_hex(8))
+    """Create the record of a new directory. If `node` is 0, the node gets a random ID."""
+    record = Record(node or new_node_id(), new_home())
     folder.mkdir(0o700, parents=True, exist_ok=True)
     save(folder, record)
     return record
+
+
+def save_with_new_node_id(folder: Path, record: Record) -> None:
+    """Save the record of a node that has never joined a cluster, and let the C server reopen it under the new ID."""
+    (folder / SERVER_ID_FILE).unlink(missing_ok=True)
+    save(folder, record)
 
 
 def save(folder: Path, record: Record) -> None:

@@ -1,14 +1,37 @@
-"""Gossip as datagrams: 16 bytes of HMAC-SHA256 with the cluster's secret, and the message in MessagePack."""
+"""Gossip datagrams: 16 bytes of HMAC-SHA256 under the peer secret, then the cluster ID and message in MessagePack.
+
+Authentication involves no timestamps, so it does not depend on the nodes' clocks.
+"""
 
 import hmac
+from typing import Annotated
 
 import msgspec
+from msgspec import Meta, Struct
 
 from fastcore_services.kv.cluster.membership import Message
 
 MAC = 16
 
-_decode = msgspec.msgpack.Decoder(Message).decode
+
+class Greeting(Struct, tag=5, frozen=True, array_like=True):
+    """A member's response to a datagram without its cluster's ID. For a node without a cluster it is an invitation."""
+
+    sender: int
+    members_up: int
+    home: str
+    """The data directory that the cluster has on record for the recipient's node ID, if any."""
+    is_final: bool = False
+    """It responds to another greeting, and gets no response."""
+
+
+class Datagram(Struct, frozen=True, array_like=True):
+    cluster_id: Annotated[str, Meta(pattern=r"^([0-9a-f]{32})?\Z")]
+    """Empty if the sender has no cluster."""
+    message: Message | Greeting
+
+
+_decode = msgspec.msgpack.Decoder(Datagram).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -16,13 +39,13 @@ def mac(secret: bytes, body: bytes) -> bytes:
     return hmac.digest(secret, body, "sha256")[:MAC]
 
 
-def seal(secret: bytes, message: Message) -> bytes:
-    body = _encode(message)
+def seal(secret: bytes, datagram: Datagram) -> bytes:
+    body = _encode(datagram)
     return mac(secret, body) + body
 
 
-def unseal(secret: bytes, packet: bytes) -> Message | None:
-    """None: it has another secret, which is all that is looked at then, or makes no sense."""
+def unseal(secret: bytes, packet: bytes) -> Datagram | None:
+    """Return the datagram, or None if it is not authentic or malformed. Only authentic packets are parsed."""
     if not hmac.compare_digest(packet[:MAC], mac(secret, packet[MAC:])):
         return None
     try:

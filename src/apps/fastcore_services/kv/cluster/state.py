@@ -44,13 +44,17 @@ class Node(Struct, frozen=True, omit_defaults=True):
     """Where Redis clients are sent to, as `host:port`. Empty: it has not said so yet."""
     home: Annotated[str, Meta(max_length=64)] = ""
     """Of its data directory, drawn when that is made: a node that has lost its disk must not go on under its id, for it
-    may have promised something that it no longer knows. Empty: it has not said so yet."""
+    may have promised something that it no longer knows."""
     zone: Annotated[str, Meta(max_length=64)] = ""
     """Nodes that may fail together: a rack, a power supply, a data centre."""
     weight: Annotated[float, Meta(ge=0.01, le=100)] = 1.0
     """How much it should hold, compared with others."""
     draining: bool = False
     failed: bool = False
+    alias: int = 0
+    """The node's `node` setting, if that is not its ID: it joined after the bootstrap, usually to replace a disk."""
+    replaced: bool = False
+    """A new node has joined with this one's number or address, so it is removed once it holds no replicas."""
 
     @property
     def usable(self) -> bool:

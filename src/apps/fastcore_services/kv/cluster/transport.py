@@ -13,7 +13,7 @@ from gevent.pool import Pool
 
 from fastcore_services import background
 from fastcore_services.kv.cluster.membership import Action, Address, Changed, Membership, Message, Send
-from fastcore_services.kv.cluster.sealing import seal, unseal
+from fastcore_services.kv.cluster.sealing import Datagram, Greeting, seal, unseal
 from fastcore_services.kv.cluster.state import NODES_MAX
 from fastcore_services.time_slice import TimeSlice
 
@@ -44,6 +44,7 @@ class Gossip:
     """Runs a member, in greenlets of its own.
 
     changed: called with what is newly believed of a member; it must not wait. ValueError: the secret is too short.
+    on_outsider: Called with each authentic datagram that has another cluster ID. `member` never sees those.
     """
 
     def __init__(
@@ -52,10 +53,12 @@ class Gossip:
         member: Membership,
         secret: bytes,
         changed: Callable[[Changed], None] = lambda changed: None,
+        on_outsider: Callable[[Datagram, Address], None] = lambda datagram, source: None,
     ):
         if len(secret) < SECRET_MIN:
             raise ValueError(f"a secret of at least {SECRET_MIN} bytes")
-        self.member = member
+        self.member, self.cluster_id = member, ""
+        self._on_outsider = on_outsider
         self.refused = 0
         """Datagrams of another secret, or that cannot be read."""
         self.unsent = 0
@@ -91,22 +94,25 @@ class Gossip:
             time_slice.yield_if_used_up()  # Under a flood, recvfrom never has to wait.
             began = time.monotonic()
             packet, source = self._socket.recvfrom(65535)
-            message = unseal(self._secret, packet)
-            if message is None:
+            datagram = unseal(self._secret, packet)
+            if datagram is None:
                 self.refused += 1
-            else:
-                self._do(self.member.step(time.monotonic(), message, source[:2]))
+            elif datagram.cluster_id != self.cluster_id:
+                self._on_outsider(datagram, source[:2])
+            elif not isinstance(datagram.message, Greeting):
+                self._do(self.member.step(time.monotonic(), datagram.message, source[:2]))
             time_slice.charge(began)
 
     def _do(self, actions: list[Action]) -> None:
         for action in actions:
             if isinstance(action, Send):
-                self._send(action.to, action.message)
+                self.send(action.to, action.message)
             else:
                 self._changed(action)
 
-    def _send(self, to: Address, message: Message) -> None:
-        packet = seal(self._secret, message)
+    def send(self, to: Address, message: Message | Greeting) -> None:
+        """Send a message without waiting. It may be lost."""
+        packet = seal(self._secret, Datagram(self.cluster_id, message))
         place, until = self._places.get(to[0], ("", 0.0))
         if time.monotonic() < until:
             self._put(packet, (place, to[1]))

@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.checksums import Mismatch, reported
+from fastcore_services.kv.cluster.foreign import ForeignNode
 from fastcore_services.kv.cluster.messages import Word
 from fastcore_services.kv.cluster.rumours import Rumour
 from fastcore_services.kv.cluster.state import META, Cluster, Group, Node
@@ -74,12 +75,16 @@ class ClusterView(Struct, frozen=True):
     """Why this node has no part in the cluster."""
     nodes: list[NodeView]
     groups: list[GroupView]
+    cluster_id: str = ""
+    """Empty until the node has found or bootstrapped a cluster."""
+    foreign: list[ForeignNode] = []
+    """Nodes of other clusters that this node has recently refused."""
 
 
 def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView:
     cluster, words = agent.cluster, agent.heard.words(now)
     if cluster is None:
-        return ClusterView(0, 0, agent.me.id, 0, 0, agent.trouble(), [], [])
+        return ClusterView(0, 0, agent.me.id, 0, 0, agent.trouble(), [], [], agent.record.cluster_id)
     leaders = {number: node for number, (node, _) in agent.heard.leaders(now).items()}
     groups = [
         _group(number, group, leaders.get(number, 0), words, agent.checksums.mismatches.get(number))
@@ -94,6 +99,8 @@ def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView
         agent.trouble(),
         [_node(cluster, node, groups, words, members.get(node.id)) for node in cluster.nodes.values()],
         groups,
+        agent.record.cluster_id,
+        agent.foreign.list_recent(now),
     )
 
 

@@ -1,0 +1,84 @@
+"""Bootstrap: the explicit, one-time step that creates a cluster and its random ID.
+
+Settings alone never create a cluster, because a node cannot tell a first start from a lost disk. There are two ways:
+
+* `fastcore kv bootstrap` asks running nodes. All of `peers` must be waiting with the same settings, and only the one
+  with the lowest number creates the cluster, so concurrent requests create at most one.
+* `fastcore kv init` and `fastcore kv cluster` create all initial data directories themselves.
+
+Either way the first metadata names the data directory of every initial node (`Node.home`). No other directory can ever
+vote under these node IDs.
+"""
+
+import errno
+import hashlib
+import secrets
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from fastcore_services.kv.cluster import record
+from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.placement import found
+from fastcore_services.kv.cluster.state import Cluster, Node
+
+
+class BootstrapError(Exception):
+    """The cluster cannot be bootstrapped."""
+
+
+class PeersMissingError(BootstrapError):
+    """The cluster cannot be bootstrapped until more nodes are running."""
+
+
+def new_cluster_id() -> str:
+    """Return a random cluster ID."""
+    return secrets.token_hex(16)
+
+
+class BootstrapPlan:
+    """The cluster that the settings `peers`, `groups` and `replicas` describe."""
+
+    def __init__(self, nodes: Sequence[Node], groups: int, replicas: int):
+        self.nodes = {node.id: node for node in sorted(nodes, key=lambda node: node.id)}
+        self.coordinator = min(self.nodes)
+        self._groups, self._replicas = groups, replicas
+        described = [(node.id, node.host, node.port) for node in self.nodes.values()], groups, replicas
+        self.fingerprint = hashlib.sha256(repr(described).encode()).hexdigest()[:16]
+
+    def build_metadata(self, words: Mapping[int, Word]) -> Cluster:
+        """Return the first cluster metadata, given the latest status message of each node.
+
+        Raises:
+            PeersMissingError: A node is not waiting to be bootstrapped.
+            BootstrapError: A node has other settings.
+        """
+        waiting = {number: word for number, word in words.items() if word.candidate}
+        if missing := [str(number) for number in self.nodes if number not in waiting]:
+            raise PeersMissingError(
+                f"cannot reach node {', '.join(missing)}; every node in `peers` must be running with an empty data "
+                "directory and the same peer_secret"
+            )
+        for number in self.nodes:
+            if waiting[number].plan != self.fingerprint:
+                raise BootstrapError(f"`peers`, `groups` and `replicas` must be the same on node {number}")
+        nodes = [node for number in self.nodes if (node := waiting[number].candidate)]
+        return found(nodes, groups=self._groups, replicas=self._replicas)
+
+
+def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int) -> str:
+    """Create the data directories of all initial nodes of a new cluster, and return its ID.
+
+    Raises:
+        OSError: A directory is not empty or cannot be written.
+    """
+    for directory in nodes:
+        if directory.exists() and any(directory.iterdir()):
+            raise OSError(errno.ENOTEMPTY, "the data directory of a new cluster must be empty", str(directory))
+    homes = {directory: replace(node, home=record.new_home()) for directory, node in nodes.items()}
+    cluster, cluster_id = found(list(homes.values()), groups=groups, replicas=replicas), new_cluster_id()
+    for directory, node in homes.items():
+        directory.mkdir(0o700, parents=True, exist_ok=True)
+        record.save(directory, record.Record(node.id, node.home, cluster=cluster, cluster_id=cluster_id))
+    return cluster_id

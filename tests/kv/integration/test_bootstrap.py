@@ -1,0 +1,237 @@
+"""Only an explicit bootstrap creates a cluster, and data directories of different clusters never mix."""
+
+import copy
+import json
+import os
+import shutil
+import signal
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+from msgspec.structs import replace
+
+from fastcore_services.cli import main
+from fastcore_services.kv.cluster import record
+from fastcore_services.kv.clustered import identity
+from fastcore_services.kv.config import load_settings
+from fastcore_services.kv.service import open_node
+from tests.support.kv.cluster import Follower, KvCluster, single_node_cluster
+from tests.support.kv.process import KvProcess
+from tests.support.ports import free_ports
+from tests.support.waiting import eventually
+
+SMALL = "limits: {request: 1MB, segment: 8MB}\n"
+LEADERLESS = "available: [{prefix: 'any:', kind: register, w: 1, r: 1}]\n"
+
+
+@pytest.fixture
+def make_cluster(tmp_path: Path) -> Iterator[Callable[..., KvCluster]]:
+    clusters: list[KvCluster] = []
+
+    def make(count: int = 3, settings: str = SMALL, **options: Any) -> KvCluster:
+        clusters.append(KvCluster(tmp_path, count, settings, **options))
+        return clusters[-1]
+
+    yield make
+    for cluster in clusters:
+        cluster.kill()
+
+
+def write_keys(cluster: KvCluster, prefix: str, count: int) -> set[str]:
+    keys, run = {f"{prefix}{i}" for i in range(count)}, Follower(cluster)
+    for key in keys:
+        run("SET", key, 1)
+    run.close()
+    return keys
+
+
+def local_keys(node: KvProcess) -> set[str]:
+    with node.client() as client:
+        client.readonly()
+        try:
+            return set(client.keys())
+        except redis.RedisError:
+            return set()
+
+
+def node_ids(node: KvProcess) -> set[int]:
+    return {one["id"] for one in node.get("/cluster")["nodes"]}
+
+
+def assert_is_waiting(node: KvProcess) -> None:
+    node.wait_for_line("waiting for a cluster")
+    assert not node.ready()
+    assert "waiting for a cluster" in node.get("/trouble")[0]["what"]
+    with node.client() as client:
+        for command in (["SET", "key", "1"], ["GET", "key"], ["SET", "any:key", "1"]):
+            with pytest.raises(redis.RedisError):
+                client.execute_command(*command)
+
+
+def bootstrap(node: KvProcess, *options: str) -> int:
+    return main(["kv", "bootstrap", "-c", str(node.file), *options])
+
+
+def test_empty_nodes_wait_until_they_are_bootstrapped_once(make_cluster: Callable[..., KvCluster], capsys: Any) -> None:
+    cluster = make_cluster(settings=SMALL + LEADERLESS, start=False)
+    cluster.launch()
+    assert_is_waiting(cluster.nodes[1])
+    with ThreadPoolExecutor() as pool:
+        assert 0 in list(pool.map(bootstrap, cluster.nodes.values()))
+    eventually(lambda: all(node.ready() for node in cluster.living), "all nodes are ready", 60)
+    [cluster_id] = {node.get("/cluster")["cluster_id"] for node in cluster.living}
+    assert node_ids(cluster.nodes[3]) == {1, 2, 3}
+    assert f"Bootstrapped cluster {cluster_id}" in capsys.readouterr().out
+    assert bootstrap(cluster.nodes[2]) == 1
+    assert f"already been bootstrapped; its ID is {cluster_id}" in capsys.readouterr().err
+
+
+@pytest.mark.full
+def test_wiped_majority_does_not_start_a_second_history(make_cluster: Callable[..., KvCluster], capsys: Any) -> None:
+    cluster = make_cluster()
+    *wiped, survivor = cluster.nodes.values()
+    old = write_keys(cluster, "old", 20)
+    eventually(lambda: local_keys(survivor) == old)
+    cluster.kill()
+    for node in wiped:
+        shutil.rmtree(node.data)
+        node.launch()
+    for node in wiped:
+        assert_is_waiting(node)
+    assert bootstrap(wiped[0], "--wait", "0") != 0
+    assert "3; every node in `peers` must be running" in capsys.readouterr().err
+
+    survivor.launch()
+    for node in wiped:
+        node.wait_for_line("waiting to be admitted")
+    assert bootstrap(wiped[0]) == 1
+    assert not any(node.ready() for node in cluster.living)
+    assert not local_keys(wiped[0]) and not local_keys(wiped[1])
+    assert local_keys(survivor) <= old
+
+
+@pytest.mark.full
+def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Callable[..., KvCluster]) -> None:
+    ours, theirs = make_cluster(), make_cluster()
+    new, old = write_keys(ours, "new", 60), write_keys(theirs, "old", 20)
+    theirs.stop()
+    misplaced = ours.nodes[3]
+    misplaced.kill()
+    shutil.rmtree(misplaced.data)
+    theirs.nodes[3].data.rename(misplaced.data)
+    misplaced.launch()
+
+    misplaced.wait_for_line("cluster ID mismatch: this data directory belongs to cluster")
+    ours.nodes[1].wait_for_line("cannot connect to node 3 .*different cluster")
+    ours.nodes[1].wait_for_line("refusing node 3")
+    assert not misplaced.ready()
+    assert "cluster ID mismatch" in misplaced.get("/trouble")[0]["what"]
+    new |= write_keys(ours_without(ours, 3), "later", 1)
+    assert not local_keys(misplaced) & new
+
+    # The instruction: move the directory away and start the node again.
+    misplaced.stop()
+    misplaced.data.rename(theirs.nodes[3].data)
+    misplaced.launch()
+    theirs.start()
+    eventually(lambda: local_keys(theirs.nodes[3]) == old, "the directory still works in its own cluster")
+    eventually(lambda: local_keys(misplaced) == new, "the node has rejoined", 60)
+
+
+def ours_without(cluster: KvCluster, number: int) -> KvCluster:
+    others = copy.copy(cluster)
+    others.nodes = {key: node for key, node in cluster.nodes.items() if key != number}
+    return others
+
+
+@pytest.mark.full
+def test_wiped_first_node_acknowledges_nothing_and_rejoins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The nodes are set up with `kv init` and `kv join`, so the first one's settings name no other node."""
+    monkeypatch.setenv("FASTCORE_KV_GROUPS", "2")
+    nodes: list[KvProcess] = []
+
+    def add_node(*arguments: str) -> KvProcess:
+        folder = tmp_path / str(len(nodes))
+        monkeypatch.setattr("fastcore_services.commands.kv_setup.PORTS", tuple(free_ports(3)))
+        assert main(["kv", *arguments, "--dir", str(folder)]) == 0
+        lines = (folder / "kv.yaml").read_text().splitlines(keepends=True)
+        own = "".join(line for line in lines if not line.startswith(("listen", "control", "data")))
+        nodes.append(KvProcess(tmp_path, own + SMALL + LEADERLESS, folder / "data"))
+        return nodes[-1]
+
+    try:
+        first = add_node("init")
+        with first.client() as client:
+            client.set("key", "kept")
+        address = first.get("/cluster")["nodes"][0]["address"]
+        others = [add_node("join", address, "--secrets", str(tmp_path / "0")) for _ in range(2)]
+        eventually(lambda: all(len(group["voters"]) == 3 for group in first.get("/cluster")["groups"]), "replicas", 60)
+        eventually(lambda: all(local_keys(node) == {"key"} for node in others))
+        eventually(lambda: main(["kv", "status", "-c", str(first.file)]) == 0, "a healthy cluster")
+
+        first.kill()
+        shutil.rmtree(first.data)
+        for node in others:
+            os.killpg(node.process.pid, signal.SIGSTOP)
+        first.log.clear()
+        first.launch()
+        assert_is_waiting(first)
+        for node in others:
+            os.killpg(node.process.pid, signal.SIGCONT)
+        eventually(lambda: 1 not in node_ids(others[0]), "the former node has been removed", 90)
+        eventually(lambda: first.ready() and local_keys(first) == {"key"}, "the node has its replicas back")
+        assert len(node_ids(first)) == 3
+    finally:
+        for node in nodes:
+            node.kill()
+
+
+@pytest.mark.full
+def test_cluster_survives_new_addresses_of_all_nodes(make_cluster: Callable[..., KvCluster]) -> None:
+    cluster = make_cluster()
+    keys = write_keys(cluster, "key", 5)
+    cluster.stop()
+    for node in cluster.nodes.values():
+        lines = node.file.read_text().splitlines(keepends=True)
+        node.file.write_text("".join(x.replace("127.0.0.1", "127.0.1.1") if x.startswith("peer") else x for x in lines))
+        node.file.write_text(node.file.read_text() + f"announce: 127.0.0.1:{node.port}\n")
+    cluster.start()
+    for node in cluster.living:
+        node.wait_for_line("node 2 changed its peer address from 127.0.0.1:.* to 127.0.1.1:")
+    eventually(lambda: all("127.0.1.1" in one["address"] for one in cluster.nodes[1].get("/cluster")["nodes"]))
+    keys |= write_keys(cluster, "later", 1)
+    eventually(lambda: all(local_keys(node) == keys for node in cluster.living))
+
+
+def without_cluster_id(data: Path) -> None:
+    stored = json.loads((data / record.NAME).read_text())
+    del stored["cluster_id"]
+    (data / record.NAME).write_text(json.dumps(stored))
+
+
+DAMAGE: dict[str, tuple[Callable[[Path], object], str]] = {
+    "older format": (without_cluster_id, "older format without a cluster ID.*fastcore kv backup"),
+    "no record": (lambda data: (data / record.NAME).unlink(), "cluster.json is missing.*Move the directory away"),
+    "corrupt record": (lambda data: (data / record.NAME).write_text("{"), "is corrupt.*Move the directory away"),
+    "only the record": (lambda data: (data / record.SERVER_ID_FILE).unlink(), "data has been lost"),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_unusable_directory_is_refused_untouched(tmp_path: Path, damage: str) -> None:
+    data = tmp_path / "data"
+    text = f"data: {data}\npeer_secret: a secret of all nodes\n{single_node_cluster(data, 1)}"
+    settings = load_settings(text=text, environ={}).settings
+    assert settings is not None
+    record.save(data, replace(identity(settings), joined=True))
+    (data / record.SERVER_ID_FILE).write_text("1".zfill(40))
+    cause, reason = DAMAGE[damage]
+    cause(data)
+    before = {file: file.read_bytes() for file in data.iterdir()}
+    with pytest.raises(OSError, match=reason):
+        open_node(settings, print)
+    assert {file: file.read_bytes() for file in data.iterdir()} == before
