@@ -111,10 +111,11 @@ static int begin_anew(fc_store *s)
     fc_edit_free(&e);
     if (error < 0)
         return error;
-    fc_manifest_name(name, fc_manifest_number(old));
+    fc_manifest_name(name, s->manifest_number);
     fc_manifest_close(old);
     store_remove_file(s, name);
     s->manifest = fresh;
+    s->manifest_number = fc_manifest_number(fresh);
     s->manifest_first = fc_manifest_bytes(fresh);
     s->manifest_full = false;
     return 0;

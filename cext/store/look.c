@@ -32,7 +32,7 @@ static int take(void *ctx, const char *name)
     uint64_t number;
     bool table = store_parse_table_name(name, &number);
     f->current = f->current || strcmp(name, "CURRENT") == 0;
-    f->segments = f->segments || is_segment(name);
+    f->segments = f->segments || is_segment(name) || strcmp(name, "wal.state") == 0;
     if (!table && !fc_manifest_parse_name(name, &number))
         return 0;
     f->largest = number > f->largest ? number : f->largest;

@@ -72,17 +72,22 @@ static int random_key(fc_store *s)
     return 0;
 }
 
-/* Without CURRENT there is no store; but one that has lost it is not to be taken for none. */
-static int create(fc_store *s, fc_damage *damage)
+/* Return 1 if there is a store, 0 if there is none, or an error. Tables or a log without CURRENT are a damaged store. */
+static int find_store(fc_disk *disk, fc_damage *damage)
 {
-    bool any;
-    int error = store_leftovers(s, &any);
-    if (error == 0 && any) {
-        *damage = (fc_damage){.name = "CURRENT", .what = "it is missing, and there are tables or a log"};
-        return FC_STORE_ECORRUPT;
-    }
-    if (error == 0)
-        error = random_key(s);
+    bool any = false;
+    int there = store_is_there(disk, "CURRENT");
+    if (there == 0)
+        there = store_leftovers(disk, &any);
+    if (!any)
+        return there;
+    *damage = (fc_damage){.name = "CURRENT", .what = "the file is missing, but there are tables or a log"};
+    return FC_STORE_ECORRUPT;
+}
+
+static int create(fc_store *s)
+{
+    int error = random_key(s);
     if (error < 0)
         return error;
     s->next_keyspace = 1;
@@ -105,31 +110,45 @@ static int open_log(fc_store *s, fc_damage *damage)
     options.threaded = s->options.threaded;
     options.on_durable = NULL;
     options.ctx = NULL;
+    options.must_exist = s->log_begin > 0;
     if (options.salt_seed == 0)
         options.salt_seed = s->options.seed;
     int error = fc_wal_open(s->disk, &options, &s->log);
     if (error == FC_WAL_ECORRUPT) {
         fc_wal_get_report(s->log, &report);
-        *damage = (fc_damage){.offset = report.corrupt_offset, .what = fc_wal_strerror(error)};
+        *damage = (fc_damage){.offset = report.corrupt_offset, .what = report.corrupt_what};
         snprintf(damage->name, sizeof damage->name, "%s", report.corrupt_name);
         return FC_STORE_ECORRUPT;
     }
-    return error == FC_WAL_ELOCKED ? FC_STORE_ELOCKED : error == FC_WAL_EFORMAT ? FC_STORE_EFORMAT : error;
+    if (error < 0)
+        return error == FC_WAL_ELOCKED ? FC_STORE_ELOCKED : error == FC_WAL_EFORMAT ? FC_STORE_EFORMAT : error;
+    if (s->log_begin == 0) /* Only a new store or a checkpoint has no log. The next manifest records that there is one. */
+        s->log_begin = 1;
+    return store_check_log_range(s, damage);
+}
+
+static int record_log(fc_store *s)
+{
+    fc_edit e = {0};
+    store_edit_number(&e, STORE_NUMBER_LOG_BEGIN, s->log_begin);
+    int error = store_append_edit(s, &e);
+    fc_edit_free(&e);
+    return error;
 }
 
 /* The manifest of a new store is there before its log is: a log without a manifest is a store that was damaged. */
 static int recover(fc_store *s, bool there, fc_damage *damage)
 {
-    int error = there ? store_read_manifest(s, damage) : create(s, damage);
+    int error = there ? store_read_manifest(s, damage) : create(s);
     if (error == 0) {
         STORE(&s->visible, s->last_seq);
         store_find(s, 0)->options = s->options.defaults;
-        error = there ? open_log(s, damage) : 0;
+        error = there ? 0 : store_begin_manifest(s);
     }
     if (error == 0)
-        error = store_begin_manifest(s);
-    if (error == 0 && !there)
         error = open_log(s, damage);
+    if (error == 0)
+        error = there ? store_begin_manifest(s) : record_log(s);
     for (size_t i = 0; i < s->keyspaces_n && error == 0; i++)
         store_note_debt(s, s->keyspaces[i]);
     if (error == 0)
@@ -144,7 +163,7 @@ static int open_locked(fc_store *s, fc_damage *damage)
     int error = fc_disk_lock(s->disk, FC_STORE_LOCK, &s->lock_file);
     if (error < 0)
         return error == -EAGAIN ? FC_STORE_ELOCKED : error;
-    int there = store_is_there(s->disk, "CURRENT");
+    int there = find_store(s->disk, damage);
     if (there < 0)
         return there;
     if (there && s->options.must_create)
@@ -162,7 +181,7 @@ int fc_store_open(fc_disk *disk, const fc_store_options *options, fc_damage *dam
     if (!store_options_sensible(options))
         return -EINVAL;
     if (!options->create && !options->must_create) { /* leave no lock file where there is nothing */
-        int there = store_is_there(disk, "CURRENT");
+        int there = find_store(disk, where);
         if (there <= 0)
             return there < 0 ? there : FC_STORE_EMISSING;
     }
@@ -180,10 +199,12 @@ int fc_store_open(fc_disk *disk, const fc_store_options *options, fc_damage *dam
     pthread_mutex_lock(&s->writers);
     s->replaying = false;
     pthread_mutex_unlock(&s->writers);
+    pthread_mutex_lock(&s->manifest_lock);
     pthread_mutex_lock(&s->lock);
-    fc_wal_pos needed = s->log_begin;
+    fc_wal_pos needed = s->manifest ? s->log_begin : 0; /* See store_begin_manifest. */
     store_ask_compaction(s);
     pthread_mutex_unlock(&s->lock);
+    pthread_mutex_unlock(&s->manifest_lock);
     fc_wal_truncate_before(s->log, needed);
     *out = s;
     return 0;
@@ -203,18 +224,6 @@ static bool begin_stop(fc_store *s)
     return first;
 }
 
-/* To the log damage in its last batch looks as if the batch had never been whole. So a store that is closed puts a record
- * behind it, of a batch that begins after it was synced: then only damage to that record goes unnoticed. */
-static int seal_log(fc_store *s)
-{
-    fc_wal_pos pos;
-    int error = fc_wal_wait(s->log, fc_wal_end(s->log));
-    if (error < 0 || s->sealed)
-        return error;
-    error = fc_wal_append(s->log, STORE_RECORD_CLOSED, NULL, 0, true, &pos);
-    return error == -ENOSPC ? 0 : error;
-}
-
 int fc_store_stop(fc_store *s)
 {
     bool first = begin_stop(s);
@@ -222,8 +231,7 @@ int fc_store_stop(fc_store *s)
         store_end(s);
         pthread_mutex_lock(&s->checkpointing); /* who is at it ends first */
         pthread_mutex_lock(&s->manifest_lock);
-        int sealed = seal_log(s), error = fc_wal_stop(s->log);
-        error = error < 0 ? error : sealed;
+        int error = fc_wal_stop(s->log);
         if (error < 0)
             store_fail(s, error);
         fc_manifest_close(s->manifest);

@@ -206,6 +206,8 @@ int store_read_manifest(fc_store *s, fc_damage *damage)
     fc_manifest_report report;
     int error = fc_manifest_read(s->disk, read_item, &r, &report);
     *damage = report.damage;
+    s->manifest_number = report.number;
+    s->manifest_bytes = report.bytes;
     if (error == 0 && (!r.hash_key || store_find(s, 0) == NULL))
         error = wrong(&r, "the state is not whole");
     if (r.what) {
@@ -244,7 +246,9 @@ static int replay_gathered(fc_store *s, gathered *g)
         return 0;
     while ((error = store_replay(s, (fc_slice){g->p, g->n}, g->operations, g->seq, g->pos)) == FC_STORE_EBUSY) {
         error = fc_store_wait_room(s, UINT64_MAX);
-        if (error < 0)
+        if (error == -ENOSPC)
+            s->replay_unflushed = true;
+        else if (error < 0)
             return error;
     }
     g->n = g->operations = 0;
@@ -280,8 +284,7 @@ static int replay(fc_store *s, const fc_wal_record *record, gathered *g, fc_dama
     size_t at = 0;
     uint32_t n = 0;
     int more;
-    s->sealed = record->type == STORE_RECORD_CLOSED && record->payload.n == 0;
-    if (s->sealed)
+    if (record->type == STORE_RECORD_CLOSED && record->payload.n == 0)
         return 0;
     if (record->type != STORE_RECORD_BATCH || record->payload.n < STORE_RECORD_HEAD)
         return bad_record(damage, record->pos, "a record of an unknown type");
@@ -296,17 +299,26 @@ static int replay(fc_store *s, const fc_wal_record *record, gathered *g, fc_dama
     return gather(s, g, operations, n, seq, record->pos);
 }
 
+int store_check_log_range(fc_store *s, fc_damage *damage)
+{
+    fc_wal_report log;
+    fc_wal_get_report(s->log, &log);
+    if (s->log_begin > log.end)
+        return bad_record(damage, s->log_begin, "the log ends before the position from which the manifest needs it");
+    if (s->log_begin < log.first)
+        return bad_record(damage, s->log_begin, "the log begins after the position from which the manifest needs it");
+    return 0;
+}
+
 int store_replay_log(fc_store *s, fc_damage *damage)
 {
     fc_wal_reader *r;
     fc_wal_record record;
     gathered g = {0};
     int more;
-    if (s->log_begin > fc_wal_end(s->log))
-        return bad_record(damage, s->log_begin, "the log ends before the manifest says");
     int error = fc_wal_reader_open(s->log, s->log_begin, &r);
     if (error < 0)
-        return error == FC_WAL_EGONE ? bad_record(damage, s->log_begin, "the log begins too late") : error;
+        return error;
     s->log_end = s->log_begin;
     while ((more = fc_wal_reader_next(r, &record)) == 1 && error == 0)
         error = replay(s, &record, &g, damage);
@@ -314,6 +326,7 @@ int store_replay_log(fc_store *s, fc_damage *damage)
     if (error == 0)
         error = replay_gathered(s, &g);
     free(g.p);
+    s->replay_unflushed = false;
     if (error == 0 && more < 0)
         error = more == FC_WAL_ECORRUPT ? bad_record(damage, LOAD(&s->log_end), "the log is damaged") : more;
     STORE(&s->log_end, fc_wal_end(s->log));
@@ -322,20 +335,20 @@ int store_replay_log(fc_store *s, fc_damage *damage)
 
 /* --- files that no longer count --------------------------------------------------------------------------------- */
 
-static bool is_log_segment(const char *name)
+static bool is_log_file(const char *name)
 {
     size_t n = strlen(name);
-    return n > 4 && strcmp(name + n - 4, ".wal") == 0;
+    return (n > 4 && strcmp(name + n - 4, ".wal") == 0) || strcmp(name, "wal.state") == 0;
 }
 
-int store_leftovers(fc_store *s, bool *any)
+int store_leftovers(fc_disk *disk, bool *any)
 {
     store_names l = {0};
     uint64_t number;
-    int error = store_list(s->disk, "", &l);
+    int error = store_list(disk, "", &l);
     *any = false;
     for (size_t i = 0; i < l.n; i++)
-        *any = *any || store_parse_table_name(l.names[i], &number) || is_log_segment(l.names[i]);
+        *any = *any || store_parse_table_name(l.names[i], &number) || is_log_file(l.names[i]);
     free(l.names);
     return error;
 }
@@ -358,7 +371,7 @@ static int remove_leftovers(fc_store *s, const store_names *l)
         const char *name = l->names[i];
         uint64_t number;
         bool table = store_parse_table_name(name, &number) && !has_table(s, number);
-        bool manifest = fc_manifest_parse_name(name, &number) && number != fc_manifest_number(s->manifest);
+        bool manifest = fc_manifest_parse_name(name, &number) && number != s->manifest_number;
         if (table || manifest || strcmp(name, "CURRENT.new") == 0)
             error = fc_disk_remove(s->disk, name);
         else if (store_is_unfinished(s->disk, name))
@@ -369,7 +382,10 @@ static int remove_leftovers(fc_store *s, const store_names *l)
     return error;
 }
 
-/* Numbers go on above all that are there, so that no name of another life is met again. */
+/* Write a new manifest and remove the files that it does not name. File numbers continue above all existing ones.
+ *
+ * On a full disk an existing store keeps its old manifest until store_append_edit can replace it. Nothing is removed then,
+ * because the old manifest's last edit may never have been synced. */
 int store_begin_manifest(fc_store *s)
 {
     store_names l = {0};
@@ -383,10 +399,18 @@ int store_begin_manifest(fc_store *s)
     if (error == 0) {
         number = store_new_number(s);
         store_state_edit(s, &e);
-        error = e.error ? e.error : fc_manifest_create(s->disk, number, &e, &s->manifest);
+        error = e.error;
+        if (error == 0 && s->manifest_number && fc_disk_free_bytes(s->disk) < (int64_t)e.n + STORE_MANIFEST_ROOM)
+            error = -ENOSPC;
+        if (error == 0)
+            error = fc_manifest_create(s->disk, number, &e, &s->manifest);
         fc_edit_free(&e);
     }
-    if (error == 0) {
+    if (error == -ENOSPC && s->manifest_number) {
+        s->manifest_full = true;
+        error = 0;
+    } else if (error == 0) {
+        s->manifest_number = number;
         s->manifest_bytes = s->manifest_first = fc_manifest_bytes(s->manifest);
         error = remove_leftovers(s, &l);
     }

@@ -79,8 +79,9 @@ static void count_on(fc_store_repair *r)
 {
     inventory *v = &r->inventory;
     v->last_seq = r->last_seq > v->last_seq ? r->last_seq : v->last_seq;
+    const fc_wal_scan_report *log = fc_wal_scan_get_report(r->log);
     if (r->report.manifest_lost && !r->log_damaged)
-        v->log_begin = fc_wal_scan_get_report(r->log)->end; /* all before is in tables */
+        v->log_begin = log->segments ? log->end : 0; /* all before is in tables */
     for (size_t i = 0; i < v->n; i++) {
         const inventory_keyspace *ks = &v->keyspaces[i];
         v->last_seq = ks->flushed_seq > v->last_seq ? ks->flushed_seq : v->last_seq;

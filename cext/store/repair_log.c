@@ -26,7 +26,9 @@ static void judge(fc_store_repair *r)
 {
     const fc_wal_scan_report *log = fc_wal_scan_get_report(r->log);
     uint64_t needed = r->inventory.log_begin;
-    if (!r->report.manifest_lost && log->end < needed)
+    if (!r->report.manifest_lost && log->segments == 0 && needed > 0 && log->damages == 0)
+        saw(r, "*.wal", 0, "the write-ahead log is missing");
+    else if (!r->report.manifest_lost && log->segments > 0 && log->end < needed)
         saw(r, "*.wal", 0, "the log ends before the place from which the manifest needs it");
     else if (!r->report.manifest_lost && log->segments > 0 && log->first > needed)
         saw(r, "*.wal", 0, "the log begins behind the place from which the manifest needs it");

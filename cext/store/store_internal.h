@@ -21,7 +21,7 @@
 
 #define STORE_NAME 32u             /* bytes of a table's name */
 #define STORE_RECORD_BATCH 1u      /* type of a log record */
-#define STORE_RECORD_CLOSED 2u     /* nothing, written after the last batch was synced (open.c) */
+#define STORE_RECORD_CLOSED 2u     /* Empty. Marked a clean stop before the log had a state file; ignored. */
 #define STORE_RECORD_HEAD 12u      /* its first bytes: sequence number, number of operations */
 #define STORE_STEP_BYTES (256u << 10)       /* of entries that a step of a flush or compaction takes */
 #define STORE_MANIFEST_ROOM 65536          /* bytes that have to be free beyond a new one's first record */
@@ -140,10 +140,12 @@ struct fc_store {
     fc_wal *log;
     fc_hash_key hash_key;
     bool replaying;                 /* before any other thread's writes */
+    bool replay_unflushed;          /* The disk is full, so replay keeps more than memtables_max memtables. */
 
     pthread_mutex_t checkpointing, manifest_lock, writers, lock;
 
-    fc_manifest *manifest;          /* [manifest_lock] */
+    fc_manifest *manifest;          /* [manifest_lock] NULL, with manifest_full, if the disk was full at open */
+    uint64_t manifest_number;       /* [manifest_lock] of the one that CURRENT names */
     bool manifest_full;             /* [manifest_lock] it found no room for an edit: a new one is to be begun */
     uint64_t manifest_first;        /* [manifest_lock] its bytes when it was new */
     uint64_t manifest_bytes;        /* atomic */
@@ -156,7 +158,6 @@ struct fc_store {
     uint64_t last_seq;              /* [writers] */
     uint64_t visible;               /* atomic; stored with release: readers see up to it */
     fc_wal_pos log_end;             /* [writers; atomic] of the last append */
-    bool sealed;                    /* [writers] the log's last record is STORE_RECORD_CLOSED */
     fc_wal_pos log_look;            /* [writers] where to look again if the log is too long */
     store_share *shares;            /* [writers] of the batch being written */
     size_t shares_n, shares_cap;
@@ -340,9 +341,11 @@ uint64_t store_pace(uint64_t bytes, const store_pressure *p);
 int store_read_manifest(fc_store *s, fc_damage *damage);
 /* A new manifest of the state, then files that no longer count are removed. */
 int store_begin_manifest(fc_store *s);
+/* Check that the log covers the position from which the manifest needs it. */
+int store_check_log_range(fc_store *s, fc_damage *damage);
 int store_replay_log(fc_store *s, fc_damage *damage);
 /* Is there anything of a store where CURRENT is not? */
-int store_leftovers(fc_store *s, bool *any);
+int store_leftovers(fc_disk *disk, bool *any);
 
 /* --- flush.c ---------------------------------------------------------------------------------------------------- */
 

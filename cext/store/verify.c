@@ -304,7 +304,9 @@ static void end_log(fc_store_check *c)
     c->report.log_torn_bytes = r->torn_bytes;
     if (!c->report.manifest)
         return;
-    if (r->end < needed)
+    if (r->segments == 0 && needed > 0 && r->damages == 0)
+        tell(c, FC_PROBLEM_MISSING, "*.wal", 0, "the write-ahead log is missing");
+    else if (r->segments && r->end < needed)
         tell(c, FC_PROBLEM_MISSING, "*.wal", 0, "the log ends before the place from which the manifest needs it");
     else if (r->segments && r->first > needed)
         tell(c, FC_PROBLEM_MISSING, "*.wal", 0, "the log begins behind the place from which the manifest needs it");

@@ -62,7 +62,7 @@ static int make_room(fc_store *s, const store_share *share)
         return 0;
     if (ks->active && ks->active->last_seq)
         store_switch(s, ks);
-    if (LOAD(&ks->mems) >= ks->options.memtables_max)
+    if (LOAD(&ks->mems) >= ks->options.memtables_max && !s->replay_unflushed)
         return stall(s, ks);
     store_mem *m = roomy(s, share, &error);
     if (m == NULL)
@@ -210,13 +210,14 @@ static int check_expectations(fc_store *s, const fc_batch *b, unsigned flags, un
 
 /* --- writing ---------------------------------------------------------------------------------------------------- */
 
-static int append(fc_store *s, const fc_batch *b, bool urgent, fc_wal_pos *pos)
+static int append(fc_store *s, const fc_batch *b, unsigned flags, fc_wal_pos *pos)
 {
+    uint32_t how = (flags & FC_WRITE_URGENT ? FC_WAL_URGENT : 0) | (flags & FC_WRITE_UNSYNCED ? FC_WAL_CALLER_WRITES : 0);
     char head[STORE_RECORD_HEAD];
     fc_put64(head, s->last_seq + 1);
     fc_put32(head + 8, b->operations);
     fc_slice pieces[] = {{head, sizeof head}, {b->p, b->n}};
-    int error = fc_wal_append(s->log, STORE_RECORD_BATCH, pieces, 2, urgent, pos);
+    int error = fc_wal_append(s->log, STORE_RECORD_BATCH, pieces, 2, how, pos);
     if (error == FC_WAL_EFULL) {
         STORE(&s->log_full, s->log_end);
         return FC_STORE_EBUSY;
@@ -227,7 +228,6 @@ static int append(fc_store *s, const fc_batch *b, bool urgent, fc_wal_pos *pos)
         return FC_STORE_ECLOSED;
     if (error < 0 && error != -ENOSPC && error != -ENOMEM)
         return store_fail(s, error);
-    s->sealed = s->sealed && error < 0;
     return error;
 }
 
@@ -249,7 +249,7 @@ static int write_locked(fc_store *s, const fc_batch *b, unsigned flags, fc_write
     if (error == 0)
         error = make_all_room(s);
     if (error == 0)
-        error = append(s, b, flags & FC_WRITE_URGENT, &result->pos);
+        error = append(s, b, flags, &result->pos);
     if (error == -ENOSPC)
         look_at_log(s, true);
     if (error < 0)

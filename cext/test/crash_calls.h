@@ -215,12 +215,15 @@ static inline void work_scan(workload *w)
 
 static inline int work_put(workload *w, const fc_batch *b, unsigned flags, fc_write_result *result)
 {
+    flags |= b->n % 3 == 0 ? FC_WRITE_UNSYNCED : 0;
     int error = fc_store_write(w->store, b, flags, result);
     for (int tries = 0; error == FC_STORE_EBUSY && tries < 100; tries++) {
         error = fc_store_wait_room(w->store, 1000000000);
         if (error == 0)
             error = fc_store_write(w->store, b, flags, result);
     }
+    if (error == 0 && flags & FC_WRITE_UNSYNCED) /* The log keeps an error for the next call. */
+        fc_wal_write(fc_store_log(w->store), result->pos, true);
     return error;
 }
 

@@ -50,6 +50,8 @@ static inline watch_what watch_name(const char *name)
         return WATCH_MANIFEST;
     if (strncmp(name, "CURRENT", 7) == 0)
         return WATCH_CURRENT;
+    if (strncmp(name, "wal.state", 9) == 0)
+        return WATCH_LOG;
     const char *end = n > 4 ? name + n - 4 : name;
     return strcmp(end, ".wal") == 0 || strcmp(end, ".tmp") == 0 ? WATCH_LOG : strcmp(end, ".tbl") == 0 ? WATCH_TABLE : WATCH_OTHER;
 }

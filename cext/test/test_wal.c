@@ -157,7 +157,7 @@ static void test_flipped_bits(void)
             append(w, &m, (uint32_t)(fc_hash_next(&chance) % 900));
             fc_wal_step(w);
         }
-        uint64_t last = m.pos[m.n - 2]; /* the last batch cannot be told from one that was torn */
+        uint64_t last = m.pos[m.n - 1];
         m.durable = fc_wal_durable(w);
         fc_wal_close(w);
         uint64_t where = fc_hash_next(&chance) % last;

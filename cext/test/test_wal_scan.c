@@ -147,7 +147,8 @@ static void test_hole(void)
     seen s;
     CHECK(fc_disk_remove(disk, "0000000000001000.wal") == 0);
     fc_wal_scan_report report = scan(disk, 0, &s);
-    CHECK(s.damages == 1 && s.offset == SEGMENT && s.have[0] && s.have[RECORDS - 1] && s.n < RECORDS);
+    CHECK(s.damages == 1 && strcmp(s.name, "0000000000001000.wal") == 0);
+    CHECK(s.have[0] && s.have[RECORDS - 1] && s.n < RECORDS);
     CHECK(report.end == ends[RECORDS - 1]);
     fc_disk_close(disk);
 }

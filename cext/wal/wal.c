@@ -16,6 +16,8 @@
 
 #define LOG_SLICE_NS 100000u /* the shortest there is */
 #define LINGER_BYTES 65536u  /* worth a sync, whoever may still come */
+#define INLINE_WRITE_BYTES (1u << 20) /* The most that fc_wal_write writes itself, with the lock held. */
+#define FULL_DISK_RETRY_NS FC_NS_PER_S
 
 /* --- the gathering buffer ------------------------------------------------------------------------------------------- */
 
@@ -99,7 +101,7 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
     if (error == 0 && b->n > 0 && b->n + bytes > w->options.buffer_bytes_max)
         error = FC_WAL_EFULL;
     if (error == 0)
-        error = buffer_reserve(b, bytes + WAL_RECORD);
+        error = buffer_reserve(b, bytes + 2 * WAL_RECORD); /* with an end mark and the terminator */
     if (error == 0 && roll)
         error = wal_segment_claim(w, urgent);
     if (error == 0) {
@@ -110,14 +112,14 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
         }
         place_record(w, type, pieces, n, (uint32_t)length);
         b->appends++;
-        b->lazy = b->lazy && how & FC_WAL_LAZY;
+        b->lazy = b->lazy && how & (FC_WAL_LAZY | FC_WAL_CALLER_WRITES);
         w->report.appends++;
         w->report.bytes += length;
         *pos = w->next;
     } else if (error == -ENOSPC) {
         pthread_cond_signal(&w->chores); /* there may be room again */
     }
-    unlock_and_wake(w, error == 0 && !w->holds);
+    unlock_and_wake(w, error == 0 && !w->holds && !(how & FC_WAL_CALLER_WRITES));
     return error;
 }
 
@@ -127,7 +129,7 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
 static bool has_work(const fc_wal *w)
 {
     bool waits = w->wanted > w->durable || w->closing;
-    return (w->gathering->n > 0 && (w->holds == 0 || waits)) ||
+    return (w->gathering->n > 0 && (w->holds == 0 || waits || w->write_wanted > w->written)) ||
            (w->unsynced && (waits || fc_monotonic_ns() >= w->sync_at_ns));
 }
 
@@ -184,14 +186,22 @@ static void tell(fc_wal *w, fc_wal_pos durable, int error)
         w->options.on_durable(w->options.ctx, durable, error);
 }
 
+/* The last piece is followed by zeros, in the space that every segment keeps for an end mark. */
+static int write_piece(fc_file *file, const wal_buffer *b, size_t i)
+{
+    const wal_piece *piece = &b->pieces[i];
+    size_t terminator = i + 1 == b->pieces_len ? WAL_RECORD : 0;
+    memset(b->data + b->n, 0, WAL_RECORD);
+    return fc_file_write(file, b->data + piece->at, piece->n + terminator, piece->begin - piece->e.base);
+}
+
 static int write_buffer(fc_wal *w, const wal_buffer *b)
 {
     for (size_t i = 0; i < b->pieces_len; i++) {
-        const wal_piece *piece = &b->pieces[i];
         fc_file *file;
-        int error = wal_segment_get(w, piece->e, &file);
+        int error = wal_segment_get(w, b->pieces[i].e, &file);
         if (error == 0)
-            error = fc_file_write(file, b->data + piece->at, piece->n, piece->begin - piece->e.base);
+            error = write_piece(file, b, i);
         if (error < 0)
             return error;
     }
@@ -226,7 +236,52 @@ static int sync_batch(fc_wal *w, const wal_buffer *b, const wal_extent *unsynced
         error = sync_segment(w, *unsynced);
     for (size_t i = 0; i < b->pieces_len && error == 0; i++)
         error = sync_segment(w, b->pieces[i].e);
+    if (error == 0 && b->pieces_len > 1) /* Nothing in a new segment is acknowledged until its loss would be noticed. */
+        error = wal_record_state(w, 0, b->end);
     return error;
+}
+
+static void mark_unsynced(fc_wal *w, wal_extent e)
+{
+    if (w->unsynced)
+        return;
+    w->unsynced = true;
+    w->unsynced_e = e;
+    w->sync_at_ns = fc_monotonic_ns() + w->options.lazy_ms * FC_NS_PER_MS;
+}
+
+bool wal_write_inline(fc_wal *w)
+{
+    wal_buffer *b = w->gathering;
+    const wal_segment *last = &w->segments[w->segments_len - 1];
+    if ((w->writing && !w->syncing) || b->pieces_len != 1 || b->n > INLINE_WRITE_BYTES || last->file == NULL ||
+        last->e.base != b->pieces[0].e.base)
+        return false;
+    int error = write_piece(last->file, b, 0);
+    if (error < 0) {
+        wal_fail(w, error);
+        return true;
+    }
+    bool urgent_sync = !b->lazy || !w->options.threaded; /* fc_wal_step must not depend on the clock. */
+    if (!w->unsynced || urgent_sync)
+        pthread_cond_signal(&w->work);
+    mark_unsynced(w, last->e);
+    if (urgent_sync)
+        w->sync_at_ns = 0;
+    __atomic_store_n(&w->written, b->end, __ATOMIC_RELEASE);
+    b->n = b->pieces_len = b->appends = 0;
+    wal_progress(w);
+    return true;
+}
+
+/* The buffer is written. Let fc_wal_write continue while it is synced. */
+static void begin_overlap(fc_wal *w, fc_wal_pos written)
+{
+    pthread_mutex_lock(&w->lock);
+    w->syncing = true;
+    __atomic_store_n(&w->written, written, __ATOMIC_RELEASE);
+    wal_progress(w);
+    pthread_mutex_unlock(&w->lock);
 }
 
 /* Lazy writes stay unsynced while they are in one segment. */
@@ -239,23 +294,24 @@ static bool may_be_lazy(const fc_wal *w, const wal_buffer *b)
 int wal_commit(fc_wal *w)
 {
     wal_buffer *b = w->gathering;
-    bool lazy = may_be_lazy(w, b), unsynced = w->unsynced;
+    bool lazy = may_be_lazy(w, b), unsynced = w->unsynced, overlaps = w->overlaps;
+    wal_extent unsynced_e = w->unsynced_e;
     fc_wal_pos written = b->n > 0 ? b->end : w->written, durable = lazy ? w->durable : written;
     w->gathering = &w->buffers[b == &w->buffers[0]];
     w->writing = true;
-    if (!lazy)
+    w->unsynced = unsynced && lazy;
+    if (!lazy && !overlaps)
         w->batch = w->next;
     pthread_mutex_unlock(&w->lock);
     int error = write_buffer(w, b);
+    if (error == 0 && !lazy && overlaps)
+        begin_overlap(w, written);
     if (error == 0 && !lazy)
-        error = sync_batch(w, b, unsynced ? &w->unsynced_e : NULL);
+        error = sync_batch(w, b, unsynced ? &unsynced_e : NULL);
     pthread_mutex_lock(&w->lock);
-    w->writing = false;
-    if (lazy && !unsynced) {
-        w->unsynced_e = b->pieces[0].e;
-        w->sync_at_ns = fc_monotonic_ns() + w->options.lazy_ms * FC_NS_PER_MS;
-    }
-    w->unsynced = lazy;
+    w->writing = w->syncing = false;
+    if (lazy)
+        mark_unsynced(w, b->pieces[0].e);
     b->n = b->pieces_len = b->appends = 0;
     if (b->room > w->options.buffer_bytes_max / 4) { /* a burst's memory is not kept */
         free(b->data);
@@ -264,7 +320,10 @@ int wal_commit(fc_wal *w)
     }
     if (error == 0) {
         w->report.batches += !lazy;
-        __atomic_store_n(&w->written, written, __ATOMIC_RELEASE);
+        if (!lazy && overlaps)
+            w->batch = durable;
+        if (written > w->written)
+            __atomic_store_n(&w->written, written, __ATOMIC_RELEASE);
         __atomic_store_n(&w->durable, durable, __ATOMIC_RELEASE);
         wal_segments_passed(w);
         wal_progress(w);
@@ -298,16 +357,16 @@ static void ask_for_short_slices(void)
 }
 
 /* False: that time has come. */
-static bool wait_until(fc_wal *w, uint64_t ns)
+static bool wait_until(fc_wal *w, pthread_cond_t *condition, uint64_t ns)
 {
     struct timespec until = {(time_t)(ns / FC_NS_PER_S), (long)(ns % FC_NS_PER_S)};
-    return pthread_cond_timedwait(&w->work, &w->lock, &until) == 0;
+    return pthread_cond_timedwait(condition, &w->lock, &until) == 0;
 }
 
 static void wait_for_work(fc_wal *w)
 {
     if (w->unsynced)
-        wait_until(w, w->sync_at_ns);
+        wait_until(w, &w->work, w->sync_at_ns);
     else
         pthread_cond_wait(&w->work, &w->lock);
 }
@@ -320,7 +379,7 @@ static void linger(fc_wal *w, size_t answered, uint64_t sync_ns)
     uint64_t until_ns = fc_monotonic_ns() + (sync_ns < most ? sync_ns : most);
     size_t all = w->gathering->n + answered - answered / 8;
     w->awaited = all < LINGER_BYTES ? all : LINGER_BYTES;
-    while (w->gathering->n < w->awaited && !w->closing && wait_until(w, until_ns))
+    while (w->gathering->n < w->awaited && !w->closing && wait_until(w, &w->work, until_ns))
         ;
     w->awaited = 0;
 }
@@ -362,7 +421,11 @@ void *wal_chore_thread(void *ctx)
             more = wal_chore(w) > 0;
             pthread_mutex_lock(&w->lock);
         }
-        if (!more && !w->closing)
+        if (more || w->closing)
+            continue;
+        if (w->full || w->tight) /* Notice free space even if nothing is appended. */
+            wait_until(w, &w->chores, fc_monotonic_ns() + FULL_DISK_RETRY_NS);
+        else
             pthread_cond_wait(&w->chores, &w->lock);
     }
     pthread_mutex_unlock(&w->lock);

@@ -8,6 +8,7 @@
 #include "fc/unsafe.h"
 
 #define MAGIC "fcwal001"
+#define TERMINATOR_SEARCH_BYTES (1u << 20)
 
 /* Numbers on disk are little-endian. */
 static void put32(char *p, uint32_t v)
@@ -113,4 +114,17 @@ bool wal_check(const char *p, wal_extent e, uint64_t offset, wal_head *head)
         return false;
     uint32_t crc = fc_crc32c(seed(e.salt, begin), p + 4, WAL_RECORD - 4 + head->length);
     return get32(p) == fc_crc32c_mask(crc) || FC_UNSAFE(FC_UNSAFE_LOG_TORN_RECORD);
+}
+
+uint64_t wal_unreadable_bytes(const char *p, wal_extent e, uint64_t offset, bool terminated)
+{
+    static const char zeros[WAL_RECORD];
+    uint64_t n = 0, left = e.size - offset;
+    wal_head head;
+    if (left >= WAL_RECORD && wal_peek(p, e.salt, e.base + offset, &head))
+        return wal_record_bytes(head.length) < left ? wal_record_bytes(head.length) : left;
+    while (terminated && n + WAL_RECORD <= left && n < TERMINATOR_SEARCH_BYTES && memcmp(p + n, zeros, WAL_RECORD) != 0 &&
+           !wal_check(p + n, e, offset + n, &head))
+        n += WAL_ALIGN;
+    return n;
 }

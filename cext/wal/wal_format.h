@@ -45,5 +45,8 @@ void wal_seal(char *out, uint32_t salt, uint64_t begin, wal_head head);
 bool wal_peek(const char *p, uint32_t salt, uint64_t begin, wal_head *head);
 /* Is there a record at p, byte `offset` of its segment, of which all bytes are there? */
 bool wal_check(const char *p, wal_extent e, uint64_t offset, wal_head *head);
+/* Return the length of the unreadable record at p, byte `offset` of its segment, or 0 if the log simply ends there.
+ * terminated: the writer ended each write with zeros, so other bytes are a damaged header rather than stale data. */
+uint64_t wal_unreadable_bytes(const char *p, wal_extent e, uint64_t offset, bool terminated);
 
 #endif

@@ -8,7 +8,7 @@
 
 #include <pthread.h>
 
-#include "wal_format.h"
+#include "wal_state.h"
 
 typedef struct wal_segment {
     wal_extent e;
@@ -40,6 +40,9 @@ struct fc_wal {
     fc_wal_options options;
     fc_file *lock_file;
 
+    pthread_mutex_t state_lock; /* Protects state_file. Taken before `lock`. */
+    wal_state_file state_file;
+
     pthread_mutex_t lock;      /* everything below that is not said to be somebody's own */
     pthread_cond_t work;       /* for the log thread: something gathered, or closing */
     pthread_cond_t chores;     /* for the other thread: a spare is wanted, segments may go, or closing */
@@ -53,7 +56,10 @@ struct fc_wal {
 
     wal_buffer buffers[2];
     wal_buffer *gathering;     /* the other one is the log thread's own while it is being written */
-    bool writing;
+    bool writing;              /* wal_commit is in progress. */
+    bool syncing;              /* It has written its buffer, and fc_wal_write may write beside it. */
+    bool overlaps;             /* fc_wal_write has been used, so `batch` never exceeds `durable`. */
+    fc_wal_pos write_wanted;   /* The last position that fc_wal_write left to the log thread. */
     size_t awaited;            /* bytes that the thread lingers for; 0: it does not */
     uint32_t holds;            /* fc_wal_hold */
     fc_wal_pos wanted;         /* the last position that anybody has waited for */
@@ -79,9 +85,7 @@ struct fc_wal {
     fc_wal_report report;
 };
 
-#define WAL_SPARE "spare.tmp"
 #define WAL_NEXT "next.tmp"
-#define WAL_BALLAST "ballast.tmp"
 #define WAL_LOCK "wal.lock"
 
 /* --- wal.c ------------------------------------------------------------------------------------------------------------ */
@@ -92,6 +96,8 @@ void *wal_chore_thread(void *wal);
 int wal_commit(fc_wal *w);
 /* With the lock held: somebody waits for pos, which ends a hold for what lies before it. */
 void wal_want(fc_wal *w, fc_wal_pos pos);
+/* With the lock held: write what has gathered in the calling thread. Returns false if the log thread has to do it. */
+bool wal_write_inline(fc_wal *w);
 /* With the lock held: the log is failed, unless it was. */
 void wal_fail(fc_wal *w, int error);
 /* With the lock held: wakes who waits for what has changed. */
@@ -101,6 +107,8 @@ void wal_progress(fc_wal *w);
 
 /* The segment, made if it is the next one. The file stays open. */
 int wal_segment_get(fc_wal *w, wal_extent e, fc_file **out);
+/* Raise the state file's oldest required segment to `first` and its synced position to `synced`. */
+int wal_record_state(fc_wal *w, uint64_t first, fc_wal_pos synced);
 /* Adds one that exists. */
 int wal_segment_add(fc_wal *w, wal_extent e);
 /* With the lock held: may an append lay out one more segment? 0, or -ENOSPC. */

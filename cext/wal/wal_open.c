@@ -86,6 +86,33 @@ int fc_wal_wait(fc_wal *w, fc_wal_pos pos)
     return fc_wal_wait_for(w, pos, UINT64_MAX);
 }
 
+int fc_wal_write(fc_wal *w, fc_wal_pos pos, bool wait)
+{
+    int result = 0;
+    pthread_mutex_lock(&w->lock);
+    w->overlaps = true;
+    while (w->written < pos && (result = state(w, pos)) == -EAGAIN) {
+        result = 0;
+        if (!w->closing && wal_write_inline(w))
+            continue;
+        if (pos > w->write_wanted)
+            w->write_wanted = pos;
+        pthread_cond_signal(&w->work);
+        if (!wait) {
+            result = -EAGAIN;
+            break;
+        }
+        if (w->options.threaded || w->writing) {
+            pthread_cond_wait(&w->progress, &w->lock);
+        } else {
+            wal_want(w, pos);
+            wal_commit(w);
+        }
+    }
+    pthread_mutex_unlock(&w->lock);
+    return result;
+}
+
 void fc_wal_watch_add(fc_wal *w, fc_wal_watch *watch)
 {
     pthread_mutex_lock(&w->lock);
@@ -134,7 +161,7 @@ void fc_wal_get_report(fc_wal *w, fc_wal_report *out)
     *out = w->report;
     out->first = w->segments_len ? w->segments[0].e.base : w->durable;
     out->end = w->durable;
-    out->full = w->full || w->tight;
+    out->full = w->tight || (w->full && (!w->spare || (w->options.ballast && !w->ballast)));
     pthread_mutex_unlock(&w->lock);
 }
 
@@ -144,7 +171,7 @@ const char *fc_wal_strerror(int error)
     case 0:
         return "no error";
     case FC_WAL_ECORRUPT:
-        return "the log is damaged at a place that had been durable";
+        return "part of the write-ahead log is damaged or missing";
     case FC_WAL_EFULL:
         return "too many bytes wait for the disk";
     case FC_WAL_ELARGE:
@@ -173,6 +200,7 @@ static void close_files(fc_wal *w)
             fc_file_close(w->segments[i].file);
             w->segments[i].file = NULL;
         }
+    wal_state_close(&w->state_file);
     if (w->lock_file != NULL)
         fc_file_close(w->lock_file);
     w->lock_file = NULL;
@@ -190,6 +218,7 @@ static void release(fc_wal *w)
     pthread_cond_destroy(&w->chores);
     pthread_cond_destroy(&w->progress);
     pthread_mutex_destroy(&w->lock);
+    pthread_mutex_destroy(&w->state_lock);
     free(w);
 }
 
@@ -213,8 +242,9 @@ static fc_wal *make(fc_disk *disk, const fc_wal_options *options)
     pthread_condattr_init(&monotonic);
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_mutex_init(&w->lock, NULL);
+    pthread_mutex_init(&w->state_lock, NULL);
     pthread_cond_init(&w->work, &monotonic);
-    pthread_cond_init(&w->chores, NULL);
+    pthread_cond_init(&w->chores, &monotonic);
     pthread_cond_init(&w->progress, &monotonic);
     pthread_condattr_destroy(&monotonic);
     return w;
@@ -259,6 +289,8 @@ int fc_wal_open(fc_disk *disk, const fc_wal_options *options, fc_wal **out)
     if (error == 0)
         error = wal_recover(w);
     w->batch = w->written = w->next;
+    if (options->recovery != NULL)
+        fc_wal_get_report(w, options->recovery);
     if (error == 0 && options->threaded)
         error = start(w);
     if (error == FC_WAL_ECORRUPT) {
@@ -289,7 +321,10 @@ int fc_wal_stop(fc_wal *w)
         pthread_join(w->log_thread, NULL);
         pthread_join(w->chore_thread, NULL);
     }
+    int recorded = first && fc_wal_error(w) == 0 ? wal_record_state(w, 0, fc_wal_durable(w)) : 0;
     pthread_mutex_lock(&w->lock);
+    if (recorded < 0)
+        wal_fail(w, recorded);
     if (first) {
         w->stopped = true;
         close_files(w);

@@ -130,6 +130,7 @@ static int failed(fc_wal_reader *r, int error)
     if (!r->log->read_only) { /* else recovery has said where */
         wal_name(r->log->report.corrupt_name, r->e.base);
         r->log->report.corrupt_offset = r->offset;
+        r->log->report.corrupt_what = WAL_DAMAGED_RECORD;
     }
     pthread_mutex_unlock(&r->log->lock);
     return error;

@@ -38,11 +38,19 @@ static int ascending(const void *a, const void *b)
     return x < y ? -1 : x > y;
 }
 
-static int corrupt(fc_wal *w, uint64_t base, uint64_t offset)
+static int corrupt_file(fc_wal *w, const char *name, uint64_t offset, const char *what)
 {
-    wal_name(w->report.corrupt_name, base);
+    strcpy(w->report.corrupt_name, name);
     w->report.corrupt_offset = offset;
+    w->report.corrupt_what = what;
     return FC_WAL_ECORRUPT;
+}
+
+static int corrupt(fc_wal *w, uint64_t base, uint64_t offset, const char *what)
+{
+    char name[WAL_NAME];
+    wal_name(name, base);
+    return corrupt_file(w, name, offset, what);
 }
 
 /* What a segment says of itself. */
@@ -57,10 +65,13 @@ static int read_header(fc_wal *w, uint64_t base, wal_extent *e)
     error = fc_file_read(file, header, sizeof header, 0);
     if (error == 0)
         error = wal_decode_segment(header, base, e);
-    if (error == 0 && fc_file_size(file) < (int64_t)e->size)
-        error = FC_DISK_SHORT;
+    int64_t size = fc_file_size(file);
     fc_file_close(file);
-    return error == FC_DISK_SHORT || error == FC_WAL_ECORRUPT ? corrupt(w, base, 0) : error;
+    if (error == FC_DISK_SHORT || error == FC_WAL_ECORRUPT)
+        return corrupt(w, base, 0, WAL_DAMAGED_HEADER);
+    if (error == 0 && size < (int64_t)e->size)
+        return size < 0 ? (int)size : corrupt(w, base, (uint64_t)size, WAL_SHORT_SEGMENT);
+    return error;
 }
 
 /* All segments, oldest first and without a hole between them. */
@@ -75,7 +86,7 @@ static int find_segments(fc_wal *w)
         const wal_extent *before = i > 0 ? &w->segments[i - 1].e : NULL;
         error = read_header(w, found.items[i], &e);
         if (error == 0 && before != NULL && before->base + before->size != e.base)
-            error = corrupt(w, before->base, before->size);
+            error = corrupt(w, before->base + before->size, 0, WAL_MISSING_SEGMENT);
         if (error == 0)
             error = wal_segment_add(w, e);
     }
@@ -129,7 +140,7 @@ static int look_behind(fc_wal *w, const wal_segment *s, const char *p, uint64_t 
             continue;
         if (s->e.base + offset - head.batch > b->position) {
             w->durable = w->next = b->position;
-            return corrupt(w, w->segments[b->segment].e.base, b->offset);
+            return corrupt(w, w->segments[b->segment].e.base, b->offset, WAL_DAMAGED_RECORD);
         }
         w->report.torn_bytes += wal_record_bytes(head.length);
         offset += wal_record_bytes(head.length) - WAL_ALIGN;
@@ -159,8 +170,8 @@ static int find_end(fc_wal *w, bytes *room, breach *b)
             if (!good || head.type == WAL_END) { /* an end mark without a next segment was never part of a whole batch */
                 *b = (breach){i, offset, s->e.base + offset, offset, batch};
                 broken = true;
-                if (!good && wal_peek(p + offset, s->e.salt, b->position, &head))
-                    w->report.torn_bytes += WAL_RECORD;
+                if (!good)
+                    w->report.torn_bytes = wal_unreadable_bytes(p + offset, s->e, offset, w->state_file.present);
                 break;
             }
             w->report.records++;
@@ -172,6 +183,20 @@ static int find_end(fc_wal *w, bytes *room, breach *b)
         if (error < 0)
             return error;
     }
+    return 0;
+}
+
+/* Check that the segments cover what the state file requires. */
+static int check_state(fc_wal *w, const breach *end)
+{
+    wal_state state = w->state_file.state;
+    wal_extent last = w->segments[w->segments_len - 1].e;
+    if (w->state_file.present && w->segments[0].e.base > state.first)
+        return corrupt(w, state.first, 0, WAL_MISSING_SEGMENT);
+    if (state.synced > last.base + last.size)
+        return corrupt(w, last.base + last.size, 0, WAL_MISSING_SEGMENT);
+    if (state.synced > end->position)
+        return corrupt(w, w->segments[end->segment].e.base, end->offset, WAL_DAMAGED_RECORD);
     return 0;
 }
 
@@ -264,34 +289,57 @@ static int clear_preparations(fc_wal *w)
     return w->ballast ? 0 : fc_disk_remove(w->disk, WAL_BALLAST);
 }
 
-/* The first segment of all: a disk that has no room for it says so now. */
+/* Start a new log, unless one has been here. Its first segment is created by wal_recover. */
 static int begin(fc_wal *w)
 {
-    fc_file *file;
+    if (w->options.must_exist || w->state_file.log_existed)
+        return corrupt_file(w, WAL_ALL_SEGMENTS, 0, WAL_MISSING_LOG);
     w->e = (wal_extent){0, w->options.segment_bytes, (uint32_t)fc_hash_next(&w->salts)};
     w->claims = 1;
     w->durable = w->next = WAL_HEADER;
-    return wal_segment_get(w, w->e, &file);
+    return 0;
+}
+
+/* Find the end of an existing log and cut a torn tail off. Changes nothing if the log is damaged. */
+static int resume(fc_wal *w, bool state_damaged)
+{
+    breach end = {0};
+    bytes buffer = {0};
+    int error = find_end(w, &buffer, &end);
+    free(buffer.p);
+    if (error < 0)
+        return error;
+    w->e = w->segments[end.segment].e;
+    w->durable = w->next = end.position;
+    wal_name(w->report.torn_name, w->e.base);
+    w->report.torn_offset = end.offset;
+    error = state_damaged ? corrupt_file(w, WAL_STATE, 0, WAL_DAMAGED_STATE) : check_state(w, &end);
+    if (error == 0)
+        error = cut(w, &end);
+    return error == 0 ? sync_all(w, &end) : error;
+}
+
+/* If the ballast was used before the restart, the space that is left stays reserved for urgent appends. */
+static void restore_reserve(fc_wal *w)
+{
+    w->tight = w->state_file.state.tight && w->options.ballast && !w->ballast;
+    while (w->tight && wal_chore(w) > 0)
+        ;
 }
 
 int wal_recover(fc_wal *w)
 {
-    breach end = {0};
-    int error = find_segments(w);
-    if (error == 0 && w->segments_len > 0) {
-        bytes room = {0};
-        error = find_end(w, &room, &end);
-        free(room.p);
-        if (error == 0)
-            error = cut(w, &end);
-        if (error == 0)
-            error = sync_all(w, &end);
-        if (error == 0) {
-            w->e = w->segments[end.segment].e;
-            w->durable = w->next = end.position;
-        }
-    }
+    fc_file *file;
+    int state_error = wal_state_read(w->disk, &w->state_file);
+    int error = state_error == 0 || state_error == FC_WAL_ECORRUPT ? find_segments(w) : state_error;
+    if (error == 0)
+        error = w->segments_len > 0 ? resume(w, state_error < 0) : begin(w);
     if (error == 0)
         error = clear_preparations(w);
-    return error == 0 && w->segments_len == 0 ? begin(w) : error;
+    if (error == 0)
+        error = wal_segment_get(w, w->e, &file);
+    if (error < 0)
+        return error;
+    restore_reserve(w);
+    return wal_record_state(w, w->segments[0].e.base, w->durable);
 }

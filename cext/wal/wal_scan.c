@@ -6,13 +6,15 @@
 #include <string.h>
 
 #include "fc/crc32c.h"
-#include "wal_format.h"
+#include "wal_state.h"
 
 struct fc_wal_scan {
     fc_disk *disk;
     wal_extent *segments; /* oldest first; size 0 until looked at */
     uint64_t *file_bytes;
     size_t n, room, next;
+    wal_state_file state_file;
+    bool state_damaged, finished;
     bool searching; /* no record begins where one should */
     struct {
         size_t segment;
@@ -78,6 +80,10 @@ int fc_wal_scan_open(fc_disk *disk, fc_wal_scan **out)
         qsort(s->segments, s->n, sizeof *s->segments, ascending);
     if (error == 0)
         error = measure(s);
+    if (error == 0)
+        error = wal_state_read(disk, &s->state_file);
+    s->state_damaged = error == FC_WAL_ECORRUPT;
+    error = s->state_damaged ? 0 : error;
     if (error < 0) {
         fc_wal_scan_close(s);
         return error;
@@ -128,6 +134,14 @@ static void tell(fc_wal_scan *s, size_t i, uint64_t offset, const char *what, fc
     fn(ctx, name, offset, what);
 }
 
+static void report_missing(fc_wal_scan *s, uint64_t base, fc_wal_damage_fn fn, void *ctx)
+{
+    char name[WAL_NAME];
+    wal_name(name, base);
+    s->report.damages++;
+    fn(ctx, name, 0, WAL_MISSING_SEGMENT);
+}
+
 static uint32_t number(const char *p)
 {
     return (uint32_t)(uint8_t)p[0] | (uint32_t)(uint8_t)p[1] << 8 | (uint32_t)(uint8_t)p[2] << 16 |
@@ -150,9 +164,9 @@ static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
         uint64_t size = s->file_bytes[i] & ~(uint64_t)(WAL_ALIGN - 1);
         size = size > WAL_SEGMENT_MAX ? WAL_SEGMENT_MAX : size < WAL_HEADER ? WAL_HEADER : size;
         *e = (wal_extent){base, size, number(p + 24)};
-        tell(s, i, 0, "the header of a segment is damaged", fn, ctx);
+        tell(s, i, 0, WAL_DAMAGED_HEADER, fn, ctx);
     } else if (s->file_bytes[i] < e->size) {
-        tell(s, i, s->file_bytes[i], "a segment is shorter than its header says", fn, ctx);
+        tell(s, i, s->file_bytes[i], WAL_SHORT_SEGMENT, fn, ctx);
     }
     free(p);
     return error == FC_WAL_EFORMAT ? error : 0;
@@ -165,7 +179,6 @@ static void search(fc_wal_scan *s, size_t i, uint64_t offset)
     s->breach.segment = i;
     s->breach.offset = offset;
     s->breach.position = s->segments[i].base + offset;
-    s->report.torn_bytes = 0;
 }
 
 /* Record for record, or searching. */
@@ -175,16 +188,19 @@ static void walk(fc_wal_scan *s, size_t i, const char *p, fc_wal_damage_fn fn, v
     for (uint64_t offset = WAL_HEADER; offset + WAL_RECORD <= e->size;) {
         wal_head head;
         bool good = p[offset + 12] != 0 && wal_check(p + offset, *e, offset, &head);
-        if (good && s->searching && e->base + offset - head.batch > s->breach.position) {
-            tell(s, s->breach.segment, s->breach.offset, "a damaged record before sound ones", fn, ctx);
+        if (good && s->searching &&
+            (e->base + offset - head.batch > s->breach.position || s->state_file.state.synced > s->breach.position)) {
+            tell(s, s->breach.segment, s->breach.offset, WAL_DAMAGED_RECORD, fn, ctx);
             s->searching = false;
         }
         if (good && head.type == WAL_END && !s->searching && i + 1 < s->n) {
             s->report.end = e->base + offset;
             return;
         }
-        if (!s->searching && (!good || head.type == WAL_END)) /* an end mark without a next segment is none */
+        if (!s->searching && (!good || head.type == WAL_END)) { /* an end mark without a next segment is none */
             search(s, i, offset);
+            s->report.torn_bytes = good ? 0 : wal_unreadable_bytes(p + offset, *e, offset, s->state_file.present);
+        }
         if (!good) {
             offset += WAL_ALIGN;
             continue;
@@ -198,13 +214,35 @@ static void walk(fc_wal_scan *s, size_t i, const char *p, fc_wal_damage_fn fn, v
     }
 }
 
+/* Settle the end of the log, and check that the segments cover what the state file requires. */
+static void finish(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
+{
+    wal_state state = s->state_file.state;
+    if (s->searching)
+        s->report.end = s->breach.position;
+    if (!s->searching || state.synced > s->breach.position)
+        s->report.torn_bytes = 0;
+    if (s->n == 0 ? s->state_file.log_existed : s->state_damaged) {
+        s->report.damages++;
+        fn(ctx, s->n ? WAL_STATE : WAL_ALL_SEGMENTS, 0, s->n ? WAL_DAMAGED_STATE : WAL_MISSING_LOG);
+    } else if (s->state_file.present) {
+        if (s->report.first > state.first)
+            report_missing(s, state.first, fn, ctx);
+        if (state.synced > s->report.beyond)
+            report_missing(s, s->report.beyond, fn, ctx);
+        else if (s->searching && state.synced > s->breach.position)
+            tell(s, s->breach.segment, s->breach.offset, WAL_DAMAGED_RECORD, fn, ctx);
+    }
+    if (s->report.beyond < state.synced)
+        s->report.beyond = state.synced;
+    s->finished = true;
+}
+
 int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
 {
     if (s->next == s->n) {
-        if (s->searching)
-            s->report.end = s->breach.position;
-        else
-            s->report.torn_bytes = 0;
+        if (!s->finished)
+            finish(s, fn, ctx);
         return 0;
     }
     size_t i = s->next++;
@@ -213,7 +251,7 @@ int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
         return error;
     const wal_extent *e = &s->segments[i], *before = i ? &s->segments[i - 1] : NULL;
     if (before && before->base + before->size != e->base) { /* cannot be from a crash: it comes before what is newer */
-        tell(s, i - 1, before->size, "the segment that follows is missing", fn, ctx);
+        report_missing(s, before->base + before->size, fn, ctx);
         s->searching = false;
     }
     char *p = load(s, i, e->size);
@@ -268,5 +306,11 @@ int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt)
     if (error == 0)
         error = fc_file_sync(file);
     fc_file_close(file);
-    return error == 0 ? fc_disk_sync_dir(disk, "") : error;
+    wal_state_file state_file = {0};
+    if (error == 0)
+        error = fc_disk_sync_dir(disk, "");
+    if (error == 0)
+        error = wal_state_write(disk, &state_file, (wal_state){.first = position, .synced = position + WAL_HEADER});
+    wal_state_close(&state_file);
+    return error;
 }

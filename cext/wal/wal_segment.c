@@ -54,6 +54,20 @@ int wal_segment_add(fc_wal *w, wal_extent e)
     return 0;
 }
 
+int wal_record_state(fc_wal *w, uint64_t first, fc_wal_pos synced)
+{
+    pthread_mutex_lock(&w->state_lock);
+    wal_state old = w->state_file.state;
+    pthread_mutex_lock(&w->lock);
+    wal_state state = {first > old.first ? first : old.first, synced > old.synced ? synced : old.synced, w->tight};
+    pthread_mutex_unlock(&w->lock);
+    int error = wal_state_write(w->disk, &w->state_file, state);
+    if (!w->state_file.present && (error == -ENOSPC || error == -EMFILE || error == -ENFILE))
+        error = 0; /* The log works without a state file. The next call tries again. */
+    pthread_mutex_unlock(&w->state_lock);
+    return error;
+}
+
 /* A file of a segment's size of zeros under that name; what was there before goes. Nothing is left behind on an error. */
 static int make_zeros(fc_wal *w, const char *name)
 {
@@ -252,7 +266,14 @@ static int give_back_oldest(fc_wal *w)
     bool recycle = !w->spare && oldest.size == w->options.segment_bytes;
     pthread_mutex_unlock(&w->lock);
     wal_name(name, oldest.base);
-    int error = recycle ? fc_disk_rename(w->disk, name, WAL_SPARE) : fc_disk_remove(w->disk, name);
+    int error = wal_record_state(w, oldest.base + oldest.size, 0);
+    if (error < 0) {
+        pthread_mutex_lock(&w->lock);
+        wal_fail(w, error);
+        pthread_mutex_unlock(&w->lock);
+        return error;
+    }
+    error = recycle ? fc_disk_rename(w->disk, name, WAL_SPARE) : fc_disk_remove(w->disk, name);
     if (error < 0)
         return error;
     error = sync_directory(w);

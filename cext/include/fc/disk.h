@@ -16,7 +16,7 @@
  * bytes are gone (Rebello et al., ATC 2020). The caller becomes read-only.
  *
  * Thread safety: a disk may be used from any thread; a file from one thread at a time, except fc_file_read and
- * fc_file_read_now, which any number may call beside a writer.
+ * fc_file_read_now, which any number may call beside a writer, and fc_file_sync, which may overlap a write.
  *
  * Errors are negative errno values. FC_DISK_SHORT is a read that met the end of the file.
  */

@@ -166,6 +166,7 @@ typedef struct fc_write_result {
 enum {
     FC_WRITE_URGENT = 1,      /* may use the log's ballast on a full disk: deletions, shutdown */
     FC_WRITE_MEMORY_ONLY = 2, /* FC_EWOULDREAD, and nothing is done, if an expectation needs the disk */
+    FC_WRITE_UNSYNCED = 4,    /* Starts no sync. The caller must pass result->pos to fc_wal_write. */
 };
 
 /* Visible to every read that begins later when it returns; durable later, see result->pos. On an error nothing has

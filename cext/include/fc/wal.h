@@ -17,12 +17,19 @@
  *     13 check   low 24 bits of the CRC of bytes 4 to 13: is this a header at all?
  *     16 payload
  *
- * A batch is what one sync is for; lazy records may make it several writes.
+ * A batch is what one sync is for; lazy records may make it several writes. Each write ends with 16 zero bytes, so that
+ * recovery can tell the end of the log from a damaged record header. Once fc_wal_write has been used, writes overlap syncs,
+ * and a record's batch begins at the position that was durable when it was appended.
  *
  * Telling a torn tail from corruption: batch N+1 is written only after the sync of batch N. So when a record does not
  * check and a later one does, then if the later one belongs to a later batch the bad one had been synced: corruption,
  * reported with its place and never dropped. If all later ones belong to the bad one's batch (the disk wrote the end of it first),
- * nobody was told that they are there: a torn tail, cut off. Damage in the very last batch looks like a torn tail.
+ * nobody was told that they are there: a torn tail, which is cut off and described in fc_wal_report.
+ *
+ * The file "wal.state" records the oldest segment that must exist and a position up to which the log was synced. It is
+ * updated on open, on stop, when a segment gets its first record and before one is removed. A missing segment is therefore
+ * corruption, and so is a damaged last record after a clean stop. Only after a crash does damage in the last batch look
+ * like a torn tail. A log without a state file is accepted as it is, and gets one.
  *
  * The salt is random for each segment, so that no payload can hold what reads as a record where one is expected: neither
  * by chance nor by somebody who knows the format.
@@ -56,7 +63,7 @@ typedef struct fc_wal fc_wal;
 typedef uint64_t fc_wal_pos;
 
 enum {
-    FC_WAL_ECORRUPT = -10101, /* a damaged record that had been durable: fc_wal_report says where */
+    FC_WAL_ECORRUPT = -10101, /* durable data is damaged or missing: fc_wal_report says where */
     FC_WAL_EFULL = -10102,    /* more bytes wait for the disk than `buffer_bytes_max`: let durable advance, then try again */
     FC_WAL_ELARGE = -10103,   /* a record longer than record_bytes_max */
     FC_WAL_ECLOSED = -10104,
@@ -64,6 +71,8 @@ enum {
     FC_WAL_EGONE = -10106,    /* asked for a position that has been truncated */
     FC_WAL_ELOCKED = -10107,  /* somebody has the log open */
 };
+
+typedef struct fc_wal_report fc_wal_report;
 
 typedef struct fc_wal_options {
     uint64_t segment_bytes;     /* 64 MiB; the unit in which space is taken and given back */
@@ -73,6 +82,8 @@ typedef struct fc_wal_options {
     uint32_t linger_ms;         /* the most that a sync is put off for writers who are expected; 0: never */
     bool ballast;               /* keep one segment's room for urgent appends; true */
     bool threaded;              /* true; false: fc_wal_step does the work */
+    bool must_exist;            /* The caller knows that a log was created here; finding none is FC_WAL_ECORRUPT. */
+    fc_wal_report *recovery;    /* Unless NULL, receives what fc_wal_open found, also if it fails. */
     uint64_t salt_seed;         /* salts of new segments come from it; 0: from the system's random source */
     void (*on_durable)(void *ctx, fc_wal_pos durable, int error); /* from the log thread, may be NULL */
     void *ctx;
@@ -91,18 +102,21 @@ extern const fc_wal_options FC_WAL_OPTIONS;
 #define FC_WAL_SYNC_CELLS 195u /* fc_hist_cells(FC_WAL_SYNC_US) */
 
 /* What recovery found, and what the log has done since. */
-typedef struct fc_wal_report {
+struct fc_wal_report {
     fc_wal_pos first, end;      /* positions that can be read: [first, end) */
     uint64_t records;           /* found by recovery */
-    uint64_t torn_bytes;        /* cut off the tail */
+    uint64_t torn_bytes;        /* cut off the tail by recovery, from torn_offset in the file torn_name */
+    uint64_t torn_offset;
+    char torn_name[24];
     uint64_t corrupt_offset;    /* with FC_WAL_ECORRUPT: where in which segment */
-    char corrupt_name[24];
+    char corrupt_name[24];      /* "*.wal" if the whole log is missing */
+    const char *corrupt_what;   /* a static description */
     uint64_t appends, bytes, batches, syncs;
     uint64_t sync_ns_total, sync_ns_max;
     uint64_t sync_us[FC_WAL_SYNC_CELLS];
     int error;                  /* the sticky one */
     bool full;                  /* there is no room for another segment: soon, or already, only urgent appends are taken */
-} fc_wal_report;
+};
 
 /* Opens, recovers, starts the thread; a new log takes room for its first segment. On FC_WAL_ECORRUPT *out is a log that can
  * only be read, up to the damage, where its readers answer the same. On any other error there is no log. */
@@ -116,11 +130,18 @@ int fc_wal_close(fc_wal *w);
 enum {
     FC_WAL_URGENT = 1, /* also when the disk is full */
     FC_WAL_LAZY = 2,   /* written at once, and synced with the next that is not lazy, when somebody waits, or after lazy_ms */
+    FC_WAL_CALLER_WRITES = 4, /* Like FC_WAL_LAZY, but does not wake the log thread. The caller must call fc_wal_write. */
 };
 
 /* A record of the pieces one after the other. how: of the above. 0 and its position; it is durable later (fc_wal_wait,
  * fc_wal_watch). */
 int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t how, fc_wal_pos *pos);
+
+/* Hand everything up to `pos` to the operating system, so that it survives the process. It is synced later, as lazy records are.
+ *
+ * Normally this is one write in the calling thread, even while the log thread syncs. A new segment or a large record is left
+ * to the log thread: then the call blocks if `wait` is true, and otherwise returns -EAGAIN. Other errors as for fc_wal_wait. */
+int fc_wal_write(fc_wal *w, fc_wal_pos pos, bool wait);
 
 /* What is appended until fc_wal_release belongs together: the thread leaves it alone, so that who writes several records waits
  * for one sync and not for two. As soon as somebody waits for one of them, or the log stops, it is written all the same. Nests:

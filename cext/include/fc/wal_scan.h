@@ -29,7 +29,7 @@ typedef struct fc_wal_scan_report {
     uint64_t segments, bytes, bytes_done; /* of the files, and of those looked at */
 } fc_wal_scan_report;
 
-/* Finds the segments. A log without any ends where a new one begins. */
+/* Find the segments. A log without any ends where a new one begins; the walk reports it as damage if a log had existed. */
 int fc_wal_scan_open(fc_disk *disk, fc_wal_scan **out);
 /* Looks at the next segment: 1, more to do; 0, that was all; or an error (not damage). */
 int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx);
@@ -40,8 +40,8 @@ const fc_wal_scan_report *fc_wal_scan_get_report(const fc_wal_scan *s);
 void fc_wal_scan_name(const fc_wal_scan *s, size_t i, char out[24]);
 void fc_wal_scan_close(fc_wal_scan *s);
 
-/* Makes an empty segment at `position`, a multiple of 8: with it, and no other, a log begins there. Synced, its name
- * too. */
+/* Create and sync an empty segment at `position`, a multiple of 8, and replace the state file. Once the caller has removed
+ * all other segments, the log begins there. */
 int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt);
 
 #endif
