@@ -118,7 +118,10 @@ int available_open(server *s, fc_kv_trouble *trouble)
         return -ENOMEM;
     x->s = s;
     options.owner = x;
-    int error = fc_disk_make_dir(s->disk, "available");
+    int error = data_dir_check_available(s->disk, trouble);
+    if (error)
+        return error;
+    error = fc_disk_make_dir(s->disk, "available");
     if (!error)
         error = fc_disk_sync_dir(s->disk, "");
     if (!error)
@@ -126,7 +129,21 @@ int available_open(server *s, fc_kv_trouble *trouble)
     if (!error)
         error = fc_available_open(x->folder, &options, &why, &x->keys);
     snprintf(trouble->text, sizeof trouble->text, "%s", why.text);
-    return error;
+    if (error)
+        return error;
+    fc_wal_report log;
+    fc_wal_get_report(fc_available_log(x->keys), &log);
+    data_dir_report_torn_tail("available/", &log);
+    data_dir_expect_available(s->disk);
+    return 0;
+}
+
+bool available_is_full(const server *s)
+{
+    fc_wal_report log = {0};
+    if (s->available && s->available->keys)
+        fc_wal_get_report(fc_available_log(s->available->keys), &log);
+    return log.full;
 }
 
 int available_start(server *s)

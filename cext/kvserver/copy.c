@@ -126,8 +126,10 @@ static int seal(copying *c)
         error = fc_disk_rename(disk, UNFINISHED, name);
     if (!error)
         error = fc_disk_sync_dir(disk, "");
-    if (!error)
+    if (!error) {
+        data_dir_expect_snapshot(disk, id.number);
         copies_remove_but(disk, id);
+    }
     return error;
 }
 

@@ -113,10 +113,8 @@ static int follow(const load *l, fc_kv_trouble *trouble)
     char name[COPY_NAME];
     copies_name(name, l->id);
     if (l->error)
-        snprintf(trouble->text, sizeof trouble->text,
-                 "%s is damaged at byte %" PRIu64
-                 ": restore it from a backup, or move it away to begin without its keys",
-                 name, l->head.bytes);
+        snprintf(trouble->text, sizeof trouble->text, "a snapshot is damaged (%s, byte %" PRIu64 "); " REPAIR_ADVICE, name,
+                 l->head.bytes);
     copies_follow(l->sh, &l->head);
     return l->error;
 }
@@ -126,6 +124,8 @@ int copies_load(server *s, fc_kv_trouble *trouble)
     newest *n = calloc(1, sizeof *n);
     loads all = {.s = s, .all = calloc(FC_KV_GROUPS_MAX, sizeof *all.all)};
     int error = n && all.all ? fc_disk_list(s->disk, "", look_at, n) : -ENOMEM;
+    for (uint32_t i = 0; !error && i < FC_KV_GROUPS_MAX; i++)
+        error = data_dir_check_snapshot(s->disk, i, n->found[i], trouble);
     if (!error)
         error = prepare(&all, n);
     if (!error)

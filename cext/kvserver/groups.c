@@ -33,7 +33,7 @@ void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
         return;
     copies_abandon(sh);
     replica_drop(sh);
-    copies_remove_but(s->disk, (copy_id){number, COPY_NONE});
+    data_dir_remove_snapshots(s->disk, number);
     shard_free(sh);
 }
 

@@ -12,6 +12,7 @@
  *             unpack.c  turning them into commands for another store
  * replica.c   the log of several nodes: who leads, and what that means for clients; replica_copy.c  copies among them
  * checksum.c  checksums of replicas at a common log index
+ * data_dir.c  missing files and torn tails at startup
  * wait.c      have other nodes what a client has written?
  * nodes.c     what nodes tell each other besides; groups.c  what the cluster's management asks for
  * available.c keys that can always be written
@@ -149,6 +150,7 @@ uint32_t pubsub_publish_shard(server *s, fc_slice channel, fc_slice text);
 typedef struct available available;
 
 int available_open(server *s, fc_kv_trouble *trouble);
+bool available_is_full(const server *s);
 int available_start(server *s);
 /* Everybody has his answer. 0 or the disk's error. */
 int available_stop(server *s);
@@ -163,6 +165,23 @@ bool is_available(const server *s, const fc_command *command, const fc_slice *ar
 /* False: it has to wait. */
 bool run_available(client *c, const fc_slice *args, uint32_t argc);
 void available_told(server *s, uint64_t from, fc_slice text);
+
+/* --- data_dir.c --------------------------------------------------------------------------------------------------- */
+
+#define REPAIR_ADVICE "put the original file back, or run `fastcore kv repair` on this directory to recover the rest"
+
+bool data_dir_has(fc_disk *disk, const char *name);
+/* Describe a failure of fc_wal_open in `trouble`, or log the torn tail that it cut off. */
+void data_dir_report_log(int error, const fc_wal_report *report, fc_kv_trouble *trouble);
+void data_dir_report_torn_tail(const char *directory, const fc_wal_report *report);
+/* Record that a group has a snapshot. REQUIRES: the snapshot's name is synced. */
+void data_dir_expect_snapshot(fc_disk *disk, uint32_t number);
+void data_dir_remove_snapshots(fc_disk *disk, uint32_t number);
+/* Fail if a group had a snapshot and none was found. */
+int data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_trouble *trouble);
+/* Fail if there was a store of leaderless keys and its directory is missing or empty. */
+int data_dir_check_available(fc_disk *disk, fc_kv_trouble *trouble);
+void data_dir_expect_available(fc_disk *disk);
 
 /* --- wait.c ------------------------------------------------------------------------------------------------------- */
 

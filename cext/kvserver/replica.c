@@ -211,10 +211,11 @@ int replicas_open(server *s, fc_kv_trouble *trouble)
         options.log.segment_bytes = o->segment_bytes;
     options.log.linger_ms = o->linger_ms;
     options.log.ballast = true;
+    options.log.must_exist = data_dir_has(s->disk, "node");
+    fc_wal_report recovery = {0};
+    options.log.recovery = &recovery;
     int error = fc_raft_host_open(s->disk, &options, &s->host);
-    if (error)
-        snprintf(trouble->text, sizeof trouble->text, "the log cannot be opened: %s",
-                 error == FC_WAL_ELOCKED ? "another process has the folder open" : fc_wal_strerror(error));
+    data_dir_report_log(error, &recovery, trouble);
     return error;
 }
 

@@ -127,6 +127,8 @@ static void *load(void *arg)
         t->error = fc_disk_rename(s->disk, unfinished, name);
     if (!t->error)
         t->error = fc_disk_sync_dir(s->disk, "");
+    if (!t->error)
+        data_dir_expect_snapshot(s->disk, t->sh->number);
     fc_loop_post(s->loop, &t->job);
     return NULL;
 }

@@ -82,7 +82,7 @@ static int make_node(server *s)
     return error ? error : fc_disk_sync_dir(s->disk, "");
 }
 
-static int open_wal(server *s, fc_kv_trouble *trouble)
+static int open_wal(server *s, fc_wal_report *recovery, fc_kv_trouble *trouble)
 {
     fc_wal_options options = FC_WAL_OPTIONS;
     options.record_bytes_max = s->settings.request_bytes + ENTRY_EXTRA;
@@ -92,20 +92,10 @@ static int open_wal(server *s, fc_kv_trouble *trouble)
         options.segment_bytes *= 2;
     options.linger_ms = s->settings.linger_ms;
     options.ballast = s->settings.write == FC_KV_FLUSHED;
+    options.must_exist = data_dir_has(s->disk, "node");
+    options.recovery = recovery;
     int error = fc_wal_open(s->disk, &options, &s->wal);
-    if (error == FC_WAL_ECORRUPT) {
-        fc_wal_report r;
-        fc_wal_get_report(s->wal, &r);
-        snprintf(trouble->text, sizeof trouble->text,
-                 "the log is damaged at byte %llu of %s: restore the folder from a backup, or move the log away to go "
-                 "on with "
-                 "what the last copy has",
-                 (unsigned long long)r.corrupt_offset, r.corrupt_name);
-    } else if (error == FC_WAL_ELOCKED) {
-        snprintf(trouble->text, sizeof trouble->text, "another process has the folder open");
-    } else if (error) {
-        snprintf(trouble->text, sizeof trouble->text, "the log cannot be opened: %s", fc_wal_strerror(error));
-    }
+    data_dir_report_log(error, recovery, trouble);
     return error;
 }
 
@@ -118,7 +108,7 @@ static int replay(server *s, uint64_t position, fc_kv_trouble *trouble)
     fc_wal_get_report(s->wal, &r);
     if (position > r.end || position < r.first) {
         snprintf(trouble->text, sizeof trouble->text,
-                 "there is a gap between the last copy and the log: files are missing");
+                 "the write-ahead log does not continue from the last snapshot, so a file is missing; " REPAIR_ADVICE);
         return -EILSEQ;
     }
     int error = fc_wal_reader_open(s->wal, position, &reader);
@@ -144,7 +134,8 @@ static int adopt(server *s)
 
 static int load_alone(server *s, fc_kv_trouble *trouble)
 {
-    int error = open_wal(s, trouble);
+    fc_wal_report log = {0};
+    int error = open_wal(s, &log, trouble);
     if (error)
         return error;
     int known = read_node(s, trouble);
@@ -154,8 +145,8 @@ static int load_alone(server *s, fc_kv_trouble *trouble)
     error = s->alone ? copies_load(s, trouble) : -ENOMEM;
     if (error)
         return error;
-    bool found = s->alone->copied.bytes > 0;
-    error = known == -ENOENT && found ? adopt(s) : replay(s, s->alone->copied.position, trouble);
+    bool restored = known == -ENOENT && s->alone->copied.bytes > 0 && log.records == 0;
+    error = restored ? adopt(s) : replay(s, s->alone->copied.position, trouble);
     return error || !known ? error : make_node(s);
 }
 
@@ -546,7 +537,7 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     fc_kvserver_log_report(s, &log);
     stats.syncs = log.syncs;
     stats.sync_ns = log.sync_ns_total;
-    stats.full = log.full;
+    stats.full = log.full || available_is_full(s);
     return stats;
 }
 

@@ -28,6 +28,7 @@ from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 
+from fastcore import directories
 from fastcore.disk import Disk as open_disk
 
 cimport cython
@@ -198,6 +199,7 @@ cdef class Node:
             raise ValueError(f"read is {read!r}; it is one of {', '.join(READS)}")
         if id and (write == "memory" or not secret):
             raise ValueError("several nodes need a secret, and a log")
+        directories.require(path, directories.Format.KV)
         memset(&settings, 0, sizeof(settings))
         settings.write = WRITES[write]
         settings.clients_max = clients_max

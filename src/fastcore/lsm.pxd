@@ -61,6 +61,7 @@ cdef extern from "fc/store.h" nogil:
         FC_KEYSPACE_NAME_MAX
         FC_WRITE_URGENT
         FC_WRITE_MEMORY_ONLY
+        FC_WRITE_UNSYNCED
     ctypedef struct fc_store:
         pass
     ctypedef struct fc_store_keyspace_options:
@@ -169,6 +170,12 @@ cdef extern from "fc/store.h":
     void fc_store_keyspaces(fc_store *s, void (*fn)(void *ctx, uint32_t id, fc_slice name) noexcept, void *ctx)
 
 
+cdef enum Durability:
+    MEMORY
+    WRITTEN
+    FLUSHED
+
+
 # The C store, as long as anybody uses it.
 cdef class Core:
     cdef fc_store *s
@@ -256,6 +263,7 @@ cdef class Waits:
     cdef Station station_of(self, object hub)
     cdef int run(self, Job job) except -1
     cdef int run_for(self, Job job, Single subject) except -1
+    cdef int written(self, fc_wal_pos pos) except -1
     cdef int durable(self, fc_wal_pos pos, object timeout) except -1
     cdef int room(self) except -1
     cdef int pay(self) except -1
@@ -285,8 +293,8 @@ cdef class Reader:
 
 cdef class Writer(Reader):
     cdef int commit(self, WriteBatch batch, unsigned int flags, fc_write_result *result) except? -1
-    cdef int single(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, bint flushed) except -1
-    cdef int after(self, fc_write_result *result, bint flushed) except -1
+    cdef int single(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, Durability level) except -1
+    cdef int after(self, fc_write_result *result, Durability level) except -1
     cdef int upkeep(self, bint flush, bytes lower, bytes upper) except? -1
 
 
@@ -306,7 +314,8 @@ cdef class WriteBatch(Single):
     cdef Writer writer
     cdef fc_batch c
     cdef list expected           # keys of the expectations, for the error
-    cdef bint transaction, flushed
+    cdef bint transaction
+    cdef Durability level
 
     cdef fc_batch *use(self) except NULL
     cdef Writer target(self, object keyspace)

@@ -51,7 +51,7 @@ __all__ = [
 
 _D = TypeVar("_D")
 _T = TypeVar("_T", covariant=True)
-_Durability = Literal["memory", "flushed"]
+_Durability = Literal["memory", "written", "flushed"]
 _Compression = Literal["lz4", "zstd"] | None
 
 class StoreError(OSError): ...
@@ -222,23 +222,23 @@ class Writer(Reader):
         value: Buffer,
         *,
         ttl: float | None = None,
-        durability: _Durability = "memory",
+        durability: _Durability = "written",
         sync: bool = False,
     ) -> None: ...
-    def delete(self, key: Buffer, *, durability: _Durability = "memory", sync: bool = False) -> None: ...
+    def delete(self, key: Buffer, *, durability: _Durability = "written", sync: bool = False) -> None: ...
     def delete_range(
         self,
         begin: Buffer | None = None,
         end: Buffer | None = None,
         *,
-        durability: _Durability = "memory",
+        durability: _Durability = "written",
         sync: bool = False,
     ) -> None: ...
     def write_batch(
-        self, *, transaction: bool = True, durability: _Durability = "memory", sync: bool = False
+        self, *, transaction: bool = True, durability: _Durability = "written", sync: bool = False
     ) -> WriteBatch: ...
     def write(
-        self, batch: WriteBatch, *, durability: _Durability = "memory", sync: bool = False, urgent: bool = False
+        self, batch: WriteBatch, *, durability: _Durability = "written", sync: bool = False, urgent: bool = False
     ) -> None: ...
     def compare_and_set(
         self,
@@ -247,7 +247,7 @@ class Writer(Reader):
         value: Buffer | None,
         *,
         ttl: float | None = None,
-        durability: _Durability = "memory",
+        durability: _Durability = "written",
         sync: bool = False,
     ) -> bool: ...
     def snapshot(self) -> Snapshot: ...

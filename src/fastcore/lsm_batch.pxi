@@ -88,7 +88,7 @@ cdef class WriteBatch(Single):
 
     def write(self):
         """Write it, as it was told when it was made. It keeps its operations: clear() it to use it again."""
-        self.writer.write(self, sync=self.flushed)
+        self.writer.write(self, durability=LEVEL_NAMES[self.level])
 
     @property
     def bytes(self):

@@ -26,7 +26,7 @@ class LockedError(StoreError):
 
 
 class FormatError(StoreError):
-    """The files are not a store's, or of a later version."""
+    """The directory has another format, or a later version of fastcore wrote it."""
 
 
 class MissingError(StoreError):
@@ -59,8 +59,10 @@ class ForkedError(StoreError, RuntimeError):
     """A store belongs to the process that opened it, and this is a forked child."""
 
 
+REPAIR_ADVICE = "run `fastcore store repair` on this directory to recover the rest, or restore a backup"
+
 cdef dict KINDS = {
-    FC_STORE_ECORRUPT: (CorruptionError, errno.EBADMSG, "run verify, then repair or restore a backup"),
+    FC_STORE_ECORRUPT: (CorruptionError, errno.EBADMSG, REPAIR_ADVICE),
     FC_STORE_EFORMAT: (FormatError, errno.EBADMSG, "give the path of a store, or of an empty directory"),
     FC_STORE_ELOCKED: (LockedError, errno.EBUSY, "one store has one opener: close it there, or open a checkpoint of it"),
     FC_STORE_ECLOSED: (ClosedError, errno.EBADF, "open it anew"),
@@ -70,14 +72,14 @@ cdef dict KINDS = {
     FC_STORE_ENOKEYSPACE: (KeyspaceError, errno.ENOENT, "it was dropped, or keyspace() was called with create=False"),
     FC_STORE_EMISSING: (MissingError, errno.ENOENT, "open it with create_if_missing=True to make one"),
     FC_STORE_EEXISTS: (ExistsError, errno.EEXIST, "choose another name, or open it with error_if_exists=False"),
-    -errno.ENOSPC: (DiskFullError, errno.ENOSPC, "free some space; deletions still work"),
+    -errno.ENOSPC: (DiskFullError, errno.ENOSPC, "free some disk space and try again"),
 }
 
 
 cdef object damage_error(const fc_damage *damage, object place):
     file, what = os.fsdecode(damage.name), damage.what.decode() if damage.what != NULL else "it does not check"
-    made = CorruptionError(errno.EBADMSG, f"{file} is damaged at offset {damage.offset}: {what}; run verify, then repair or "
-                           "restore a backup", place)
+    where = f"{file}, offset {damage.offset}" if damage.offset else file
+    made = CorruptionError(errno.EBADMSG, f"the store is damaged: {what} ({where}); {REPAIR_ADVICE}", place)
     made.file, made.offset, made.what = file, damage.offset, what
     return made
 

@@ -71,6 +71,9 @@ cdef class Store(Writer):
     memtable_bytes, memtables_max, table_bytes, level0_tables, level_bytes, level_factor, block_bytes, restart_interval,
     filter_bits, compression (None, "lz4", "zstd").
 
+    The directory must be a store, empty or absent. Anything else raises FormatError and is left untouched. After a crash,
+    incomplete records at the end of the log are cut off; this is logged as a warning and shown by stats().log.
+
     Raises LockedError, MissingError, ExistsError, FormatError, CorruptionError, DiskFullError, StoreError.
 
     Any thread and greenlet may call anything. A forked child must not use it: every call raises ForkedError."""
@@ -103,6 +106,8 @@ cdef class Store(Writer):
         o.log.ballast = ballast
         keyspace_options(&o.defaults, options)
         self.own_disk = not isinstance(where, Disk)
+        if self.own_disk:
+            directories.require(where, directories.Format.STORE, FormatError)
         core.disk = Disk(where, create=create_if_missing) if self.own_disk else where
         core.threaded = o.threaded = not isinstance(where, SimDisk) if threaded is None else threaded
         if isinstance(where, SimDisk) and not o.threaded:
@@ -129,6 +134,7 @@ cdef class Store(Writer):
             if error == FC_STORE_ECORRUPT and damage.name[0] != 0:
                 raise damage_error(&damage, core.place)
             raise error_of(error, core.place)
+        warn_of_torn_tail(fc_store_log(core.s), core.place)
         self.waits.log = Log.__new__(Log)
         self.waits.log.core.w = fc_store_log(core.s)
         self.waits.log.core.owner = core

@@ -87,8 +87,8 @@ cdef class Core:
             return damage_error(&damage, self.place)
         made = error_of(error, self.place)
         if self.s != NULL and error == fc_store_error(self.s):
-            made = ReadOnlyError(made.errno or errno.EIO, f"the store is read-only since a write failed ({made.strerror}); close "
-                                 "it, see to the disk, and open it anew: what was durable is there", self.place)
+            made = ReadOnlyError(made.errno or errno.EIO, f"the store is read-only because a write failed ({made.strerror}); "
+                                 "close it, fix the disk and reopen it. No durable write is lost", self.place)
         return made
 
     cdef int fail(self, int error) except? -1:
@@ -320,6 +320,19 @@ cdef class Waits:
                 job.subject = subject
             raise
 
+    cdef int written(self, fc_wal_pos pos) except -1:
+        """Hand the log up to `pos` to the operating system."""
+        cdef fc_wal *log = fc_store_log(self.core.s)
+        cdef int error
+        with nogil:
+            error = fc_wal_write(log, pos, False)
+        if error == -again:
+            error = await_written(self.core, pos)
+        if error < 0:
+            self.core.use()
+            self.core.fail(error)
+        return 0
+
     cdef int durable(self, fc_wal_pos pos, object timeout) except -1:
         try:
             self.log.wait_for(pos, timeout)
@@ -377,6 +390,17 @@ cdef class Waits:
         elif getcurrent() is not hub:
             hub_sleep(rest / 1e9)
         return 0
+
+
+cdef int await_written(Core core, fc_wal_pos pos) except? -1:
+    """Wait for the log thread, which writes large records and starts new segments."""
+    def wait():
+        cdef int error
+        with nogil:
+            error = fc_wal_write(fc_store_log(core.s), pos, True)
+        return error
+
+    return off_the_hub(core.threaded, wait)
 
 
 cdef object hub_sleep(double seconds):

@@ -4,32 +4,51 @@ cdef enum:
     COPIED_AT_ONCE = 8192     # bytes that are written without releasing the GIL: it costs more than to copy them
 
 
-cdef bint flushed_of(object durability, bint sync) except? True:
+cdef tuple LEVEL_NAMES = ("memory", "written", "flushed")   # By Durability.
+
+
+cdef Durability level_of(object durability, bint sync) except? MEMORY:
+    if durability == "written":
+        return FLUSHED if sync else WRITTEN
     if durability == "memory":
-        return sync
+        return FLUSHED if sync else MEMORY
     if durability == "flushed":
-        return True
-    raise ValueError(f"durability is {durability!r}; it is 'memory' or 'flushed'")
+        return FLUSHED
+    raise ValueError(f"durability must be 'memory', 'written' or 'flushed', not {durability!r}")
+
+
+cdef inline unsigned int flags_of(Durability level, bint urgent) noexcept:
+    return (FC_WRITE_UNSYNCED if level == WRITTEN else 0) | (FC_WRITE_URGENT if urgent else 0)
 
 
 @cython.no_gc_clear
 cdef class Writer(Reader):
-    """Writing to one keyspace: the calls that Store and Keyspace share.
+    """The write methods that Store and Keyspace share.
 
-    durability: "memory" returns when the write is seen by all who read; a crash of the machine or the process may take the last
-    ones, never one without those after it. "flushed" returns when it is on the disk. sync=True is the same, as plyvel has
-    it. A greenlet or thread that is killed while it waits has written all the same."""
+    Each takes `durability`, which says what the write survives once the method has returned:
 
-    cdef int after(self, fc_write_result *result, bint flushed) except -1:
+    "written" (the default): the death of the process, including kill -9 and an exit without close(). The operating system has
+        the write, as after an unsynced LevelDB write. A background thread syncs it within about a second.
+    "flushed": also a power loss or a kernel crash. The write-ahead log is synced first. sync=True is the same, as in plyvel.
+    "memory": nothing. Readers see the write, and a background thread writes and syncs it soon. This is the fastest level; call
+        Store.sync() before you rely on the writes.
+
+    A crash loses only the most recent writes, never an earlier one while keeping a later one. A write is not undone if its
+    greenlet is killed while it waits."""
+
+    cdef int after(self, fc_write_result *result, Durability level) except -1:
         cdef Core core = self.core
+        if level == WRITTEN:
+            self.waits.written(result.pos)
         core.owed_ns += result.delay_ns
         if core.owed_ns >= PAY_FROM_NS:
             self.waits.pay()
-        if flushed:
+        if level == FLUSHED:
             self.waits.durable(result.pos, None)
         return 0
 
-    cdef int single(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, bint flushed) except -1:
+    cdef int single(self, fc_key_type type, bytes key, bytes value, uint64_t expires_ms, Durability level) except -1:
+        cdef unsigned int flags = flags_of(level, type != FC_KEY_VALUE)
         cdef Core core = self.core
         cdef fc_batch *b = &core.scratch
         cdef fc_write_result result
@@ -37,7 +56,7 @@ cdef class Writer(Reader):
         cdef WriteBatch large
         cdef int error
         if PyBytes_GET_SIZE(key) + PyBytes_GET_SIZE(value) > COPIED_AT_ONCE:
-            large = new_batch(self, True, False)
+            large = new_batch(self, True, MEMORY)
             b = &large.c
         while True:
             s = core.use()
@@ -49,15 +68,15 @@ cdef class Writer(Reader):
             else:
                 fc_batch_put(b, self.id, slice_of(key), slice_of(value), expires_ms)
             if b != &core.scratch:
-                error = self.commit(large, 0, &result)
+                error = self.commit(large, flags, &result)
             else:
-                error = fc_store_write(s, b, 0 if type == FC_KEY_VALUE else FC_WRITE_URGENT, &result)
+                error = fc_store_write(s, b, flags, &result)
             if error == 0:
                 break
             if error != FC_STORE_EBUSY:
                 core.fail(error)
             self.waits.room()
-        return self.after(&result, flushed)
+        return self.after(&result, level)
 
     cdef int commit(self, WriteBatch batch, unsigned int flags, fc_write_result *result) except? -1:
         """What fc_store_write answers; the batch is taken meanwhile."""
@@ -89,38 +108,50 @@ cdef class Writer(Reader):
         finally:
             batch.give()
 
-    def put(self, key, value, *, ttl=None, durability="memory", bint sync=False):
-        """key has this value. ttl: for so many seconds. See Writer for durability."""
-        cdef bint flushed = flushed_of(durability, sync)
+    def put(self, key, value, *, ttl=None, durability="written", bint sync=False):
+        """Set `key` to `value`, replacing any existing value.
+
+        Args:
+            ttl: Seconds until the key expires. None means never.
+            durability: "written" survives the death of the process. "flushed" also survives a power loss. "memory" is the
+                fastest, and any crash may lose it.
+            sync: True is the same as durability="flushed" (plyvel compatibility).
+
+        Raises:
+            TooLargeError: The key or value exceeds the size limit.
+            DiskFullError: The disk is full. Retry after freeing space.
+            ReadOnlyError: An earlier write or sync failed. Reopen the store.
+        """
+        cdef Durability level = level_of(durability, sync)
         if type(key) is not bytes or self.prefix is not None:
             key = self.full(key)
         if type(value) is not bytes:
             value = bytes_of(value, "value")
-        self.single(FC_KEY_VALUE, <bytes>key, <bytes>value, 0 if ttl is None else self.core.expiry(ttl), flushed)
+        self.single(FC_KEY_VALUE, <bytes>key, <bytes>value, 0 if ttl is None else self.core.expiry(ttl), level)
 
-    def delete(self, key, *, durability="memory", bint sync=False):
-        """key is gone, if it was there."""
-        self.single(FC_KEY_DELETE, self.full(key), b"", 0, flushed_of(durability, sync))
+    def delete(self, key, *, durability="written", bint sync=False):
+        """Delete `key` if it exists. By default the deletion survives the death of the process; see Writer."""
+        self.single(FC_KEY_DELETE, self.full(key), b"", 0, level_of(durability, sync))
 
-    def delete_range(self, begin=None, end=None, *, durability="memory", bint sync=False):
+    def delete_range(self, begin=None, end=None, *, durability="written", bint sync=False):
         """All keys from begin to before end are gone, however many, at once. None: from the first, to the last."""
-        cdef bint flushed = flushed_of(durability, sync)
+        cdef Durability level = level_of(durability, sync)
         cdef bytes lower, upper
         lower, upper = self.full_bounds(begin, end, None, True, False)
         self.core.use()
         if not is_empty(lower, upper):
-            self.single(FC_KEY_RANGE_DELETE, lower or b"", upper or b"", 0, flushed)
+            self.single(FC_KEY_RANGE_DELETE, lower or b"", upper or b"", 0, level)
 
-    def write_batch(self, *, bint transaction=True, durability="memory", bint sync=False):
+    def write_batch(self, *, bint transaction=True, durability="written", bint sync=False):
         """A WriteBatch. As a context manager it is written at the end of the block; when the block raises it is discarded,
         unless transaction is False."""
         self.core.use()
-        return new_batch(self, transaction, flushed_of(durability, sync))
+        return new_batch(self, transaction, level_of(durability, sync))
 
-    def write(self, WriteBatch batch not None, *, durability="memory", bint sync=False, bint urgent=False):
+    def write(self, WriteBatch batch not None, *, durability="written", bint sync=False, bint urgent=False):
         """All of the batch at once. ConflictError, and nothing is written, if one of its expectations does not hold.
         urgent: on a full disk it may use the room that is kept for deletions, for it leads to some."""
-        cdef bint flushed = flushed_of(durability, sync)
+        cdef Durability level = level_of(durability, sync)
         cdef fc_write_result result
         cdef int error
         if batch.writer.core is not self.core:
@@ -129,20 +160,20 @@ cdef class Writer(Reader):
         batch.check()
         if batch.c.operations == 0 and batch.c.expectations == 0:
             return
-        error = self.commit(batch, FC_WRITE_URGENT if urgent else 0, &result)
+        error = self.commit(batch, flags_of(level, urgent), &result)
         if error == FC_STORE_ECONFLICT:
             made = self.core.exception(error)
             made.key = batch.expected[result.conflict]
             raise made
         if error < 0:
             self.core.fail(error)
-        self.after(&result, flushed)
+        self.after(&result, level)
 
-    def compare_and_set(self, key, version, value, *, ttl=None, durability="memory", bint sync=False):
+    def compare_and_set(self, key, version, value, *, ttl=None, durability="written", bint sync=False):
         """key has this value from now on, if its version is the given one (get_entry), or None or 0 and it is not there. value
         None: it is deleted. False, and nothing changes, if another has been faster."""
-        cdef bint flushed = flushed_of(durability, sync)
-        cdef WriteBatch batch = new_batch(self, True, False)
+        cdef Durability level = level_of(durability, sync)
+        cdef WriteBatch batch = new_batch(self, True, MEMORY)
         cdef fc_write_result result
         cdef int error
         batch.expect(key, version)
@@ -150,12 +181,12 @@ cdef class Writer(Reader):
             batch.delete(key)
         else:
             batch.put(key, value, ttl=ttl)
-        error = self.commit(batch, 0, &result)
+        error = self.commit(batch, flags_of(level, False), &result)
         if error == FC_STORE_ECONFLICT:
             return False
         if error < 0:
             self.core.fail(error)
-        self.after(&result, flushed)
+        self.after(&result, level)
         return True
 
     def snapshot(self):
@@ -216,11 +247,11 @@ cdef int maintain(Core core, uint32_t id, bint flush, bytes lower, bytes upper):
     return error
 
 
-cdef WriteBatch new_batch(Writer writer, bint transaction, bint flushed):
+cdef WriteBatch new_batch(Writer writer, bint transaction, Durability level):
     cdef WriteBatch made = WriteBatch.__new__(WriteBatch)
     made.writer = writer
     made.transaction = transaction
-    made.flushed = flushed
+    made.level = level
     made.expected = []
     return made
 

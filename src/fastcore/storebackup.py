@@ -27,8 +27,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from fastcore import directories
 from fastcore.disk import Disk, File
-from fastcore.lsm import CorruptionError, ExistsError, LockedError, MissingError, Store, StoreError
+from fastcore.lsm import CorruptionError, ExistsError, FormatError, LockedError, MissingError, Store, StoreError
 from fastcore.storecheck import verify as verify_store
 
 __all__ = ["Backup", "backup", "backups", "purge", "restore"]
@@ -140,6 +141,7 @@ def _read(path: Path, number: int) -> dict[str, Any]:
 
 
 def _numbers(path: Path) -> list[int]:
+    directories.require(path, directories.Format.STORE_BACKUPS, FormatError)
     if not path.is_dir():
         raise MissingError(errno.ENOENT, "there are no backups here", str(path))
     return sorted(int(entry.name) for entry in path.iterdir() if re.fullmatch("[1-9][0-9]*", entry.name))
@@ -168,6 +170,7 @@ def backup(store: Store, path: Where, *, progress: Progress | None = None) -> Ba
     if store.path is None:
         raise ValueError("a store on a simulated disk has no files to back up")
     root, leaving = Path(path), Path(os.fsdecode(store.path)) / LEAVING
+    directories.require(root, directories.Format.STORE_BACKUPS, FormatError)
     if not root.is_dir():
         root.mkdir(0o700)
         _sync(root.absolute().parent)

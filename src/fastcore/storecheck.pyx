@@ -13,7 +13,7 @@ import errno
 import os
 from collections import namedtuple
 
-from fastcore import lsm
+from fastcore import directories, lsm
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.exc cimport PyErr_CheckSignals
@@ -226,6 +226,7 @@ def verify(where, *, progress=None):
 
 
 cdef Disk open_disk(object where):
+    directories.require(where, directories.Format.STORE, lsm.FormatError)
     try:
         return Disk(where, create=False)
     except FileNotFoundError:

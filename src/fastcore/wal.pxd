@@ -47,8 +47,11 @@ cdef extern from "fc/wal.h" nogil:
     const fc_wal_options FC_WAL_OPTIONS
     ctypedef struct fc_wal_report:
         fc_wal_pos first, end
-        uint64_t records, torn_bytes, corrupt_offset
+        uint64_t records, torn_bytes, torn_offset, corrupt_offset
+        char torn_name[24]
         char corrupt_name[24]
+        const char *corrupt_what
+        bint full
         uint64_t appends, bytes, batches, syncs, sync_ns_total, sync_ns_max
         uint64_t *sync_us
         int error
@@ -66,6 +69,7 @@ cdef extern from "fc/wal.h" nogil:
     int fc_wal_stop(fc_wal *w)
     int fc_wal_close(fc_wal *w)
     int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, bint urgent, fc_wal_pos *pos)
+    int fc_wal_write(fc_wal *w, fc_wal_pos pos, bint wait)
     fc_wal_pos fc_wal_durable(const fc_wal *w)
     fc_wal_pos fc_wal_end(fc_wal *w)
     void fc_wal_hold(fc_wal *w)
@@ -94,6 +98,8 @@ cdef object off_the_hub(bint threaded, object function)
 
 # A LogReport.
 cdef object report_of(fc_wal *w)
+# Log a warning if opening the log at `place` cut off a torn tail.
+cdef object warn_of_torn_tail(fc_wal *w, str place)
 
 
 # The C log, as long as anybody uses it.

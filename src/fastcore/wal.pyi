@@ -41,6 +41,9 @@ class LogReport(NamedTuple):
     sync_seconds: float
     sync_seconds_max: float
     sync_times: tuple[tuple[float, int], ...]
+    torn_file: str | None
+    torn_offset: int | None
+    full: bool
 
 class LogError(OSError): ...
 

@@ -12,10 +12,13 @@ in any other the GIL is released. docs/storage/wal.md describes the files.
 """
 
 import errno
+import logging
 import os
 import sys
 import weakref
 from collections import namedtuple
+
+from fastcore import directories
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_CheckBuffer, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -45,13 +48,14 @@ Record = namedtuple("Record", ["position", "type", "data"])
 Record.__doc__ = "One record: the position that append gave, its type, its bytes."
 
 LogReport = namedtuple("LogReport", ["first", "durable", "end", "records", "torn_bytes", "appends", "bytes", "batches", "syncs",
-                                     "sync_seconds", "sync_seconds_max", "sync_times"])
+                                     "sync_seconds", "sync_seconds_max", "sync_times", "torn_file", "torn_offset", "full"])
 LogReport.__doc__ = """What a log holds, and what it has done since it was opened.
 
 first, durable, end: positions: what can be read lies from first to durable, what was appended ends at end.
 records, torn_bytes: found and cut off when it was opened. appends, bytes: of payload. batches, syncs: a batch is one sync,
 or one for each segment it touches. sync_seconds, sync_seconds_max: spent in them, and in the longest. sync_times: (seconds,
-how many took so long, or up to an eighth less), shortest first."""
+how many took so long, or up to an eighth less), shortest first.
+torn_file, torn_offset: where torn_bytes were cut off, or None. full: the disk has no space for the next segment."""
 
 
 # --- errors ----------------------------------------------------------------------------------------------------------
@@ -62,7 +66,7 @@ class LogError(OSError):
 
 
 class CorruptionError(LogError):
-    """A record that had been durable is damaged: `file`, `offset` in it."""
+    """Durable data is damaged or missing. `file` and `offset` say where; `file` is "*.wal" if the whole log is missing."""
 
     file = None
     offset = None
@@ -152,7 +156,10 @@ cdef class Core:
             return kind(number, fc_wal_strerror(error).decode(), self.place)
         fc_wal_get_report(self.w, &report)
         file = (<bytes>report.corrupt_name).decode()
-        made = kind(number, f"{file} is damaged at offset {report.corrupt_offset}, which had been durable", self.place)
+        what = report.corrupt_what if report.corrupt_what != NULL else fc_wal_strerror(error)
+        where = f"{file}, offset {report.corrupt_offset}" if report.corrupt_offset else file
+        made = kind(number, f"{what.decode()} ({where}); put the original file back, or open the log with salvage=True and copy "
+                    "the readable records to a new one", self.place)
         made.file = file
         made.offset = report.corrupt_offset
         return made
@@ -341,6 +348,8 @@ cdef class Log:
     reproducible.
     salvage: open a damaged log for reading: up to the damage, where the iterator raises.
 
+    After a crash, incomplete records at the end are cut off. This is logged as a warning and shown by report().
+
     Raises CorruptionError, FormatError, LockedError, DiskFullError, LogError for other errors of the disk.
 
     Any thread and greenlet may call anything. A forked child must not use it: every call raises ForkedError; it also keeps the
@@ -369,6 +378,8 @@ cdef class Log:
         options.buffer_bytes_max = buffer_bytes_max
         options.ballast = ballast
         self.own_disk = not isinstance(where, Disk)
+        if self.own_disk:
+            directories.require(where, directories.Format.LOG, FormatError)
         core.disk = Disk(where) if self.own_disk else where
         core.threaded = options.threaded = not isinstance(where, SimDisk) if threaded is None else threaded
         if isinstance(where, SimDisk) and not options.threaded:
@@ -384,6 +395,8 @@ cdef class Log:
                              "most buffer_bytes_max")
         if error < 0 and not (salvage and core.w != NULL):
             core.fail(error)
+        if error == 0:
+            warn_of_torn_tail(core.w, core.place)
         self.record_bytes_max = options.record_bytes_max
 
     cdef int wait_for(self, fc_wal_pos pos, object timeout) except -1:
@@ -590,7 +603,16 @@ cdef object report_of(fc_wal *w):
     times = [(fc_hist_floor(FC_WAL_SYNC_US, i + 1) / 1e6, r.sync_us[FC_HIST_FIRST + i])
              for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if r.sync_us[FC_HIST_FIRST + i] > 0]
     return LogReport(r.first, r.end, end, r.records, r.torn_bytes, r.appends, r.bytes, r.batches, r.syncs,
-                     r.sync_ns_total / 1e9, r.sync_ns_max / 1e9, tuple(times))
+                     r.sync_ns_total / 1e9, r.sync_ns_max / 1e9, tuple(times), (<bytes>r.torn_name).decode() if r.torn_bytes else None,
+                     r.torn_offset if r.torn_bytes else None, bool(r.full))
+
+
+cdef object warn_of_torn_tail(fc_wal *w, str place):
+    report = report_of(w)
+    if report.torn_bytes:
+        logging.getLogger("fastcore.wal").warning(
+            "truncated the write-ahead log after an unclean shutdown: discarded %d bytes of incomplete or damaged records at byte "
+            "%d of %s", report.torn_bytes, report.torn_offset, os.path.join(place, report.torn_file))
 
 
 cdef int stop(Core core):
@@ -600,102 +622,4 @@ cdef int stop(Core core):
     return error
 
 
-# --- reading ---------------------------------------------------------------------------------------------------------
-
-cdef enum:
-    BATCH_RECORDS = 512       # read in one go without the GIL
-    BATCH_BYTES = 262144
-
-cdef struct Found:
-    fc_wal_pos pos
-    size_t at, n
-    uint8_t type
-
-
-@cython.final
-@cython.no_gc_clear
-cdef class Records:
-    """An iterator over a log's records; made by Log.read_from."""
-
-    def __cinit__(self):
-        self.batch = []
-        self.finished = True
-
-    def __init__(self, Log log not None, position=0):
-        cdef fc_wal_pos pos = position_of(position)
-        if self.log is not None:
-            raise RuntimeError("the iterator has been made already")
-        log.core.use()
-        self.log = log
-        cdef int error = off_the_hub(log.core.threaded, lambda: self.open(pos))
-        if error < 0:
-            log.core.fail(error)
-        self.finished = False
-
-    def __dealloc__(self):
-        if self.reader != NULL and self.log.core.generation == generation:
-            fc_wal_reader_close(self.reader)
-
-    cdef int open(self, fc_wal_pos pos):
-        cdef fc_wal *w = self.log.core.w
-        cdef fc_wal_reader *reader = NULL
-        cdef int error
-        with nogil:
-            error = fc_wal_reader_open(w, pos, &reader)
-        self.reader = reader
-        return error
-
-    cdef object fetch(self):
-        """Some more records into the batch, or what comes instead."""
-        cdef Found found[BATCH_RECORDS]
-        cdef fc_wal_record record
-        cdef fc_wal_reader *reader = self.reader
-        cdef char *bytes_ = NULL
-        cdef char *grown
-        cdef size_t n = 0, used = 0, room = 0, i
-        cdef int answer = 1
-        with nogil:
-            while n < BATCH_RECORDS and used < BATCH_BYTES:
-                answer = fc_wal_reader_next(reader, &record)
-                if answer <= 0:
-                    break
-                if used + record.payload.n > room:
-                    room = 2 * (used + record.payload.n)
-                    grown = <char *>realloc(bytes_, room)
-                    if grown == NULL:
-                        answer = -no_memory
-                        break
-                    bytes_ = grown
-                if record.payload.n:
-                    memcpy(bytes_ + used, record.payload.p, record.payload.n)
-                found[n] = Found(record.pos, used, record.payload.n, record.type)
-                used += record.payload.n
-                n += 1
-        try:
-            self.finished = answer <= 0
-            self.error = self.log.core.exception(answer) if answer < 0 else None
-            for i in range(n, 0, -1):
-                self.batch.append(Record(found[i - 1].pos, found[i - 1].type,
-                                         PyBytes_FromStringAndSize(bytes_ + found[i - 1].at, found[i - 1].n)))
-        finally:
-            free(bytes_)
-
-    def __iter__(self):
-        return self
-
-    def __next__(self):
-        if not self.batch and not self.finished:
-            self.log.core.use()
-            if self.busy:
-                raise ValueError("the iterator is being used by another thread or greenlet")
-            self.busy = True
-            try:
-                off_the_hub(self.log.core.threaded, lambda: self.fetch())
-            finally:
-                self.busy = False
-        if self.batch:
-            return self.batch.pop()
-        if self.error is not None:
-            error, self.error = self.error, None
-            raise error
-        raise StopIteration
+include "wal_records.pxi"

@@ -208,7 +208,7 @@ def test_a_copy_alone_is_a_backup(kv: KvProcess, tmp_path: Path) -> None:
     restored.stop()
     for file in data.glob("*.wal"):
         file.unlink()
-    with pytest.raises(AssertionError, match="files are missing"):
+    with pytest.raises(AssertionError, match="the write-ahead log is missing"):
         restored.start()
 
 
@@ -221,7 +221,7 @@ def test_damage_is_told_and_nothing_is_served(kv: KvProcess) -> None:
     (copy,) = kv.data.glob("*.copy")
     whole = copy.read_bytes()
     copy.write_bytes(whole[:100] + bytes([whole[100] ^ 1]) + whole[101:])
-    with pytest.raises(AssertionError, match=f"{copy.name} is damaged at byte"):
+    with pytest.raises(AssertionError, match=rf"a snapshot is damaged \({copy.name}, byte"):
         kv.start()
     copy.write_bytes(whole)
     kv.start()

@@ -69,7 +69,8 @@ def test_stats(store: Store) -> None:
 
 
 def test_checkpoints(tmp_path: Path) -> None:
-    (tmp_path / "store" / "checkpoint.leaving-0").mkdir(parents=True)
+    Store(tmp_path / "store", **SMALL).close()
+    (tmp_path / "store" / "checkpoint.leaving-0").mkdir()
     (tmp_path / "store" / "checkpoint.leaving-0" / "of an earlier crash").touch()
     with Store(tmp_path / "store", **SMALL) as store:
         expected = fill(store, 2000)
@@ -133,7 +134,7 @@ def test_keys_and_values_are_bytes(store: Store) -> None:
         with pytest.raises(TypeError, match="bytes-like"):
             store.put(b"a", wrong)
     for call in (lambda: store.put(b"a", b"", durability="disk"), lambda: store.delete(b"a", durability=None)):
-        with pytest.raises(ValueError, match="'memory' or 'flushed'"):
+        with pytest.raises(ValueError, match="'written' or 'flushed'"):
             call()
     with pytest.raises(TooLargeError):
         store.put(b"k" * ((1 << 20) + 1), b"")
@@ -243,7 +244,7 @@ def test_a_failed_sync_makes_it_read_only() -> None:
     assert caught.value.errno == errno.EIO
     disk.faults()
     for call in (lambda: store.put(b"c", b"3"), lambda: store.delete(b"a"), store.sync):
-        with pytest.raises(ReadOnlyError, match="open it anew"):
+        with pytest.raises(ReadOnlyError, match="reopen it"):
             call()
     assert isinstance(store.error, ReadOnlyError)
     assert store.get(b"a") == b"1"

@@ -66,6 +66,10 @@ def test_the_hub_goes_on_while_writers_wait_for_room() -> None:
     def write() -> None:
         end = time.monotonic() + 1
         while time.monotonic() < end:
+            store.put(b"key000001", b"x" * 1000, durability="memory")
+
+    def start_segments() -> None:
+        for _ in range(SMALL["segment_bytes"] // 1000 + 1):
             store.put(b"key000001", b"x" * 1000)
 
     def flush() -> None:
@@ -77,7 +81,7 @@ def test_the_hub_goes_on_while_writers_wait_for_room() -> None:
         store.close()
 
     helper = gevent.spawn(tick)
-    for works in ([write] * 5, [flush], [close]):
+    for works in ([start_segments], [write] * 5, [flush], [close]):
         turns.clear()
         begin = time.monotonic()
         gevent.joinall([gevent.spawn(work) for work in works], raise_error=True)

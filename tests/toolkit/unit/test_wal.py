@@ -470,7 +470,8 @@ def test_other_peoples_files(tmp_path: Path) -> None:
     with pytest.raises(FormatError):
         Log(tmp_path, **SMALL)
     (tmp_path / "0000000000000000.wal").unlink()
-    Log(tmp_path, **SMALL).close()
+    with pytest.raises(FormatError, match="unrelated files"):
+        Log(tmp_path, **SMALL)
     assert (tmp_path / "notes.txt").read_bytes() == b"mine"
 
 

@@ -97,6 +97,8 @@ class LogMachine(RuleBasedStateMachine):
         except LogError:
             assert self.faulty
             self.disk.crash()
+        if self.disk.power_off:  # The power failed after the last record was synced.
+            self.disk.crash()
         self.reopen()
 
     def reopen(self) -> None:

@@ -20,6 +20,7 @@ Values are msgpack. What is only kept for a time expires in the store itself.
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from os import PathLike
+from typing import Final
 
 import msgspec
 from msgspec import Struct
@@ -31,6 +32,9 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, Starts
 from fastcore_services.tasks.store import Refused, StoreFailed
+
+UNTIL_SYNC: Final = "memory"
+"""The durability of all writes. The broker calls `Database.sync` before it replies, so that writes share a sync."""
 
 
 class Lease(Struct, array_like=True):
@@ -109,7 +113,7 @@ class Database:
     def write(self, batch: lsm.WriteBatch, urgent: bool = False) -> None:
         """All of it or nothing. urgent: also when the disk is full, for as long as its reserve lasts."""
         with self.errors():
-            self.store.write(batch, urgent=urgent)
+            self.store.write(batch, durability=UNTIL_SYNC, urgent=urgent)
 
     def put(self, space: lsm.Keyspace, key: bytes, value: bytes, ttl: float | None = None) -> None:
         """One small thing; urgent."""
@@ -119,7 +123,7 @@ class Database:
 
     def delete(self, space: lsm.Keyspace, key: bytes) -> None:
         with self.errors():
-            space.delete(key)
+            space.delete(key, durability=UNTIL_SYNC)
 
     @contextmanager
     def together(self) -> Iterator[None]:

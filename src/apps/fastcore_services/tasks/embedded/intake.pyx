@@ -139,7 +139,7 @@ cdef class Intake:
         cdef WriteBatch batch
         if self.n == 0:
             return {}
-        batch = self.jobs.write_batch()
+        batch = self.jobs.write_batch(durability="memory")   # The broker syncs before it replies.
         if fc_read_begin(self.jobs.core.use(), self.jobs.id, NULL, &r) < 0:
             return None
         try:

@@ -1,0 +1,109 @@
+"""Recognizes the format of a data directory, so that fastcore never writes into a directory of another format.
+
+Directories are only listed and read. Nothing is created or locked.
+"""
+
+import enum
+import errno
+import os
+import re
+from pathlib import Path
+
+__all__ = ["Format", "identify", "require"]
+
+AnyPath = str | bytes | os.PathLike[str] | os.PathLike[bytes]
+
+
+class Format(enum.Enum):
+    """What a directory contains. The values complete the phrase "this directory contains"."""
+
+    STORE = "a fastcore.lsm store, as used by `fastcore tasks` and `fastcore store`"
+    STORE_BACKUPS = "backups made by `fastcore store backup`"
+    LOG = "a fastcore write-ahead log"
+    KV = "the data of a `fastcore kv` node"
+    KV_BACKUP = "a backup made by `fastcore kv backup`"
+    DOCUMENTS = "the Yjs documents of `fastcore realtime`"
+    LEVELDB = "a LevelDB database"
+    ROCKSDB = "a RocksDB database"
+    REDIS = "Redis data"
+    POSTGRESQL = "a PostgreSQL database cluster"
+    UNRELATED = "unrelated files"
+
+
+# Files that prove nothing: those of file systems and process managers, and leftovers of an interrupted first start.
+NEUTRAL = re.compile(
+    r"\..*|lost\+found|.*\.pid|LOCK|wal\.lock|(next|spare|ballast)\.tmp|CURRENT(\.new)?|MANIFEST-\d+|cluster\.json\.new"
+)
+LOG_FILE = r"[0-9a-f]{16}\.wal|wal\.state"
+HEAD_BYTES = 64
+
+
+def identify(path: AnyPath) -> Format | None:
+    """Return the format of the directory at `path`, or None if it does not exist or holds no data.
+
+    A damaged fastcore directory is recognized as long as one of its own files is left, whatever else it contains.
+    """
+    directory = Path(os.fsdecode(path))
+    names = _list_names(directory)
+
+    def has(pattern: str, content: bytes = b"") -> bool:
+        matching = (directory / name for name in names if re.fullmatch(pattern, name))
+        return any(not content or re.match(content, _read_head(file)) for file in matching)
+
+    if has(r"backup\.json") and has(r"\d+\.(copy|resp)"):
+        return Format.KV_BACKUP
+    if has(r"MANIFEST-\d+", b"fcman") or has("CURRENT", rb"MANIFEST-\d+ [0-9a-f]{8}\n") or has(r"\d{6,}\.tbl"):
+        return Format.STORE
+    if (
+        has(r"\d+-[0-9a-f]{16}\.copy|(snapshot-\d+|available)\.expected")
+        or has("node", rb"[0-9a-f]{40}\Z")
+        or has(r"cluster\.json", rb'\{"node":')
+        or (has(r"node|cluster\.json") and has(r"wal\.lock"))
+    ):
+        return Format.KV
+    if has(LOG_FILE):
+        return Format.STORE if has("LOCK") else Format.LOG
+    if has(r"collab\.sqlite(-wal|-shm)?"):
+        return Format.DOCUMENTS
+    if has("PG_VERSION"):
+        return Format.POSTGRESQL
+    if has(r"IDENTITY|OPTIONS-\d+"):
+        return Format.ROCKSDB
+    if has("CURRENT", rb"MANIFEST-\d+\n") or has(r"\d{6,}\.(ldb|sst)"):
+        return Format.LEVELDB
+    if has(r".*\.(rdb|aof)|appendonlydir"):
+        return Format.REDIS
+    if has("tables") and (has("LOCK") or any(directory.glob("[1-9]*/backup.json"))):
+        return Format.STORE_BACKUPS
+    return None if all(NEUTRAL.fullmatch(name) for name in names) else Format.UNRELATED
+
+
+def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> None:
+    """Raise `error`, naming what the directory contains, unless it has the `expected` format or holds no data."""
+    found = identify(path)
+    if found in (None, expected) or (found, expected) == (Format.LOG, Format.KV):  # A node creates its log first.
+        return
+    assert found is not None
+    contents = found.value
+    if found is Format.UNRELATED:
+        names = _list_names(Path(os.fsdecode(path)))
+        contents += f" such as {min((name for name in names if not NEUTRAL.fullmatch(name)), default='')!r}"
+    message = f"this directory contains {contents}, not {expected.value}; nothing was changed. Use another directory"
+    raise error(errno.EBADMSG, message, os.fsdecode(path))
+
+
+def _list_names(directory: Path) -> list[str]:
+    try:
+        return [entry.name for entry in directory.iterdir() if not entry.is_socket()]
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
+def _read_head(file: Path) -> bytes:
+    try:
+        if not file.is_file():
+            return b""
+        with file.open("rb") as reader:
+            return reader.read(HEAD_BYTES)
+    except FileNotFoundError:  # The directory is in use.
+        return b""
