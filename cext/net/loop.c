@@ -174,8 +174,11 @@ void fc_loop_arm(fc_loop *loop)
     uint64_t next = fc_wheel_next(&loop->wheel);
     if (next >= loop->armed_ms)
         return;
-    struct itimerspec at = {.it_value = {.tv_sec = (time_t)(next / 1000), .tv_nsec = (long)(next % 1000 * FC_NS_PER_MS)}};
-    if (timerfd_settime(loop->timer_fd, TFD_TIMER_ABSTIME, &at, NULL) == 0)
+    /* The timeout is relative because libfaketime, which tests use to set the wall clock, shifts absolute ones. */
+    uint64_t now_ns = fc_monotonic_ns(), at_ns = next < UINT64_MAX / FC_NS_PER_MS ? next * FC_NS_PER_MS : UINT64_MAX;
+    uint64_t in_ns = at_ns > now_ns ? at_ns - now_ns : 1;
+    struct itimerspec in = {.it_value = {.tv_sec = (time_t)(in_ns / FC_NS_PER_S), .tv_nsec = (long)(in_ns % FC_NS_PER_S)}};
+    if (timerfd_settime(loop->timer_fd, 0, &in, NULL) == 0)
         loop->armed_ms = next;
 }
 

@@ -26,6 +26,7 @@ class KvCluster:
 
     via: Given a node's peer port, returns the port at which the other nodes reach it.
     start: False only writes the settings files; the cluster is neither bootstrapped nor started.
+    environments: Additional environment variables by node number.
     """
 
     def __init__(
@@ -36,6 +37,7 @@ class KvCluster:
         groups: int = 1,
         via: Callable[[int], int] = int,
         start: bool = True,
+        environments: dict[int, dict[str, str]] | None = None,
     ):
         ports = free_ports(count)
         peers = ", ".join(f"{i}=127.0.0.1:{via(port)}" for i, port in enumerate(ports, 1))
@@ -47,6 +49,7 @@ class KvCluster:
                 folder,
                 f"{own}peers: [{peers}]\npeer_secret: a secret of all nodes\ngroups: {groups}\n{settings}",
                 start=False,
+                environment=(environments or {}).get(number),
             )
 
         self.nodes = {number: node(number) for number in range(1, count + 1)}

@@ -16,14 +16,21 @@ class KvProcess(ServiceProcess):
 
     data: that folder, if it is not to be one of its own."""
 
-    def __init__(self, folder: Path, settings: str = "", data: Path | None = None, start: bool = True):
+    def __init__(
+        self,
+        folder: Path,
+        settings: str = "",
+        data: Path | None = None,
+        start: bool = True,
+        environment: dict[str, str] | None = None,
+    ):
         self.port, control = free_ports(2)
         self.data = data or folder / f"kv-{self.port}"
         file = folder / f"kv-{self.port}.yaml"
         file.write_text(
             f"listen: ['127.0.0.1:{self.port}']\ncontrol: '127.0.0.1:{control}'\ndata: {self.data}\n{settings}"
         )
-        super().__init__("kv", file, control, start=start)
+        super().__init__("kv", file, control, environment, start=start)
 
     def wait_for_line(self, pattern: str) -> None:
         """Wait until a line of the node's log matches the regular expression."""
