@@ -137,6 +137,40 @@ size_t fc_wheel_advance(fc_wheel *w, uint64_t now, void *ctx)
     return fired;
 }
 
+/* Move all timers of `from` to the end of `to`. */
+static void splice(fc_timer **to, fc_timer **from)
+{
+    fc_timer *head = *to, *first = *from;
+    *from = NULL;
+    if (head == NULL) {
+        *to = first;
+    } else if (first != NULL) {
+        fc_timer *tail = head->prev, *last = first->prev;
+        tail->next = first;
+        first->prev = tail;
+        last->next = head;
+        head->prev = last;
+    }
+}
+
+/* Let `top` be the highest level at which the two times differ. Timers on that level and above keep their slots. All
+ * other deadlines equal the old time on that level, so they move to the old time's slot there. */
+void fc_wheel_rewind(fc_wheel *w, uint64_t now)
+{
+    uint64_t old = w->now;
+    if (now >= old)
+        return;
+    w->now = now;
+    place top = place_of(w, old);
+    fc_timer **ring = &w->slot[top.level][top.slot];
+    splice(ring, &w->due);
+    for (int l = 0; l < top.level; l++)
+        for (; w->occupied[l] != 0; w->occupied[l] &= w->occupied[l] - 1)
+            splice(ring, &w->slot[l][__builtin_ctzll(w->occupied[l])]);
+    if (*ring != NULL)
+        w->occupied[top.level] |= 1ull << top.slot;
+}
+
 uint64_t fc_wheel_next(const fc_wheel *w)
 {
     place p;

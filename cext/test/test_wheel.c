@@ -73,6 +73,13 @@ static void against_model(uint64_t start, uint64_t reach)
             t->due = 0;
             break;
         default:
+            if (rnd(16) == 0) {
+                uint64_t back = rnd(rnd(2) ? 100 : reach);
+                now -= back < now ? back : now;
+                fc_wheel_rewind(&w, now);
+                CHECK(w.now == now);
+                break;
+            }
             now += rnd(8) ? rnd(50) : rnd(reach);
             advancing_to = now;
             last_fired_at = last_fired_set = 0;

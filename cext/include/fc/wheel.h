@@ -53,6 +53,9 @@ size_t fc_wheel_advance(fc_wheel *w, uint64_t now, void *ctx);
  * out; with NULL it becomes now, if that is later. */
 fc_timer *fc_wheel_pop(fc_wheel *w, uint64_t now);
 
+/* Move the wheel's time back to `now`, in constant time. Does nothing unless `now` is earlier than the wheel's time. */
+void fc_wheel_rewind(fc_wheel *w, uint64_t now);
+
 /* A time not later than the next deadline (exact within the lowest level), UINT64_MAX when empty. O(1). */
 uint64_t fc_wheel_next(const fc_wheel *w);
 /* The next deadline itself, UINT64_MAX when empty. Looks at each timer of one slot: those whose deadlines are closer to
