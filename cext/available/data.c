@@ -97,7 +97,9 @@ int data_merge(available *a, part *p, fc_slice key, fc_crdt_side theirs)
     if (!error)
         error = fc_crdt_merge((fc_crdt_side){slice_of(&before), p->horizon.horizon}, theirs, &after);
     if (!error) {
-        bool forgets = fc_crdt_forgettable(slice_of(&after), p->horizon.horizon);
+        /* The horizon is ahead of a wall clock that has been set back. */
+        bool forgets = fc_crdt_forgettable(slice_of(&after), p->horizon.horizon) &&
+                       !fc_crdt_exists(slice_of(&after), a->wall_ms);
         after.len = forgets ? 0 : after.len;
         error = change(a, p, key, slice_of(&before), slice_of(&after), forgets);
     }
@@ -260,6 +262,7 @@ static int load_entry(available *a, space *of, fc_slice at, fc_slice state)
     if (!mortal) {
         fc_hash_tree_change(p->tree, key, (fc_slice){0}, state);
         p->keys++;
+        fc_hlc_advance(&a->clock, fc_crdt_latest(state)); /* A new change must win even if the clock was set back. */
     }
     uint32_t leaf = (uint32_t)(uint8_t)at.p[1] << 8 | (uint8_t)at.p[2];
     return leaf == fc_hash_tree_leaf(p->tree, key) ? 0 : move(a, of, at, state, mortal);
@@ -280,6 +283,7 @@ static int load_parts(available *a, space *of)
         if (found == 1 && of->parts[i].holds && !(of->parts[i].tree = fc_hash_tree_new(LEVELS, a->options.secret)))
             found = -ENOMEM;
         fc_grow_reset(&text, 0);
+        fc_hlc_advance(&a->clock, of->parts[i].horizon.horizon);
         if (found < 0)
             return found;
     }

@@ -84,6 +84,9 @@ void fc_available_told(available *a, uint64_t from, fc_slice text)
     uint8_t kind = text.n ? (uint8_t)text.p[0] : 0;
     fc_slice rest = text.n ? (fc_slice){text.p + 1, text.n - 1} : text;
     uint64_t time = take_number(&rest);
+    /* After all wall clocks were set back, they say nothing about which times are plausible. */
+    if (rest.p && fc_hlc_is_ahead(&a->clock, a->wall_ms))
+        fc_hlc_advance(&a->clock, time);
     if (!rest.p || kind >= MESSAGES || !HANDLERS[kind] || fc_hlc_observe(&a->clock, a->wall_ms, time))
         a->stats.misunderstood++;
     else

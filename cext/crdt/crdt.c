@@ -84,6 +84,8 @@ bool fc_crdt_forgettable(fc_slice state, uint64_t horizon)
     return ops->over(body_of(state)) <= horizon && ops->latest(body_of(state)) <= horizon;
 }
 
+uint64_t fc_crdt_latest(fc_slice state) { return state.n ? ops_of(state)->latest(body_of(state)) : 0; }
+
 int fc_crdt_delete(fc_slice mine, fc_crdt_kind kind, fc_stamp stamp, fc_grow *delta)
 {
     size_t begin = delta->len;

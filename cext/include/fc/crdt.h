@@ -81,6 +81,8 @@ int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, fc_grow *out);
 bool fc_crdt_exists(fc_slice state, uint64_t now_ms);
 /* A tombstone older than the horizon, or a value whose time was over by then: drop the key. */
 bool fc_crdt_forgettable(fc_slice state, uint64_t horizon);
+/* Return the time of the latest change in a state; 0 if it is empty. */
+uint64_t fc_crdt_latest(fc_slice state);
 /* The delta that deletes what this replica has. What others do meanwhile survives. */
 int fc_crdt_delete(fc_slice mine, fc_crdt_kind kind, fc_stamp stamp, fc_grow *delta);
 

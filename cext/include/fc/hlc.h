@@ -26,8 +26,18 @@ typedef struct fc_hlc {
 /* No time beyond this is to be believed. */
 static inline uint64_t fc_hlc_latest(const fc_hlc *c, uint64_t now_ms)
 {
-    return (now_ms + c->ahead_ms) * FC_HLC_MS + (FC_HLC_MS - 1);
+    uint64_t latest = (now_ms + c->ahead_ms) * FC_HLC_MS + (FC_HLC_MS - 1);
+    return c->last > latest ? c->last : latest;
 }
+
+/* Return whether the wall clock has been set back by clearly more than `ahead_ms` since a time was taken. */
+static inline bool fc_hlc_is_ahead(const fc_hlc *c, uint64_t now_ms)
+{
+    return c->last / FC_HLC_MS > now_ms + 4ull * c->ahead_ms;
+}
+
+/* Make all later times follow this one, which comes from a trusted source such as the node's own disk. */
+static inline void fc_hlc_advance(fc_hlc *c, uint64_t time) { c->last = time > c->last ? time : c->last; }
 
 /* `count` new times in a row; the first one. REQUIRES: count > 0. */
 static inline uint64_t fc_hlc_take(fc_hlc *c, uint64_t now_ms, uint32_t count)
@@ -42,8 +52,7 @@ static inline int fc_hlc_observe(fc_hlc *c, uint64_t now_ms, uint64_t time)
 {
     if (time > fc_hlc_latest(c, now_ms))
         return FC_HLC_EFUTURE;
-    if (time > c->last)
-        c->last = time;
+    fc_hlc_advance(c, time);
     return 0;
 }
 
