@@ -199,13 +199,15 @@ void note_ready(fc_keyspace *k, fc_slice key)
 
 /* --- strings ------------------------------------------------------------------------------------------------------ */
 
+#define STRING_SLACK_MAX (1u << 20) /* Spare capacity counts against no memory limit. */
+
 /* `edits`: what the string had stays, and it may well grow on. */
 static entry *shape_far(fc_keyspace *k, entry *e, size_t n, bool edits, char **p)
 {
     bool was_near = !(e->flags & FAR);
     far_string *far = was_near ? NULL : e->far;
     if (was_near || n > far->room || n < far->room / 2) {
-        size_t room = edits && n + n / 2 < FC_STRING_MAX ? n + n / 2 : n;
+        size_t room = edits ? n + (n / 2 < STRING_SLACK_MAX ? n / 2 : STRING_SLACK_MAX) : n;
         far = resize_memory(far, sizeof *far + room);
         far->room = room;
     }

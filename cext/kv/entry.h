@@ -89,6 +89,11 @@ static inline uint64_t time_of(const fc_keyspace *k, uint64_t now_ms)
 {
     return now_ms > k->now_ms ? now_ms : k->now_ms;
 }
+/* The time for TTL replies and key listings. */
+static inline uint64_t clock_of(const fc_keyspace *k, const fc_call *call)
+{
+    return time_of(k, call->clock_ms > call->now_ms ? call->clock_ms : call->now_ms);
+}
 static inline bool is_over(const entry *e, uint64_t now_ms)
 {
     return FC_UNLIKELY(e->flags & EXPIRES) && entry_timer(e)->at <= now_ms;
@@ -137,8 +142,15 @@ bool copy_keeps(fc_keyspace *k, const void *value);
 /* --- sweep.c */
 
 void flush_all(fc_keyspace *k);
+/* Remove up to `limit` keys that have expired by the keyspace's time, and return their number. */
+uint64_t remove_expired(fc_keyspace *k, uint64_t limit);
 /* Some of what is gone already: of collections first, then of tables. False: there is nothing left. */
 bool give_back(fc_keyspace *k, uint32_t items);
+
+/* --- limits.c */
+
+/* Return whether the unexpired keys and `extra` more bytes exceed `limit`; false if the limit is 0. */
+bool exceeds_limit(fc_keyspace *k, uint64_t extra, uint64_t limit);
 
 /* --- order.c */
 

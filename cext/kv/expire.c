@@ -115,7 +115,7 @@ static int say_time(fc_keyspace *k, const fc_slice *args, const fc_call *call, f
         fc_resp_put_integer(out, e == NULL ? -2 : -1);
         return 0;
     }
-    uint64_t ms = entry_expires(e) - (from_now ? time_of(k, call->now_ms) : 0);
+    uint64_t since = from_now ? clock_of(k, call) : 0, ms = entry_expires(e) > since ? entry_expires(e) - since : 0;
     fc_resp_put_integer(out, (int64_t)(unit == SECONDS ? (ms + 500) / 1000 : ms));
     return 0;
 }

@@ -39,6 +39,25 @@ void note_ready(fc_keyspace *k, fc_slice key);
 /* Secret, and maybe another one in each process: no change may depend on it. Lives as long as k. */
 const fc_hash_key *hash_key(const fc_keyspace *k);
 
+/* --- limits.c: bounds on what one command may cost. Both return false after they have replied with an error. */
+
+/* Check that the command may allocate `bytes`, which its arguments do not bound. Unexpired entries stay in place. */
+bool reserve_memory(fc_keyspace *k, uint64_t bytes, const fc_call *call, fc_resp_out *out);
+
+/* The sizes of the collections that a command combines. Missing keys count as empty. */
+typedef struct source_sizes {
+    uint64_t distinct; /* of all sources, counting a repeated key once */
+    uint64_t first, smallest;
+} source_sizes;
+/* Measure the sources, and check that repeated keys do not multiply the work. REQUIRES: no key holds a string. */
+bool measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_call *call, source_sizes *sizes,
+                     fc_resp_out *out);
+/* Return whether a difference of `n` sources is cheaper to compute by copying the first and removing the others. */
+static inline bool subtracts_by_removal(const source_sizes *sizes, uint32_t n)
+{
+    return sizes->first / 16 > sizes->distinct / n;
+}
+
 /* --- what collections give to entry.c, one set for each type */
 
 #define PICTURE_MIN (1u << 16) /* no pack of DICT_PACK_COUNT or ZSET_PACK_COUNT is as large */

@@ -98,6 +98,8 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     }
     entry *e = find(k, args[1], call), *there = e != NULL ? find(k, args[2], call) : NULL;
     bool copies = e != NULL && (there == NULL || replace);
+    if (copies && !reserve_memory(k, entry_bytes(e), call, out))
+        return 0;
     if (copies) {
         if (there != NULL)
             drop(k, there, call);

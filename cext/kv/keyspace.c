@@ -73,10 +73,16 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
                     fc_resp_out *out)
 {
     if (c->flags & FC_COMMAND_WRITES) {
-        k->now_ms = time_of(k, call->now_ms);
+        if (call->now_ms != k->now_ms)
+            fc_keyspace_set_time(k, call->now_ms);
         k->index = call->index;
         if (FC_UNLIKELY(k->dying_n > 0 || k->flushed != NULL))
             give_back(k, 16);
+        if (FC_UNLIKELY(k->t.bytes > call->memory.soft) && (c->flags & FC_COMMAND_GROWS) && !call->waited &&
+            exceeds_limit(k, 0, call->memory.soft)) {
+            say_error(out, FC_KEYSPACE_FULL);
+            return 0;
+        }
     }
     k->counts = c->flags & FC_COMMAND_READS;
     int waits = c->run(k, args, argc, call, out);

@@ -200,7 +200,7 @@ static int keyrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 {
     range r;
     found f = {0};
-    uint64_t now_ms = time_of(k, call->now_ms);
+    uint64_t now_ms = clock_of(k, call);
     if (!read_range(args, argc, &r, out))
         return 0;
     if (!k->order.on)

@@ -83,7 +83,7 @@ static uint64_t look_through(const bucket *b, const scan_options *o, uint64_t no
 
 static int scan(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
-    uint64_t cursor, now_ms = time_of(k, call->now_ms);
+    uint64_t cursor, now_ms = clock_of(k, call);
     scan_options o;
     if (!read_cursor(args[1], &cursor, out) || !read_scan_options(args, argc, 2, true, &o, out))
         return 0;
@@ -104,7 +104,7 @@ static int keys(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     (void)argc;
     scan_options o = {.all = args[1].n == 1 && args[1].p[0] == '*', .pattern = args[1]};
     found f = {0};
-    uint64_t at = 0, now_ms = time_of(k, call->now_ms);
+    uint64_t at = 0, now_ms = clock_of(k, call);
     do
         look_through(bucket_at_position(&k->t, at, &at), &o, now_ms, &f);
     while (at != 0);
@@ -119,7 +119,7 @@ static int randomkey(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
     (void)args, (void)argc;
     const scan_options any = {.all = true};
     found f = {0};
-    uint64_t at = fc_hash_mix(call->chance), now_ms = time_of(k, call->now_ms), left = k->t.buckets + 1;
+    uint64_t at = fc_hash_mix(call->chance), now_ms = clock_of(k, call), left = k->t.buckets + 1;
     while (f.n == 0 && left-- > 0)
         look_through(bucket_at_position(&k->t, at, &at), &any, now_ms, &f);
     if (f.n > 0)

@@ -80,6 +80,15 @@ static void subtract(dict *to, const dict **sets, uint32_t n)
             dict_put(to, item.name, (fc_slice){0});
 }
 
+static void subtract_by_removal(dict *to, const dict **sets, uint32_t n)
+{
+    dict_item item;
+    unite(to, sets, 1);
+    for (uint32_t i = 1; i < n; i++)
+        for (dict_walk w = {0}; sets[i] && dict_next(sets[i], &w, &item);)
+            dict_remove(to, item.name);
+}
+
 typedef void algebra(dict *to, const dict **sets, uint32_t n);
 
 static dict *result_of(fc_keyspace *k, algebra *of, const fc_slice *keys, uint32_t n, const fc_call *call,
@@ -88,8 +97,13 @@ static dict *result_of(fc_keyspace *k, algebra *of, const fc_slice *keys, uint32
     const dict **sets = find_sets(k, keys, n, call, out);
     if (sets == NULL)
         return NULL;
-    dict *d = dict_new(false, hash_key(k));
-    of(d, sets, n);
+    dict *d = NULL;
+    source_sizes sizes;
+    if (measure_sources(k, keys, n, call, &sizes, out) &&
+        reserve_memory(k, of == unite ? sizes.distinct : of == subtract ? sizes.first : sizes.smallest, call, out)) {
+        d = dict_new(false, hash_key(k));
+        (of == subtract && subtracts_by_removal(&sizes, n) ? subtract_by_removal : of)(d, sets, n);
+    }
     free(sets);
     return d;
 }

@@ -8,6 +8,10 @@
 #include "list.h"
 #include "zset.h"
 
+/* Patterns multiply the input, so SORT bounds the bytes that they make it look up, compare and return. */
+#define PATTERN_BYTES_MAX (1ull << 30)
+#define LOOKUP_BYTES 16u /* charged for each use of a pattern */
+
 typedef struct item {
     fc_slice text;
     fc_slice weight; /* with BY: p is NULL when there is none */
@@ -197,6 +201,41 @@ static void say_to_client(void *out, fc_slice text)
 
 static void say_to_list(void *l, fc_slice text) { list_push(l, true, text.p != NULL ? text : (fc_slice){"", 0}); }
 
+static void add_size(void *bytes, fc_slice text) { *(uint64_t *)bytes += LOOKUP_BYTES + text.n; }
+
+/* Return the bytes that `pattern` makes SORT handle for these items; stop counting once the bound is exceeded. */
+static uint64_t pattern_cost(fc_keyspace *k, fc_slice pattern, const item *items, size_t n, const fc_call *call)
+{
+    uint64_t cost = 0;
+    for (size_t i = 0; i < n && cost <= PATTERN_BYTES_MAX; i++)
+        cost += LOOKUP_BYTES + pattern.n + items[i].text.n + look_up(k, pattern, items[i].text, call).n;
+    return cost;
+}
+
+static bool check_cost(uint64_t cost, fc_resp_out *out)
+{
+    if (cost > PATTERN_BYTES_MAX)
+        say_error(out, "ERR the BY and GET patterns of SORT must not refer to more than 1 GB of data");
+    return cost <= PATTERN_BYTES_MAX;
+}
+
+/* Check the cost of the result for `count` items, before any of it is built. False: replied with an error. */
+static bool check_result(fc_keyspace *k, const request *r, const item *items, size_t count, const fc_call *call,
+                         fc_resp_out *out)
+{
+    uint64_t cost = (uint64_t)count * r->gets * LOOKUP_BYTES, bytes = 0;
+    if (!check_cost(cost, out))
+        return false;
+    cost = 0;
+    for (uint32_t i = 0, at = 2; i < r->gets && cost <= PATTERN_BYTES_MAX; i++)
+        cost += pattern_cost(k, next_get(r, &at), items, count, call);
+    if (!check_cost(cost, out))
+        return false;
+    for (size_t i = 0; r->store.p != NULL && i < count; i++)
+        answer(k, r, &items[i], call, add_size, &bytes);
+    return reserve_memory(k, bytes, call, out);
+}
+
 static void store(fc_keyspace *k, fc_slice key, list *l, const fc_call *call)
 {
     entry *there = find(k, key, call);
@@ -230,6 +269,10 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     item *items = e != NULL ? items_of(e, &n) : NULL;
     if (r.as_it_is && r.descending)
         turn_round(items, n);
+    if (!r.as_it_is && r.by.p != NULL && !check_cost(pattern_cost(k, r.by, items, n, call), out)) {
+        free(items);
+        return 0;
+    }
     if (!r.as_it_is && !arrange(k, &r, items, n, call)) {
         say_error(out, "ERR One or more scores can't be converted into double");
         free(items);
@@ -238,6 +281,10 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     size_t from = r.offset < 0 ? 0 : (uint64_t)r.offset < n ? (size_t)r.offset : n;
     size_t count = r.count < 0 || (uint64_t)r.count > n - from ? n - from : (size_t)r.count;
     uint64_t answers = count * (r.gets > 0 ? r.gets : 1);
+    if (count > 0 && !check_result(k, &r, items + from, count, call, out)) {
+        free(items);
+        return 0;
+    }
     if (r.store.p != NULL) {
         list *l = list_new();
         for (size_t i = 0; i < count; i++)
@@ -269,6 +316,7 @@ const fc_command sort_commands[] = {
      .syntax = "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA] [STORE destination]",
      .summary = "Items of a list, set or sorted set in order, answered or stored"},
     {.name = "sort_ro", .arity = -2, .flags = FC_COMMAND_READS, ONE_KEY, .run = sort_ro, .group = "generic",
-     .since = "7.0.0", .summary = "Items of a list, set or sorted set in order"},
+     .since = "7.0.0", .syntax = "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA]",
+     .summary = "Items of a list, set or sorted set in order"},
     {0},
 };

@@ -62,7 +62,7 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
         return 0;
     }
     uint64_t end = (uint64_t)offset + args[3].n; /* no overflow: both are below 2**63 */
-    if (!fits(end, out))
+    if (!fits(end, out) || (end > had && !reserve_memory(k, end - had, call, out)))
         return 0;
     char *p;
     size_t n = end > had ? end : had;

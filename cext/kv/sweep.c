@@ -51,6 +51,35 @@ void flush_all(fc_keyspace *k)
         order_flush(k);
 }
 
+uint64_t remove_expired(fc_keyspace *k, uint64_t limit)
+{
+    uint64_t n = 0;
+    for (fc_timer *t; n < limit && (t = fc_wheel_pop(&k->t.wheel, k->now_ms)) != NULL; n++)
+        remove_entry(k, entry_of_timer(t));
+    k->stats.expired += n;
+    return n;
+}
+
+void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms)
+{
+    if (now_ms < k->now_ms) {
+        remove_expired(k, UINT64_MAX);
+        fc_wheel_rewind(&k->t.wheel, now_ms);
+    }
+    k->now_ms = now_ms;
+}
+
+uint64_t fc_keyspace_next_expiry(const fc_keyspace *k)
+{
+    return k->t.wheel.count ? fc_wheel_next(&k->t.wheel) : UINT64_MAX;
+}
+
+bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_ms)
+{
+    const entry *e = peek(k, key, k->now_ms);
+    return e != NULL && is_over(e, clock_ms);
+}
+
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
 {
     uint32_t n = 0;
@@ -58,20 +87,12 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
     bool more = true;
     k->now_ms = time_of(k, now_ms);
     while (more) {
-        more = false;
-        for (uint32_t i = 0; i < 64; i++) {
-            fc_timer *t = fc_wheel_pop(&k->t.wheel, k->now_ms);
-            if (t == NULL)
-                break;
-            remove_entry(k, entry_of_timer(t));
-            more = true;
-            n++;
-        }
+        uint32_t removed = (uint32_t)remove_expired(k, 64);
+        n += removed;
+        more = removed > 0;
         more |= give_back(k, 1024);
         more |= order_go_on(k);
         more = more && fc_monotonic_ns() < until;
     }
-    k->stats.expired += n;
     return n;
 }
-

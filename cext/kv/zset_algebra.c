@@ -23,6 +23,7 @@ typedef struct request {
     join join;
     bool scores; /* WITHSCORES */
     int64_t limit;
+    source_sizes sizes;
 } request;
 
 static uint32_t count_of(const source *s)
@@ -127,9 +128,13 @@ static bool is_in_another(const request *r, fc_slice name)
 static void subtract(zset *to, const request *r)
 {
     zset_item item;
+    bool by_removal = subtracts_by_removal(&r->sizes, r->n);
     for (source_walk w = begin(r->from); next(r->from, &w, &item);)
-        if (!is_in_another(r, item.name))
+        if (by_removal || !is_in_another(r, item.name))
             zset_put(to, item.name, item.score);
+    for (uint32_t i = 1; by_removal && i < r->n; i++)
+        for (source_walk w = begin(&r->from[i]); next(&r->from[i], &w, &item);)
+            zset_remove(to, item.name);
 }
 
 /* --- arguments */
@@ -216,7 +221,8 @@ static bool read_request(fc_keyspace *k, const fc_slice *args, uint32_t argc, ui
     r->n = (uint32_t)n;
     r->from = take_memory(r->n * sizeof *r->from);
     const fc_slice *keys = args + at + 1;
-    if (find_sources(k, keys, r, call, out) && read_options(keys + n, argc - at - 1 - r->n, r, allowed, out))
+    if (find_sources(k, keys, r, call, out) && read_options(keys + n, argc - at - 1 - r->n, r, allowed, out) &&
+        measure_sources(k, keys, r->n, call, &r->sizes, out))
         return true;
     free(r->from);
     return false;
@@ -251,10 +257,13 @@ static int store(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
     request r;
     if (!read_request(k, args, argc, 2, &r, allowed, call, out, no_keys))
         return 0;
-    zset *z = zset_new(hash_key(k));
-    of(z, &r);
+    uint64_t bytes = of == unite ? r.sizes.distinct : of == subtract ? r.sizes.first : r.sizes.smallest;
+    if (reserve_memory(k, bytes, call, out)) {
+        zset *z = zset_new(hash_key(k));
+        of(z, &r);
+        fc_resp_put_integer(out, (int64_t)store_collection(k, args[1], KV_ZSET, z, call));
+    }
     free(r.from);
-    fc_resp_put_integer(out, (int64_t)store_collection(k, args[1], KV_ZSET, z, call));
     return 0;
 }
 

@@ -4,6 +4,8 @@
 #include "edit.h"
 #include "zset.h"
 
+#define MEMBER_BYTES 96u /* roughly what a stored member needs besides its name */
+
 typedef enum kind { ANY, RANKS, SCORES, NAMES } kind;
 
 typedef struct range {
@@ -59,7 +61,8 @@ static void ranks_of(const zset *z, const range *r, uint32_t *from, uint32_t *to
     if (r->kind == RANKS) {
         first = r->start < 0 ? r->start + n : r->start;
         end = (r->stop < 0 ? r->stop + n : r->stop < n ? r->stop : n - 1) + 1;
-        first = first < 0 ? 0 : first;
+        first = first < 0 ? 0 : first < n ? first : n;
+        end = end < first ? first : end;
         if (r->reverse) {
             int64_t behind = n - first;
             first = n - end;
@@ -185,11 +188,18 @@ int zrangestore(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
         say_wrong_type(out);
         return 0;
     }
+    uint32_t from = 0, to = 0;
+    uint64_t bytes = 0;
+    zset_item item;
+    if (e) {
+        ranks_of(entry_value(e), &r, &from, &to);
+        for (zset_walk w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
+            bytes += MEMBER_BYTES + item.name.n;
+    }
+    if (!reserve_memory(k, bytes, call, out))
+        return 0;
     zset *copy = zset_new(hash_key(k));
     if (e) {
-        uint32_t from, to;
-        ranks_of(entry_value(e), &r, &from, &to);
-        zset_item item;
         for (zset_walk w = walk(entry_value(e), &r, from, to); zset_next(&w, &item);)
             zset_put(copy, item.name, item.score);
     }

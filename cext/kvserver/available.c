@@ -63,8 +63,10 @@ static void look_at_nodes(available *x)
         changed |= connected != n->connected;
         n->connected = connected;
     }
-    if (changed)
+    if (changed) {
+        nodes_tick(x->s); /* A new peer must learn this node's clock before a request makes it take a timestamp. */
         fc_available_nodes(x->keys, x->nodes, x->nodes_count);
+    }
 }
 
 static void on_timer(fc_timer *timer, void *ctx)

@@ -5,6 +5,7 @@
  *                     somebody who has waited
  *     a transaction   0, what it was based on (a count, then length, key and 8 bytes of version for each), the count of
  *                     its commands, and these
+ *     memory limits   ENTRY_LIMITS, then the soft and the hard limit (8 bytes each) for the commands that follow
  * with all counts and lengths as varints (fc/varint.h).
  *
  * It is carried out from these bytes (run.c), now and by whoever runs the log again; both come to the same because
@@ -51,7 +52,7 @@ fc_slice *args_unpack(server *s, const char **p, const char *end, uint32_t argc)
 }
 
 /* A batch grows by a request at a time, and what is in flight is bounded before each (dispatch.c). */
-static bool begin_entry(server *s, batch *b)
+bool batch_begin_entry(server *s, batch *b)
 {
     if (b->entry.len)
         return true;
@@ -60,6 +61,20 @@ static bool begin_entry(server *s, batch *b)
     fc_put64(b->entry.p, server_clock(s));
     fc_put64(b->entry.p + 8, fc_hash_next(&s->chance));
     b->entry.len = ENTRY_HEAD;
+    return true;
+}
+
+bool batch_add_limits(batch *b, const shard *sh)
+{
+    if (b->memory.hard)
+        return true;
+    if (!batch_begin_entry(sh->s, b) || !fc_grow_room(&b->entry, FC_VARINT32_MAX + ENTRY_LIMITS_BYTES))
+        return false;
+    b->memory = shard_memory_limits(sh);
+    char *p = fc_put_varint(b->entry.p + b->entry.len, ENTRY_LIMITS);
+    fc_put64(p, b->memory.soft);
+    fc_put64(p + 8, b->memory.hard);
+    b->entry.len = (size_t)(p + ENTRY_LIMITS_BYTES - b->entry.p);
     return true;
 }
 
@@ -80,7 +95,7 @@ static bool add_command(batch *b, client *c, const fc_command *command, item_kin
 {
     item *it = add_item(b);
     bool logged = is_logged(command);
-    if (!it || (logged && !begin_entry(c->s, b)))
+    if (!it || (logged && !batch_begin_entry(c->s, b)))
         return false;
     *to = logged ? &b->entry : &b->beside;
     *it = (item){.who = c,
@@ -126,7 +141,7 @@ bool batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice 
     uint32_t logged = 0, was = b->count;
     for (uint32_t i = 0; i < commands->count; i++)
         logged += commands->items[i].logged;
-    if (!add_item(b) || (logged && !begin_entry(c->s, b)))
+    if (!add_item(b) || (logged && !batch_begin_entry(c->s, b)))
         return false;
     fc_grow *to = logged ? &b->entry : &b->beside;
     size_t entry_was = b->entry.len, beside_was = b->beside.len;
@@ -174,6 +189,7 @@ void batch_clear(batch *b)
     b->counted = 0;
     b->write = FC_KV_LOCAL;
     b->grows = false;
+    b->memory = (fc_memory_limits){0, 0};
     b->next = NULL;
 }
 

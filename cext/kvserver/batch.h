@@ -34,14 +34,23 @@ typedef struct batch {
     size_t counted; /* bytes of it in the server's waiting_bytes */
     fc_kv_write write; /* the surest level that somebody in it wants; what it is when it has no writes does not count */
     bool grows;     /* has a command that may need more memory, and disk */
+    fc_memory_limits memory; /* as recorded in the entry; zero if it has no such record */
 } batch;
 
 #define ENTRY_HEAD 16u /* bytes in front of an entry's commands: its time and its chance */
 #define ENTRY_WAITED (1u << 31) /* in a command's count of arguments: fc_call.waited */
+#define ENTRY_LIMITS ENTRY_WAITED /* in place of a count: fc_memory_limits follow */
+#define ENTRY_LIMITS_BYTES 16u
 
 /* Does the log need it? */
 static inline bool is_logged(const fc_command *c) { return c->run && (c->flags & FC_COMMAND_WRITES); }
 
+static inline bool batch_has_work(const batch *b) { return b && (b->count || b->entry.len); }
+/* Give the batch a log entry with the current time, unless it has one. False: out of memory. */
+bool batch_begin_entry(server *s, batch *b);
+/* Record the shard's memory limits in the entry, unless it has them. They apply to the commands that are added later.
+ * False: out of memory. */
+bool batch_add_limits(batch *b, const shard *sh);
 /* False: no memory, nothing was added. */
 bool batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc);
 /* A blocking command once more, in the form of args_pack. */

@@ -15,11 +15,11 @@
 
 void answer_nothing(fc_resp_out *out) { fc_resp_put_null_array(out); }
 
-/* Is there something under the key that the client waits for? */
+/* Return whether the key holds something that the client waits for and can still receive. */
 static bool suits(const client *c, fc_slice key)
 {
     const waiting *w = c->waiting;
-    return fc_keyspace_suits(w->at->keyspace, w->command, key, server_clock(c->s));
+    return !c->conn.peer_closed && fc_keyspace_suits(w->at->keyspace, w->command, key, server_clock(c->s));
 }
 
 /* It takes nothing away, so that all who wait for the key can have the same. */
@@ -30,7 +30,7 @@ bool keys_missing(shard *sh, const fc_command *command, const fc_slice *args, ui
     uint32_t at[KEYS_MAX];
     int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++)
-        if (fc_keyspace_version(sh->keyspace, args[at[i]], server_clock(sh->s)))
+        if (fc_keyspace_version(sh->keyspace, args[at[i]], shard_read_time(sh)))
             return false;
     return n >= 0 && n < (int)KEYS_MAX;
 }
@@ -62,7 +62,7 @@ static void fix_ids(shard *sh, const uint32_t *keys, uint32_t count, fc_slice *a
         fc_slice *id = &args[keys[i] + count];
         if (id->n == 1 && id->p[0] == '$')
             *id = (fc_slice){ids[i],
-                             fc_keyspace_last_id(sh->keyspace, args[keys[i]], server_clock(sh->s), ids[i])};
+                             fc_keyspace_last_id(sh->keyspace, args[keys[i]], shard_read_time(sh), ids[i])};
     }
 }
 
@@ -89,6 +89,10 @@ void block_client(client *c, shard *sh, const fc_command *command, fc_slice *arg
         fc_resp_put_error(&s->out, why, strlen(why));
         return;
     }
+    if (c->at_end || c->conn.peer_closed) { /* It would take an element that nobody receives. */
+        client_close_soon(c);
+        return;
+    }
     if (command->keys_behind && keys < (int)KEYS_MAX)
         fix_ids(sh, at, (uint32_t)keys, args, ids);
     waiting *w = calloc(1, sizeof *w);
@@ -113,6 +117,7 @@ void block_client(client *c, shard *sh, const fc_command *command, fc_slice *arg
     c->waiting = w;
     s->stats.blocked++;
     client_hold(c, HELD_BLOCKED);
+    fc_conn_resume(&c->conn); /* A paused connection would not notice a disconnect. */
     uint64_t patience = patience_ms(command, args, argc);
     if (patience)
         fc_loop_timer(s->loop, &w->timer, fc_loop_now_ms(s->loop) + patience);
@@ -196,7 +201,7 @@ void ask_waiting(server *s, const fc_command *command, const fc_slice *args, uin
         place *p = roster_find(s, WAITED_KEYS, args[at[i]]);
         uint32_t most = argc - 2 < ASKED_MAX ? argc - 2 : ASKED_MAX; /* what it adds, at most */
         for (member *m = p ? p->first : NULL; m && most; m = m->next)
-            if (!strcmp(m->who->waiting->command->group, command->group)) { /* else its key is of another type */
+            if (!m->who->conn.peer_closed && !strcmp(m->who->waiting->command->group, command->group)) {
                 ask(m->who);
                 most--;
             }

@@ -1,7 +1,10 @@
 /* A connection: requests come in, replies go out, and each may have to wait for the other. */
 #include <errno.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
 #include "internal.h"
@@ -13,6 +16,8 @@
 #define OUT_LOW (OUT_HIGH / 4)
 #define LAST_REPLY_MS 60000u /* write timeout of a closing client if there is no idle timeout */
 #define LINGER_MS 1000u
+#define KEEPALIVE_S 300 /* as in Redis */
+#define KEEPALIVE_PROBES 3
 #define ARGS_STRANGER 10u /* Redis' limits before AUTH (CVE-2021-32675) */
 #define BULK_STRANGER 16384u
 #define UNAUTHENTICATED_OUT_MAX 16384u /* Unread replies before AUTH (CVE-2025-21605). */
@@ -137,6 +142,15 @@ void client_limits(client *c)
     }
 }
 
+/* Detect peers that vanished without closing the connection. Fails harmlessly on a Unix socket. */
+static void enable_keepalive(int fd)
+{
+    setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &(int){KEEPALIVE_S}, sizeof(int));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPINTVL, &(int){KEEPALIVE_S / KEEPALIVE_PROBES}, sizeof(int));
+    setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &(int){KEEPALIVE_PROBES}, sizeof(int));
+}
+
 int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 {
     client *c = calloc(1, sizeof *c);
@@ -158,6 +172,7 @@ int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
         free(c);
         return error;
     }
+    enable_keepalive(fd);
     c->conn.out_high = OUT_HIGH;
     c->conn.out_low = OUT_LOW;
     c->id = ++s->next_id;
@@ -531,7 +546,10 @@ static void on_read(fc_conn *conn)
     client *c = FC_CONTAINER_OF(conn, client, conn);
     server *s = c->s;
     if (c->held && c->in.len - c->in_at >= HELD_IN_BYTES) {
-        fc_conn_pause(conn);
+        if (!c->waiting)
+            fc_conn_pause(conn);
+        else if (conn->peer_closed)
+            client_close(c);
         return;
     }
     bool kept = c->in.len > 0;
@@ -604,5 +622,7 @@ static void on_turn(fc_loop *loop, fc_task *task)
             leave(c);
     } else if (!c->held) {
         fc_conn_resume(&c->conn);
+        if (c->conn.readable) /* A blocked client stops reading without pausing. */
+            fc_conn_again(&c->conn);
     }
 }

@@ -186,7 +186,7 @@ static copying *begin(shard *sh)
     c->sh = sh;
     c->head = (copy_head){
         .applied = sh->applied, .position = sh->decided, .keys = fc_keyspace_stats_of(sh->keyspace).keys};
-    c->head.clock_ms = s->host ? sh->written_ms : s->clock_ms;
+    c->head.clock_ms = sh->written_ms;
     if (s->host) {
         c->head.place = fc_raft_group_place(sh->replica.group);
         c->head.position = c->head.place.index;
@@ -209,6 +209,7 @@ static int end(copying *c)
         sh->copied_bytes = c->decided_bytes;
         s->stats.copies++;
         s->stats.last_copy_ms = fc_wall_ns() / FC_NS_PER_MS;
+        s->copied_ms = fc_monotonic_ns() / FC_NS_PER_MS;
         if (sh->log)
             sh->log->ops->forget(sh->log, c->head.position);
         else
@@ -298,12 +299,9 @@ int copies_now(shard *sh)
 
 void copies_follow(shard *sh, const copy_head *head)
 {
-    server *s = sh->s;
     sh->copied = *head;
     sh->copied_bytes = sh->decided_bytes;
     sh->applied = head->applied;
     sh->decided = head->position;
-    sh->written_ms = head->clock_ms;
-    if (s->clock_ms < head->clock_ms)
-        s->clock_ms = head->clock_ms;
+    shard_set_time(sh, head->clock_ms);
 }

@@ -67,19 +67,6 @@ static bool fits(const fc_command *c, uint32_t argc)
     return c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
 }
 
-/* --- time --------------------------------------------------------------------------------------------------------- */
-
-uint64_t server_clock(server *s)
-{
-    if (s->clock_read_ns != s->loop->now_ns) {
-        s->clock_read_ns = s->loop->now_ns;
-        uint64_t now_ms = fc_wall_ns() / FC_NS_PER_MS;
-        if (s->clock_ms < now_ms)
-            s->clock_ms = now_ms;
-    }
-    return s->clock_ms;
-}
-
 /* --- answers ------------------------------------------------------------------------------------------------------ */
 
 void answer_error(fc_resp_out *out, const char *format, ...)
@@ -197,13 +184,17 @@ bool gather(client *c, shard *sh, const fc_command *command, item_kind kind, con
         return false;
     }
     batch *b = shard_gathering(sh);
-    if (!b || !batch_add(b, c, command, kind, args, argc)) {
+    bool grows = is_logged(command) && (command->flags & FC_COMMAND_GROWS);
+    bool logs_time = command->run && !is_logged(command) && has_overdue_key(sh, command, args, argc);
+    if (!b || (grows && !batch_add_limits(b, sh)) || (logs_time && !batch_begin_entry(s, b)) ||
+        !batch_add(b, c, command, kind, args, argc)) {
         PUT_ERROR(&s->out, "OOM no memory for this command");
         return true;
     }
     client_expects(c, sh);
-    if (is_logged(command)) {
+    if (is_logged(command) || logs_time)
         b->write = b->write < write ? b->write : write;
+    if (is_logged(command)) {
         c->written_groups |= group_bit(sh);
         ask_waiting(s, command, args, argc);
     }
@@ -226,8 +217,10 @@ int run_command(shard *sh, const fc_command *command, const fc_slice *args, uint
 static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     fc_call call = shard_call(sh);
-    if (!sh->log && (command->flags & FC_COMMAND_WRITES))
+    if (!sh->log && (command->flags & FC_COMMAND_WRITES)) {
         call.index = ++sh->applied;
+        call.memory = shard_memory_limits(sh);
+    }
     size_t from = c->s->out.n;
     if (run_command(sh, command, args, argc, &call) == 1)
         block_client(c, sh, command, args, argc);
@@ -267,7 +260,7 @@ static bool takes_or_waits(const fc_command *c)
 static bool get(server *s, shard *sh, fc_slice key)
 {
     fc_slice value;
-    int found = fc_keyspace_get(sh->keyspace, key, server_clock(s), &value);
+    int found = fc_keyspace_get(sh->keyspace, key, shard_read_time(sh), &value);
     if (found < 0)
         return false;
     if (value.p)
@@ -392,7 +385,7 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
         return done;
     if (c->transaction)
         return transaction_queue(c, command, args, argc);
-    if (!c->unanswered && from == FROM_HERE) {
+    if (!c->unanswered && from == FROM_HERE && !has_overdue_key(sh, command, args, argc)) {
         if (command != c->s->get || !get(c->s, sh, args[1]))
             run_now(c, sh, command, args, argc);
         return true;

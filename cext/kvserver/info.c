@@ -33,7 +33,7 @@ static void say_server(server *s, text *t)
     struct utsname os;
     char program[512];
     ssize_t n = readlink("/proc/self/exe", program, sizeof program);
-    uint64_t up_s = (server_clock(s) - s->started_ms) / 1000;
+    uint64_t up_s = (fc_loop_now_ms(s->loop) - s->started_ms) / 1000;
     uname(&os);
     text_say(t,
         "redis_version:" KV_VERSION

@@ -20,6 +20,7 @@
  *             the commands the keyspace knows nothing of; users.c, pause.c, memory.c  and some more of them
  * syntax.c    what commands take; counts.c  how often they were asked for
  * roster.c    names and who stands under each: subscribers of channels, clients that wait for keys
+ * clock.c     the time that the node goes by; expiry.c  getting that time into the log; capacity.c  memory limits
  * server.c    beginning and end
  */
 #ifndef FC_KVSERVER_INTERNAL_H
@@ -29,6 +30,7 @@
 
 #include "client.h"
 #include "fc/args.h"
+#include "clock.h"
 #include "counts.h"
 #include "fc/available.h"
 #include "fc/crc16.h"
@@ -117,6 +119,7 @@ typedef struct known_node {
     uint64_t id;
     uint16_t port;
     char host[FC_KV_HOST_MAX];
+    peer_clock clock;
 } known_node;
 
 #define NODES_KNOWN 128u
@@ -138,6 +141,7 @@ typedef enum node_text { /* what a text begins with */
     NODE_LEADS,
     NODE_MANAGEMENT,
     NODE_AVAILABLE,
+    NODE_CLOCK,
 } node_text;
 /* to: 0, all that are connected. */
 void nodes_say(server *s, node_text what, uint64_t to, fc_slice text);
@@ -247,8 +251,6 @@ bool handle_request(client *c);
 /* To the shard's log with it; false: there is no room yet, or no memory. */
 bool gather(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc,
             fc_kv_write write);
-/* Milliseconds since 1970, never less than before. */
-uint64_t server_clock(server *s);
 /* Commands that take long: from here to the next question. */
 void slow_begin(server *s);
 /* Has it been slow? */
@@ -277,6 +279,15 @@ typedef struct memory_use { /* bytes */
     double ratio; /* resident / used */
 } memory_use;
 memory_use memory_use_of(server *s);
+
+/* --- capacity.c --------------------------------------------------------------------------------------------------- */
+
+/* Return the bytes that keys may use, given the machine's memory, the cgroup and the resource limits. */
+uint64_t memory_capacity(void);
+/* Return the limits for writes that this node admits to the shard now. */
+fc_memory_limits shard_memory_limits(const shard *sh);
+/* Return the limits for the commands within a transaction, which should rarely fail halfway. */
+fc_memory_limits transaction_memory_limits(fc_memory_limits limits);
 
 /* --- catalogue.c, pause.c ----------------------------------------------------------------------------------------- */
 
@@ -378,7 +389,7 @@ struct fc_kvserver {
     fc_disk *disk;
     fc_kv_settings settings;
     fc_kv_stats stats;
-    uint64_t started_ms; /* since 1970 */
+    uint64_t started_ms; /* loop time */
     char node[41];
 
     listener *listeners;
@@ -422,12 +433,13 @@ struct fc_kvserver {
     bool replays;           /* an entry that nobody here waits for */
     bool over_memory;       /* of several shards together */
     uint64_t full_until_ms; /* of the loop: the disk has no room */
-    uint64_t clock_ms;      /* never goes back */
-    uint64_t clock_read_ns; /* of the loop: when the clock was read last */
+    node_clock clock;
+    uint64_t memory_capacity; /* bytes that keys may use before the process risks running out of memory */
     uint64_t chance;
 
     copying *copying;     /* one at a time */
     uint32_t copied_next; /* the shard whose turn it is */
+    uint64_t copied_ms;     /* loop time of the start, or of the last snapshot */
     uint64_t copy_after_ms; /* by the monotonic clock: the last one has failed */
     fc_timer housekeeping;
     fc_timer checksum_timer;

@@ -3,6 +3,7 @@
  *
  * A text begins with what it is: NODE_ADDRESS, then the port (2 bytes) and the host; NODE_LEADS, then group and term of
  * each (varints); NODE_MESSAGE or NODE_SHARD_MESSAGE, then the channel's length as a varint, the channel and the message;
+ * NODE_CLOCK, then the sender's system clock in milliseconds (8 bytes);
  * or NODE_MANAGEMENT or NODE_AVAILABLE, and what the cluster's management or fc/available.h has to say. */
 #include <stdio.h>
 #include <stdlib.h>
@@ -115,6 +116,13 @@ static void tell_address(server *s)
     fc_raft_host_tell(s->host, 0, (fc_slice){text, 3 + n});
 }
 
+static void send_clock(server *s)
+{
+    char text[9] = {NODE_CLOCK};
+    fc_put64(text + 1, fc_wall_ns() / FC_NS_PER_MS);
+    fc_raft_host_tell(s->host, 0, (fc_slice){text, sizeof text});
+}
+
 static void tell_leads(server *s)
 {
     if (!fc_grow_room(&s->told, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
@@ -141,6 +149,7 @@ void nodes_tick(server *s)
     s->told_count = count;
     s->told_ms = now;
     tell_address(s);
+    send_clock(s);
     tell_leads(s);
 }
 
@@ -191,6 +200,13 @@ static void on_address(server *s, uint64_t from, fc_slice text)
     known->host[text.n - 2] = 0;
 }
 
+static void on_clock(server *s, uint64_t from, fc_slice text)
+{
+    known_node *known = find(s, from);
+    if (known && text.n == 8 && fc_get64(text.p) <= INT64_MAX / 2)
+        clock_observe_peer(s, &known->clock, fc_get64(text.p));
+}
+
 static void on_leads(server *s, uint64_t from, fc_slice text)
 {
     const char *p = text.p, *end = p + text.n;
@@ -226,6 +242,7 @@ void nodes_told(void *owner, uint64_t from, fc_slice text)
     fc_slice rest = {text.p + 1, text.n - 1};
     switch (text.p[0]) {
     case NODE_ADDRESS: on_address(s, from, rest); break;
+    case NODE_CLOCK: on_clock(s, from, rest); break;
     case NODE_LEADS: on_leads(s, from, rest); break;
     case NODE_MESSAGE:
     case NODE_SHARD_MESSAGE: on_message(s, text.p[0] == NODE_SHARD_MESSAGE, rest); break;

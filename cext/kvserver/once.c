@@ -10,6 +10,7 @@
 
 #define PREFIX "fastcore:once:"
 #define TOKEN_MAX 512u
+#define REPLY_MAX (64u << 20)
 #define INNER 3u /* the command's place among the arguments */
 
 int command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t room)
@@ -29,11 +30,20 @@ const char *once_wrong(const fc_slice *args, uint32_t argc)
     int64_t ms;
     if (!args[1].n || args[1].n > TOKEN_MAX)
         return "ERR a token has 1 to 512 bytes";
-    if (!arg_number(args[2], &ms) || ms <= 0)
-        return "ERR say for how many milliseconds the answer is to be kept";
+    if (!arg_number(args[2], &ms) || ms <= 0 || ms > INT64_MAX / 2)
+        return "ERR the time to keep the reply must be a positive number of milliseconds below 2^62";
     if (!inner || !is_logged(inner) || inner == &once_command || (inner->flags & (FC_COMMAND_BLOCKS | FC_COMMAND_ALL)))
         return "ERR ONCE is for commands that write keys, and do not wait";
     return fc_command_check(inner, argc - INNER);
+}
+
+static void store_reply(shard *sh, fc_slice key, fc_slice reply, fc_slice ttl_ms, fc_call call)
+{
+    fc_resp_out ignored = fc_resp_out_growing(1024, 2);
+    const fc_slice set[] = {{"set", 3}, key, reply, {"px", 2}, ttl_ms};
+    call.memory = (fc_memory_limits){0, 0}; /* The command has run, so its token must exist. */
+    fc_keyspace_run(sh->keyspace, fc_command_find(set[0]), set, FC_ARRAY_LEN(set), &call, &ignored);
+    fc_resp_out_free(&ignored);
 }
 
 void once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call)
@@ -47,17 +57,21 @@ void once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *cal
         fc_resp_put_raw(out, told.p, told.n);
         return;
     }
-    /* What is kept is the same on all nodes, whatever protocol the client speaks. */
-    uint8_t protocol = out->protocol;
-    size_t from = out->n;
-    out->protocol = 2;
+    /* The stored reply must not depend on the client's protocol or on limits.output, so it gets a buffer of its own. */
+    fc_resp_out clients = *out;
+    *out = fc_resp_out_growing(REPLY_MAX, 2);
     run_command(sh, command_find(args[INNER]), args + INNER, argc - INNER, call);
-    out->protocol = protocol;
-    fc_resp_out ignored = fc_resp_out_growing(1024, 2);
-    const fc_slice set[] = {{"set", 3}, key, {out->p + from, out->n - from}, {"px", 2}, args[2]};
-    if (!out->failed)
-        fc_keyspace_run(sh->keyspace, fc_command_find(set[0]), set, FC_ARRAY_LEN(set), call, &ignored);
-    fc_resp_out_free(&ignored);
+    fc_resp_out reply = *out;
+    *out = clients;
+    if (reply.failed) {
+        reply.failed = false;
+        reply.n = 0;
+        PUT_ERROR(&reply, "ERR the command was executed, but ONCE cannot keep a reply of more than 64 MB");
+    }
+    if (reply.n < 4 || memcmp(reply.p, "-OOM", 4) != 0) /* A command that was rejected may be retried. */
+        store_reply(sh, key, (fc_slice){reply.p, reply.n}, args[2], *call);
+    fc_resp_put_raw(out, reply.p, reply.n);
+    fc_resp_out_free(&reply);
 }
 
 /* Never called: it needs more than a keyspace, and run_command sees to it. */
@@ -72,5 +86,6 @@ const fc_command once_command = {.name = "once",
                                  .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS,
                                  .run = once,
                                  .summary = "Carries out a command unless one with the same token has been.",
+                                 .syntax = "token milliseconds command [arg...]",
                                  .group = "generic",
                                  .since = "fastcore"};

@@ -12,8 +12,6 @@
 
 #define PATIENCE 2u /* elections that clients wait for before they are told that there is no leader */
 #define ENTRY_EXTRA (4u << 20)
-#define STAMP_MS 1000u /* how often a store that is not written to learns what time it is */
-#define STAMP_BYTES 16u
 #define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* a host has no group 0 */
 #define UNBLOCKED "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 
@@ -232,26 +230,12 @@ int replica_open(shard *sh, const fc_raft_members *founders)
     return error;
 }
 
-/* Keys end by the time of the last entry, which is the same on all nodes: so there has to be one now and then. */
-static void stamp(shard *sh)
-{
-    server *s = sh->s;
-    char entry[STAMP_BYTES] = {0};
-    uint64_t now_ms = server_clock(s), index;
-    if (!sh->replica.leads || shard_is_busy(sh) || now_ms < sh->written_ms + STAMP_MS ||
-        !fc_keyspace_stats_of(sh->keyspace).expires)
-        return;
-    fc_put64(entry, now_ms);
-    fc_raft_group_propose(sh->replica.group, entry, sizeof entry, FC_RAFT_URGENT, &index);
-}
-
 void replica_tick(shard *sh)
 {
     if (!sh->replica.group)
         return;
     if (sh->gathering)
         shard_propose(sh);
-    stamp(sh);
 }
 
 void replica_end(shard *sh)

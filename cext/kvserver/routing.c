@@ -94,7 +94,7 @@ static bool is_holder(const slot_group *g, uint64_t id)
 /* The cluster's management has not said yet who has what; it does when a node has started. */
 static bool is_starting(const server *s)
 {
-    return server_clock((server *)(uintptr_t)s) < s->started_ms + 2 * (uint64_t)s->settings.election_ms;
+    return fc_loop_now_ms(s->loop) < s->started_ms + 2 * (uint64_t)s->settings.election_ms;
 }
 
 /* What was carried out before it was decided may be lost: that is not to be told as if it were sure. */

@@ -13,8 +13,10 @@ static fc_call call_at(shard *sh, const batch *b, const item *it)
     if (!b->entry.len)
         return shard_call(sh);
     uint64_t chance = fc_hash_mix(fc_get64(b->entry.p + 8) + it->at);
-    return (fc_call){
-        .now_ms = fc_get64(b->entry.p), .chance = chance, .index = it->logged ? ++sh->applied : sh->applied};
+    return (fc_call){.now_ms = fc_get64(b->entry.p),
+                     .chance = chance,
+                     .index = it->logged ? ++sh->applied : sh->applied,
+                     .memory = it->logged ? b->memory : (fc_memory_limits){0, 0}};
 }
 
 /* --- for clients -------------------------------------------------------------------------------------------------- */
@@ -36,6 +38,8 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
     }
     fc_call call = call_at(sh, b, it);
     call.waited = it->kind == ITEM_RETRY;
+    if (in_transaction)
+        call.memory = transaction_memory_limits(call.memory);
     bool nothing = run_command(sh, it->command, args, argc, &call) == 1;
     uint64_t took_us;
     count_answer(s, it->command, from);
@@ -54,7 +58,7 @@ static void run_transaction(shard *sh, const batch *b, const item *it)
     server *s = sh->s;
     const fc_grow *from = it->logged ? &b->entry : &b->beside;
     const char *p = from->p + it->at + 1, *end = from->p + from->len;
-    uint64_t now_ms = b->entry.len ? fc_get64(b->entry.p) : shard_call(sh).now_ms;
+    uint64_t now_ms = b->entry.len ? fc_get64(b->entry.p) : shard_read_time(sh);
     if (watches_hold(sh, &p, end, now_ms)) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, it->count);
         for (uint32_t i = 1; i <= it->count; i++)
@@ -121,7 +125,15 @@ static void answer_all(shard *sh, const batch *b, bool refused, const char *why)
         s->out.protocol = before->protocol;
 }
 
-void batch_run(shard *sh, batch *b) { answer_all(sh, b, false, NULL); }
+void batch_run(shard *sh, batch *b)
+{
+    if (b->entry.len) {
+        if (FC_UNLIKELY(batch_time(b) < sh->written_ms))
+            clock_report_jump(sh->s, (int64_t)(batch_time(b) - sh->written_ms));
+        shard_set_time(sh, batch_time(b));
+    }
+    answer_all(sh, b, false, NULL);
+}
 
 void batch_refuse(shard *sh, batch *b, const char *why) { answer_all(sh, b, true, why); }
 
@@ -144,7 +156,9 @@ static int replay(shard *sh, fc_slice entry)
 {
     const char *p = entry.p + ENTRY_HEAD, *end = entry.p + entry.n, *ahead = p;
     uint64_t now_ms = fc_get64(entry.p), chance = fc_get64(entry.p + 8);
-    uint32_t skip = 0;
+    uint32_t in_transaction = 0; /* commands of a transaction that are still to come */
+    bool skips = false;
+    fc_memory_limits memory = {0, 0};
     while (p < end) {
         if (p >= ahead)
             ahead = look_ahead_entry(sh, p, end);
@@ -153,12 +167,17 @@ static int replay(shard *sh, fc_slice entry)
         p = fc_get_varint32(p, end, &argc);
         if (!p)
             return -1;
-        if (argc == 0) {
-            bool hold = watches_hold(sh, &p, end, now_ms);
-            uint32_t commands;
-            if (!p || !(p = fc_get_varint32(p, end, &commands)))
+        if (argc == ENTRY_LIMITS) {
+            if (end - p < (ptrdiff_t)ENTRY_LIMITS_BYTES)
                 return -1;
-            skip = hold ? 0 : commands;
+            memory = (fc_memory_limits){fc_get64(p), fc_get64(p + 8)};
+            p += ENTRY_LIMITS_BYTES;
+            continue;
+        }
+        if (argc == 0) {
+            skips = !watches_hold(sh, &p, end, now_ms);
+            if (!p || !(p = fc_get_varint32(p, end, &in_transaction)))
+                return -1;
             continue;
         }
         bool waited = argc & ENTRY_WAITED;
@@ -166,11 +185,13 @@ static int replay(shard *sh, fc_slice entry)
         fc_slice *args = args_unpack(sh->s, &p, end, argc);
         if (!args)
             return -1;
-        if (skip) {
-            skip--;
-            continue;
+        fc_call call = {.now_ms = now_ms, .chance = fc_hash_mix(chance + at), .waited = waited, .memory = memory};
+        if (in_transaction) {
+            in_transaction--;
+            if (skips)
+                continue;
+            call.memory = transaction_memory_limits(memory);
         }
-        fc_call call = {.now_ms = now_ms, .chance = fc_hash_mix(chance + at), .waited = waited};
         if (replay_command(sh, args, argc, &call) < 0)
             return -1;
     }
@@ -182,14 +203,12 @@ int batch_replay(shard *sh, fc_slice entry)
     server *s = sh->s;
     if (entry.n < ENTRY_HEAD)
         return -1;
+    shard_set_time(sh, fc_get64(entry.p));
     s->replays = true;
     int error = replay(sh, entry);
     s->replays = false;
     if (error)
         return error;
-    if (s->clock_ms < fc_get64(entry.p))
-        s->clock_ms = fc_get64(entry.p);
-    sh->written_ms = fc_get64(entry.p);
     sh->decided_bytes += entry.n;
     return 0;
 }

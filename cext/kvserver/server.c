@@ -91,9 +91,9 @@ static int open_wal(server *s, fc_wal_report *recovery, fc_kv_trouble *trouble)
     while (options.segment_bytes < 2 * (uint64_t)options.record_bytes_max + 4096)
         options.segment_bytes *= 2;
     options.linger_ms = s->settings.linger_ms;
-    options.ballast = s->settings.write == FC_KV_FLUSHED;
     options.must_exist = data_dir_has(s->disk, "node");
     options.recovery = recovery;
+    options.ballast = s->settings.write != FC_KV_MEMORY;
     int error = fc_wal_open(s->disk, &options, &s->wal);
     data_dir_report_log(error, recovery, trouble);
     return error;
@@ -184,6 +184,7 @@ int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_troubl
     s->flight_bytes = FLIGHT_BYTES_MAX;
     if (s->flight_bytes > settings->segment_bytes / 4) /* room for it is kept on the disk */
         s->flight_bytes = (uint32_t)(settings->segment_bytes / 4);
+    s->memory_capacity = memory_capacity();
     s->tell.fn = on_tell;
     fc_grow_init(&s->told, UINT32_MAX);
     s->housekeeping.fn = keep_house;
@@ -229,9 +230,9 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     int error = s->host ? fc_raft_host_start(s->host, loop) : 0;
     if (error)
         return error;
-    if (s->alone && s->settings.write == FC_KV_FLUSHED && !(s->alone->log = log_of_wal(s->alone, s->wal)))
+    if (s->alone && s->settings.write != FC_KV_MEMORY && !(s->alone->log = log_of_wal(s->alone, s->wal)))
         return -EMFILE;
-    s->started_ms = server_clock(s);
+    s->started_ms = s->copied_ms = fc_loop_now_ms(loop);
     error = available_start(s);
     if (error)
         return error;
@@ -310,11 +311,11 @@ void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id)
 static bool wants_copy(const shard *sh)
 {
     const server *s = sh->s;
-    uint64_t since = sh->decided_bytes - sh->copied_bytes, now_ms = s->clock_ms;
+    uint64_t since = sh->decided_bytes - sh->copied_bytes;
     if (sh->applied == sh->copied.applied)
         return false;
     if (!sh->log)
-        return now_ms >= (s->stats.last_copy_ms ? s->stats.last_copy_ms : s->started_ms) + s->settings.copy_every_ms;
+        return fc_loop_now_ms(s->loop) >= s->copied_ms + s->settings.copy_every_ms;
     return since >= s->settings.copy_log_bytes / s->shards_end && since >= sh->copied.bytes;
 }
 
@@ -340,10 +341,12 @@ static void keep_house(fc_timer *timer, void *ctx)
     fc_loop *loop = ctx;
     server *s = FC_CONTAINER_OF(timer, server, housekeeping);
     uint64_t bytes = 0, until_ns = fc_monotonic_ns() + SWEEP_NS;
+    clock_tick(s);
     FOR_SHARDS(s, sh) {
+        shard_log_time(sh);
         uint64_t now_ns = fc_monotonic_ns();
         if (now_ns < until_ns)
-            fc_keyspace_sweep(sh->keyspace, shard_past_ms(sh), until_ns - now_ns);
+            fc_keyspace_sweep(sh->keyspace, sh->written_ms, until_ns - now_ns);
         bytes += fc_keyspace_stats_of(sh->keyspace).bytes;
         replica_tick(sh);
     }

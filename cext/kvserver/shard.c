@@ -175,7 +175,6 @@ static void run_ahead(shard *sh, batch *b)
 {
     sh->ahead = b->position;
     sh->decided_bytes += b->entry.len;
-    sh->written_ms = batch_time(b);
     run_now(sh, b);
 }
 
@@ -196,7 +195,7 @@ static const char *why_not_taken(shard *sh, int error)
 void shard_propose(shard *sh)
 {
     server *s = sh->s;
-    while (sh->gathering && sh->gathering->count) {
+    while (batch_has_work(sh->gathering)) {
         batch *b = sh->gathering;
         sh->gathering = NULL;
         if (runs_now(sh, b)) {
@@ -250,8 +249,6 @@ void shard_decided(shard *sh, uint64_t position)
         batch *b = take_proposed(sh);
         sh->decided = b->position;
         sh->decided_bytes += b->entry.len;
-        if (b->entry.len)
-            sh->written_ms = batch_time(b);
         run_now(sh, b);
     }
     clients_release_held(sh->s);
@@ -265,7 +262,7 @@ void shard_confirmed(shard *sh, uint64_t round)
 
 void shard_send_on(shard *sh)
 {
-    while (sh->gathering && sh->gathering->count) {
+    while (batch_has_work(sh->gathering)) {
         batch *b = sh->gathering;
         sh->gathering = NULL;
         refuse(sh, b, NULL);
@@ -277,22 +274,4 @@ void shard_lost(shard *sh, const char *why)
     while (sh->proposed)
         refuse(sh, take_proposed(sh), why);
     clients_release_held(sh->s);
-}
-
-/* --- time --------------------------------------------------------------------------------------------------------- */
-
-/* What is on its way was stamped before now, and may be about a key whose time was not over then; among several nodes
- * another may lead next, whose clock is behind. */
-uint64_t shard_past_ms(shard *sh)
-{
-    const batch *oldest = sh->proposed ? sh->proposed : sh->gathering;
-    if (sh->s->host)
-        return sh->written_ms;
-    return oldest && oldest->entry.len ? batch_time(oldest) : server_clock(sh->s);
-}
-
-fc_call shard_call(shard *sh)
-{
-    server *s = sh->s;
-    return (fc_call){.now_ms = server_clock(s), .chance = fc_hash_next(&s->chance), .index = sh->applied};
 }

@@ -170,12 +170,8 @@ void shard_lost(shard *sh, const char *why);
 /* It has to do with clients. */
 static inline bool shard_is_busy(const shard *sh)
 {
-    return sh->proposed || (sh->gathering && sh->gathering->count);
+    return sh->proposed || batch_has_work(sh->gathering);
 }
-/* Before which no write will be stamped any more. */
-uint64_t shard_past_ms(shard *sh);
-/* For who reads now. */
-fc_call shard_call(shard *sh);
 /* Has it applied only what is decided? */
 static inline bool shard_is_settled(const shard *sh) { return sh->ahead <= sh->decided; }
 /* The index of the last applied entry. A write at the level `local` is applied before it is committed. */

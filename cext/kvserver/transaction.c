@@ -80,11 +80,28 @@ static void ask_all_waiting(server *s, const batch *b)
         }
 }
 
+/* Return whether a read-only transaction depends on a key that has expired by the clock, but not yet by the log. */
+static bool reads_overdue_key(client *c, shard *sh, const batch *b)
+{
+    if (b->entry.len || !shard_may_have_overdue_keys(sh))
+        return false;
+    for (uint32_t i = 0; i < b->count; i++) {
+        uint32_t argc;
+        const fc_slice *args = b->items[i].command->run ? batch_args(c->s, b, &b->items[i], &argc) : NULL;
+        if (args && has_overdue_key(sh, b->items[i].command, args, argc))
+            return true;
+    }
+    return c->watched_count > 0;
+}
+
 static void carry_out(client *c, shard *sh, const batch *commands, bool at_once, fc_kv_write write)
 {
     server *s = c->s;
+    bool logs_time = reads_overdue_key(c, sh, commands);
+    at_once = at_once && !logs_time;
     batch *b = at_once ? batch_new() : shard_gathering(sh);
-    if (!b || !batch_add_transaction(b, c, commands, (fc_slice){c->watched.p, c->watched.len}, c->watched_count)) {
+    if (!b || (commands->grows && !batch_add_limits(b, sh)) || (logs_time && !batch_begin_entry(s, b)) ||
+        !batch_add_transaction(b, c, commands, (fc_slice){c->watched.p, c->watched.len}, c->watched_count)) {
         PUT_ERROR(&s->out, "OOM no memory for this transaction");
     } else if (at_once) {
         batch_run_transaction(sh, b);

@@ -83,7 +83,7 @@ bool replicas_lag(client *c, const fc_slice *args)
         return false;
     if (c->writes_in_doubt || (!c->wait_for && !begin(c, patience_ms)))
         return false;
-    return c->wait_count && replicas_having(c) < wanted &&
+    return c->wait_count && !c->conn.peer_closed && replicas_having(c) < wanted &&
            (!c->wait_until_ms || fc_loop_now_ms(c->s->loop) < c->wait_until_ms);
 }
 

@@ -9,6 +9,7 @@ from collections import namedtuple
 
 cimport cython
 from libc.stdlib cimport free, malloc
+from libc.string cimport memset
 
 __all__ = ["Keyspace", "KeyspaceStats"]
 
@@ -64,7 +65,7 @@ cdef class Keyspace:
         them). None: a command that waits (BLPOP) has nothing to give yet.
 
         The same words with the same three numbers, in the same order, do the same in any other keyspace. now:
-        milliseconds since 1970, by default the clock; of writes it must not go back. index: names the state after it;
+        milliseconds since 1970, by default the clock; keys that have expired stay gone if it goes back. index: names the state after it;
         by default one more than that of the last write. chance: 64 bits for those that choose (SPOP), by default
         random.
         """
@@ -83,10 +84,10 @@ cdef class Keyspace:
         if wrong != NULL:
             return b"-" + wrong + b"\r\n"
         cdef fc_call call
+        memset(&call, 0, sizeof(call))
         call.now_ms = max(self.now_ms, time.time_ns() // 1_000_000) if now is None else now
         call.chance = int.from_bytes(os.urandom(8), "little") if chance is None else chance
         call.index = fc_keyspace_index(self.k) + 1 if index is None else index
-        call.waited = False
         cdef fc_slice *args = <fc_slice *>malloc(argc * sizeof(fc_slice))
         if args == NULL:
             raise MemoryError

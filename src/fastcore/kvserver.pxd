@@ -169,7 +169,8 @@ cdef extern from "fc/kvserver.h" nogil:
         uint64_t published, copies, copy_bytes, last_copy_ms
         uint32_t clients, blocked, subscribers
         fc_keyspace_stats keyspace
-        uint64_t log_bytes, syncs, sync_ns, waiting, peers_waiting, http_requests, slow
+        uint64_t log_bytes, syncs, sync_ns, waiting, peers_waiting, http_requests, slow, clock_jumps
+        int64_t clock_jump_ms, clock_error_ms
         int error, copy_error
         uint32_t groups, leads, leaderless, connected
         uint64_t copies_taken

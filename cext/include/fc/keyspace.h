@@ -20,12 +20,13 @@
  *     not count: only SCAN and its kin, KEYS and RANDOMKEY show it, and they only read. What is chosen by call->chance
  *     for good (SPOP) is chosen by a place in an order that all copies share. One thing is the processor's: INCRBYFLOAT
  *     and HINCRBYFLOAT count in its long doubles, as in Redis, so all copies run on one kind (x86-64, or another).
- *  6. Memory is not among the things copies agree on (they give back at different times), so no command is refused for
- *     it here: who decides what is logged asks fc_keyspace_full first.
+ *  6. Replicas free expired keys at different times. A command is therefore rejected for lack of memory only if the
+ *     unexpired keys exceed a limit in fc_call. Their size must depend on the commands alone: a change to the accounting
+ *     is a change to the log format.
  *
- * Time: a write is stamped once, and its now_ms is never before that of an earlier write. A read may be ahead of all
- * writes (the clock of now): it sees what is over by then as gone, and leaves it alone, since a write that is on its
- * way may be stamped earlier.
+ * Time: the keyspace's time is that of the last write, or of fc_keyspace_set_time. Keys that have expired by then are
+ * gone for good, even if the time later moves back. A read may be ahead of that time. It treats the keys that expire in
+ * between as missing but does not remove them, because a write with an earlier timestamp may still follow.
  *
  * Thread safety: one owner.
  */
@@ -42,12 +43,20 @@ typedef struct fc_keyspace_options {
     uint64_t seed[2];    /* of the hash tables: a secret. With the same one on all copies a SCAN may go on at another */
 } fc_keyspace_options;
 
+/* Limits on the size of the unexpired keys, in bytes; 0 means none. A command that violates one gets an OOM error. */
+typedef struct fc_memory_limits {
+    uint64_t soft; /* A command that GROWS must start at or below this size. */
+    uint64_t hard; /* A command that can add far more than its arguments (SETRANGE, COPY, ...STORE) must stay within it. */
+} fc_memory_limits;
+
 /* What a command may know besides its arguments. */
 typedef struct fc_call {
     uint64_t now_ms; /* since 1970; of a write as the leader stamped it */
     uint64_t chance; /* for SPOP, RANDOMKEY, SRANDMEMBER ...: the leader's, the same for each copy */
     uint64_t index;  /* of the log, from 1; grows with each write (those of one transaction may share it) */
     bool waited;     /* a command that BLOCKS is asked once more: keys of another type than it wants do not count */
+    uint64_t clock_ms; /* Of a read: the current time for TTL replies and key listings, if it is later than now_ms. */
+    fc_memory_limits memory;
 } fc_call;
 
 #define FC_STRING_MAX (512u << 20) /* bytes of a string value (Redis: proto-max-bulk-len) */
@@ -124,6 +133,13 @@ typedef struct fc_keyspace_stats {
     uint64_t hits, misses, expired;
 } fc_keyspace_stats;
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k);
+
+/* Set the keyspace's time, as each write does. Moving it back first removes all keys that have expired. */
+void fc_keyspace_set_time(fc_keyspace *k, uint64_t now_ms);
+/* Return a lower bound of the earliest expiry time of any stored key; UINT64_MAX if no key has one. */
+uint64_t fc_keyspace_next_expiry(const fc_keyspace *k);
+/* Return whether the key exists at the keyspace's time, but has expired by `clock_ms`. */
+bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_ms);
 
 /* Give back the memory of keys whose time is over, and of what was dropped at once, for at most budget_ns. How many
  * keys. now_ms: a time before which no write will be stamped any more: that of the last one, or the clock when it

@@ -124,6 +124,9 @@ typedef struct fc_kv_stats {
     uint64_t waiting;       /* bytes of requests that wait for the log */
     uint64_t peers_waiting; /* bytes for other nodes that have not been sent */
     uint64_t http_requests; /* connections closed because they sent HTTP to the RESP port */
+    uint64_t clock_jumps;   /* times that the clock jumped, or was found behind the log */
+    int64_t clock_jump_ms;  /* the last such jump, negative if backwards; 0 if there was none in the last hour */
+    int64_t clock_error_ms; /* how far the system clock is ahead of the cluster's time while that is used instead */
     uint64_t slow;          /* commands that SLOWLOG has been told of */
     int error;      /* writes are refused because of it: -errno, or one of fc/wal.h */
     int copy_error; /* of the last copy: -errno; the log grows until one succeeds */

@@ -225,3 +225,19 @@ def test_damage_is_told_and_nothing_is_served(kv: KvProcess) -> None:
         kv.start()
     copy.write_bytes(whole)
     kv.start()
+
+
+@pytest.mark.parametrize("level", ["local", pytest.param("quorum", marks=pytest.mark.full)])
+def test_standalone_node_logs_writes_at_weaker_levels(tmp_path: Path, level: str) -> None:
+    node = KvProcess(tmp_path, f"write: {level}\n")
+    try:
+        with node.client() as client:
+            client.set("key", "value")
+            client.execute_command("CONSISTENCY", "WRITE", "flushed")
+            client.set("barrier", 1)
+        node.kill()
+        node.start()
+        with node.client() as client:
+            assert client.get("key") == "value"
+    finally:
+        node.kill()

@@ -6,7 +6,15 @@ from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
 from fastcore_services.kv.figures import degraded
 from fastcore_services.kv.trouble import of_cluster, of_node
 
-WELL = {"error": 0, "available_error": 0, "full": 0, "copy_error": 0, "bytes": 100}
+WELL = {
+    "error": 0,
+    "available_error": 0,
+    "full": 0,
+    "copy_error": 0,
+    "bytes": 100,
+    "clock_error_ms": 0,
+    "clock_jump_ms": 0,
+}
 
 
 def node(number: int, state: str = "up", **others: int) -> NodeView:

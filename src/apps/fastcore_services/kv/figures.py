@@ -32,6 +32,7 @@ TOTALS = {
     "too_slow": ("slow_clients", "Clients closed because more than limits.output waited for them"),
     "timed_out": ("idle_timeouts", "Clients closed because they neither sent nor read anything for timeouts.idle"),
     "http_requests": ("http_connections", "Connections closed because they sent HTTP to the RESP port"),
+    "clock_jumps": ("clock_jumps", "Jumps of more than 5 s of the clock by which keys expire"),
     "bytes_in": ("received_bytes", "Bytes of requests"),
     "bytes_out": ("sent_bytes", "Bytes of replies"),
     "entries": ("log_entries", "Entries of the log: all writes of one turn"),
@@ -95,6 +96,9 @@ class Figures:
         self._levels = {key: metrics.gauge(f"{PREFIX}_{name}", text) for key, (name, text) in LEVELS.items()}
         self._read_only = metrics.gauge(f"{PREFIX}_read_only", "1 when the log failed: nothing can be written")
         self._copy_failed = metrics.gauge(f"{PREFIX}_copy_failed", "1 when the last copy failed: the log grows")
+        self._clock_error = metrics.gauge(
+            f"{PREFIX}_clock_error_seconds", "How far the system clock is ahead of the cluster's time; 0 within 5 s"
+        )
         self._syncs = metrics.histogram(f"{PREFIX}_log_sync_seconds", "How long the disk took to keep what was written")
         self._syncs_told: dict[float, int] = {}
         self._cluster = ClusterFigures(cluster, metrics) if cluster else None
@@ -122,6 +126,7 @@ class Figures:
             gauge.set(stats[key])
         self._read_only.set(int(has_failed(stats)))
         self._copy_failed.set(int(stats["copy_error"] != 0))
+        self._clock_error.set(stats["clock_error_ms"] // 1000)
         syncs = self._node.sync_times()
         for seconds, count in syncs.items():
             self._syncs.observe(seconds, count - self._syncs_told.get(seconds, 0))

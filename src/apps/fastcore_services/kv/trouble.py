@@ -48,6 +48,18 @@ def of_node(figures: Mapping[str, int], memory_max: int) -> Iterator[Trouble]:
             f"Keys take {figures['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
             "Raise it, delete keys, or give them an end (EXPIRE). In a cluster, add a node.",
         )
+    if error := figures["clock_error_ms"]:
+        yield Trouble(
+            f"This node's system clock is {abs(error) / 1000:.0f} s {'behind' if error < 0 else 'ahead of'} the "
+            "cluster's time, so the node uses the cluster's time.",
+            "Correct the system clock, for example with NTP. No restart is needed.",
+        )
+    if jump := figures["clock_jump_ms"]:
+        yield Trouble(
+            f"The clock jumped {'back' if jump < 0 else 'forward'} by {abs(jump) / 1000:.0f} s within the last hour, "
+            f"so keys from before the jump may expire {'late' if jump < 0 else 'early'}.",
+            "Check the system clock. Keys written since the jump expire on time; reset other TTLs with EXPIRE.",
+        )
 
 
 def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:

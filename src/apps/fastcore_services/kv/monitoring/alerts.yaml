@@ -35,6 +35,13 @@ groups:
           summary: "{{ $labels.instance }} has no room for its log"
           description: Writes are refused but those that make room. Free some of the disk or delete keys; it goes on by itself.
 
+      - alert: KvClockJumped
+        expr: sum by (instance) (increase(fastcore_kv_clock_jumps_total[15m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} jumped"
+          description: Keys from before the jump may expire early or late. Check the system clock; the log gives the size and direction of the jump.
+
       - alert: KvTurnsAway
         expr: sum by (instance) (rate(fastcore_kv_refused_connections_total[5m])) > 0.1
         for: 5m

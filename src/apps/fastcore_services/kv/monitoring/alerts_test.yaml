@@ -103,6 +103,15 @@ tests:
       - expr: ALERTS{alertname="KvReplicasDiverged",alertstate="firing"}
         eval_time: 10m
         exp_samples: [{labels: 'ALERTS{alertname="KvReplicasDiverged", alertstate="firing", job="b", severity="page"}', value: 1}]
+  - name: KvClockJumped
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_kv_clock_jumps_total{instance="a"}', values: '0x20 1x10'}
+      - {series: 'fastcore_kv_clock_jumps_total{instance="b"}', values: '0 1x30'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="KvClockJumped",alertstate="firing"}
+        eval_time: 25m
+        exp_samples: [{labels: 'ALERTS{alertname="KvClockJumped", alertstate="firing", instance="a", severity="ticket"}', value: 1}]
   - name: KvBehind
     interval: 1m
     input_series:

@@ -1,0 +1,80 @@
+/* How keys expire when there is a log.
+ *
+ * Each entry carries the leader's clock, and a shard's time is that of its last entry. It follows the clock backwards
+ * too, so a corrected clock takes effect at once; keys that had expired stay gone (fc_keyspace_set_time).
+ *
+ * The leader reports a key as expired only once the log says so. Otherwise the key could reappear after a restart, or
+ * under a leader whose clock is behind. A read of an overdue key therefore waits for a new entry, much as Redis logs a
+ * DEL. Followers hide overdue keys by their own clocks, like Redis replicas. */
+#include "internal.h"
+
+#define LOG_TIME_MS 250u /* minimum interval between entries that only carry the time */
+#define KEYS_MAX 64u     /* A command with more keys is assumed to name an overdue one. */
+
+static bool logs_time(const shard *sh)
+{
+    return sh->s->host ? sh->replica.leads : sh->log && !sh->s->stats.error;
+}
+
+void shard_set_time(shard *sh, uint64_t now_ms)
+{
+    sh->written_ms = now_ms;
+    fc_keyspace_set_time(sh->keyspace, now_ms);
+}
+
+uint64_t shard_read_time(shard *sh)
+{
+    if (logs_time(sh))
+        return sh->written_ms;
+    uint64_t now_ms = server_clock(sh->s);
+    if (sh == sh->s->alone && !sh->log && now_ms != sh->written_ms) {
+        if (now_ms < sh->written_ms)
+            clock_report_jump(sh->s, (int64_t)(now_ms - sh->written_ms));
+        shard_set_time(sh, now_ms);
+    }
+    return now_ms;
+}
+
+fc_call shard_call(shard *sh)
+{
+    server *s = sh->s;
+    return (fc_call){.now_ms = shard_read_time(sh),
+                     .clock_ms = server_clock(s),
+                     .chance = fc_hash_next(&s->chance),
+                     .index = sh->applied};
+}
+
+bool shard_may_have_overdue_keys(shard *sh)
+{
+    uint64_t next_ms = fc_keyspace_next_expiry(sh->keyspace);
+    return next_ms != UINT64_MAX && logs_time(sh) && next_ms <= server_clock(sh->s) &&
+           sh->written_ms < server_clock(sh->s);
+}
+
+bool has_overdue_key(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    uint32_t at[KEYS_MAX];
+    if (FC_LIKELY(!shard_may_have_overdue_keys(sh)))
+        return false;
+    int n = command_keys(command, args, argc, at, KEYS_MAX);
+    for (int i = 0; i < n; i++)
+        if (fc_keyspace_is_overdue(sh->keyspace, args[at[i]], server_clock(sh->s)))
+            return true;
+    return n == (int)KEYS_MAX;
+}
+
+void shard_log_time(shard *sh)
+{
+    uint64_t now_ms = server_clock(sh->s);
+    if (!logs_time(sh)) {
+        shard_read_time(sh);
+        return;
+    }
+    bool rewinds = now_ms + LOG_TIME_MS < sh->written_ms;
+    bool expires = now_ms >= sh->written_ms + LOG_TIME_MS && shard_may_have_overdue_keys(sh);
+    batch *b = (rewinds || expires) && !shard_is_busy(sh) ? shard_gathering(sh) : NULL;
+    if (b && batch_begin_entry(sh->s, b)) {
+        b->write = FC_KV_FLUSHED;
+        shard_propose_soon(sh);
+    }
+}

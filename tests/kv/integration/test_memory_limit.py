@@ -1,0 +1,113 @@
+"""No pipeline or transaction can exhaust the server's memory, and replaying the log does not depend on the limits."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import eventually
+
+MB = 1_000_000
+KEYS = [f"{{a}}{i}" for i in range(20)]
+
+
+def grow(client: redis.Redis, size: int, transaction: bool = False, prefix: tuple[Any, ...] = ()) -> list[bool]:
+    """Send one SETRANGE for each key in a single write, and return which of them succeeded."""
+    pipeline = client.pipeline(transaction=transaction)
+    for key in KEYS:
+        pipeline.execute_command(*[key if word == "token" else word for word in prefix], "SETRANGE", key, size - 1, "x")
+    replies = pipeline.execute(raise_on_error=False)
+    assert all(reply == size or isinstance(reply, redis.OutOfMemoryError) for reply in replies), replies
+    return [reply == size for reply in replies]
+
+
+def existing(node: KvProcess) -> list[bool]:
+    with node.client() as client:
+        client.execute_command("CONSISTENCY", "READ", "any")
+        return [client.exists(key) == 1 for key in KEYS]
+
+
+def restart_with(node: KvProcess, old: str, new: str) -> None:
+    node.kill()
+    node.file.write_text(node.file.read_text().replace(old, new))
+    node.start()
+
+
+@pytest.fixture
+def node(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[KvProcess]:
+    node = KvProcess(tmp_path, f"limits: {{memory: 5MB}}\n{getattr(request, 'param', '')}")
+    yield node
+    node.kill()
+
+
+def test_pipeline_stops_at_the_memory_limit_and_replays_alike_without_it(node: KvProcess) -> None:
+    with node.client() as client:
+        assert grow(client, 10 * MB) == [True] + [False] * 19
+        client.flushall()
+        assert grow(client, 10 * MB, prefix=("ONCE", "token", 600_000)) == [True] + [False] * 19
+        client.delete(KEYS[0])
+        assert client.execute_command("ONCE", KEYS[1], 600_000, "SETRANGE", KEYS[1], 0, "x") == 1
+        client.flushall()
+        succeeded = grow(client, 10 * MB, transaction=True)
+    assert succeeded == [True] * 8 + [False] * 12  # A transaction may exceed the limit by 64 MB.
+    restart_with(node, "memory: 5MB", "memory: 0")
+    assert existing(node) == succeeded
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("node", ["write: memory\n"], ids=["memory"], indirect=True)
+def test_transaction_stops_at_the_memory_limit_without_a_log(node: KvProcess) -> None:
+    with node.client() as client:
+        assert grow(client, 10 * MB, transaction=True) == [True] * 8 + [False] * 12
+
+
+@pytest.mark.full
+def test_replay_ignores_lower_limits(node: KvProcess) -> None:
+    with node.client() as client:
+        client.set("big", "x" * 2 * MB)
+        assert len(client.execute_command("ONCE", "token", 600_000, "GETSET", "big", "y")) == 2 * MB
+        client.set("last", 1)
+    restart_with(node, "memory: 5MB", "memory: 1MB, request: 1MB, output: 1MB")
+    with node.client() as client:
+        assert client.mget("big", "last") == ["y", "1"]
+        assert client.strlen("fastcore:once:token") > 2 * MB
+
+
+class SmallProcess(KvProcess):
+    def command_line(self) -> list[str]:
+        return ["prlimit", f"--as={1200 * MB}", "--core=0", *super().command_line()]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("transaction", [False, True], ids=["pipeline", "transaction"])
+def test_writes_that_exceed_the_process_memory_are_rejected(tmp_path: Path, transaction: bool) -> None:
+    node = SmallProcess(tmp_path)
+    try:
+        with node.client() as client:
+            for _ in range(4):
+                succeeded = grow(client, 100 * MB, transaction)
+            with pytest.raises(redis.OutOfMemoryError):
+                client.setrange("huge", 500 * MB, "x")
+        assert succeeded[0] and not succeeded[-1]
+        node.kill()
+        node.start()
+        assert existing(node) == succeeded
+    finally:
+        node.kill()
+
+
+@pytest.mark.full
+def test_replicas_reject_the_same_commands_as_their_leader(tmp_path: Path) -> None:
+    cluster = KvCluster(tmp_path, settings="limits: {memory: 5MB}\n")
+    try:
+        restart_with(cluster.followers()[0], "memory: 5MB", "memory: 0")
+        with cluster.leader().client() as client:
+            succeeded = grow(client, 10 * MB)
+        assert sum(succeeded) == 1
+        eventually(lambda: all(existing(node) == succeeded for node in cluster.living), "equal replicas")
+    finally:
+        cluster.stop()

@@ -1,0 +1,57 @@
+"""No single command can crash the keyspace, or make it allocate or work without bound."""
+
+import pytest
+
+from fastcore.keyspace import Keyspace
+
+INT64_MAX = 2**63 - 1
+
+
+@pytest.mark.parametrize("reverse", [[], ["REV"]], ids=["forward", "reverse"])
+@pytest.mark.parametrize("ranks", [(INT64_MAX, -10), (INT64_MAX, -INT64_MAX - 1), (2**32, -(2**32))], ids=str)
+def test_extreme_ranks_select_nothing(ranks: tuple[int, int], reverse: list[str]) -> None:
+    keyspace = Keyspace()
+    keyspace.run("ZADD", "z", 1, "a", 2, "b")
+    assert keyspace.run("ZRANGESTORE", "d", "z", *ranks, *reverse) == b":0\r\n"
+    assert keyspace.run("ZRANGE", "z", *ranks, *reverse) == b"*0\r\n"
+    assert keyspace.run("ZREVRANGE", "z", *ranks) == b"*0\r\n"
+    assert keyspace.run("ZREMRANGEBYRANK", "z", *ranks) == b":0\r\n"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [["GET", "big*", "STORE", "d"], ["GET", "big*"], ["BY", "big*", "ALPHA"], ["GET", "#"] * 100_000],
+    ids=["store", "get", "by", "many-gets"],
+)
+def test_sort_rejects_patterns_that_multiply_the_data(options: list[str]) -> None:
+    keyspace = Keyspace()
+    keyspace.run("RPUSH", "list", *[1] * 1100)
+    keyspace.run("SETRANGE", "big1", 1 << 20, "x")
+    assert (keyspace.run("SORT", "list", *options) or b"")[:40].startswith(b"-ERR the BY and GET patterns")
+    assert keyspace.run("EXISTS", "d") == b":0\r\n"
+
+
+@pytest.mark.parametrize("command", [["SUNIONSTORE", "d"], ["SINTERSTORE", "d"], ["ZUNIONSTORE", "d", 1000]], ids=str)
+def test_set_operation_rejects_many_repetitions_of_a_large_key(command: list[str]) -> None:
+    keyspace = Keyspace()
+    keyspace.run("SADD", "set", "x" * (1 << 20))
+    assert (keyspace.run(*command, *["set"] * 1000) or b"").startswith(b"-ERR too many repetitions")
+
+
+@pytest.mark.parametrize("command", [["SDIFFSTORE", "d"], ["ZDIFFSTORE", "d", 51]], ids=str)
+def test_difference_of_a_large_set_and_many_small_ones(command: list[str]) -> None:
+    keyspace = Keyspace()
+    keyspace.run("SADD", "large", *range(1000))
+    for i in range(50):
+        keyspace.run("SADD", i, i, "other")
+    assert keyspace.run(*command, "large", *range(50)) == b":950\r\n"
+
+
+def test_expired_keys_stay_gone_when_time_moves_back() -> None:
+    keyspace = Keyspace()
+    keyspace.run("SET", "short", 1, "PX", 10, now=1000)
+    keyspace.run("SET", "long", 1, "PX", 10**9, now=1000)
+    keyspace.run("SET", "ahead", 1, now=10**8)
+    keyspace.run("SET", "new", 1, "PX", 10, now=1005)
+    assert keyspace.run("MGET", "short", "long", "new", now=1006) == b"*3\r\n$-1\r\n$1\r\n1\r\n$1\r\n1\r\n"
+    assert keyspace.sweep(1015) == 1
