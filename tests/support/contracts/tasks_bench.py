@@ -10,6 +10,7 @@ import pytest
 from fastcore_services.tasks.core.job import Job, read_job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
 from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.postgres.sessions import reconnect_ms
 from fastcore_services.tasks.store import Filter, JobStore, Refused, Rules, State
 
 NOW = 1_800_000_000_000
@@ -61,7 +62,10 @@ class Bench:
         return self.store.hello(wid, {}, self.now)
 
     def leave(self, worker: Worker, gave_notice: bool = False) -> None:
+        """Close a connection. After the last one, let the time to reconnect pass if the store allows any."""
         self.store.left(worker, self.now, gave_notice)
+        if self.store.waits and not gave_notice and worker.connections <= 0:
+            self.later(reconnect_ms(worker.timeout) / S)
         self.store.sync()
 
     def fetch_many(self, n: int, *queues: str, worker: Worker | None = None) -> list[dict[str, Any]]:

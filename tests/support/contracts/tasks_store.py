@@ -162,7 +162,7 @@ class Jobs(Contract):
                 bench.restart()
         assert tokens == sorted(set(tokens))
 
-    def test_a_worker_that_goes_gives_back_at_once(self, bench: Bench) -> None:
+    def test_job_is_requeued_after_the_workers_last_connection_closes(self, bench: Bench) -> None:
         other = bench.join("other")
         bench.join("other")  # a second connection
         bench.push("a")
@@ -171,7 +171,7 @@ class Jobs(Contract):
         assert bench.fetch() is None
         bench.leave(other)
         assert bench.taken() == "a"
-        assert "other" not in bench.store.workers.by_wid
+        assert "other" not in [worker.wid for worker in bench.store.list_workers(bench.now)]
 
     def test_a_worker_that_is_silent_is_dead_and_what_it_says_later_is_stale(self, bench: Bench) -> None:
         other = bench.join("other")
@@ -220,6 +220,8 @@ class Jobs(Contract):
         bench.push("a")
         assert bench.taken(worker=old) == "a"  # its first connection was open all the time
         bench.leave(new)
+        if bench.store.waits:  # A shared store remembers the open connection of a worker that timed out.
+            bench.leave(old)
         assert bench.taken(worker=bench.join("w2")) == "a"
 
     def test_a_worker_may_name_a_shorter_time(self, bench: Bench) -> None:
@@ -288,6 +290,8 @@ class Jobs(Contract):
         again = bench.join("other")  # reconnects, and is done with one
         bench.ack("a", again)
         bench.leave(again)
+        if bench.store.waits:  # Its session with the stopped broker lasts for the full timeout.
+            bench.later(40)
         assert bench.taken() == "b" and taken == {"a", "b"}
         bench.restart()
         bench.later(60)  # nobody came back
@@ -295,10 +299,15 @@ class Jobs(Contract):
 
     def test_quiet_workers_get_nothing(self, bench: Bench) -> None:
         bench.push("a")
-        bench.worker.state = "quiet"
+        bench.store.signal_worker("w", "quiet")
         assert bench.fetch() is None
-        bench.worker.state = ""
-        assert bench.taken() == "a"
+        assert bench.taken(worker=bench.join("other")) == "a"
+
+    def test_terminate_signal_is_final(self, bench: Bench) -> None:
+        for state in ("quiet", "terminate", "quiet"):
+            bench.store.signal_worker("w", state)
+        bench.store.beat(bench.worker, bench.now)
+        assert bench.worker.state == "terminate"
 
     # --- ends that are nobody's work ---
 

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from fastcore_services.tasks.postgres import PostgresStore
+from fastcore_services.tasks.postgres.membership import Membership
 from fastcore_services.tasks.store import JobStore, Rules
 from tests.support.contracts.tasks_bench import Open
 from tests.support.contracts.tasks_store import StoreContract
@@ -31,7 +32,9 @@ class TestPostgresStore(StoreContract):
         return server.dsn
 
     @pytest.fixture
-    def open_store(self, server: PostgresServer, dsn: str) -> Iterator[Open]:
+    def open_store(self, server: PostgresServer, dsn: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Open]:
+        # Workers expire by the database's clock, which does not follow the simulated one across a restart.
+        monkeypatch.setattr(Membership, "at", lambda self, now: now)
         server.forget("fastcore")
         opened: list[PostgresStore] = []
 

@@ -40,7 +40,13 @@ class Brokers:
 
     def _open(self, rules: Rules, clock: Callable[[], int]) -> JobStore:
         store = PostgresStore(
-            self._server.dsn, rules, schema=self._schema, clock=clock, dice=lambda: 0.0, lease=LEASE * S
+            self._server.dsn,
+            rules,
+            schema=self._schema,
+            clock=clock,
+            timer=lambda: 0.0,
+            dice=lambda: 0.0,
+            lease=LEASE * S,
         )
         self.opened.append(store)
         return store
@@ -124,85 +130,158 @@ def test_a_job_is_cancelled_wherever_it_runs(brokers: Brokers) -> None:
     assert one.counts() == {}
 
 
-def test_workers_of_a_broker_that_ends_go_on_with_another(brokers: Brokers) -> None:
-    one, other = brokers.new("one"), brokers.new("other")
-    there_already = other.join("there already")
-    for jid in "abc":
-        one.push(jid)
-    assert one.taken(worker=one.join("there already")) == "a"
-    assert one.all_taken() == ["b", "c"]
-    one.store.close()
-    other.later(LEASE / 2)
-    other.store.left(there_already, other.now)
-    assert sooner_or_later(other) == "a"  # it was known here, so what it had was its own here
-    mover = other.join("one")
-    other.ack("b", mover)
-    other.leave(mover)
-    assert other.taken() == "c"
+def pass_time(seconds: int, *benches: Bench, beating: Bench | None = None) -> None:
+    """Advance the clocks of `benches`. The worker of `beating` sends a heartbeat every 10 seconds."""
+    for _ in range(seconds // 5):
+        for bench in benches:
+            bench.later(5)
+        if beating is not None and beating.now // S % 10 == 0:
+            beating.store.beat(beating.worker, beating.now)
 
 
-def test_a_broker_that_is_killed_is_missed(brokers: Brokers) -> None:
-    """Its leases are over when its own is, and its workers have had the time to come to another."""
-    killed, other = brokers.new("killed"), brokers.new("other", crashes_max=2)
+def test_worker_fetches_beats_and_acknowledges_on_three_brokers(brokers: Brokers) -> None:
+    fetches, beats, acks = benches = [brokers.new("w") for _ in range(3)]
+    fetches.push("a", custom={"limit": {"key": "k", "concurrency": 1}})
+    fetches.push("b", custom={"limit": {"key": "k", "concurrency": 1}})
+    assert fetches.all_taken() == ["a"]
+    pass_time(150, *benches, beating=beats)
+    assert fetches.fetch(worker=fetches.join("other")) is None
+    assert acks.store.track("a", acks.now).wid == "w"
+    acks.ack("a")
+    assert sooner_or_later(beats) == "b"
+
+
+@pytest.mark.parametrize("event", ["stopped", "killed", "connection-closed"])
+def test_live_worker_keeps_its_job_without_the_connection_that_fetched_it(brokers: Brokers, event: str) -> None:
+    first, second = brokers.new("w"), brokers.new("w")
+    first.push("a")
+    assert first.taken() == "a"
+    if event == "stopped":
+        first.store.close()
+    elif event == "connection-closed":
+        first.store.left(first.worker, first.now)
+    pass_time(150, second, *[first] * (event == "connection-closed"), beating=second)
+    assert second.counts() == {"leased": 1}
+    second.ack("a")
+    assert second.counts() == {}
+
+
+def test_worker_without_connections_has_time_to_reconnect(brokers: Brokers) -> None:
+    first, second = brokers.new("first"), brokers.new("second")
+    first.push_all({"jid": "kept"}, {"jid": "lost"})
+    for wid in ("returns", "dead"):
+        worker = first.join(wid)
+        first.taken(worker=worker)
+        first.store.left(worker, first.now)
+    pass_time(15, first, second)
+    second.join("returns")
+    assert second.counts() == {"leased": 2}
+    pass_time(5, first, second)
+    assert second.jids("ready") == ["lost"] and second.jids("leased") == ["kept"]
+
+
+def test_jobs_return_when_worker_and_broker_die_together(brokers: Brokers) -> None:
+    killed, other = brokers.new("killed"), brokers.new("other")
     killed.push("a")
-    killed.push("b", custom={"limit": {"key": "k", "concurrency": 1}})
-    killed.push("c", custom={"limit": {"key": "k", "concurrency": 1}})
-    assert killed.all_taken() == ["a", "b"]
-    for _ in range(LEASE * 2 - 1):
-        other.store.next_due(["default"], other.now)  # A waiting worker makes the broker discover new queues.
-        other.later(1)
-        assert other.fetch() is None
-    other.later(3)
-    assert sorted(other.all_taken()) == ["a", "b"]
-    # It was only stopped, and wakes up
-    with pytest.raises(Refused, match="another worker has the lease"):
+    killed.taken()
+    pass_time(55, other)
+    assert other.counts() == {"leased": 1}
+    pass_time(5, other)
+    [job] = other.jobs("ready")
+    assert job.crashes == 1
+    with pytest.raises(Refused, match="waits for another worker"):
         killed.ack("a")
-    killed.now = other.now
-    killed.later(0)
-    assert killed.store.beat(killed.worker, killed.now) == []
-    other.fail("a", crash=True)  # the second time
-    assert killed.counts() == {"leased": 1, "ready": 1, "dead": 1}
 
 
-def test_what_a_killed_broker_gave_and_its_worker_never_heard_of(brokers: Brokers) -> None:
+def test_workers_get_a_full_timeout_after_all_brokers_were_down(brokers: Brokers) -> None:
+    bench = brokers.new("first")
+    bench.push("a")
+    bench.taken()
+    bench.store.close()
+    bench.now += 600 * S
+    bench.wid = "second"
+    bench.start()
+    pass_time(55, bench)
+    assert bench.counts() == {"leased": 1}
+    pass_time(5, bench)
+    assert bench.counts() == {"ready": 1}
+
+
+def test_reservation_is_extended_and_expires_on_other_brokers(brokers: Brokers) -> None:
+    leader, fetches, extends = (brokers.new("w") for _ in range(3))
+    fetches.push("a", reserve_for=60)
+    fetches.taken()
+    fetches.store.close()
+    extends.store.progress("a", None, None, extends.now, reserve_until=extends.now + 100 * S)
+    pass_time(95, leader, extends, beating=extends)
+    assert leader.counts() == {"leased": 1}
+    pass_time(5, leader)
+    assert leader.counts() == {"retries": 1}
+
+
+def test_signals_and_worker_list_are_shared(brokers: Brokers) -> None:
+    fetches, beats, operator = brokers.new("w"), brokers.new("w"), brokers.new("other")
+    fetches.push_all({"jid": "a"}, {"jid": "b"})
+    fetches.taken()
+    fetches.later(1)
+    operator.store.signal_worker("w", "quiet")
+    assert fetches.fetch() is None
+    beats.store.beat(beats.worker, beats.now)
+    assert beats.worker.state == "quiet"
+    _, worker = operator.store.list_workers(operator.now, with_jobs=True)
+    assert (worker.state, worker.connections, worker.queues, worker.jobs) == ("quiet", 2, {"default"}, {"a"})
+
+
+def test_signal_does_not_apply_to_a_later_process_with_the_same_wid(brokers: Brokers) -> None:
+    bench = brokers.new("other")
+    bench.store.hello("w", {"pid": 1}, bench.now)
+    bench.store.signal_worker("w", "terminate")
+    assert bench.store.hello("w", {"pid": 1}, bench.now).state == "terminate"
+    assert bench.store.hello("w", {"pid": 2}, bench.now).state == ""
+
+
+def test_reconnecting_worker_releases_only_the_jobs_it_never_received(brokers: Brokers) -> None:
     killed, other = brokers.new("w"), brokers.new("w")
-    for jid in "ab":
-        killed.push(jid)
-    assert killed.all_taken() == ["a", "b"]
-    other.worker.holds = frozenset("a")  # as it said here, before the other broker was missed
-    for _ in range(LEASE + 2 + 60):
-        other.later(1)
-        other.store.beat(other.worker, other.now)
-    assert sooner_or_later(other) == "b"
-    assert other.fetch() is None
+    killed.push_all({"jid": "received"}, {"jid": "lost"})
+    killed.all_taken()
+    assert other.store.release_unheld(other.worker, {"received"}, 2, other.now)
+    assert [(job.jid, job.crashes) for job in other.jobs("ready")] == [("lost", 0)]
 
 
-def test_the_last_answers_of_a_killed_broker_to_a_worker_that_does_not_say_what_it_has(brokers: Brokers) -> None:
-    killed, other = brokers.new("w"), brokers.new("w")
-    for jid in "ab":
-        killed.push(jid)
-    assert killed.taken() == "a"
-    killed.later(LEASE / 2)  # its last beat
-    assert killed.taken() == "b"
-    for _ in range(LEASE * 2 + 60):
-        other.later(1)
-        other.store.beat(other.worker, other.now)
-    assert sooner_or_later(other) == "b"
-    assert other.fetch() is None
+def test_stalled_broker_cannot_act_on_a_connection_that_the_worker_abandoned(brokers: Brokers) -> None:
+    stalled, other = brokers.new("w"), brokers.new("w")
+    stalled.worker.epoch, other.worker.epoch = 1, 2
+    stalled.push_all({"jid": "a"}, {"jid": "b"})
+    assert other.store.release_unheld(other.worker, (), 2, other.now)
+    assert sooner_or_later(other) == "a"
+    assert not stalled.store.release_unheld(stalled.worker, (), 1, stalled.now)
+    assert stalled.fetch() is None
+    assert other.counts() == {"leased": 1, "ready": 1}
 
 
-def test_a_stopped_broker_takes_its_own_back(brokers: Brokers) -> None:
-    """When nobody has given them to others yet."""
-    stopped, other = brokers.new("stopped"), brokers.new("other")
-    stopped.push("a")
-    assert stopped.taken() == "a"
-    other.later(LEASE + 1)  # says that it is dead
-    stopped.now = other.now
-    stopped.later(0)
-    other.later(LEASE * 2)
-    assert other.fetch() is None
-    stopped.ack("a")
-    assert other.counts() == {}
+def test_job_that_ends_while_it_is_read_is_never_unknown(brokers: Brokers) -> None:
+    reader, worker = brokers.new("reader"), brokers.new("worker")
+    worker.push("a", custom={"track": 60})
+    worker.taken()
+    connections = reader.store._db  # type: ignore[attr-defined]
+    run = connections.run
+
+    def run_and_acknowledge(statement: str, *parameters: Any) -> Any:
+        rows = run(statement, *parameters)
+        if "fastcore.tracks" in statement:
+            worker.ack("a")
+        return rows
+
+    connections.run = run_and_acknowledge
+    assert [reader.store.track("a", reader.now).state for _ in range(2)] == ["working", "success"]
+
+
+def test_death_of_a_job_is_announced_to_a_broker_that_just_joined(brokers: Brokers) -> None:
+    first, second = brokers.new("first"), brokers.new("second")
+    eventually(lambda: first.store.health()["brokers"] == 2, "the first broker to learn of the second")
+    first.push("a", retry=-1, custom={"track": 60})
+    first.fail(first.taken())
+    eventually(lambda: "a" in second.store.ended, "the notification")
 
 
 def test_one_leads_and_the_next_takes_over_once(brokers: Brokers) -> None:
@@ -313,16 +392,3 @@ def test_no_two_that_are_alike(brokers: Brokers) -> None:
     with ThreadPoolExecutor() as pool:
         taken = [one.result(SECONDS * 3) for one in [pool.submit(offer, number) for number in range(6)]]
     assert sum(taken) > 10
-
-
-def test_a_broker_that_is_dead_gets_nothing(brokers: Brokers) -> None:
-    """It was stopped for so long that all it had was given back, and does not know that yet."""
-    stopped, other = brokers.new("stopped"), brokers.new("other")
-    for _ in range(LEASE * 3):
-        other.later(1)
-    stopped.push("a")
-    assert stopped.fetch() is None
-    stopped.now = other.now
-    stopped.later(0)
-    assert stopped.taken() == "a"
-    stopped.ack("a")

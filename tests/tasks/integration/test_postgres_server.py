@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.tasks.postgres import PostgresStore
+from fastcore_services.tasks.core.job import read_job
+from fastcore_services.tasks.postgres import PostgresStore, migrations
+from fastcore_services.tasks.postgres.connections import Connections
 from fastcore_services.tasks.postgres.migrations import known_migrations
+from fastcore_services.tasks.postgres.rows import encode_job
 from fastcore_services.tasks.store import StoreFailed
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
@@ -25,7 +28,7 @@ def server() -> Iterator[PostgresServer]:
 @pytest.fixture
 def bench(server: PostgresServer) -> Iterator[Bench]:
     server.forget("fastcore")
-    bench = Bench(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock))
+    bench = Bench(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock, timer=lambda: 0.0))
     yield bench
     bench.store.close()
 
@@ -70,7 +73,7 @@ def test_a_server_that_is_away_and_comes_back(bench: Bench, server: PostgresServ
         bench.push(jid)
     assert [bench.taken(), bench.taken()] == ["a", "b"]
     server.stop(how)
-    for change in (lambda: bench.push("d"), bench.fetch, lambda: bench.ack("a"), lambda: bench.leave(bench.worker)):
+    for change in (lambda: bench.push("d"), bench.fetch, lambda: bench.ack("a")):
         fails(change)
     fails(lambda: bench.later(10))
     at = bench.store.next_at()
@@ -117,36 +120,83 @@ def test_jobs_that_were_claimed_and_never_arrived(bench: Bench) -> None:
     with pytest.raises(StoreFailed):
         bench.fetch_many(2)
     assert bench.all_taken() == ["2"]
-    bench.later(0)  # it looks at once
+    bench.later(3)  # The broker looks for such leases when it next renews its membership.
     assert bench.all_taken() == ["0", "1"]
     assert bench.counts() == {"leased": 3}
 
 
-def test_a_worker_that_goes_while_it_is_given_a_job(bench: Bench) -> None:
+def test_claim_that_is_resent_keeps_only_the_jobs_that_arrived(bench: Bench) -> None:
+    connections = bench.store._db  # type: ignore[attr-defined]
+    run = connections.run
+
+    def run_twice(statement: str, *parameters: Any) -> Any:
+        if "fastcore.claim(" in statement:
+            connections.run = run
+            connections.lost_answers += 1
+            run(statement, *parameters)
+        return run(statement, *parameters)
+
+    bench.push_all({"jid": "lost"}, {"jid": "arrived"})
+    connections.run = run_twice
+    assert bench.taken() == "arrived"
+    bench.later(3)
+    assert bench.all_taken() == ["lost"]
+
+
+def test_worker_that_leaves_during_its_claim_loses_the_job(bench: Bench) -> None:
     bench.push("a")
     going = bench.join("going")
-    before_the_answer(bench, "claim", lambda: bench.leave(going))
-    assert bench.fetch(worker=going) is None
+    before_the_answer(bench, "claim", lambda: bench.leave(going, gave_notice=True))
+    bench.fetch(worker=going)
     assert bench.taken() == "a"
 
 
-def test_worker_and_server_go_while_a_job_is_given(bench: Bench, server: PostgresServer) -> None:
-    bench.push("a")
-    going = bench.join("going")
-    before_the_answer(bench, "claim", lambda: (bench.leave(going), server.stop()))
-    fails(lambda: bench.fetch(worker=going))
-    server.start()
-    bench.later(1)
-    assert bench.taken() == "a"
-
-
-def test_a_worker_that_is_given_a_job_while_it_goes(bench: Bench) -> None:
+def test_worker_gets_no_job_while_it_leaves(bench: Bench) -> None:
     bench.push_all({"jid": "a"}, {"jid": "b"})
     going = bench.join("going")
     bench.taken(worker=going)
     before_the_answer(bench, "change", lambda: bench.fetch_many(2, worker=going))
-    bench.leave(going)
+    bench.leave(going, gave_notice=True)
     assert sorted(bench.all_taken()) == ["a", "b"]
+
+
+def test_workers_get_a_full_timeout_after_a_database_outage(bench: Bench, server: PostgresServer) -> None:
+    bench.push("a")
+    bench.taken()
+    server.stop()
+    fails(lambda: bench.later(600))
+    server.start()
+    bench.later(1)
+    bench.later(59)
+    assert bench.counts() == {"leased": 1}
+    bench.later(1)
+    assert bench.counts() == {"ready": 1}
+
+
+def test_upgrade_waits_for_earlier_brokers_and_keeps_their_leases(
+    server: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    earlier = known_migrations()[:3]
+    with monkeypatch.context() as patch:
+        patch.setattr(migrations, "known_migrations", lambda: earlier)
+        migrations.migrate(Connections(server.dsn, "earlier"))
+    server.run("SELECT earlier.join('running', 3600000)")
+    server.run("INSERT INTO earlier.lanes (queue, priority) VALUES ('default', 128)")
+    for wid in ("returns", "dead"):
+        job = encode_job(read_job(b'{"jid":"%b","jobtype":"t","args":[]}' % wid.encode(), 0))
+        server.run("INSERT INTO earlier.jobs VALUES (1, 0, 1, 1, 1, 'l', false, %s, NULL, %s, %s)", wid, wid, job)
+    with pytest.raises(StoreFailed, match="Stop all of them"):
+        PostgresStore(server.dsn, schema="earlier")
+    assert server.run("SELECT max(version) FROM earlier.migrations") == [(3,)]
+    server.run("UPDATE earlier.brokers SET lost = 1")  # An earlier broker does this when it stops.
+    bench = Bench(lambda rules, clock: PostgresStore(server.dsn, rules, schema="earlier", clock=clock, timer=lambda: 0))
+    server.run("UPDATE earlier.jobs SET claimed = %s", bench.now)  # The migration used the real clock.
+    bench.later(30)
+    returns = bench.join("returns")
+    bench.later(31)
+    bench.ack("returns", returns)
+    assert bench.jids("ready") == ["dead"] and bench.counts() == {"ready": 1}
+    bench.store.close()
 
 
 def test_a_job_that_is_leased_anew_before_its_release_is_answered(bench: Bench) -> None:
@@ -156,7 +206,7 @@ def test_a_job_that_is_leased_anew_before_its_release_is_answered(bench: Bench) 
     other = bench.join("other")
     before_the_answer(bench, "change", lambda: bench.fetch_many(2, worker=other))
     bench.release("a")
-    assert (bench.worker.jobs, other.jobs) == (set(), {"a", "b"})
+    assert {one.wid: one.jobs for one in bench.store.list_workers(bench.now, True)} == {"w": set(), "other": {"a", "b"}}
     bench.leave(other)
     assert sorted(bench.all_taken()) == ["a", "b"]
 

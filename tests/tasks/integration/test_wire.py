@@ -263,9 +263,9 @@ def test_beats_tell_workers_what_to_do(broker: BrokerProcess) -> None:
         assert peer.fetch() is None
 
 
-def test_a_worker_that_is_killed_gives_back_at_once(broker: BrokerProcess) -> None:
+def test_job_of_a_killed_worker_goes_to_a_waiting_worker(broker: BrokerProcess) -> None:
     with broker.connect() as producer, broker.connect("alive") as alive:
-        dying = broker.connect("dying")
+        dying = broker.connect("dying", beat_timeout=15)
         producer.push("a")
         assert dying.fetch() is not None
         alive.send("FETCHB", {"wait": LONG_FETCH_SECONDS})

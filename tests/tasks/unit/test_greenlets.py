@@ -2,16 +2,18 @@
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from itertools import count
 
 import gevent
 import gevent.event
 import pytest
 
+from fastcore_services.tasks.core.reports import Released, Report
 from fastcore_services.tasks.data import wire
 from fastcore_services.tasks.data.answers import Later
 from fastcore_services.tasks.data.greenlets import Greenlets
 
-JOB = wire.bulk(b'{"jid":"a","jobtype":"t","args":[]}')
+JOB = wire.bulk(b'{"jid":"a","jobtype":"t","args":[],"custom":{"fencing_token":7}}')
 
 
 class Asking:
@@ -19,7 +21,7 @@ class Asking:
 
     def __init__(self) -> None:
         self.requests = deque([b"FETCHB"])
-        self.busy = self.ended = False
+        self.busy = self.ended = self.has_left = False
         self.greeted, self.worker = True, "its worker"
         self.heard: list[bytes] = []
 
@@ -33,13 +35,13 @@ class Store:
     def __init__(self) -> None:
         self.ended: set[str] = set()
         self.before_the_next_turn: Callable[[], None] | None = None
-        self.doubted: list[str] = []
+        self.released: list[Released] = []
 
     def left(self, worker: str, now: int) -> None:
         """It has another connection."""
 
-    def doubt(self, worker: str, jid: str, now: int) -> None:
-        self.doubted.append(jid)
+    def report(self, worker: str, report: Report, now: int) -> None:
+        self.released += report.released
 
     def next_at(self) -> None:
         return None
@@ -117,7 +119,35 @@ def test_lost_while_its_job_is_claimed(broker: Broker) -> None:
     broker.commands.while_it_claims = broker.lose_peer
     broker.commands.goes_on.set()
     broker.go_on()
-    assert broker.store.doubted == ["a"]
+    assert broker.store.released == [Released("a", 7)]
+
+
+def test_job_is_not_released_when_the_connection_closes_after_the_reply(broker: Broker) -> None:
+    broker.commands.goes_on.set()
+    broker.go_on()
+    broker.lose_peer()
+    broker.go_on()
+    assert broker.peer.heard == [JOB] and not broker.store.released
+
+
+@pytest.mark.parametrize("reads_before_the_end", [0, 1])
+def test_waiter_wakes_up_if_the_job_ends_while_the_store_is_read(broker: Broker, reads_before_the_end: int) -> None:
+    reads = count()
+
+    def read(now: int) -> bytes | None:
+        number = next(reads)
+        if number == reads_before_the_end:
+            broker.store.ended.add("a")
+            broker.go_on()
+        return b"success" if number > reads_before_the_end else None
+
+    broker.commands.answer_to = lambda *_: read(0) or Later(3600, read, b"working", jid="a")
+    broker.commands.goes_on.set()
+    broker.peer = Asking()
+    broker.carrier.has_requests(broker.peer)
+    for _ in range(3):
+        broker.go_on()
+    assert broker.peer.heard == [b"success"]
 
 
 def test_connection_is_closed_when_its_request_raises(broker: Broker) -> None:

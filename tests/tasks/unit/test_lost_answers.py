@@ -137,10 +137,9 @@ def test_a_connection_that_breaks_behind_an_answer(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("fetch", [b"FETCH", b"FETCHB {}"])
-@pytest.mark.parametrize("waits", [False, True], ids=["turns", "greenlets"])
-def test_the_job_in_the_last_answer_of_a_connection(bench: Bench, waits: bool, fetch: bytes) -> None:
-    """Another connection of the same worker lives on."""
-    bench.store.waits = waits
+@pytest.mark.parametrize("sends_epoch", [False, True])
+def test_the_job_in_the_last_answer_of_a_connection(bench: Bench, sends_epoch: bool, fetch: bytes) -> None:
+    """Another connection of the same worker lives on. With an epoch, only the next HELLO can release the job."""
     server = TaskServer(bench.store, clock=lambda: bench.now)
     server.start(None, [])  # type: ignore[arg-type]
 
@@ -158,8 +157,8 @@ def test_the_job_in_the_last_answer_of_a_connection(bench: Bench, waits: bool, f
         return line.down[0]
 
     broken, other = Line(server), Line(server)
-    for line in broken, other:
-        assert ask(line, b'HELLO {"v":2,"wid":"w"}') == b"+OK\r\n"
+    assert ask(broken, b'HELLO {"v":2,"wid":"w"%b}' % (b',"holds":[],"epoch":1' * sends_epoch)) == b"+OK\r\n"
+    assert ask(other, b'HELLO {"v":2,"wid":"w"}') == b"+OK\r\n"
     assert b'"jid":"a"' in ask(broken, fetch)
     assert b'"jid":"b"' in ask(other, b"FETCH")
     assert ask(other, b'BEAT {"wid":"w"}') == b"+OK\r\n"  # it has heard of "b"
@@ -168,6 +167,9 @@ def test_the_job_in_the_last_answer_of_a_connection(bench: Bench, waits: bool, f
     for _ in range(2):
         bench.now += GRACE // 2
         ask(other, b'BEAT {"wid":"w"}')
+    if sends_epoch:
+        assert bench.store.counts(bench.now)["leased"] == 2
+        ask(Line(server), b'HELLO {"v":2,"wid":"w","holds":["b"],"epoch":2}')
     await_(lambda: bench.store.counts(bench.now)["ready"])
     assert b'"jid":"a"' in ask(other, b"FETCH")
     server.stop()

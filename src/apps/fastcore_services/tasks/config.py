@@ -37,7 +37,8 @@ class Timeouts(Section):
     """From connecting to HELLO."""
     worker: Annotated[Timeout, AfterValidator(_longer_than_a_fetch)] = 60_000
     """A worker of which nothing is heard for so long is taken for dead, and its jobs wait again. Faktory's clients beat
-    every 15 s; a HELLO may name a shorter time."""
+    every 15 s; a HELLO may name a shorter time. With PostgreSQL, a worker whose connections have all closed has a third
+    of this time, but at least 5 s, to reconnect."""
     drain: Timeout = 10_000
     """When stopping: answers that wait for the disk."""
 

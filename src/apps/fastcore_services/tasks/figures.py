@@ -4,7 +4,7 @@ import math
 from collections import Counter
 
 from fastcore.metrics import Metrics
-from fastcore_services.tasks.core.workers import Workers
+from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.demand import Demand
 from fastcore_services.tasks.store import STATES, JobStore, QueueFigures
 
@@ -18,9 +18,9 @@ COUNTERS = {
 }
 
 
-def fetching(workers: Workers) -> Counter[str]:
+def fetching(workers: list[Worker]) -> Counter[str]:
     """By queue, how many workers fetch from it and take jobs."""
-    return Counter(queue for worker in workers.by_wid.values() if not worker.quiet for queue in worker.queues)
+    return Counter(queue for worker in workers if not worker.quiet for queue in worker.queues)
 
 
 class Figures:
@@ -47,17 +47,13 @@ class Figures:
         self._labels |= queues.keys()
         for name, text in COUNTERS.items():
             self._count(name, text)
-        workers = Counter(
-            label
-            for worker in self._store.workers.by_wid.values()
-            if not worker.quiet
-            for label in set(map(label_of, worker.queues))
-        )
+        alive = self._store.list_workers(now)
+        workers = Counter(label for worker in alive if not worker.quiet for label in set(map(label_of, worker.queues)))
         for label, its in queues.items():
             self._publish(label, its, workers[label], now)
         for state, number in self._store.counts(now).items():
             self._states[state].set(number)
-        self._workers.set(len(self._store.workers.by_wid))
+        self._workers.set(len(alive))
         self._read_only.set(int(failed))
 
     def _count(self, name: str, text: str) -> None:

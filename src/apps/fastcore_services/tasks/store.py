@@ -10,7 +10,7 @@ of order.
 """
 
 import fnmatch
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Literal, Protocol
 
@@ -22,7 +22,7 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import BadJob, Job
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Report
-from fastcore_services.tasks.core.workers import Worker, Workers
+from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.counts import Counts
 
 State = Literal["ready", "scheduled", "retries", "leased", "dead"]
@@ -32,6 +32,10 @@ STATES: tuple[State, ...] = ("ready", "scheduled", "retries", "leased", "dead")
 
 class StoreFailed(Exception):
     """Nothing can be written any more; the text says why, and is for operators."""
+
+
+DATABASE_UNAVAILABLE = "the broker cannot use its database; see the broker's log"
+"""What clients get instead of a database's own message, which names hosts and roles."""
 
 
 class Refused(Exception):
@@ -125,8 +129,6 @@ class JobStore(Protocol):
     figures: Counts
     waits: bool
     """Its methods may wait for others, as for a database: then each caller has a greenlet of its own."""
-    workers: Workers
-    """Who is connected to this broker."""
     woken: Callable[[], None]
     """Set by who serves those that wait: called when by another's doing a job may be due sooner, or has ended."""
     ended: set[str]
@@ -152,6 +154,12 @@ class JobStore(Protocol):
 
     def hello(self, wid: str, hello: dict[str, Any], now: int, timeout: int | None = None) -> Worker: ...
 
+    def release_unheld(self, worker: Worker, holds: Collection[str], epoch: int, now: int) -> bool:
+        """Requeue the worker's jobs that are not in `holds`, because their fetch replies were lost.
+
+        Return False, and do nothing, if the worker has already sent a higher `epoch`. An epoch of 0 means none.
+        """
+
     def claim(self, worker: Worker, queues: Sequence[str], n: int, now: int) -> list[bytes]:
         """Up to n jobs for it, as JSON with the number of the lease (`custom.fencing_token`). The first queue that has
         one due comes first; in a queue priority, then age. Within all limits. Expired ones are dropped."""
@@ -160,15 +168,23 @@ class JobStore(Protocol):
         """By jid, what was refused: its lease is over (STALE). One that is not known was done before: no error."""
 
     def left(self, worker: Worker, now: int, gave_notice: bool = False) -> None:
-        """One of its connections is closed. With the last one, or when it gave notice, it is gone: what it had waits
-        again at once, and but for who gave notice a crash is counted."""
+        """Count a closed connection of the worker.
 
-    def doubt(self, worker: Worker, jid: str, now: int) -> None:
-        """A connection of it broke behind the answer that gave it this job: it may not know that it has it. Unless it
-        says something of it before a silent worker would be dead, the job waits again, and nobody is to blame."""
+        If the worker gave notice, its jobs are requeued at once. Otherwise it is lost with its last connection, and
+        each of its jobs is requeued with a crash counted. A shared store first allows time to reconnect to any broker.
+        """
 
     def beat(self, worker: Worker, now: int, rss_kb: int = 0) -> list[str]:
         """It lives. Answers which of its jobs are cancelled."""
+
+    def find_worker(self, wid: str, now: int) -> Worker | None:
+        """Return the worker to pass to `beat`, or None if it is unknown."""
+
+    def list_workers(self, now: int, with_jobs: bool = False) -> list[Worker]:
+        """Return the living workers of all brokers. Their `jobs` may be empty unless `with_jobs` is true."""
+
+    def signal_worker(self, wid: str, state: str) -> None:
+        """Set a worker's state to "quiet" or "terminate". The latter is final. Unknown workers are ignored."""
 
     # --- time ---
 
@@ -253,6 +269,12 @@ class LocalStore(JobStore, Protocol):
 
     def together(self) -> AbstractContextManager[None]:
         """What is done inside takes one sync together, unless somebody waits for it before."""
+
+    def doubt(self, worker: Worker, jid: str, now: int) -> None:
+        """Note that the connection broke right after this job was sent, so the worker may not have received it.
+
+        Unless the worker mentions the job within the worker timeout, it is requeued without counting a failure.
+        """
 
     def push_texts(self, texts: list[bytes], now: int) -> list[BadJob | Refused | None]:
         """Each for a producer of its own: what it hears, None for yes."""

@@ -11,7 +11,7 @@ import msgspec
 
 from fastcore_services.tasks.core.job import BadJob
 from fastcore_services.tasks.data.server import TaskServer
-from fastcore_services.tasks.store import JobStore, Refused, StoreFailed
+from fastcore_services.tasks.store import DATABASE_UNAVAILABLE, JobStore, Refused, StoreFailed
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.service import TaskService
@@ -42,13 +42,17 @@ class Access:
             with server.carrier.lock:
                 return ask(server.store, server.clock())
         except StoreFailed as failure:
-            raise _read_only(str(failure)) from None
+            if server.store.waits:
+                server.carrier.fail(str(failure))
+            raise _unavailable(server, str(failure)) from None
+        except Refused as refused:
+            raise refusal(refused) from None
 
     def change(self, do: Callable[[JobStore, int], T]) -> T:
         """What it did is durable when this returns."""
         server = self.server
         if server.carrier.failed:
-            raise _read_only(server.carrier.failed)
+            raise _unavailable(server, server.carrier.failed)
         try:
             with server.carrier.lock:
                 made = do(server.store, server.clock())
@@ -56,7 +60,7 @@ class Access:
             server.store.sync()
         except StoreFailed as failure:
             server.carrier.fail(str(failure))
-            raise _read_only(str(failure)) from None
+            raise _unavailable(server, str(failure)) from None
         except Refused as refused:
             raise refusal(refused) from None
         except BadJob as problem:
@@ -80,8 +84,13 @@ def refusal(refused: Refused) -> falcon.HTTPError:
     return falcon.HTTPError(STATUS[refused.code], description=str(refused))
 
 
-def _read_only(why: str) -> falcon.HTTPError:
-    return falcon.HTTPServiceUnavailable(description=f"the store is read-only: {why}")
+def describe_failure(server: TaskServer, why: str) -> str:
+    """Return what clients may know about a failure of the store."""
+    return DATABASE_UNAVAILABLE if server.store.waits else f"the store is read-only: {why}"
+
+
+def _unavailable(server: TaskServer, why: str) -> falcon.HTTPError:
+    return falcon.HTTPServiceUnavailable(description=describe_failure(server, why))
 
 
 def body(req: falcon.Request) -> bytes:

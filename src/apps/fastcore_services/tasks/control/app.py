@@ -10,7 +10,7 @@ from fastcore_services import control_plane, openapi, pages
 from fastcore_services.audit import AuditTrail
 from fastcore_services.control_guard import data_plane_auth
 from fastcore_services.tasks.config import load_settings
-from fastcore_services.tasks.control.access import Access
+from fastcore_services.tasks.control.access import Access, describe_failure
 from fastcore_services.tasks.control.batches import BatchViews
 from fastcore_services.tasks.control.job_changes import ChangeViews
 from fastcore_services.tasks.control.jobs import JobViews
@@ -68,7 +68,7 @@ class Plane:
             return ["the service has not started"]
         return [
             *(["stopping"] if self._service.draining else []),
-            *([f"the store is read-only: {server.carrier.failed}"] if server.carrier.failed else []),
+            *([describe_failure(server, server.carrier.failed)] if server.carrier.failed else []),
         ]
 
     def status(self) -> dict[str, Any]:

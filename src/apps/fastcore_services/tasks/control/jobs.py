@@ -85,9 +85,8 @@ class JobViews:
             raise falcon.HTTPBadRequest(description="order is newest, and of dead jobs only")
         chosen = filter_of(req.get_param("queue"), req.get_param("jobtype"), req.get_param("text"), None, bool(order))
         found, after = self._look(state, chosen, req.get_param("after"), limit)
-        holders = {
-            jid: worker.wid for worker in self._access.server.store.workers.by_wid.values() for jid in worker.jobs
-        }
+        workers = self._access.read(lambda store, now: store.list_workers(now, True)) if state == "leased" else []
+        holders = {jid: worker.wid for worker in workers for jid in worker.jobs}
         resp.media = [listed_job(job, holders.get(job.jid)) for job in found]
         if after is not None:
             resp.append_link(f"{req.path}?{falcon.to_query_str({**req.params, 'after': after}, prefix=False)}", "next")

@@ -132,7 +132,7 @@ def find(store: JobStore, now: int, name: str) -> Queue | None:
 
 
 def queues(store: JobStore, now: int) -> list[Queue]:
-    workers = fetching(store.workers)
+    workers = fetching(store.list_workers(now))
     return [
         Queue(
             name=queue.name,

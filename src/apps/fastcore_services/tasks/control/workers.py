@@ -29,7 +29,7 @@ class Worker(Struct, kw_only=True):
 
 
 class WorkerViews:
-    """Those that are connected to this broker."""
+    """The workers of all brokers that share the store."""
 
     def __init__(self, access: Access):
         self._access = access
@@ -71,14 +71,13 @@ class WorkerViews:
         self._ask(resp, wid, "terminate")
 
     def _ask(self, resp: falcon.Response, wid: str, state: Literal["quiet", "terminate"]) -> None:
-        worker = known(self._known().get(wid), "worker")
-        if worker.state != "terminate":  # there is no way back from it
-            worker.state = state
+        known(self._known().get(wid), "worker")
+        self._access.change(lambda store, now: store.signal_worker(wid, state))
         resp.status = falcon.HTTP_202
-        resp.media = _told(worker)
+        resp.media = _told(known(self._known().get(wid), "worker"))
 
     def _known(self) -> dict[str, Known]:
-        return self._access.server.store.workers.by_wid
+        return {worker.wid: worker for worker in self._access.read(lambda store, now: store.list_workers(now, True))}
 
 
 def _told(worker: Known) -> Worker:

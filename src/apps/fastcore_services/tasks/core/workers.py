@@ -25,8 +25,10 @@ class Worker:
     state: str = ""
     """What it is to do: nothing, quiet, terminate."""
     rss_kb: int = 0
-    holds: frozenset[str] | None = None
-    """Jobs it had when it said HELLO last; None: it does not say."""
+    epoch: int = 0
+    """The highest epoch in a HELLO to this broker, or 0. Connections with a lower one get no jobs."""
+    recorded: int = 0
+    """The last value of `seen` that a shared store has recorded."""
 
     def fetches_from(self, queues: Iterable[str]) -> None:
         self.queues.update(queues)

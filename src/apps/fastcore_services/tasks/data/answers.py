@@ -32,21 +32,25 @@ Answer = bytes | Later
 Command = Callable[["Commands", "Peer", bytes, int], Answer]
 
 
+class _Custom(Struct):
+    fencing_token: int
+
+
 class _Job(Struct):
     jid: str
-    args: msgspec.Raw
+    custom: _Custom
 
 
 _jobs = msgspec.json.Decoder(_Job | list[_Job]).decode
 
 
-def jids_in(answer: bytes) -> list[str]:
-    """Of the jobs that it gives."""
+def leases_in(answer: bytes) -> dict[str, int]:
+    """Return the fencing token of each job in a fetch reply, by jid. Other replies have none."""
     try:
         found = _jobs(answer.partition(b"\r\n")[2])
-    except msgspec.DecodeError:
-        return []
-    return [job.jid for job in (found if isinstance(found, list) else [found])]
+    except (msgspec.DecodeError, RecursionError):
+        return {}
+    return {job.jid: job.custom.fencing_token for job in (found if isinstance(found, list) else [found])}
 
 
 def told(problem: BadRequest | BadJob | Refused) -> bytes:

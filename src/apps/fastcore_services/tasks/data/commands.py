@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from fastcore_services.tasks.core.job import BadJob
-from fastcore_services.tasks.core.reports import Released, Report
 from fastcore_services.tasks.core.times import TIME_MAX
 from fastcore_services.tasks.data import alike, extensions, faktory, wire
 from fastcore_services.tasks.data.answers import Answer, told
@@ -83,17 +82,19 @@ class Commands:
         if password and not wire.knows_password(hello, password, peer.salt, peer.password_hash):
             raise BadRequest("wrong password")
         if hello.wid is not None:
-            if not 1 <= len(hello.wid) <= 255:
-                raise BadRequest("wid must be a string of 1 to 255 characters")
+            if not 1 <= len(hello.wid) <= 255 or "\0" in hello.wid:
+                raise BadRequest("wid must be a string of 1 to 255 characters, without NUL")
+            if hello.epoch and hello.holds is None:
+                raise BadRequest("epoch requires holds")
             if hello.beat_timeout is not None and not BEAT_LEAST <= hello.beat_timeout <= BEAT_MOST:
                 raise BadRequest(f"beat_timeout must be between {BEAT_LEAST:g} and {BEAT_MOST} seconds")
             timeout = None if hello.beat_timeout is None else int(hello.beat_timeout * 1000)
             told = {name: value for name, value in read_members(rest).items() if name not in ("pwdhash", "holds")}
             peer.worker = self.store.hello(hello.wid, told, now, timeout)
             if hello.holds is not None:
-                peer.worker.holds = frozenset(hello.holds)
-                lost = sorted(peer.worker.jobs.difference(hello.holds))
-                self.store.report(peer.worker, Report(released=[Released(jid) for jid in lost]), now)
+                if not self.store.release_unheld(peer.worker, frozenset(hello.holds), hello.epoch, now):
+                    raise Refused("STALE", f"the worker has already connected with an epoch above {hello.epoch}")
+                peer.epoch, peer.worker.epoch = hello.epoch, max(hello.epoch, peer.worker.epoch)
         peer.knows_extensions = hello.fastcore is not None
         peer.greeted = True
         if peer.connection is not None:

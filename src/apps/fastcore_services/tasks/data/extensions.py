@@ -61,6 +61,8 @@ def fetch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> Answer:
     worker = worker_of(peer, queues)
 
     def again(now: int) -> bytes | None:
+        if 0 < peer.epoch < worker.epoch:  # The worker has abandoned this connection.
+            return None
         found = context.store.claim(worker, queues, asked.n, now)
         return wire.bulk(b"[%b]" % b",".join(found)) if found else None
 
@@ -110,10 +112,9 @@ def _wait(context: "Commands", jid: str, now: int) -> Answer:
         found = context.store.track(jid, now)
         return wire.bulk(to_json(found)) if found.is_final else None
 
-    answer = again(now)
-    if answer is not None:
-        return answer
-    return Later(TRACK_SECONDS, again, wire.bulk(to_json(context.store.track(jid, now))), jid=jid)
+    track = context.store.track(jid, now)
+    answer = wire.bulk(to_json(track))
+    return answer if track.is_final else Later(TRACK_SECONDS, again, answer, jid=jid)
 
 
 def batch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
@@ -175,7 +176,7 @@ def cron(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
 def scale(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
     asked = read_scale(rest)
     queues = [queue for queue in context.store.queues(now) if queue.name in asked.queues]
-    workers = context.store.workers.by_wid.values()
+    workers = context.store.list_workers(now)
     there = sum(not worker.quiet and not worker.queues.isdisjoint(asked.queues) for worker in workers)
     return wire.bulk(to_json({"there": there, **context.server.demand.answer(queues, now, asked.wait, asked.slots)}))
 

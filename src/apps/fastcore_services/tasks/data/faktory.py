@@ -13,7 +13,7 @@ from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
 from fastcore_services.tasks.data import wire
 from fastcore_services.tasks.data.answers import Answer, Command, Later, worker_of
 from fastcore_services.tasks.data.wire import OK, BadRequest, Reader
-from fastcore_services.tasks.store import Filter, JobStore, State
+from fastcore_services.tasks.store import Filter, JobStore, State, StoreFailed
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.data.commands import Commands
@@ -100,12 +100,18 @@ def _report(context: "Commands", peer: "Peer", report: Report, now: int) -> byte
 
 def beat(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
     told = read_beat(rest)
-    worker = context.store.workers.by_wid.get(told.wid)
+    store = context.store
+    worker = store.find_worker(told.wid, now)
     if worker is None:
         raise BadRequest("no worker of that wid is known: say HELLO again")
-    if told.current_state in ("quiet", "terminate") and not worker.state:
-        worker.state = "quiet"  # it says so of itself: it fetches no more
-    cancelled = context.store.beat(worker, now, told.rss_kb if isinstance(told.rss_kb, int) else 0)
+    cancelled = []
+    try:
+        if told.current_state in ("quiet", "terminate") and not worker.state:
+            store.signal_worker(worker.wid, "quiet")  # The worker has stopped fetching.
+        cancelled = store.beat(worker, now, told.rss_kb if isinstance(told.rss_kb, int) else 0)
+    except StoreFailed:
+        if peer.knows_extensions:  # It may know another broker. A Faktory client does not, and may exit on an error.
+            raise
     answer: dict[str, Any] = {"state": worker.state} if worker.state else {}
     if cancelled and peer.knows_extensions:
         answer["cancelled"] = cancelled

@@ -15,23 +15,25 @@ import gevent.event
 import gevent.pool
 
 from fastcore_services import background
+from fastcore_services.tasks.core.reports import Released, Report
 from fastcore_services.tasks.data import wire
-from fastcore_services.tasks.data.answers import Later, jids_in
+from fastcore_services.tasks.data.answers import Later, leases_in
 from fastcore_services.tasks.data.commands import Commands
 from fastcore_services.tasks.data.parking import Parked, Parking
 from fastcore_services.tasks.data.peer import Peer
-from fastcore_services.tasks.store import JobStore, StoreFailed
+from fastcore_services.tasks.store import DATABASE_UNAVAILABLE, JobStore, StoreFailed
 from fastcore_services.time_slice import TimeSlice
 
 log = logging.getLogger("fastcore.tasks")
 
 LOOK_SECONDS = 1.0  # at the least: how often it is asked whether there is something to do
+TICK_SECONDS = 0.1  # The longest sleep between checks for maintenance, which a request can make due sooner.
 
 
 class Greenlets:
     def __init__(self, store: JobStore, commands: Commands, clock: Callable[[], int]):
         self.failed = ""
-        """Why the store could not be used the last time; empty: it could."""
+        """A message for clients while the store cannot be used; otherwise empty."""
         self.lock = nullcontext()
         """Such stores can be used by many at the same time."""
         self._store, self._commands, self._clock = store, commands, clock
@@ -48,7 +50,7 @@ class Greenlets:
         self._greenlets.spawn(background.run_restarting, self._ask_forever)
 
     def stop(self) -> None:
-        """What is being carried out is answered."""
+        """Finish the requests in progress, and start no others."""
         self._stopping = True
         self._news.set()
         self._greenlets.join(timeout=5.0)
@@ -65,32 +67,24 @@ class Greenlets:
 
     def lost(self, peer: Peer) -> None:
         self._parking.remove(peer)
-        if peer.worker is not None:
-            self._greenlets.spawn(self._used, self._store.left, peer.worker, self._clock())
-            self._doubt(peer, peer.given)
-
-    def _doubt(self, peer: Peer, answer: bytes) -> None:
-        if peer.worker is not None:
-            for jid in jids_in(answer):
-                self._store.doubt(peer.worker, jid, self._clock())
+        # A broker's shutdown says nothing about its workers.
+        if peer.worker is not None and not peer.has_left and not self._stopping:
+            peer.has_left = True
+            self._store.left(peer.worker, self._clock())
 
     def fail(self, why: str) -> None:
-        """For now: a database comes back."""
+        """Report the store as unavailable until the next tick succeeds."""
         if not self.failed:
             log.error("the store cannot be used: %s", why)
-        self.failed = why
+        self.failed = DATABASE_UNAVAILABLE
 
     def _used(self, method: Callable[..., Any], *arguments: Any) -> Any:
         """What a method of the store answers, or None when the store cannot be used."""
         try:
-            answer = method(*arguments)
+            return method(*arguments)
         except StoreFailed as failure:
             self.fail(str(failure))
             return None
-        if self.failed:
-            log.warning("the store can be used again")
-            self.failed = ""
-        return answer
 
     # --- carrying out ---
 
@@ -100,16 +94,19 @@ class Greenlets:
 
     def _serve(self, peer: Peer) -> None:
         time_slice = TimeSlice()
-        while peer.requests and not peer.ended:
+        while peer.requests and not peer.ended and not self._stopping:
             began = time.monotonic()
-            peer.given = b""
             made = self._used(self._commands.answer_to, peer, peer.requests.popleft(), self._clock())
+            if peer.ended:  # If this was HELLO, the connection had no worker yet when it was lost.
+                self.lost(peer)
             if isinstance(made, Later):
                 if not peer.ended:  # lost while it was asked for: nobody waits
-                    self._parking.add(peer, made, self._clock())
+                    parked = self._parking.add(peer, made, self._clock())
+                    if made.jid:  # The job may have ended since the store was read.
+                        self._ask(parked)
                     self._news.set()
                 return
-            self._answer(peer, made or wire.error(f"the store cannot be used: {self.failed}", "UNAVAILABLE"))
+            self._answer(peer, made or wire.error(DATABASE_UNAVAILABLE, "UNAVAILABLE"))
             if not peer.greeted:
                 peer.close()
             if peer.requests:  # A request that does not need the database never waits.
@@ -118,20 +115,32 @@ class Greenlets:
         peer.busy = False
 
     def _answer(self, peer: Peer, answer: bytes) -> None:
-        peer.given = answer
-        if peer.ended:
-            self._doubt(peer, answer)
+        """Send a reply. If the connection is already closed, release the jobs in it.
+
+        Once a reply is sent, the worker may be running its jobs, whatever becomes of the connection.
+        """
+        if peer.ended and (leases := leases_in(answer)):
+            released = [Released(jid, token) for jid, token in leases.items()]
+            self._used(self._store.report, peer.worker, Report(released=released), self._clock())
         peer.answer([answer])
 
     def _tick_forever(self) -> None:
         while not self._stopping:
-            due = self._used(self._store.next_at)
-            now = self._clock()
+            due, now = self._store.next_at(), self._clock()
             if due is not None and due <= now:
-                self._used(self._store.tick, now)
-            if due is None or self.failed:
-                due = now + LOOK_SECONDS * 1000
-            gevent.sleep(min(LOOK_SECONDS, max(0.001, (due - self._clock()) / 1000)))
+                self._tick(now)
+            pause = TICK_SECONDS if due is None else (due - self._clock()) / 1000
+            gevent.sleep(min(TICK_SECONDS, max(0.001, pause)))
+
+    def _tick(self, now: int) -> None:
+        try:
+            self._store.tick(now)
+        except StoreFailed as failure:
+            self.fail(str(failure))
+        else:
+            if self.failed:
+                log.warning("the store can be used again")
+                self.failed = ""
 
     def _ask_forever(self) -> None:
         """Whoever waits is asked again when there may be a job, who has waited for longest first."""
@@ -142,6 +151,7 @@ class Greenlets:
             for jid in list(self._store.ended):
                 self._store.ended.discard(jid)
                 for parked in self._parking.for_end_of(jid):
+                    parked.is_outdated = parked.is_asked
                     self._ask(parked)
             for queue in self._parking.queues():
                 due = self._used(self._store.next_due, [queue], now)
@@ -150,7 +160,8 @@ class Greenlets:
                         self._ask(parked)
             for parked in self._parking.overdue(now):
                 if not parked.is_asked:
-                    self._unpark(parked, parked.later.otherwise)
+                    parked.is_asked = True  # Requests that are pipelined behind it must not block this loop.
+                    self._spawn_for(parked.peer, self._unpark, parked, parked.later.otherwise)
 
     def _seconds_to_next(self) -> float:
         now = self._clock()
@@ -162,7 +173,7 @@ class Greenlets:
         return min(LOOK_SECONDS, max(0.0, nearest - now / 1000))
 
     def _ask(self, parked: Parked) -> None:
-        if not parked.is_asked:
+        if not parked.is_asked and not self._stopping:
             parked.is_asked = True
             self._spawn_for(parked.peer, self._try, parked)
 
@@ -173,11 +184,11 @@ class Greenlets:
         parked.is_asked = False
         if answer is not None or parked.is_over:
             self._unpark(parked, answer or parked.later.otherwise)
+        elif parked.is_outdated:
+            parked.is_outdated = False
+            self._ask(parked)
 
     def _unpark(self, parked: Parked, answer: bytes) -> None:
-        if self._parking.has(parked):
-            self._parking.remove(parked.peer)
-            self._answer(parked.peer, answer)
-            self._serve(parked.peer)
-        else:  # lost while the store was asked; its worker may live on by another connection
-            self._doubt(parked.peer, answer)
+        self._parking.remove(parked.peer)
+        self._answer(parked.peer, answer)
+        self._serve(parked.peer)

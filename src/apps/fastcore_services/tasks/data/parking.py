@@ -13,6 +13,8 @@ class Parked:
         self.timer: Timer | None = None
         self.is_asked = False
         """It is being seen whether there is something for it."""
+        self.is_outdated = False
+        """Something changed while `is_asked` was set, so the result may be out of date."""
         self.is_over = False
         """Its time."""
 
@@ -27,12 +29,13 @@ class Parking:
     def __len__(self) -> int:
         return len(self._by_peer)
 
-    def add(self, peer: Peer, later: Later, now: int) -> None:
+    def add(self, peer: Peer, later: Later, now: int) -> Parked:
         parked = self._by_peer[peer] = Parked(peer, later)
         parked.timer = self._wheel.set(now / 1000 + later.seconds, parked)
         for names, places in ((later.queues, self._by_queue), ((later.jid,) if later.jid else (), self._by_jid)):
             for name in names:
                 places.setdefault(name, {})[parked] = None
+        return parked
 
     def remove(self, peer: Peer) -> None:
         parked = self._by_peer.pop(peer, None)

@@ -34,6 +34,10 @@ class Peer(Protocol):
         self.greeted = False
         self.knows_extensions = False
         self.worker: Worker | None = None
+        self.has_left = False
+        """The store knows that this connection of the worker is closed."""
+        self.epoch = 0
+        """From HELLO. If it is not 0, the worker lists the jobs it has received whenever it reconnects."""
         self.given = b""
         """The answer to its last request. Until it says more it may not have heard it."""
         self.busy = False

@@ -16,7 +16,7 @@ import gevent.lock
 from fastcore_services import background
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import wire
-from fastcore_services.tasks.data.answers import Answer, Later, jids_in
+from fastcore_services.tasks.data.answers import Answer, Later, leases_in
 from fastcore_services.tasks.data.commands import ALIKE, Commands
 from fastcore_services.tasks.data.parking import Parked, Parking
 from fastcore_services.tasks.data.peer import Peer
@@ -135,8 +135,9 @@ class Turns:
     def _leave(self, peer: Peer, worker: Worker, now: int) -> None:
         with contextlib.suppress(Refused):  # the disk is full; as it is silent from now on, `tick` comes upon it
             self._store.left(worker, now)
-        for jid in jids_in(peer.given):
-            self._store.doubt(worker, jid, now)
+        if not peer.epoch:  # Otherwise the worker's next HELLO settles it.
+            for jid in leases_in(peer.given):
+                self._store.doubt(worker, jid, now)
 
     def _next_tick(self) -> int | None:
         at = self._store.next_at()

@@ -3,10 +3,10 @@
 import hashlib
 import hmac
 import re
-from typing import Any, Generic, TypeVar
+from typing import Annotated, Any, Generic, TypeVar
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 _CONTROL = re.compile(r"[\r\n\0]+")
 T = TypeVar("T")
@@ -104,6 +104,8 @@ class Hello(Struct):
     fastcore: int | None = None
     holds: list[str] | None = None
     """Of a worker that comes back: the jobs it has. Others were leased when an answer was lost, and wait again."""
+    epoch: Annotated[int, Meta(ge=0, lt=1 << 62)] = 0
+    """With `holds`: the number of this fetch connection. Connections with a lower one get no more jobs."""
 
 
 def password_hash(password: str, salt: str, rounds: int) -> str:

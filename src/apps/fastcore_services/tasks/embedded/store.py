@@ -9,7 +9,7 @@ Invariants
 
 import contextlib
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from os import PathLike
 from typing import Any
@@ -128,6 +128,12 @@ class EmbeddedStore(Browsing, Pushing):
             for jid in worker.jobs:
                 self._held.trust(self._held.leases[jid])
         return worker
+
+    def release_unheld(self, worker: Worker, holds: Collection[str], epoch: int, now: int) -> bool:
+        if 0 < epoch < worker.epoch:
+            return False
+        self.report(worker, Report(released=[Released(jid) for jid in sorted(worker.jobs.difference(holds))]), now)
+        return True
 
     def claim(self, worker: Worker, queues: Sequence[str], n: int, now: int) -> list[bytes]:
         worker = self._hear(worker, queues, now)
@@ -273,6 +279,17 @@ class EmbeddedStore(Browsing, Pushing):
     def beat(self, worker: Worker, now: int, rss_kb: int = 0) -> list[str]:
         worker.seen, worker.rss_kb = now, rss_kb
         return sorted(worker.cancelled)
+
+    def find_worker(self, wid: str, now: int) -> Worker | None:
+        return self.workers.by_wid.get(wid)
+
+    def list_workers(self, now: int, with_jobs: bool = False) -> list[Worker]:
+        return list(self.workers.by_wid.values())
+
+    def signal_worker(self, wid: str, state: str) -> None:
+        worker = self.workers.by_wid.get(wid)
+        if worker is not None and worker.state != "terminate":
+            worker.state = state
 
     # --- time ---
 

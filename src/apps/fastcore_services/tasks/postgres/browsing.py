@@ -10,16 +10,16 @@ from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, opens_at
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import text_of
-from fastcore_services.tasks.core.workers import Workers
+from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.counts import Counts
 from fastcore_services.tasks.postgres.census import Census, Number
 from fastcore_services.tasks.postgres.connections import Connections, Missed
 from fastcore_services.tasks.postgres.lanes import Lanes
-from fastcore_services.tasks.postgres.leases import Leases
 from fastcore_services.tasks.postgres.limits import Account, Limits
 from fastcore_services.tasks.postgres.membership import Membership
 from fastcore_services.tasks.postgres.pages import page
 from fastcore_services.tasks.postgres.rows import CANCELLED, COLUMNS, DEAD, Found, Lookup, found, limit_name
+from fastcore_services.tasks.postgres.sessions import Sessions
 from fastcore_services.tasks.postgres.turn import Turn
 from fastcore_services.tasks.postgres.turns import Turns
 from fastcore_services.tasks.store import STATES, Filter, Page, QueueFigures, Rules, State, Track
@@ -47,8 +47,7 @@ class Browsing:
         self._census = Census(db, timer)
         self._turns = Turns(db, self._lanes, self._limits, self._census, rules, dice, ring)
         self._lookup = Lookup(db)
-        self.workers = Workers()
-        self._leases = Leases()
+        self._sessions = Sessions(db, membership)
         self.figures = Counts()
         self._removed: set[str] = set()
         """Queues that are not listed until they are used again. Their lanes stay, for brokers go by their numbers."""
@@ -96,6 +95,22 @@ class Browsing:
             if waiting.due and waiting.oldest is not None:
                 told.oldest = waiting.oldest if told.oldest is None else min(told.oldest, waiting.oldest)
         return told
+
+    # --- workers ---
+
+    def list_workers(self, now: int, with_jobs: bool = False) -> list[Worker]:
+        workers = {worker.wid: worker for worker in self._sessions.alive(now)}
+        if with_jobs:
+            for jid, wid in self._db.run("SELECT jid, worker FROM fastcore.leases()"):
+                if wid in workers:
+                    workers[wid].jobs.add(jid)
+        return list(workers.values())
+
+    def find_worker(self, wid: str, now: int) -> Worker | None:
+        return self._sessions.find(wid, now)
+
+    def signal_worker(self, wid: str, state: str) -> None:
+        self._sessions.signal(wid, state)
 
     # --- jobs ---
 
@@ -177,22 +192,29 @@ class Browsing:
 
     def flush(self) -> None:
         self._db.run("SELECT fastcore.flush()")
-        self._leases.clear()
         self._forget_queues(self._named(["*"]))
 
     # --- what becomes of a job ---
 
     def track(self, jid: str, now: int) -> Track:
-        rows = self._db.run("SELECT told, ended FROM fastcore.tracks WHERE jid = %s AND until > %s", (jid, now))
-        told = _track_of(rows[0][0]) if rows else Track(jid, "unknown")
-        row = self._lookup.one(jid)
-        if row is None:
-            return told if rows and rows[0][1] else Track(jid, "unknown")  # it was done, and only its progress was kept
+        if "\0" in jid:
+            return Track(jid, "unknown")
+        # One statement has one snapshot. With two, a job that ends in between would be in neither table.
+        [(*columns, text, ended, until)] = self._db.run(
+            "SELECT j.*, t.told, t.ended, l.until FROM (VALUES (1)) one"  # noqa: S608
+            " LEFT JOIN (SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = %(jid)s) j ON true"
+            " LEFT JOIN fastcore.tracks t ON t.jid = %(jid)s AND t.until > %(now)s"
+            " LEFT JOIN fastcore.lease_timers l ON l.jid = %(jid)s AND l.token = j.token",
+            {"jid": jid, "now": now},
+        )
+        if columns[0] is None:
+            return _track_of(text) if ended else Track(jid, "unknown")
+        row = found(tuple(columns))
+        told = Track(jid, "unknown") if text is None else _track_of(text)
         told.state = _state_of(row, now)
         if row.is_leased:
-            told.wid = row.worker
-            if (lease := self._leases.get(jid)) is not None:
-                told.started_at, told.reserve_until = text_of(lease.claimed), text_of(lease.until)
+            told.wid, told.started_at = row.worker, text_of(row.claimed)
+            told.reserve_until = text_of(until or row.reserved_until)
         told.result, told.failure = None, None if row.job.failure is None else row.job.told_failure()
         return told
 
@@ -206,22 +228,19 @@ class Browsing:
             why = job.failure.message if job.failure else "it was killed"
             return told | {"state": "dead", "reasons": [f"it is dead since {text_of(job.died)}: {why}"]}
         if row.is_leased:
-            return told | {"state": "leased", "reasons": [self._who_has(row)]}
+            return told | {"state": "leased", "reasons": [self._who_has(row, now)]}
         reasons = [*self._obstacles(row, now)]
-        if not self._is_fetched_from(job.queue):
+        if not any(job.queue in worker.queues and not worker.quiet for worker in self.list_workers(now)):
             reasons.append("no living worker fetches from its queue")
         elif not reasons:
             ready = self._figures_of(job.queue, self._census.take(now)).ready
             reasons.append(f"{ready} jobs of its queue are due, and it is among them")
         return told | {"state": "waiting", "reasons": reasons}
 
-    def _who_has(self, row: Found) -> str:
-        lease = self._leases.get(row.job.jid)
-        until = (
-            f", until {text_of(lease.until)} at the latest" if lease is not None and lease.token == row.token else ""
-        )
+    def _who_has(self, row: Found, now: int) -> str:
+        until = self.track(row.job.jid, now).reserve_until or text_of(row.reserved_until)
         told = "; it is told to give it up" if row.state == CANCELLED else ""
-        return f"worker {row.worker} has it{until}{told}"
+        return f"worker {row.worker} has it, until {until} at the latest{told}"
 
     def _obstacles(self, row: Found, now: int) -> Iterator[str]:
         job = row.job
@@ -248,17 +267,6 @@ class Browsing:
         )
         by = f", by {', '.join(jid for (jid,) in rows)}" if rows else ""
         return f"{account.usage.running} run, {when}{by}"
-
-    def _is_fetched_from(self, queue: str) -> bool:
-        """By a worker of any broker; of others it is known after their next beat."""
-        if any(queue in worker.queues and not worker.quiet for worker in self.workers.by_wid.values()):
-            return True
-        return bool(
-            self._db.run(
-                "SELECT 1 FROM fastcore.brokers WHERE lost IS NULL AND id <> %s AND %s = ANY (queues)",
-                (self._membership.id, queue),
-            )
-        )
 
 
 def _state_of(row: Found, now: int) -> Any:

@@ -8,14 +8,13 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.postgres.combining import Combiner
 from fastcore_services.tasks.postgres.connections import Connections, Missed
 from fastcore_services.tasks.postgres.lanes import Lane, Lanes
 from fastcore_services.tasks.postgres.leases import Leases
 from fastcore_services.tasks.postgres.limits import Limits
 from fastcore_services.tasks.postgres.membership import Membership
-from fastcore_services.tasks.postgres.rows import Found, job_of, storable
+from fastcore_services.tasks.postgres.rows import Found, job_of
 from fastcore_services.tasks.postgres.starts import Starts
 from fastcore_services.tasks.postgres.turns import Turns
 from fastcore_services.tasks.store import StoreFailed
@@ -26,15 +25,38 @@ ROUNDS_MAX = 10
 """Of a claim that finds jobs which may not start; then whoever asked may ask again."""
 RAISE_EVERY = 1000
 """Jobs taken from a lane before its floor rises: so many dead rows a claim may have to pass."""
+REMEMBER_MS = 10_000
+"""How long a lease stays in `Claims.recent`."""
+SERVER_MS = 20_000
+"""How long the database may keep executing a statement after its connection broke."""
+UNCERTAIN_MAX = 10_000
 
 _encode = msgspec.json.Encoder().encode
 
 
 class Asked(Struct):
-    worker: Worker
+    wid: str
+    epoch: int
     queues: tuple[str, ...]
     n: int
     now: int
+
+
+class Lease(Struct):
+    """What is needed to acknowledge a job without reading its row."""
+
+    queue: str
+    wid: str
+    token: int
+    claimed: int
+
+
+class Uncertain(Struct):
+    """A claim whose result may have been lost, so that the database has leases that no worker received."""
+
+    delivered: set[int]
+    """The tokens of the leases that did arrive."""
+    until: int | None = None
 
 
 class Claims:
@@ -54,6 +76,11 @@ class Claims:
         self._claim = Combiner(self._claim_all)
         self._starts = Starts(limits, turns)
         self._claimed_from: set[Lane] = set()
+        self.recent: dict[str, Lease] = {}
+        """A cache of this broker's recent leases of unlinked jobs, by jid. The database checks each entry on use."""
+        self._number = 0
+        self._uncertain: dict[int, Uncertain] = {}
+        """By claim number."""
 
     def __call__(self, asked: Asked) -> list[Found]:
         return self._claim(asked)
@@ -61,31 +88,63 @@ class Claims:
     def _claim_all(self, asked: list[Asked]) -> Sequence[list[Found]]:
         now = max(one.now for one in asked)
         got: list[list[Found]] = [[] for _ in asked]
-        with self._leases.lock:
-            try:
-                for _ in range(ROUNDS_MAX):
-                    if not self._claim_more(asked, got, now):
-                        break
-            except Missed:
-                self._membership.next_beat = now  # it was taken for dead
-            except BaseException:
-                self._leases.is_sure = False
-                self._membership.next_beat = now  # which finds out what was leased all the same
-                raise
-            for one, rows in zip(asked, got, strict=True):
-                for row in rows:
-                    self._leases.take(row, one.worker, now)
+        self._number += 1
+        lost_answers = self._db.lost_answers
+        try:
+            for _ in range(ROUNDS_MAX):
+                if not self._claim_more(asked, got, now):
+                    break
+        except BaseException:
+            self._mark_uncertain(set())
+            raise
+        if self._db.lost_answers != lost_answers:
+            self._mark_uncertain({row.token for rows in got for row in rows})
+        for row in chain.from_iterable(got):
+            job = row.job
+            if not job.linked:
+                self.recent[job.jid] = Lease(job.queue, row.worker, row.token, now)
         self._raise_floors()
         return got
 
+    def _mark_uncertain(self, delivered: set[int]) -> None:
+        if len(self._uncertain) < UNCERTAIN_MAX:  # In an outage, only the first claims can have reached the database.
+            self._uncertain[self._number] = Uncertain(delivered)
+
+    def clean_up(self, now: int) -> None:
+        """Release the leases that were lost on the way from the database, and evict old entries from `recent`."""
+        self.recent = {jid: lease for jid, lease in list(self.recent.items()) if lease.claimed > now - REMEMBER_MS}
+        if not (claims := dict(self._uncertain)):
+            return
+        rows = self._db.run(
+            "SELECT jid, token, claim_number FROM fastcore.leases() WHERE broker = %s AND claim_number = ANY (%s)",
+            (self._membership.id, list(claims)),
+        )
+        self._leases.release({jid: token for jid, token, number in rows if token not in claims[number].delivered}, now)
+        for number, claim in claims.items():
+            claim.until = claim.until or now + SERVER_MS
+            if claim.until <= now:
+                del self._uncertain[number]
+
     def _claim_more(self, asked: list[Asked], got: list[list[Found]], now: int) -> bool:
-        """False: there is no more for them."""
-        wanted = [one.n - len(rows) for one, rows in zip(asked, got, strict=True)]
+        """Claim the jobs that are still missing. Return whether another round may find more."""
+        epochs: dict[str, int] = {}
+        for one in asked:
+            epochs[one.wid] = max(one.epoch, epochs.get(one.wid, 0))
+        wanted = [
+            one.n - len(rows) if one.epoch == epochs[one.wid] else 0 for one, rows in zip(asked, got, strict=True)
+        ]
         slots, parts = self._distribute(asked, wanted, now)
         if not parts:
             return False
         size = min(BYTES_AT_ONCE, BYTES_EACH * len(asked))
-        rows = self._ask([storable(asked[number].worker.wid) for number in slots], parts, now, size)
+        wids = [asked[number].wid for number in slots]
+        try:
+            rows = self._ask(wids, {wid: epochs[wid] for wid in wids}, parts, now, size)
+        except Missed as rejected:
+            for one in asked:
+                if f"{one.epoch} {one.wid}" in rejected.names:
+                    one.n = 0
+            return True
         started = self._starts([row for _, row in rows], now)
         for slot, row in rows:
             if row.job.jid in started:
@@ -121,12 +180,14 @@ class Claims:
             yield [lane.id for lane in ready], most
             is_first = False
 
-    def _ask(self, workers: list[str], parts: list[dict[str, Any]], now: int, size: int) -> list[tuple[int, Found]]:
+    def _ask(
+        self, workers: list[str], epochs: dict[str, int], parts: list[dict[str, Any]], now: int, size: int
+    ) -> list[tuple[int, Found]]:
         """Jobs that are leased now, each with its place among the workers; and what is told of lanes is learned."""
         news = {id: self._lanes.by_id[id].news for part in parts for id in part["lanes"]}
         rows = self._db.run(
-            "SELECT * FROM fastcore.claim(%s, %s, %s, %s, %s)",
-            (workers, _encode(parts).decode(), now, self._membership.id, size),
+            "SELECT * FROM fastcore.claim(%s, %s, %s, %s, %s, %s, %s)",
+            (workers, _encode(parts).decode(), now, self._membership.id, size, _encode(epochs).decode(), self._number),
         )
         got: list[tuple[int, Found]] = []
         for slot, lane_id, run_at, id, jid, token, state, job in rows:
@@ -136,7 +197,7 @@ class Claims:
                 self._claimed_from.add(lane)
                 lane.taken += 1
                 lane.taken_to = max(lane.taken_to, run_at)
-                row = Found(state, token, workers[slot], lane_id, run_at, id, job_of(job, run_at))
+                row = Found(state, token, workers[slot], lane_id, run_at, id, job_of(job, run_at), now)
                 got.append((slot, row))
         got.sort(key=lambda pair: pair[0])
         return got

@@ -14,7 +14,7 @@ import psycopg
 from psycopg import errors
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from fastcore_services.tasks.store import StoreFailed
+from fastcore_services.tasks.store import Refused, StoreFailed
 
 #: What libpq would wait for without end: a host that is gone, a network that is cut. Whoever says otherwise is heard.
 PATIENCE = {
@@ -54,6 +54,8 @@ class Connections:
         self._places = threading.BoundedSemaphore(most)
         self.failure = ""
         """Why the database could not be asked the last time; empty: it could."""
+        self.failures = 0
+        """The number of statements that failed because the database could not be used."""
         self.lost_answers = 0
         """Statements whose connection broke: whether they were carried out is not known."""
 
@@ -69,8 +71,20 @@ class Connections:
         return re.sub(r"\bfastcore\b", f'"{self.schema}"', statement).encode()
 
     def run(self, statement: LiteralString, parameters: Sequence[Any] | Mapping[str, Any] = ()) -> list[Row]:
-        """One statement, which is one transaction. When its connection breaks it is sent once more: it must not matter
-        if it was carried out before. Raises Missed, StoreFailed."""
+        """Execute one statement as one transaction. It must be idempotent: it is resent if its connection was stale.
+
+        Raises:
+            Missed: A precondition no longer holds.
+            Refused: PostgreSQL cannot store one of the values.
+            StoreFailed: The database cannot be used.
+        """
+        try:
+            return self._run(statement, parameters)
+        except StoreFailed:
+            self.failures += 1
+            raise
+
+    def _run(self, statement: LiteralString, parameters: Sequence[Any] | Mapping[str, Any]) -> list[Row]:
         query = statement if self.schema == "fastcore" else self.in_schema(statement)
         with self._places:
             for _ in range(AGAIN_MAX):
@@ -90,6 +104,8 @@ class Connections:
                         raise Missed(frozenset(_names(error))) from None
                     if not connection.broken:
                         self._free.append(connection)
+                        if isinstance(error, psycopg.DataError | errors.ProgramLimitExceeded):
+                            raise Refused("ERR", f"invalid value: {error.diag.message_primary or error}") from error
                         raise self._failed(error) from error
                     self.lost_answers += 1
                     if used:  # since it was used last the database was away; then the others are broken as well

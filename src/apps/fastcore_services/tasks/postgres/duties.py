@@ -2,12 +2,12 @@
 
 import contextlib
 
-from fastcore_services.tasks.core import reports
-from fastcore_services.tasks.postgres.connections import Connections, Missed, Row
+from fastcore_services.tasks.postgres.connections import Connections, Missed
 from fastcore_services.tasks.postgres.inbox import Inbox
+from fastcore_services.tasks.postgres.leases import AUDIT_MS, Leases
 from fastcore_services.tasks.postgres.limits import Limits
 from fastcore_services.tasks.postgres.membership import Membership
-from fastcore_services.tasks.postgres.rows import COLUMNS, TAKEN, found
+from fastcore_services.tasks.postgres.rows import COLUMNS, found
 from fastcore_services.tasks.postgres.schedules import Schedules
 from fastcore_services.tasks.postgres.turns import Turns
 from fastcore_services.tasks.store import Rules
@@ -26,27 +26,43 @@ class Duties:
         db: Connections,
         turns: Turns,
         limits: Limits,
+        leases: Leases,
         schedules: Schedules,
         membership: Membership,
         rules: Rules,
         now: int,
     ):
         self._db, self._turns, self._limits, self._rules = db, turns, limits, rules
-        self._schedules, self._membership = schedules, membership
+        self._leases, self._schedules, self._membership = leases, schedules, membership
         self._inbox = Inbox(db, turns, membership)
-        self._inbox_at = self._sweep_at = self._forget_at = now
+        self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._forget_at = now
         self._crowded = ""
         """The name of the limit that was looked at last."""
 
     def next_at(self) -> int | None:
         if self._membership.term is None:
             return None
-        times = (self._inbox_at, self._sweep_at, self._forget_at, self._schedules.next_tick)
+        times = (
+            self._inbox_at,
+            self._sweep_at,
+            self._audit_at,
+            self._expire_at,
+            self._forget_at,
+            self._schedules.next_tick,
+        )
         return min(time for time in times if time is not None)
 
     def do(self, now: int) -> None:
         if self._membership.term is None:
             return
+        # This comes first, right after the caller has checked that heartbeats were not interrupted.
+        if self._expire_at <= now:
+            self._expire_at = now + SWEEP_MS
+            self._expire_at = min(self._expire_at, self._leases.expire_workers(now) or self._expire_at)
+        if self._audit_at <= now:
+            self._audit_at = now + AUDIT_MS
+            if self._leases.audit(now):
+                self._audit_at = now
         if self._inbox_at <= now:
             self._inbox_at = now + INBOX_MS
             if self._inbox.take_in(now):
@@ -55,7 +71,7 @@ class Duties:
             self._sweep_at = now + SWEEP_MS
             self._schedules.refresh()
             self._open_limits(now)
-            if self._rescue(now):
+            if self._leases.expire_reservations(now):
                 self._sweep_at = now
         if self._schedules.next_tick is not None and self._schedules.next_tick <= now:
             self._schedules.push_due(now)
@@ -63,31 +79,6 @@ class Duties:
             self._forget_at = now + FORGET_MS
             if self._forget(now):
                 self._forget_at = now
-
-    def _rescue(self, now: int) -> bool:
-        """What lost brokers held waits again, but for what their workers have taken with them to others. That is given
-        the time of one more lease. True: there is more."""
-        lost = self._db.run(
-            "SELECT id FROM fastcore.brokers WHERE lost <= %s", (self._membership.at(now) - self._membership.lease,)
-        )
-        for (broker,) in lost:
-            rows = self._db.run("SELECT " + COLUMNS + " FROM fastcore.held_by(%s, %s)", (broker, AT_ONCE))  # noqa: S608
-            if rows:
-                self._give_back(rows, now)
-                return True
-            self._db.run("DELETE FROM fastcore.brokers WHERE id = %s", (broker,))
-        return False
-
-    def _give_back(self, rows: list[Row], now: int) -> None:
-        turn = self._turns.new(now)
-        turn.change.terms.append(self._membership.condition())
-        for row in map(found, rows):
-            if row.state == TAKEN:  # its worker never heard of it
-                turn.released(row, 0)
-            else:
-                turn.failed(row, reports.lost(row.worker))
-        with contextlib.suppress(Missed):  # another leads, or a worker has come to another broker
-            self._turns.commit(turn)
 
     def _open_limits(self, now: int) -> None:
         """Whoever ends a job lets in those that wait for that; this is for those whose broker was killed just then."""
@@ -98,8 +89,6 @@ class Duties:
     def _forget(self, now: int) -> bool:
         """True: there is more."""
         self._db.run("SELECT fastcore.forget(%s)", (now,))
-        if orphans := self._db.run("SELECT " + COLUMNS + " FROM fastcore.orphans(%s)", (AT_ONCE,)):  # noqa: S608
-            self._give_back(orphans, now)
         rows = self._db.run(
             "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608
             (now - int(self._rules.dead_days * 86_400_000), AT_ONCE),

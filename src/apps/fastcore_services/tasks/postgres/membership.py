@@ -1,64 +1,75 @@
-"""This broker among others on the same database: its lease, and who leads.
+"""This broker's membership among the brokers of a database, and leader election.
 
-A broker lives as long as it renews one row, and with it all that its workers hold. The leader does what only one should
-do (`duties`). It may be stopped at any moment and go on long after another has been elected: each of its changes says
-in which term it was decided, and does nothing when that is over.
+The leader does the maintenance that only one broker should do (`duties`). It may stall at any moment and resume long
+after another was elected, so its changes name its term and fail if that term is over.
 """
 
 import os
 import socket
+from collections.abc import Callable
 from typing import Any
 
 from fastcore_services.tasks.postgres.connections import Connections
 
-BEATS = 4  # in the time of a lease
+BEATS = 4  # Renewals per lease.
 
 
 class Membership:
-    def __init__(self, db: Connections, lease: int):
-        """lease: milliseconds after which a broker that is not heard of is dead."""
-        self._db, self.lease = db, lease
+    def __init__(self, db: Connections, lease: int, timer: Callable[[], float]):
+        """`lease` is how many milliseconds a membership lasts without renewal. `timer` is monotonic, in seconds."""
+        self._db, self.lease, self._timer = db, lease, timer
+        self._name = f"{socket.gethostname()}:{os.getpid()}"
         self.id = 0
         self.term: int | None = None
-        """In which it leads; None: it does not."""
-        self.lost: list[int] = []
-        """Brokers whose workers may come here, with what they hold."""
+        """The term in which this broker leads, or None."""
         self.brokers = 1
         self.ahead = 0
-        """Milliseconds by which the database's clock was ahead when this broker joined. Leases are by that clock: a
-        broker whose own is wrong takes nobody for dead."""
-        self.next_beat = 0
+        """Milliseconds by which the database's clock was ahead when this broker joined. Memberships and workers expire
+        by the database's clock, so that a broker with a wrong clock does not expire them."""
+        self._next_beat = 0
+        self._failures, self._renewed = db.failures, timer()
 
     def at(self, now: int) -> int:
-        """By the clock of leases."""
+        """Convert a time to the database's clock."""
         return now + self.ahead
 
     def join(self, now: int) -> None:
-        name = f"{socket.gethostname()}:{os.getpid()}"
-        [(self.id, there)] = self._db.run("SELECT * FROM fastcore.join(%s, %s)", (name, self.lease))
+        [(self.id, there)] = self._db.run("SELECT * FROM fastcore.join(%s, %s)", (self._name, self.lease))
         self.ahead = there - now
+        recently = self.at(now) + self.lease - 2 * (self.lease // BEATS)
+        if not self._db.run("SELECT 1 FROM fastcore.brokers WHERE id <> %s AND until > %s", (self.id, recently)):
+            self._extend_sessions(now)  # No broker was there to receive heartbeats.
+        self.beat(now)
 
-    def beat(self, now: int, queues: list[str]) -> list[str]:
-        """queues: its workers fetch from. Answers which of its jobs are cancelled. When it was taken for dead, it is
-        another broker from now on."""
-        self.next_beat = now + self.lease // BEATS
-        [row] = self._db.run(
-            "SELECT alive, leads, lost, cancelled, brokers FROM fastcore.beat(%s, %s, %s, %s)",
-            (self.id, self.at(now), self.lease, queues),
+    @property
+    def next_beat(self) -> int:
+        return 0 if self._was_interrupted() else self._next_beat
+
+    def _was_interrupted(self) -> bool:
+        """Return whether the database failed, or it or this process stalled, since the last renewal."""
+        return self._db.failures != self._failures or self._timer() - self._renewed > self.lease / 2000
+
+    def beat(self, now: int) -> None:
+        """Renew the membership, and the leadership if this broker has it or it is vacant."""
+        failures, began = self._db.failures, self._timer()
+        if self._was_interrupted():
+            self._extend_sessions(now)
+        [(self.term, self.brokers)] = self._db.run(
+            "SELECT * FROM fastcore.beat(%s, %s, %s, %s)", (self.id, self._name, self.at(now), self.lease)
         )
-        alive, self.term, self.lost, cancelled, self.brokers = row
-        if not alive:
-            self.join(now)
-        return list(cancelled)
+        self._next_beat, self._failures, self._renewed = now + self.lease // BEATS, failures, began
+
+    def _extend_sessions(self, now: int) -> None:
+        self._db.run("SELECT fastcore.extend_sessions(%s)", (self.at(now),))
 
     def condition(self) -> dict[str, Any]:
-        """For `Change.terms`."""
+        """Return an entry for `Change.terms`."""
         return {"broker": self.id, "term": self.term}
 
-    def leave(self, now: int) -> None:
-        """What its workers hold stays theirs if they come to another broker in time."""
+    def leave(self) -> None:
+        """End the membership and the leadership. Workers' sessions and leases are not affected."""
         self._db.run(
-            "WITH gone AS (UPDATE fastcore.brokers SET lost = %s WHERE id = %s RETURNING id)"
-            " UPDATE fastcore.leader SET until = 0 WHERE broker IN (SELECT id FROM gone) RETURNING term",
-            (self.at(now), self.id),
+            "WITH gone AS (DELETE FROM fastcore.brokers WHERE id = %s)"
+            " UPDATE fastcore.leader SET until = 0 WHERE broker = %s",
+            (self.id, self.id),
         )

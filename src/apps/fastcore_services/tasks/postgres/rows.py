@@ -13,7 +13,7 @@ _job_of = msgspec.msgpack.Decoder(Job).decode
 WAITING, PARKED, TAKEN, LEASED, CANCELLED, DEAD = "w", "p", "t", "l", "c", "d"
 """States of a row; migrations/0001_tables.sql says what they mean."""
 
-COLUMNS = "jid, state, token, worker, lane, run_at, id, job"
+COLUMNS = "jid, state, token, worker, lane, run_at, id, job, claimed"
 
 
 class Found(Struct):
@@ -26,6 +26,13 @@ class Found(Struct):
     run_at: int
     id: int
     job: Job
+    claimed: int
+    """When the last lease began."""
+
+    @property
+    def reserved_until(self) -> int:
+        """When the lease expires, unless it was extended."""
+        return self.claimed + self.job.reserve * 1000
 
     @property
     def is_leased(self) -> bool:
@@ -41,8 +48,8 @@ def job_of(packed: bytes, run_at: int) -> Job:
 
 def found(row: Row) -> Found:
     """Of COLUMNS."""
-    _, state, token, worker, lane, run_at, id, packed = row
-    return Found(state, token, worker or "", lane, run_at, id, job_of(packed, run_at))
+    _, state, token, worker, lane, run_at, id, packed, claimed = row
+    return Found(state, token, worker or "", lane, run_at, id, job_of(packed, run_at), claimed or 0)
 
 
 def storable(text: str) -> str:
@@ -71,7 +78,7 @@ class Lookup:
         return self([jid]).get(jid)
 
     def _look_all(self, asked: list[list[str]]) -> list[dict[str, Found]]:
-        jids = list({jid for some in asked for jid in some})
+        jids = list({jid for some in asked for jid in some if "\0" not in jid})  # A NUL would fail every caller.
         rows = self._db.run("SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = ANY (%s)", (jids,))  # noqa: S608
         by_jid = {row[0]: row for row in rows}
         return [{jid: found(by_jid[jid]) for jid in some if jid in by_jid} for some in asked]

@@ -11,7 +11,6 @@ from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import text_of, time_after
 from fastcore_services.tasks.postgres.changes import Change, End, Move, Push
 from fastcore_services.tasks.postgres.lanes import Lanes
-from fastcore_services.tasks.postgres.leases import Lease
 from fastcore_services.tasks.postgres.limits import Account
 from fastcore_services.tasks.postgres.rows import (
     CANCELLED,
@@ -139,6 +138,8 @@ class Turn:
         if row.job.linked:
             self._free(row.job, row.job.options)
             self._count(_place(row), row.job.options, b"", ended=1)
+            if row.job.options.track_seconds:
+                self.ended.append(row.job.jid)
 
     def drop(self, row: Found, state: str) -> None:
         """It is gone; state: what is said of it when it is tracked."""
@@ -163,11 +164,11 @@ class Turn:
         if name := limit_name(job):
             self.reopened.add(name)
 
-    def done_plainly(self, lease: Lease) -> None:
-        """One on which nothing hangs."""
-        if lease.queue in self._lanes.limits:
-            self.reopened.add(f"queue:{lease.queue}")
-        self.change.ends.append(End(lease.jid, LEASED, lease.token))
+    def done_plainly(self, jid: str, queue: str, token: int) -> None:
+        """Complete a leased job that is not linked to anything, which does not require its row."""
+        if queue in self._lanes.limits:
+            self.reopened.add(f"queue:{queue}")
+        self.change.ends.append(End(jid, LEASED, token))
 
     def _end(self, row: Found) -> None:
         self._leave(row.job)

@@ -88,9 +88,14 @@ class Wakeups:
 
     def _send(self, news: News) -> None:
         text = msgspec.json.encode(news).decode()
-        if len(text) > BYTES_MAX:
-            text = msgspec.json.encode(News(news.broker, is_all=False)).decode()
-        self._db.run("SELECT fastcore.tell(%s, %s)", (self._channel, text))
+        if len(text.encode()) <= BYTES_MAX:
+            self._db.run("SELECT fastcore.tell(%s, %s)", (self._channel, text))
+        elif len(news.ended) > 1:  # Polling finds lanes, but not jobs that have ended.
+            half = len(news.ended) // 2
+            self._send(News(news.broker, news.lanes, news.ended[:half]))
+            self._send(News(news.broker, ended=news.ended[half:]))
+        else:
+            self._send(News(news.broker, ended=news.ended, is_all=False))
 
     def _tell(self) -> None:
         while not self._closing.is_set():
@@ -116,6 +121,7 @@ class Wakeups:
                 if self._closing.is_set():  # `close` may have looked before
                     return
                 self._hear(News(0, is_all=False))  # Poll for the notifications that were missed.
+                self._send(News(self._membership.id))  # A broker that believes it is alone sends no notifications.
                 self._first_attempt_done.set()
                 for note in connection.notifies():
                     if self._closing.is_set():

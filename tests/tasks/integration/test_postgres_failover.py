@@ -1,0 +1,175 @@
+"""Real brokers on one database, with real workers, while brokers restart or the database is down."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+import urllib.error
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from itertools import cycle
+from pathlib import Path
+
+import pytest
+
+from fastcore.tasks import Unavailable
+from fastcore.tasks.client import Client
+from tests.support.ports import free_ports
+from tests.support.postgres_server import PostgresServer, binary
+from tests.support.tasks import worker_jobs as jobs
+from tests.support.tasks.broker_process import BrokerProcess
+from tests.support.tasks.worker_process import WorkerProcess
+from tests.support.waiting import SECONDS, eventually
+
+RESTART_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "35"))
+"""How long brokers keep restarting: more than twice the workers' timeout of 15 s."""
+
+
+class Deployment:
+    """Starts processes, and stops them when `stack` closes."""
+
+    def __init__(self, database: PostgresServer, folder: Path, stack: ExitStack):
+        self._database, self._folder, self._stack = database, folder, stack
+
+    def broker(self) -> BrokerProcess:
+        store = f"store: postgresql://tester@127.0.0.1:{self._database.port}/postgres\n"
+        broker = BrokerProcess(self._folder / "unused", store)
+        self._stack.callback(broker.stop)
+        return broker
+
+    def worker(self, port: int, *flags: str) -> WorkerProcess:
+        worker = WorkerProcess(port, self._folder / "ran", *flags)
+        self._stack.callback(worker.end)
+        return worker
+
+    def haproxy(self, brokers: list[BrokerProcess]) -> int:
+        """Start a round-robin load balancer and return its port."""
+        (port,) = free_ports(1)
+        config = self._folder / "haproxy.cfg"
+        config.write_text(
+            "global\n maxconn 200\n"
+            "defaults\n mode tcp\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n option redispatch 1\n"
+            f"listen tasks\n bind 127.0.0.1:{port}\n balance roundrobin\n"
+            + "".join(f" server broker{one.port} 127.0.0.1:{one.port}\n" for one in brokers)
+        )
+        process = self._stack.enter_context(subprocess.Popen([binary("haproxy"), "-db", "-f", config]))
+        self._stack.callback(process.kill)
+        return port
+
+    def enqueue_to(self, *ports: int) -> None:
+        client = self._stack.enter_context(Client([f"tcp://127.0.0.1:{port}" for port in ports], timeout=SECONDS))
+        self._stack.enter_context(jobs.app.using(client))
+
+
+@pytest.fixture(scope="module")
+def database() -> Iterator[PostgresServer]:
+    server = PostgresServer()
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def deployment(database: PostgresServer, tmp_path: Path) -> Iterator[Deployment]:
+    database.forget("fastcore")
+    with ExitStack() as stack:
+        yield Deployment(database, tmp_path, stack)
+
+
+def test_faktory_worker_uses_both_brokers_and_keeps_its_job_when_one_stops(deployment: Deployment) -> None:
+    first, second = deployment.broker(), deployment.broker()
+    with first.connect("w") as fetches, second.connect() as producer:
+        fetches.push("a")
+        assert fetches.fetch() is not None
+        second.post("/workers/w/quiet", {})
+        assert json.loads(producer.ask("BEAT", {"wid": "w"})) == {"state": "quiet"}
+        first.stop()
+    assert [worker["jobs"] for worker in second.get("/workers")] == [["a"]]
+    with second.connect("w") as acknowledges:
+        assert acknowledges.ask("ACK", {"jid": "a"}) == "OK"
+    assert second.get("/jobs?state=leased") == second.get("/jobs?state=ready") == []
+
+
+def test_calls_wait_for_the_database_and_do_not_reveal_it(deployment: Deployment, database: PostgresServer) -> None:
+    broker = deployment.broker()
+    deployment.enqueue_to(broker.port)
+    with ThreadPoolExecutor() as pool, broker.connect("w") as faktory:
+        database.stop()
+        try:
+            enqueued = pool.submit(jobs.quick.enqueue, 1)
+            with Client(f"tcp://127.0.0.1:{broker.port}", timeout=1) as client, pytest.raises(Unavailable) as error:
+                client.track("a")
+            messages = [str(error.value)]
+            for path in ("/jobs/a", "/readyz"):
+                with pytest.raises(urllib.error.HTTPError, match="503") as response:
+                    broker.get(path)
+                with response.value:
+                    messages.append(response.value.read().decode())
+            assert faktory.ask("BEAT", {"wid": "w"}) == "OK"
+        finally:
+            database.start()
+        assert enqueued.result(SECONDS).state == "enqueued"
+    assert not [message for message in messages if str(database.port) in message]
+    eventually(broker.ready, "readiness")
+
+
+@pytest.mark.full
+def test_results_are_never_unknown_with_several_brokers(deployment: Deployment) -> None:
+    first, second = deployment.broker(), deployment.broker()
+    deployment.worker(first.port, "--concurrency", "2")
+    deployment.enqueue_to(second.port)
+    for number in range(100):
+        assert jobs.double.enqueue(number).get(SECONDS) == 2 * number
+        handle = jobs.double.enqueue(number)
+        while (state := handle.state) != "success":
+            assert state in ("enqueued", "working")
+
+
+@pytest.mark.full
+def test_job_of_a_killed_worker_moves_to_another_worker(deployment: Deployment, tmp_path: Path) -> None:
+    brokers = [deployment.broker(), deployment.broker()]
+    port = deployment.haproxy(brokers)
+    deployment.enqueue_to(port)
+    gate = tmp_path / "gate"
+    jobs.until.enqueue(str(gate))
+    killed = deployment.worker(port, "--concurrency", "1")
+    killed.has(f"begins {gate}")
+    killed.stop(signal.SIGKILL)
+    gate.touch()
+    other = deployment.worker(port, "--concurrency", "1")
+    eventually(lambda: f"ends {gate}" in other.lines(), "the second run", 2 * SECONDS)
+
+
+@pytest.mark.full
+@pytest.mark.timeout(RESTART_SECONDS + 180)
+def test_each_job_runs_once_while_brokers_behind_haproxy_restart(deployment: Deployment, tmp_path: Path) -> None:
+    brokers = [deployment.broker() for _ in range(3)]
+    port = deployment.haproxy(brokers)
+    deployment.enqueue_to(port)
+    gates = [tmp_path / f"gate{number}" for number in range(10)]
+    for gate in gates:
+        jobs.until.enqueue(str(gate))
+    worker, _ = (deployment.worker(port, "--pool", "threads", "--concurrency", "12") for _ in range(2))
+    for gate in gates:
+        worker.has(f"begins {gate}")
+    for number in range(990):
+        jobs.quick.enqueue_in(RESTART_SECONDS * number / 990, number)
+
+    until = time.monotonic() + RESTART_SECONDS
+    for restarts, broker in enumerate(cycle(brokers)):
+        if restarts >= 6 and time.monotonic() > until:
+            break
+        if restarts % 2:
+            broker.kill()
+        else:
+            broker.stop()
+        broker.start()
+    for gate in gates:
+        gate.touch()
+    eventually(lambda: not brokers[0].counts(), "all jobs to finish", 3 * SECONDS)
+
+    expected = [f"quick {number}" for number in range(990)]
+    expected += [f"{event} {gate}" for gate in gates for event in ("begins", "ends")]
+    assert Counter(worker.lines()) == Counter(expected)
