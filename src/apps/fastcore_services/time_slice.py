@@ -1,10 +1,12 @@
 """Cooperative scheduling: a connection yields to the others after it has used the worker for a short time."""
 
+import itertools
 import time
 
 import gevent
 
 SLICE_SECONDS = 0.002
+STEPS_PER_CLOCK_READ = 64
 
 
 def yield_to_loop() -> None:
@@ -36,3 +38,19 @@ class TimeSlice:
         if self.is_used_up:
             yield_to_loop()
             self._used = 0.0
+
+
+_steps = itertools.count(1)
+_slice_end = 0.0
+
+
+def checkpoint() -> None:
+    """Mark one step of a long computation, and let the event loop run if the current time slice is used up.
+
+    Does nothing in a callback of the event loop, which cannot yield: callers must bound the work that they do there.
+    """
+    global _slice_end
+    if not next(_steps) % STEPS_PER_CLOCK_READ and time.monotonic() >= _slice_end:
+        if gevent.getcurrent() is not gevent.get_hub():
+            yield_to_loop()
+        _slice_end = time.monotonic() + SLICE_SECONDS

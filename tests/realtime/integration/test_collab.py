@@ -5,8 +5,10 @@ import contextlib
 import itertools
 import os
 import signal
+import sqlite3
 import time
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any
 
 import jwt
@@ -22,12 +24,14 @@ from fastcore_services.realtime.collab.protocol import (
     UPDATE,
     awareness_message,
     denial,
+    number,
     sync_message,
 )
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.realtime.process import RealtimeProcess
 from tests.support.realtime.webhook_backend import Operator
 from tests.support.realtime.yjs_editor import Editor
+from tests.support.realtime.yjs_updates import Typist, deletion, nested_types, nested_value, text_of, update_of
 from tests.support.waiting import SECONDS, eventually
 
 SECRET = "a secret of thirty-two characters"
@@ -307,6 +311,9 @@ HOSTILE = {
     "cut short": sync_message(UPDATE, b"\0\0")[:-1],
     "no update": sync_message(UPDATE, b"\xff" * 40),
     "no state vector": sync_message(STEP1, b"\xff" * 40),
+    "deep value": sync_message(UPDATE, update_of(nested_value(10_000))),
+    "deep types": sync_message(UPDATE, update_of(*nested_types(10_000), deleted=deletion(1, 0, 1))),
+    "reference to itself": sync_message(UPDATE, update_of(b"\x84\1\0\1a")),
     "a denial": denial("no"),
     "awareness that is no JSON": awareness_message([b"\1\1\1{"]),
     "awareness that is no UTF-8": awareness_message([b'\1\1\3"\xff"']),
@@ -327,7 +334,7 @@ def test_what_no_editor_says_closes_who_says_it(backend: RealtimeProcess, messag
         assert receive(witness) == sync_message(STEP2, b"\0\0")  # nothing of it was kept
 
 
-def test_an_update_that_makes_the_library_panic_hurts_nobody_else(backend: RealtimeProcess) -> None:
+def test_invalid_update_leaves_the_earlier_ones_in_place(backend: RealtimeProcess) -> None:
     workers = backend.workers()
     with connect(f"{url(backend)}/panic") as hostile:
         for update in ("01010100040101740361626300", "010001ffc401000101017800"):  # "abc", and a spoilt one
@@ -341,6 +348,67 @@ def test_an_update_that_makes_the_library_panic_hurts_nobody_else(backend: Realt
         assert receive(witness)[:2] == bytes((0, STEP1))
         assert b"abc" in receive(witness)
     assert backend.workers() == workers
+
+
+OVERSIZED = {
+    "nested value": lambda: sync_message(UPDATE, update_of(nested_value(100_000))),
+    "nested types": lambda: sync_message(UPDATE, update_of(*nested_types(100_000), deleted=deletion(1, 0, 1))),
+    "awareness entries": lambda: awareness_message([b"\1\1\2{}"] * 500_000),
+    "state vector entries": lambda: sync_message(STEP1, number(500_000) + b"\1\1" * 500_000),
+}
+
+
+@pytest.mark.parametrize("name", OVERSIZED)
+def test_oversized_structure_closes_only_its_sender(spacious: RealtimeProcess, name: str) -> None:
+    workers, room, ann = spacious.workers(), f"{url(spacious)}/{name.replace(' ', '-')}", Typist()
+    with connect(room) as witness, connect(room) as hostile:
+        hostile.send(OVERSIZED[name]())
+        with pytest.raises(ConnectionClosed) as closed:
+            for _ in itertools.count():
+                hostile.recv(SECONDS)
+        assert closed.value.rcvd is not None and closed.value.rcvd.code == 4400
+        witness.send(sync_message(UPDATE, ann.write("hello")))
+        assert receive(witness) == sync_message(UPDATE, ann.updates[0])
+    with connect(room) as newcomer:
+        newcomer.send(sync_message(STEP1, b"\0"))
+        assert receive(newcomer) == sync_message(STEP1, ann.doc.get_state())
+        assert receive(newcomer) == sync_message(STEP2, ann.updates[0])
+    assert spacious.workers() == workers
+
+
+def test_invalid_stored_document_is_refused_until_it_is_replaced(backend: RealtimeProcess) -> None:
+    copy = base64.b64encode(Typist().write("hello")).decode()
+    backend.api("collab_write", room="damaged", update=copy)
+    with contextlib.closing(sqlite3.connect(backend.file.parent / "documents/collab.sqlite", SECONDS)) as database:
+        with database:
+            database.execute("INSERT INTO updates SELECT id, 2, x'01' FROM rooms WHERE name = 'damaged'")
+            database.execute("UPDATE rooms SET last = 2 WHERE name = 'damaged'")
+        with connect(f"{url(backend)}/damaged") as editor, pytest.raises(ConnectionClosed) as closed:
+            editor.send(sync_message(STEP1, b"\0"))
+            for _ in itertools.count():
+                editor.recv(SECONDS)
+        assert closed.value.rcvd is not None and closed.value.rcvd.code == 4500
+        with pytest.raises(OSError, match="call collab_remove, then collab_write"):
+            backend.api("collab_write", room="damaged", update=copy)
+        assert database.execute("SELECT last FROM rooms WHERE name = 'damaged'").fetchone() == (2,)
+    backend.api("collab_remove", room="damaged")
+    backend.api("collab_write", room="damaged", update=copy)
+    assert text_of(base64.b64decode(backend.api("collab_read", room="damaged")["update"])) == "hello"
+
+
+@pytest.mark.full
+def test_documented_backup_restores_the_documents(backend: RealtimeProcess, tmp_path: Path) -> None:
+    backend.api("collab_write", room="backup", update=base64.b64encode(Typist().write("hello")).decode())
+    with (
+        contextlib.closing(sqlite3.connect(backend.file.parent / "documents/collab.sqlite")) as live,
+        contextlib.closing(sqlite3.connect(tmp_path / "collab.sqlite")) as backup,
+    ):
+        live.backup(backup)  # The same call as the shell's `.backup`.
+    restored = RealtimeProcess(tmp_path, f"collab: {{folder: {tmp_path}}}\n", workers=1)
+    try:
+        assert text_of(base64.b64decode(restored.api("collab_read", room="backup")["update"])) == "hello"
+    finally:
+        restored.stop()
 
 
 def test_a_message_over_the_limit_is_refused(backend: RealtimeProcess) -> None:

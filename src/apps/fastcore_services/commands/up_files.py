@@ -1,7 +1,6 @@
 """What `fastcore up` writes under var/: settings that people can read, copy and reload, and the secrets they name."""
 
 import fcntl
-import importlib.util
 import json
 import os
 import secrets
@@ -43,12 +42,6 @@ namespaces:
     allow_subscribe_for_client: true
     allow_history_for_subscriber: true
 """
-
-
-def _if_installed(setting: str, *packages: str) -> str:
-    """A line that needs packages of an extra. Everything else starts without them."""
-    is_there = all(importlib.util.find_spec(name) for name in packages)
-    return f"{setting}\n" if is_there else f"# after pip install 'fastcore-services[demo]': {setting}\n"
 
 
 class Files:
@@ -105,8 +98,7 @@ class Files:
             f'control: "{control}"\n'
             f"api_key_file: {json.dumps(str(self.api_key))}\n"
             f"tokens: {{keys: [{{alg: HS256, file: {json.dumps(str(self.token_secret))}}}]}}\n"
-            + _if_installed(f"collab: {{folder: {json.dumps(str(self.folder / 'collab'))}, clients: write}}", "pycrdt")
-            + NAMESPACES,
+            f"collab: {{folder: {json.dumps(str(self.folder / 'collab'))}, clients: write}}\n" + NAMESPACES,
         )
 
     def kv(self, listen: Address, control: Address) -> str:

@@ -1,6 +1,5 @@
 """Settings of live collaboration."""
 
-import importlib.util
 from collections.abc import Iterator
 from pathlib import Path as FilePath
 from typing import Annotated, Literal
@@ -21,8 +20,8 @@ class CollabLimits(Section):
     room_bytes: Annotated[int, Field(ge=1, le=1024), Whole] = 255
     """Length of a room's name."""
     document: Annotated[Size, Field(ge=1 << 16, le=1 << 28)] = 4 << 20
-    """A document with all that it remembers of changes; also the longest message of an editor. A full one takes only
-    deletions: who adds to it is told, and closed with 4413."""
+    """Maximum stored size of a document after compaction, and maximum size of a message. A full document accepts only
+    deletions; an editor that adds to it is disconnected with 4413."""
     awareness: Annotated[Size, Field(ge=64, le=1 << 20)] = 16 << 10
     """What an editor tells others of himself: name, colour, cursor."""
     editors: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1_000
@@ -42,6 +41,8 @@ class Collab(Section):
     """What those without a token may do; needs the setting `anonymous` of all clients, too."""
     memory: Annotated[Size, Field(ge=1 << 20, le=1 << 40)] = 64 << 20
     """Documents that a worker holds ready, by their size in the file; in memory they take a few times that."""
+    compact_after: Annotated[int, Field(ge=1, le=100_000), Whole] = 500
+    """Minimum number of updates between two compactions of a document. Large documents are compacted less often."""
     keep: Duration = 0
     """How long a document is kept that nobody opens or writes in; at least a day. 0: for ever."""
     limits: CollabLimits = CollabLimits()
@@ -49,8 +50,6 @@ class Collab(Section):
 
 
 def check_collab(collab: Collab, at: Path, anonymous: bool, ring: int) -> Iterator[Finding]:
-    if importlib.util.find_spec("pycrdt") is None:
-        yield at, "needs the package pycrdt: pip install 'fastcore-services[collab]'"
     if FilePath(collab.folder).exists() and not FilePath(collab.folder).is_dir():
         yield (*at, "folder"), f"{collab.folder} is no directory"
     if 0 < collab.keep < DAY:

@@ -4,7 +4,6 @@ import logging
 import os
 import socket
 import time
-from typing import TYPE_CHECKING
 
 import gevent
 import gevent.event
@@ -15,6 +14,7 @@ from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services import listening
 from fastcore_services.history import History
+from fastcore_services.realtime.collab.rooms import Rooms
 from fastcore_services.realtime.config import Flags, Realtime
 from fastcore_services.realtime.control import create_app
 from fastcore_services.realtime.control.reports import Reports
@@ -26,9 +26,6 @@ from fastcore_services.realtime.figures import CHARTED, Figures
 from fastcore_services.realtime.front import Front
 from fastcore_services.service_app import ServiceApp
 from fastcore_services.tls import HTTP1, control_context, watched_context
-
-if TYPE_CHECKING:
-    from fastcore_services.realtime.collab.rooms import Rooms
 
 log = logging.getLogger("fastcore.realtime")
 
@@ -73,8 +70,6 @@ class RealtimeService:
         self.history.start()
         door = Door(settings, self.fanout)
         if settings.collab is not None:
-            from fastcore_services.realtime.collab.rooms import Rooms  # what it needs is an extra
-
             self.rooms = Rooms(self.node, door, settings.collab)
         self._server = wsgi_server(worker, reactor, Front(self.node, door, self.rooms))
         assigned = listening.assign(listeners, settings.addresses())

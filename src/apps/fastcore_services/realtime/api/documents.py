@@ -1,12 +1,15 @@
 """What your backend does with the documents of live collaboration, as one more editor."""
 
+import contextlib
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from fastcore_services.realtime.api.methods import Method
+from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
 from fastcore_services.realtime.collab.store import Full
-from fastcore_services.realtime.core.codes import LIMIT_EXCEEDED, ErrorCode, Refused
+from fastcore_services.realtime.core.codes import INTERNAL, LIMIT_EXCEEDED, ErrorCode, Refused
 from fastcore_services.realtime.core.messages import encode
 
 if TYPE_CHECKING:
@@ -46,19 +49,28 @@ class Documents:
 
     def listing(self, request: Listing) -> bytes:
         limit = max(0, min(request.limit, LISTED_MAX))
-        found = self._rooms.keeper.listing(request.prefix, request.after, limit)
+        found = self._rooms.documents.listing(request.prefix, request.after, limit)
         return encode({"rooms": [{"room": name, "bytes": size, "used": used} for name, size, used in found]})
 
     def read(self, request: Room) -> bytes:
-        return encode({"update": self._rooms.keeper.missing(request.room, b"\0")[1]})
+        with _api_errors():
+            return encode({"update": self._rooms.documents.diff(request.room, b"\0")[1]})
 
     def write(self, request: Update) -> bytes:
-        try:
-            self._rooms.keeper.take(self._rooms.gate.room(request.room.encode()), request.update)
-        except Full as error:
-            raise Refused(ErrorCode(LIMIT_EXCEEDED.code, str(error))) from None
+        with _api_errors():
+            self._rooms.documents.write(self._rooms.gate.room(request.room.encode()), request.update)
         return b"{}"
 
     def remove(self, request: Room) -> bytes:
         self._rooms.remove(request.room)
         return b"{}"
+
+
+@contextlib.contextmanager
+def _api_errors() -> Iterator[None]:
+    try:
+        yield
+    except Full as error:
+        raise Refused(ErrorCode(LIMIT_EXCEEDED.code, str(error))) from None
+    except UnreadableDocumentError as error:
+        raise Refused(ErrorCode(INTERNAL.code, str(error))) from None

@@ -7,9 +7,8 @@ repeat to the server whatever they hear, so what is not newer has to be dropped:
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-import msgspec
-
-from fastcore_services.realtime.collab.protocol import Malformed, Reader, awareness_message, block, number
+from fastcore_services.realtime.collab.protocol import CLOCK_MAX, Malformed, Reader, awareness_message, block, number
+from fastcore_services.realtime.collab.values import check_json
 
 SILENT_SECONDS = 30.0  # after which editors take others for gone; they repeat themselves every 15 s
 GONE = b"null"
@@ -39,12 +38,26 @@ class Person:
 
 
 def read_entries(update: bytes, limit: int | None = None) -> list[Entry]:
-    """Parse an awareness update. Raises Malformed, also for more than `limit` entries."""
+    """Parse an awareness update without validating its states. Raises Malformed."""
     reader = Reader(update)
-    count = reader.number()
-    if limit is not None and count > limit:
-        raise Malformed(f"an awareness update must not have more than {limit} entries")
-    return [Entry(reader.number(), reader.number(), reader.block()) for _ in range(count)]
+    count = reader.number() if limit is None else reader.count(limit, "awareness entries")
+    entries = [Entry(reader.number(), reader.number(), reader.block()) for _ in range(count)]
+    reader.finish()
+    return entries
+
+
+def read_editor_entries(update: bytes) -> list[Entry]:
+    """Parse an editor's awareness update, and return the last entry of each client.
+
+    Raises:
+        Malformed: Other editors could not read the update.
+    """
+    entries = read_entries(update, ENTRIES_MAX)
+    for entry in entries:
+        check_json(entry.state)
+    # A client responds to its own removal with the next clock. If the server disconnected it for a clock that is too
+    # large, any editor could get any other disconnected, so these entries are only dropped.
+    return list({entry.person: entry for entry in entries if entry.clock <= CLOCK_MAX}.values())
 
 
 class Awareness:
@@ -55,9 +68,21 @@ class Awareness:
         self._people: dict[int, Person] = {}
 
     def hear(self, entries: Sequence[Entry], editor: Any, now: float, *, is_first: bool = False) -> list[Entry]:
-        """Those that are news. editor: who said it; None: another worker. is_first: the first thing he says is about
-        himself, also when he is back on a new connection while the old one has not yet been given up. Raises Malformed
-        for what other editors could not read."""
+        """Apply valid entries, and return those that changed the state.
+
+        Args:
+            editor: The connection that sent them, or None for another worker.
+            is_first: Whether this is the connection's first update. That one describes the editor itself, so the
+                connection takes over its entries, even if the editor's previous connection is still open.
+
+        Raises:
+            Malformed: A new state is too long. No entry was applied.
+        """
+        for entry in entries:
+            # Editors repeat the states of others in their own JSON formatting, which can be longer than the original.
+            known = self._people.get(entry.person)
+            if len(entry.state) > self._state_max and (known is None or entry.clock > known.entry.clock):
+                raise Malformed(f"an awareness state of {len(entry.state)} bytes exceeds collab.limits.awareness")
         news = []
         owned: int | None = None  # Includes recent departures, or an editor could add and remove ids without bound.
         for entry in entries:
@@ -71,10 +96,8 @@ class Awareness:
                     if owned >= NAMES_MAX:
                         continue
                     owned += 1
-                self._check(entry)
                 self._people[entry.person] = Person(entry, editor, now)
             elif entry.clock > person.entry.clock:
-                self._check(entry)
                 if editor is None or is_first or person.entry.state == GONE:
                     person.editor = editor
                 person.entry, person.at = entry, now
@@ -86,15 +109,6 @@ class Awareness:
                 continue
             news.append(entry)
         return news
-
-    def _check(self, entry: Entry) -> None:
-        if len(entry.state) > self._state_max:
-            raise Malformed(f"awareness of {len(entry.state)} bytes; collab.limits.awareness is {self._state_max}")
-        try:
-            entry.state.decode()
-            msgspec.json.decode(entry.state)
-        except (ValueError, RecursionError):
-            raise Malformed("awareness is no JSON") from None
 
     def names(self, editor: Any) -> list[int]:
         """Those he speaks for who are here."""

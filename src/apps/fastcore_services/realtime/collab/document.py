@@ -1,83 +1,297 @@
-"""One document: the only file that knows the library which merges what editors write."""
+"""A Yjs document as the server needs it: each client's encoded structs in clock order, and the delete set.
 
-from collections.abc import Sequence
+The server never computes the visible content. It integrates a struct once everything that the struct refers to is
+present, as Yjs does, so editors only ever receive structs that they can apply and whose nesting depth is known. Other
+structs are pending until their dependencies arrive.
 
-from pycrdt import Doc, get_state, get_update, merge_updates
+The methods yield to the event loop, so callers must not use a document concurrently.
+"""
 
-from fastcore_services.realtime.collab.protocol import Malformed, lies_within, read_state_vector
+import contextlib
+from array import array
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from heapq import heappop, heappush
+from typing import NamedTuple, TypeVar
+
+from fastcore_services.realtime.collab import delete_set
+from fastcore_services.realtime.collab.delete_set import DeleteSet
+from fastcore_services.realtime.collab.protocol import Malformed, Reader, number
+from fastcore_services.realtime.collab.structs import GC, ID, Header, read_header
+from fastcore_services.realtime.collab.update import Run, Update, encode_update, parse_update
+from fastcore_services.realtime.collab.values import check_depth
+from fastcore_services.time_slice import checkpoint
+
+# A struct's parent is one of these, or the ID of a nested type packed as `History.serial << 32 | clock`.
+_ROOT, _COLLECTED = 0, 1
+
+_Values = TypeVar("_Values", bound=Sequence[object])
+
+
+class History(Run):
+    """The integrated structs of one client, from clock 0, with the parent and nesting depth of each."""
+
+    __slots__ = ("depths", "parents", "serial")
+
+    def __init__(self, client: int, serial: int):
+        super().__init__(client)
+        self.serial = serial
+        self.parents = array("Q")
+        self.depths = array("H")
+
+    def truncate(self, clock: int) -> None:
+        """Remove the structs from `clock` on, which must be the start of one."""
+        count = self.find(clock)
+        del self.data[self.offsets[count] :], self.clocks[count + 1 :], self.offsets[count + 1 :]
+        del self.parents[count:], self.depths[count:]
+
+
+class Change(NamedTuple):
+    """What an update added to a document, as updates. Loading them in this order repeats the change."""
+
+    integrated: bytes
+    """Empty if there is nothing to relay. The update itself, unless a part of it was known or is pending, or it
+    released pending structs."""
+    pending: list[bytes]
+
+
+class _Blocked(NamedTuple):
+    awaited: ID
+    clock: int
+    """The start of the part of the run that has to wait."""
+
+
+@dataclass(slots=True)
+class _Transaction:
+    """The effects of one update, and the previous state of everything that it modified."""
+
+    clocks: dict[int, int] = field(default_factory=dict)
+    deleted: DeleteSet = field(default_factory=dict)
+    awaited: dict[int, list[tuple[int, bytes]]] = field(default_factory=dict)
+    new_deletions: DeleteSet = field(default_factory=dict)
+    new_pending: list[bytes] = field(default_factory=list)
+    """The pending parts of the update itself."""
+    postponed: list[bytes] = field(default_factory=list)
+    """Those, and the parts of released updates that are pending again."""
+    released: list[bytes] = field(default_factory=list)
 
 
 class Document:
-    """Everything that was written in a room, merged. Belongs to the thread that made it.
-
-    After Malformed nothing is to be done with it any more: a hostile update makes the library stop half-way (a panic of
-    Rust's, which is no Exception), and what it would do next is not defined.
-    """
-
     def __init__(self) -> None:
-        self._doc: Doc[object] = Doc()  # type: ignore[type-var]
-        self._news: list[bytes] = []
-        self._subscription = self._doc.observe(lambda event: self._news.append(event.update))
-        self.waiting: list[bytes] = []
-        """Updates that build on others which have not come. The library hands them out only once those are there."""
+        self.histories: dict[int, History] = {}
+        self.deleted: DeleteSet = {}
+        self.pending: set[bytes] = set()
+        """The runs that wait for a dependency, each encoded as an update."""
+        self.has_ambiguous_parents = False
+        """Whether the two neighbours of some struct are in different types, which Yjs itself never produces."""
+        self._clients: list[int] = []
+        """The clients in the order of `History.serial`, which starts at 1."""
+        self._awaited: dict[int, list[tuple[int, bytes]]] = {}
+        """For each client, a heap of the clocks that are awaited, each with an update that waits for it."""
 
-    def load(self, snapshot: bytes, updates: Sequence[bytes]) -> None:
-        """What `apply` and `snapshot` have let through before; no snapshot: b"". Raises Malformed."""
-        try:
-            with self._doc.transaction():
-                for update in (snapshot, *updates) if snapshot else updates:
-                    self._doc.apply_update(update)
-            state_vector = self.state_vector()
-            self.waiting = [
-                update for update in dict.fromkeys((*self.waiting, *updates)) if not _is_in(update, state_vector)
-            ]
-        except BaseException as error:
-            raise Malformed(f"no document: {error}") from None
-
-    def apply(self, update: bytes) -> bytes:
-        """What it brings that was not known; empty: nothing. Raises Malformed."""
-        try:
-            self._news.clear()
-            self._doc.apply_update(update)
-            for new in self._news:
-                get_state(new)  # what the library writes, it cannot always read
-            state_vector = self.state_vector()
-            is_whole = _is_in(update, state_vector)
-            if self.waiting and self._news:
-                self.waiting = [late for late in self.waiting if not _is_in(late, state_vector)]
-        except BaseException as error:
-            raise Malformed(f"no update of a document: {error}") from None
-        if not is_whole:
-            self.waiting.append(merge_updates(update, *self._news))
-            return self.waiting[-1]
-        return self._news[-1] if self._news else b""
+    def clock(self, client: int) -> int:
+        """Return the next expected clock of a client."""
+        history = self.histories.get(client)
+        return 0 if history is None else history.clocks[-1]
 
     def state_vector(self) -> bytes:
-        return self._doc.get_state()
+        encoded = bytearray(number(len(self.histories)))
+        for client in sorted(self.histories, reverse=True):
+            checkpoint()
+            encoded += number(client) + number(self.clock(client))
+        return bytes(encoded)
 
-    def missing(self, state_vector: bytes) -> bytes:
-        """What an editor lacks who has this. He gets what waits, too, for what that waits for may come to him alone.
-        Raises Malformed."""
+    def diff(self, clocks: Mapping[int, int]) -> bytes:
+        """Return the update for an editor with this state vector. The protocol requires the whole delete set in it."""
+        sections = {}
+        for client, history in self.histories.items():
+            checkpoint()
+            if (clock := clocks.get(client, 0)) < history.end:
+                sections[client] = history.section(clock)
+        return encode_update(sections, self.deleted)
+
+    def is_in_deleted_type(self, history: History, index: int) -> bool:
+        return self._is_deleted(history.parents[index])
+
+    def load(self, data: bytes) -> None:
+        """Apply a stored update. After Malformed, the document must be discarded."""
+        self._apply(parse_update(data), _Transaction())
+
+    @contextlib.contextmanager
+    def applying(self, update: Update) -> Iterator[Change]:
+        """Apply an update, and roll it back if the block raises.
+
+        Raises:
+            Malformed: The update nests shared types too deeply. The document is unchanged.
+        """
+        transaction, was_ambiguous = _Transaction(), self.has_ambiguous_parents
         try:
-            missing = self._doc.get_update(state_vector)
-            return merge_updates(missing, *self.waiting) if self.waiting else missing
-        except BaseException as error:
-            raise Malformed(f"no state of a document: {error}") from None
+            self._apply(update, transaction)
+            yield Change(self._encode_integrated(update, transaction), transaction.new_pending)
+        except Exception:
+            self._roll_back(transaction)
+            self.has_ambiguous_parents = was_ambiguous
+            raise
 
-    def snapshot(self) -> bytes:
-        """All but what waits, as one update. Raises Malformed when that would not be the same document."""
-        try:
-            written = self._doc.get_update()
-            again: Doc[object] = Doc()  # type: ignore[type-var]
-            again.apply_update(written)
-            is_same = read_state_vector(again.get_state()) == read_state_vector(self.state_vector())
-        except BaseException as error:
-            raise Malformed(f"the document cannot be written: {error}") from None
-        if not is_same:
-            raise Malformed("the document cannot be written whole")
-        return written
+    def _apply(self, update: Update, transaction: _Transaction) -> None:
+        for client, bounds in update.deleted.items():
+            checkpoint()
+            known = self.deleted.get(client, ())
+            if added := delete_set.subtract(bounds, known):
+                transaction.deleted[client], transaction.new_deletions[client] = known, added
+                self.deleted[client] = delete_set.unite(known, added)
+        self._integrate(update.runs, transaction)
+
+    def _integrate(self, own: Sequence[Run], transaction: _Transaction) -> None:
+        """Integrate the runs of an update and the pending runs that they release, in dependency order.
+
+        The update's own runs go first, so that loading `Change.integrated` gives the same result.
+        """
+        runs = list(own)
+        ready = list(range(len(runs)))  # A heap of indexes into `runs`.
+        blocked: dict[int, list[tuple[_Blocked, int]]] = {}  # For each awaited client, a heap of such indexes.
+        while ready:
+            checkpoint()
+            index = heappop(ready)
+            client = runs[index].client
+            try:
+                if stop := self._advance(runs[index], transaction):
+                    heappush(blocked.setdefault(stop.awaited[0], []), (stop, index))
+            except Malformed:
+                if index < len(own):
+                    raise
+                # The sender of this update is not to blame for a pending run. Drop the rest of that run.
+            clock = self.clock(client)
+            while (waiting := blocked.get(client)) and waiting[0][0].awaited[1] < clock:
+                heappush(ready, heappop(waiting)[1])
+            while (heap := self._awaited.get(client)) and heap[0][0] < clock:
+                _, released = heappop(self._modify_awaited(client, transaction))
+                self.pending.remove(released)
+                transaction.released.append(released)
+                heappush(ready, len(runs))
+                runs += parse_update(released).runs
+        for waiting in blocked.values():
+            for stop, index in waiting:
+                checkpoint()
+                update = self._postpone(runs[index], stop, transaction)
+                if update and index < len(own):
+                    transaction.new_pending.append(update)
+
+    def _advance(self, run: Run, transaction: _Transaction) -> _Blocked | None:
+        """Integrate the unknown structs of a run, up to the first one with a missing dependency."""
+        client = run.client
+        clock = self.clock(client)
+        if clock < run.start:
+            return _Blocked((client, run.start - 1), run.start)
+        # A pending run must still be pending when it is loaded again, even if its first struct has become known.
+        if run.start < clock < run.end and (awaited := self._find_missing(read_header(Reader(run.struct(0))))):
+            return _Blocked(awaited, run.start)
+        for index in range(run.find(clock), len(run.clocks) - 1):
+            checkpoint()
+            struct = run.struct(index, clock)
+            header = read_header(Reader(struct))
+            if awaited := self._find_missing(header):
+                return _Blocked(awaited, self.clock(client))
+            parent, depth = self._locate(header)
+            history = self.histories.get(client)
+            if history is None:
+                self._clients.append(client)
+                history = self.histories[client] = History(client, len(self._clients))
+            transaction.clocks.setdefault(client, clock)
+            history.append(struct, run.clocks[index + 1])
+            history.parents.append(parent)
+            history.depths.append(depth)
+        return None
+
+    def _find_missing(self, header: Header) -> ID | None:
+        for target in header.dependencies():
+            if target[1] >= self.clock(target[0]):
+                return target
+        return None
+
+    def _locate(self, header: Header) -> tuple[int, int]:
+        """Return the parent and nesting depth of a struct whose dependencies are present."""
+        if header.kind == GC:
+            return _COLLECTED, 0
+        if header.parent is not None:
+            depth = self._position(header.parent)[1]
+            check_depth(depth + 1)
+            return self.histories[header.parent[0]].serial << 32 | header.parent[1], depth + 1
+        neighbours = [self._position(target) for target in header.dependencies()]
+        if not neighbours:
+            return _ROOT, 0
+        left, right = neighbours[0][0], neighbours[-1][0]
+        if left != right and not (self._is_deleted(left) and self._is_deleted(right)):
+            self.has_ambiguous_parents = True
+        return neighbours[0]
+
+    def _position(self, target: ID) -> tuple[int, int]:
+        history = self.histories[target[0]]
+        index = history.find(target[1])
+        return history.parents[index], history.depths[index]
+
+    def _is_deleted(self, parent: int) -> bool:
+        if parent in (_ROOT, _COLLECTED):
+            return parent == _COLLECTED
+        serial, clock = divmod(parent, 1 << 32)
+        return delete_set.contains(self.deleted.get(self._clients[serial - 1], ()), clock)
+
+    def _postpone(self, run: Run, stop: _Blocked, transaction: _Transaction) -> bytes:
+        """Make the rest of a run pending, and return it as an update. Return b"" if it is known or already pending."""
+        if run.end <= self.clock(run.client):
+            return b""
+        client, clock = stop.awaited
+        update = encode_update({run.client: run.section(stop.clock)}, {})
+        if update in self.pending:
+            return b""
+        self.pending.add(update)
+        transaction.postponed.append(update)
+        heappush(self._modify_awaited(client, transaction), (clock, update))
+        return update
+
+    def _modify_awaited(self, client: int, transaction: _Transaction) -> list[tuple[int, bytes]]:
+        if client not in transaction.awaited:
+            transaction.awaited[client] = self._awaited.get(client, [])
+            self._awaited[client] = list(transaction.awaited[client])
+        return self._awaited[client]
+
+    def _encode_integrated(self, update: Update, transaction: _Transaction) -> bytes:
+        if not transaction.clocks and not transaction.new_deletions:
+            return b""
+        if (
+            update.is_contiguous
+            and not transaction.released
+            and transaction.new_deletions == update.deleted
+            and all(
+                (run.start, run.end) == (transaction.clocks.get(run.client), self.clock(run.client))
+                for run in update.runs
+            )
+        ):
+            return update.data
+        sections = {}
+        for client, clock in transaction.clocks.items():
+            checkpoint()
+            sections[client] = self.histories[client].section(clock)
+        return encode_update(sections, transaction.new_deletions)
+
+    def _roll_back(self, transaction: _Transaction) -> None:
+        for client, clock in transaction.clocks.items():
+            checkpoint()
+            if clock:
+                self.histories[client].truncate(clock)
+            else:
+                del self.histories[client]
+        del self._clients[len(self.histories) :]
+        _restore(self.deleted, transaction.deleted)
+        _restore(self._awaited, transaction.awaited)
+        self.pending.difference_update(transaction.postponed)
+        self.pending.update(transaction.released)
 
 
-def _is_in(update: bytes, state_vector: bytes) -> bool:
-    """Is all of it in the document with this state vector?"""
-    return lies_within(get_update(update, state_vector), read_state_vector(state_vector))
+def _restore(current: dict[int, _Values], previous: Mapping[int, _Values]) -> None:
+    for client, values in previous.items():
+        checkpoint()
+        if values:
+            current[client] = values
+        else:
+            del current[client]

@@ -9,7 +9,8 @@ import gevent
 
 from fastcore.fanout import Client
 from fastcore_services.realtime.collab import awareness
-from fastcore_services.realtime.collab.awareness import ENTRIES_MAX, read_entries
+from fastcore_services.realtime.collab.awareness import read_editor_entries
+from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
 from fastcore_services.realtime.collab.protocol import (
     AWARENESS,
     QUERY_AWARENESS,
@@ -38,6 +39,8 @@ log = logging.getLogger("fastcore.realtime")
 MALFORMED, UNAUTHORIZED, FORBIDDEN, REMOVED, FULL_DOCUMENT, LONG_NAME = 4400, 4401, 4403, 4404, 4413, 4414
 FAILED, BUSY, FULL_STORE = 4500, 4503, 4507
 NO_CHANGE = b"\0\0"  # the update that y-websocket sends when it has nothing new
+INLINE_BYTES = 2048  # Longer awareness messages are validated in a greenlet, which can yield to other clients.
+CLOSE_CODES = {"document": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}  # By `Full.limit`.
 
 
 class Editor:
@@ -65,7 +68,8 @@ class Editor:
             if not is_binary:
                 raise Malformed("Yjs speaks in binary messages")
             messages = list(read_messages(data))
-            if [message.kind for message in messages] in ([], [AWARENESS]) and not self._time_slice.is_used_up:
+            is_cheap = len(data) <= INLINE_BYTES and [message.kind for message in messages] in ([], [AWARENESS])
+            if is_cheap and not self._time_slice.is_used_up:
                 for message in messages:
                     self._speak(message.body)
                 return
@@ -97,17 +101,20 @@ class Editor:
         except Malformed as error:
             self.refuse(MALFORMED, str(error))
         except Full as error:
-            self.refuse(FULL_DOCUMENT if error.limit == "document" else FULL_STORE, str(error))
+            self.refuse(CLOSE_CODES[error.limit], str(error))
+        except UnreadableDocumentError as error:
+            log.error("%s", error)
+            self.refuse(FAILED, "the stored document is invalid; see the server log")
         except Exception:
             log.exception("room %r", self.room.name)
-            self.refuse(FAILED, "the document cannot be had now")
+            self.refuse(FAILED, "the document is unavailable; see the server log")
         finally:
             self.client.resume()
 
     def _speak(self, update: bytes) -> None:
+        entries = read_editor_entries(update)
         if self.client.closing:
             return
-        entries = read_entries(update, ENTRIES_MAX)
         self.room.tell_of(self.room.awareness.hear(entries, self, time.monotonic(), is_first=not self._has_spoken))
         self._has_spoken = True
 
@@ -119,13 +126,13 @@ class Editor:
                 self.client.send(denial("you may read here, and not write"), binary=True)
             self._is_warned = True
         else:
-            self._rooms.keeper.take(self.room.name, update)
+            self._rooms.documents.write(self.room.name, update)
 
     # --- what he is told ---
 
     def _tell_missing(self, state_vector: bytes) -> None:
         """The document comes last: a client to whom much is on its way has no room for more."""
-        known, missing = self._rooms.keeper.missing(self.room.name, state_vector)
+        known, missing = self._rooms.documents.diff(self.room.name, state_vector)
         self._tell_who_is_here()
         if self.permit.access == "write":
             self.client.send(sync_message(STEP1, known), binary=True)

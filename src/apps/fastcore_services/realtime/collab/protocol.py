@@ -3,32 +3,42 @@
 Numbers are variable-length (7 bits a byte, the lowest first); bytes and strings have their length before them.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 SYNC, AWARENESS, AUTH, QUERY_AWARENESS = range(4)
 STEP1, STEP2, UPDATE = range(3)
 
 NUMBER_MAX = 2**53 - 1  # JavaScript's
+CLOCK_MAX = 2**32 - 1  # Yrs, the Rust port of Yjs, has 32-bit clocks.
+CLIENTS_MAX = 100_000  # Client IDs in one document or update.
 MESSAGES_MAX = 256  # In one WebSocket message; y-websocket sends one at a time.
 
 
 class Malformed(ValueError):
-    """No message of this protocol."""
+    """A message, update or awareness state is invalid."""
 
 
 class Reader:
-    __slots__ = ("_data", "at")
+    """A cursor in lib0's encoding. Every method raises Malformed for invalid or truncated input."""
+
+    __slots__ = ("at", "data")
 
     def __init__(self, data: bytes):
-        self._data, self.at = data, 0
+        self.data, self.at = data, 0
 
     def __bool__(self) -> bool:
-        """Is anything left?"""
-        return self.at < len(self._data)
+        """Return whether any input remains."""
+        return self.at < len(self.data)
+
+    def byte(self) -> int:
+        if self.at >= len(self.data):
+            raise Malformed(f"unexpected end at byte {self.at}")
+        self.at += 1
+        return self.data[self.at - 1]
 
     def number(self) -> int:
-        data, at, number, shift = self._data, self.at, 0, 0
+        data, at, number, shift = self.data, self.at, 0, 0
         while at < len(data):
             byte = data[at]
             at += 1
@@ -41,15 +51,37 @@ class Reader:
             shift += 7
             if shift > 56:
                 break
-        raise Malformed(f"no number at byte {self.at}")
+        raise Malformed(f"invalid number at byte {self.at}")
+
+    def count(self, limit: int, items: str) -> int:
+        count = self.number()
+        if count > limit:
+            raise Malformed(f"a message must not list more than {limit} {items}")
+        return count
+
+    def take(self, size: int) -> bytes:
+        begin, end = self.at, self.at + size
+        if end > len(self.data):
+            raise Malformed(f"expected {size} bytes at byte {begin}, but only {len(self.data) - begin} remain")
+        self.at = end
+        return self.data[begin:end]
 
     def block(self) -> bytes:
-        size = self.number()
-        begin, end = self.at, self.at + size
-        if end > len(self._data):
-            raise Malformed(f"{size} bytes are announced at byte {begin}, and {len(self._data) - begin} are there")
-        self.at = end
-        return self._data[begin:end]
+        return self.take(self.number())
+
+    def text(self) -> str:
+        try:
+            return self.block().decode()
+        except UnicodeDecodeError:
+            raise Malformed(f"the string before byte {self.at} must be valid UTF-8") from None
+
+    def since(self, start: int) -> bytes:
+        """Return the input from `start` up to the cursor."""
+        return self.data[start : self.at]
+
+    def finish(self) -> None:
+        if self:
+            raise Malformed(f"unexpected data after byte {self.at}")
 
 
 def number(value: int) -> bytes:
@@ -112,30 +144,3 @@ def denial(reason: str) -> bytes:
 
 #: Editors take a connection on which nothing comes for 30 s for dead, and cannot see a Ping frame.
 LIFE_SIGN: Final = awareness_message(())
-
-
-# --- documents --------------------------------------------------------------------------------------------------------
-
-
-def read_state_vector(data: bytes) -> dict[int, int]:
-    """How far a document knows each of those who wrote in it."""
-    reader = Reader(data)
-    return {reader.number(): reader.number() for _ in range(reader.number())}
-
-
-def only_deletes(update: bytes) -> bool:
-    """It begins with the number of those whose insertions it brings."""
-    return update[:1] == b"\0"
-
-
-def lies_within(deletions: bytes, known: Mapping[int, int]) -> bool:
-    """deletions: an update without insertions. Does it delete only what a document with this state vector has?"""
-    reader = Reader(deletions)
-    if reader.number():
-        return False
-    for _ in range(reader.number()):
-        end = known.get(reader.number(), 0)
-        for _ in range(reader.number()):
-            if reader.number() + reader.number() > end:
-                return False
-    return True

@@ -12,9 +12,9 @@ import gevent
 from fastcore.channels import ChannelsError
 from fastcore.fanout import Client
 from fastcore_services import background
+from fastcore_services.realtime.collab.document_cache import DocumentCache
 from fastcore_services.realtime.collab.editor import BUSY, FAILED, FORBIDDEN, REMOVED, UNAUTHORIZED, Editor, refuse
 from fastcore_services.realtime.collab.gate import OVER, Denied, Gate
-from fastcore_services.realtime.collab.keeper import Keeper
 from fastcore_services.realtime.collab.room import Room, tell_update
 from fastcore_services.realtime.config_collab import Collab
 from fastcore_services.realtime.core.permits import Permit
@@ -47,7 +47,7 @@ class Outsider:
 class Rooms:
     def __init__(self, node: Node, door: Door, settings: Collab):
         self._node, self._door, self._settings = node, door, settings
-        self.gate, self.keeper = Gate(node, settings), Keeper(settings, self._tell)
+        self.gate, self.documents = Gate(node, settings), DocumentCache(settings, self._tell)
         self._rooms: dict[str, Room] = {}
         node.fanout.listen(WHO, self._asked)
         node.on_order("collab_remove", self._remove)
@@ -57,7 +57,7 @@ class Rooms:
 
     def stop(self) -> None:
         self._care.kill()
-        self.keeper.stop()
+        self.documents.stop()
 
     def editors(self) -> list[Editor]:
         return [editor for room in self._rooms.values() for editor in room.editors]
@@ -106,7 +106,7 @@ class Rooms:
     def remove(self, name: str) -> None:
         """Editors go first, for what they write builds on the document."""
         self._node.ask("collab_remove", room=name)
-        self.keeper.remove(name)
+        self.documents.remove(name)
 
     def _remove(self, details: Mapping[str, Any]) -> bool:
         room = self._rooms.get(details["room"])
@@ -160,6 +160,6 @@ class Rooms:
 
     def _note_use(self) -> None:
         try:
-            self.keeper.care(list(self._rooms))
+            self.documents.expire(list(self._rooms))
         except Exception:
             log.exception("collab.keep")

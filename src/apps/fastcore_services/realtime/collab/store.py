@@ -1,24 +1,23 @@
-"""Where documents are kept: updates as they came, and from time to time all of them folded into one.
+"""Persistent documents: for each room, a snapshot and a log of the updates that followed it.
 
-SQLite with a write-ahead log that is not synced: what is written outlives every process here, but not the machine's
-last moment. That is enough, for an editor who comes back brings what the document lacks.
+SQLite's write-ahead log is not synced. A write survives the death of any process, but a power failure can lose the
+latest ones. The next editor that connects and has them uploads them again.
 """
 
 import contextlib
 import os
 import sqlite3
 import time
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from fastcore_services.realtime.collab.protocol import only_deletes
 from fastcore_services.realtime.config_collab import CollabLimits
 
 FORMAT = 1
 FILE = "collab.sqlite"
 BUSY_SECONDS = 10.0  # for other workers, each of which writes for milliseconds
-DELETIONS = 2  # times the limit of a document that deletions may fill it, for folding them makes it smaller
 
 TABLES = (
     # AUTOINCREMENT: no id is used again, so nobody takes a removed room's document in his memory for that of a new one
@@ -32,7 +31,7 @@ TABLES = (
     """CREATE TABLE updates (
         room INTEGER NOT NULL, number INTEGER NOT NULL, data BLOB NOT NULL, PRIMARY KEY (room, number)
     ) WITHOUT ROWID""",
-    # What was kept last by each worker: one that is killed may not have told anybody of it.
+    # Updates that are stored but may not have been relayed. If their worker is killed, the next one relays them.
     """CREATE TABLE untold (
         id INTEGER PRIMARY KEY AUTOINCREMENT,
         worker INTEGER NOT NULL,  -- its process
@@ -55,68 +54,115 @@ class Room(NamedTuple):
     """Number of the last update that is part of the snapshot."""
 
 
-class Full(Exception):
-    """No room for it, by the limit of this name."""
+class Log(NamedTuple):
+    room: Room | None
+    """None if the room has no document."""
+    snapshot: bytes | None
+    """None if `updates` continue the caller's version. Otherwise the caller must start again from this snapshot, which
+    is empty before the first compaction."""
+    updates: list[bytes]
 
-    def __init__(self, limit: str):
-        super().__init__(f"collab.limits.{limit} is reached")
+
+class Full(Exception):
+    """An update was rejected because of a limit: "document", "rooms" or "pending"."""
+
+    def __init__(self, limit: str, message: str = ""):
+        super().__init__(message or f"collab.limits.{limit} is reached")
         self.limit = limit
 
 
 class Store:
-    """One connection, for one thread."""
+    """One connection, for one thread. Each method is one transaction."""
 
     def __init__(self, folder: str, limits: CollabLimits):
         Path(folder).mkdir(mode=0o700, parents=True, exist_ok=True)
-        (Path(folder) / FILE).touch(0o600)  # SQLite gives its other files the same mode.
+        path = Path(folder) / FILE
+        if not path.exists():
+            path.touch(0o600)  # SQLite gives its other files the same mode.
         self._limits, self._worker = limits, os.getpid()
-        self._db = sqlite3.connect(Path(folder) / FILE, timeout=BUSY_SECONDS, isolation_level=None)
+        self._relayed: deque[int] = deque()
+        self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)
+        if (found := self._format()) not in (0, FORMAT):
+            self._db.close()
+            raise OSError(f"{path} has format {found}, but this version requires format {FORMAT}")
         self._db.execute("PRAGMA journal_mode = WAL")
         self._db.execute("PRAGMA synchronous = NORMAL")
-        with self.writing():
-            (found,) = self._db.execute("PRAGMA user_version").fetchone()
-            if not found:
+        with self._writing():
+            if not self._format():
                 for table in TABLES:
                     self._db.execute(table)
                 self._db.execute(f"PRAGMA user_version = {FORMAT}")
-        if found not in (0, FORMAT):
-            raise OSError(f"{folder}/{FILE} has format {found}, and this version reads {FORMAT}")
 
     def close(self) -> None:
-        self._db.close()
-
-    @contextlib.contextmanager
-    def writing(self) -> Iterator[None]:
-        """All of it, or nothing."""
-        self._db.execute("BEGIN IMMEDIATE")
         try:
-            yield
-        except BaseException:
-            self._db.execute("ROLLBACK")
-            raise
-        self._db.execute("COMMIT")
+            with self._writing():
+                pass  # Records which updates have been relayed.
+        finally:
+            self._db.close()
 
-    def room(self, name: str) -> Room | None:
-        found = self._db.execute(
-            "SELECT id, last, bytes, ifnull(number, 0) FROM rooms LEFT JOIN snapshots ON room = id WHERE name = ?",
-            (name,),
-        ).fetchone()
-        return Room(*found) if found else None
+    def read(self, name: str, known: Room | None) -> Log:
+        """Return what has changed in a room since the version `known`."""
+        with self._transaction("BEGIN"):
+            room = self._room(name)
+            if room is None:
+                return Log(None, b"", [])
+            snapshot = None
+            if known is None or (known.id, known.folded) != (room.id, room.folded):
+                row = self._db.execute("SELECT data FROM snapshots WHERE room = ?", (room.id,)).fetchone()
+                snapshot, after = row[0] if row else b"", room.folded
+            else:
+                after = known.last
+            rows = self._db.execute(
+                "SELECT data FROM updates WHERE room = ? AND number > ? ORDER BY number", (room.id, after)
+            )
+            return Log(room, snapshot, [data for (data,) in rows])
 
-    def since(self, room: Room, number: int) -> tuple[bytes, list[bytes], int]:
-        """What came behind this update: a snapshot if some of it has been folded (else nothing), the updates, and the
-        number of the last."""
-        # In this order: what is folded between the two queries is in both of their answers, and not in neither.
-        updates = self._db.execute(
-            "SELECT number, data FROM updates WHERE room = ? AND number > ? ORDER BY number", (room.id, number)
-        ).fetchall()
-        folded, snapshot = self._db.execute(
-            "SELECT number, data FROM snapshots WHERE room = ? AND number > ?", (room.id, number)
-        ).fetchone() or (number, b"")
-        return snapshot, [data for _, data in updates], updates[-1][0] if updates else folded
+    def append(self, name: str, known: Room | None, updates: Sequence[tuple[bytes, bool]]) -> tuple[Room, list[int]]:
+        """Append updates to a room's log, and create the room if `known` is None.
+
+        Args:
+            known: The version against which the updates were validated.
+            updates: Each with a flag that says whether the caller is going to relay it.
+
+        Returns:
+            The new version, and the receipts to pass to `mark_relayed`.
+
+        Raises:
+            Full: The room would exceed `limits.rooms`.
+            LookupError: The room was removed in the meantime.
+        """
+        now, receipts = int(time.time()), []
+        with self._writing():
+            self._check_version(name, known)
+            room = known or self._create(name, now)
+            for number, (data, is_relayed) in enumerate(updates, room.last + 1):
+                self._db.execute("INSERT INTO updates VALUES (?, ?, ?)", (room.id, number, data))
+                if is_relayed:
+                    statement = "INSERT INTO untold (worker, room, number) VALUES (?, ?, ?)"
+                    receipts.append(self._insert(statement, self._worker, room.id, number))
+            size = room.bytes + sum(len(data) for data, _ in updates)
+            room = Room(room.id, room.last + len(updates), size, room.folded)
+            self._db.execute(
+                "UPDATE rooms SET last = ?, bytes = ?, used = ? WHERE id = ?", (room.last, room.bytes, now, room.id)
+            )
+        return room, receipts
+
+    def replace(self, name: str, known: Room, snapshot: bytes, pending: Sequence[bytes]) -> Room:
+        """Replace the version `known` with a snapshot and a log of the pending updates. Raises like `append`."""
+        room = Room(known.id, known.last + len(pending), len(snapshot) + sum(map(len, pending)), known.last)
+        with self._writing():
+            self._check_version(name, known)
+            self._db.execute("DELETE FROM updates WHERE room = ?", (room.id,))
+            self._db.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", (room.id, room.folded, snapshot))
+            self._db.executemany(
+                "INSERT INTO updates VALUES (?, ?, ?)",
+                [(room.id, number, update) for number, update in enumerate(pending, room.folded + 1)],
+            )
+            self._db.execute("UPDATE rooms SET last = ?, bytes = ? WHERE id = ?", (room.last, room.bytes, room.id))
+        return room
 
     def listing(self, prefix: str, after: str, limit: int) -> list[tuple[str, int, int]]:
-        """Name, bytes and last use of rooms that begin so, in the order of their names' bytes."""
+        """Return the name, size and time of last use of the rooms with this prefix, in byte order of their names."""
         found: list[tuple[str, int, int]] = self._db.execute(
             "SELECT name, bytes, used FROM rooms WHERE name > ? AND name >= ? AND substr(name, 1, ?) = ?"
             " ORDER BY name LIMIT ?",
@@ -124,77 +170,77 @@ class Store:
         ).fetchall()
         return found
 
-    def untold(self) -> tuple[int, list[tuple[str, bytes | None]]]:
-        """Rooms and updates that others may not have been told of; None for one that has been folded. And a number for
-        `told`."""
-        rows = self._db.execute(
+    def unrelayed(self) -> list[tuple[int, str, bytes | None]]:
+        """Return the receipt, room and bytes of each update that its worker may not have relayed.
+
+        The bytes are None if the update has been compacted since.
+        """
+        return self._db.execute(
             "SELECT untold.id, name, data FROM untold JOIN rooms ON rooms.id = untold.room"
             " LEFT JOIN updates ON updates.room = untold.room AND updates.number = untold.number ORDER BY untold.id"
         ).fetchall()
-        return (rows[-1][0] if rows else 0), [(name, data) for _, name, data in rows]
 
-    def told(self, number: int) -> None:
-        self._db.execute("DELETE FROM untold WHERE id <= ?", (number,))
+    def mark_relayed(self, receipts: Iterable[int]) -> None:
+        """Record with the next write that these updates have been relayed. Can be called from any thread."""
+        self._relayed.extend(receipts)
 
-    # --- inside `writing` ---
+    def touch(self, names: Iterable[str], now: int) -> None:
+        """Record that these rooms are in use."""
+        with self._writing():
+            self._db.executemany("UPDATE rooms SET used = ? WHERE name = ?", [(now, name) for name in names])
 
-    def begin_batch(self) -> None:
-        """Of updates that others will be told of before the next begins."""
-        self._db.execute("DELETE FROM untold WHERE worker = ?", (self._worker,))
-
-    def add(self, name: str, update: bytes) -> Room:
-        """The room as it is then; it is made for its first update. Raises Full, and nothing was written."""
-        room = self.room(name)
-        left = self._limits.document - (room.bytes if room else 0) - len(update)
-        if left < 0 and not (only_deletes(update) and left >= -self._limits.document * (DELETIONS - 1)):
-            raise Full("document")
-        now = int(time.time())
-        if room is None:
-            if self._db.execute("SELECT count(*) FROM rooms").fetchone()[0] >= self._limits.rooms:
-                raise Full("rooms")
-            made = self._db.execute("INSERT INTO rooms (name, last, bytes, used) VALUES (?, 0, 0, ?)", (name, now))
-            assert made.lastrowid is not None
-            room = Room(made.lastrowid, 0, 0, 0)
-        room = Room(room.id, room.last + 1, room.bytes + len(update), room.folded)
-        self._db.execute("INSERT INTO updates VALUES (?, ?, ?)", (room.id, room.last, update))
-        self._db.execute(
-            "INSERT INTO untold (worker, room, number) VALUES (?, ?, ?)", (self._worker, room.id, room.last)
-        )
-        self._db.execute(
-            "UPDATE rooms SET last = ?, bytes = ?, used = ? WHERE id = ?", (room.last, room.bytes, now, room.id)
-        )
-        return room
-
-    def fold(self, name: str, folded: Room, number: int, snapshot: bytes, waiting: Sequence[bytes]) -> None:
-        """The snapshot takes the place of the updates up to this number; those that wait are written again behind the
-        last. Nothing happens when another worker was quicker, or the room is not there any more."""
-        room = self.room(name)
-        if room is None or room.id != folded.id or room.folded >= number:
-            return
-        self._db.execute("DELETE FROM updates WHERE room = ? AND number <= ?", (room.id, number))
-        self._db.execute("REPLACE INTO snapshots VALUES (?, ?, ?)", (room.id, number, snapshot))
-        self._db.executemany(
-            "INSERT INTO updates VALUES (?, ?, ?)",
-            [(room.id, at, update) for at, update in enumerate(waiting, room.last + 1)],
-        )
-        (left,) = self._db.execute("SELECT total(length(data)) FROM updates WHERE room = ?", (room.id,)).fetchone()
-        self._db.execute(
-            "UPDATE rooms SET last = ?, bytes = ? WHERE id = ?",
-            (room.last + len(waiting), len(snapshot) + int(left), room.id),
-        )
-
-    def use(self, names: Iterable[str], now: int) -> None:
-        """They are open."""
-        self._db.executemany("UPDATE rooms SET used = ? WHERE name = ?", [(now, name) for name in names])
-
-    def unused(self, since: int) -> list[str]:
-        return [name for (name,) in self._db.execute("SELECT name FROM rooms WHERE used < ?", (since,))]
+    def remove_unused(self, since: int) -> None:
+        with self._writing():
+            for (room,) in self._db.execute("SELECT id FROM rooms WHERE used < ?", (since,)).fetchall():
+                self._delete(room)
 
     def remove(self, name: str) -> None:
-        if (room := self.room(name)) is not None:
-            for statement in (
-                "DELETE FROM updates WHERE room = ?",
-                "DELETE FROM snapshots WHERE room = ?",
-                "DELETE FROM rooms WHERE id = ?",
-            ):
-                self._db.execute(statement, (room.id,))
+        with self._writing():
+            if (room := self._room(name)) is not None:
+                self._delete(room.id)
+
+    @contextlib.contextmanager
+    def _transaction(self, begin: str) -> Iterator[None]:
+        self._db.execute(begin)
+        with self._db:  # Commits, or rolls back if the block or the commit fails.
+            yield
+
+    @contextlib.contextmanager
+    def _writing(self) -> Iterator[None]:
+        with self._transaction("BEGIN IMMEDIATE"):
+            while self._relayed:
+                self._db.execute("DELETE FROM untold WHERE id = ?", (self._relayed.popleft(),))
+            yield
+
+    def _format(self) -> int:
+        return int(self._db.execute("PRAGMA user_version").fetchone()[0])
+
+    def _room(self, name: str) -> Room | None:
+        found = self._db.execute(
+            "SELECT id, last, bytes, ifnull(number, 0) FROM rooms LEFT JOIN snapshots ON room = id WHERE name = ?",
+            (name,),
+        ).fetchone()
+        return Room(*found) if found else None
+
+    def _check_version(self, name: str, known: Room | None) -> None:
+        if self._room(name) != known:
+            raise LookupError(f"the document of room {name!r} was removed during a write")
+
+    def _create(self, name: str, now: int) -> Room:
+        if self._db.execute("SELECT count(*) FROM rooms").fetchone()[0] >= self._limits.rooms:
+            raise Full("rooms")
+        return Room(self._insert("INSERT INTO rooms (name, last, bytes, used) VALUES (?, 0, 0, ?)", name, now), 0, 0, 0)
+
+    def _insert(self, statement: str, *values: object) -> int:
+        row = self._db.execute(statement, values).lastrowid
+        assert row is not None
+        return row
+
+    def _delete(self, room: int) -> None:
+        for statement in (
+            "DELETE FROM updates WHERE room = ?",
+            "DELETE FROM snapshots WHERE room = ?",
+            "DELETE FROM untold WHERE room = ?",
+            "DELETE FROM rooms WHERE id = ?",
+        ):
+            self._db.execute(statement, (room,))

@@ -1,0 +1,255 @@
+"""The documents that a worker has in memory, and the path of an update: validate, store, relay.
+
+All workers share one store, and each catches up with a room's log before it uses the document. Work on a document runs
+in greenlets that yield to the event loop and holds only that room's lock. One thread does the SQLite calls.
+"""
+
+import contextlib
+import logging
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple, ParamSpec, TypeVar
+
+from gevent.event import AsyncResult
+from gevent.lock import Semaphore
+from gevent.pool import Group
+from gevent.threadpool import ThreadPool
+
+from fastcore_services.realtime.collab.compaction import compact
+from fastcore_services.realtime.collab.document import Change, Document
+from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, Malformed
+from fastcore_services.realtime.collab.room_locks import RoomLocks
+from fastcore_services.realtime.collab.store import Full, Room, Store
+from fastcore_services.realtime.collab.update import Update, parse_state_vector, parse_update
+from fastcore_services.realtime.config_collab import Collab
+from fastcore_services.threads import in_thread_of
+
+log = logging.getLogger("fastcore.realtime")
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+DOCUMENT_BYTES, CLIENT_BYTES = 4096, 256  # Overheads that count towards `collab.memory`.
+PENDING_MAX = 10_000  # Runs of structs in one document that wait for missing updates.
+DELETION_HEADROOM = 2  # Deletions may fill a document to this multiple of its limit, because they lead to free space.
+SNAPSHOT_TO_LOG_RATIO = 8  # Compaction takes time in proportion to the snapshot, so it waits for a log of some size.
+
+
+class UnreadableDocumentError(Exception):
+    """The stored updates of a room are invalid."""
+
+
+class _Write(NamedTuple):
+    update: Update
+    result: "AsyncResult[None]"
+
+
+class _Entry:
+    """A room's document in memory. Only the holder of `lock` may use the document."""
+
+    def __init__(self, name: str):
+        self.name = name
+        self.lock = Semaphore()
+        self.queue: list[_Write] = []
+        self.users = 0
+        self.charged_bytes = 0
+        self.reset(Document(), None)
+
+    def reset(self, document: Document, version: Room | None) -> None:
+        self.document, self.version = document, version
+        self.new_updates = self.new_bytes = 0
+        """Counted since the last attempt to compact."""
+
+    def count(self, updates: Sequence[bytes]) -> None:
+        self.new_updates += len(updates)
+        self.new_bytes += sum(map(len, updates))
+
+    @property
+    def stored_bytes(self) -> int:
+        return self.version.bytes if self.version else 0
+
+
+class DocumentCache:
+    """Create it after fork. Its methods block the calling greenlet."""
+
+    def __init__(self, settings: Collab, relay: Callable[[str, bytes], None]):
+        """Open the store. `relay` is called with the room and the bytes of each update after it has been stored."""
+        self._settings, self._relay = settings, relay
+        self._thread = ThreadPool(1)
+        self._store = self._call(Store, settings.folder, settings.limits)
+        self._locks = RoomLocks(settings.folder)
+        self._entries: OrderedDict[str, _Entry] = OrderedDict()
+        self._bytes = 0
+        self._writers = Group()
+        self._relay_for_killed_workers()
+
+    def stop(self) -> None:
+        """Finish the queued writes and close the store."""
+        self._writers.join()
+        self._call(self._store.close)
+        self._thread.kill()
+        self._locks.close()
+
+    def diff(self, room: str, state_vector: bytes) -> tuple[bytes, bytes]:
+        """Return the document's state vector, and the update that an editor with `state_vector` lacks.
+
+        Raises:
+            Malformed: The state vector is invalid.
+            UnreadableDocumentError: The stored document is invalid.
+        """
+        clocks = parse_state_vector(state_vector)
+        if self._settings.keep:
+            self._call(self._store.touch, [room], int(time.time()))
+        with self._using(room) as entry, entry.lock:
+            self._catch_up(entry)
+            return entry.document.state_vector(), entry.document.diff(clocks)
+
+    def write(self, room: str, data: bytes) -> None:
+        """Store and relay what is new in an update.
+
+        Raises:
+            Malformed: The update is invalid. Nothing was stored.
+            Full: The update exceeds a limit. Nothing was stored.
+            UnreadableDocumentError: The stored document is invalid.
+        """
+        write = _Write(parse_update(data), AsyncResult())
+        with self._using(room) as entry:
+            entry.queue.append(write)
+            if len(entry.queue) == 1:
+                self._writers.spawn(self._write_queue, room)
+            write.result.get()
+
+    def listing(self, prefix: str, after: str, limit: int) -> list[tuple[str, int, int]]:
+        return self._call(self._store.listing, prefix, after, limit)
+
+    def remove(self, room: str) -> None:
+        with self._using(room) as entry, entry.lock, self._locks.holding(room):
+            self._call(self._store.remove, room)
+            entry.reset(Document(), None)
+
+    def expire(self, open_rooms: Iterable[str]) -> None:
+        """Remove the documents that have been unused for `collab.keep`. Must be called at least once an hour."""
+        if self._settings.keep:
+            now = int(time.time())
+            self._call(self._store.touch, open_rooms, now)
+            self._call(self._store.remove_unused, now - self._settings.keep // 1000)
+
+    def _relay_for_killed_workers(self) -> None:
+        unrelayed = self._call(self._store.unrelayed)
+        for room, update in dict.fromkeys((room, update) for _, room, update in unrelayed):
+            with contextlib.suppress(UnreadableDocumentError):  # It is logged when an editor opens the room.
+                self._relay(room, update or self.diff(room, b"\0")[1])
+        self._store.mark_relayed(receipt for receipt, _, _ in unrelayed)
+
+    def _write_queue(self, room: str) -> None:
+        """Commit all updates that are queued for a room in one transaction."""
+        with self._using(room) as entry, entry.lock:
+            batch, entry.queue = entry.queue, []
+            try:
+                with self._locks.holding(room):
+                    self._catch_up(entry)
+                    incoming = sum(len(write.update.data) for write in batch)
+                    if entry.new_updates and entry.stored_bytes + incoming > self._settings.limits.document:
+                        self._compact(entry)
+                    self._commit(entry, batch)
+                    if (
+                        entry.new_updates >= self._settings.compact_after
+                        and entry.new_bytes * SNAPSHOT_TO_LOG_RATIO >= entry.stored_bytes - entry.new_bytes
+                    ):
+                        self._compact(entry)
+            except Exception as error:
+                entry.reset(Document(), None)  # It may contain updates that were not stored.
+                unfinished = [write.result for write in batch if not write.result.ready()]
+                for result in unfinished:
+                    result.set_exception(error)
+                if not unfinished:
+                    log.exception("room %r: compaction failed", room)
+
+    def _commit(self, entry: _Entry, batch: Sequence[_Write]) -> None:
+        rows: list[tuple[bytes, bool]] = []
+        accepted, size = [], entry.stored_bytes
+        for update, result in batch:
+            try:
+                with entry.document.applying(update) as change:
+                    size += self._check_limits(entry.document, update, change, size)
+            except (Malformed, Full) as error:
+                result.set_exception(error)
+                continue
+            accepted.append(result)
+            if change.integrated:
+                rows.append((change.integrated, True))
+            rows += [(pending, False) for pending in change.pending]
+        if rows:
+            entry.version, receipts = self._call(self._store.append, entry.name, entry.version, rows)
+            entry.count([data for data, _ in rows])
+            for data, is_relayed in rows:
+                if is_relayed:
+                    self._relay(entry.name, data)
+            self._store.mark_relayed(receipts)
+        for result in accepted:
+            result.set()
+
+    def _check_limits(self, document: Document, update: Update, change: Change, stored_bytes: int) -> int:
+        """Return the size of a change that has been applied to `document`. Raises Full."""
+        # Released structs are stored a second time until the next compaction, but have already been counted.
+        size = min(len(update.data), len(change.integrated)) + sum(map(len, change.pending))
+        only_deletes = change.integrated.startswith(b"\0") and not change.pending
+        if size and stored_bytes + size > self._settings.limits.document * (DELETION_HEADROOM if only_deletes else 1):
+            raise Full("document")
+        if size and max(len(document.histories), len(document.deleted)) > CLIENTS_MAX:
+            raise Full("document", f"a document must not have more than {CLIENTS_MAX} client IDs")
+        if change.pending and len(document.pending) > PENDING_MAX:
+            raise Full("pending", f"{PENDING_MAX} updates are waiting for earlier ones; send those first")
+        return size
+
+    def _compact(self, entry: _Entry) -> None:
+        assert entry.version is not None
+        try:
+            compacted = compact(entry.document, max(entry.stored_bytes, self._settings.limits.document))
+        except Malformed as error:
+            log.warning("room %r: keeping the original updates, because compaction failed: %s", entry.name, error)
+            entry.reset(entry.document, entry.version)
+            return
+        version = self._call(self._store.replace, entry.name, entry.version, compacted.snapshot, compacted.pending)
+        entry.reset(compacted.document, version)
+
+    def _catch_up(self, entry: _Entry) -> None:
+        version, snapshot, updates = self._call(self._store.read, entry.name, entry.version)
+        entry.version = None  # If loading fails, the next attempt starts from the snapshot.
+        try:
+            if snapshot is not None:
+                entry.reset(Document(), None)
+            for update in [snapshot, *updates] if snapshot else updates:
+                entry.document.load(update)
+        except Malformed as error:
+            raise UnreadableDocumentError(
+                f"the stored document of room {entry.name!r} is invalid and was left unchanged: {error}. To replace it,"
+                " call collab_remove, then collab_write with an editor's copy"
+            ) from None
+        entry.version = version
+        entry.count([update for update in updates if not snapshot or update not in entry.document.pending])
+
+    @contextlib.contextmanager
+    def _using(self, room: str) -> Iterator[_Entry]:
+        """Keep a room's entry in memory. Afterwards, evict the least recently used entries beyond `collab.memory`."""
+        entry = self._entries.get(room)
+        if entry is None:
+            entry = self._entries[room] = _Entry(room)
+        entry.users += 1
+        try:
+            yield entry
+        finally:
+            entry.users -= 1
+            size = DOCUMENT_BYTES + CLIENT_BYTES * len(entry.document.histories) + entry.stored_bytes
+            self._bytes += size - entry.charged_bytes
+            entry.charged_bytes = size
+            self._entries.move_to_end(room)
+            while self._bytes > self._settings.memory:
+                idle = next((other for other in self._entries.values() if not other.users), entry)
+                if idle is entry:
+                    break
+                self._bytes -= self._entries.pop(idle.name).charged_bytes
+
+    def _call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        return in_thread_of(self._thread, function, *args, **kwargs)

@@ -1,0 +1,52 @@
+"""Locks that let one worker at a time write to a room, so that it validates updates against the latest document."""
+
+import contextlib
+import fcntl
+import hashlib
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import gevent
+
+FILE = "collab.lock"
+POLL_SECONDS = 0.001
+TIMEOUT_SECONDS = 60.0
+
+
+class RoomLocks:
+    """Record locks on two bytes per room of an empty file. The kernel releases them if the worker dies.
+
+    They belong to the process, so the caller must serialize the greenlets that use one room.
+    """
+
+    def __init__(self, folder: str):
+        self._file = os.open(Path(folder) / FILE, os.O_RDWR | os.O_CREAT, 0o600)
+
+    def close(self) -> None:
+        os.close(self._file)
+
+    @contextlib.contextmanager
+    def holding(self, room: str) -> Iterator[None]:
+        """Hold the lock of a room. Raises TimeoutError."""
+        turnstile = 2 * int.from_bytes(hashlib.blake2b(room.encode(), digest_size=7).digest())
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        try:
+            # A waiting worker holds the turnstile, which keeps a busy one from taking the lock again and again.
+            for offset in (turnstile, turnstile + 1):
+                while not self._try_lock(offset):
+                    if time.monotonic() > deadline:
+                        raise TimeoutError(f"another worker has locked room {room!r} for {TIMEOUT_SECONDS:g} s")
+                    gevent.sleep(POLL_SECONDS)
+            fcntl.lockf(self._file, fcntl.LOCK_UN, 1, turnstile)
+            yield
+        finally:
+            fcntl.lockf(self._file, fcntl.LOCK_UN, 2, turnstile)
+
+    def _try_lock(self, offset: int) -> bool:
+        try:
+            fcntl.lockf(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, offset)
+        except (BlockingIOError, PermissionError):
+            return False
+        return True

@@ -1,0 +1,145 @@
+"""Structs, the unit of content in version 1 of the Yjs update format.
+
+A client numbers everything that it inserts with a clock, and a struct covers consecutive clocks of one client. Its
+header says where it belongs: between two neighbours (`origin` and `right_origin`), or else in a parent. The server
+reads headers and treats the content as opaque bytes.
+"""
+
+from array import array
+from collections.abc import Callable
+from typing import NamedTuple
+
+from fastcore_services.realtime.collab.protocol import Malformed, Reader, block, number
+from fastcore_services.realtime.collab.values import check_json, skip_subdocument_options, skip_value
+from fastcore_services.time_slice import checkpoint
+
+GC, DELETED, JSON, BINARY, STRING, EMBED, FORMAT, TYPE, ANY, SUBDOCUMENT, SKIP = range(11)
+_KIND_MASK, _HAS_KEY, _HAS_RIGHT_ORIGIN, _HAS_ORIGIN = 0x1F, 0x20, 0x40, 0x80
+_XML_ELEMENT, _XML_HOOK, _LAST_TYPE = 3, 5, 6
+
+ID = tuple[int, int]
+"""A client and a clock."""
+
+
+class Header(NamedTuple):
+    kind: int
+    has_key: bool = False
+    """Whether the struct is an entry of a map."""
+    origin: ID | None = None
+    right_origin: ID | None = None
+    parent: ID | None = None
+    """The nested type that contains the struct. None for a root type, and if the neighbours imply the parent."""
+    location: bytes = b""
+    """The encoded parent and key of a struct without neighbours."""
+
+    def dependencies(self) -> list[ID]:
+        """Return the IDs that a document must contain before it can integrate the struct."""
+        return [target for target in (self.origin, self.right_origin, self.parent) if target is not None]
+
+    def continued_after(self, origin: ID) -> "Header":
+        """Return the header of the part of this struct that follows `origin`."""
+        if self.kind == GC:
+            return self
+        return Header(self.kind, self.has_key, origin, self.right_origin)
+
+
+def read_header(reader: Reader) -> Header:
+    """Parse a struct up to its content. Raises Malformed."""
+    info = reader.byte()
+    kind, has_key = info & _KIND_MASK, bool(info & _HAS_KEY)
+    if kind in (GC, SKIP):
+        if info != kind:
+            raise Malformed(f"a struct of type {kind} must not have flags")
+        return Header(kind)
+    origin = (reader.number(), reader.number()) if info & _HAS_ORIGIN else None
+    right_origin = (reader.number(), reader.number()) if info & _HAS_RIGHT_ORIGIN else None
+    if origin or right_origin:
+        return Header(kind, has_key, origin, right_origin)
+    start, parent = reader.at, None
+    is_root = reader.byte()
+    if is_root == 1:
+        reader.text()
+    elif is_root == 0:
+        parent = reader.number(), reader.number()
+    else:
+        raise Malformed(f"invalid parent at byte {start}")
+    if has_key:
+        reader.text()
+    return Header(kind, has_key, None, None, parent, reader.since(start))
+
+
+def skip_content(reader: Reader, kind: int) -> int:
+    """Validate the content of a struct, and return the number of clocks that it covers. Raises Malformed."""
+    if kind == STRING:
+        text = reader.text()
+        return len(text) if text.isascii() else len(text.encode("utf-16-le")) // 2
+    if kind in (GC, DELETED, SKIP):
+        return reader.number()
+    if kind in (ANY, JSON):
+        count = reader.number()
+        for _ in range(count):
+            _skip_element(reader, kind)
+        return count
+    if kind == BINARY:
+        reader.block()
+    elif kind == EMBED:
+        check_json(reader.block())
+    elif kind == FORMAT:
+        reader.text()
+        check_json(reader.block())
+    elif kind == TYPE:
+        shared_type = reader.number()
+        if shared_type > _LAST_TYPE:
+            raise Malformed(f"unknown shared type {shared_type}")
+        if shared_type in (_XML_ELEMENT, _XML_HOOK):
+            reader.text()
+    elif kind == SUBDOCUMENT:
+        reader.text()
+        skip_subdocument_options(reader)
+    else:
+        raise Malformed(f"unknown struct type {kind}")
+    return 1
+
+
+def slice_content(reader: Reader, kind: int) -> Callable[[int, int], bytes]:
+    """Return a function that extracts the payload between two offsets from the valid content at `reader`.
+
+    Payloads of one kind can be concatenated, and `encode_struct` accepts the result.
+    """
+    if kind == STRING:
+        # Offsets count UTF-16 code units. Like Yjs, replace each half of a split surrogate pair with U+FFFD.
+        units = reader.text().encode("utf-16-le")
+        return lambda start, end: units[2 * start : 2 * end].decode("utf-16-le", "replace").encode()
+    if kind in (GC, DELETED):
+        return lambda start, end: b""
+    if kind in (ANY, JSON):
+        count = reader.number()
+        offsets = array("I", [reader.at])
+        for _ in range(count):
+            _skip_element(reader, kind)
+            offsets.append(reader.at)
+        return lambda start, end: reader.data[offsets[start] : offsets[end]]
+    return lambda start, end: reader.data[reader.at :]
+
+
+def encode_struct(header: Header, length: int, payload: bytes) -> bytes:
+    """Encode a struct that covers `length` clocks."""
+    info, neighbours = header.kind | header.has_key * _HAS_KEY, b""
+    for flag, neighbour in ((_HAS_ORIGIN, header.origin), (_HAS_RIGHT_ORIGIN, header.right_origin)):
+        if neighbour is not None:
+            info |= flag
+            neighbours += number(neighbour[0]) + number(neighbour[1])
+    if header.kind == STRING:
+        payload = block(payload)
+    elif header.kind in (GC, DELETED, ANY, JSON):
+        payload = number(length) + payload
+    return bytes((info,)) + neighbours + header.location + payload
+
+
+def _skip_element(reader: Reader, kind: int) -> None:
+    if kind == ANY:
+        skip_value(reader)
+    elif (text := reader.block()) == b"undefined":
+        checkpoint()
+    else:
+        check_json(text)

@@ -1,0 +1,135 @@
+"""Version 1 of the Yjs update format: runs of structs for each client, followed by a delete set."""
+
+from array import array
+from bisect import bisect_right
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from fastcore_services.realtime.collab.delete_set import DeleteSet, encode_delete_set, read_delete_set
+from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, CLOCK_MAX, Malformed, Reader, number
+from fastcore_services.realtime.collab.structs import SKIP, encode_struct, read_header, skip_content, slice_content
+from fastcore_services.time_slice import checkpoint
+
+
+class Run:
+    """Encoded structs that cover consecutive clocks of one client.
+
+    Struct `i` covers `clocks[i]` up to `clocks[i + 1]`, and its bytes are `data[offsets[i]:offsets[i + 1]]`.
+    """
+
+    __slots__ = ("client", "clocks", "data", "offsets")
+
+    def __init__(self, client: int, start: int = 0):
+        self.client = client
+        self.data = bytearray()
+        self.clocks = array("I", [start])
+        self.offsets = array("I", [0])
+
+    @property
+    def start(self) -> int:
+        return self.clocks[0]
+
+    @property
+    def end(self) -> int:
+        return self.clocks[-1]
+
+    def append(self, struct: bytes, end: int) -> None:
+        self.data += struct
+        self.clocks.append(end)
+        self.offsets.append(len(self.data))
+
+    def find(self, clock: int) -> int:
+        """Return the index of the struct that covers `clock`."""
+        return bisect_right(self.clocks, clock) - 1
+
+    def struct(self, index: int, clock: int = 0) -> bytes:
+        """Return a struct, without its part before `clock`."""
+        struct = bytes(self.data[self.offsets[index] : self.offsets[index + 1]])
+        start, end = self.clocks[index], self.clocks[index + 1]
+        if clock <= start:
+            return struct
+        reader = Reader(struct)
+        header = read_header(reader)
+        payload = slice_content(reader, header.kind)(clock - start, end - start)
+        return encode_struct(header.continued_after((self.client, clock - 1)), end - clock, payload)
+
+    def section(self, clock: int) -> bytes:
+        """Encode the structs from `clock` on, which the run must cover, as this client's section of an update."""
+        index = self.find(clock)
+        count = len(self.clocks) - 1 - index
+        head = number(count) + number(self.client) + number(clock)
+        return head + self.struct(index, clock) + self.data[self.offsets[index + 1] :]
+
+
+class Update(NamedTuple):
+    data: bytes
+    runs: list[Run]
+    deleted: DeleteSet
+    is_contiguous: bool
+    """Whether the section of each client is exactly one run."""
+
+
+def parse_update(data: bytes) -> Update:
+    """Validate and index an update, yielding to the event loop meanwhile.
+
+    Raises:
+        Malformed: The update is invalid, or would make a Yjs client throw.
+    """
+    reader = Reader(data)
+    runs: list[Run] = []
+    clients: set[int] = set()
+    is_contiguous = True
+    for _ in range(reader.count(CLIENTS_MAX, "clients")):
+        checkpoint()
+        count, client, clock = reader.number(), reader.number(), reader.number()
+        if client in clients:
+            raise Malformed(f"client {client} must not appear twice in an update")
+        clients.add(client)
+        is_contiguous &= count > 0
+        run = None
+        for _ in range(count):
+            checkpoint()
+            start = reader.at
+            kind, end = _check_struct(reader, client, clock)
+            if kind == SKIP:
+                run, is_contiguous = None, False
+            else:
+                if run is None:
+                    if len(runs) == CLIENTS_MAX:
+                        raise Malformed(f"an update must not have more than {CLIENTS_MAX} runs of structs")
+                    runs.append(run := Run(client, clock))
+                run.append(reader.since(start), end)
+            clock = end
+    deleted = read_delete_set(reader)
+    reader.finish()
+    return Update(data, runs, deleted, is_contiguous)
+
+
+def encode_update(sections: Mapping[int, bytes], deleted: DeleteSet) -> bytes:
+    """Encode an update from each client's section. Yjs expects the clients in descending order."""
+    structs = b"".join([sections[client] for client in sorted(sections, reverse=True)])
+    return number(len(sections)) + structs + encode_delete_set(deleted)
+
+
+def parse_state_vector(data: bytes) -> dict[int, int]:
+    """Return the next expected clock of each client. Raises Malformed."""
+    reader = Reader(data)
+    clocks = {}
+    for _ in range(reader.count(2 * CLIENTS_MAX, "clients")):  # An editor can know clients that the server does not.
+        checkpoint()
+        client = reader.number()
+        clocks[client] = reader.number()
+    reader.finish()
+    return clocks
+
+
+def _check_struct(reader: Reader, client: int, clock: int) -> tuple[int, int]:
+    """Advance past the struct that starts at `clock`, and return its kind and its end."""
+    header = read_header(reader)
+    for target_client, target_clock in header.dependencies():
+        if target_clock >= (clock if target_client == client else CLOCK_MAX):
+            raise Malformed(f"struct {client}:{clock} must not refer to the later {target_client}:{target_clock}")
+    end = clock + skip_content(reader, header.kind)
+    if not clock < end <= CLOCK_MAX:
+        raise Malformed(f"struct {client}:{clock} must not be empty or end after clock {CLOCK_MAX}")
+    return header.kind, end

@@ -1,0 +1,113 @@
+"""Validation of the values in Yjs updates and awareness states: lib0's binary encoding, and JSON.
+
+Values are never decoded into objects. Both scanners are iterative and yield to the event loop.
+"""
+
+import re
+
+from fastcore_services.realtime.collab.protocol import Malformed, Reader
+from fastcore_services.time_slice import checkpoint
+
+DEPTH_MAX = 1000  # Yjs clients recurse into nested values and types, and overflow their stack at a few thousand levels.
+
+_BINARY, _ARRAY, _OBJECT, _STRING, _INTEGER = 116, 117, 118, 119, 125
+# By tag: true, false, BigInt, float64, float32, null and undefined.
+_FIXED_SIZES = {120: 0, 121: 0, 122: 8, 123: 8, 124: 4, 126: 0, 127: 0}
+_INTEGER_BYTES_MAX = 8
+
+_JSON_STRING = rb'"(?:[^"\\\x00-\x1f]++|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+"'
+_JSON_NUMBER = rb"-?(?:0|[1-9][0-9]*+)(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?"
+_SPACE = rb"[ \t\r\n]*+"
+# A complete value without members, or (group 1) the opening bracket of one with members.
+_JSON_VALUE = re.compile(
+    rb"%s(?:%s|%s|true|false|null|\[%s\]|\{%s\}|([\[{]))%s"
+    % (_SPACE, _JSON_STRING, _JSON_NUMBER, _SPACE, _SPACE, _SPACE)
+)
+_JSON_KEY = re.compile(_SPACE + _JSON_STRING + _SPACE + b":")
+_JSON_SEPARATOR = re.compile(rb"([,\]}])" + _SPACE)
+_CLOSING = {b"[": b"]", b"{": b"}"}
+
+
+def skip_value(reader: Reader) -> None:
+    """Advance past one value in lib0's encoding. Raises Malformed if a Yjs client could not handle it."""
+    enclosing: list[tuple[int, bool]] = []
+    remaining, in_object = 1, False
+    while remaining or enclosing:
+        if not remaining:
+            remaining, in_object = enclosing.pop()
+            continue
+        checkpoint()
+        remaining -= 1
+        key = reader.text() if in_object else None
+        tag = reader.byte()
+        if tag in _FIXED_SIZES:
+            reader.take(_FIXED_SIZES[tag])
+        elif tag == _STRING:
+            reader.text()
+        elif tag == _INTEGER:
+            if all(reader.byte() > 127 for _ in range(_INTEGER_BYTES_MAX)):
+                raise Malformed(f"an integer must not be longer than {_INTEGER_BYTES_MAX} bytes")
+        elif tag == _BINARY:
+            if key == "__proto__":  # Clients would take the object for a Uint8Array, and throw when they encode it.
+                raise Malformed("the prototype of an object must not be binary data")
+            reader.block()
+        elif tag in (_ARRAY, _OBJECT):
+            enclosing.append((remaining, in_object))
+            check_depth(len(enclosing))
+            remaining, in_object = reader.number(), tag == _OBJECT
+        else:
+            raise Malformed(f"unknown value type {tag} at byte {reader.at - 1}")
+
+
+def skip_subdocument_options(reader: Reader) -> None:
+    """Advance past the options of a subdocument, which clients pass to the constructor of `Y.Doc` unchecked."""
+    if reader.byte() != _OBJECT:
+        raise Malformed("the options of a subdocument must be an object")
+    for _ in range(reader.number()):
+        if (key := reader.text()) in ("guid", "gcFilter", "__proto__"):
+            raise Malformed(f"the options of a subdocument must not contain {key}")
+        skip_value(reader)
+
+
+def check_json(text: bytes) -> None:
+    """Raise Malformed unless JavaScript's `JSON.parse` accepts `text` and it is at most DEPTH_MAX levels deep."""
+    try:
+        text.decode()
+    except UnicodeDecodeError:
+        raise Malformed("JSON must be valid UTF-8") from None
+    closing: list[bytes] = []
+    at = 0
+    while True:
+        checkpoint()
+        if closing and closing[-1] == b"}":
+            at = _expect(_JSON_KEY, text, at).end()
+        value = _expect(_JSON_VALUE, text, at)
+        at = value.end()
+        if value[1]:
+            closing.append(_CLOSING[value[1]])
+            check_depth(len(closing))
+            continue
+        while closing:
+            separator = _expect(_JSON_SEPARATOR, text, at)
+            at = separator.end()
+            if separator[1] == b",":
+                break
+            if separator[1] != closing.pop():
+                raise Malformed(f"invalid JSON at byte {separator.start()}")
+        else:
+            if at < len(text):
+                raise Malformed(f"invalid JSON at byte {at}")
+            return
+
+
+def check_depth(depth: int) -> None:
+    """Raise Malformed if `depth` exceeds DEPTH_MAX."""
+    if depth > DEPTH_MAX:
+        raise Malformed(f"values and shared types must not be nested more than {DEPTH_MAX} levels deep")
+
+
+def _expect(pattern: re.Pattern[bytes], text: bytes, at: int) -> re.Match[bytes]:
+    found = pattern.match(text, at)
+    if found is None:
+        raise Malformed(f"invalid JSON at byte {at}")
+    return found
