@@ -120,8 +120,10 @@ static int write_manifest(checkpoint *c)
     if (error < 0)
         return error;
     error = fc_manifest_create(inner, store_new_number(c->s), &c->state, &m); /* syncs the folder, and so the links */
-    if (error == 0)
+    if (error == 0) {
         fc_manifest_close(m);
+        store_catalog_append(inner, &c->state);
+    }
     fc_disk_close(inner);
     return error;
 }

@@ -45,7 +45,8 @@ bool store_is_unfinished(fc_disk *disk, const char *name)
     bool ours = store_list(disk, name, &l) == 0; /* else it is no folder */
     for (size_t i = 0; i < l.n; i++)
         ours = ours && (store_parse_table_name(l.names[i], &number) || fc_manifest_parse_name(l.names[i], &number) ||
-                        strcmp(l.names[i], "CURRENT") == 0 || strcmp(l.names[i], "CURRENT.new") == 0);
+                        strcmp(l.names[i], "CURRENT") == 0 || strcmp(l.names[i], "CURRENT.new") == 0 ||
+                        strcmp(l.names[i], STORE_CATALOG) == 0);
     free(l.names);
     return ours;
 }

@@ -80,6 +80,8 @@ static int make(fc_store *s, fc_slice name, const fc_store_keyspace_options *opt
     store_edit_keyspace(&e, ks);
     store_edit_number(&e, STORE_NUMBER_NEXT_KEYSPACE, s->next_keyspace + 1);
     int error = store_append_edit(s, &e);
+    if (error == 0)
+        store_catalog_append(s->disk, &e);
     fc_edit_free(&e);
     if (error == 0) {
         *id = ks->id;
@@ -158,6 +160,8 @@ static int drop(fc_store *s, uint32_t id)
         return error;
     fc_edit_add(&e, &(fc_edit_item){.kind = FC_EDIT_DROP, .keyspace = id});
     error = store_append_edit(s, &e);
+    if (error == 0)
+        store_catalog_append(s->disk, &e);
     fc_edit_free(&e);
     if (error < 0)
         return error;

@@ -210,6 +210,8 @@ int store_read_manifest(fc_store *s, fc_damage *damage)
     s->manifest_bytes = report.bytes;
     if (error == 0 && (!r.hash_key || store_find(s, 0) == NULL))
         error = wrong(&r, "the state is not whole");
+    if (error == 0 && store_catalog_is_ahead(s->disk, s->next_keyspace))
+        error = wrong(&r, STORE_MANIFEST_TRUNCATED);
     if (r.what) {
         damage->offset = 0;
         damage->what = r.what;
@@ -412,6 +414,7 @@ int store_begin_manifest(fc_store *s)
     } else if (error == 0) {
         s->manifest_number = number;
         s->manifest_bytes = s->manifest_first = fc_manifest_bytes(s->manifest);
+        store_catalog_rewrite(s);
         error = remove_leftovers(s, &l);
     }
     free(l.names);

@@ -139,6 +139,15 @@ int repair_writer_end(fc_store_repair *r, uint32_t keyspace, uint32_t level, fc_
 /* A manifest's first record is the whole state. */
 static void begin_anew(void *ctx) { inventory_clear(ctx); }
 
+static int take_catalog_item(void *ctx, const fc_edit_item *item)
+{
+    fc_store_repair *r = ctx;
+    const inventory_keyspace *ks = inventory_find(&r->inventory, item->keyspace);
+    bool known = item->kind == FC_EDIT_KEYSPACE && ks && (ks->name.p || ks->dropped);
+    int error = known ? 0 : inventory_item(&r->inventory, item);
+    return error == 0 && repair_need(r, item->keyspace) == NULL ? -ENOMEM : error;
+}
+
 /* Whatever can be read of any manifest, older ones first: names and options, and which tables are there no more. */
 static int gather(fc_store_repair *r)
 {
@@ -147,7 +156,7 @@ static int gather(fc_store_repair *r)
         if (error == -ENOMEM)
             return error;
     }
-    return 0;
+    return store_catalog_read(r->disk, take_catalog_item, r);
 }
 
 static bool on_disk(const fc_store_repair *r, uint64_t number)
@@ -182,7 +191,8 @@ static int read_manifest(fc_store_repair *r)
         error = fc_manifest_read_number(r->disk, newest, inventory_item, &r->inventory, &m);
         r->report.changed = true;
     }
-    if (error == 0 && r->inventory.contradictions == 0 && !is_behind(r))
+    if (error == 0 && r->inventory.contradictions == 0 && !is_behind(r) &&
+        !store_catalog_is_ahead(r->disk, r->inventory.next_keyspace))
         return 0;
     if (error == -ENOMEM || error == FC_MANIFEST_EFORMAT)
         return error == -ENOMEM ? error : FC_STORE_EFORMAT; /* sound, and of a version that knows more */

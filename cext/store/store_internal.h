@@ -212,6 +212,19 @@ int store_batch_next(fc_slice batch, size_t *at, fc_batch_item *item);
 /* The same for expectations: keyspace, key, and the version in expires_ms. */
 int store_expected_next(fc_slice expected, size_t *at, fc_batch_item *item);
 
+/* --- catalog.c -------------------------------------------------------------------------------------------------- */
+
+#define STORE_CATALOG "KEYSPACES"
+#define STORE_MANIFEST_TRUNCATED "the end of the manifest is missing"
+
+/* Record an edit that creates or drops a keyspace. REQUIRES: it is synced in the manifest. */
+void store_catalog_append(fc_disk *disk, const fc_edit *edit);
+void store_catalog_rewrite(fc_store *s);
+/* Call `fn` with each readable item until it returns a value other than 0, and return that. */
+int store_catalog_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx);
+/* Return whether a keyspace was created that a manifest with this next keyspace number does not know. */
+bool store_catalog_is_ahead(fc_disk *disk, uint64_t next_keyspace);
+
 /* --- files.c ---------------------------------------------------------------------------------------------------- */
 
 typedef struct store_names {

@@ -46,7 +46,7 @@ static inline watch_what watch_name(const char *name)
         return WATCH_CHECKPOINT;
     if (n == 0)
         return WATCH_FOLDER;
-    if (strncmp(name, "MANIFEST", 8) == 0)
+    if (strncmp(name, "MANIFEST", 8) == 0 || strcmp(name, "KEYSPACES") == 0)
         return WATCH_MANIFEST;
     if (strncmp(name, "CURRENT", 7) == 0)
         return WATCH_CURRENT;

@@ -361,6 +361,7 @@ static void test_no_manifest(void)
     fc_store *s;
     uint32_t id;
     CHECK(fc_disk_remove(disk, manifests.list[0]) == 0 && fc_disk_remove(disk, "CURRENT") == 0);
+    CHECK(fc_disk_remove(disk, "KEYSPACES") == 0);
     CHECK(repair_store(disk, &m, &report) == 0 && report.manifest_lost && report.keyspaces_rebuilt == 2);
     CHECK(fc_store_open(disk, &o, NULL, &s) == 0);
     CHECK(fc_store_keyspace(s, (fc_slice){"recovered-1", 11}, NULL, false, &id) == 0 && id == m.other);

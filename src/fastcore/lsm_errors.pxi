@@ -63,8 +63,8 @@ REPAIR_ADVICE = "run `fastcore store repair` on this directory to recover the re
 
 cdef dict KINDS = {
     FC_STORE_ECORRUPT: (CorruptionError, errno.EBADMSG, REPAIR_ADVICE),
-    FC_STORE_EFORMAT: (FormatError, errno.EBADMSG, "give the path of a store, or of an empty directory"),
-    FC_STORE_ELOCKED: (LockedError, errno.EBUSY, "one store has one opener: close it there, or open a checkpoint of it"),
+    FC_STORE_EFORMAT: (FormatError, errno.EBADMSG, "use the version of fastcore that wrote it, or another directory"),
+    FC_STORE_ELOCKED: (LockedError, errno.EBUSY, "close it in the process that has it open"),
     FC_STORE_ECLOSED: (ClosedError, errno.EBADF, "open it anew"),
     FC_STORE_EBUSY: (StoreError, errno.EAGAIN, "try again"),
     FC_STORE_ECONFLICT: (ConflictError, errno.ECANCELED, "read the key again and decide anew"),

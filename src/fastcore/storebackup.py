@@ -133,7 +133,7 @@ def _read(path: Path, number: int) -> dict[str, Any]:
     except (ValueError, KeyError, AttributeError, FileNotFoundError):
         checksum, content = None, {}
     if checksum != _checksum(content):
-        text = f"the list of backup {number} is damaged; take another one (backups() has their numbers)"
+        text = f"the list of backup {number} is damaged; delete the directory {file.parent}, and use another backup"
         raise CorruptionError(errno.EBADMSG, text, str(file))
     if content["format"] != FORMAT:
         raise StoreError(errno.ENOTSUP, f"backup {number} was made by a later version of fastcore", str(file))
@@ -280,7 +280,7 @@ def _fill(root: Path, number: int, content: dict[str, Any], made: Path, progress
         for name in content["files"]:
             _copy(root / str(number) / name, made / name, lambda n: None)
     except FileNotFoundError as error:
-        text = f"a file of backup {number} is missing; take another one"
+        text = f"a file of backup {number} is missing; restore another backup"
         raise CorruptionError(errno.EBADMSG, text, error.filename) from None
     _sync(made)
 
@@ -290,9 +290,10 @@ def _check(made: Path) -> None:
     if not report.sound:
         bad = next(problem for problem in report.problems if problem.kind != "leftover")
         text = (
-            f"the backup is damaged: {bad.file} at {bad.offset}: {bad.what}; take another one, or restore this one with"
+            f"the backup is damaged: {bad.what} ({bad.file}, offset {bad.offset}); restore another backup, or restore "
+            "this one with --no-verify (in Python, verify=False) and run `fastcore store repair` on the result"
         )
-        raise CorruptionError(errno.EBADMSG, f"{text} verify=False and repair what comes of it", str(made))
+        raise CorruptionError(errno.EBADMSG, text, str(made))
 
 
 # --- purging ---------------------------------------------------------------------------------------------------------

@@ -156,7 +156,7 @@ def test_opening_what_is_not_there(tmp_path: Path) -> None:
 
 def test_one_opener(tmp_path: Path) -> None:
     with Store(tmp_path / "store", **SMALL) as store:
-        with pytest.raises(LockedError, match="one opener") as caught:
+        with pytest.raises(LockedError, match="close it in the process") as caught:
             Store(tmp_path / "store", **SMALL)
         assert caught.value.filename == str(tmp_path / "store")
         store.put(b"a", b"1")

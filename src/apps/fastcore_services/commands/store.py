@@ -1,8 +1,9 @@
-"""`fastcore store`: what an operator does with a key-value store in a directory: look, repair, copy, back up."""
+"""`fastcore store`: inspect, repair, copy and back up a `fastcore.lsm` store."""
 
 import argparse
 import datetime
 import json
+import shlex
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -16,11 +17,9 @@ if TYPE_CHECKING:
     from fastcore.lsm import KeyspaceStats, Store, StoreStats
     from fastcore.storecheck import CheckReport, RepairReport
 
-EXIT_STATUSES = (
-    "exit status: 0 all is well; 1 damage was found; 2 wrong usage, or it could not be done (no store, locked, no room)"
-)
+EXIT_STATUSES = "exit status: 0 all is well; 1 damage was found; 2 invalid arguments, not a store, locked, or disk full"
 
-SUMMARY = "Look at, repair, copy and back up a key-value store."
+SUMMARY = "Inspect, repair, copy and back up a fastcore.lsm store, such as the data directory of `fastcore tasks`."
 EXAMPLES = """\
   fastcore store verify /var/lib/app/store           is every byte as it was written?
   fastcore store repair /var/lib/app/store           make it open again; damaged files go to lost/
@@ -30,14 +29,15 @@ EXAMPLES = """\
   fastcore store backup /var/lib/app/store /mnt/backups/app --keep 7
   fastcore store restore /mnt/backups/app /var/lib/app/store
 
+For the data directory of a key-value node, use `fastcore kv repair` and `fastcore kv backup` instead.
 A store that a program has open is locked: stop the program, or use its own Store.verify(), .checkpoint(), .backup().
 Each action has a help of its own: fastcore store verify --help"""
 
 PROBLEMS_SHOWN = 100
 WHAT_NEXT = """\
-what next:
-  restore a backup if there is one         fastcore store restore BACKUPS NEW_DIR
-  or keep what is sound                    cp -a {dir} {dir}.before && fastcore store repair {dir}"""
+next steps:
+  restore a backup, if you have one:       fastcore store restore BACKUPS NEW_DIR
+  or recover the undamaged data:           cp -a {dir} {dir}.before && fastcore store repair {dir}"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -162,14 +162,14 @@ def _print_check(place: str, report: "CheckReport") -> None:
         f" {_count(report.log_records, 'log record')}, {readable_bytes(report.bytes)}"
     )
     if report.log_torn_bytes:
-        print(f"{report.log_torn_bytes:,} bytes at the log's end were being written when it stopped: no damage")
+        print(f"the log ends with {report.log_torn_bytes:,} bytes of incomplete records, which opening discards")
     if leftovers:
         print(f"{_count(leftovers, 'file')} that nothing refers to: no damage, removed when the store is opened")
     if report.sound:
         print(f"{place}: sound ({looked})")
     else:
         print(f"{place}: {_count(report.damages, 'problem')} ({looked})")
-        print(WHAT_NEXT.format(dir=place))
+        print(WHAT_NEXT.format(dir=shlex.quote(str(Path(place).resolve()))))
 
 
 # --- repair ----------------------------------------------------------------------------------------------------------
