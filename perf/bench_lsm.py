@@ -6,13 +6,15 @@ faster).
 16-byte random keys, 100-byte values, 1 M of them, from one Python thread. Rates are thousands a second on the wall
 clock, what the store's own threads cost included; the contenders run in turns in the same folder.
 
-  put     unsynced, one by one, in random order, into a new store, each with memtables of 64 MiB; no compression
+  put     unsynced, one by one, in random order, into a new store, each with memtables of 64 MiB; no compression.
+          All three stores use their default level: one write(2) per put, which survives the death of the process.
+          Our durability="memory" has no peer with the same guarantee, so it is shown without a ratio.
   get     of keys that are there and of keys that are not, in random order, from stores that were compacted
   scan    all of it, forwards and backwards
   durable puts of 100 bytes by 64 greenlets, by 16 and by one (ours), by 64 threads (plyvel, rocksdict with sync on)
 
 lmdb, whose puts are those of one transaction and whose reads are those of another, is shown beside: it has neither a
-log nor writers side by side.
+log nor writers side by side. Its puts are lost if the process dies before the commit, so they have no ratio either.
 
 How long a durable put takes is told in syncs: its p99 over the median, and over the p99, of the syncs that the log made
 in the same run; the median of all runs' quotients. 64 greenlets also wait for each other: one turn of all of them takes
@@ -78,6 +80,14 @@ class Ours:
 
     def done(self) -> None:
         pass
+
+
+class OursInMemory(Ours):
+    name = "ours, durability=memory"
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder)
+        self.put = lambda key, value: self.db.put(key, value, durability="memory")  # type: ignore[assignment,misc]
 
 
 class Plyvel:
@@ -176,7 +186,7 @@ def table(bench: Bench, what: str, rates: dict[str, list[float]]) -> None:
 
 
 def puts(bench: Bench, folder: Path, keys: list[bytes]) -> None:
-    kinds = {kind.name: kind for kind in KINDS}  # type: ignore[attr-defined]
+    kinds = {kind.name: kind for kind in (*KINDS, OursInMemory)}  # type: ignore[attr-defined]
     rates: dict[str, list[float]] = {name: [] for name in kinds}
     slowest: dict[str, list[float]] = {name: [] for name in kinds}
     clock = time.perf_counter
@@ -198,7 +208,10 @@ def puts(bench: Bench, folder: Path, keys: list[bytes]) -> None:
         if counts:
             rates[name].append(len(keys) / seconds / 1e3)
             slowest[name].append(longest * 1e3)
-    table(bench, "put, unsynced", rates)
+    weaker = {name: rates.pop(name) for name in (OursInMemory.name, Lmdb.name)}
+    table(bench, "put, survives the process", rates)
+    for name, found in weaker.items():
+        bench.alone(f"put, lost with the process, {name}", "k/s", statistics.median(found))
     for name, found in slowest.items():
         bench.alone(f"slowest put, {name}", "ms", statistics.median(found))
 

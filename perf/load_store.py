@@ -4,7 +4,8 @@ ours is better.
     python -m perf.load_store [--gigabytes G] [--log-gigabytes G] [--values N,N] [--peers NAME,NAME] [--parts NAME,NAME]
 
 Each contender runs in processes of its own (perf/store_process.py), one after the other, in the same folder, with
-memtables of 64 MiB, a cache of 64 MiB, no compression, 16-byte random keys and one Python thread. Parts:
+memtables of 64 MiB, a cache of 64 MiB, no compression, 16-byte random keys and one Python thread. All use their default
+durability, with which a put survives the death of the process but not a power loss. Parts:
 
   fill    G gigabytes of keys and values (5), unsynced, for each length of value (100 and 1,000). Milliseconds of a put,
           what it was slowed by included; milliseconds of a get, one among a hundred puts, which meets whatever flushes
@@ -19,7 +20,7 @@ memtables of 64 MiB, a cache of 64 MiB, no compression, 16-byte random keys and 
           (ours 2 GiB, the peers' 1 GiB, LevelDB's bound).
 
 What a put may cost at worst is what the machine does to a thread: on a shared one max is mostly waiting for a
-processor. The peers' logs are never synced; ours is all the time, which is more than was asked for. DIR
+processor. The peers' logs are never synced; ours is synced every second. DIR
 (--folder, a folder under build/ without) decides which disk is measured; four times G have to be free.
 """
 
