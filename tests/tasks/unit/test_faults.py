@@ -40,7 +40,7 @@ def test_a_full_disk_stops_producers_and_not_workers() -> None:
                 pass
 
     pushed = 0
-    with pytest.raises(Refused, match="free some space") as refused:
+    with pytest.raises(Refused, match="free some disk space") as refused:
         for pushed in range(10_000):
             store.push_text(b'{"jid":"j%d","jobtype":"t","args":["%b"]}' % (pushed, b"x" * 2000), NOW)
             settle()

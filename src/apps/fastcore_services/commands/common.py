@@ -2,8 +2,11 @@
 
 import argparse
 from collections.abc import Mapping
+from os import PathLike
 from typing import Any
 
+from fastcore import directories
+from fastcore_services.exits import CONFIG, CommandError
 from fastcore_services.yaml_source import Path
 
 EXIT_STATUSES = """\
@@ -41,3 +44,10 @@ def flags(arguments: argparse.Namespace) -> Mapping[Path, tuple[str, Any]]:
         for name in ("workers", "listen", "control")
         if (value := getattr(arguments, name, None)) is not None
     }
+
+
+def refuse_database_directory(path: PathLike[str]) -> None:
+    """Raise CommandError if `path`, into which a command is about to write settings, is the directory of a database."""
+    found = directories.identify(path)
+    if found is not None and found is not directories.Format.UNRELATED:
+        raise CommandError(f"{path}: this directory contains {found.value}; use another directory", CONFIG)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fastcore_services import listening, supervisor
-from fastcore_services.commands.common import command
+from fastcore_services.commands.common import command, refuse_database_directory
 from fastcore_services.commands.kv_files import PEERS_SECRET, bootstrap_nodes, free_ports, write_secret
 from fastcore_services.commands.kv_files import write_settings as write_file
 from fastcore_services.exits import CONFIG, CommandError
@@ -63,6 +63,7 @@ def write_settings(folder: Path, count: int) -> list[Path]:
     """Write a settings file with free ports for each node, and bootstrap the cluster."""
     if not 1 <= count <= NODES_MAX:
         raise CommandError(f"--nodes: 1 to {NODES_MAX}", CONFIG)
+    refuse_database_directory(folder)
     folder.mkdir(0o700, parents=True, exist_ok=True)
     secret = write_secret(folder / PEERS_SECRET)
     ports = free_ports("127.0.0.1", 3 * count)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from fastcore_services import listening, supervisor
-from fastcore_services.commands.common import add_service_flags, command, flags
+from fastcore_services.commands.common import add_service_flags, command, flags, refuse_database_directory
 from fastcore_services.commands.up_files import Files
 from fastcore_services.exits import CONFIG, CommandError
 from fastcore_services.gateway.config_model import Gateway
@@ -70,6 +70,7 @@ def run(arguments: argparse.Namespace) -> int:
     except InvalidSettings as error:
         raise CommandError(str(error), CONFIG) from None
     assert settings is not None
+    refuse_database_directory(Path(arguments.var))
     files = Files(Path(arguments.var))
     with files.lock() as lock:
         front = (*settings.listen, settings.control)

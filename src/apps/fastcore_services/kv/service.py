@@ -15,6 +15,7 @@ from fastcore.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker
 from fastcore_services import background, listening
+from fastcore_services.disk_space import log_disk_space
 from fastcore_services.history import History
 from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.clustered import client_address, identity, part
@@ -91,9 +92,13 @@ class KvService:
         self.history.start()
         self._loggers = [
             background.spawn(log_storage_errors, self.node, self.settings.data),
+            background.spawn(log_disk_space, self.settings.data, self._is_disk_full),
             background.spawn(forward_events),
         ]
         return [*clients, *peers]
+
+    def _is_disk_full(self) -> bool:
+        return self.node is not None and bool(self.node.stats()["full"])
 
     def _told(self, sender: int, text: bytes) -> None:
         if self.cluster is not None:

@@ -12,7 +12,8 @@ from gunicorn.arbiter import Arbiter
 from fastcore import lsm
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker, wsgi_server
-from fastcore_services import listening
+from fastcore_services import background, listening
+from fastcore_services.disk_space import log_disk_space
 from fastcore_services.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.tasks.config import Flags, Tasks
 from fastcore_services.tasks.control import create_app
@@ -40,6 +41,7 @@ class TaskService:
         self.history: History | None = None
         self.grpc: GrpcProcess | None = None
         self.draining = False
+        self._disk_logger: gevent.Greenlet[..., None] | None = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Ends the process, and with it the master, when the store cannot be used."""
@@ -69,6 +71,8 @@ class TaskService:
         self.server.start(reactor, [*taken, self.grpc.socket] if self.grpc is not None else taken)
         self.history = History(self._store, self.server.demand, self.server.carrier.lock, self.server.clock)
         self.history.start()
+        if isinstance(self._store, EmbeddedStore):
+            self._disk_logger = background.spawn(log_disk_space, settings.data, self._store.is_disk_full)
         return taken
 
     def _open_store(self, rules: Rules, is_first: bool) -> JobStore:
@@ -112,6 +116,8 @@ class TaskService:
         return True
 
     def stop(self) -> None:
+        if self._disk_logger is not None:
+            self._disk_logger.kill()
         if self.history is not None:
             self.history.stop()
         if self.server is not None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
+from fastcore import directories
 from fastcore_services.kv.cluster.state import Cluster, NodeId
 
 NAME = "cluster.json"
@@ -40,6 +41,7 @@ def load(folder: Path) -> Record | None:
     Raises:
         OSError: The directory cannot be used by a cluster node.
     """
+    directories.require(folder, directories.Format.KV)
     was_opened = (folder / SERVER_ID_FILE).exists()
     try:
         record = _decode((folder / NAME).read_bytes())

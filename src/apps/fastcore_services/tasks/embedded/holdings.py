@@ -1,7 +1,9 @@
 """What the broker has in memory, and how it comes back after a restart."""
 
 import contextlib
+import logging
 
+from fastcore import lsm
 from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.job import Job
@@ -28,6 +30,8 @@ CLOSED = b"closed"
 """There when the last broker ended in order, so that every answer was sent."""
 DOUBTFUL_MS = 1000
 """Of the leases before a crash: the answers to the last ones may not have been sent."""
+
+log = logging.getLogger("fastcore.tasks")
 
 
 class Holdings:
@@ -57,8 +61,11 @@ class Holdings:
             self.schedules[key.decode()] = schedule_of(value)
         for _, value in db.starts.scan(prefix=b"key:"):
             self.waiting.remember(*started_of(value), now)
-        for _, value in db.leases.scan():
+        for key, value in db.leases.scan():
             lease = lease_of(value)
+            if key not in db.jobs:
+                self._remove_orphan(db.leases, key, lease.jid)
+                continue
             self.take(lease)
             worker = self.workers.recovered(lease.worker, self.rules.worker_timeout, now)
             worker.jobs.add(lease.jid)
@@ -72,7 +79,8 @@ class Holdings:
             if lease.doubtful or (not in_order and lease.claimed > newest - DOUBTFUL_MS):
                 self.doubt(lease, now)
         if in_order:
-            db.delete(db.meta, CLOSED)
+            with contextlib.suppress(Refused):  # Even the reserve is used up, so no lease can be written either.
+                db.delete(db.meta, CLOSED)
         leases, add = self.leases, self.waiting.add
         for _, value in db.jobs.scan(fill_cache=False):
             job = job_of(value)
@@ -80,8 +88,17 @@ class Holdings:
                 self.dead += 1
             elif job.jid not in leases:
                 add(job, now)
+        for key in db.dead.scan(include_value=False, fill_cache=False):
+            if key[8:] not in db.jobs:
+                self._remove_orphan(db.dead, key, key[8:].decode())
         for queue, settings in self.queues.items():
             self.settle_queue(queue, settings)
+
+    def _remove_orphan(self, space: lsm.Keyspace, key: bytes, jid: str) -> None:
+        """Delete a reference to a job that `fastcore store repair` could not recover."""
+        log.warning("job %s is missing from the store, probably after a repair; removing the reference to it", jid)
+        with contextlib.suppress(Refused):
+            self.db.delete(space, key)
 
     def settle_queue(self, queue: str, settings: QueueSettings) -> None:
         """As its settings say."""

@@ -400,6 +400,9 @@ class EmbeddedStore(Browsing, Pushing):
 
     # --- life ---
 
+    def is_disk_full(self) -> bool:
+        return self._db.store.stats().log.full
+
     def sync(self) -> None:
         self._db.sync()
 

@@ -18,7 +18,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The store of {{ $labels.instance }} cannot be written, no job is taken or given out
-          description: /readyz and the log have the reason. Jobs that were acknowledged are there. Mend the disk, and start the broker anew.
+          description: /readyz and the log have the reason. No acknowledged job is lost. Fix the disk and restart the broker.
 
       - alert: TasksBacklogOld
         expr: |

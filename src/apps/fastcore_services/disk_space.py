@@ -1,0 +1,33 @@
+"""Logs when the disk of a data directory becomes full, and when it has space again."""
+
+import contextlib
+import logging
+import shutil
+from collections.abc import Callable
+
+import gevent
+
+log = logging.getLogger("fastcore")
+
+POLL_SECONDS = 0.5
+FULL_BELOW = 1 << 20  # bytes
+RECOVERED_FROM = 4 << 20  # Higher than FULL_BELOW, so that a nearly full disk does not flood the log.
+
+
+def log_disk_space(directory: str, is_store_full: Callable[[], bool] = lambda: False) -> None:
+    """Log each change between a full disk and one with space. Does not return.
+
+    Args:
+        is_store_full: Returns whether the store lacks space. A write-ahead log needs space for a whole segment.
+    """
+    was_full = False
+    while True:
+        full = is_store_full()
+        with contextlib.suppress(OSError):
+            full = full or shutil.disk_usage(directory).free < (RECOVERED_FROM if was_full else FULL_BELOW)
+        if full and not was_full:
+            log.error("data: %s: the disk is full, so new data may be rejected; free some disk space", directory)
+        elif was_full and not full:
+            log.warning("data: %s: the disk is no longer full", directory)
+        was_full = full
+        gevent.sleep(POLL_SECONDS)

@@ -1,0 +1,141 @@
+"""Libraries, tools and services say what a directory of another format is, and change nothing in it."""
+
+import re
+import shutil
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import plyvel
+import pytest
+import redis
+
+from fastcore import directories, lsm, wal
+from fastcore.kvserver import Node
+from fastcore_services.cli import main
+from fastcore_services.exits import CONFIG, UNAVAILABLE, USAGE
+from tests.support.foreign_directories import fingerprint, make_leveldb
+from tests.support.ports import free_ports
+from tests.support.postgres_server import binary, folder_for, identity, plain_user
+from tests.support.redis_server import RedisServer
+from tests.support.service_process import ServiceProcess
+
+SMALL_NODE = {"request_bytes": 1 << 16, "segment_bytes": 1 << 20}
+
+
+def make_rocksdb(directory: Path) -> None:
+    """RocksDB's files are LevelDB's and these two."""
+    make_leveldb(directory)
+    (directory / "IDENTITY").write_text("6f1c1f3e-5d1a-4a57-9d55-0d6e1f1b2c3d")
+    (directory / "OPTIONS-000007").write_text("[Version]\n  rocksdb_version=9.0.0\n")
+
+
+def make_redis(directory: Path) -> None:
+    directory.mkdir()
+    server = RedisServer(directory)
+    try:
+        with redis.Redis(port=server.port) as client:
+            client.save()
+    finally:
+        server.stop()
+
+
+def make_postgresql(directory: Path) -> None:
+    user = plain_user()
+    made = folder_for(user, "postgres")
+    subprocess.run([binary("initdb"), "--no-sync", made], check=True, capture_output=True, cwd="/", **identity(user))
+    shutil.move(made, directory)
+
+
+def make_kv(directory: Path) -> None:
+    Node(directory, **SMALL_NODE)
+
+
+def make_unrelated(directory: Path) -> None:
+    (directory / "photos").mkdir(parents=True)
+    (directory / "CURRENT").write_text("my current project")
+
+
+@pytest.mark.parametrize(
+    ("make", "description"),
+    [
+        pytest.param(make_leveldb, "a LevelDB database", id="leveldb"),
+        pytest.param(make_rocksdb, "a RocksDB database", id="rocksdb"),
+        pytest.param(make_redis, "Redis data", id="redis"),
+        pytest.param(make_postgresql, "a PostgreSQL database cluster", id="postgresql", marks=pytest.mark.full),
+        pytest.param(make_kv, "the data of a `fastcore kv` node", id="kv"),
+        pytest.param(make_unrelated, "unrelated files such as 'photos'", id="unrelated"),
+    ],
+)
+def test_store_and_its_commands_leave_other_formats_untouched(
+    make: Callable[[Path], object], description: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    other, ours, new = tmp_path / "other", tmp_path / "ours", tmp_path / "new"
+    make(other)
+    lsm.Store(ours, segment_bytes=1 << 16).close()
+    before = fingerprint(other)
+    for use in (lsm.Store, lsm.verify, lsm.repair, lambda path: lsm.purge(path, keep=1)):
+        with pytest.raises(lsm.FormatError, match=f"contains {re.escape(description)}"):
+            use(other)
+    with pytest.raises(wal.FormatError, match=f"contains {re.escape(description)}"):
+        wal.Log(other)
+    for words in (
+        *([action, other] for action in ("verify", "repair", "stats", "dump")),
+        *([action, other, new] for action in ("checkpoint", "backup", "restore")),
+        ["backup", ours, other],
+        ["backup", "--list", other],
+    ):
+        assert main(["store", *map(str, words)]) == USAGE
+        assert f"{other}: this directory contains {description}" in capsys.readouterr().err
+    assert fingerprint(other) == before and not new.exists()
+
+
+def test_node_leaves_store_untouched(tmp_path: Path) -> None:
+    lsm.Store(tmp_path, segment_bytes=1 << 16).close()
+    before = fingerprint(tmp_path)
+    with pytest.raises(OSError, match=r"contains a fastcore\.lsm store"):
+        Node(tmp_path, **SMALL_NODE)
+    assert fingerprint(tmp_path) == before
+
+
+def test_mount_point_is_empty_and_stray_files_do_not_hide_a_store(tmp_path: Path) -> None:
+    (tmp_path / "lost+found").mkdir()
+    (tmp_path / ".keep").touch()
+    lsm.Store(tmp_path, segment_bytes=1 << 16).close()
+    (tmp_path / "dump.rdb").touch()
+    assert directories.identify(tmp_path) is directories.Format.STORE
+
+
+@pytest.mark.parametrize(
+    ("service", "settings"),
+    [
+        pytest.param("tasks", "data: {data}", id="tasks"),
+        pytest.param("kv", "data: {data}", id="kv", marks=pytest.mark.full),
+        pytest.param(
+            "kv",
+            "data: {data}\npeer_listen: 127.0.0.1:{peer}\njoin: [127.0.0.1:1]\npeer_secret: a secret of all nodes",
+            id="kv_cluster_node",
+        ),
+    ],
+)
+def test_service_leaves_other_format_untouched(service: str, settings: str, tmp_path: Path) -> None:
+    data = make_leveldb(tmp_path / "data")
+    before = fingerprint(data)
+    port, control, peer = free_ports(3)
+    file = tmp_path / "settings.yaml"
+    addresses = f"listen: [127.0.0.1:{port}]\ncontrol: 127.0.0.1:{control}\n"
+    file.write_text(addresses + settings.format(data=data, peer=peer))
+    process = ServiceProcess(service, file, control, start=False)
+    with pytest.raises(AssertionError, match="this directory contains a LevelDB database"):
+        process.start()
+    assert process.process.returncode == UNAVAILABLE and fingerprint(data) == before
+    with plyvel.DB(str(data)) as db:
+        assert db.get(b"in the log") == b"2"
+
+
+@pytest.mark.parametrize("words", ["up --var", "kv cluster --data", "kv init --dir"])
+def test_setup_commands_write_nothing_into_a_database(words: str, tmp_path: Path, capsys) -> None:
+    data = make_leveldb(tmp_path / "data")
+    before = fingerprint(data)
+    assert main([*words.split(), str(data)]) == CONFIG
+    assert "contains a LevelDB database" in capsys.readouterr().err and fingerprint(data) == before

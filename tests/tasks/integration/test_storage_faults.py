@@ -1,0 +1,142 @@
+"""A broker whose data directory is incomplete or damaged, or whose disk fails."""
+
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from fastcore_services.cli import main
+from fastcore_services.exits import UNAVAILABLE
+from tests.support import tasks
+from tests.support.log_damage import flip_bit_in
+from tests.support.small_disk import SmallDisk
+from tests.support.tasks.broker_process import BrokerProcess
+from tests.support.waiting import eventually
+
+JOBS = 20
+
+
+def push_jobs(broker: BrokerProcess) -> None:
+    with broker.connect() as producer:
+        for number in range(JOBS):
+            producer.push(f"job-{number}")
+
+
+@pytest.fixture
+def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
+    process = BrokerProcess(tmp_path / "data")
+    try:
+        push_jobs(process)
+        yield process
+    finally:
+        process.kill()
+
+
+def refuse_then_repair(broker: BrokerProcess, reported: str) -> None:
+    with pytest.raises(AssertionError, match=rf"{reported}.*run `fastcore store repair` on this directory"):
+        broker.start()
+    assert broker.process.returncode == UNAVAILABLE
+    assert main(["store", "repair", str(broker.data)]) in (0, 1)
+    broker.start()
+
+
+def test_missing_log_is_refused_until_repaired(broker: BrokerProcess) -> None:
+    broker.stop()
+    (segment,) = broker.data.glob("*.wal")
+    segment.unlink()
+    refuse_then_repair(broker, "the write-ahead log is missing")
+    push_jobs(broker)
+    assert broker.counts() == {"ready": JOBS}
+
+
+@pytest.mark.full
+def test_repair_of_missing_manifest_keeps_all_jobs(broker: BrokerProcess) -> None:
+    broker.stop()
+    next(broker.data.glob("MANIFEST-*")).unlink()
+    refuse_then_repair(broker, "MANIFEST")
+    assert broker.counts() == {"ready": JOBS}
+
+
+@pytest.mark.full
+def test_repair_that_loses_a_leased_job_leaves_a_working_broker(broker: BrokerProcess) -> None:
+    with broker.connect() as producer:
+        producer.push("lost", queue="other", args=["only in the push"])
+    with broker.connect("worker") as worker:
+        assert worker.fetch("other")
+        broker.kill()
+    flip_bit_in(broker.data, b"only in the push")
+    refuse_then_repair(broker, "is damaged")
+    assert broker.counts() == {"ready": JOBS}
+    eventually(lambda: "job lost is missing from the store" in "".join(broker.log), "the warning")
+
+
+def test_tail_cut_after_kill_is_logged(broker: BrokerProcess) -> None:
+    broker.kill()
+    segment = flip_bit_in(broker.data, b"job-19")
+    broker.start()
+    assert broker.counts() == {"ready": JOBS - 1}
+    warning = rf"WARNING.* discarded \d+ bytes .* at byte \d+ of {segment}"
+    eventually(lambda: re.search(warning, "".join(broker.log)), "the warning")
+
+
+@pytest.mark.full
+def test_read_only_broker_has_all_jobs_after_fixing_disk_and_restarting(tmp_path: Path) -> None:
+    shim, flag = tmp_path / "failing_sync.so", tmp_path / "failing"
+    source = Path(tasks.__path__[0]) / "failing_sync.c"
+    subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, source], check=True)
+    environment = {"LD_PRELOAD": str(shim), "FASTCORE_FAILING_SYNC": str(flag)}
+    broker = BrokerProcess(tmp_path / "data", environment=environment)
+    try:
+        push_jobs(broker)
+        flag.touch()
+        with broker.connect() as producer, pytest.raises(OSError, match="READONLY"):
+            producer.push("refused", queue="other")
+        flag.unlink()
+        broker.kill()
+        broker.start()
+        with broker.connect("worker") as worker:
+            assert all(worker.fetch("default") for _ in range(JOBS))
+    finally:
+        broker.kill()
+
+
+@pytest.mark.full
+def test_broker_killed_on_full_disk_starts_drains_and_recovers(tmp_path: Path) -> None:
+    def accepts(jid: str) -> bool:
+        try:
+            with broker.connect() as producer:
+                producer.push(jid, args=["x" * 500_000])
+        except OSError as error:
+            assert str(error).startswith("FULL")
+            return False
+        return True
+
+    with SmallDisk(tmp_path / "disk", 512 << 20) as disk:
+        (tmp_path / "data").symlink_to(disk.path)
+        broker = BrokerProcess(tmp_path / "data")
+        try:
+            spare = broker.data / "spare.tmp"  # It is created after the ballast.
+            eventually(lambda: spare.exists() and spare.stat().st_size == 64 << 20, "the log's reserve")
+            disk.fill()
+            pushed = next(number for number in range(1000) if not accepts(f"job-{number}"))
+            eventually(lambda: "the disk is full" in "".join(broker.log), "the error")
+            broker.kill()
+            disk.fill()
+            broker.log.clear()
+            broker.start()
+            eventually(lambda: "the disk is full" in "".join(broker.log), "the error")
+            with broker.connect("worker") as worker:
+                for _ in range(pushed):
+                    job = worker.fetch("default")
+                    assert job and worker.ask("ACK", {"jid": job["jid"]}) == "OK"
+            assert broker.counts() == {}
+            disk.free()
+            eventually(lambda: "the disk is no longer full" in "".join(broker.log), "the recovery")
+            assert all(accepts(f"new-{number}") for number in range(5))
+            broker.stop()
+            broker.start()
+            assert broker.counts() == {"ready": 5}
+        finally:
+            broker.kill()
