@@ -157,7 +157,7 @@ static bool give_changed(fc_keyspace *k, fc_grow *out)
 
 int fc_keyspace_copy_begin(fc_keyspace *k)
 {
-    if (k->copy.on)
+    if (k->copy.on || k->trial.on)
         return -1;
     memset(&k->copy, 0, sizeof k->copy);
     k->copy.on = true;

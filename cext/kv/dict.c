@@ -1,6 +1,7 @@
 #include "dict.h"
 
 #include "internal.h"
+#include "undo.h"
 
 /* A name of a table, and behind it the value. */
 typedef struct pair {
@@ -58,10 +59,39 @@ static pair *pair_new(fc_slice name, fc_slice value)
     return p;
 }
 
+static void undo_add_pair(const undo_record *r)
+{
+    members *t = r->target;
+    member *last = members_at(t, t->count - 1);
+    members_remove(t, last);
+    free(last);
+}
+
+static void undo_replace_pair(const undo_record *r)
+{
+    member *old = r->old, *current = members_at(r->target, old->at);
+    old->next = current->next;
+    members_replace(r->target, current, old);
+    free(current);
+}
+
+static void undo_remove_pair(const undo_record *r) { members_restore(r->target, r->old); }
+
+/* Frees a pair that has left the table, unless the undo log needs it. */
+static void retire_pair(members *t, pair *p, void (*undo)(const undo_record *r))
+{
+    if (FC_UNLIKELY(t->tracked))
+        undo_add((undo_record){undo, t, p, 0}, PAIR_COST + p->member.n + p->value_n);
+    else
+        free(p);
+}
+
 static void add_pair(dict *d, fc_slice name, fc_slice value)
 {
     members_add(d->table, &pair_new(name, value)->member);
     d->table->bytes += PAIR_COST + name.n + value.n;
+    if (FC_UNLIKELY(d->table->tracked))
+        undo_add((undo_record){undo_add_pair, d->table, NULL, 0}, 0);
 }
 
 static void become_table(dict *d)
@@ -119,12 +149,12 @@ static bool put_in_table(dict *d, fc_slice name, fc_slice value)
     }
     members_keep(d->table, p->member.at);
     d->table->bytes += value.n - p->value_n;
-    if (p->value_n != value.n) {
+    if (p->value_n != value.n || FC_UNLIKELY(d->table->tracked)) {
         pair *old = p;
         p = pair_new(name, value);
         p->member = old->member;
         members_replace(d->table, &old->member, &p->member);
-        free(old);
+        retire_pair(d->table, old, undo_replace_pair);
     } else if (value.n) {
         memcpy(p->bytes + name.n, value.p, value.n);
     }
@@ -169,7 +199,7 @@ bool dict_remove(dict *d, fc_slice name)
         return false;
     d->table->bytes -= PAIR_COST + p->member.n + p->value_n;
     members_remove(d->table, &p->member);
-    free(p);
+    retire_pair(d->table, p, undo_remove_pair);
     return true;
 }
 
@@ -207,6 +237,24 @@ dict *dict_clone(const dict *d)
     for (dict_walk w = {0}; dict_next(d, &w, &item);)
         add_pair(copy, item.name, item.value);
     return copy;
+}
+
+static void undo_from_clone(const undo_record *r)
+{
+    dict *d = r->target, *clone = r->old, changed = *d;
+    *d = *clone;
+    *clone = changed;
+    dict_free(clone, UINT32_MAX);
+}
+
+/* A pack is small enough to be saved whole. */
+void dict_track(void *value)
+{
+    dict *d = value;
+    if (d->pack)
+        undo_add((undo_record){undo_from_clone, d, dict_clone(d), 0}, dict_bytes(d));
+    else
+        members_track(d->table);
 }
 
 /* --- copies: 0 and the pack, or the number of names, and each with its length, and its value. Which of both it is

@@ -52,6 +52,7 @@ typedef struct dict_walk {
 bool dict_next(const dict *d, dict_walk *w, dict_item *item);
 
 /* As collection_ops has them. */
+void dict_track(void *d);
 int dict_write(const void *d, fc_grow *out);
 void dict_picture_begin(void *d);
 int dict_picture_write(void *d, size_t bytes, fc_grow *out);

@@ -43,6 +43,10 @@ edit edit_entry(fc_keyspace *k, entry *e, kv_type type, const fc_call *call, fc_
     }
     will_change(k, e);
     void *value = entry_value(e);
+    if (FC_UNLIKELY((e->flags & (BORROWED | TRACKED)) == BORROWED)) {
+        e->flags |= TRACKED;
+        ops_of(type)->track(value);
+    }
     return (edit){.k = k, .call = call, .type = type, .e = e, .value = value, .bytes = ops_of(type)->bytes(value)};
 }
 

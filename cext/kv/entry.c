@@ -89,7 +89,9 @@ void free_collection(fc_keyspace *k, kv_type type, void *value)
 
 void free_value(fc_keyspace *k, entry *e)
 {
-    if (e->flags & FAR)
+    if (FC_UNLIKELY(e->flags & BORROWED))
+        e->flags &= (uint8_t)~(BORROWED | TRACKED);
+    else if (e->flags & FAR)
         free(e->far);
     else if (e->type != KV_STRING && !copy_keeps(k, e->value))
         free_collection(k, e->type, e->value);
@@ -160,6 +162,8 @@ static entry *add_entry(fc_keyspace *k, fc_slice key, kv_type type, uint32_t roo
     table_add(&k->t, e);
     if (FC_UNLIKELY(k->order.on))
         order_add(k, e);
+    if (FC_UNLIKELY(k->trial.on))
+        trial_entry_added(k, e);
     return e;
 }
 
@@ -180,7 +184,9 @@ void drop(fc_keyspace *k, entry *e, const fc_call *call)
 
 void will_change(fc_keyspace *k, entry *e)
 {
-    if (FC_UNLIKELY(k->copy.on))
+    if (FC_UNLIKELY(k->trial.on))
+        trial_before_change(k, e); /* The rollback restores the entry before a snapshot continues. */
+    else if (FC_UNLIKELY(k->copy.on))
         copy_before_change(k, e);
 }
 
@@ -193,7 +199,9 @@ void changed(fc_keyspace *k, entry *e, int64_t bytes, const fc_call *call)
 void note_ready(fc_keyspace *k, fc_slice key)
 {
     uint32_t n = (uint32_t)key.n;
-    if (k->ops != NULL && (!fc_grow_add(&k->ready, (const char *)&n, sizeof n) || !fc_grow_add(&k->ready, key.p, n)))
+    if (k->ops == NULL || k->trial.on)
+        return;
+    if (!fc_grow_add(&k->ready, (const char *)&n, sizeof n) || !fc_grow_add(&k->ready, key.p, n))
         fc_out_of_memory(0);
 }
 
@@ -206,7 +214,7 @@ static entry *shape_far(fc_keyspace *k, entry *e, size_t n, bool edits, char **p
 {
     bool was_near = !(e->flags & FAR);
     far_string *far = was_near ? NULL : e->far;
-    if (was_near || n > far->room || n < far->room / 2) {
+    if (was_near || n > far->room || (!edits && n < far->room / 2)) {
         size_t room = edits ? n + (n / 2 < STRING_SLACK_MAX ? n / 2 : STRING_SLACK_MAX) : n;
         far = resize_memory(far, sizeof *far + room);
         far->room = room;
@@ -244,7 +252,7 @@ static entry *shape_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, boo
         will_change(k, e);
         k->t.bytes -= entry_bytes(e);
     }
-    if (e->type != KV_STRING || (e->flags & FAR && n <= NEAR_MAX)) {
+    if (e->type != KV_STRING || (e->flags & FAR && (n <= NEAR_MAX || (e->flags & BORROWED && !edits)))) {
         free_value(k, e);
         e->type = KV_STRING;
         e->flags &= (uint8_t)~FAR;
@@ -264,16 +272,20 @@ entry *put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool k
     return e->flags & EXPIRES && !keep ? set_expiry(k, e, 0) : e;
 }
 
-entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, char **p, const fc_call *call)
+size_t overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call)
 {
-    size_t had = e != NULL ? string_of(e).n : 0;
-    e = shape_string(k, key, e, n, true, p);
-    if (n > had)
-        memset(*p + had, 0, n - had);
+    char *p;
+    size_t had = e != NULL ? string_of(e).n : 0, n = offset + text.n > had ? offset + text.n : had;
+    if (FC_UNLIKELY(k->trial.on) && e != NULL)
+        trial_before_overwrite(k, e, offset, text.n);
+    e = shape_string(k, key, e, n, true, &p);
+    if (offset > had)
+        memset(p + had, 0, offset - had);
+    memcpy(p + offset, text.p, text.n);
     e->flags |= EDITED;
     e->version = call->index;
     k->t.bytes += entry_bytes(e);
-    return e;
+    return n;
 }
 
 /* --- whole entries ------------------------------------------------------------------------------------------------ */
@@ -283,7 +295,7 @@ static entry *add_twin(fc_keyspace *k, const entry *from, fc_slice key, void *va
 {
     fc_slice near = from->type == KV_STRING && !(from->flags & FAR) ? string_of(from) : (fc_slice){NULL, 0};
     entry *e = add_entry(k, key, from->type, near.p != NULL ? near_room((uint32_t)key.n, near.n) : 0);
-    e->flags = from->flags & (FAR | EDITED);
+    e->flags |= from->flags & (FAR | EDITED);
     e->version = call->index;
     if (near.p != NULL) {
         e->near.n = (uint32_t)near.n;
@@ -312,6 +324,7 @@ entry *rename_entry(fc_keyspace *k, entry *e, fc_slice key, const fc_call *call)
 {
     will_change(k, e);
     entry *is = add_twin(k, e, key, e->value, call);
+    is->flags |= e->flags & (BORROWED | TRACKED);
     k->t.bytes -= entry_bytes(e);
     table_remove(&k->t, e);
     free_shell(k, e);

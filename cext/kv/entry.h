@@ -44,6 +44,14 @@ typedef struct picture {
     value_checksum checksum;
 } picture;
 
+typedef struct trial {
+    bool on;
+    fc_grow log; /* of undo_record */
+    uint64_t changes, retained;
+    uint64_t now_ms, index, table_bytes; /* The values before the trial, as is `stats`. */
+    fc_keyspace_stats stats;
+} trial;
+
 struct fc_keyspace {
     table t;
     fc_hash_key key;
@@ -56,6 +64,7 @@ struct fc_keyspace {
     void *owner;
     fc_grow ready; /* keys noted by the command that runs, each behind its length */
     order order;
+    trial trial;
     table *flushed;
     dying *dying; /* large collections that are given back piece by piece */
     uint32_t dying_n, dying_room;
@@ -112,8 +121,8 @@ static inline fc_slice string_of(const entry *e)
 /* The string `key`, old or new, is this one now. `e` is what find said of the key; its time stays when `keep`. Returns
  * the entry, which may have moved. */
 entry *put_string(fc_keyspace *k, fc_slice key, entry *e, fc_slice value, bool keep, const fc_call *call);
-/* A string of n bytes, no fewer than it has: those stay, others are 0. To be written where *p says. */
-entry *resize_string(fc_keyspace *k, fc_slice key, entry *e, size_t n, char **p, const fc_call *call);
+/* Overwrites part of a string, which is created or padded with zero bytes if necessary. Returns its new length. */
+size_t overwrite_string(fc_keyspace *k, fc_slice key, entry *e, size_t offset, fc_slice text, const fc_call *call);
 
 /* When it is over; 0: never. The entry may move. will_change and changed are the caller's to call. */
 entry *set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms);
@@ -138,6 +147,15 @@ void free_collection(fc_keyspace *k, kv_type type, void *value);
 void copy_before_change(fc_keyspace *k, const entry *e);
 /* Is it still needed for a copy? Then that frees it. */
 bool copy_keeps(fc_keyspace *k, const void *value);
+
+/* --- undo.c. REQUIRES: k->trial.on. */
+
+void trial_entry_added(fc_keyspace *k, entry *e);
+void trial_before_change(fc_keyspace *k, entry *e);
+/* Call before `n` bytes of a string are written at `offset`. */
+void trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n);
+/* Takes ownership of the table. */
+void trial_table_flushed(fc_keyspace *k, table *old);
 
 /* --- sweep.c */
 

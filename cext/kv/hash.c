@@ -240,6 +240,7 @@ const collection_ops hash_ops = {
     .free = dict_free,
     .bytes = dict_bytes,
     .clone = clone_dict,
+    .track = dict_track,
     .write = dict_write,
     .picture_begin = dict_picture_begin,
     .picture_write = dict_picture_write,

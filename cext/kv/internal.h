@@ -67,6 +67,7 @@ typedef struct collection_ops {
     bool (*free)(void *value, uint32_t items);
     uint64_t (*bytes)(const void *value); /* by what is in it alone, so that all copies agree on when memory is full */
     void *(*clone)(const void *value);    /* COPY */
+    void (*track)(void *value);           /* Makes changes reversible until the trial is rolled back (undo.h). */
     int (*write)(const void *value, fc_grow *out);                         /* copies; 0, or negative: no room in out */
     /* A picture: the same bytes, added piece by piece while the value changes. Of those beyond PICTURE_MIN bytes; one
      * at a time, and free is false until it ends. 1: there is more; 0: that was all; negative: no room in out. */

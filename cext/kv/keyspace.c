@@ -13,6 +13,7 @@ fc_keyspace *fc_keyspace_new(const fc_keyspace_options *options)
     k->key = (fc_hash_key){options->seed[0], options->seed[1]};
     fc_grow_init(&k->ready, SIZE_MAX);
     fc_grow_init(&k->parts, SIZE_MAX);
+    fc_grow_init(&k->trial.log, SIZE_MAX);
     table_init(&k->t, 0);
     return k;
 }
@@ -21,6 +22,7 @@ void fc_keyspace_free(fc_keyspace *k)
 {
     if (k == NULL)
         return;
+    fc_keyspace_trial_rollback(k);
     fc_keyspace_copy_end(k);
     order_end(k);
     flush_all(k);
@@ -29,6 +31,7 @@ void fc_keyspace_free(fc_keyspace *k)
     table_drop_last(&k->t);
     fc_grow_reset(&k->ready, 0);
     fc_grow_reset(&k->parts, 0);
+    fc_grow_reset(&k->trial.log, 0);
     free(k->dying);
     free(k);
 }
@@ -46,6 +49,8 @@ static uint64_t bytes_of(const fc_keyspace *k)
 
 fc_keyspace_stats fc_keyspace_stats_of(const fc_keyspace *k)
 {
+    if (k->trial.on)
+        return k->trial.stats;
     fc_keyspace_stats s = k->stats;
     s.keys = k->t.keys;
     s.expires = k->t.wheel.count;

@@ -1,13 +1,14 @@
 #include "list.h"
 
 #include "stream.h"
+#include "undo.h"
 
 /* --- the array of packs */
 
 static pack **pack_at(const list *l, uint32_t i) { return &l->packs[l->first + i]; }
 
 /* Packs from one on are moved by one, to make room for one or to close its gap; the shorter way. */
-static void add_pack(list *l, uint32_t i, pack *p)
+static void link_pack(list *l, uint32_t i, pack *p)
 {
     if (l->first == 0 || l->first + l->used == l->room) {
         uint32_t room = l->used < l->room / 2 ? l->room : 2 * l->room + 1, first = (room - l->used) / 2;
@@ -33,6 +34,42 @@ static void add_pack(list *l, uint32_t i, pack *p)
     l->used++;
 }
 
+static void unlink_pack(list *l, uint32_t i)
+{
+    pack **at = pack_at(l, i);
+    if (i < l->used / 2) {
+        memmove(l->packs + l->first + 1, l->packs + l->first, i * sizeof *at);
+        l->first++;
+    } else {
+        memmove(at, at + 1, (l->used - i - 1) * sizeof *at);
+    }
+    l->used--;
+}
+
+static void undo_add_pack(const undo_record *r)
+{
+    free(*pack_at(r->target, (uint32_t)r->number));
+    unlink_pack(r->target, (uint32_t)r->number);
+}
+
+static void undo_own_pack(const undo_record *r)
+{
+    pack **at = pack_at(r->target, (uint32_t)r->number);
+    free(*at);
+    *at = r->old;
+}
+
+static void undo_drop_pack(const undo_record *r) { link_pack(r->target, (uint32_t)r->number, r->old); }
+
+static void add_pack(list *l, uint32_t i, pack *p)
+{
+    link_pack(l, i, p);
+    if (FC_UNLIKELY(l->tracked)) {
+        p->scratch = true;
+        undo_add((undo_record){undo_add_pack, l, NULL, i}, 0);
+    }
+}
+
 /* One of two owners does not need it any more. */
 static void leave_pack(pack *p)
 {
@@ -42,11 +79,15 @@ static void leave_pack(pack *p)
         free(p);
 }
 
-/* To be changed. */
+/* Returns a pack that may be changed: a clone, if a snapshot or the undo log needs the original. */
 static pack **own_pack(list *l, uint32_t i)
 {
     pack **at = pack_at(l, i);
-    if ((*at)->shared) {
+    if (FC_UNLIKELY(l->tracked) && !(*at)->scratch) {
+        undo_add((undo_record){undo_own_pack, l, *at, i}, (*at)->room);
+        *at = pack_clone(*at);
+        (*at)->scratch = true;
+    } else if ((*at)->shared) {
         pack *mine = pack_clone(*at);
         leave_pack(*at);
         *at = mine;
@@ -56,17 +97,14 @@ static pack **own_pack(list *l, uint32_t i)
 
 static void drop_pack(list *l, uint32_t i)
 {
-    pack **at = pack_at(l, i);
-    l->bytes -= pack_used(*at);
-    l->count -= (*at)->count;
-    leave_pack(*at);
-    if (i < l->used / 2) {
-        memmove(l->packs + l->first + 1, l->packs + l->first, i * sizeof *at);
-        l->first++;
-    } else {
-        memmove(at, at + 1, (l->used - i - 1) * sizeof *at);
-    }
-    l->used--;
+    pack *p = *pack_at(l, i);
+    l->bytes -= pack_used(p);
+    l->count -= p->count;
+    if (FC_UNLIKELY(l->tracked))
+        undo_add((undo_record){undo_drop_pack, l, p, i}, p->room);
+    else
+        leave_pack(p);
+    unlink_pack(l, i);
 }
 
 /* --- items */
@@ -271,6 +309,22 @@ static void *clone_list(const void *value)
     return copy;
 }
 
+static void undo_track(const undo_record *r)
+{
+    list *l = r->target, *before = r->old;
+    l->tracked = false;
+    l->count = before->count;
+    l->bytes = before->bytes;
+    free(before);
+}
+
+static void track_list(void *value)
+{
+    list *l = value;
+    undo_add((undo_record){undo_track, l, memcpy(take_memory(sizeof *l), l, sizeof *l), 0}, sizeof *l);
+    l->tracked = true;
+}
+
 static int write_list(const void *value, fc_grow *out)
 {
     const list *l = value;
@@ -352,7 +406,7 @@ static const char *encoding_of_stream(const void *value)
 }
 
 #define LIST_OPS                                                                                               \
-    .free = free_list, .bytes = bytes_of_list, .clone = clone_list, .write = write_list,                       \
+    .free = free_list, .bytes = bytes_of_list, .clone = clone_list, .track = track_list, .write = write_list,  \
     .picture_begin = begin_picture, .picture_write = write_picture, .picture_end = end_picture
 
 const collection_ops list_ops = {LIST_OPS, .read = read_list, .encoding = encoding_of_list};

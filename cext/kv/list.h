@@ -16,6 +16,7 @@ typedef struct list_picture list_picture;
 typedef struct list {
     pack **packs;
     uint32_t first, used, room;
+    bool tracked; /* Changes go to the undo log (undo.h). */
     uint64_t count;
     uint64_t bytes;        /* of all packs' entries */
     list_picture *picture; /* NULL: nobody writes one */

@@ -6,6 +6,7 @@
 #include "fc/event.h"
 #include "fc/varint.h"
 #include "internal.h"
+#include "undo.h"
 
 /* n (not 0) without its highest bit: the bucket that bucket n was part of. */
 static uint32_t parent_of(uint32_t n) { return n & ~(1u << (31 - __builtin_clz(n))); }
@@ -114,6 +115,30 @@ void members_remove(members *t, member *m)
         *end = chain;
     }
     shrink(t);
+}
+
+void members_restore(members *t, member *m)
+{
+    uint32_t at = m->at;
+    members_add(t, m);
+    member *moved = members_at(t, at);
+    moved->at = m->at;
+    members_slot(t, moved->at)->member = moved;
+    m->at = at;
+    members_slot(t, at)->member = m;
+}
+
+static void undo_track(const undo_record *r)
+{
+    members *t = r->target;
+    t->tracked = false;
+    t->bytes = r->number;
+}
+
+void members_track(members *t)
+{
+    undo_add((undo_record){undo_track, t, NULL, t->bytes}, 0);
+    t->tracked = true;
 }
 
 void members_replace(members *t, const member *old, member *m)

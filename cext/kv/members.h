@@ -42,6 +42,7 @@ typedef struct members {
     uint32_t count, room;
     uint64_t bytes;           /* what members cost; their owner counts them */
     members_picture *picture; /* NULL: nobody writes one */
+    bool tracked;             /* The owner adds each change to the undo log (undo.h). */
 } members;
 
 static inline fc_slice member_name(const member *m) { return (fc_slice){(const char *)m + m->name, m->n}; }
@@ -59,6 +60,10 @@ member *members_find(const members *t, fc_slice name);
 /* A member whose name is not there yet; it becomes the last. */
 void members_add(members *t, member *m);
 void members_remove(members *t, member *m);
+/* Reverses members_remove: puts the member back at its position, and the one that took it back at the end. */
+void members_restore(members *t, member *m);
+/* Sets `tracked` until the trial is rolled back, which also restores `bytes`. */
+void members_track(members *t);
 /* m is a copy of old, with the same name, and takes its place. */
 void members_replace(members *t, const member *old, member *m);
 

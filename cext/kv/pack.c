@@ -3,6 +3,7 @@
 #include "internal.h"
 
 #define ROOM_MIN 24u
+#define ROOM_MAX ((1u << 30) - 24) /* The largest item has FC_STRING_MAX bytes and a pack of its own. */
 
 /* malloc's pieces are multiples of 16 bytes less 8: all of that is room. */
 static pack *with_room(uint32_t room)
@@ -20,6 +21,7 @@ static pack *moved(const pack *p, uint32_t room, uint32_t before)
 {
     pack *q = with_room(room);
     q->count = p->count;
+    q->scratch = p->scratch;
     q->begin = before;
     q->end = before + pack_used(p);
     memcpy(q->bytes + before, p->bytes + p->begin, pack_used(p));
@@ -77,7 +79,7 @@ static uint32_t open_gap(pack **where, uint32_t at, uint32_t n)
         uint32_t room = p->room;
         if (room - used < n) {
             uint64_t wanted = (uint64_t)used + n + (used + n) / 4;
-            room = wanted > INT32_MAX ? INT32_MAX : (uint32_t)wanted;
+            room = wanted > ROOM_MAX ? ROOM_MAX : (uint32_t)wanted;
             *where = moved(p, room, front ? room - used : 0);
             free(p);
             p = *where;

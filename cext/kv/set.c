@@ -149,6 +149,7 @@ const collection_ops set_ops = {
     .free = dict_free,
     .bytes = dict_bytes,
     .clone = clone_dict,
+    .track = dict_track,
     .write = dict_write,
     .picture_begin = dict_picture_begin,
     .picture_write = dict_picture_write,

@@ -26,15 +26,12 @@ static int append(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_
         return 0;
     }
     size_t had = e != NULL ? string_of(e).n : 0;
-    char *p;
     if (!fits(had + args[2].n, out))
         return 0;
-    if (e == NULL) {
+    if (e == NULL)
         put_string(k, args[1], NULL, args[2], false, call);
-    } else {
-        resize_string(k, args[1], e, had + args[2].n, &p, call);
-        memcpy(p + had, args[2].p, args[2].n);
-    }
+    else
+        overwrite_string(k, args[1], e, had, args[2], call);
     fc_resp_put_integer(out, (int64_t)(had + args[2].n));
     return 0;
 }
@@ -64,11 +61,7 @@ static int setrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
     uint64_t end = (uint64_t)offset + args[3].n; /* no overflow: both are below 2**63 */
     if (!fits(end, out) || (end > had && !reserve_memory(k, end - had, call, out)))
         return 0;
-    char *p;
-    size_t n = end > had ? end : had;
-    resize_string(k, args[1], e, n, &p, call);
-    memcpy(p + offset, args[3].p, args[3].n);
-    fc_resp_put_integer(out, (int64_t)n);
+    fc_resp_put_integer(out, (int64_t)overwrite_string(k, args[1], e, (size_t)offset, args[3], call));
     return 0;
 }
 

@@ -42,10 +42,14 @@ void flush_all(fc_keyspace *k)
 {
     table *old = take_memory(sizeof *old);
     *old = k->t;
-    old->next = k->flushed;
-    k->flushed = old;
-    if (k->copy.on && k->copy.from == &k->t)
-        k->copy.from = old;
+    if (k->trial.on) {
+        trial_table_flushed(k, old);
+    } else {
+        old->next = k->flushed;
+        k->flushed = old;
+        if (k->copy.on && k->copy.from == &k->t)
+            k->copy.from = old;
+    }
     table_init(&k->t, old->wheel.now);
     if (k->order.on)
         order_flush(k);
@@ -85,6 +89,8 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns)
     uint32_t n = 0;
     uint64_t until = fc_monotonic_ns() + budget_ns;
     bool more = true;
+    if (k->trial.on)
+        return 0;
     k->now_ms = time_of(k, now_ms);
     while (more) {
         uint32_t removed = (uint32_t)remove_expired(k, 64);

@@ -3,6 +3,7 @@
 #include <math.h>
 
 #include "internal.h"
+#include "undo.h"
 
 zset *zset_new(const fc_hash_key *key)
 {
@@ -80,12 +81,51 @@ static void put_packed(zset *z, fc_slice name, double score)
 /* Its links are not counted: how many there are is this process's chance. */
 static uint64_t cost_of(fc_slice name) { return sizeof(ranked) + sizeof(ranked_link) + name.n + sizeof(member_slot); }
 
+static void set_score(zset *z, ranked *m, double score)
+{
+    ranks_remove(z->ranks, m);
+    m->score = score;
+    ranks_add(z->ranks, m);
+}
+
+static void undo_add_ranked(const undo_record *r)
+{
+    zset *z = r->target;
+    ranked *last = (ranked *)members_at(z->table, z->table->count - 1);
+    ranks_remove(z->ranks, last);
+    members_remove(z->table, &last->member);
+    free(last);
+}
+
+static void undo_remove_ranked(const undo_record *r)
+{
+    zset *z = r->target;
+    members_restore(z->table, r->old);
+    ranks_add(z->ranks, r->old);
+}
+
+static void undo_set_score(const undo_record *r)
+{
+    double score;
+    memcpy(&score, &r->number, sizeof score);
+    set_score(r->target, r->old, score);
+}
+
+static void save_score(zset *z, ranked *m)
+{
+    undo_record r = {undo_set_score, z, m, 0};
+    memcpy(&r.number, &m->score, sizeof m->score);
+    undo_add(r, 0);
+}
+
 static void add_ranked(zset *z, fc_slice name, double score)
 {
     ranked *m = ranked_new(z->ranks, score, name);
     members_add(z->table, &m->member);
     ranks_add(z->ranks, m);
     z->table->bytes += cost_of(name);
+    if (FC_UNLIKELY(z->table->tracked))
+        undo_add((undo_record){undo_add_ranked, z, NULL, 0}, 0);
 }
 
 static void remove_ranked(zset *z, ranked *m)
@@ -93,7 +133,10 @@ static void remove_ranked(zset *z, ranked *m)
     z->table->bytes -= cost_of(member_name(&m->member));
     ranks_remove(z->ranks, m);
     members_remove(z->table, &m->member);
-    free(m);
+    if (FC_UNLIKELY(z->table->tracked))
+        undo_add((undo_record){undo_remove_ranked, z, m, 0}, cost_of(member_name(&m->member)));
+    else
+        free(m);
 }
 
 static void become_table(zset *z)
@@ -141,9 +184,9 @@ void zset_put(zset *z, fc_slice name, double score)
         add_ranked(z, name, score);
     } else if (m->score != score) {
         members_keep(z->table, m->member.at);
-        ranks_remove(z->ranks, m);
-        m->score = score;
-        ranks_add(z->ranks, m);
+        if (FC_UNLIKELY(z->table->tracked))
+            save_score(z, m);
+        set_score(z, m, score);
     }
 }
 
@@ -239,6 +282,24 @@ static void *zset_clone(const void *value)
     return copy;
 }
 
+static void undo_from_clone(const undo_record *r)
+{
+    zset *z = r->target, *clone = r->old, changed = *z;
+    *z = *clone;
+    *clone = changed;
+    zset_free(clone, UINT32_MAX);
+}
+
+/* A pack is small enough to be saved whole. */
+static void zset_track(void *value)
+{
+    zset *z = value;
+    if (z->pack)
+        undo_add((undo_record){undo_from_clone, z, zset_clone(z), 0}, zset_bytes(z));
+    else
+        members_track(z->table);
+}
+
 /* 0 and the pack, or the number of members, and each one's score and name, in the order in which they came. */
 static bool write_ranked(const member *m, fc_grow *out)
 {
@@ -321,6 +382,7 @@ const collection_ops zset_ops = {
     .free = zset_free,
     .bytes = zset_bytes,
     .clone = zset_clone,
+    .track = zset_track,
     .write = zset_write,
     .picture_begin = begin_picture,
     .picture_write = write_picture,

@@ -10,7 +10,8 @@
  *
  * It is carried out from these bytes (run.c), now and by whoever runs the log again; both come to the same because
  * nothing else goes in. What clients asked beside their writes (reads behind them in a pipeline, PUBLISH in a
- * transaction) waits in the same order, and is not in the log. */
+ * transaction) waits in the same order, and is not in the log. Neither are scripts: script_batch.c replaces them with
+ * the commands that they execute. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -117,9 +118,48 @@ bool batch_add(batch *b, client *c, const fc_command *command, item_kind kind, c
 {
     fc_grow *to;
     bool ok = add_command(b, c, command, kind, &to) && args_pack(to, args, argc);
-    if (ok)
-        added(b, command);
-    return ok;
+    if (!ok)
+        return false;
+    if (FC_UNLIKELY(needs_interpreter(command, args)))
+        b->scripts = b->items[b->count].script = true;
+    added(b, command);
+    return true;
+}
+
+bool batch_add_copy(batch *b, const batch *from, const item *it, const char *end)
+{
+    const char *p = (it->logged ? from->entry.p : from->beside.p) + it->at;
+    fc_grow *to = it->logged ? &b->entry : &b->beside;
+    item *copy = add_item(b);
+    if (!copy)
+        return false;
+    *copy = *it;
+    copy->at = (uint32_t)to->len;
+    b->grows |= it->command && is_logged(it->command) && (it->command->flags & FC_COMMAND_GROWS);
+    b->count++;
+    return fc_grow_add(to, p, (size_t)(end - p));
+}
+
+bool batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply)
+{
+    result->effects_end = (uint32_t)b->entry.len;
+    result->reply = (uint32_t)b->beside.len;
+    if (!add_item(b) || !fc_grow_add(&b->beside, reply.p, reply.n))
+        return false;
+    b->items[b->count++] = (item){.who = it->who,
+                                  .command = it->command,
+                                  .at = (uint32_t)b->beside.len,
+                                  .turn = it->turn,
+                                  .kind = ITEM_RESULT,
+                                  .logged = result->effects_end > result->effects};
+    return fc_grow_add(&b->beside, (const char *)result, sizeof *result);
+}
+
+script_result batch_result(const batch *b, const item *it)
+{
+    script_result result;
+    memcpy(&result, b->beside.p + it->at, sizeof result);
+    return result;
 }
 
 bool batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded)
@@ -177,6 +217,7 @@ bool batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice 
         return false;
     }
     b->grows |= commands->grows;
+    b->scripts |= commands->scripts;
     return true;
 }
 
@@ -184,11 +225,11 @@ void batch_clear(batch *b)
 {
     fc_grow_reset(&b->entry, KEPT_BYTES);
     fc_grow_reset(&b->beside, KEPT_BYTES);
-    b->count = 0;
+    b->count = b->first = 0;
     b->round = 0;
     b->counted = 0;
     b->write = FC_KV_LOCAL;
-    b->grows = false;
+    b->grows = b->scripts = b->effects = b->on_follower = false;
     b->memory = (fc_memory_limits){0, 0};
     b->next = NULL;
 }

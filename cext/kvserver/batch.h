@@ -3,6 +3,7 @@
 #define FC_KVSERVER_BATCH_H
 
 #include "fc/grow.h"
+#include "fc/hash.h"
 #include "fc/keyspace.h"
 #include "fc/kvserver.h"
 #include "fc/varint.h"
@@ -11,7 +12,13 @@ typedef struct fc_kvserver server;
 typedef struct client client;
 typedef struct shard shard;
 
-typedef enum item_kind { ITEM_COMMAND, ITEM_RETRY, ITEM_TRANSACTION, ITEM_PART } item_kind;
+typedef enum item_kind {
+    ITEM_COMMAND,
+    ITEM_RETRY,
+    ITEM_TRANSACTION,
+    ITEM_PART,
+    ITEM_RESULT, /* A script that has already run (script_batch.c). `at` locates a script_result beside the entry. */
+} item_kind;
 
 typedef struct item {
     client *who;
@@ -21,7 +28,16 @@ typedef struct item {
     uint32_t turn;  /* of its answer among the client's */
     uint8_t kind;
     bool logged;
+    bool script;          /* It needs the Lua interpreter. */
+    bool watches_checked; /* ITEM_TRANSACTION: it has no header, because its watched keys are known to be unchanged. */
 } item;
+
+/* All fields but `slot` are offsets. The reply ends where this structure is stored. */
+typedef struct script_result {
+    uint32_t slot;
+    uint32_t effects, effects_end; /* write commands, in the entry */
+    uint32_t messages, reply;      /* beside the entry: PUBLISH commands, followed by the reply */
+} script_result;
 
 typedef struct batch {
     struct batch *next;
@@ -35,8 +51,13 @@ typedef struct batch {
     fc_kv_write write; /* the surest level that somebody in it wants; what it is when it has no writes does not count */
     bool grows;     /* has a command that may need more memory, and disk */
     fc_memory_limits memory; /* as recorded in the entry; zero if it has no such record */
+    bool scripts;   /* It has items that need the interpreter, so it must not go to the log. */
+    bool effects;   /* It was made from such a batch, and is valid only for the state and time at which it was made. */
+    bool on_follower; /* It was started on a follower, where every read has accepted stale data. */
+    uint32_t first; /* The items before this one have moved to another batch. */
 } batch;
 
+#define ENTRY_STEP (1u << 20) /* An entry of this size takes no more commands. */
 #define ENTRY_HEAD 16u /* bytes in front of an entry's commands: its time and its chance */
 #define ENTRY_WAITED (1u << 31) /* in a command's count of arguments: fc_call.waited */
 #define ENTRY_LIMITS ENTRY_WAITED /* in place of a count: fc_memory_limits follow */
@@ -51,6 +72,17 @@ bool batch_begin_entry(server *s, batch *b);
 /* Record the shard's memory limits in the entry, unless it has them. They apply to the commands that are added later.
  * False: out of memory. */
 bool batch_add_limits(batch *b, const shard *sh);
+/* The call for the command at offset `at` of an entry. Each command has its own seed, the same on all replicas. */
+static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
+{
+    return (fc_call){.now_ms = fc_get64(entry), .chance = fc_hash_mix(fc_get64(entry + 8) + at), .index = index};
+}
+
+/* Copies an item of another batch, with its bytes up to `end`. False: out of memory. */
+bool batch_add_copy(batch *b, const batch *from, const item *it, const char *end);
+/* Adds the result of the request `it`, whose effects and messages were the last bytes added. False: out of memory. */
+bool batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply);
+script_result batch_result(const batch *b, const item *it);
 /* False: no memory, nothing was added. */
 bool batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc);
 /* A blocking command once more, in the form of args_pack. */

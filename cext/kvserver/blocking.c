@@ -174,6 +174,9 @@ static void ask(client *c)
     batch *b = w->asked ? NULL : shard_gathering(w->at);
     if (!b || !batch_add_retry(b, c, w->command, (fc_slice){w->args.p, w->args.len}))
         return;
+    fc_kv_write write = levels_of(c, place_name(c->joined[WAITED_KEYS].first->at)).write;
+    if (is_logged(w->command) && write < b->write) /* After a script, this may be the only write in its entry. */
+        b->write = write;
     w->asked = true;
     c->written_groups |= group_bit(w->at);
     client_expects(c, w->at);

@@ -20,8 +20,7 @@ int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
     char entry[ENTRY_HEAD] = {0};
     if (!sh || !sh->replica.leads || sh->checksum.running_index || sh->checksum.proposed_index > sh->decided)
         return -EAGAIN;
-    shard_propose(sh); /* Gathered commands have earlier timestamps, so they must precede this entry. */
-    if (sh->gathering && sh->gathering->count)
+    if (sh->queued) /* Script effects already have a timestamp, so they must precede this entry. */
         return -EAGAIN;
     fc_put64(entry, server_clock(s));
     fc_put64(entry + 8, CHECKSUM_MARK);
@@ -51,8 +50,9 @@ static void on_timer(fc_timer *timer, void *ctx)
     uint64_t until_ns = fc_monotonic_ns() + SLICE_NS;
     FOR_SHARDS(s, sh)
         while (sh->checksum.running_index) {
-            step(sh);
-            if (fc_monotonic_ns() >= until_ns) {
+            if (s->scripting != sh) /* Otherwise the keyspace has uncommitted changes. */
+                step(sh);
+            if (s->scripting == sh || fc_monotonic_ns() >= until_ns) {
                 fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + PAUSE_MS);
                 return;
             }

@@ -454,8 +454,12 @@ void client_release(client *c, uint8_t why)
 
 void clients_release_held(server *s)
 {
-    if (s->waiting_bytes >= s->flight_bytes / 2)
-        return;
+    if (s->waiting_bytes < s->flight_bytes / 2)
+        clients_release_all_held(s);
+}
+
+void clients_release_all_held(server *s)
+{
     while (s->held_first) {
         client *c = s->held_first;
         s->held_first = c->next_held;

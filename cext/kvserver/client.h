@@ -103,6 +103,8 @@ void client_hold(client *c, uint8_t why);
 void client_release(client *c, uint8_t why);
 /* Those who waited for a log may write again, if there is room. */
 void clients_release_held(server *s);
+/* Lets every client that is held with HELD_ROOM try again. */
+void clients_release_all_held(server *s);
 /* A reply is complete, which `out` has from there on: a client may have wished for none. */
 void client_answer_done(client *c, size_t from);
 /* A command has gone into a batch of this shard. */

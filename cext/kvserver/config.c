@@ -20,6 +20,16 @@ static int64_t get_timeout(const fc_kv_settings *o) { return o->idle_ms / 1000; 
 static int64_t get_slow_us(const fc_kv_settings *o) { return o->slow_us == UINT32_MAX ? -1 : (int64_t)o->slow_us; }
 static int64_t get_slow_kept(const fc_kv_settings *o) { return o->slow_kept; }
 
+static int64_t get_busy_ms(const fc_kv_settings *o) { return o->script_busy_ms; }
+
+static bool set_busy_ms(server *s, int64_t v)
+{
+    if (v < 0 || v > UINT32_MAX)
+        return false;
+    s->settings.script_busy_ms = (uint32_t)v;
+    return true;
+}
+
 static bool set_clients(server *s, int64_t v)
 {
     if (v < 1 || v > 1000000)
@@ -62,6 +72,8 @@ static const option options[] = {
     {"timeout", get_timeout, set_timeout, NULL},
     {"slowlog-log-slower-than", get_slow_us, set_slow_us, NULL},
     {"slowlog-max-len", get_slow_kept, set_slow_kept, NULL},
+    {"busy-reply-threshold", get_busy_ms, set_busy_ms, NULL},
+    {"lua-time-limit", get_busy_ms, set_busy_ms, NULL},
     {"databases", NULL, NULL, "1"},
     {"save", NULL, NULL, ""},
     {"appendonly", NULL, NULL, "yes"},

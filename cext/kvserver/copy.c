@@ -225,8 +225,11 @@ static int end(copying *c)
 
 static void on_written(fc_loop *loop, fc_job *job)
 {
-    (void)loop;
     copying *c = FC_CONTAINER_OF(job, copying, job);
+    if (!c->given_up && c->sh->s->scripting == c->sh) { /* The keyspace has uncommitted changes. */
+        fc_loop_post(loop, job);
+        return;
+    }
     c->returned = false;
     if (c->given_up) {
         free_copying(c);

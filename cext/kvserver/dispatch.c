@@ -192,7 +192,7 @@ bool gather(client *c, shard *sh, const fc_command *command, item_kind kind, con
         return true;
     }
     client_expects(c, sh);
-    if (is_logged(command) || logs_time)
+    if (is_logged(command) || logs_time || b->scripts) /* A read-only script may log the time too. */
         b->write = b->write < write ? b->write : write;
     if (is_logged(command)) {
         c->written_groups |= group_bit(sh);
@@ -204,13 +204,9 @@ bool gather(client *c, shard *sh, const fc_command *command, item_kind kind, con
 
 int run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
-    fc_resp_out *out = &sh->s->out;
-    if (command == &eval_command || command == &eval_ro_command)
-        script_eval(sh, args, argc, call, command == &eval_ro_command, out);
-    else if (command == &once_command)
-        once_run(sh, args, argc, call);
-    else
-        return fc_keyspace_run(sh->keyspace, command, args, argc, call, out);
+    if (FC_LIKELY(command != &once_command))
+        return fc_keyspace_run(sh->keyspace, command, args, argc, call, &sh->s->out);
+    once_run(sh, args, argc, call);
     return 0;
 }
 
@@ -270,7 +266,7 @@ static bool get(server *s, shard *sh, fc_slice key)
     return true;
 }
 
-static uint64_t coarse_ns(void)
+uint64_t coarse_ns(void)
 {
     struct timespec t;
     clock_gettime(CLOCK_MONOTONIC_COARSE, &t);
@@ -386,9 +382,12 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     if (c->transaction)
         return transaction_queue(c, command, args, argc);
     if (!c->unanswered && from == FROM_HERE && !has_overdue_key(sh, command, args, argc)) {
-        if (command != c->s->get || !get(c->s, sh, args[1]))
+        if (command == c->s->get && get(c->s, sh, args[1]))
+            return true;
+        if (FC_LIKELY(!needs_interpreter(command, args))) {
             run_now(c, sh, command, args, argc);
-        return true;
+            return true;
+        }
     }
     if (!c->unanswered && takes_or_waits(command) && keys_missing(sh, command, args, argc)) {
         run_now(c, sh, command, args, argc);
@@ -398,6 +397,22 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
         return false;
     if (command->flags & FC_COMMAND_BLOCKS) /* who knows when it is answered */
         client_hold(c, HELD_ORDER);
+    return true;
+}
+
+/* Holds the client until the script ends or the busy threshold passes. As in Redis, a refused EXEC ends the transaction. */
+static bool wait_for_script(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    const char *busy = script_busy_error(c->s);
+    if (!busy) {
+        client_hold(c, HELD_ROOM);
+        return false;
+    }
+    if (!c->transaction || strcmp(command->name, "exec"))
+        return refuse(c, command, busy, args, argc);
+    answer_error(&c->s->out, "EXECABORT Transaction discarded because of: %s", busy);
+    transaction_end(c);
+    watches_end(c);
     return true;
 }
 
@@ -415,12 +430,8 @@ static bool carry_out(client *c, const fc_command *command, fc_slice *args, uint
         client_hold(c, HELD_ROOM);
         return false;
     }
-    if (FC_UNLIKELY(command == &evalsha_command || command == &evalsha_ro_command)) {
-        if (!script_text(s, args[1], &args[1]))
-            return refuse(c, command, "NOSCRIPT No matching script. Please use EVAL.", args, argc);
-        command = command == &evalsha_command ? &eval_command : &eval_ro_command;
-        args[0] = (fc_slice){command->name, strlen(command->name)};
-    }
+    if (FC_UNLIKELY(s->scripting != NULL) && script_blocks(command, args, argc))
+        return wait_for_script(c, command, args, argc);
     if (c->transaction && own && !(own->flags & OWN_NOT_QUEUED))
         return transaction_queue(c, command, args, argc);
     return own ? run_own(c, own, args, argc) : run_keyed(c, command, args, argc);

@@ -27,7 +27,7 @@ uint64_t shard_read_time(shard *sh)
     if (logs_time(sh))
         return sh->written_ms;
     uint64_t now_ms = server_clock(sh->s);
-    if (sh == sh->s->alone && !sh->log && now_ms != sh->written_ms) {
+    if (sh == sh->s->alone && !sh->log && now_ms != sh->written_ms && !sh->s->scripting) {
         if (now_ms < sh->written_ms)
             clock_report_jump(sh->s, (int64_t)(now_ms - sh->written_ms));
         shard_set_time(sh, now_ms);

@@ -18,6 +18,7 @@
  * available.c keys that can always be written
  * transaction.c, once.c, blocking.c, pubsub.c, slow.c, scripts.c, session.c, cluster.c, info.c, config.c, catalogue.c
  *             the commands the keyspace knows nothing of; users.c, pause.c, memory.c  and some more of them
+ * script_*.c  Lua scripts; scripts.h lists these files
  * syntax.c    what commands take; counts.c  how often they were asked for
  * roster.c    names and who stands under each: subscribers of channels, clients that wait for keys
  * clock.c     the time that the node goes by; expiry.c  getting that time into the log; capacity.c  memory limits
@@ -251,6 +252,8 @@ bool handle_request(client *c);
 /* To the shard's log with it; false: there is no room yet, or no memory. */
 bool gather(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc,
             fc_kv_write write);
+/* A monotonic clock that is cheap to read and advances in steps of a few milliseconds. */
+uint64_t coarse_ns(void);
 /* Commands that take long: from here to the next question. */
 void slow_begin(server *s);
 /* Has it been slow? */
@@ -258,7 +261,7 @@ bool slow_look(server *s, const fc_command *command, uint64_t *took_us);
 /* Room for the arguments of a request. NULL: no memory. */
 fc_slice *args_room(server *s, uint32_t argc);
 
-/* As fc_keyspace_run, and scripts. Adds the reply to s->out. */
+/* As fc_keyspace_run, and ONCE. Adds the reply to s->out. */
 int run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call);
 
 /* --- info.c, counts.c, memory.c ----------------------------------------------------------------------------------- */
@@ -300,16 +303,20 @@ bool is_paused(server *s, const fc_command *command);
 void client_pause(client *c, const fc_slice *args, uint32_t argc);
 void client_unpause(client *c);
 
-/* --- scripts.c ---------------------------------------------------------------------------------------------------- */
+/* --- scripts.c, script_batch.c ------------------------------------------------------------------------------------ */
 
 typedef struct scripts scripts;
 
-/* EVAL is logged as it was said; EVALSHA becomes one with the text of that name. Those of _RO only read. */
 extern const fc_command eval_command, evalsha_command, eval_ro_command, evalsha_ro_command;
-void script_eval(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call, bool only_reads,
-                 fc_resp_out *out);
-bool script_text(server *s, fc_slice name, fc_slice *text); /* good until the script has run */
-void scripts_forget(server *s);
+/* Runs a batch with scripts, and fills `output` with their results. shard_scripts_ran follows, from inside this call or
+ * later. Returns false if there is no memory. REQUIRES: all of the shard's entries are applied, and !s->scripting. */
+bool scripts_start(shard *sh, const batch *input, batch *output);
+/* Discards the shard's running scripts and their output, if there are any. */
+void scripts_cancel(shard *sh);
+/* Must this command wait for the running script? */
+bool script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Returns the error for such a command, or NULL while it should still wait. REQUIRES: s->scripting. */
+const char *script_busy_error(const server *s);
 void scripts_free(scripts *x);
 
 /* --- once.c ------------------------------------------------------------------------------------------------------- */
@@ -324,6 +331,27 @@ static inline bool has_one_place(const fc_command *c)
 }
 const char *once_wrong(const fc_slice *args, uint32_t argc); /* NULL: it may be carried out */
 void once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call);
+
+#define ONCE_INNER 3u /* the position of the wrapped command among the arguments */
+#define ONCE_PREFIX "fastcore:once:"
+#define ONCE_TOKEN_MAX 512u
+
+/* The SET command that stores a reply under its token. */
+typedef struct once_record {
+    char key[sizeof ONCE_PREFIX + ONCE_TOKEN_MAX];
+    fc_slice args[5];
+} once_record;
+
+void once_record_reply(once_record *record, const fc_slice *args, fc_slice reply);
+/* Replies with what is stored under the token. Returns false if nothing is. */
+bool once_put_stored_reply(shard *sh, const fc_slice *args, uint64_t now_ms);
+
+static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)
+{
+    if (FC_UNLIKELY(c == &once_command))
+        c = command_find(args[ONCE_INNER]);
+    return c && (c->flags & FC_COMMAND_SCRIPT);
+}
 
 /* --- backup.c ----------------------------------------------------------------------------------------------------- */
 
@@ -357,6 +385,8 @@ void answer_nothing(fc_resp_out *out);
 uint32_t subscriptions(const client *c);
 /* How many heard it. */
 uint32_t pubsub_publish(server *s, fc_slice channel, fc_slice text);
+/* The number that pubsub_publish would return. */
+uint32_t pubsub_count_receivers(server *s, fc_slice channel);
 void subscriptions_end(client *c);
 
 typedef struct slow_entry {
@@ -407,6 +437,7 @@ struct fc_kvserver {
     fc_hash_key hash_key;
 
     const fc_command *get;
+    shard *scripting;   /* The shard in which a script is running or suspended, or NULL. */
     uint64_t coarse_ns; /* of the kernel's tick, when the last command ended */
 
     shard *alone;                     /* all keys, of a node that stands alone; NULL: it does not */
@@ -430,7 +461,6 @@ struct fc_kvserver {
     bool stopped;
     char why[FC_KV_HOST_MAX + 64];
 
-    bool replays;           /* an entry that nobody here waits for */
     bool over_memory;       /* of several shards together */
     uint64_t full_until_ms; /* of the loop: the disk has no room */
     node_clock clock;
@@ -492,6 +522,8 @@ static inline shard *shard_next(const server *s, uint32_t number)
 #define PUT_OK(out) PUT_RAW((out), "+OK\r\n")
 #define PUT_TEXT(out, literal) fc_resp_put_blob((out), (literal), sizeof(literal) - 1)
 
+/* Does `out` start with an OOM error? */
+static inline bool is_oom_error(const fc_resp_out *out) { return out->n >= 4 && memcmp(out->p, "-OOM", 4) == 0; }
 void answer_error(fc_resp_out *out, const char *format, ...) __attribute__((format(printf, 2, 3)));
 /* None of the command's forms was said. */
 void answer_no_such_form(client *c, const fc_slice *args);

@@ -83,7 +83,7 @@ static void on_led_by(void *owner, uint64_t leader)
     if (!leader)
         r->since_ms = fc_loop_now_ms(s->loop);
     shard_lost(sh, KV_UNKNOWN_LEADER);
-    shard_send_on(sh);
+    shard_refuse_waiting(sh, NULL);
     if (!shard_is_settled(sh) && !sh->astray) {
         sh->astray = true;
         fc_raft_group_astray(r->group);
@@ -234,7 +234,7 @@ void replica_tick(shard *sh)
 {
     if (!sh->replica.group)
         return;
-    if (sh->gathering)
+    if (sh->gathering || sh->queued)
         shard_propose(sh);
 }
 
@@ -242,7 +242,7 @@ void replica_end(shard *sh)
 {
     replica_take_end(sh);
     shard_lost(sh, KV_UNKNOWN_LEADER);
-    shard_send_on(sh);
+    shard_refuse_waiting(sh, NULL);
 }
 
 void replica_drop(shard *sh)

@@ -67,6 +67,10 @@ uint32_t slot_of_batch(server *s, const batch *b, const item *it)
 {
     uint32_t slot = NO_SLOT, count = it->kind == ITEM_TRANSACTION ? it->count : 1;
     for (it += it->kind == ITEM_TRANSACTION; count-- && slot == NO_SLOT; it++) {
+        if (it->kind == ITEM_RESULT) {
+            slot = batch_result(b, it).slot;
+            continue;
+        }
         uint32_t argc;
         const fc_slice *args = it->command->run ? batch_args(s, b, it, &argc) : NULL;
         if (args)

@@ -7,24 +7,49 @@
 
 #define OUT_STEP 262144u /* replies gathered before they are sent */
 
-/* Chance is another for each command of an entry, and the same for each copy of it. */
 static fc_call call_at(shard *sh, const batch *b, const item *it)
 {
     if (!b->entry.len)
         return shard_call(sh);
-    uint64_t chance = fc_hash_mix(fc_get64(b->entry.p + 8) + it->at);
-    return (fc_call){.now_ms = fc_get64(b->entry.p),
-                     .chance = chance,
-                     .index = it->logged ? ++sh->applied : sh->applied,
-                     .memory = it->logged ? b->memory : (fc_memory_limits){0, 0}};
+    fc_call call = entry_call(b->entry.p, it->at, it->logged ? ++sh->applied : sh->applied);
+    if (it->logged)
+        call.memory = b->memory;
+    return call;
 }
 
+static int replay(shard *sh, const char *entry, size_t from, size_t to);
+
 /* --- for clients -------------------------------------------------------------------------------------------------- */
+
+/* Applies a script's effects exactly as a follower does, then sends its messages and its reply. */
+static void run_result(shard *sh, const batch *b, const item *it)
+{
+    server *s = sh->s;
+    script_result result = batch_result(b, it);
+    if (it->logged && replay(sh, b->entry.p, result.effects, result.effects_end) < 0)
+        fc_out_of_memory(0);
+    for (const char *p = b->beside.p + result.messages, *end = b->beside.p + result.reply; p < end;) {
+        uint32_t argc = 0;
+        p = fc_get_varint32(p, end, &argc);
+        const fc_slice *args = args_unpack(s, &p, end, argc);
+        if (!args)
+            fc_out_of_memory(0);
+        pubsub_publish(s, args[1], args[2]);
+        nodes_publish(s, false, args[1], args[2]);
+    }
+    size_t from = s->out.n;
+    fc_resp_put_raw(&s->out, b->beside.p + result.reply, it->at - result.reply);
+    count_answer(s, it->command, from);
+}
 
 static void run_item(shard *sh, const batch *b, const item *it, bool in_transaction)
 {
     server *s = sh->s;
     client *c = it->who;
+    if (FC_UNLIKELY(it->kind == ITEM_RESULT)) {
+        run_result(sh, b, it);
+        return;
+    }
     uint32_t argc;
     fc_slice *args = batch_args(s, b, it, &argc);
     size_t from = s->out.n;
@@ -53,13 +78,17 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         block_client(c, sh, it->command, args, argc);
 }
 
+static bool check_watches(shard *sh, const batch *b, const item *it)
+{
+    const fc_grow *from = it->logged ? &b->entry : &b->beside;
+    const char *p = from->p + it->at + 1;
+    return watches_hold(sh, &p, from->p + from->len, b->entry.len ? batch_time(b) : shard_read_time(sh));
+}
+
 static void run_transaction(shard *sh, const batch *b, const item *it)
 {
     server *s = sh->s;
-    const fc_grow *from = it->logged ? &b->entry : &b->beside;
-    const char *p = from->p + it->at + 1, *end = from->p + from->len;
-    uint64_t now_ms = b->entry.len ? fc_get64(b->entry.p) : shard_read_time(sh);
-    if (watches_hold(sh, &p, end, now_ms)) {
+    if (it->watches_checked || check_watches(sh, b, it)) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, it->count);
         for (uint32_t i = 1; i <= it->count; i++)
             run_item(sh, b, it + i, true);
@@ -95,7 +124,7 @@ static void answer_all(shard *sh, const batch *b, bool refused, const char *why)
     server *s = sh->s;
     client *before = s->current;
     slow_begin(s);
-    for (uint32_t i = 0; i < b->count;) {
+    for (uint32_t i = b->first; i < b->count;) {
         client *c = b->items[i].who;
         uint32_t answered = 0;
         size_t begin = s->out.n;
@@ -143,26 +172,29 @@ static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_cal
 {
     server *s = sh->s;
     const fc_command *command = command_find(args[0]);
-    if (!command || !is_logged(command))
+    if (!command || !is_logged(command) || needs_interpreter(command, args))
         return -1;
+    size_t replies = s->out.n;
+    bool failed = s->out.failed;
     call->index = ++sh->applied;
     run_command(sh, command, args, argc, call);
-    s->out.n = 0;
-    s->out.failed = false;
+    s->out.n = replies;
+    s->out.failed = failed;
     return 0;
 }
 
-static int replay(shard *sh, fc_slice entry)
+/* Applies the commands between two offsets of an entry. */
+static int replay(shard *sh, const char *entry, size_t from, size_t to)
 {
-    const char *p = entry.p + ENTRY_HEAD, *end = entry.p + entry.n, *ahead = p;
-    uint64_t now_ms = fc_get64(entry.p), chance = fc_get64(entry.p + 8);
+    const char *p = entry + from, *end = entry + to, *ahead = p;
+    uint64_t now_ms = fc_get64(entry);
     uint32_t in_transaction = 0; /* commands of a transaction that are still to come */
     bool skips = false;
     fc_memory_limits memory = {0, 0};
     while (p < end) {
         if (p >= ahead)
             ahead = look_ahead_entry(sh, p, end);
-        size_t at = (size_t)(p - entry.p);
+        size_t at = (size_t)(p - entry);
         uint32_t argc;
         p = fc_get_varint32(p, end, &argc);
         if (!p)
@@ -185,7 +217,9 @@ static int replay(shard *sh, fc_slice entry)
         fc_slice *args = args_unpack(sh->s, &p, end, argc);
         if (!args)
             return -1;
-        fc_call call = {.now_ms = now_ms, .chance = fc_hash_mix(chance + at), .waited = waited, .memory = memory};
+        fc_call call = entry_call(entry, at, 0);
+        call.waited = waited;
+        call.memory = memory;
         if (in_transaction) {
             in_transaction--;
             if (skips)
@@ -200,13 +234,10 @@ static int replay(shard *sh, fc_slice entry)
 
 int batch_replay(shard *sh, fc_slice entry)
 {
-    server *s = sh->s;
     if (entry.n < ENTRY_HEAD)
         return -1;
     shard_set_time(sh, fc_get64(entry.p));
-    s->replays = true;
-    int error = replay(sh, entry);
-    s->replays = false;
+    int error = replay(sh, entry.p, ENTRY_HEAD, entry.n);
     if (error)
         return error;
     sh->decided_bytes += entry.n;

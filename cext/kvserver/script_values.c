@@ -1,11 +1,11 @@
 /* Replies as Lua sees them, and what a script returns as a reply; both as in Redis' manual ("Redis Lua API reference").
  */
-#include <lua5.1/lauxlib.h>
+#include <math.h>
 #include <stdlib.h>
 
 #include "scripts.h"
 
-#define DEPTH_MAX 32 /* tables in each other that a script returns */
+#define DEPTH_MAX 1000 /* of nested tables in a script's result */
 
 static void push_table_of(lua_State *L, const char *name, const char *p, size_t n)
 {
@@ -48,8 +48,7 @@ const char *script_push_reply(lua_State *L, const char *p)
     return next;
 }
 
-/* The string under a name in the table on top. False: there is none, and nothing is left on the stack. */
-static bool has_field(lua_State *L, const char *name, fc_slice *value)
+bool script_string_field(lua_State *L, const char *name, fc_slice *value)
 {
     lua_pushstring(L, name);
     lua_rawget(L, -2);
@@ -61,11 +60,11 @@ static bool has_field(lua_State *L, const char *name, fc_slice *value)
 static void put_table(lua_State *L, fc_resp_out *out, int depth)
 {
     fc_slice text;
-    if (has_field(L, "err", &text)) {
+    if (script_string_field(L, "err", &text)) {
         fc_resp_put_error(out, text.p, text.n);
         return;
     }
-    if (has_field(L, "ok", &text)) {
+    if (script_string_field(L, "ok", &text)) {
         fc_resp_put_simple(out, text.p, text.n);
         return;
     }
@@ -76,7 +75,8 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
         lua_pop(L, 1);
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)count);
-    for (int i = 1; i <= count; i++) {
+    script_check(L); /* Tables that share their elements can expand to an exponentially long reply. */
+    for (int i = 1; i <= count && !out->failed; i++) {
         lua_rawgeti(L, -1, i);
         script_put_value(L, out, depth + 1);
     }
@@ -87,11 +87,11 @@ void script_put_value(lua_State *L, fc_resp_out *out, int depth)
     size_t n;
     const char *p;
     if (depth > DEPTH_MAX)
-        luaL_error(L, "the script returns too many tables in each other");
-    luaL_checkstack(L, 4, "the script returns too much");
+        luaL_error(L, "the result must not nest more than %d tables", DEPTH_MAX);
+    luaL_checkstack(L, 4, "the result is too deeply nested");
     switch (lua_type(L, -1)) {
-    case LUA_TNUMBER:
-        fc_resp_put_integer(out, (int64_t)lua_tonumber(L, -1));
+    case LUA_TNUMBER: /* Out of range, the conversion is undefined in C. This is what Redis returns on x86-64. */
+        fc_resp_put_integer(out, fabs(lua_tonumber(L, -1)) < 0x1p63 ? (int64_t)lua_tonumber(L, -1) : INT64_MIN);
         break;
     case LUA_TSTRING:
         p = lua_tolstring(L, -1, &n);

@@ -384,9 +384,10 @@ void fc_kvserver_drain(fc_kvserver *s)
         l->gone.fn = free_listener;
         fc_loop_later(s->loop, &l->gone);
     }
-    if (s->host && !s->draining_ms) {
+    if (s->loop && !s->draining_ms) {
         s->draining_ms = fc_loop_now_ms(s->loop);
-        fc_raft_host_retire(s->host);
+        if (s->host)
+            fc_raft_host_retire(s->host);
     }
 }
 
@@ -447,6 +448,7 @@ int fc_kvserver_stop(fc_kvserver *s)
     FOR_SHARDS(s, sh) {
         copies_abandon(sh);
         shard_propose(sh);
+        shard_refuse_waiting(sh, s->host ? NULL : "ERR The server is shutting down. The command was not executed.");
     }
     if (available_quiet(s))
         close_idle(s);

@@ -7,7 +7,6 @@
 
 #include "internal.h"
 
-#define ENTRY_STEP (1u << 20) /* an entry that is so long does not wait for the turn's end */
 #define SPARES_MAX 64u
 #define FULL_MS 1000u /* how long a full disk is left alone by what needs room */
 
@@ -42,16 +41,18 @@ static void give_keyspace(fc_keyspace *k)
 void shard_use_keyspace(shard *sh, fc_keyspace *k)
 {
     static const fc_keyspace_ops ops = {.ready = on_key_ready};
+    scripts_cancel(sh); /* Their batch stays queued, and starts again on the new keyspace. */
     give_keyspace(sh->keyspace);
     sh->keyspace = k;
     sh->checksum = (replica_checksum){0};
     fc_keyspace_listen(k, &ops, sh->s);
 }
 
-static void on_propose(fc_loop *loop, fc_task *task)
+static void on_propose(fc_loop *loop, fc_task *task);
+
+static void on_linger_over(fc_timer *timer, void *loop)
 {
-    (void)loop;
-    shard_propose(FC_CONTAINER_OF(task, shard, propose));
+    fc_loop_later(loop, &FC_CONTAINER_OF(timer, shard, linger)->propose);
 }
 
 shard *shard_new(server *s, uint32_t number)
@@ -66,6 +67,7 @@ shard *shard_new(server *s, uint32_t number)
     sh->number = number;
     sh->proposed_end = &sh->proposed;
     sh->propose.fn = on_propose;
+    sh->linger.fn = on_linger_over;
     shard_use_keyspace(sh, k);
     s->shards[number] = sh;
     if (s->shards_end <= number)
@@ -87,6 +89,8 @@ void shard_free(shard *sh)
     s->shards[sh->number] = NULL;
     while (s->shards_end && !s->shards[s->shards_end - 1])
         s->shards_end--;
+    if (fc_timer_armed(&sh->linger))
+        fc_loop_timer_cancel(s->loop, &sh->linger);
     give_keyspace(sh->keyspace);
     sh->propose.fn = on_gone;
     if (!s->loop || s->stopped)
@@ -97,18 +101,45 @@ void shard_free(shard *sh)
 
 /* --- to the log --------------------------------------------------------------------------------------------------- */
 
+static batch *take_spare(server *s)
+{
+    batch *b = s->spares;
+    if (!b)
+        return batch_new();
+    s->spares = b->next;
+    s->spares_count--;
+    b->next = NULL;
+    return b;
+}
+
 batch *shard_gathering(shard *sh)
 {
-    server *s = sh->s;
-    if (FC_LIKELY(sh->gathering != NULL))
-        return sh->gathering;
-    if (!s->spares)
-        return sh->gathering = batch_new();
-    sh->gathering = s->spares;
-    s->spares = s->spares->next;
-    s->spares_count--;
-    sh->gathering->next = NULL;
+    if (FC_UNLIKELY(!sh->gathering) && (sh->gathering = take_spare(sh->s)))
+        sh->gathering->on_follower = sh->s->host && !sh->replica.leads;
     return sh->gathering;
+}
+
+/* The oldest batch that is not in the log yet, or NULL. */
+static batch *first_waiting(const shard *sh)
+{
+    return sh->queued ? sh->queued : batch_has_work(sh->gathering) ? sh->gathering : NULL;
+}
+
+static batch *take_waiting(shard *sh)
+{
+    batch **from = sh->queued ? &sh->queued : &sh->gathering, *b = *from;
+    *from = b->next;
+    b->next = NULL;
+    return b;
+}
+
+static void queue_gathering(shard *sh)
+{
+    batch **end = &sh->queued;
+    while (*end)
+        end = &(*end)->next;
+    *end = sh->gathering;
+    sh->gathering = NULL;
 }
 
 static void give_back(server *s, batch *b)
@@ -160,7 +191,9 @@ static int give_to_log(shard *sh, batch *b)
 
 static bool runs_now(const shard *sh, const batch *b)
 {
-    return !sh->log || (!b->entry.len && !sh->proposed && !sh->log->ops->confirm);
+    if (!sh->log)
+        return true;
+    return !b->entry.len && !sh->proposed && (!sh->log->ops->confirm || (b->on_follower && !sh->replica.leads));
 }
 
 /* Is it to be done before it is decided? Most of the nodes that have the log of one are that one. A copy is made of
@@ -192,21 +225,25 @@ static const char *why_not_taken(shard *sh, int error)
     }
 }
 
-void shard_propose(shard *sh)
+/* Proposes waiting batches in order. Returns true if it stopped at one whose scripts must run first. */
+static bool propose_waiting(shard *sh)
 {
     server *s = sh->s;
-    while (batch_has_work(sh->gathering)) {
-        batch *b = sh->gathering;
-        sh->gathering = NULL;
+    for (batch *b; (b = first_waiting(sh));) {
+        if (FC_UNLIKELY(b->scripts || sh->queued) && sh->gathering && batch_bytes(sh->gathering) >= ENTRY_STEP)
+            queue_gathering(sh);
+        if (b->scripts)
+            return true;
+        if (b->entry.len && !b->effects) /* It may have waited for scripts, whose entries have a later time. */
+            fc_put64(b->entry.p, server_clock(s));
         if (runs_now(sh, b)) {
-            run_now(sh, b); /* which may gather more: commands of clients that waited for a key */
+            run_now(sh, take_waiting(sh)); /* which may gather more: commands of clients that waited for a key */
             continue;
         }
         int error = give_to_log(sh, b);
-        if (error == -EAGAIN) { /* more may come to it meanwhile */
-            sh->gathering = b;
-            return;
-        }
+        if (error == -EAGAIN) /* more may come to it meanwhile */
+            break;
+        take_waiting(sh);
         if (error < 0) {
             refuse(sh, b, why_not_taken(sh, error));
             continue;
@@ -220,6 +257,52 @@ void shard_propose(shard *sh)
         *sh->proposed_end = b;
         sh->proposed_end = &b->next;
     }
+    return false;
+}
+
+/* Scripts must see the effects of all earlier entries. */
+static bool can_run_scripts(const shard *sh)
+{
+    return !sh->proposed && !sh->s->scripting && (!fc_timer_armed(&sh->linger) || first_waiting(sh)->count >= sh->awaited);
+}
+
+/* Scripts start only from the shard's task, never while another command or entry is being executed. */
+void shard_propose(shard *sh)
+{
+    if (propose_waiting(sh) && can_run_scripts(sh))
+        fc_loop_later(sh->s->loop, &sh->propose);
+}
+
+static void on_propose(fc_loop *loop, fc_task *task)
+{
+    shard *sh = FC_CONTAINER_OF(task, shard, propose);
+    if (!propose_waiting(sh) || !can_run_scripts(sh))
+        return;
+    fc_loop_timer_cancel(loop, &sh->linger);
+    if (!sh->queued)
+        queue_gathering(sh);
+    batch *output = take_spare(sh->s);
+    if (output && scripts_start(sh, sh->queued, output))
+        return;
+    batch_free(output);
+    shard_refuse_waiting(sh, "OOM No memory to run scripts");
+}
+
+void shard_scripts_ran(shard *sh, batch *output, uint32_t next_item)
+{
+    batch *input = sh->queued;
+    output->effects = true;
+    output->write = input->write;
+    output->on_follower = input->on_follower;
+    output->counted = batch_bytes(output);
+    sh->s->waiting_bytes += output->counted;
+    input->first = next_item;
+    if (next_item == input->count)
+        give_back(sh->s, take_waiting(sh));
+    output->next = sh->queued;
+    sh->queued = output;
+    sh->effects_proposed_ns = fc_monotonic_ns();
+    shard_propose(sh);
 }
 
 /* --- and back ----------------------------------------------------------------------------------------------------- */
@@ -241,6 +324,19 @@ static bool is_decided(const shard *sh, const batch *b, uint64_t position)
     return b->position < position || (b->position == position && b->round <= sh->confirmed);
 }
 
+/* Only one entry with script effects is in flight at a time. The clients that it answers would return just after the next
+ * one has started, and wait for two commits each. So the next one waits for them, no longer than this commit took. */
+static void linger_for_clients(shard *sh, const batch *committed)
+{
+    server *s = sh->s;
+    const batch *next = first_waiting(sh);
+    uint64_t took_ms = (fc_monotonic_ns() - sh->effects_proposed_ns + FC_NS_PER_MS / 2) / FC_NS_PER_MS;
+    uint64_t wait_ms = took_ms < s->settings.linger_ms ? took_ms : s->settings.linger_ms;
+    sh->awaited = (next ? next->count : 0) + committed->count - committed->count / 8;
+    if (wait_ms && !sh->queued && sh->awaited > 1)
+        fc_loop_timer(s->loop, &sh->linger, fc_loop_now_ms(s->loop) + wait_ms);
+}
+
 void shard_decided(shard *sh, uint64_t position)
 {
     if (FC_UNLIKELY(sh->ahead > sh->decided) && position >= sh->ahead)
@@ -249,8 +345,12 @@ void shard_decided(shard *sh, uint64_t position)
         batch *b = take_proposed(sh);
         sh->decided = b->position;
         sh->decided_bytes += b->entry.len;
+        if (b->effects && b->entry.len)
+            linger_for_clients(sh, b);
         run_now(sh, b);
     }
+    if (!sh->proposed && first_waiting(sh))
+        fc_loop_later(sh->s->loop, &sh->propose);
     clients_release_held(sh->s);
 }
 
@@ -260,18 +360,18 @@ void shard_confirmed(shard *sh, uint64_t round)
     shard_decided(sh, sh->decided);
 }
 
-void shard_send_on(shard *sh)
+void shard_refuse_waiting(shard *sh, const char *why)
 {
-    while (batch_has_work(sh->gathering)) {
-        batch *b = sh->gathering;
-        sh->gathering = NULL;
-        refuse(sh, b, NULL);
-    }
+    scripts_cancel(sh);
+    while (first_waiting(sh))
+        refuse(sh, take_waiting(sh), why);
 }
 
 void shard_lost(shard *sh, const char *why)
 {
     while (sh->proposed)
         refuse(sh, take_proposed(sh), why);
+    if (first_waiting(sh))
+        fc_loop_later(sh->s->loop, &sh->propose);
     clients_release_held(sh->s);
 }

@@ -127,10 +127,14 @@ struct shard {
     int error;   /* it cannot go on here */
 
     batch *gathering;               /* NULL: nothing */
+    batch *queued;                  /* Older batches that take no more commands and wait for scripts to run. */
     batch *proposed, **proposed_end; /* in the log, and not decided yet */
     uint64_t last_proposed;
     uint64_t confirmed; /* round */
     fc_task propose;
+    uint64_t effects_proposed_ns; /* when the last batch of script effects went to the log */
+    uint32_t awaited;             /* While `linger` is armed, scripts wait until their batch has this many items. */
+    fc_timer linger;
 
     uint64_t applied;       /* writes so far: their fc_call.index */
     uint64_t decided;       /* position of the last entry that the log has decided, and that was applied */
@@ -159,8 +163,10 @@ batch *shard_gathering(shard *sh);
 void shard_propose_soon(shard *sh);
 /* Now; without a log it is done. */
 void shard_propose(shard *sh);
-/* Who waits without an entry is sent to another node. */
-void shard_send_on(shard *sh);
+/* The scripts of the first queued batch have run up to `next_item`, and `output` takes the place of those items. */
+void shard_scripts_ran(shard *sh, batch *output, uint32_t next_item);
+/* Refuses all commands that are not in the log yet, and cancels running scripts. why: as for batch_refuse. */
+void shard_refuse_waiting(shard *sh, const char *why);
 /* All entries up to a position are decided. */
 void shard_decided(shard *sh, uint64_t position);
 /* Reads up to this round of kv_log_ops.confirm may be answered. */
@@ -170,7 +176,7 @@ void shard_lost(shard *sh, const char *why);
 /* It has to do with clients. */
 static inline bool shard_is_busy(const shard *sh)
 {
-    return sh->proposed || batch_has_work(sh->gathering);
+    return sh->proposed || sh->queued || batch_has_work(sh->gathering);
 }
 /* Has it applied only what is decided? */
 static inline bool shard_is_settled(const shard *sh) { return sh->ahead <= sh->decided; }

@@ -128,12 +128,12 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
     levels wanted = levels_of(c, (fc_slice){NULL, 0});
     shard *sh = c->slot == NO_SLOT ? shard_any(s) : shard_of_slot(s, c->slot);
     source from = source_of(c, sh, commands->entry.len > 0, wanted.read);
-    bool at_once = from == FROM_HERE || !commands->count;
+    bool at_once = (from == FROM_HERE && !commands->scripts) || !commands->count;
     if (c->spoilt) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of previous errors.");
     } else if (!commands->count && !c->watched_count) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 0);
-    } else if (!sh || (!at_once && from != FROM_LOG)) {
+    } else if (!sh || (!at_once && from > FROM_LOG)) {
         const char *why = route_elsewhere(s, c->slot);
         fc_resp_put_error(&s->out, why, strlen(why));
     } else if (commands->entry.len && s->stats.error && !s->host) {

@@ -16,7 +16,7 @@
 static void decide(group *g)
 {
     uint64_t commit = fc_raft_status_of(g->r).commit, bytes = 0;
-    for (uint32_t n = 0; g->decided < commit && !g->closed && !g->astray; n++) {
+    for (uint32_t n = 0; g->decided < commit && !g->closed && !g->astray && !g->paused; n++) {
         if (n == DECIDE_MAX || bytes > DECIDE_BYTES) {
             group_busy(g);
             return;
@@ -50,7 +50,8 @@ static void tell_leader(group *g)
 {
     fc_raft_status s = fc_raft_status_of(g->r);
     uint64_t led_term = s.role == FC_RAFT_LEADS ? s.term : 0;
-    if ((s.leader == g->leader && led_term == g->led_term) || (g->led_term && g->decided < s.commit && !g->astray))
+    bool applying = g->decided < s.commit && !g->astray && !g->paused;
+    if ((s.leader == g->leader && led_term == g->led_term) || (g->led_term && applying))
         return;
     log_leader_change(g, &s);
     g->leader = s.leader;
@@ -140,6 +141,7 @@ void group_turn(group *g)
 /* The log has stopped. A group of one has decided by it all that was proposed. */
 void group_finish(group *g)
 {
+    g->paused = false;
     while (!g->silent && !g->closed && !g->astray && g->decided < fc_raft_status_of(g->r).commit)
         decide(g);
     refuse_reads(g);
@@ -154,6 +156,13 @@ void group_busy(group *g)
     *g->h->busy_end = g;
     g->h->busy_end = &g->next_busy;
     host_turn(g->h);
+}
+
+void fc_raft_group_pause(group *g, bool paused)
+{
+    g->paused = paused;
+    if (!paused)
+        group_busy(g);
 }
 
 void group_silence(group *g, int error)

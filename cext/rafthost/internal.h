@@ -157,6 +157,7 @@ struct fc_raft_group {
     fc_raft_reading *readings, **readings_end;
     uint64_t copied; /* index the owner's newest copy has */
     bool has_copy;   /* he has made or taken one */
+    bool paused;     /* fc_raft_group_pause */
     bool astray;     /* what he has is to be replaced by his own copy */
     void *own_copy;  /* being read for that */
     bool copy_asked; /* since the last one */

@@ -148,6 +148,9 @@ cdef extern from "fc/kvserver.h" nogil:
         uint32_t auth_ms, idle_ms
         uint64_t segment_bytes, copy_log_bytes
         uint32_t copy_every_ms, slow_us, slow_kept
+        bint scripting_disabled
+        uint32_t script_busy_ms
+        uint64_t script_memory_bytes
         uint16_t port
         char *host
         char *password

@@ -59,6 +59,9 @@ class Node:
         available: Collection[tuple[str, str, int, int, int, int]] = (),
         outgoing: ClientContext | None = None,
         incoming: ServerContext | None = None,
+        scripting: bool = True,
+        script_busy: float = 5,
+        script_memory_bytes: int = ...,
     ) -> None: ...
     def start(self, reactor: Reactor) -> None: ...
     def listen(self, socket: _socket.socket, tls: ServerContext | None = None) -> None: ...

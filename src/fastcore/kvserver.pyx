@@ -165,6 +165,9 @@ cdef class Node:
     log.
     linger: the most seconds that a sync waits for the clients whom the last one has answered.
     slow: commands that took so many seconds are kept for SLOWLOG, the last `slow_kept` of them.
+    scripting: False makes EVAL and SCRIPT return an error.
+    script_busy: seconds that a script may run before other clients receive BUSY. 0: they keep waiting.
+    script_memory_bytes: limits a script's Lua heap and, separately, the data that it adds. 0: no limit.
     host, port: that clients are told to come to. password: that clients must know.
 
     id: of this node among several, from 1, for as long as its directory lives; 0: it stands alone. secret: that they
@@ -186,7 +189,8 @@ cdef class Node:
                  uint64_t segment_bytes=64 << 20, uint64_t copy_log_bytes=64 << 20, double copy_every=300,
                  double slow=0.01, uint32_t slow_kept=128, str host="", uint16_t port=6380, password=None,
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), told=None,
-                 double linger=0.002, double stall=0.25, available=(), Context outgoing=None, Context incoming=None):
+                 double linger=0.002, double stall=0.25, available=(), Context outgoing=None, Context incoming=None,
+                 bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20):
         cdef fc_kv_settings settings
         cdef fc_kv_trouble trouble
         cdef fc_disk *disk
@@ -213,6 +217,9 @@ cdef class Node:
         settings.copy_every_ms = <uint32_t>(copy_every * 1000)
         settings.slow_us = <uint32_t>(slow * 1000000)
         settings.slow_kept = slow_kept
+        settings.scripting_disabled = not scripting
+        settings.script_busy_ms = <uint32_t>round(script_busy * 1000)
+        settings.script_memory_bytes = script_memory_bytes
         settings.port = port
         put_text(settings.host, host, FC_KV_HOST_MAX, "a host")
         put_text(settings.password, password, FC_KV_PASSWORD_MAX, "a password")

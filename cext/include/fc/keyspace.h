@@ -67,6 +67,7 @@ enum { /* fc_command.flags */
     FC_COMMAND_GROWS = 4,   /* to be refused when memory is full */
     FC_COMMAND_BLOCKS = 8,  /* may have to wait: see fc_keyspace_ops */
     FC_COMMAND_ALL = 16,    /* of the whole keyspace: has no keys (DBSIZE, SCAN, FLUSHALL) */
+    FC_COMMAND_SCRIPT = 128, /* Uses the server's Lua interpreter. No command of the keyspace does. */
 };
 
 typedef struct fc_command {
@@ -145,6 +146,21 @@ bool fc_keyspace_is_overdue(const fc_keyspace *k, fc_slice key, uint64_t clock_m
  * keys. now_ms: a time before which no write will be stamped any more: that of the last one, or the clock when it
  * stamps. */
 uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns);
+
+/* --- trials ------------------------------------------------------------------------------------------------------- */
+
+/* Starts a trial: commands run as usual until fc_keyspace_trial_rollback reverses all their changes. Meanwhile
+ * fc_keyspace_ops.ready is not called, fc_keyspace_sweep does nothing, fc_keyspace_stats_of reports the state before the
+ * trial, and no snapshot can begin. REQUIRES: a running snapshot does not advance during the trial. */
+void fc_keyspace_trial_begin(fc_keyspace *k);
+/* Restores the exact state before the trial. Does nothing if there is none. */
+void fc_keyspace_trial_rollback(fc_keyspace *k);
+
+typedef struct fc_trial_stats {
+    uint64_t changes; /* A command that does not increase this has changed nothing. */
+    int64_t bytes;    /* Memory added by the trial, including its undo log. */
+} fc_trial_stats;
+fc_trial_stats fc_keyspace_trial_stats(const fc_keyspace *k);
 
 /* --- copies ------------------------------------------------------------------------------------------------------- */
 

@@ -95,6 +95,9 @@ typedef struct fc_kv_settings {
     uint32_t copy_every_ms;  /* FC_KV_MEMORY: after so long, if anything has changed */
     uint32_t slow_us;        /* commands that took longer are kept for SLOWLOG */
     uint32_t slow_kept;
+    bool scripting_disabled;
+    uint32_t script_busy_ms;      /* Clients receive BUSY once a script has run this long. 0: they keep waiting. */
+    uint64_t script_memory_bytes; /* Limits a script's Lua heap and, separately, the data that it adds. 0: no limit. */
     uint16_t port;                     /* that clients are told to come to */
     char host[FC_KV_HOST_MAX];         /* the same; empty: the one they have come to */
     char password[FC_KV_PASSWORD_MAX]; /* ends with a null byte; empty: none */

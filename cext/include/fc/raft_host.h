@@ -230,6 +230,9 @@ fc_raft_group_status fc_raft_group_status_of(const fc_raft_group *g);
  * something is carried out that is not decided. After a start there is nothing to do: it begins with the copy. */
 void fc_raft_group_astray(fc_raft_group *g);
 
+/* While a group is paused, ops->decided is not called. Replication and elections continue. */
+void fc_raft_group_pause(fc_raft_group *g, bool paused);
+
 /* Where a copy belongs that is made now: after all that the owner has got. index 0: none can be made, as what he has is
  * about to be replaced. */
 fc_raft_copy fc_raft_group_place(const fc_raft_group *g);

@@ -1,13 +1,17 @@
-"""Lua: the same as in a real Redis, and the same once more when the log is run again."""
+"""Lua scripts behave as in a real Redis, are isolated from each other, and cannot harm the server."""
 
+import random
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 import redis
 
 from tests.support.kv.process import KvProcess
+from tests.support.kv.scripts import SOON_BUSY, Pending, wait_until_busy
 from tests.support.redis_server import RedisServer
-from tests.support.waiting import SECONDS
+from tests.support.seeds import SEED
+from tests.support.waiting import SECONDS, eventually
 
 SCRIPTS = [
     "return 1",
@@ -39,6 +43,24 @@ SCRIPTS = [
     "syntax error(",
     "return math.random() < 1 and math.random(10) <= 10 and math.random(5, 6) >= 5",
     "return redis.call('blpop', 'none', 0)",
+    "return {redis.call('keys', 'k*'), redis.call('dbsize'), redis.call('scan', 0, 'match', 'n', 'count', 100)}",
+    "return {#redis.call('randomkey'), #redis.call('time'), redis.call('publish', 'nobody', 'x')}",
+    "return redis.call('publish', 'nobody')",
+    "redis.call('set', 'partial', 1) error('later')",
+    "return redis.call('get', 'partial')",
+    "redis.call('flushall') redis.call('set', 'only', 1) return redis.call('keys', '*')",
+    "return {1e300, -1e300, 0/0, 2^53}",
+    "return {unpack({1, 2, 3}, 0, 2147483647)}",
+    "return unpack({}, -2147483648, 2147483647)",
+    "return {unpack({1, 2, 3}, 2)}",
+    "return {xpcall(function() return 1, 2 end, type)}",
+    "return {xpcall(function() error({}) end, type)}",
+    "local t = {1, 2, 3} table.insert(t, 2, 9) table.insert(t, 7) return {table.remove(t, 1), table.remove(t), t}",
+    "local t = {3, 1, 2} table.sort(t) local u = {1, 3, 2} table.sort(u, function(a, b) return a > b end) return {t, u}",
+    "return {table.foreach({5}, function(k, v) return k + v end), table.foreachi({5, 6}, function(k) return k end)}",
+    "return {('ab'):rep(5), ('ab'):rep(-1), (''):rep(3)}",
+    "math.randomseed(7) local first = math.random(1000000) math.randomseed(7) return first == math.random(1000000)",
+    "return #string.match(('a'):rep(300), ('a?'):rep(300))",
 ]
 
 
@@ -52,27 +74,90 @@ def outcome(client: "redis.Redis", script: str) -> object:
 
 @pytest.fixture(scope="module")
 def kv(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvProcess]:
-    process = KvProcess(tmp_path_factory.mktemp("kv"))
+    process = KvProcess(tmp_path_factory.mktemp("kv"), SOON_BUSY + "limits: {request: 2MB, output: 8MB}\n")
     yield process
     process.stop()
 
 
-def test_scripts_answer_as_in_redis(kv: KvProcess, tmp_path_factory: pytest.TempPathFactory) -> None:
-    theirs = RedisServer(tmp_path_factory.mktemp("redis"))
-    try:
-        with kv.client() as client:
-            expected = theirs.client(decode_responses=True)
-            for script in SCRIPTS:
-                found, wanted = outcome(client, script), outcome(expected, script)
-                if script.startswith(("x = ", "syntax")):  # other words in other versions of Redis
-                    assert type(found) is type(wanted) is str
-                else:
-                    assert found == wanted, script
-    finally:
-        theirs.close()
+@pytest.fixture
+def client(kv: KvProcess) -> Iterator["redis.Redis"]:
+    with kv.client() as connection:
+        connection.flushall()
+        yield connection
 
 
-def test_scripts_come_to_the_same_again(kv: KvProcess) -> None:
+@pytest.fixture(scope="module")
+def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator["redis.Redis"]:
+    server = RedisServer(tmp_path_factory.mktemp("redis"))
+    yield server.client(decode_responses=True)
+    server.close()
+
+
+def test_scripts_answer_as_in_redis(client: "redis.Redis", real: "redis.Redis") -> None:
+    for script in SCRIPTS:
+        found, wanted = outcome(client, script), outcome(real, script)
+        if script.startswith("syntax"):  # other words in other versions of Redis
+            assert type(found) is type(wanted) is str
+        else:
+            assert found == wanted, script
+
+
+@pytest.mark.parametrize("number", ["1798194185171391", "2^53", "-100000000000000", "0.1", "1/3", "1e17", "1e300"])
+def test_number_arguments_keep_every_digit(client: "redis.Redis", real: "redis.Redis", number: str) -> None:
+    script = f"""
+        redis.call('del', 'z', 'c')
+        redis.call('set', 'n', {number})
+        redis.call('zadd', 'z', {number}, 'm')
+        local exact = tonumber(redis.call('get', 'n')) == {number} and tonumber(redis.call('zscore', 'z', 'm')) == {number}
+        return {{exact, redis.pcall('incrby', 'c', {number}) == {number}}}
+    """
+    assert client.eval(script, 0)[0] == 1
+    if number != "1e17":  # Redis 7.0 writes an exponent, and later versions all digits.
+        assert client.eval(script, 0) == real.eval(script, 0)
+
+
+def test_pattern_matching_agrees_with_redis(client: "redis.Redis", real: "redis.Redis") -> None:
+    script = """
+        local function show(...)
+            local parts = {...}
+            if not parts[1] then return (tostring(parts[2]):gsub('^.*: ', '')) end
+            for i = 1, select('#', ...) do parts[i] = tostring(parts[i]) end
+            return table.concat(parts, '|')
+        end
+        local function all(s, p)
+            local found = {}
+            for a, b in s:gmatch(p) do found[#found + 1] = tostring(a) .. tostring(b) end
+            return table.concat(found, ',')
+        end
+        local results = {}
+        for i = 1, #ARGV, 4 do
+            local s, p, r, n = ARGV[i], ARGV[i + 1], ARGV[i + 2], tonumber(ARGV[i + 3])
+            results[#results + 1] = table.concat({
+                show(pcall(string.find, s, p)), show(pcall(string.find, s, p, n)), show(pcall(string.find, s, p, n, true)),
+                show(pcall(string.match, s, p, n)), show(pcall(all, s, p)), show(pcall(string.gsub, s, p, r)),
+                show(pcall(string.gsub, s, p, r, n)), show(pcall(string.gsub, s, p, {a = 'A', b = false, [1] = {}})),
+                show(pcall(string.gsub, s, p, string.upper))}, ' ')
+        end
+        return results
+    """
+    items = [*"aab1 ..()()[]^$*+-?%\0", "%a", "%D", "%s", "%w", "%z", "%1", "%2", "%b()", "%baa", "%f[%a]", "%f[%z]"]
+    items += ["[ab]", "[^a]", "[a-c]", "[%d-]", "[]]", "[a%]]", "(a*)", "(.-)", "(%w+)", "%.", "%p", "%U", "%x", "%c"]
+    rng = random.Random(SEED)
+    cases = [
+        (
+            "".join(rng.choices("aaabb1 ()]-.A\0", k=rng.randrange(9))),
+            "".join(rng.choices(items, k=rng.randrange(6))),
+            "".join(rng.choices(["x", "%0", "%1", "%2", "%%", "%y"], k=rng.randrange(3))),
+            rng.randint(-4, 9),
+        )
+        for _ in range(5000)
+    ]
+    args = [word for case in cases for word in case]
+    for case, found, wanted in zip(cases, client.eval(script, 0, *args), real.eval(script, 0, *args), strict=True):
+        assert found == wanted, case
+
+
+def test_random_effects_are_the_same_after_a_restart(kv: KvProcess) -> None:
     """Time, chance, and the order in which a set tells its members."""
     script = """
         for i = 1, 200 do redis.call('sadd', 's', math.random(1000000)) end
@@ -116,22 +201,284 @@ def test_scripts_in_pipelines_and_transactions(kv: KvProcess) -> None:
             client.evalsha(add.sha, 1, "sum", 1)
 
 
+def test_a_transaction_can_load_the_script_that_it_calls(kv: KvProcess, client: "redis.Redis") -> None:
+    script = "return redis.call('incr', 'loaded')"
+    name = client.script_load(script)
+    client.script_flush()
+    calls = ("EVALSHA", name, 0), ("SCRIPT", "LOAD", script), ("EVALSHA", name.upper(), 0), ("GET", "loaded")
+    with Pending(kv, ("MULTI",), *calls, ("EXEC",)) as sent:
+        missing, _, called, read = [sent.reply() for _ in range(6)][-1][1]
+    assert missing[1].startswith(b"NOSCRIPT") and (called, read) == ((":", 1), ("$", b"1"))
+
+
+def test_replies_stay_in_order_when_a_pipeline_needs_several_entries(kv: KvProcess, client: "redis.Redis") -> None:
+    script = "redis.call('set', 'large', ('x'):rep(400000)) return redis.call('incr', 'n')"
+    with client.pipeline(transaction=False) as pipe:
+        for _ in range(20):
+            pipe.incr("n").eval(script, 0).set("plain", "y" * 300_000).get("n")
+        replies = pipe.execute()
+    assert replies == [reply for n in range(1, 41, 2) for reply in (n, n + 1, True, str(n + 1))]
+
+
+def test_watch_notices_a_script_that_wrote_and_no_other(kv: KvProcess, client: "redis.Redis") -> None:
+    client.set("watched", 1)
+    transaction = ("MULTI",), ("EVAL", "return redis.call('incr', 'n')", 0), ("EXEC",)
+    for script, expected in [
+        ("redis.call('set', 'watched', 2, 'nx')", [(":", 1)]),
+        ("redis.call('incr', 'watched')", None),
+    ]:
+        with Pending(kv, ("WATCH", "watched")) as watcher:
+            watcher.reply()
+            client.eval(script, 0)
+            watcher.send(*transaction)
+            assert [watcher.reply() for _ in transaction][-1] == ("*", expected)
+    assert client.get("n") == "1"
+
+
+def test_a_script_serves_a_blocked_client_only_with_what_it_leaves(kv: KvProcess, client: "redis.Redis") -> None:
+    with Pending(kv, ("BLPOP", "queue", 0)) as blocked:
+        eventually(lambda: client.info("clients")["blocked_clients"] == 1, "the client is blocked")
+        assert client.eval("redis.call('rpush', 'queue', 'a', 'b') return redis.call('lpop', 'queue')", 0) == "a"
+        assert blocked.reply() == ("*", [("$", b"queue"), ("$", b"b")])
+
+
+def test_once_runs_a_cached_script_once(kv: KvProcess, client: "redis.Redis") -> None:
+    script = "return redis.call('incr', 'once')"
+    once = "ONCE", "token", 600_000, "EVALSHA", client.script_load(script), 0
+    client.script_flush()
+    with pytest.raises(redis.exceptions.NoScriptError):
+        client.execute_command(*once)
+    client.script_load(script)
+    assert [client.execute_command(*once) for _ in range(2)] == [1, 1]
+    kv.kill()
+    kv.start()
+    with kv.client() as again:
+        assert again.execute_command(*once) == 1 and again.get("once") == "1"
+
+
 @pytest.mark.parametrize(
     "script",
     [
-        "while true do end",
-        "while true do pcall(function() while true do end end) end",
-        "local t = {} while true do t[#t + 1] = ('x'):rep(1000000) .. #t end",
-        "local function f() return f() + 1 end return f()",
-        "local t = {} t[1] = t return t",
-        "return ('x'):rep(1e9)",
-        "return getmetatable('').__index.rep",
-        "return redis.call('scan', 0)",
-        "\x1bLua",
+        "table.insert(math, 1)",
+        "table.insert(redis, 1, 1)",
+        "math.pi = 3",
+        "string.len = nil",
+        "tostring = nil",
+        "leak = 1",
+        "setmetatable(table, {})",
+        "getmetatable('').__index.len = nil",
+        "getmetatable(string).__index.len = nil",
     ],
 )
-def test_scripts_have_bounds(kv: KvProcess, script: str) -> None:
-    with kv.client() as client:
-        with pytest.raises(redis.ResponseError):
-            client.eval(script, 0)
-        assert client.eval("return 5", 0) == 5
+def test_a_script_cannot_leave_state_for_the_next(client: "redis.Redis", script: str) -> None:
+    with pytest.raises(redis.ResponseError):
+        client.execute_command("EVAL_RO", script, 0)
+    assert client.eval("return {#math, #redis, ('abc'):len(), tostring(math.pi > 3)}", 0) == [0, 0, 3, "true"]
+
+
+@pytest.mark.parametrize("name", ["load", "loadstring", "collectgarbage", "getfenv", "setfenv", "newproxy", "package"])
+def test_functions_that_escape_the_sandbox_are_absent(client: "redis.Redis", name: str) -> None:
+    with pytest.raises(redis.ResponseError, match="nonexistent global"):
+        client.eval(f"return {name}", 0)
+
+
+@pytest.mark.parametrize(
+    ("script", "error"),
+    [
+        ("return {unpack({1,2,3},0,2147483647)}", "too many results to unpack"),
+        ("return unpack({},0,2147483647)", "too many results to unpack"),
+        ("return string.find(string.rep('a',300000),string.rep('a?',300000))", "pattern too complex"),
+        ("return ('a'):rep(300000):gsub(('a-'):rep(300000), '')", "pattern too complex"),
+        ("error(setmetatable({},{__index=function() error('x') end}))", "unknown error"),
+        ("local function f() return f() + 1 end return f()", "stack overflow"),
+        ("local function f() return ('x'):gsub('.', f) end return f()", "stack overflow"),
+        ("local t = {} t[1] = t return t", "must not nest"),
+        ("local t={} for i=1,30 do t={t,t,t} end return t", "limits.output"),
+        pytest.param("return " + "(" * 10_000, "too many syntax levels", id="nested parentheses"),
+        pytest.param("\x1bLua", "must be source text", id="bytecode"),
+    ],
+)
+def test_a_hostile_script_gets_an_error(client: "redis.Redis", script: str, error: str) -> None:
+    with pytest.raises(redis.ResponseError, match=error):
+        client.eval(script, 0)
+    assert client.eval("return 5", 0) == 5
+
+
+@pytest.mark.parametrize(
+    ("script", "setting"),
+    [
+        ("local t = {} while true do t[#t + 1] = ('x'):rep(1000000) .. #t end", "scripting.memory"),
+        ("return ('x'):rep(1e9)", "scripting.memory"),
+        ("for i = 1, 1000 do redis.call('setrange', i, 20000000, 'x') end", "scripting.memory"),
+        ("while true do pcall(redis.call, 'incr', 'n') end", "limits.request"),
+        ("while true do redis.pcall('publish', 'c', ('x'):rep(1000)) end", "limits.request"),
+    ],
+)
+def test_a_script_that_exceeds_a_limit_has_no_effect(client: "redis.Redis", script: str, setting: str) -> None:
+    with pytest.raises(redis.ResponseError, match=f"{setting}.*no effect"):
+        client.eval("redis.call('set', 'written', 1) " + script, 0)
+    assert client.dbsize() == 0
+
+
+ENDLESS = [
+    "while true do end",
+    "while true do pcall(function() while true do end end) end",
+    "while #redis.call('lrange','q',0,-1)>0 do end",
+    "local function f() while true do end end xpcall(f,f)",
+    "local function f() while true do end end while true do xpcall(error,f) end",
+    "return string.find(string.rep('a',100),string.rep('a*',20)..'b')",
+    "return ('('):rep(3000000):gsub('%b()', '')",
+    "while true do table.insert({}, -2147483647, 1) end",
+    "local t, s = {}, ('\\0'):rep(100000) for i = 1, 100000 do t[i] = s end table.sort(t)",
+    "while true do (''):rep(2147483647) end",
+]
+
+
+@pytest.mark.parametrize("script", ENDLESS)
+def test_script_kill_stops_a_script_and_discards_its_writes(kv: KvProcess, client: "redis.Redis", script: str) -> None:
+    client.rpush("q", *range(10_000))
+    with Pending(kv, ("EVAL", "redis.call('lpop', 'q') redis.call('set', 'written', 1) " + script, 0)) as running:
+        wait_until_busy(client)
+        assert kv.ready() and kv.get("/livez")
+        with pytest.raises(redis.ResponseError, match=r"^BUSY"):
+            client.get("written")
+        with kv.client() as newcomer:
+            assert newcomer.script_kill()
+        assert running.error().startswith("ERR Script killed by user with SCRIPT KILL")
+    assert client.get("written") is None and client.llen("q") == 10_000
+    with pytest.raises(redis.ResponseError, match="NOTBUSY"):
+        client.script_kill()
+
+
+def test_a_killed_script_discards_its_transaction_and_nothing_else(kv: KvProcess, client: "redis.Redis") -> None:
+    loop = "EVAL", "redis.call('publish', 'news', 'killed') while true do end", 0
+    with Pending(kv, ("SUBSCRIBE", "news")) as subscriber:
+        subscriber.reply()
+        with Pending(kv, ("INCR", "before"), loop, ("INCR", "after")) as sent:
+            wait_until_busy(client)
+            client.script_kill()
+            assert [sent.reply()[0] for _ in range(3)] == [":", "-", ":"]
+        with Pending(kv, ("MULTI",), ("INCR", "inside"), loop, ("EXEC",)) as sent:
+            wait_until_busy(client)
+            client.script_kill()
+            assert [sent.reply() for _ in range(4)][-1][1].startswith(b"EXECABORT")
+        assert client.eval("return redis.call('publish', 'news', 'committed')", 0) == 1
+        assert subscriber.reply()[1][2] == ("$", b"committed")
+    assert client.mget("before", "inside", "after") == ["1", None, "1"]
+
+
+def test_busy_discards_the_transaction_of_another_client(kv: KvProcess, client: "redis.Redis") -> None:
+    with Pending(kv, ("MULTI",), ("INCR", "n")) as other:
+        other.reply(), other.reply()
+        with Pending(kv, ("EVAL", "while true do end", 0)) as running:
+            wait_until_busy(client)
+            other.send(("EXEC",))
+            assert other.error().startswith("EXECABORT Transaction discarded because of: BUSY")
+            client.script_kill()
+            running.error()
+        other.send(("GET", "n"))
+        assert other.reply() == ("$", None)
+
+
+def test_clients_wait_for_a_script_until_the_busy_threshold(kv: KvProcess, client: "redis.Redis") -> None:
+    script = "redis.call('set', 'k', 'during') for i = 1, 2e7 do end redis.call('set', 'k', 'after')"
+    client.config_set("busy-reply-threshold", 600_000)
+    try:
+        with Pending(kv, ("EVAL", script, 0)):
+            assert eventually(lambda: client.get("k"), "the script has run") == "after"
+    finally:
+        client.config_set("busy-reply-threshold", 100)
+
+
+def test_a_crash_during_a_script_leaves_the_earlier_data(kv: KvProcess, client: "redis.Redis") -> None:
+    client.rpush("q", *range(10_000))
+    with Pending(kv, ("EVAL", "redis.call('lpop', 'q') while #redis.call('lrange','q',0,-1)>0 do end", 0)):
+        wait_until_busy(client)
+        kv.kill()
+    kv.start()
+    with kv.client() as again:
+        assert again.llen("q") == 10_000
+
+
+def test_effects_survive_a_restart_with_other_settings(tmp_path: Path) -> None:
+    """Nothing that a script depended on exists at the restart: its cache, its addresses, its limits, or Lua itself."""
+    allocating = "local t={} for i=1,500000 do t[i]={i} end return redis.call('incr','n')"
+    node = KvProcess(tmp_path)
+    try:
+        with node.client() as client:
+            client.set("big", "x" * 1_900_000)
+            client.eval("redis.call('set','length',#redis.call('get','big'))", 0)
+            for number in range(12):
+                client.eval(f"return {number} --" + "x" * 1_900_000, 0)
+            assert client.eval(allocating, 0) == 1
+            client.script_flush()
+            assert client.eval(allocating, 0) == 2
+            client.eval("redis.call('set','address',tostring({}))", 0)
+            client.eval(
+                "local t={} for i=1,30 do t[{i}]=1 end for k in pairs(t) do redis.call('append','order',k[1]) end", 0
+            )
+            before = client.mget("length", "n", "address", "order")
+        node.kill()
+        node.file.write_text(
+            node.file.read_text() + "limits: {request: 1MB, output: 1MB}\nscripting: {enabled: false}\n"
+        )
+        node.start()
+        with node.client() as client:
+            assert all(before) and client.mget("length", "n", "address", "order") == before
+            for command in [
+                ("EVAL", "return 1", 0),
+                ("SCRIPT LOAD", "return 1"),
+                ("ONCE", "t", 1, "EVAL", "return 1", 0),
+            ]:
+                with pytest.raises(redis.ResponseError, match="Scripting is disabled"):
+                    client.execute_command(*command)
+    finally:
+        node.stop()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("level", ["flushed", "quorum", "local", "memory"])
+def test_scripts_work_at_each_write_level_during_snapshots(tmp_path: Path, level: str) -> None:
+    script = """
+        local n = redis.call('incr', 'n')
+        redis.call('hset', 'hash', n % 5000, n .. ARGV[1])
+        redis.call('rpush', 'list', n .. ARGV[1])
+        if n % 3 == 0 then redis.call('lpop', 'list') end
+        if n % 1000 == 0 then for i = 1, 5e6 do end end
+        return n
+    """
+    node = KvProcess(tmp_path, f"write: {level}\n")
+    try:
+        with node.client() as client:
+            name = client.script_load(script)
+            for first in range(1, 20_000, 1000):
+                client.bgsave()
+                with client.pipeline(transaction=False) as pipe:
+                    for _ in range(1000):
+                        pipe.evalsha(name, 0, "x" * 200)
+                    assert pipe.execute() == list(range(first, first + 1000))
+            before = client.hgetall("hash"), client.lrange("list", 0, -1)
+        node.kill() if level == "flushed" else node.stop()
+        node.start()
+        with node.client() as client:
+            assert (client.hgetall("hash"), client.lrange("list", 0, -1)) == before
+    finally:
+        node.stop()
+
+
+@pytest.mark.full
+def test_a_server_shuts_down_during_an_endless_script(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path, SOON_BUSY + "timeouts: {drain: 1s}\n")
+    try:
+        with (
+            node.client() as client,
+            Pending(node, ("EVAL", "redis.call('set', 'k', 1) while true do end", 0)) as running,
+        ):
+            wait_until_busy(client)
+            node.stop()
+            assert "shutting down" in running.error()
+        node.start()
+        with node.client() as client:
+            assert client.get("k") is None
+    finally:
+        node.stop()

@@ -95,6 +95,17 @@ class Slow(Section):
     """How many of them."""
 
 
+class Scripting(Section):
+    enabled: bool = True
+    """Whether clients may use `EVAL`, `EVALSHA` and `SCRIPT`. The writes of earlier scripts are kept either way."""
+    busy_threshold: Annotated[Duration, Field(le=86_400_000)] = 5000
+    """Other clients wait while a script runs, and receive `BUSY` once it has run this long. 0: they keep waiting.
+    Redis calls it `busy-reply-threshold`."""
+    memory: Annotated[Size, Field(ge=1 << 20)] = 128 << 20
+    """Maximum size of a script's Lua heap, including uncollected garbage, and separately of the data that it adds.
+    A script that exceeds it fails without any effect."""
+
+
 Reading = Literal["linearizable", "lease", "session", "any"]
 
 
@@ -190,6 +201,8 @@ class Kv(Section):
     """When all keys are copied to a file of their own."""
     slow: Slow = Slow()
     """What SLOWLOG keeps."""
+    scripting: Scripting = Scripting()
+    """Lua scripts."""
 
     @property
     def is_clustered(self) -> bool:

@@ -1,0 +1,156 @@
+"""A cluster replicates the effects of scripts, and shows them only once they are committed."""
+
+import contextlib
+import os
+import signal
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import redis
+
+from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.process import KvProcess
+from tests.support.kv.scripts import SOON_BUSY, Pending, wait_until_busy
+from tests.support.waiting import eventually
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
+    made = KvCluster(tmp_path_factory.mktemp("kv"), settings=SOON_BUSY)
+    yield made
+    made.stop()
+
+
+@pytest.fixture
+def call(cluster: KvCluster) -> Iterator[Follower]:
+    """Send commands to the current leader."""
+    cluster.start()
+    with contextlib.closing(Follower(cluster)) as follower:
+        yield follower
+
+
+def read_locally(node: KvProcess, *command: Any) -> Any:
+    with node.client() as client:
+        client.execute_command("READONLY")
+        return client.execute_command(*command)
+
+
+def wait_for_replicas(cluster: KvCluster, key: str, value: str | None) -> None:
+    eventually(lambda: all(read_locally(node, "GET", key) == value for node in cluster.living), f"{key} is replicated")
+
+
+@contextlib.contextmanager
+def frozen(*nodes: KvProcess) -> Iterator[None]:
+    for node in nodes:
+        os.killpg(node.process.pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for node in nodes:
+            os.killpg(node.process.pid, signal.SIGCONT)
+
+
+def test_replicas_agree_whatever_their_script_caches_hold(cluster: KvCluster, call: Follower) -> None:
+    call("SET", "{a}m", "x" * 1_000_000)
+    for node in cluster.followers():
+        with node.client() as client:
+            for number in range(14):
+                client.script_load(f"return {number} --" + "x" * 1_900_000)
+    script = "local t={} for i=1,45 do t[i]=redis.call('get',KEYS[2])..i end return redis.call('incr',KEYS[1])"
+    assert call("EVAL", script, 2, "{a}c", "{a}m") == 1
+    wait_for_replicas(cluster, "{a}c", "1")
+
+
+def test_replicas_agree_on_results_that_depend_on_addresses(cluster: KvCluster, call: Follower) -> None:
+    script = """
+        local t, s = {}, tostring({})
+        for i = 1, 30 do t[{id = i}] = 1 end
+        for k in pairs(t) do s = s .. k.id end
+        redis.call('set', KEYS[1], s .. redis.call('randomkey') .. redis.call('time')[2])
+        return redis.call('get', KEYS[1])
+    """
+    call("SET", "address", "")
+    wait_for_replicas(cluster, "address", call("EVAL", script, 1, "address"))
+
+
+def test_a_failing_script_harms_no_replica(cluster: KvCluster, call: Follower) -> None:
+    with pytest.raises(redis.ResponseError, match="too many results"):
+        call("EVAL", "redis.call('set', KEYS[1], 1) return {unpack({1,2,3},0,2147483647)}", 1, "failing")
+    wait_for_replicas(cluster, "failing", "1")
+
+
+def test_a_follower_runs_read_only_scripts(cluster: KvCluster, call: Follower) -> None:
+    call("SET", "read", "value")
+    wait_for_replicas(cluster, "read", "value")
+    for node in cluster.followers():
+        assert read_locally(node, "EVAL_RO", "return redis.call('get', KEYS[1])", 1, "read") == "value"
+
+
+def test_uncommitted_effects_are_invisible_and_vanish_with_the_leadership(cluster: KvCluster, call: Follower) -> None:
+    script = "redis.call('set', KEYS[1], 'lost') redis.call('publish', 'news', 'lost') return 1"
+    call("SET", "contested", "committed")
+    wait_for_replicas(cluster, "contested", "committed")
+    leader, followers = cluster.leader(), cluster.followers()
+    with Pending(leader, ("SUBSCRIBE", "news")) as subscriber:
+        subscriber.reply()
+        for node in followers:
+            os.killpg(node.process.pid, signal.SIGKILL)
+        with Pending(leader, ("EVAL", script, 1, "contested")) as sent:
+            for _ in range(20):
+                assert read_locally(leader, "GET", "contested") == "committed"
+            # The second and third are possible if the leader stepped down before the script arrived.
+            assert sent.error().split()[0] in {"UNKNOWN", "TRYAGAIN", "CLUSTERDOWN"}
+        assert read_locally(leader, "GET", "contested") == "committed"
+        with frozen(leader):
+            for node in followers:
+                node.kill()
+            cluster.start()
+        call("SET", "later", "1")
+        wait_for_replicas(cluster, "later", "1")
+        wait_for_replicas(cluster, "contested", "committed")
+        with leader.client() as client:
+            client.publish("news", "first")
+        assert subscriber.reply()[1][2] == ("$", b"first")
+
+
+def test_a_running_script_is_rolled_back_when_the_leadership_is_lost(cluster: KvCluster, call: Follower) -> None:
+    call("SET", "looping", "committed")
+    leader, followers = cluster.leader(), cluster.followers()
+    with (
+        leader.client() as client,
+        Pending(leader, ("EVAL", "redis.call('del', KEYS[1]) while 1 do end", 1, "looping")) as sent,
+    ):
+        wait_until_busy(client)
+        with frozen(*followers):
+            assert sent.error().split()[0] in {"TRYAGAIN", "CLUSTERDOWN", "MOVED"}
+            assert read_locally(leader, "GET", "looping") == "committed"
+    assert call("GET", "looping") == "committed"
+
+
+@pytest.mark.full
+def test_a_leader_keeps_its_term_while_a_script_loops(cluster: KvCluster, call: Follower) -> None:
+    call("SET", "term", "1")
+    leader = cluster.leader()
+    with leader.client() as client:
+        client.config_set("busy-reply-threshold", 4000)  # several election timeouts
+        with Pending(leader, ("EVAL", "while true do end", 1, "term")) as sent:
+            wait_until_busy(client)
+            assert leader.ready()
+            client.script_kill()
+            assert "killed by user" in sent.error()  # An election would have ended it with a redirection.
+        client.config_set("busy-reply-threshold", 100)
+
+
+@pytest.mark.full
+def test_a_script_on_a_follower_sees_one_state_and_is_stopped(cluster: KvCluster, call: Follower) -> None:
+    call("SET", "stable", "before")
+    wait_for_replicas(cluster, "stable", "before")
+    follower = cluster.followers()[0]
+    script = "while redis.call('get', KEYS[1]) == 'before' do end"
+    with follower.client() as client, Pending(follower, ("READONLY",), ("EVAL_RO", script, 1, "stable")) as sent:
+        sent.reply()
+        wait_until_busy(client)
+        call("SET", "stable", "after")
+        assert "must finish in 5 seconds" in sent.error()
+    wait_for_replicas(cluster, "stable", "after")
