@@ -1,6 +1,5 @@
 """Only an explicit bootstrap creates a cluster, and data directories of different clusters never mix."""
 
-import copy
 import json
 import os
 import shutil
@@ -19,7 +18,7 @@ from fastcore_services.kv.cluster import record
 from fastcore_services.kv.clustered import identity
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.service import open_node
-from tests.support.kv.cluster import Follower, KvCluster, single_node_cluster
+from tests.support.kv.cluster import KvCluster, single_node_cluster
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually
@@ -42,10 +41,8 @@ def make_cluster(tmp_path: Path) -> Iterator[Callable[..., KvCluster]]:
 
 
 def write_keys(cluster: KvCluster, prefix: str, count: int) -> set[str]:
-    keys, run = {f"{prefix}{i}" for i in range(count)}, Follower(cluster)
-    for key in keys:
-        run("SET", key, 1)
-    run.close()
+    keys = {f"{{{prefix}}}{i}" for i in range(count)}
+    cluster.retry("MSET", *(word for key in keys for word in (key, 1)))
     return keys
 
 
@@ -98,7 +95,7 @@ def test_wiped_majority_does_not_start_a_second_history(make_cluster: Callable[.
     eventually(lambda: local_keys(survivor) == old)
     cluster.kill()
     for node in wiped:
-        shutil.rmtree(node.data)
+        node.data.rename(node.data.with_suffix(".lost"))
         node.launch()
     for node in wiped:
         assert_is_waiting(node)
@@ -111,7 +108,13 @@ def test_wiped_majority_does_not_start_a_second_history(make_cluster: Callable[.
     assert bootstrap(wiped[0]) == 1
     assert not any(node.ready() for node in cluster.living)
     assert not local_keys(wiped[0]) and not local_keys(wiped[1])
-    assert local_keys(survivor) <= old
+
+    for node in wiped:
+        node.kill()
+    shutil.rmtree(wiped[0].data)
+    wiped[0].data.with_suffix(".lost").rename(wiped[0].data)
+    cluster.start()
+    eventually(lambda: all(local_keys(node) == old for node in cluster.living), "the original history on all nodes", 60)
 
 
 @pytest.mark.full
@@ -130,7 +133,7 @@ def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Cal
     ours.nodes[1].wait_for_line("refusing node 3")
     assert not misplaced.ready()
     assert "cluster ID mismatch" in misplaced.get("/trouble")[0]["what"]
-    new |= write_keys(ours_without(ours, 3), "later", 1)
+    new |= write_keys(ours, "later", 1)
     assert not local_keys(misplaced) & new
 
     # The instruction: move the directory away and start the node again.
@@ -140,12 +143,6 @@ def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Cal
     theirs.start()
     eventually(lambda: local_keys(theirs.nodes[3]) == old, "the directory still works in its own cluster")
     eventually(lambda: local_keys(misplaced) == new, "the node has rejoined", 60)
-
-
-def ours_without(cluster: KvCluster, number: int) -> KvCluster:
-    others = copy.copy(cluster)
-    others.nodes = {key: node for key, node in cluster.nodes.items() if key != number}
-    return others
 
 
 @pytest.mark.full
@@ -166,6 +163,7 @@ def test_wiped_first_node_acknowledges_nothing_and_rejoins(tmp_path: Path, monke
     try:
         first = add_node("init")
         with first.client() as client:
+            eventually(lambda: first.get("/status")["leads"] == 2)
             client.set("key", "kept")
         address = first.get("/cluster")["nodes"][0]["address"]
         others = [add_node("join", address, "--secrets", str(tmp_path / "0")) for _ in range(2)]
@@ -198,7 +196,7 @@ def test_cluster_survives_new_addresses_of_all_nodes(make_cluster: Callable[...,
     for node in cluster.nodes.values():
         lines = node.file.read_text().splitlines(keepends=True)
         node.file.write_text("".join(x.replace("127.0.0.1", "127.0.1.1") if x.startswith("peer") else x for x in lines))
-        node.file.write_text(node.file.read_text() + f"announce: 127.0.0.1:{node.port}\n")
+        node.file.write_text(node.file.read_text() + f"announce: 127.0.0.1:{node.port}\n")  # `listen` is unchanged.
     cluster.start()
     for node in cluster.living:
         node.wait_for_line("node 2 changed its peer address from 127.0.0.1:.* to 127.0.1.1:")

@@ -14,6 +14,7 @@ import pytest
 import redis
 from redis.cluster import RedisCluster
 
+from fastcore_services.cli import main
 from fastcore_services.kv.backups.calling import Store
 from fastcore_services.kv.cluster import record
 from tests.support.kv.cluster import Follower, KvCluster
@@ -84,6 +85,18 @@ def test_a_leaders_death_is_not_in_the_history(cluster: KvCluster) -> None:
     history = [one for worker in workers for one in worker.history]
     assert len(history) > 1000
     assert not wrong_keys(history)
+
+
+def test_status_reports_a_dead_node_as_degraded(cluster: KvCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    cluster.start()
+    status = ["kv", "status", "-c", str(cluster.leader().file)]
+    eventually(lambda: main(status) == 0, "a healthy cluster")
+    victim = next(node for node in cluster.living if str(node.file) not in status)
+    victim.kill()
+    eventually(lambda: main(status) == 1 and "is down." in capsys.readouterr().out, "the failure is reported")
+    assert main(status) == 1 and "The cluster is healthy" not in capsys.readouterr().out
+    cluster.start()
+    eventually(lambda: main(status) == 0, "a healthy cluster")
 
 
 def test_who_was_asleep_does_not_tell_what_was(cluster: KvCluster) -> None:

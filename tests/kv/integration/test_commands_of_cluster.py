@@ -54,9 +54,9 @@ def run(*words: str) -> int:
 
 
 def test_status(live: Live, control: str, capsys: Any) -> None:
-    assert run("status", "--control", control) == 0
+    live.wait(lambda: run("status", "--control", control) == 0)
     out = capsys.readouterr().out
-    assert "3 nodes, 2 groups of keys, 2 copies of each" in out and "All copies are where they belong." in out
+    assert "3 nodes, 2 groups of keys, 2 replicas of each" in out and out.endswith("The cluster is healthy.\n")
     assert "node2:6380" in out
     assert run("status", "--control", control, "--json") == 0
     told = json.loads(capsys.readouterr().out)

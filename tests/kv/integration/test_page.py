@@ -65,7 +65,7 @@ def test_a_node_is_drained_and_comes_back(browser: Browser, cluster: KvCluster) 
     browser.wait_for("It serves until then")
     press(browser, "Drain", "dialog")
     browser.wait_for("drained")
-    browser.wait_for("Node 3 has nothing left.")
+    browser.wait_for("Node 3 has been drained.")
     assert cluster.nodes[2].get("/status")["groups"] == 4
     press(browser, "Resume", "tr[data-key='3']")
     eventually(lambda: cluster.nodes[3].get("/status")["groups"], "it gets its share")
@@ -119,10 +119,10 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, cluster: 
 def test_a_node_is_given_up(browser: Browser, cluster: KvCluster) -> None:
     go(browser, "overview")
     cluster.nodes[3].kill()
-    browser.wait_for("Node 3 does not answer.")
+    browser.wait_for("Node 3 is down.")
     browser.click("Give up…", "tr[data-key='3']")
     browser.click("Give up", "dialog")
-    browser.wait_for("Node 3 has been given up.")
+    browser.wait_for("Node 3 has been marked as failed.")
 
 
 @pytest.mark.full

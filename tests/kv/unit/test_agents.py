@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan, PeersMissingError
-from fastcore_services.kv.cluster.commands import Command, Drain, Remove, Replicate
+from fastcore_services.kv.cluster.commands import Command, Drain, Fail, Remove, Replicate
 from fastcore_services.kv.cluster.record import Record
 from fastcore_services.kv.cluster.state import META, Node
 from tests.support.models.kv_world import World
@@ -148,6 +148,16 @@ def test_nodes_can_swap_addresses():
         world.start(replace(world.says[node], host=f"host{other}"), world.plan)
     settle(world)
     assert [node.host for node in world.latest().usable()] == ["host2", "host1", "host3"]
+
+
+def test_node_that_has_just_died_can_be_marked_as_failed():
+    world = World(5)
+    world.found(4, groups=4)
+    settle(world)
+    victim = next(node for node in (3, 4) if node != world.groups[META].leader)
+    world.kill(victim)
+    assert ask(world, 1, Fail(victim)) == ""
+    assert not world.run(10, lambda: not world.latest().nodes[victim].failed)
 
 
 def test_who_was_given_up_stays_so_whoever_leads():

@@ -138,6 +138,8 @@ class World:
     def turn(self) -> bool:
         """One second. False: nothing was left to do."""
         self.silent = {i: seconds + 1 for i, seconds in self.silent.items()}
+        for returned in [one for one in self.cluster.nodes.values() if one.failed and one.id not in self.silent]:
+            self.cluster = apply(self.cluster, Join(replace(returned, failed=False)))
         reports = self.reports()
         orders = decide(self.cluster, reports, self.silent, self.PACE)
         for command in orders.commands:

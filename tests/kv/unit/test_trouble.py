@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
+from fastcore_services.commands.kv_status import assess, lines
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
-from fastcore_services.kv.figures import degraded
 from fastcore_services.kv.trouble import of_cluster, of_node
 
 WELL = {
@@ -22,10 +22,10 @@ def node(number: int, state: str = "up", **others: int) -> NodeView:
     return replace(shown, **others)
 
 
-def cluster(*nodes: NodeView, leader: int = 1) -> ClusterView:
+def cluster(*nodes: NodeView, leader: int = 1, healthy: tuple[int, ...] = (1, 2, 3)) -> ClusterView:
     groups = [
-        GroupView(0, None, 1, (1, 2), (), (1, 2), 1, {}),
-        GroupView(1, (0, 16383), leader, (1, 3), (), (1, 3), 9, {}),
+        GroupView(0, None, 1, (1, 2, 3), (), (1, 2, 3), 1, {}, healthy=(1, 2, 3)),
+        GroupView(1, (0, 16383), leader, (1, 2, 3), (), (1, 2, 3), 9, {}, healthy=healthy),
     ]
     return ClusterView(5, 3, 1, 1, 0, "", list(nodes), groups)
 
@@ -36,7 +36,7 @@ def said(shown: ClusterView) -> list[str]:
 
 def test_nothing_is_said_while_all_is_well() -> None:
     shown = cluster(node(1), node(2), node(3))
-    assert not said(shown) and not degraded(shown)
+    assert not said(shown) and assess(shown) == "healthy"
     assert not list(of_node(WELL, 0)) and not list(of_node(WELL, 200))
 
 
@@ -44,17 +44,30 @@ def test_a_node_that_is_away() -> None:
     shown = cluster(node(1), node(2), node(3, "silent"), leader=0)
     first, second = of_cluster(shown)
     assert first.severe and first.what.startswith("100 % of the keys can be neither read nor written")
-    assert second.what == "Node 3 does not answer." and degraded(shown) == 1
+    assert second.what == "Node 3 is down." and assess(shown) == "unavailable"
     shown = cluster(node(1), *(node(number, "failed", copies=0) for number in range(2, 9)))
-    assert said(shown)[0] == "Nodes 2, 3, 4, 5, 6 and 2 more have been given up."
-    assert said(shown)[1].startswith("Each key is kept 1 times, not 3")
+    assert said(shown)[0] == "Nodes 2, 3, 4, 5, 6 and 2 more have been marked as failed."
+    assert said(shown)[1] == "There are only 1 usable node(s) for 3 replicas of each key."
+
+
+def test_dead_node_or_lagging_replica_degrades_the_cluster() -> None:
+    for shown in (cluster(node(1), node(2), node(3, "silent")), cluster(node(1), node(2), node(3), healthy=(1, 2))):
+        assert list(lines(shown))[-1] == "The cluster is degraded."
+
+
+def test_clock_skew_is_a_warning() -> None:
+    shown = cluster(node(1), node(2), node(3, clock_offset=-86400))
+    assert "Warning: Clock skew: the clock of node 3 is 86,400.0 s behind the cluster's median." in lines(shown)
+    assert assess(shown) == "healthy"
 
 
 def test_who_leaves() -> None:
     nodes = [node(1), node(2), node(3)]
     assert said(cluster(*nodes, node(4, "draining", to_go=2))) == []
-    assert said(cluster(*nodes, node(4, "draining"))) == ["Nobody can take what Node 4 has."]
-    assert said(cluster(*nodes, node(4, "drained"))) == ["Node 4 has nothing left."]
+    assert said(cluster(*nodes, node(4, "draining"))) == [
+        "Node 4 cannot be drained, because no other node can take the replicas."
+    ]
+    assert said(cluster(*nodes, node(4, "drained"))) == ["Node 4 has been drained."]
 
 
 def test_a_node_with_a_bad_disk() -> None:

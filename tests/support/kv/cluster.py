@@ -1,5 +1,6 @@
 """Several nodes that keep the same keys, and clients that go where they are sent."""
 
+import contextlib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -103,6 +104,17 @@ class KvCluster:
             return all(first) and all(other == first for other in others) and max(leads) - min(leads) <= 1
 
         eventually(is_level, "leaders are spread", 60)
+
+    def retry(self, *command: Any) -> Any:
+        """Send an idempotent command to the running nodes until one of them executes it, and return the reply."""
+
+        def attempt() -> list[Any]:
+            for node in self.living:
+                with node.client(socket_timeout=5) as client, contextlib.suppress(redis.RedisError):
+                    return [client.execute_command(*command)]
+            return []
+
+        return eventually(attempt, f"a reply to {command}", 60)[0]
 
     def followers(self) -> list[KvProcess]:
         leader = self.leader()

@@ -121,7 +121,7 @@ class Host:
         voters, learners = group.wanted or (group.voters, group.learners)
         roles = dict.fromkeys(old, "old voter") | dict.fromkeys(voters, "voter") | dict.fromkeys(learners, "learner")
         up = [node for node in group.members if self.world.reaches(self.id, node) and node in group.has]
-        ready = [node for node in group.learners if node in up and group.has[node] == len(group.log) + 1]
+        ready = [node for node in up if group.has[node] == len(group.log) + 1]
         return {
             "number": number,
             "leader": leader,

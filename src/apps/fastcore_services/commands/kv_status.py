@@ -11,24 +11,27 @@ from fastcore_services.commands.common import command
 from fastcore_services.commands.kv_control import Control, add_node_flags
 from fastcore_services.exits import FAILED, OK
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
-from fastcore_services.kv.trouble import diverged
+from fastcore_services.kv.trouble import of_cluster
 from fastcore_services.progress import readable_bytes
 
 WATCH_SECONDS = 1.0
 LINES_MAX = 10
 """Of groups that move; the others are counted."""
+HEALTHY = "healthy"
 CLEAR = "\033[H\033[J"
 EXAMPLES = """\
   fastcore kv status                     asks the node on this machine
   fastcore kv status -c kv.yaml --watch  the one with these settings, again each second
   fastcore kv status --json | jq '.nodes[] | select(.state != "up")'
 
-leads: groups that the node answers for. copies: groups that it has. lag: writes that it has not got yet.
-The exit status is 1 when some keys cannot be read and written now."""
+leads: groups that the node leads. replicas: groups that it stores. lag: log entries that it has not applied yet.
+
+The exit status is 0 if the cluster is healthy, 1 if it is degraded or unavailable (a node is down, a replica lags, is
+missing or has diverged, or a group has no leader), and 69 if the node does not respond. Warnings do not change it."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "status", "Show the nodes of a cluster, and what moves.", EXAMPLES)
+    parser = command(subparsers, "status", "Show the nodes of a cluster and whether it is healthy.", EXAMPLES)
     add_node_flags(parser)
     parser.add_argument("--watch", action="store_true", help="again each second, until Ctrl-C")
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
@@ -39,42 +42,44 @@ def run(arguments: argparse.Namespace) -> int:
     control = Control(arguments)
     while True:
         cluster = control.cluster()
-        text = msgspec.json.encode(cluster).decode() if arguments.json else "\n".join(lines(cluster))
+        report = {"health": assess(cluster), **msgspec.structs.asdict(cluster)}
+        text = msgspec.json.encode(report).decode() if arguments.json else "\n".join(lines(cluster))
         print(f"{CLEAR if arguments.watch and sys.stdout.isatty() else ''}{text}", flush=True)
         if not arguments.watch:
-            return (
-                OK
-                if all(group.leader and not group.mismatch for group in cluster.groups) and cluster.groups
-                else FAILED
-            )
+            return OK if assess(cluster) == HEALTHY else FAILED
         try:
             time.sleep(WATCH_SECONDS)
         except KeyboardInterrupt:
             return OK
 
 
+def assess(cluster: ClusterView) -> str:
+    """Return one word for the state of the cluster."""
+    if cluster.trouble or not all(group.leader for group in cluster.groups if group.slots):
+        return "unavailable"
+    return "degraded" if any(trouble.severe or trouble.degraded for trouble in of_cluster(cluster)) else HEALTHY
+
+
 def lines(cluster: ClusterView) -> Iterator[str]:
-    if not cluster.groups:
-        yield cluster.trouble
-        return
-    groups = [group for group in cluster.groups if group.slots]
-    yield f"{len(cluster.nodes)} nodes, {len(groups)} groups of keys, {cluster.replicas} copies of each"
-    if cluster.trouble:
-        yield f"node {cluster.node}: {cluster.trouble}"
-    yield ""
-    yield from table([HEAD, *(row(node) for node in cluster.nodes)])
-    yield ""
-    yield from _unled(cluster)
-    for trouble in diverged(cluster.groups):
-        yield from (trouble.what, trouble.do)
+    if cluster.groups:
+        groups = [group for group in cluster.groups if group.slots]
+        yield f"Cluster {cluster.cluster_id}"
+        yield f"{len(cluster.nodes)} nodes, {len(groups)} groups of keys, {cluster.replicas} replicas of each"
+        yield ""
+        yield from table([HEAD, *(row(node) for node in cluster.nodes)])
+        yield ""
     yield from _moving(cluster)
+    for trouble in of_cluster(cluster):
+        yield trouble.what if trouble.severe or trouble.degraded else f"Warning: {trouble.what}"
+        yield f"  {trouble.do}"
+    yield "The cluster is unavailable through this node." if cluster.trouble else f"The cluster is {assess(cluster)}."
 
 
-HEAD = ("node", "for clients", "zone", "state", "leads", "copies", "keys", "memory", "lag", "load")
+HEAD = ("node", "for clients", "zone", "state", "leads", "replicas", "keys", "memory", "lag", "load")
 
 
 def row(node: NodeView) -> tuple[str, ...]:
-    state = f"{node.state}, does not keep up" if node.stalled else node.state
+    state = f"{node.state}, overloaded" if node.stalled else node.state
     return (
         str(node.id),
         node.clients or "-",
@@ -100,20 +105,11 @@ def table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
         yield "  ".join(placed).rstrip()
 
 
-def _unled(cluster: ClusterView) -> Iterator[str]:
-    unled = [group for group in cluster.groups if not group.leader]
-    slots = sum(group.slots[1] - group.slots[0] + 1 for group in unled if group.slots)
-    if unled:
-        yield f"{len(unled)} groups have no leader: most of their nodes cannot be reached."
-        yield f"{slots / 163.84:.0f} % of the keys can be neither read nor written."
-
-
 def _moving(cluster: ClusterView) -> Iterator[str]:
     moving = [group for group in cluster.groups if set(group.goal) != set(group.voters) or group.learners]
     if not moving:
-        yield "All copies are where they belong."
         return
-    yield f"{cluster.moves} copies are to move:"
+    yield f"{cluster.moves} replicas are to move:"
     under_way = sorted(moving, key=lambda group: not group.learners)
     for group in under_way[:LINES_MAX]:
         yield f"  group {group.number:<4} {move(group)}"

@@ -8,7 +8,7 @@ from fastcore.kvserver import Node
 from fastcore.metrics import Metrics
 from fastcore_services.history import Columns
 from fastcore_services.kv.cluster.running import Running
-from fastcore_services.kv.cluster.view import ClusterView, view
+from fastcore_services.kv.cluster.view import find_degraded_groups, view
 from fastcore_services.kv.config import Limits
 from fastcore_services.kv.trouble import has_failed
 
@@ -144,12 +144,18 @@ class ClusterFigures:
             for state in ("up", "silent", "failed", "draining", "drained")
         }
         self._moves = metrics.gauge(f"{PREFIX}_moves", "Copies of groups that are not yet where they belong")
-        self._degraded = metrics.gauge(f"{PREFIX}_degraded_groups", "Groups one of whose nodes does not answer")
+        self._degraded = metrics.gauge(
+            f"{PREFIX}_degraded_groups", "Groups with a replica that is down, lagging or missing"
+        )
         self._diverged = metrics.gauge(f"{PREFIX}_diverged_groups", "Groups whose replicas have different checksums")
         self._lag = metrics.gauge(f"{PREFIX}_lag_entries", "Entries of logs that others have, and this node lacks")
         self._stalled = metrics.gauge(
             f"{PREFIX}_stalled", "1 while this node's disk or processor does not keep up: it leads nothing"
         )
+        self._clock_skew = metrics.gauge(
+            f"{PREFIX}_clock_skew_seconds", "Distance of this node's clock from the cluster's median, rounded"
+        )
+        self._foreign = metrics.gauge(f"{PREFIX}_foreign_nodes", "Nodes of other clusters that were recently refused")
         self._outside = metrics.gauge(f"{PREFIX}_outside", "1 while this node has no part in a cluster")
 
     def publish(self) -> None:
@@ -158,15 +164,11 @@ class ClusterFigures:
         for state, gauge in self._nodes.items():
             gauge.set(states[state])
         self._moves.set(shown.moves)
-        self._degraded.set(degraded(shown))
+        self._degraded.set(len(find_degraded_groups(shown)))
         self._diverged.set(sum(group.mismatch is not None for group in shown.groups))
         me = next((node for node in shown.nodes if node.id == shown.node), None)
         self._lag.set(me.lag if me else 0)
         self._stalled.set(int(me.stalled) if me else 0)
+        self._clock_skew.set(round(abs(me.clock_offset)) if me else 0)
+        self._foreign.set(len(shown.foreign))
         self._outside.set(int(bool(shown.trouble)))
-
-
-def degraded(cluster: ClusterView) -> int:
-    """Groups that have lost a node, for now or for good."""
-    away = {node.id for node in cluster.nodes if node.state in ("silent", "failed")}
-    return sum(not away.isdisjoint(group.voters) for group in cluster.groups)

@@ -5,8 +5,9 @@ from collections.abc import Collection, Iterator, Mapping
 from msgspec import Struct
 
 from fastcore_services.kv.cluster import checksums
+from fastcore_services.kv.cluster.clocks import SKEW_MAX, describe_offset
 from fastcore_services.kv.cluster.state import SLOTS
-from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
+from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView, find_degraded_groups
 
 NAMED_MAX = 5
 """Of many nodes; the others are counted."""
@@ -17,6 +18,8 @@ class Trouble(Struct, frozen=True):
     do: str
     severe: bool = False
     """Something cannot be read or written."""
+    degraded: bool = False
+    """The cluster tolerates fewer failures than it should, so no other node should be stopped."""
 
 
 def has_failed(figures: Mapping[str, int]) -> bool:
@@ -63,37 +66,66 @@ def of_node(figures: Mapping[str, int], memory_max: int) -> Iterator[Trouble]:
 
 
 def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
-    """What matters most comes first."""
+    """Yield the problems of a cluster, the most urgent first."""
     if cluster.trouble:
-        yield Trouble(
-            f"This node has no part in the cluster: {cluster.trouble}.",
-            "If that lasts, see whether others reach its address, and whether all have the same peer_secret.",
-            True,
-        )
+        yield Trouble(f"This node is not a working cluster member: {cluster.trouble}.", _advise_outsider(cluster), True)
     if not cluster.nodes:
         return
-    yield from _unled(cluster.groups)
-    yield from diverged(cluster.groups)
-    yield from _away(cluster)
+    yield from _leaderless(cluster.groups)
+    yield from _diverged(cluster.groups)
+    yield from _down(cluster)
+    if groups := find_degraded_groups(cluster):
+        yield Trouble(
+            f"{len(groups)} of {len(cluster.groups)} groups are degraded: a replica is down, lagging or missing.",
+            "Do not stop another node. Replicas catch up by themselves once their nodes are up.",
+            degraded=True,
+        )
+    for foreign in cluster.foreign[:NAMED_MAX]:
+        yield Trouble(
+            f"Node {foreign.id} at {foreign.address} was refused: it belongs to another cluster, {foreign.cluster_id}.",
+            "Stop the node that has the wrong data directory, move that directory away, and start the node again.",
+        )
+    for node in [node for node in cluster.nodes if abs(node.clock_offset) > SKEW_MAX][:NAMED_MAX]:
+        yield Trouble(
+            f"Clock skew: the clock of node {node.id} is {describe_offset(node.clock_offset)}.",
+            "Correct its clock, for example with NTP; no restart is needed. Expiry and leaderless keys depend on it.",
+        )
     if nodes := [node for node in cluster.nodes if node.stalled]:
         yield Trouble(
-            f"{_names(nodes)} {_do('does', nodes)} not keep up, and {_do('leads', nodes)} nothing for a while.",
-            "Its disk or its processor is too slow, or shared with others: see log_sync_seconds and the load.",
+            f"{_names(nodes)} {_agree('is', nodes)} overloaded and will lead no groups for a while.",
+            "Its disk or CPU is too slow, or shared with other processes: see log_sync_seconds and the load.",
         )
+    yield from _capacity(cluster)
+
+
+def _advise_outsider(cluster: ClusterView) -> str:
+    if cluster.foreign or (cluster.nodes and all(node.id != cluster.node for node in cluster.nodes)):
+        return (
+            "If the node is still being admitted, start the nodes that are down. If it was removed or has the wrong "
+            "data directory, stop it, move the directory away, and start it again to join as a new member."
+        )
+    return "If this persists, check that the nodes reach each other by TCP and UDP and have the same peer_secret."
+
+
+def _capacity(cluster: ClusterView) -> Iterator[Trouble]:
     if nodes := [node for node in cluster.nodes if node.state == "drained"]:
         yield Trouble(
-            f"{_names(nodes)} {_do('has', nodes)} nothing left.", "Remove it, then stop it; or let it resume."
+            f"{_names(nodes)} {_agree('has', nodes)} been drained.",
+            "Remove it with `fastcore kv remove` and stop it, or resume it.",
         )
     if nodes := [node for node in cluster.nodes if node.state == "draining" and node.copies and not node.to_go]:
-        yield Trouble(f"Nobody can take what {_names(nodes)} {_do('has', nodes)}.", "Add a node, or keep fewer copies.")
+        yield Trouble(
+            f"{_names(nodes)} cannot be drained, because no other node can take the replicas.",
+            "Add a node, or lower the number of replicas.",
+        )
     if (usable := sum(node.state in ("up", "silent") for node in cluster.nodes)) < cluster.replicas:
         yield Trouble(
-            f"Each key is kept {usable} times, not {cluster.replicas}: there are no more nodes.",
-            "Add nodes (`fastcore kv join`).",
+            f"There are only {usable} usable node(s) for {cluster.replicas} replicas of each key.",
+            "Add nodes with `fastcore kv join`.",
         )
 
 
-def diverged(groups: Collection[GroupView]) -> Iterator[Trouble]:
+def _diverged(groups: Collection[GroupView]) -> Iterator[Trouble]:
     """Report the groups whose replicas have different checksums."""
     if mismatches := [group.mismatch for group in groups if group.mismatch]:
         nodes = ", ".join(map(str, sorted({node for mismatch in mismatches for node in mismatch.diverged})))
@@ -101,33 +133,36 @@ def diverged(groups: Collection[GroupView]) -> Iterator[Trouble]:
         yield Trouble(f"{what} Diverged node(s): {nodes}.", checksums.ADVICE, True)
 
 
-def _unled(groups: Collection[GroupView]) -> Iterator[Trouble]:
-    unled = [group for group in groups if not group.leader]
-    slots = sum(group.slots[1] - group.slots[0] + 1 for group in unled if group.slots)
+def _leaderless(groups: Collection[GroupView]) -> Iterator[Trouble]:
+    leaderless = [group for group in groups if not group.leader]
+    slots = sum(group.slots[1] - group.slots[0] + 1 for group in leaderless if group.slots)
     if slots:
         yield Trouble(
-            f"{max(1, round(100 * slots / SLOTS))} % of the keys can be neither read nor written: nobody leads "
-            f"{len(unled)} groups.",
-            "Most nodes that keep them are away: start them again. If that lasts for seconds only, it was an election.",
+            f"{max(1, round(100 * slots / SLOTS))} % of the keys can be neither read nor written: "
+            f"{len(leaderless)} groups have no leader.",
+            "Unless this is an election, which takes seconds, a majority of their nodes is down: start them again.",
             True,
         )
-    elif unled:
-        yield Trouble("Nobody leads group 0, so nothing can move.", "Start the nodes again that are away.")
+    elif leaderless:
+        yield Trouble("Group 0 has no leader, so no replica can move.", "Start the nodes that are down.", degraded=True)
 
 
-def _away(cluster: ClusterView) -> Iterator[Trouble]:
+def _down(cluster: ClusterView) -> Iterator[Trouble]:
     if nodes := [node for node in cluster.nodes if node.state == "silent"]:
         yield Trouble(
-            f"{_names(nodes)} {_do('does', nodes)} not answer.",
-            "Start it again. After five minutes others get what it has; if it will not return, give it up now.",
+            f"{_names(nodes)} {_agree('is', nodes)} down.",
+            "Start it again; if its disk is lost, with an empty data directory. After five minutes its replicas are "
+            "rebuilt on other nodes. If it will not return, run `fastcore kv remove`.",
+            degraded=True,
         )
     if nodes := [node for node in cluster.nodes if node.state == "failed"]:
         left = sum(node.copies for node in nodes)
         yield Trouble(
-            f"{_names(nodes)} {_do('has', nodes)} been given up.",
-            f"{left} copies are still to be replaced: this takes as many other nodes as there are to be copies."
+            f"{_names(nodes)} {_agree('has', nodes)} been marked as failed.",
+            f"{left} replicas remain to be rebuilt. If there are fewer other nodes than replicas, add a node."
             if left
-            else "Others have what it had. Start it again, or remove it.",
+            else "Its replicas have been rebuilt. Start it again, or run `fastcore kv remove`.",
+            degraded=True,
         )
 
 
@@ -137,5 +172,5 @@ def _names(nodes: Collection[NodeView]) -> str:
     return f"{'Nodes' if len(nodes) > 1 else 'Node'} {', '.join(named)}{more}"
 
 
-def _do(verb: str, nodes: Collection[NodeView]) -> str:
-    return {"does": "do", "leads": "lead", "has": "have"}[verb] if len(nodes) > 1 else verb
+def _agree(verb: str, nodes: Collection[NodeView]) -> str:
+    return {"is": "are", "has": "have"}[verb] if len(nodes) > 1 else verb

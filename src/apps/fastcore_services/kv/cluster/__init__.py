@@ -8,6 +8,7 @@ placement   where copies belong
 levelling   so that each node has its share
 plan        the next safe steps towards that, and who should lead
 bootstrap   the one-time creation of a cluster
+clocks      the skew between the nodes' clocks
 foreign     nodes of other clusters that have been refused
 
 agent       the part of each node: follows the document, and leads the others while it leads group 0

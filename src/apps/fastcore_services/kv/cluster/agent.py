@@ -9,7 +9,8 @@ behind what it has done.
 import contextlib
 import logging
 import secrets
-from collections.abc import Collection, Iterable
+import time
+from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import NamedTuple
 
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 from fastcore_services.kv.cluster import messages, state
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan, new_cluster_id
 from fastcore_services.kv.cluster.checksums import Checksums
+from fastcore_services.kv.cluster.clocks import Clocks
 from fastcore_services.kv.cluster.commands import Command, Join
 from fastcore_services.kv.cluster.copies import Copies
 from fastcore_services.kv.cluster.foreign import ForeignNodes
@@ -61,9 +63,18 @@ class Agent:
     """Args:
     me: This node's addresses, zone and weight. Its identity comes from `record`.
     plan: The cluster that `bootstrap` would create, or None if the node can only join one.
+    wall_clock: Used only to measure skew. No decision depends on it.
     """
 
-    def __init__(self, host: Host, me: Node, record: Record, plan: BootstrapPlan | None, pace: Pace = STOCK):
+    def __init__(
+        self,
+        host: Host,
+        me: Node,
+        record: Record,
+        plan: BootstrapPlan | None,
+        pace: Pace = STOCK,
+        wall_clock: Callable[[], float] = time.time,
+    ):
         self.me = replace(me, id=record.node, home=record.home, alias=record.alias)
         self.record, self.heard, self.foreign = record, Heard(), ForeignNodes()
         self.unsaved: Record | None = None
@@ -71,7 +82,7 @@ class Agent:
         """Why the cluster does not take this node."""
         self._host, self._plan, self._pace = host, plan, pace
         self._copies, self._register = Copies(host, self.me.id), Register(host)
-        self.checksums = Checksums(host)
+        self.checksums, self.clocks = Checksums(host), Clocks(self.me.id, wall_clock)
         self._seen: bytes | None = None
         self._told: tuple[float, object] = (float("-inf"), None)
         self._chair_since: float | None = None
@@ -100,6 +111,9 @@ class Agent:
     def is_out(self) -> bool:
         """Whether this node has been removed from the cluster, which is permanent."""
         return self.record.joined and not (self.cluster and self._is_named(self.cluster))
+
+    def is_reachable(self, node: int) -> bool:
+        return node == self.me.id or self._host.is_connected(node)
 
     def _is_named(self, cluster: Cluster) -> bool:
         return self.me.id in cluster.nodes and cluster.nodes[self.me.id].home == self.me.home
@@ -237,12 +251,13 @@ class Agent:
         at, news = self._told
         if self._now >= at + CALM or news != (word.epoch, word.leads):
             self._told = self._now, (word.epoch, word.leads)
-            self._tell(0, word)
+            ahead = self.clocks.list_ahead(self.heard.words(self._now))
+            self._tell(0, replace(word, time=self.clocks.read(), ahead=ahead))
 
     def _present(self, cluster: Cluster) -> None:
         """The document is to have what this node says of itself."""
         known = cluster.nodes.get(self.me.id)
-        if self._joining or (known and replace(known, draining=False, failed=False) == self.me):
+        if self._joining or (known and replace(known, draining=False) == self.me):
             return
 
         def answered(epoch: int, refused: str) -> None:
@@ -285,14 +300,11 @@ class Agent:
                 self._tell(leader, HandOver(group, to))
 
     def _silent(self, nodes: Iterable[Node], alive: Collection[int]) -> dict[int, float]:
-        """Who has just begun to lead has not heard of everybody yet: that is no reason to give one up, nor to believe
-        that one who was given up is back."""
+        """Return the seconds of silence by node, counted from this node's election at the earliest."""
         assert self._chair_since is not None
         presiding = self._now - self._chair_since
         return {
-            node.id: min(self.heard.silence(node.id, self._now), inf if node.failed else presiding)
-            for node in nodes
-            if node.id not in alive
+            node.id: min(self.heard.silence(node.id, self._now), presiding) for node in nodes if node.id not in alive
         }
 
     # --- documents ---------------------------------------------------------------------------------------------------
@@ -334,6 +346,7 @@ class Agent:
         match message:
             case Word():
                 self.heard.hear(sender, message, self._now)
+                self.clocks.observe(sender, message)
                 self._help(sender, message)
                 return False
             case Document(text):

@@ -1,8 +1,9 @@
-"""Turns changes of the cluster metadata and of the nodes' liveness into log events."""
+"""Turns changes of the cluster metadata and of the nodes' liveness and clocks into log events."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from logging import INFO, WARNING
 
+from fastcore_services.kv.cluster.clocks import SKEW_MAX, describe_offset
 from fastcore_services.kv.cluster.state import Cluster, Group, Node
 from fastcore_services.kv.events import Event
 from fastcore_services.units import Address
@@ -30,6 +31,17 @@ def describe_liveness(down_before: Collection[int], down: Collection[int], clust
             yield WARNING, None, f"node {node} is down"
         elif node in down_before and node not in down:
             yield INFO, None, f"node {node} is up"
+
+
+def describe_skew(skewed: set[int], offsets: Mapping[int, float]) -> Iterator[Event]:
+    """Yield an event for each node whose clock became skewed or recovered, and update `skewed`."""
+    for node, offset in offsets.items():
+        if node not in skewed and abs(offset) > SKEW_MAX:
+            skewed.add(node)
+            yield WARNING, None, f"clock skew: the clock of node {node} is {describe_offset(offset)}"
+        elif node in skewed and abs(offset) < SKEW_MAX / 2:
+            skewed.remove(node)
+            yield INFO, None, f"the clock of node {node} is synchronized again"
 
 
 def _describe_node(old: Node | None, new: Node) -> Iterator[Event]:

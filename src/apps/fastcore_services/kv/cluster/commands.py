@@ -37,13 +37,7 @@ class Resume(Struct, tag=True, frozen=True):
 
 
 class Fail(Struct, tag=True, frozen=True):
-    """The node has been gone for too long: others get copies of what it held."""
-
-    node: NodeId
-
-
-class Return(Struct, tag=True, frozen=True):
-    """It is back."""
+    """Rebuild the node's replicas elsewhere. Only the node's own Join, which proves it is running, undoes this."""
 
     node: NodeId
 
@@ -79,7 +73,7 @@ class Move(Struct, tag=True, frozen=True):
     learners: tuple[int, ...] = ()
 
 
-Command = Join | Drain | Resume | Fail | Return | Remove | Replicate | Assign | Move
+Command = Join | Drain | Resume | Fail | Remove | Replicate | Assign | Move
 
 encode = msgspec.json.Encoder().encode
 decode = msgspec.json.Decoder(Command).decode
@@ -105,8 +99,6 @@ def _changed(cluster: Cluster, command: Command) -> Cluster:
             return _with_node(cluster, replace(_node(cluster, number), draining=False))
         case Fail(number):
             return _with_node(cluster, replace(_node(cluster, number), failed=True))
-        case Return(number):
-            return _with_node(cluster, replace(_node(cluster, number), failed=False))
         case Remove(number):
             if held := cluster.held_by(number):
                 raise Refused(f"node {number} has to do with {len(held)} groups: drain it, and wait until it has none")

@@ -70,7 +70,9 @@ class Copies:
                 self.unsure[number] = term
             elif epoch <= cluster.epoch:
                 self._change(number, group)
-        return Lead(term, group.version - (not is_done), tuple(member["up"]), tuple(member["ready"]))
+        return Lead(
+            term, group.version - (not is_done), tuple(member["up"]), tuple(member["ready"]), tuple(sorted(voters))
+        )
 
     def _change(self, number: int, group: Group) -> None:
         try:

@@ -26,6 +26,8 @@ class Lead(Struct, frozen=True, array_like=True):
     version: int
     up: tuple[int, ...]
     ready: tuple[int, ...]
+    voters: tuple[int, ...] = ()
+    """The voters in Raft, which follow those in the cluster metadata with a delay."""
 
 
 class Word(Struct, frozen=True, tag=1, array_like=True):
@@ -42,6 +44,10 @@ class Word(Struct, frozen=True, tag=1, array_like=True):
     """Keys that it has of those that can always be written, with what is left of deleted ones."""
     candidate: Node | None = None
     """Before bootstrap: the node's entry for the first cluster metadata."""
+    time: float = 0.0
+    """The sender's wall clock, in seconds since 1970."""
+    ahead: dict[int, float] = {}
+    """The nodes whose clocks are ahead of the sender's, with the difference in seconds."""
 
 
 class Document(Struct, frozen=True, tag=2, array_like=True):

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from fastcore_services.kv.cluster.commands import Assign, Command, Fail, Move, Remove, Return
+from fastcore_services.kv.cluster.commands import Assign, Command, Fail, Move, Remove
 from fastcore_services.kv.cluster.levelling import level
 from fastcore_services.kv.cluster.placement import goals
 from fastcore_services.kv.cluster.state import Cluster, Group
@@ -77,7 +77,7 @@ def decide(
     Count from when you began to lead at the earliest. unfit: nodes that should lead nothing now, as their disk or
     processor does not keep up.
     """
-    if changes := list(_lost_and_found(cluster, silent, pace)):
+    if changes := list(_retire_lost_nodes(cluster, silent, pace)):
         return Orders(changes)
     wanted = goals(cluster)
     if changed := {number: goal for number, goal in wanted.items() if goal != cluster.groups[number].goal}:
@@ -86,15 +86,12 @@ def decide(
     return Orders(list(_moves(cluster, reports, there, pace.moving)), _hand_overs(cluster, reports, pace.moving, unfit))
 
 
-def _lost_and_found(cluster: Cluster, silent: Mapping[int, float], pace: Pace) -> Iterator[Command]:
+def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], pace: Pace) -> Iterator[Command]:
     for number, node in cluster.nodes.items():
-        if node.replaced:
-            if silent.get(number, 0) >= pace.silence and not cluster.held_by(number):
-                yield Remove(number)
-        elif node.failed and silent.get(number, 0) < pace.silence:
-            yield Return(number)
-        elif not node.failed and silent.get(number, 0) >= pace.patience:
+        if not node.failed and silent.get(number, 0) >= pace.patience:
             yield Fail(number)
+        elif node.replaced and silent.get(number, 0) >= pace.silence and not cluster.held_by(number):
+            yield Remove(number)
 
 
 # --- members ---------------------------------------------------------------------------------------------------------

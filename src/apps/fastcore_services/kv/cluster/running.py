@@ -14,7 +14,7 @@ from gevent.event import AsyncResult, Event
 from fastcore_services import background, units
 from fastcore_services.kv.cluster.agent import BUSY, CALM, Agent
 from fastcore_services.kv.cluster.bootstrap import PeersMissingError
-from fastcore_services.kv.cluster.changelog import describe_liveness, describe_metadata
+from fastcore_services.kv.cluster.changelog import describe_liveness, describe_metadata, describe_skew
 from fastcore_services.kv.cluster.commands import Command
 from fastcore_services.kv.cluster.foreign import ForeignNode
 from fastcore_services.kv.cluster.heard import FRESH
@@ -64,6 +64,7 @@ class Running:
         self._left = False
         self._started = time.monotonic()
         self._down: set[int] = set()
+        self._skewed: set[int] = set()
         self._logged_trouble = ""
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 
@@ -198,6 +199,7 @@ class Running:
         self._share()
         self._log_liveness(now)
         self._log_trouble()
+        log_events(describe_skew(self._skewed, agent.clocks.estimate_offsets(agent.heard.words(now))))
         if agent.is_out:
             self.retire()
         if self._strain.is_due(now):

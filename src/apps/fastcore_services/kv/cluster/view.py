@@ -7,10 +7,13 @@ from msgspec import Struct
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.checksums import Mismatch, reported
 from fastcore_services.kv.cluster.foreign import ForeignNode
-from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.messages import Lead, Word
 from fastcore_services.kv.cluster.rumours import Rumour
 from fastcore_services.kv.cluster.state import META, Cluster, Group, Node
 from fastcore_services.units import Address
+
+LAG_MAX = 256
+"""Log entries that a healthy replica may lack."""
 
 
 class NodeView(Struct, frozen=True):
@@ -40,6 +43,8 @@ class NodeView(Struct, frozen=True):
     """Its disk or its processor does not keep up, so it is to lead nothing."""
     available: int = 0
     """Keys that can always be written. They are in no group, and some may be here alone."""
+    clock_offset: float = 0.0
+    """Seconds that its clock is ahead of the cluster's median; negative if it is behind."""
 
 
 class GroupView(Struct, frozen=True):
@@ -59,6 +64,8 @@ class GroupView(Struct, frozen=True):
     """The log index and the value of each node's latest checksum."""
     mismatch: Mismatch | None = None
     """Set while replicas are known to differ."""
+    healthy: tuple[int, ...] = ()
+    """The voters that are up and have caught up with the leader."""
 
 
 class ClusterView(Struct, frozen=True):
@@ -85,32 +92,57 @@ def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView
     cluster, words = agent.cluster, agent.heard.words(now)
     if cluster is None:
         return ClusterView(0, 0, agent.me.id, 0, 0, agent.trouble(), [], [], agent.record.cluster_id)
-    leaders = {number: node for number, (node, _) in agent.heard.leaders(now).items()}
+    # A closed connection shows that a node is down seconds before its last status message expires.
+    words = {node: word for node, word in words.items() if agent.is_reachable(node)}
+    leaders, offsets = agent.heard.leaders(now), agent.clocks.estimate_offsets(words)
     groups = [
-        _group(number, group, leaders.get(number, 0), words, agent.checksums.mismatches.get(number))
+        _group(number, group, leaders.get(number), words, agent.checksums.mismatches.get(number))
         for number, group in cluster.groups.items()
     ]
     return ClusterView(
         cluster.epoch,
         cluster.replicas,
         agent.me.id,
-        leaders.get(META, 0),
+        leaders[META][0] if META in leaders else 0,
         sum(len(set(group.goal) - set(group.voters)) for group in cluster.groups.values()),
         agent.trouble(),
-        [_node(cluster, node, groups, words, members.get(node.id)) for node in cluster.nodes.values()],
+        [
+            _node(cluster, node, groups, words, members.get(node.id), offsets.get(node.id, 0))
+            for node in cluster.nodes.values()
+        ],
         groups,
         agent.record.cluster_id,
         agent.foreign.list_recent(now),
     )
 
 
-def _group(number: int, group: Group, leader: int, words: Mapping[int, Word], mismatch: Mismatch | None) -> GroupView:
+def find_degraded_groups(cluster: ClusterView) -> list[GroupView]:
+    """Return the groups that have an unhealthy voter, or fewer voters than the number of nodes allows."""
+    wanted = min(cluster.replicas, sum(node.state not in ("draining", "drained") for node in cluster.nodes))
+    return [group for group in cluster.groups if len(group.healthy) < max(wanted, len(group.voters))]
+
+
+def _group(
+    number: int, group: Group, report: tuple[int, Lead] | None, words: Mapping[int, Word], mismatch: Mismatch | None
+) -> GroupView:
+    leader, lead = report or (0, None)
     copies = {
         node: words[node].copies[number] for node in group.members if node in words and number in words[node].copies
     }
     decided = max((copy.decided for copy in copies.values()), default=0)
     # who has just handed over knows to whom; the new leader says so himself a moment later
     successor = max((copy.leader for copy in copies.values()), default=0)
+
+    def is_healthy(node: int) -> bool:
+        """Accept the leader's report or the replica's own, because either can be a second out of date."""
+        if node not in words or (lead and node not in lead.voters):
+            return False
+        if lead and node in lead.ready:
+            return True
+        if node not in copies or (lead and not copies[node].leader):
+            return False
+        return decided - copies[node].decided <= LAG_MAX
+
     return GroupView(
         number,
         group.slots,
@@ -122,11 +154,17 @@ def _group(number: int, group: Group, leader: int, words: Mapping[int, Word], mi
         {node: decided - copy.decided for node, copy in copies.items()},
         checksums=reported(number, group.members, words),
         mismatch=mismatch,
+        healthy=tuple(filter(is_healthy, group.voters)),
     )
 
 
 def _node(
-    cluster: Cluster, node: Node, groups: list[GroupView], words: Mapping[int, Word], rumour: Rumour | None
+    cluster: Cluster,
+    node: Node,
+    groups: list[GroupView],
+    words: Mapping[int, Word],
+    rumour: Rumour | None,
+    clock_offset: float,
 ) -> NodeView:
     word = words.get(node.id, Word())
     copies = [copy for number, copy in word.copies.items() if number != META]
@@ -148,6 +186,7 @@ def _node(
         rumour.profile.load if rumour else 0,
         rumour.profile.stalled if rumour else False,
         word.available,
+        clock_offset,
     )
 
 

@@ -63,15 +63,31 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has no part in its cluster"
-          description: Its /readyz says why. Most often others do not reach peer_announce, or it was removed and can be stopped.
+          summary: "{{ $labels.instance }} is not a working cluster member"
+          description: Its /trouble gives the reason and what to do. It may be waiting for the bootstrap or for its peers, have been removed, or have the data directory of another cluster.
+
+      - alert: KvForeignNode
+        expr: max by (job) (fastcore_kv_foreign_nodes) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: A node of another cluster is being refused
+          description: "`fastcore kv status` names it. Stop the node that has the wrong data directory, move that directory away, and start the node again."
+
+      - alert: KvClockSkew
+        expr: max by (instance) (fastcore_kv_clock_skew_seconds) > 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
+          description: Expiry and leaderless keys depend on it. Correct the clock, for example with NTP; no restart is needed.
 
       - alert: KvDegraded
         expr: max by (job) (fastcore_kv_degraded_groups) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} groups of keys have lost a node"
+          summary: "{{ $value }} groups have a replica that is down, lagging or missing"
           description: Another failure may stop them. Start the node again; if it cannot return, take it out by `fastcore kv remove`, and add one if there are no more nodes than copies.
 
       - alert: KvStuck

@@ -143,3 +143,21 @@ tests:
       - expr: ALERTS{alertname="KvCopyFailed",alertstate="firing"}
         eval_time: 20m
         exp_samples: [{labels: 'ALERTS{alertname="KvCopyFailed", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+  - name: KvForeignNode
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_kv_foreign_nodes{job="a",instance="b"}', values: '1x30'}
+      - {series: 'fastcore_kv_foreign_nodes{job="c",instance="d"}', values: '1x5 0x25'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="KvForeignNode",alertstate="firing"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="KvForeignNode", alertstate="firing", job="a", severity="ticket"}', value: 1}]
+  - name: KvClockSkew
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_kv_clock_skew_seconds{instance="b"}', values: '86400x30'}
+      - {series: 'fastcore_kv_clock_skew_seconds{instance="c"}', values: '0x30'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="KvClockSkew",alertstate="firing"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="KvClockSkew", alertstate="firing", instance="b", severity="ticket"}', value: 1}]

@@ -1,0 +1,38 @@
+"""Measures the skew between the nodes' wall clocks.
+
+Each status message carries its sender's time. A receiver that sees a time in its own future has a lower bound on how
+far the sender's clock is ahead. It reports that in its own status message, from which the sender learns that the
+receiver is behind. Delays and paused processes only lower these bounds, so they are never mistaken for skew.
+"""
+
+from collections.abc import Callable, Mapping
+from statistics import median_low
+
+from fastcore_services.kv.cluster.messages import Word
+
+SKEW_MAX = 0.5
+"""Seconds of skew that are not reported. Leaderless keys tolerate the same amount (fc/hlc.h)."""
+
+
+class Clocks:
+    def __init__(self, me: int, wall_clock: Callable[[], float]):
+        self._me, self.read = me, wall_clock
+        self._ahead: dict[int, float] = {}
+
+    def observe(self, node: int, word: Word) -> None:
+        """Compare the time in a status message that has just arrived with the local clock."""
+        self._ahead[node] = max(0.0, word.time - self.read())
+
+    def list_ahead(self, words: Mapping[int, Word]) -> dict[int, float]:
+        """Return the nodes in `words` whose clocks are ahead of the local one, with the difference in seconds."""
+        return {node: self._ahead[node] for node in words if self._ahead.get(node)}
+
+    def estimate_offsets(self, words: Mapping[int, Word]) -> dict[int, float]:
+        """Return how many seconds the clock of each node in `words` is ahead of their median."""
+        offsets = {node: self._ahead.get(node, 0) - word.ahead.get(self._me, 0) for node, word in words.items()}
+        median = median_low(offsets.values()) if offsets else 0
+        return {node: round(offset - median, 3) for node, offset in offsets.items()}
+
+
+def describe_offset(seconds: float) -> str:
+    return f"{abs(seconds):,.1f} s {'ahead of' if seconds > 0 else 'behind'} the cluster's median"

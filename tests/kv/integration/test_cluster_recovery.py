@@ -1,0 +1,154 @@
+"""Follows the instructions about nodes and membership in the documentation and in `/trouble`."""
+
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from subprocess import PIPE
+from typing import Any
+
+import pytest
+
+from fastcore_services.cli import main
+from tests.support.fake_clock import FakeClock
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.process import KvProcess
+from tests.support.ports import free_ports
+from tests.support.processes import ROOT
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.full
+
+DAY = 86_400
+SMALL = "limits: {request: 1MB, segment: 8MB}\n"
+FAKE_SSH = 'ssh() { echo "$@"; read status; return $status; }\n'
+"""Lets the test run each remote command and return its exit status."""
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[KvCluster]:
+    made = KvCluster(tmp_path, settings=SMALL, groups=2)
+    try:
+        made.retry("SET", "key", "kept")
+        yield made
+    finally:
+        made.kill()
+
+
+def kv(node: KvProcess, *arguments: str) -> int:
+    return main(["kv", *arguments, "-c", str(node.file)])
+
+
+def wait_for_advice(node: KvProcess, what: str, do: str) -> None:
+    eventually(lambda: any(what in one["what"] and do in one["do"] for one in node.get("/trouble")), what, 60)
+
+
+def assert_recovers(cluster: KvCluster, node: KvProcess) -> None:
+    eventually(lambda: kv(node, "status") == 0, "a healthy cluster", 60)
+    assert cluster.retry("GET", "key") == "kept"
+
+
+def test_rolling_restart_waits_while_the_cluster_is_degraded(cluster: KvCluster) -> None:
+    [script] = re.findall(r"```sh\n(wait_until_healthy.*?)```", (ROOT / "docs/kv/operations.md").read_text(), re.DOTALL)
+    cluster.nodes[3].kill()
+    wait_for_advice(cluster.nodes[1], "Node 3 is down", "Start it again")
+    restarted, checks = list[int](), 0
+    with subprocess.Popen(["bash", "-c", FAKE_SSH + script], stdin=PIPE, stdout=PIPE, text=True, bufsize=1) as shell:
+        try:
+            assert shell.stdin and shell.stdout
+            for line in shell.stdout:
+                host, program, *_ = line.split()
+                node, status = cluster.nodes[int(host[-1])], 0
+                if program == "systemctl":
+                    assert len(cluster.living) == 3, "a node was restarted while another one was down"
+                    node.stop()
+                    node.launch()
+                    restarted.append(int(host[-1]))
+                else:
+                    status, checks = kv(node, "status"), checks + 1
+                    assert checks < 120, "the cluster does not become healthy"
+                    if checks == 2:
+                        cluster.nodes[3].launch()
+                print(status, file=shell.stdin)
+        finally:
+            shell.kill()
+    assert restarted == [1, 2, 3]
+    assert_recovers(cluster, cluster.nodes[1])
+
+
+def test_lost_majority_recovers_when_its_nodes_are_started(cluster: KvCluster) -> None:
+    for number in (2, 3):
+        cluster.nodes[number].kill()
+    wait_for_advice(cluster.nodes[1], "have no leader", "start them again")
+    assert kv(cluster.nodes[1], "status") == 1
+    cluster.start()
+    assert_recovers(cluster, cluster.nodes[1])
+
+
+def test_lost_machine_is_replaced_by_joining_and_removing(cluster: KvCluster, tmp_path: Path) -> None:
+    first = cluster.nodes[1]
+    assert_recovers(cluster, first)
+    cluster.nodes.pop(3).kill()
+    eventually(lambda: first.get("/cluster")["leader"] in (1, 2), "a leader of group 0")
+    first.post("/cluster/nodes/3/fail", {})
+    wait_for_advice(first, "marked as failed", "add a node")
+    [port], seed = free_ports(1), first.get("/cluster")["nodes"][0]["address"]
+    settings = f"join: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n{SMALL}"
+    cluster.nodes[4] = KvProcess(tmp_path, settings)
+    wait_for_advice(first, "marked as failed", "run `fastcore kv remove`")
+    assert kv(first, "status") == 1
+    assert kv(first, "remove", "3") == 0
+    assert_recovers(cluster, first)
+
+
+def test_removed_node_rejoins_after_its_directory_is_moved_away(cluster: KvCluster, tmp_path: Path) -> None:
+    first, third = cluster.nodes[1], cluster.nodes[3]
+    assert_recovers(cluster, first)
+    assert kv(first, "remove", "3") == 1, "the number of replicas must be lowered first"
+    first.post("/cluster/replicas", {"replicas": 2})
+    assert kv(first, "remove", "3") == 0
+    wait_for_advice(third, "has been removed", "move the directory away")
+    third.stop()
+    third.data.rename(tmp_path / "moved")
+    third.start()
+    eventually(lambda: third.get("/status")["groups"], "it receives replicas", 60)
+    assert_recovers(cluster, third)
+
+
+def test_cluster_survives_and_reports_clocks_that_are_a_day_off(tmp_path: Path, capsys: Any) -> None:
+    clock = FakeClock(tmp_path / "clock", DAY)
+    cluster = KvCluster(tmp_path, settings=SMALL, start=False, environments={2: clock.environment})
+    first, skewed, third = cluster.nodes.values()
+
+    def assert_reported(direction: str) -> None:
+        text = f"the clock of node 2 is 86,\\d+.\\d s {direction}"
+        for node in (first, skewed):
+            node.wait_for_line(f"WARNING clock skew: {text}")
+        wait_for_advice(first, direction, "Correct its clock")
+        assert_recovers(cluster, first)
+        assert re.search(f"Warning: Clock skew: {text}", capsys.readouterr().out)
+        assert re.search(r"^fastcore_kv_clock_skew_seconds 86\d{3}$", skewed.get("/metrics"), re.MULTILINE)
+
+    try:
+        cluster.launch()
+        assert kv(skewed, "bootstrap") == 0
+        cluster.retry("SET", "key", "kept")
+        assert_reported("ahead of")
+
+        # The node restarts two days earlier at a new address, which only its gossip can announce.
+        clock.set(-DAY)
+        skewed.stop()
+        [port] = free_ports(1)
+        address = re.findall(r"peer_listen: (\S+)\n", skewed.file.read_text())[0]
+        skewed.file.write_text(skewed.file.read_text().replace(address, f"127.0.0.1:{port}"))
+        skewed.start()
+        assert_reported("behind")
+        first.wait_for_line(f"node 2 changed its peer address from {address} to 127.0.0.1:{port}")
+
+        third.kill()
+        clock.set(0)
+        cluster.retry("SET", "key", "written with the vote of node 2")
+        first.wait_for_line("the clock of node 2 is synchronized again")
+        eventually(lambda: "Clock skew" not in str(first.get("/trouble")))
+    finally:
+        cluster.kill()

@@ -1,0 +1,27 @@
+"""Every node attributes clock skew to the same node, and delays are not mistaken for skew."""
+
+import pytest
+
+from fastcore_services.kv.cluster.clocks import Clocks
+from fastcore_services.kv.cluster.messages import Word
+
+
+def exchange(times: dict[int, float], delay: float) -> list[dict[int, float]]:
+    """Return each node's estimate after two rounds of status messages that take `delay` seconds."""
+    clocks = {node: Clocks(node, lambda now=now: now + delay) for node, now in times.items()}
+    words = dict.fromkeys(times, Word())
+    for _ in range(2):
+        words = {node: Word(time=times[node], ahead=clocks[node].list_ahead(words)) for node in times}
+        for receiver in clocks.values():
+            for node, word in words.items():
+                receiver.observe(node, word)
+    return [receiver.estimate_offsets(words) for receiver in clocks.values()]
+
+
+@pytest.mark.parametrize("skew", [86400, -86400, 1])
+def test_all_nodes_name_the_skewed_one(skew: float) -> None:
+    assert exchange({1: 1e9, 2: 1e9 + skew, 3: 1e9}, delay=0) == [{1: 0, 2: skew, 3: 0}] * 3
+
+
+def test_delayed_messages_are_not_skew() -> None:
+    assert exchange({1: 1e9, 2: 1e9, 3: 1e9}, delay=60) == [{1: 0, 2: 0, 3: 0}] * 3
