@@ -46,8 +46,9 @@ static member member_of(fc_slice name)
 /* What `custom` may have in it and still be nobody's business but its user's. `priority` is read. */
 static bool read_custom(fc_slice text, fc_jobtext *job)
 {
-    static const char *const asked[] = {"expires_at", "unique_for", "unique_until", "unique_key",   "backoff", "limit",
-                                        "track",      "then",       "takes_result", "fencing_token", "bid"};
+    static const char *const asked[] = {"expires_at", "unique_for", "unique_until",  "unique_key",       "backoff",
+                                        "limit",      "track",      "then",          "takes_result",     "fencing_token",
+                                        "bid",        "dedupe_for", "enqueue_token", "enqueue_token_ttl"};
     if (text.p[0] != '{')
         return false;
     const char *p = text.p + 1, *end = text.p + text.n;

@@ -52,6 +52,8 @@ class Endpoint:
     body_bytes: int = BODY_BYTES
     query: Mapping[str, str] = field(default_factory=dict)
     """Parameters by name, each with what it means."""
+    headers: Mapping[str, str] = field(default_factory=dict)
+    """Optional request headers by name, each with a description."""
 
 
 class _Resource:
@@ -158,8 +160,9 @@ def _operation(endpoint: Endpoint, *, single: bool) -> dict[str, Any]:
         for name in _NAMES.findall(endpoint.path)
     ]
     parameters += [
-        {"name": name, "in": "query", "description": text, "schema": {"type": "string"}}
-        for name, text in endpoint.query.items()
+        {"name": name, "in": location, "description": text, "schema": {"type": "string"}}
+        for location, described in (("query", endpoint.query), ("header", endpoint.headers))
+        for name, text in described.items()
     ]
     content = {"content": {endpoint.media_type: {"schema": endpoint.schema}}}
     problem = {"content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}}}

@@ -4,7 +4,16 @@ from fastcore.tasks.app import App
 from fastcore.tasks.backoff import Exponential, Fixed, Linear, Listed
 from fastcore.tasks.codecs import Codec
 from fastcore.tasks.context import Context, Discard, Retry, Snooze, current
-from fastcore.tasks.errors import JobFailed, ManyRefused, NotUnique, Refused, TasksError, Unavailable, WrongPassword
+from fastcore.tasks.errors import (
+    IdInUse,
+    JobFailed,
+    ManyRefused,
+    NotUnique,
+    Refused,
+    TasksError,
+    Unavailable,
+    WrongPassword,
+)
 from fastcore.tasks.flow import chain, chord, group
 from fastcore.tasks.handle import Handle
 from fastcore.tasks.job import Job
@@ -21,6 +30,7 @@ __all__ = [
     "Exponential",
     "Fixed",
     "Handle",
+    "IdInUse",
     "Job",
     "JobFailed",
     "Linear",

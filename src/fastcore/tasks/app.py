@@ -1,5 +1,6 @@
 """An App: the tasks of a program, and the broker they go to."""
 
+import asyncio
 import contextlib
 import importlib
 import ssl
@@ -9,13 +10,14 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from pathlib import Path
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, overload
 
+from fastcore.tasks import transactional
 from fastcore.tasks.client import Client
 from fastcore.tasks.codecs import MSGPACK, Codec
-from fastcore.tasks.context import Context
-from fastcore.tasks.errors import ManyRefused
+from fastcore.tasks.context import Context, running
+from fastcore.tasks.errors import IdInUse, ManyRefused, Refused
 from fastcore.tasks.flow import Draft
 from fastcore.tasks.handle import Handles
-from fastcore.tasks.job import Job
+from fastcore.tasks.job import Job, new_enqueue_token
 from fastcore.tasks.middleware import Entered, Middleware, around
 from fastcore.tasks.options import Options, Said
 from fastcore.tasks.registry import TypeRegistry
@@ -27,8 +29,6 @@ from fastcore.tasks.verbs import Over, Transport, Verbs, from_json
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
-
-PUSH = "SELECT fastcore.push(%s)"  # a list of jobs, as JSON
 
 
 class _Decorator(Protocol):
@@ -43,6 +43,8 @@ class App:
     of this machine. To fail over between brokers that share a database, pass a list, or separate the URLs with commas.
     timeout: seconds in which a call finds a broker that answers, or raises Unavailable. tls: what its
     certificate is judged by, if not by what the system trusts. codecs: by name, for tasks with `codec=`.
+    schema: the broker's `store_schema`, for `enqueue_with`; by default FASTCORE_TASKS_STORE_SCHEMA, or else the broker
+    is asked once.
 
     Nothing connects before the first job is enqueued. Threads, greenlets and forked children may use the same one."""
 
@@ -53,10 +55,14 @@ class App:
         timeout: float = 10.0,
         tls: ssl.SSLContext | None = None,
         codecs: Mapping[str, Codec] | None = None,
+        schema: str | None = None,
     ):
         self.tasks: dict[str, Task[..., Any]] = {}
         """By name."""
         self.broker: Verbs = Client(url, timeout=timeout, tls=tls)
+        self.timeout = timeout
+        self._schema = transactional.configured_schema(schema)
+        self._learned_schema: tuple[Verbs | None, str | None] = None, None
         self.clock: Callable[[], float] = time.time
         self.timer: Callable[[], float] = time.monotonic
         """For how long something takes."""
@@ -187,36 +193,70 @@ class App:
         `Task.enqueue_many`."""
         made = [draft.made() for draft in drafts]
         jobs = [job for job, _ in made]
-        if connection is None:
-            self.send_many(jobs)
-        else:
-            self.send_with(connection, jobs)
+        created = self.send_many(jobs) if connection is None else self.send_with(connection, jobs)
+        for (_, handle), is_new in zip(made, created, strict=True):
+            handle.created = is_new
         return Handles(handle for _, handle in made)
 
-    def send(self, job: Job) -> None:
+    def send(self, job: Job) -> bool:
+        """Enqueue a job, and return whether it was created. Raises Refused."""
         with self._around([job]):
-            self.broker.push(job)
+            try:
+                return self.broker.push(job) or _judge_duplicate(job)
+            except IdInUse:
+                if _has_random_id(job):
+                    return True
+                raise
 
-    def send_many(self, jobs: Sequence[Job]) -> None:
-        """Raises ManyRefused."""
+    def send_many(self, jobs: Sequence[Job]) -> list[bool]:
+        """Enqueue jobs, and return whether each was created. Raises ManyRefused."""
         with self._around(jobs):
-            refused = self.broker.push_many(jobs)
-        if refused:
-            raise ManyRefused(refused, len(jobs))
+            # Replies are keyed by id, so only the first job with each id is sent.
+            repeated = _find_repeated(jobs)
+            replies = self.broker.push_many([job for job in jobs if id(job) not in repeated] if repeated else jobs)
+        if not replies and not repeated:
+            return [True] * len(jobs)
+        created, errors = [], {}
+        for job in jobs:
+            reply = replies.get(job.jid)
+            try:
+                if reply is None or (isinstance(reply, IdInUse) and _has_random_id(job)):
+                    created.append(id(job) not in repeated)
+                elif reply.code == "DUPLICATE":
+                    created.append(_judge_duplicate(job))
+                else:
+                    raise reply
+            except Refused as error:
+                errors[job.jid] = error
+        if errors:
+            raise ManyRefused(errors, len(jobs))
+        return created
 
-    def send_with(self, connection: Any, jobs: Sequence[Job]) -> None:
-        """By a PostgreSQL connection, in its transaction."""
+    def send_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
+        """Enqueue jobs in the transaction of a PostgreSQL connection, and return whether each is new."""
         with self._around(jobs), connection.cursor() as cursor:
-            cursor.execute(PUSH, (self._texts(jobs),))
+            if (schema := self._known_schema() or transactional.ask_for_schema(self.broker)) is None:
+                cursor.execute(transactional.FIND_SCHEMAS)
+                schema = transactional.only_schema(cursor.fetchone())
+            self._learned_schema = self.broker, schema
+            cursor.execute(transactional.push_statement(schema), (_texts(jobs),))
+            return _judge_pushed(jobs, cursor.fetchone())
 
-    async def asend_with(self, connection: Any, jobs: Sequence[Job]) -> None:
-        """As `send_with`, for psycopg's AsyncConnection."""
+    async def asend_with(self, connection: Any, jobs: Sequence[Job]) -> list[bool]:
+        """Do what `send_with` does, with psycopg's AsyncConnection."""
         with self._around(jobs):
             async with connection.cursor() as cursor:
-                await cursor.execute(PUSH, (self._texts(jobs),))
+                schema = self._known_schema() or await asyncio.to_thread(transactional.ask_for_schema, self.broker)
+                if schema is None:
+                    await cursor.execute(transactional.FIND_SCHEMAS)
+                    schema = transactional.only_schema(await cursor.fetchone())
+                self._learned_schema = self.broker, schema
+                await cursor.execute(transactional.push_statement(schema), (_texts(jobs),))
+                return _judge_pushed(jobs, await cursor.fetchone())
 
-    def _texts(self, jobs: Sequence[Job]) -> list[str]:
-        return [to_json(job).decode() for job in jobs]
+    def _known_schema(self) -> str | None:
+        broker, schema = self._learned_schema
+        return self._schema or (schema if broker is self.broker else None)
 
     def _around(self, jobs: Sequence[Job]) -> contextlib.AbstractContextManager[None]:
         return self._run_middleware(jobs) if self._around_enqueues else _NOTHING
@@ -225,8 +265,11 @@ class App:
     def _run_middleware(self, jobs: Sequence[Job]) -> Iterator[None]:
         for job in jobs:
             job.custom = dict(job.custom)
+        jids = [job.jid for job in jobs]
         with around(self._around_enqueues, jobs):
-            for job in jobs:
+            for job, jid in zip(jobs, jids, strict=True):
+                if job.jid != jid:
+                    job.custom |= new_enqueue_token(self.timeout)
                 values = [*job.args, *job.custom.get("kwargs", {}).values()]
                 if from_json(to_json(values)) != values:
                     raise Unsendable(f"{job.jobtype}: middleware must add only plain JSON values to the arguments")
@@ -260,7 +303,8 @@ class App:
         sent = from_json(to_json(draft.made()[0]), type=dict[str, Any])
         for each in (sent, *sent.get("custom", {}).get("then", ())):
             del each["jid"]  # each time has its own
-            each.get("custom", {}).pop("traceparent", None)
+            for member in ("traceparent", "enqueue_token", "enqueue_token_ttl"):
+                each.get("custom", {}).pop(member, None)
         self.broker.set_schedule({"job": sent, **{key: value for key, value in said.items() if value is not None}})
 
     def unschedule(self, name: str) -> None:
@@ -304,6 +348,33 @@ class App:
 
 
 _NOTHING: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+
+
+def _texts(jobs: Sequence[Job]) -> list[str]:
+    return [to_json(job).decode() for job in jobs]
+
+
+def _has_random_id(job: Job) -> bool:
+    """Return whether only a resent request can have found this job's id in use. Every chosen id has a token."""
+    return "enqueue_token" not in job.custom
+
+
+def _find_repeated(jobs: Sequence[Job]) -> set[int]:
+    """Return the identities of the jobs whose chosen id an earlier one in `jobs` has too."""
+    first: dict[str, Job] = {}
+    return {id(job) for job in jobs if "enqueue_token" in job.custom and first.setdefault(job.jid, job) is not job}
+
+
+def _judge_duplicate(job: Job) -> bool:
+    """Return whether a job that the broker calls a duplicate was created by this call. Raises IdInUse."""
+    if (context := running()) is not None and context.id == job.jid:
+        raise IdInUse(f"job {job.jid} must not enqueue its own id; to run it again, raise Snooze(seconds)")
+    return _has_random_id(job)
+
+
+def _judge_pushed(jobs: Sequence[Job], row: Any) -> list[bool]:
+    created = transactional.read_created(row)
+    return [is_new or _judge_duplicate(job) for job, is_new in zip(jobs, created, strict=True)]
 
 
 def _place(function: Callable[..., Any]) -> tuple[str, str]:

@@ -1,6 +1,6 @@
 """What can go wrong between a program and its broker."""
 
-__all__ = ["JobFailed", "ManyRefused", "NotUnique", "Refused", "TasksError", "Unavailable", "WrongPassword"]
+__all__ = ["IdInUse", "JobFailed", "ManyRefused", "NotUnique", "Refused", "TasksError", "Unavailable", "WrongPassword"]
 
 
 class TasksError(Exception):
@@ -23,13 +23,19 @@ class Refused(TasksError):
         code, _, reason = text.partition(" ")
         if not code.isupper():
             code, reason = "ERR", text
-        made = (NotUnique if code == "NOTUNIQUE" else Refused)(reason or code)
+        made = {"NOTUNIQUE": NotUnique, "IDINUSE": IdInUse}.get(code, Refused)(reason or code)
         made.code = code
         return made
 
 
 class NotUnique(Refused):
     """A job like it is there, or was within its `unique_for`."""
+
+
+class IdInUse(Refused):
+    """The id belongs to a dead job, to the job that is enqueuing it, or to a job outside the chord."""
+
+    code = "IDINUSE"
 
 
 class WrongPassword(Refused):

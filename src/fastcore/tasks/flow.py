@@ -3,12 +3,13 @@
 The broker carries them on: no worker waits for another, and whoever enqueued them may end.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from fastcore.tasks.handle import Handle, Handles
-from fastcore.tasks.job import Job
+from fastcore.tasks.job import Job, new_enqueue_token
 
 if TYPE_CHECKING:
     from fastcore.tasks.task import Task
@@ -39,7 +40,7 @@ class Draft(Generic[R]):
             raise ValueError("in_ and at must not be given together")
         app = self.task.app
         job, handle = self.made(app.clock() + in_ if in_ is not None else at.timestamp() if at is not None else None)
-        app.send(job)
+        handle.created = app.send(job)
         return handle
 
     def made(
@@ -56,7 +57,9 @@ class Draft(Generic[R]):
             jobs.append(job)
             before, above = step.task, [handle]
         if len(jobs) > 1:
-            jobs[0].custom["then"] = jobs[1:]
+            _require_distinct_ids(jobs)
+            # If the request is resent after the first step has ended, the chain must not start again.
+            jobs[0].custom |= {"then": jobs[1:], **new_enqueue_token(self.task.app.timeout)}
         return jobs[0], handle
 
 
@@ -69,6 +72,12 @@ def _job(step: Draft[Any], before: "Task[..., Any] | None", at: float | None) ->
     if takes:
         job.custom["takes_result"] = True
     return job
+
+
+def _require_distinct_ids(jobs: Iterable[Job]) -> None:
+    for jid, count in Counter(job.jid for job in jobs).most_common(1):
+        if count > 1:
+            raise ValueError(f"the jobs of a workflow must have distinct ids, but {count} have the id {jid!r}")
 
 
 def chain(*steps: Draft[Any]) -> Draft[Any]:
@@ -118,11 +127,15 @@ class Chord(Generic[R]):
         callbacks = {"success": last}
         if self.complete is not None:
             callbacks["complete"] = self.complete.made()[0]
+        _require_distinct_ids(
+            step for job in (*jobs, *callbacks.values()) for step in (job, *job.custom.get("then", ()))
+        )
         bid = app.broker.new_batch(repr(self.callback), callbacks)
         for job in jobs:
-            job.custom["bid"] = bid
+            job.custom |= {"bid": bid, **new_enqueue_token(app.timeout)}  # A resent member must not count twice.
         app.send_many(jobs)
         app.broker.commit_batch(bid)
+        handle_of_last.created = True
         return handle_of_last
 
 

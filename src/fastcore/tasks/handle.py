@@ -22,10 +22,14 @@ class Progress(NamedTuple):
 class Handle(Generic[R]):
     """Of a job by its `id`; `Task.handle(id)` makes one in any process."""
 
-    __slots__ = ("_before", "_task", "id")
+    __slots__ = ("_before", "_task", "created", "id")
 
-    def __init__(self, task: "Task[..., R]", id: str, before: "Sequence[Handle[Any]]" = ()):
+    def __init__(
+        self, task: "Task[..., R]", id: str, before: "Sequence[Handle[Any]]" = (), created: bool | None = None
+    ):
         self._task, self.id, self._before = task, id, before
+        self.created = created
+        """True if this call created the job, False if it was a duplicate, and None for `Task.handle`."""
 
     def __repr__(self) -> str:
         return f"<job {self.id} of {self._task.name}>"

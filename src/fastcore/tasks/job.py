@@ -1,5 +1,6 @@
 """A job as it is sent: a call of a task that somebody else will make."""
 
+import math
 import os
 from collections.abc import Sequence
 from datetime import UTC, datetime
@@ -31,6 +32,11 @@ def new_jid() -> str:
     Applications hand ids to browsers for status polling, so one id must reveal nothing about another.
     """
     return os.urandom(12).hex()
+
+
+def new_enqueue_token(timeout: float) -> dict[str, Any]:
+    """Return the `custom` members by which the broker recognizes a request resent within `timeout` seconds."""
+    return {"enqueue_token": new_jid(), "enqueue_token_ttl": 60 + math.ceil(min(timeout, 86_400))}
 
 
 def time_text(moment: datetime | float) -> str:

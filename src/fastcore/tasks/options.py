@@ -17,6 +17,7 @@ RANGES = {
     "retry": (-1, 1_000_000),
     "timeout": (0.001, 86_400),
     "unique_for": (1, YEAR),
+    "dedupe_for": (1, YEAR),
     "concurrency": (1, 1_000_000),
     "track": (0, YEAR),
 }
@@ -29,6 +30,7 @@ class Said(TypedDict, total=False):
     """The arguments of `App.task` and `Task.options`. Options has what they mean."""
 
     id: str | None
+    dedupe_for: float | None
     queue: str
     priority: int | None
     retry: int | None
@@ -49,7 +51,9 @@ class Said(TypedDict, total=False):
 
 class Options(Struct, frozen=True, kw_only=True):
     id: str | None = None
-    """Of the job, in place of a new one. While there is a job of this id, another enqueue of it changes nothing."""
+    """The job's id; the default is a random one. While that job exists, enqueuing the id again is a duplicate."""
+    dedupe_for: float | None = None
+    """Seconds after the job has succeeded during which enqueuing its id is still a duplicate."""
     queue: str = "default"
     priority: int | None = None
     """0 to 255, 255 first; 128 without one."""
@@ -105,7 +109,7 @@ class Options(Struct, frozen=True, kw_only=True):
     @property
     def varies(self) -> bool:
         """Whether two jobs of the task may differ in `custom`."""
-        return self.expires is not None or callable(self.unique_key) or callable(self.limit_key)
+        return self.id is not None or self.expires is not None or callable(self.unique_key) or callable(self.limit_key)
 
     @property
     def wire_track(self) -> int:
@@ -115,6 +119,8 @@ class Options(Struct, frozen=True, kw_only=True):
     def wire(self, name: str) -> dict[str, Any]:
         """`custom`, but for what varies. name: the task's."""
         made: dict[str, Any] = dict(self.custom)
+        if self.dedupe_for is not None:
+            made["dedupe_for"] = math.ceil(self.dedupe_for)
         if self.priority is not None:
             made["priority"] = self.priority
         if self.backoff is not None:

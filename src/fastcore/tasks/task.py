@@ -12,7 +12,7 @@ import msgspec
 
 from fastcore.tasks.flow import Draft
 from fastcore.tasks.handle import Handle, Handles
-from fastcore.tasks.job import Job, new_jid, time_text
+from fastcore.tasks.job import Job, new_enqueue_token, new_jid, time_text
 from fastcore.tasks.options import Options, Said
 from fastcore.tasks.signature import Signature
 from fastcore.tasks.tracing import traceparent
@@ -86,21 +86,21 @@ class Task(Generic[P, R]):
             if not isinstance(args, tuple | list):
                 raise TypeError(f"enqueue_many takes a tuple of arguments for each call, not {args!r}")
             jobs.append(self.job_of(args, {}))
-        self.app.send_many(jobs)
-        return Handles(Handle(self, job.jid) for job in jobs)
+        created = self.app.send_many(jobs)
+        return Handles([Handle(self, job.jid, (), is_new) for job, is_new in zip(jobs, created, strict=True)])
 
     def enqueue_with(self, connection: Any, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """By the database that the broker has its jobs in: the job is there when the transaction of `connection` (of
         psycopg, or of Django) commits, and never if it does not."""
         job = self.job_of(args, kwargs)
-        self.app.send_with(connection, [job])
-        return Handle(self, job.jid)
+        [created] = self.app.send_with(connection, [job])
+        return Handle(self, job.jid, (), created)
 
     async def aenqueue_with(self, connection: Any, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """`enqueue_with` for psycopg's AsyncConnection."""
         job = self.job_of(args, kwargs)
-        await self.app.asend_with(connection, [job])
-        return Handle(self, job.jid)
+        [created] = await self.app.asend_with(connection, [job])
+        return Handle(self, job.jid, (), created)
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """`enqueue` for event loops."""
@@ -108,8 +108,8 @@ class Task(Generic[P, R]):
 
     def _send(self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None) -> Handle[R]:
         job = self.job_of(args, kwargs, at)
-        self.app.send(job)
-        return Handle(self, job.jid)
+        created = self.app.send(job)
+        return Handle(self, job.jid, (), created)
 
     # --- for later ---
 
@@ -151,6 +151,8 @@ class Task(Generic[P, R]):
         args, kwargs = self.signature.bind(args, kwargs, given)
         encoded, custom = self.signature.encode(args, kwargs, given, terms.codec)
         custom = self._custom | custom
+        if terms.id is not None:
+            custom |= new_enqueue_token(self.app.timeout)
         if isinstance(terms.expires, datetime):
             custom["expires_at"] = time_text(terms.expires)
         elif terms.expires is not None:

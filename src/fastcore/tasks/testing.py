@@ -2,6 +2,7 @@
 the process of a test."""
 
 import itertools
+import math
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -40,6 +41,7 @@ class Eager(Verbs):
         """By name."""
         self._app, self._run, self._raises = app, run, raises
         self._tracks: dict[str, dict[str, Any]] = {}
+        self._blocked_until: dict[str, float] = {}
         self._batches: dict[str, _Batch] = {}
         self._count = itertools.count(1)
 
@@ -47,11 +49,12 @@ class Eager(Verbs):
         word, _, rest = argument.partition(b" ")
         match verb, word:
             case "PUSH", _:
-                self._take(from_json(argument))
+                reply = self._push(from_json(argument))
+                if reply.startswith("IDINUSE"):
+                    raise Refused.of(reply)
+                return b"DUPLICATE" if reply else b"OK"
             case "PUSHB", _:
-                for job in from_json(argument):
-                    self._take(job)
-                return b"{}"
+                return to_json({job["jid"]: reply for job in from_json(argument) if (reply := self._push(job))})
             case "TRACK", b"SET":
                 told = from_json(rest)
                 self._tracks.setdefault(told["jid"], {}).update(told)
@@ -76,6 +79,17 @@ class Eager(Verbs):
                 raise Refused(f"{verb} {word.decode()}: a broker that runs jobs at once has nothing for it")
         return b"OK"
 
+    def _push(self, job: dict[str, Any]) -> str:
+        """Run the job unless its id is in use. Return the broker's reply in that case, and otherwise nothing."""
+        jid = job["jid"]
+        state = self._tracks.get(jid, {}).get("state")
+        if state == "dead":
+            return f"IDINUSE job {jid} is dead"
+        if state == "enqueued" or (state == "success" and self._app.clock() < self._blocked_until[jid]):
+            return f"{'IDINUSE' if 'bid' in job.get('custom', {}) else 'DUPLICATE'} a job with the id {jid} exists"
+        self._take(job)
+        return ""
+
     def _take(self, said: dict[str, Any], *first: Any) -> None:
         """first: the result it takes."""
         if said.get("custom", {}).get("takes_result"):
@@ -87,12 +101,17 @@ class Eager(Verbs):
         track["state"] = "enqueued"
         if not self._run:
             return
-        outcome = self._outcome(job)
+        try:
+            outcome = self._outcome(job)
+        except BaseException:
+            del self._tracks[job.jid]  # The caller sees the error, and may enqueue the id again.
+            raise
         bid = job.custom.get("bid", "")
         batch = self._batches.get(bid, _Batch())
         if isinstance(outcome, Done):
             result = from_json(outcome.result or b"null")
             track.update(state="success", result=result)
+            self._blocked_until[job.jid] = self._app.clock() + job.custom.get("dedupe_for", -math.inf)
             if then := job.custom.get("then"):
                 custom = then[0].setdefault("custom", {})
                 custom["then"] = then[1:]

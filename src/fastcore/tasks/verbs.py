@@ -56,12 +56,12 @@ class Verbs:
 
     # --- producers ---
 
-    def push(self, job: Job) -> None:
-        """Returns when the job is on the broker's disk."""
-        self.call("PUSH", to_json(job))
+    def push(self, job: Job) -> bool:
+        """Return False if the job is a duplicate, and True once it is stored durably."""
+        return self.call("PUSH", to_json(job)) != b"DUPLICATE"
 
     def push_many(self, jobs: Sequence[Job]) -> dict[str, Refused]:
-        """Those that were refused, by jid."""
+        """Return, by jid, why a job was not created. A duplicate has the code DUPLICATE."""
         refused: dict[str, Refused] = {}
         for start in range(0, len(jobs), FRAME_JOBS):
             self._push_frame(jobs[start : start + FRAME_JOBS], refused)

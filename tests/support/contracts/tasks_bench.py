@@ -45,9 +45,9 @@ class Bench:
     # --- producers ---
 
     def push(self, jid: str, **members: Any) -> None:
-        """Raises Refused."""
+        """Raises Refused, except for a duplicate."""
         [refused] = self.push_all({"jid": jid, **members})
-        if refused is not None:
+        if refused is not None and refused.code != "DUPLICATE":
             raise refused
 
     def push_all(self, *jobs: dict[str, Any]) -> list[Refused | None]:

@@ -203,14 +203,14 @@ class Links(Contract):
         bench.report(done=[Done("a"), Done("b")])
         assert bench.jids("dead") == ["b2"] and bench.all_taken() == ["a2"]
 
-    def test_one_that_is_there_already_does_not_follow(self, bench: Bench) -> None:
+    def test_step_whose_id_is_in_use_does_not_replace_that_job(self, bench: Bench) -> None:
         like = {"unique_for": 60, "unique_key": "k"}
         bench.push("x", custom=like)
         bench.push("a", custom={"then": [{"jid": "b", "jobtype": "t", "args": [], "custom": like}]})
         bench.push("b")
         assert bench.all_taken(n=2) == ["x", "a"]
         bench.ack("a")
-        assert bench.counts() == {"leased": 1, "ready": 1} and bench.taken() == "b"
+        assert bench.counts() == {"leased": 1, "ready": 1, "dead": 1} and bench.taken() == "b"
 
     # --- groups ---
 

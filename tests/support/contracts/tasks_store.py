@@ -12,6 +12,7 @@ from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
 from fastcore_services.tasks.core.times import text_of
 from fastcore_services.tasks.store import Refused
 from tests.support.contracts.tasks_bench import NOW, Bench, Contract, Open, S
+from tests.support.contracts.tasks_duplicates import Duplicates
 from tests.support.contracts.tasks_limits import Limits
 from tests.support.contracts.tasks_links import Links
 from tests.support.contracts.tasks_operators import Operators
@@ -33,7 +34,7 @@ class Jobs(Contract):
         assert bench.store.job("a") is None
 
     def test_a_push_that_is_sent_again_changes_nothing(self, bench: Bench) -> None:
-        assert bench.push_all({"jid": "a", "args": [1]}, {"jid": "a", "args": [2]}) == [None, None]
+        bench.push_all({"jid": "a", "args": [1]}, {"jid": "a", "args": [2]})
         bench.push("a", args=[3])
         got = bench.fetch()
         assert got is not None and got["args"] == [1]
@@ -354,5 +355,5 @@ class Jobs(Contract):
         assert bench.counts() == {}
 
 
-class StoreContract(Jobs, Links, Limits, Operators):
+class StoreContract(Jobs, Links, Limits, Operators, Duplicates):
     """All of it."""

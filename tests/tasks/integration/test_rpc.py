@@ -90,7 +90,9 @@ def test_what_a_job_may_say_reaches_the_broker(client: Client) -> None:
     client.enqueue("a", **job)
     told = client.call("Admin/ExplainJob", id="a")
     assert told["args"] == b'[1,2.5,"x",null,true,{"a":[9007199254740991]}]'
-    assert json.loads(told["custom"]) == {
+    custom = json.loads(told["custom"])
+    del custom["enqueue_token"], custom["enqueue_token_ttl"]
+    assert custom == {
         "mine": 1,
         "priority": 200,
         "backoff": {"kind": "exponential", "first": 2, "cap": 60, "jitter": False, "max_age": 9},
@@ -154,7 +156,7 @@ def test_a_name_is_no_request_of_its_own(client: Client) -> None:
 def test_each_refusal_has_its_status(client: Client) -> None:
     once = {"unique": {"window": {"seconds": 60}}}
     client.enqueue("a", **once)
-    client.enqueue("a", **once)  # the same job, sent again
+    assert client.call("Queue/Enqueue", job={"id": "a", "job_type": "t", **once})["duplicate"]
     with pytest.raises(Refused, match="ALREADY_EXISTS REASON_NOT_UNIQUE"):
         client.enqueue("b", **once)
     with pytest.raises(Refused, match="NOT_FOUND REASON_NOT_FOUND"):
@@ -390,3 +392,15 @@ def test_the_worker_of_the_page_works(broker: BrokerProcess, client: Client, gen
     finally:
         worker.kill()
         worker.wait()
+
+
+def test_enqueue_reports_duplicates_and_refuses_a_dead_id(client: Client, broker: BrokerProcess) -> None:
+    def job(jid: str) -> dict[str, Any]:
+        return {"id": jid, "job_type": "t", "dedupe_for": {"seconds": 60}}
+
+    assert [client.call("Queue/Enqueue", job=job("a")).get("duplicate", False) for _ in range(2)] == [False, True]
+    assert client.call("Queue/EnqueueMany", jobs=[job(jid) for jid in "abbc"])["duplicates"] == [0, 2]
+    assert broker.get("/jobs/a")["custom"]["dedupe_for"] == 60
+    broker.post("/jobs/a/kill", {})
+    with pytest.raises(Refused, match="job a is dead"):
+        client.call("Queue/Enqueue", job=job("a"))

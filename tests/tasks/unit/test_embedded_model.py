@@ -61,9 +61,12 @@ class StoreMachine(RuleBasedStateMachine):
             told["at"] = text_of(self.now + delay)
         alive = sum(other["state"] != "dead" for other in self.jobs.values())
         [refused] = self.store.push([read_job(json.dumps(told).encode(), self.now)], self.now)
-        if refused is not None:
-            assert refused.code == "FULL" and alive >= 6 and jid not in self.jobs
-        elif jid not in self.jobs:
+        if jid in self.jobs:
+            assert refused is not None
+            assert refused.code == ("IDINUSE" if self.jobs[jid]["state"] == "dead" else "DUPLICATE")
+        elif refused is not None:
+            assert refused.code == "FULL" and alive >= 6
+        else:
             assert alive < 6
             self.jobs[jid] = {
                 "state": "waiting",

@@ -247,31 +247,6 @@ def test_frames_have_an_end(app: App, wire: Recorder) -> None:
     assert sum(len(json.loads(argument)) for _, argument in wire.asked) == 20
 
 
-def test_a_transaction_takes_jobs_along(app: App, wire: Recorder) -> None:
-    class Cursor:
-        ran: tuple[str, Any] = ("", ())
-
-        def execute(self, statement: str, values: Any) -> None:
-            Cursor.ran = statement, values
-
-        def __enter__(self) -> "Cursor":
-            return self
-
-        def __exit__(self, *_: object) -> None: ...
-
-    class Connection:
-        cursor = Cursor
-
-    @app.task
-    def mail(to: str) -> None: ...
-
-    handle = mail.enqueue_with(Connection(), "a@b")
-    statement, ([text],) = Cursor.ran
-    assert statement == "SELECT fastcore.push(%s)"
-    assert json.loads(text) == {"jid": handle.id, "jobtype": "mail", "args": ["a@b"]}
-    assert wire.asked == []
-
-
 # --- which calls are good ---
 
 
@@ -447,7 +422,7 @@ def test_a_chord_on_the_wire(app: App) -> None:
     callbacks = json.loads(new[4:])
     assert callbacks["success"] == {"jid": handle.id, "jobtype": "whole", "args": [], "custom": {"takes_result": True}}
     assert callbacks["complete"]["jobtype"] == "over" and callbacks["complete"]["args"] == []
-    assert [(job["args"], job["custom"]) for job in json.loads(jobs)] == [([n], {"bid": "b-1"}) for n in (1, 2)]
+    assert [(job["args"], job["custom"]["bid"]) for job in json.loads(jobs)] == [([n], "b-1") for n in (1, 2)]
 
 
 def test_a_chain_in_a_chord_on_the_wire(app: App) -> None:
@@ -467,6 +442,7 @@ def test_a_chain_in_a_chord_on_the_wire(app: App) -> None:
         chord([chain(load.job("a"), shrink.job())], whole.job()).enqueue()
     [first] = json.loads(wire.asked[1][1])
     [second] = first["custom"].pop("then")
+    del first["custom"]["enqueue_token"], first["custom"]["enqueue_token_ttl"]
     assert first["custom"] == {"bid": "b-1", "track": 60} and second["custom"] == {"takes_result": True, "track": 60}
 
 

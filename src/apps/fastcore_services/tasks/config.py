@@ -13,7 +13,7 @@ from fastcore_services.config_tls import Tls, check_control_tls, check_tls
 from fastcore_services.service_settings import Flags as Flags
 from fastcore_services.service_settings import ServiceSettings
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
-from fastcore_services.units import Address, Size, SocketAddress, Timeout, Whole
+from fastcore_services.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 
 PREFIX = "FASTCORE_TASKS_"
 CONFIG_VARIABLE = "FASTCORE_TASKS_CONFIG"
@@ -96,6 +96,8 @@ class Tasks(Section):
     wait: Timeout = 5_000
     """What 19 of 20 jobs may wait for a worker: `fastcore_tasks_wanted_slots` says how many of a queue's must run at a
     time for that, to whatever starts workers."""
+    idempotency_ttl: Annotated[Duration, Field(ge=1000, le=366 * 86_400_000)] = 86_400_000
+    """How long the HTTP API remembers a request's `Idempotency-Key` and its response. From 1s to 366 days."""
     timeouts: Timeouts = Timeouts()
     """How long is waited for whom."""
     limits: Limits = Limits()

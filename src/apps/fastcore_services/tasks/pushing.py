@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Raw, Struct
 
 from fastcore_services.tasks.core.job import BadJob, Job, read_job
+from fastcore_services.tasks.duplicates import DUPLICATE
 from fastcore_services.tasks.store import Refused
 
 
@@ -48,7 +49,8 @@ class Pushing:
                 errors[_jid_in(text) or str(place)] = str(problem)
         for job, refused in zip(jobs, self.push(jobs, now), strict=True):
             if refused is not None:
-                errors[job.jid] = f"{refused.code} {refused}"
+                reply = f"{refused.code} {refused}"
+                errors[job.jid] = errors.get(job.jid, reply) if refused.code == DUPLICATE else reply
         return errors
 
 

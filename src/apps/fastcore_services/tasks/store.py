@@ -39,7 +39,7 @@ DATABASE_UNAVAILABLE = "the broker cannot use its database; see the broker's log
 
 
 class Refused(Exception):
-    """`code` is the word the answer begins with: NOTUNIQUE, FULL, STALE, ERR."""
+    """`code` is the word the answer begins with: NOTUNIQUE, DUPLICATE, IDINUSE, FULL, STALE, ERR."""
 
     def __init__(self, code: str, text: str):
         super().__init__(text)
@@ -127,6 +127,8 @@ class Track(Struct, omit_defaults=True):
 
 class JobStore(Protocol):
     figures: Counts
+    schema: str | None
+    """The PostgreSQL schema; None for other stores."""
     waits: bool
     """Its methods may wait for others, as for a database: then each caller has a greenlet of its own."""
     woken: Callable[[], None]
@@ -137,8 +139,7 @@ class JobStore(Protocol):
     # --- producers ---
 
     def push(self, jobs: Sequence[Job], now: int) -> list[Refused | None]:
-        """For each job, in their order: None, it is there (also when it was there before: its producer did not hear
-        the answer), or why not."""
+        """Return, for each job, None if it was created or else why not. `duplicates.py` handles ids in use."""
 
     def push_text(self, text: bytes, now: int) -> None:
         """A job's JSON, in UTF-8. Raises BadJob, Refused. `tasks/pushing.py` has this and the next one."""
@@ -149,6 +150,14 @@ class JobStore(Protocol):
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
         """What was done with each: "cancelled" (it waited, and is gone), "told" (its worker hears of it with its next
         BEAT; when that fails or is lost the job does not run again), or "unknown"."""
+
+    def swap_idempotency_record(
+        self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
+    ) -> bytes | None:
+        """Atomically replace the record of an Idempotency-Key if it equals `expected`, and return the current one.
+
+        None stands for no record. The new record expires at `until`.
+        """
 
     # --- workers ---
 

@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 SECONDS = 2.0  # a request looks through jobs, or changes them, for so long, and says where to go on
 
-STATUS = {"NOTUNIQUE": 409, "FULL": 507, "STALE": 409, "ERR": 409}
+STATUS = {"NOTUNIQUE": 409, "DUPLICATE": 409, "IDINUSE": 409, "FULL": 507, "STALE": 409, "ERR": 409}
 """Of what a store refuses."""
 
 
@@ -95,7 +95,9 @@ def _unavailable(server: TaskServer, why: str) -> falcon.HTTPError:
 
 def body(req: falcon.Request) -> bytes:
     """JSON in UTF-8, as far as that can be told without reading it."""
-    sent: bytes = req.bounded_stream.read()
+    if "body" not in req.context:
+        req.context.body = req.bounded_stream.read()
+    sent: bytes = req.context.body
     try:
         sent.decode()
     except UnicodeDecodeError as problem:

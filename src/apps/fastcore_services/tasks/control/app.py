@@ -12,6 +12,7 @@ from fastcore_services.control_guard import data_plane_auth
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.control.access import Access, describe_failure
 from fastcore_services.tasks.control.batches import BatchViews
+from fastcore_services.tasks.control.idempotency import Idempotency
 from fastcore_services.tasks.control.job_changes import ChangeViews
 from fastcore_services.tasks.control.jobs import JobViews
 from fastcore_services.tasks.control.queues import QueueViews
@@ -29,19 +30,21 @@ PRODUCERS = ("/jobs", "/batches", "/batches/{bid}/commit")
 
 def create_app(service: "TaskService") -> "falcon.App[Any, Any]":
     access = Access(service)
+    idempotency = Idempotency(access, service.settings.idempotency_ttl)
+    endpoints = [
+        *QueueViews(access).endpoints,
+        *JobViews(access).endpoints,
+        *ChangeViews(access).endpoints,
+        *WorkerViews(access).endpoints,
+        *ScheduleViews(access).endpoints,
+        *BatchViews(access).endpoints,
+        *StatisticsViews(service).endpoints,
+        *pages.endpoints("fastcore_services.tasks.control"),
+    ]
     app = control_plane.create_app(
         "fastcore tasks: control plane",
         Plane(service, access),
-        [
-            *QueueViews(access).endpoints,
-            *JobViews(access).endpoints,
-            *ChangeViews(access).endpoints,
-            *WorkerViews(access).endpoints,
-            *ScheduleViews(access).endpoints,
-            *BatchViews(access).endpoints,
-            *StatisticsViews(service).endpoints,
-            *pages.endpoints("fastcore_services.tasks.control"),
-        ],
+        [idempotency.protect(endpoint) for endpoint in endpoints],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=data_plane_auth(service.settings.password, service.settings.tls),
         outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, in_thread, but=PRODUCERS)],

@@ -55,12 +55,15 @@ def check_sent_job(text: bytes) -> None:
             pending += custom["then"]
 
 
-class Taken(Struct):
+class Taken(Struct, omit_defaults=True):
     taken: int
+    """The number of jobs that were created."""
     jids: list[str | None]
-    """In the order in which they were sent; null: it was not taken."""
+    """In the order of the request; null for a job that was rejected."""
     errors: dict[str, str]
-    """By place, from 0."""
+    """Why a job was rejected, by its index."""
+    duplicates: list[int] = []
+    """The indexes of the jobs that were not created, because their ids are in use. Omitted if there are none."""
 
 
 class ListedJob(Struct):

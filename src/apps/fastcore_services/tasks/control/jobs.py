@@ -7,9 +7,9 @@ import falcon
 import msgspec
 from msgspec import Raw
 
-from fastcore.tasks.job import new_jid
 from fastcore_services.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, body, only, pieces, refusal
+from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_documents import (
     ListedJob,
     SentJob,
@@ -19,7 +19,8 @@ from fastcore_services.tasks.control.job_documents import (
     listed_job,
     whole_job,
 )
-from fastcore_services.tasks.core.job import BadJob, Job, read_job, to_json
+from fastcore_services.tasks.core.job import BadJob, Job, read_job
+from fastcore_services.tasks.duplicates import DUPLICATE
 from fastcore_services.tasks.store import STATES, Filter, JobStore, Page, State
 
 JOBS_MAX = 1000  # listed or sent at one time
@@ -56,7 +57,10 @@ class JobViews:
                 "Takes a job, or an array of them.",
                 self.push,
                 answers={200: "which were taken: they are on the disk"},
-                refusals={409: "one job: another like it is there", 507: "one job: there are as many as may be"},
+                refusals={
+                    409: "one job: it is not unique, or its id belongs to a dead job",
+                    507: "one job: there are as many as may be",
+                },
                 schema=Taken,
                 method="POST",
                 body=SentJob | list[SentJob],
@@ -135,20 +139,23 @@ class JobViews:
         for place, one in enumerate(texts):
             try:
                 check_sent_job(bytes(one))
-                jobs[place] = read_job(_named(one), now)
+                jobs[place] = read_job(identify_job(req, bytes(one), place), now)
             except BadJob as problem:
                 if is_one:
                     raise falcon.HTTPBadRequest(description=str(problem)) from None
                 errors[str(place)] = str(problem)
         answers = self._access.change(lambda store, now: store.push(list(jobs.values()), now))
+        duplicates = []
         for place, refused in zip(list(jobs), answers, strict=True):
-            if refused is not None:
+            if refused is not None and refused.code == DUPLICATE:
+                duplicates.append(place)
+            elif refused is not None:
                 if is_one:
                     raise refusal(refused)
                 errors[str(place)] = str(refused)
                 del jobs[place]
         jids = [jobs[place].jid if place in jobs else None for place in range(len(texts))]
-        resp.media = Taken(len(jobs), jids, errors)
+        resp.media = Taken(len(jobs) - len(duplicates), jids, errors, duplicates)
 
 
 def page_of(store: JobStore, now: int, state: State, chosen: Filter, after: str | None, limit: int) -> Page:
@@ -172,12 +179,3 @@ def filter_of(
         text=f"*{glob.escape(text)}*" if text else None,
         newest_first=newest_first,
     )
-
-
-def _named(text: Raw) -> bytes:
-    """With a jid."""
-    try:
-        members = msgspec.json.decode(text, type=dict[str, Raw])
-    except (msgspec.DecodeError, RecursionError):
-        return bytes(text)  # whoever reads the job says what is wrong with it
-    return bytes(text) if "jid" in members else to_json({"jid": new_jid(), **members})

@@ -4,13 +4,13 @@ import falcon
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
-from fastcore.tasks.job import new_jid
 from fastcore.tasks.masking import MASKED, mask_secrets
 from fastcore_services.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, known, refusal, sent
+from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_documents import check_sent_job
 from fastcore_services.tasks.core.cron import Schedule as Kept
-from fastcore_services.tasks.core.job import read_job
+from fastcore_services.tasks.core.job import read_job, to_json
 from fastcore_services.tasks.core.times import text_of
 from fastcore_services.tasks.store import JobStore
 
@@ -99,7 +99,7 @@ class ScheduleViews:
 
     def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         def do(store: JobStore, now: int) -> str:
-            job = read_job(_find(store, name).job_with_id(new_jid()), now)
+            job = read_job(identify_job(req, to_json(_find(store, name).job_members()), 0), now)
             [refused] = store.push([job], now)
             if refused is not None:
                 raise refusal(refused)

@@ -78,13 +78,12 @@ class Schedule(Struct, omit_defaults=True):
 
     def job_at(self, tick: int) -> bytes:
         """The job's JSON, with a jid that is this tick's."""
-        return self.job_with_id(f"cron-{self.name}-{tick // 1000}")
+        return msgspec.json.encode({**self.job_members(), "jid": f"cron-{self.name}-{tick // 1000}"})
 
-    def job_with_id(self, jid: str) -> bytes:
+    def job_members(self) -> dict[str, Raw]:
+        """Return the job's members, without the `jid` and `at` that a schedule from an earlier version may have."""
         members = msgspec.json.decode(self.job, type=dict[str, Raw])
-        members.pop("at", None)
-        members["jid"] = Raw(msgspec.json.encode(jid))
-        return msgspec.json.encode(members)
+        return {name: value for name, value in members.items() if name not in ("jid", "at")}
 
 
 @lru_cache(maxsize=10_000)  # to find one takes 0.3 ms, and at each tick all schedules are asked for theirs

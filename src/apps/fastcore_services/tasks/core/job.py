@@ -54,6 +54,14 @@ class Custom(Struct, omit_defaults=True):
     then: Annotated[list[Raw], Meta(max_length=THEN_MAX)] | None = None
     takes_result: bool = False
     bid: Name | None = None
+    dedupe_for: Annotated[int, Meta(ge=1, le=YEAR)] | None = None
+    enqueue_token: Annotated[str, Meta(pattern=r"^[!-~]{1,64}\Z")] | None = None
+    enqueue_token_ttl: Annotated[int, Meta(ge=1, le=YEAR)] = 60
+
+    @property
+    def uses_receipts(self) -> bool:
+        """Whether its id is also compared with jobs that have ended; see `duplicates.py`."""
+        return bool(self.dedupe_for or self.enqueue_token)
 
     @property
     def track_seconds(self) -> int:
@@ -63,7 +71,7 @@ class Custom(Struct, omit_defaults=True):
     @property
     def is_linked(self) -> bool:
         """Whether its end concerns more than itself."""
-        return bool(self.unique_for or self.limit or self.track or self.then or self.bid)
+        return bool(self.unique_for or self.limit or self.track or self.then or self.bid or self.uses_receipts)
 
 
 NOTHING = Custom()

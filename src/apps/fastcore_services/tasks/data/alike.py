@@ -30,7 +30,7 @@ def push(store: LocalStore, requests: Requests, now: int) -> list[Answer]:
             answers[place] = told(bad)
     for place, problem in zip(places, store.push_texts(texts, now), strict=True):
         if problem is not None:
-            answers[place] = told(problem)
+            answers[place] = faktory.push_reply(requests[place][0], problem)
     return answers
 
 

@@ -6,14 +6,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 from msgspec import Meta, Struct
 
 from fastcore import __version__
-from fastcore_services.tasks.core.job import to_json
+from fastcore_services.tasks.core.job import BadJob, to_json
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done, Failed, Report
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
-from fastcore_services.tasks.data import wire
+from fastcore_services.tasks.data import answers, wire
 from fastcore_services.tasks.data.answers import Answer, Command, Later, worker_of
 from fastcore_services.tasks.data.wire import OK, BadRequest, Reader
-from fastcore_services.tasks.store import Filter, JobStore, State, StoreFailed
+from fastcore_services.tasks.duplicates import DUPLICATE, is_harmless
+from fastcore_services.tasks.store import Filter, JobStore, Refused, State, StoreFailed
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.data.commands import Commands
@@ -52,12 +53,28 @@ read_limit = Reader(QueueLimit)
 
 
 def push(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    context.store.push_text(wire.utf8(rest), now)
+    try:
+        context.store.push_text(wire.utf8(rest), now)
+    except Refused as refused:
+        return push_reply(peer, refused)
     return OK
 
 
+def push_reply(peer: "Peer", problem: BadJob | Refused) -> bytes:
+    """Return the reply to a PUSH that did not create a job."""
+    if isinstance(problem, Refused) and problem.code == DUPLICATE:
+        if peer.knows_extensions:
+            return wire.simple(DUPLICATE)
+        if is_harmless(f"{DUPLICATE} {problem}"):
+            return OK
+    return answers.told(problem)
+
+
 def push_bulk(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
-    return wire.bulk(to_json(context.store.push_array(wire.utf8(rest), now)))
+    replies = context.store.push_array(wire.utf8(rest), now)
+    if replies and not peer.knows_extensions:
+        replies = {jid: reply for jid, reply in replies.items() if not is_harmless(reply)}
+    return wire.bulk(to_json(replies))
 
 
 def read_queues(text: bytes) -> tuple[str, ...]:
@@ -137,6 +154,7 @@ def info(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
         "server": {
             "description": "fastcore tasks",
             "faktory_version": __version__,
+            "store_schema": context.store.schema,
             "uptime": int(time.time() - context.started),
             "connections": len(context.server.peers),
             "command_count": context.carried_out,

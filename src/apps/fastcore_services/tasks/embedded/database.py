@@ -6,6 +6,8 @@
 | leases | jid | Lease |
 | dead | time of death, 8 bytes; jid | |
 | unique | likeness | jid |
+| receipts | jid | Receipt |
+| idempotency | Idempotency-Key | its record |
 | tracks | jid | Tracked |
 | groups | bid | Group |
 | results | bid, 0, the member's place, 4 bytes | its result |
@@ -31,6 +33,7 @@ from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, Starts
+from fastcore_services.tasks.duplicates import Receipt
 from fastcore_services.tasks.store import Refused, StoreFailed
 
 UNTIL_SYNC: Final = "memory"
@@ -76,6 +79,7 @@ encode = msgspec.msgpack.Encoder().encode
 job_of = msgspec.msgpack.Decoder(Job).decode
 lease_of = msgspec.msgpack.Decoder(Lease).decode
 tracked_of = msgspec.msgpack.Decoder(Tracked).decode
+receipt_of = msgspec.msgpack.Decoder(Receipt).decode
 group_of = msgspec.msgpack.Decoder(Group).decode
 settings_of = msgspec.msgpack.Decoder(QueueSettings).decode
 started_of = msgspec.msgpack.Decoder(tuple[Limit, Starts]).decode
@@ -90,6 +94,7 @@ class Database:
         space = self.store.keyspace
         self.jobs, self.leases, self.dead, self.unique = space("jobs"), space("leases"), space("dead"), space("unique")
         self.tracks, self.groups, self.results = space("tracks"), space("groups"), space("results")
+        self.receipts, self.idempotency = space("receipts"), space("idempotency")
         self.schedules, self.queues, self.starts, self.meta = (
             space("schedules"),
             space("queues"),

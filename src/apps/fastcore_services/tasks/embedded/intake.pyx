@@ -7,13 +7,14 @@ Nearly all jobs are plain (fc/jobtext.h says which). A thousand in one PUSHB cos
 cimport cython
 from libc.stddef cimport size_t
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
-from libc.stdlib cimport free, realloc
-from libc.string cimport memcmp
+from libc.stdlib cimport calloc, free, realloc
+from libc.string cimport memcmp, memset
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 
-from fastcore.jobindex cimport FC_JOBINDEX_EEXIST, TEXT, JobIndex, fc_job_id
+from fastcore.hashing cimport fc_hash, fc_hash_key
+from fastcore.jobindex cimport TEXT, JobIndex, fc_job_id
 from fastcore.lsm cimport (
     WriteBatch,
     Writer,
@@ -131,33 +132,31 @@ cdef class Intake:
         return p
 
     cdef dict take(self, uint64_t now):
-        """Writes all that were read, then has them wait. None: whether one is there can only be read from the disk."""
+        """Store and index the jobs that were read. Return None, having done nothing, if an id may be in use."""
         cdef fc_read r
         cdef fc_value v
-        cdef size_t i, kept = 0
+        cdef size_t i
         cdef int there = 0
         cdef WriteBatch batch
         if self.n == 0:
             return {}
+        if self.n > 1 and has_repeated_id(self.found, self.n):
+            return None
         batch = self.jobs.write_batch(durability="memory")   # The broker syncs before it replies.
         if fc_read_begin(self.jobs.core.use(), self.jobs.id, NULL, &r) < 0:
             return None
         try:
             for i in range(self.n):
                 there = fc_read_get(&r, self.found[i].jid, True, &v)
-                if there < 0:
+                if there > 0:
+                    fc_value_release(&v)
+                if there != 0:
                     return None
-                if there:
-                    fc_value_release(&v)  # its producer did not hear the answer
-                    continue
                 self.put(batch, &self.found[i], now)
-                self.found[kept] = self.found[i]
-                kept += 1
         finally:
             fc_read_end(&r)
-        if kept:
-            batch.write()
-        return self.wait(kept, now)
+        batch.write()
+        return self.wait(self.n, now)
 
     cdef int put(self, WriteBatch batch, const fc_jobtext *job, uint64_t now) except -1:
         cdef size_t most = fc_jobtext_packed_max(job)
@@ -199,13 +198,33 @@ cdef class Intake:
             id.p = job.jid.p
             id.n = <uint32_t>job.jid.n
             error = self.ready.add_job(id, number, job.priority, now)
-            if error == 0:
-                run += 1
-            elif error != FC_JOBINDEX_EEXIST:  # twice in one array: the last one counts
+            if error != 0:
                 self.ready.fail(error, queue)
+            run += 1
         if run:
             came[queue] = came.get(queue, 0) + run
         return came
+
+
+cdef bint has_repeated_id(const fc_jobtext *jobs, size_t n) except -1:
+    """Look for two equal ids with an open-addressing hash table."""
+    cdef size_t i, slot, size = 4
+    cdef bint found = False
+    cdef fc_hash_key key
+    memset(&key, 0, sizeof(key))
+    while size < 2 * n:
+        size *= 2
+    cdef const fc_slice **table = <const fc_slice **>calloc(size, sizeof(void *))
+    if table == NULL:
+        raise MemoryError
+    for i in range(n):
+        slot = fc_hash(&key, jobs[i].jid.p, jobs[i].jid.n) & (size - 1)
+        while table[slot] != NULL and not same(table[slot][0], jobs[i].jid):
+            slot = (slot + 1) & (size - 1)
+        found = found or table[slot] != NULL
+        table[slot] = &jobs[i].jid
+    free(table)
+    return found
 
 
 cdef inline bint same(fc_slice a, fc_slice b) noexcept:

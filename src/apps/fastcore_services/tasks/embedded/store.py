@@ -41,6 +41,7 @@ class EmbeddedStore(Browsing, Pushing):
     """A `JobStore`. Raises `fastcore.lsm.StoreError`, which names the directory, when it cannot be
     opened."""
 
+    schema: str | None = None
     waits = False
 
     def __init__(
@@ -119,6 +120,19 @@ class EmbeddedStore(Browsing, Pushing):
             if (worker := self.workers.by_wid.get(lease.worker)) is not None:
                 worker.cancelled.add(lease.jid)
         return told
+
+    def swap_idempotency_record(
+        self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
+    ) -> bytes | None:
+        self._now = now
+        current = self._db.idempotency.get(key.encode())
+        if current != expected:
+            return current
+        if record is None:
+            self._db.delete(self._db.idempotency, key.encode())
+        else:
+            self._db.put(self._db.idempotency, key.encode(), record, max(1, until - now) / 1000)
+        return record
 
     # --- workers ---
 

@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from fastcore_services.tasks import duplicates
 from fastcore_services.tasks.core import chains, limits, reports
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
@@ -11,7 +12,7 @@ from fastcore_services.tasks.core.job import Custom, Job, made_job, to_json
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import time_after
-from fastcore_services.tasks.embedded.database import Lease, Tracked, encode, group_of, to_store
+from fastcore_services.tasks.embedded.database import Lease, Tracked, encode, group_of, receipt_of, to_store
 from fastcore_services.tasks.embedded.waiting import Line
 from fastcore_services.tasks.store import Refused
 
@@ -31,6 +32,7 @@ class Turn:
         """They wait from now on."""
         self._gone: list[Job] = []
         """They waited."""
+        self._buried: dict[str, Job] = {}
         self._over: dict[str, Lease] = {}
         self._groups: dict[str, Group] = {}
         self._likes: dict[bytes, str] = {}
@@ -50,9 +52,11 @@ class Turn:
         """forced: nobody is there to be refused, so it comes however many there are, and whatever became of its group.
         heir: it has the place of the one before it in its group."""
         held, key = self._held, job.jid.encode()
+        if (existing := self._holder_of_id(job)) is not None:
+            return duplicates.judge_push(job, existing, job.jid in held.leases)
         like = self._alike(job) if job.unique else ""
-        if job.jid in self._come or key in held.db.jobs or like == job.jid:
-            return None  # its producer did not hear the answer; it may even have ended since (`unique_until`: end)
+        if like == job.jid:  # It has ended, and has `unique_until: end`.
+            return duplicates.judge_push(job, None)
         if like:
             return Refused("NOTUNIQUE", f"a job like it is there: {like}")
         if not forced and len(held.waiting) + len(held.leases) + len(self._come) >= held.rules.jobs_max:
@@ -73,6 +77,13 @@ class Turn:
                 ticked = msgspec.structs.replace(schedule, last=ticks[-1])
                 self._batch.put(schedule.name.encode(), to_store(ticked), keyspace=self._held.db.schedules)
                 self._ticked[schedule.name] = ticked
+
+    def _holder_of_id(self, job: Job) -> Job | duplicates.Receipt | None:
+        existing = self._come.get(job.jid) or self._buried.get(job.jid) or self._held.find(job.jid)
+        if existing is None and job.linked and (packed := self._held.db.receipts.get(job.jid.encode())) is not None:
+            receipt, options = receipt_of(packed), job.options
+            return receipt if options.uses_receipts and receipt.applies_to(options, self._now) else None
+        return existing
 
     def _alike(self, job: Job) -> str:
         """The jid of one that is like it; empty: none."""
@@ -97,9 +108,14 @@ class Turn:
             group.total += 1
 
     def _follow(self, job: Job, heir: bool = False) -> None:
-        if self.admit(job, forced=True, heir=heir) is None:
+        if (existing := self._holder_of_id(job)) is not None:
+            if duplicates.is_repeated_step(job, existing):
+                return
+            duplicates.dead_letter_under_new_id(job, "the id is in use", self._now)
+        elif self.admit(job, forced=True, heir=heir) is None:
             return
-        reports.not_unique(job, self._alike(job), self._now)
+        else:
+            reports.not_unique(job, self._alike(job), self._now)
         if not heir:
             self._join(job, job.options)
         self.bury(job)
@@ -150,6 +166,7 @@ class Turn:
     def bury(self, job: Job) -> None:
         """One that was leased, waited, or was to come, is dead."""
         job.died = self._now
+        self._buried[job.jid] = job
         db, key = self._held.db, job.jid.encode()
         self._batch.put(key, encode(job), keyspace=db.jobs)
         self._batch.put(self._now.to_bytes(8, "big") + key, b"", keyspace=db.dead)
@@ -223,6 +240,9 @@ class Turn:
 
     def _unlink(self, job: Job, options: Custom, state: str, result: bytes) -> None:
         self._free_likeness(job, options)
+        if (receipt := duplicates.make_receipt(options, state == "success", self._now)) is not None:
+            seconds = (receipt.until - self._now) / 1000
+            self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._held.db.receipts)
         if state != "success" or not options.then:  # else its place in the group is the next one's
             self._count(options, ended=1, done=int(state == "success"))
             self._keep_result(job, options, result)

@@ -192,6 +192,7 @@ class Browsing:
 
     def flush(self) -> None:
         self._db.run("SELECT fastcore.flush()")
+        self._db.run("WITH cleared AS (DELETE FROM fastcore.receipts) DELETE FROM fastcore.idempotency_keys")
         self._forget_queues(self._named(["*"]))
 
     # --- what becomes of a job ---

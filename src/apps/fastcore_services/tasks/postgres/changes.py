@@ -14,6 +14,9 @@ from fastcore_services.tasks.store import Refused
 BYTES_AT_ONCE = 16 << 20
 """About so much of jobs in one transaction, but always what one caller brings."""
 
+ID_TAKEN = "TAKEN"
+"""The code of a push whose id is in use. `Ids.judge` turns it into a reply."""
+
 _encode = msgspec.json.Encoder().encode
 
 
@@ -64,7 +67,10 @@ class Change(Struct):
     rules: list[dict[str, Any]] = field(default_factory=list)
     uniques: list[dict[str, Any]] = field(default_factory=list)
     members: list[dict[str, Any]] = field(default_factory=list)
+    guards: list[dict[str, Any]] = field(default_factory=list)
     pushes: list[Push] = field(default_factory=list)
+    steps: list[str] = field(default_factory=list)
+    receipts: list[dict[str, Any]] = field(default_factory=list)
     tracks: list[dict[str, Any]] = field(default_factory=list)
 
     def names(self) -> tuple[set[str], set[str]]:
@@ -72,7 +78,8 @@ class Change(Struct):
         may."""
         own = {end.jid for end in self.ends}
         own.update(move.jid for move in self.moves)
-        own.update(unique["jid"] for unique in self.uniques)
+        own.update([push.jid for push in self.pushes])  # Refusals are reported by jid.
+        own.update(f"id {jid}" for jid in self.steps)
         own.update("term" for _ in self.terms)
         own.update(f"tick {tick['name']}" for tick in self.ticks)
         own.update(f"limit {start['name']}" for start in self.starts)
@@ -152,6 +159,8 @@ class Changes:
 
 
 def _refusal(jid: str, code: str, by: str) -> Refused:
+    if code == ID_TAKEN:
+        return Refused(code, "the id is in use")
     if code == "NOTUNIQUE":
         return Refused(code, f"a job like it is there: {by}")
     return Refused(code, f"there is no open batch {by}")

@@ -77,7 +77,7 @@ class Duties:
             self._schedules.push_due(now)
         if self._forget_at <= now:
             self._forget_at = now + FORGET_MS
-            if self._forget(now):
+            if self._forget(now) | self._turns.ids.prune(now):
                 self._forget_at = now
 
     def _open_limits(self, now: int) -> None:

@@ -5,7 +5,10 @@ import msgspec
 from msgspec import Raw
 
 from fastcore_services.tasks.core.job import BadJob, Failure, Job, read_job
+from fastcore_services.tasks.duplicates import DUPLICATE, dead_letter_under_new_id
+from fastcore_services.tasks.postgres.changes import ID_TAKEN
 from fastcore_services.tasks.postgres.connections import Connections, Missed
+from fastcore_services.tasks.postgres.ids import Ids
 from fastcore_services.tasks.postgres.membership import Membership
 from fastcore_services.tasks.postgres.turns import Turns
 from fastcore_services.tasks.store import Refused
@@ -45,11 +48,16 @@ class Inbox:
             outcome = self._turns.commit(turn)
         except Missed:  # another leads now
             return False
-        lost = {jid: refused for jid, refused in outcome.refused.items() if refused.code != "NOTUNIQUE"}
-        if lost:
-            turn = self._turns.new(now)
-            for jid, refused in lost.items():
-                turn.admit(_dead(jobs[jid], str(refused), now))
+        refused = {jid: why for jid, why in outcome.refused.items() if jid in jobs and why.code != "NOTUNIQUE"}
+        holders = self._turns.ids.holders([jobs[jid] for jid in refused], now)
+        turn = self._turns.new(now)
+        for jid, why in refused.items():
+            if why.code != ID_TAKEN:
+                turn.admit(_dead(jobs[jid], str(why), now))
+            elif (reply := Ids.judge(jobs[jid], holders.get(jid))) is not None and reply.code != DUPLICATE:
+                dead_letter_under_new_id(jobs[jid], str(reply), now)
+                turn.admit(jobs[jid])
+        if turn.change.pushes:
             self._turns.commit(turn)
         return True
 

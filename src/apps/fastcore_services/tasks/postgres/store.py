@@ -21,7 +21,9 @@ from fastcore_services.tasks.core.reports import Done, Failed, Released, Report,
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import text_of
 from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.duplicates import judge_push
 from fastcore_services.tasks.postgres.browsing import Browsing
+from fastcore_services.tasks.postgres.changes import ID_TAKEN
 from fastcore_services.tasks.postgres.claims import Asked, Claims, Lease
 from fastcore_services.tasks.postgres.connections import Connections, Missed
 from fastcore_services.tasks.postgres.duties import Duties
@@ -73,6 +75,7 @@ class PostgresStore(Browsing, Pushing):
         lease: milliseconds, see LEASE_MS."""
         self._rules = rules or Rules()
         db = Connections(dsn, schema)
+        self.schema: str | None = schema
         self.schema_version = migrate(db)
         membership = Membership(db, lease, timer)
         super().__init__(db, membership, self._rules, dice, clock, timer, self._ring)
@@ -98,12 +101,23 @@ class PostgresStore(Browsing, Pushing):
     # --- producers ---
 
     def push(self, jobs: Sequence[Job], now: int) -> list[Refused | None]:
+        first: dict[str, Job] = {}
+        for job in jobs:
+            first.setdefault(job.jid, job)
+        replies = self._push_distinct(list(first.values()), now)
+        if len(first) == len(jobs):
+            return replies
+        by_jid = dict(zip(first, replies, strict=True))
+        return [by_jid[job.jid] or (None if job is first[job.jid] else judge_push(job, first[job.jid])) for job in jobs]
+
+    def _push_distinct(self, jobs: Sequence[Job], now: int) -> list[Refused | None]:
+        ids = self._turns.ids
         if not self._census.has_room(len(jobs), self._rules.jobs_max, now):
-            there = self._lookup([job.jid for job in jobs])
+            holders = ids.holders(jobs, now)
             full = f"there are {self._rules.jobs_max} jobs, as many as may be (limits.jobs)"
-            return [None if job.jid in there else Refused("FULL", full) for job in jobs]
-        turn = self._turns.new(now)
-        refused: dict[str, Refused] = {}
+            return [ids.judge(job, holders[job.jid]) if job.jid in holders else Refused("FULL", full) for job in jobs]
+        turn, lost_answers = self._turns.new(now), self._db.lost_answers
+        refused: dict[str, Refused | None] = {}
         for job in jobs:
             try:
                 turn.admit(job)
@@ -115,10 +129,21 @@ class PostgresStore(Browsing, Pushing):
                 break
             except Missed:  # one like it has ended just now
                 continue
+        taken = []
         for job in jobs:
-            if job.jid not in refused:
+            if (reply := refused.get(job.jid)) is None:
                 self.figures.pushed[job.queue] += 1
+            elif reply.code == ID_TAKEN:
+                taken.append(job)
+        holders = ids.holders(taken, now)
+        for job in taken:
+            refused[job.jid] = ids.judge(job, holders.get(job.jid), self._db.lost_answers != lost_answers)
         return [refused.get(job.jid) for job in jobs]
+
+    def swap_idempotency_record(
+        self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
+    ) -> bytes | None:
+        return self._turns.ids.swap_idempotency_record(key, expected, record, until, now)
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
         wanted = list(jids)

@@ -4,12 +4,14 @@ from collections.abc import Callable
 
 import msgspec
 
+from fastcore_services.tasks import duplicates
 from fastcore_services.tasks.core import chains, limits, reports
 from fastcore_services.tasks.core.job import Custom, Job, made_job
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import text_of, time_after
 from fastcore_services.tasks.postgres.changes import Change, End, Move, Push
+from fastcore_services.tasks.postgres.ids import Ids
 from fastcore_services.tasks.postgres.lanes import Lanes
 from fastcore_services.tasks.postgres.limits import Account
 from fastcore_services.tasks.postgres.rows import (
@@ -30,7 +32,9 @@ _json = msgspec.json.Encoder().encode
 class Turn:
     """Used once: `change` is what comes of it."""
 
-    def __init__(self, lanes: Lanes, rules: Rules, now: int, dice: Random, holder: Callable[[bytes, int], str]):
+    def __init__(
+        self, lanes: Lanes, rules: Rules, now: int, dice: Random, holder: Callable[[bytes, int], str], ids: Ids
+    ):
         """holder: the jid of the job like which no other may be, at that time; empty: none."""
         self.change = Change()
         self.ended: list[str] = []
@@ -41,12 +45,14 @@ class Turn:
         """Lanes in which a job waits now, and from when on it is due."""
         self.now = now
         self._lanes, self._rules, self._dice = lanes, rules, dice
-        self._holder = holder
+        self._holder, self._ids = holder, ids
+        self._steps: dict[str, Job] = {}
 
     def copy(self) -> "Turn":
         """To which more can be added."""
-        made = Turn(self._lanes, self._rules, self.now, self._dice, self._holder)
+        made = Turn(self._lanes, self._rules, self.now, self._dice, self._holder, self._ids)
         made.change.add(self.change)
+        made._steps = {**self._steps}
         made.ended, made.reopened, made.awaited = [*self.ended], {*self.reopened}, [*self.awaited]
         return made
 
@@ -63,9 +69,16 @@ class Turn:
 
     def follow(self, job: Job) -> None:
         """One that comes because of others. Raises as `admit`."""
-        if like := self._alike(job) if job.unique else "":
+        existing = self._steps.get(job.jid) or self._ids.holder_of_step(job, self.now)
+        if existing is not None:
+            if duplicates.is_repeated_step(job, existing):
+                return
+            duplicates.dead_letter_under_new_id(job, "the id is in use", self.now)
+        elif like := self._alike(job) if job.unique else "":
             reports.not_unique(job, like, self.now)
         self.admit(job, follows=True)
+        self.change.steps.append(job.jid)
+        self._steps[job.jid] = job
         if job.died:
             options = job.options
             self._join(job, options, follows=True)
@@ -74,12 +87,12 @@ class Turn:
                 self.ended.append(job.jid)
 
     def _alike(self, job: Job) -> str:
-        """The jid of another that is like it, when all this is done; empty: none."""
+        """Return the jid that holds this job's unique key once this change is applied, or an empty string."""
         for one in self.change.uniques:
             if one["key"] == job.unique:
                 return str(one["jid"])
         like = self._holder(job.unique, self.now)
-        return "" if like == job.jid or {"key": job.unique, "jid": like} in self.change.frees else like
+        return "" if {"key": job.unique, "jid": like} in self.change.frees else like
 
     def _join(self, job: Job, options: Custom, follows: bool) -> None:
         if options.bid and not job.place:
@@ -87,6 +100,8 @@ class Turn:
 
     def _link(self, job: Job, options: Custom, push: Push, follows: bool) -> None:
         change = self.change
+        if options.uses_receipts:
+            change.guards.append({"jid": job.jid, "token": options.enqueue_token, "now": self.now})
         if job.unique:
             until = self.now + (options.unique_for or 0) * 1000
             unique = {"jid": job.jid, "key": job.unique, "now": self.now, "until": until, "follows": follows}
@@ -206,6 +221,8 @@ class Turn:
     def _unlink(self, row: Found, state: str, result: bytes) -> None:
         job, options = row.job, row.job.options
         self._free(job, options)
+        if (receipt := duplicates.make_receipt(options, state == "success", self.now)) is not None:
+            self.change.receipts.append({"jid": job.jid, **msgspec.structs.asdict(receipt)})
         if state != "success" or not options.then:  # else its place in the group is the next one's
             self._count(_place(row), options, result, ended=1, done=int(state == "success"))
         if seconds := options.track_seconds:

@@ -12,6 +12,7 @@ from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.postgres.census import Census
 from fastcore_services.tasks.postgres.changes import Changes, Outcome
 from fastcore_services.tasks.postgres.connections import Connections, Missed
+from fastcore_services.tasks.postgres.ids import Ids
 from fastcore_services.tasks.postgres.lanes import Lanes
 from fastcore_services.tasks.postgres.limits import Limits
 from fastcore_services.tasks.postgres.turn import Turn
@@ -35,11 +36,12 @@ class Turns:
         self._db, self._lanes, self._limits, self._census = db, lanes, limits, census
         self._rules, self._dice, self._ring = rules, dice, ring
         self._changes = Changes(db)
+        self.ids = Ids(db)
         self.ended: set[str] = set()
         """`JobStore.ended`"""
 
     def new(self, now: int) -> Turn:
-        return Turn(self._lanes, self._rules, now, self._dice, self._holder)
+        return Turn(self._lanes, self._rules, now, self._dice, self._holder, self.ids)
 
     def _holder(self, key: bytes, now: int) -> str:
         rows = self._db.run("SELECT jid FROM fastcore.unique_keys WHERE key = %s AND until > %s", (key, now))
@@ -57,6 +59,8 @@ class Turns:
             except Missed as missed:
                 groups = {name.removeprefix("group ") for name in missed.names if name.startswith("group ")}
                 callbacks = {push.jid for push in whole.change.pushes[len(turn.change.pushes) :]}
+                self.ids.suspected.update(jid for jid in whole.change.steps if f"id {jid}" in missed.names)
+                callbacks |= {f"id {jid}" for jid in callbacks}
                 if len(groups) + len(callbacks & missed.names) < len(missed.names):
                     raise
                 over |= groups  # this may be the end of their last member
@@ -64,7 +68,8 @@ class Turns:
         return outcome
 
     def _settle(self, turn: Turn, outcome: Outcome) -> None:
-        self._census.total += len(turn.change.pushes) - len(turn.change.ends)
+        refused = sum(push.jid in outcome.refused for push in turn.change.pushes) if outcome.refused else 0
+        self._census.total += len(turn.change.pushes) - refused - len(turn.change.ends)
         self.ended.update(turn.ended)
         self._lanes.expect(turn.awaited)
         if turn.awaited or turn.ended:

@@ -63,6 +63,8 @@ def _options(job: Any) -> dict[str, Any]:
         made["unique_until"] = UNTIL.get(job.unique.until, "success")
         if job.unique.key:
             made["unique_key"] = job.unique.key
+    if job.HasField("dedupe_for"):
+        made["dedupe_for"] = whole_seconds_of(job.dedupe_for)
     if job.HasField("limit"):
         made["limit"] = {"key": job.limit.key, **limit_members(job.limit)}
     if job.HasField("track"):

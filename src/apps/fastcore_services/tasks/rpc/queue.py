@@ -8,10 +8,11 @@ import grpc
 import msgspec
 from msgspec import Raw, Struct
 
-from fastcore.tasks.job import new_jid
+from fastcore.tasks.job import new_enqueue_token, new_jid
 from fastcore_services.tasks.rpc.broker import Broker
 from fastcore_services.tasks.rpc.frames import filled
 from fastcore_services.tasks.rpc.jobs import sent
+from fastcore_services.tasks.rpc.link import SECONDS
 from fastcore_services.tasks.rpc.listed import Failure
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.refusals import Refused
@@ -59,6 +60,14 @@ class Batch(Struct):
     success_st: str
 
 
+def _push_text(job: Any, jid: str) -> bytes:
+    """Return the job's JSON. A chosen id gets a token, because the request is resent if the connection breaks."""
+    members = sent(job, jid)
+    if job.id:
+        members["custom"] = new_enqueue_token(2 * SECONDS) | members.get("custom", {})
+    return to_json(members)
+
+
 class Queue:
     def __init__(self, broker: Broker):
         self._broker = broker
@@ -66,22 +75,32 @@ class Queue:
 
     async def enqueue(self, request: Any) -> Any:
         jid = request.job.id or new_jid()
-        await self._broker.ask("PUSH", to_json(sent(request.job, jid)))
-        return pb.EnqueueResponse(id=jid)
+        reply = await self._broker.ask("PUSH", _push_text(request.job, jid))
+        return pb.EnqueueResponse(id=jid, duplicate=reply == b"DUPLICATE" and bool(request.job.id))
 
     async def enqueue_many(self, request: Any) -> Any:
-        ids, texts, refusals = [], [], []
-        for job in request.jobs:
-            jid = job.id or new_jid()
-            ids.append(jid)
+        ids = [job.id or new_jid() for job in request.jobs]
+        first: dict[str, int] = {}  # Replies are keyed by id, so only the first job with each id is sent.
+        texts: list[bytes] = []
+        refusals: dict[str, Refused] = {}
+        existing: set[str] = set()
+        for index, (job, jid) in enumerate(zip(request.jobs, ids, strict=True)):
             try:
-                texts.append(self._broker.place.fitting(to_json(sent(job, jid))))
+                if first.setdefault(jid, index) == index:
+                    texts.append(self._broker.place.fitting(_push_text(job, jid)))
             except Refused as refused:
-                refusals.append(refused.told(jid))
+                refusals[jid] = refused
         for some in filled(texts, self._broker.place.room, len):
-            errors = await self._broker.ask_for(dict[str, str], "PUSHB", b"[%b]" % b",".join(some))
-            refusals += [Refused.of(why).told(jid) for jid, why in errors.items()]
-        return pb.EnqueueManyResponse(ids=ids, refused=refusals)
+            replies = await self._broker.ask_for(dict[str, str], "PUSHB", b"[%b]" % b",".join(some))
+            existing.update(jid for jid, reply in replies.items() if reply.startswith("DUPLICATE "))
+            refusals.update({jid: Refused.of(reply) for jid, reply in replies.items() if jid not in existing})
+        duplicates = [
+            index
+            for index, job in enumerate(request.jobs)
+            if job.id and job.id not in refusals and (job.id in existing or first[job.id] != index)
+        ]
+        told = [refused.told(jid) for jid, refused in refusals.items()]
+        return pb.EnqueueManyResponse(ids=ids, refused=told, duplicates=duplicates)
 
     async def cancel(self, request: Any) -> Any:
         done = await self._broker.ask_for(dict[str, str], "CANCEL", to_json(list(request.ids)))

@@ -11,6 +11,7 @@ from fastcore_services.tasks.rpc.messages import pb
 DOMAIN = "fastcore.tasks"
 WORDS = {
     "NOTUNIQUE": pb.REASON_NOT_UNIQUE,
+    "IDINUSE": pb.REASON_ID_IN_USE,
     "FULL": pb.REASON_FULL,
     "STALE": pb.REASON_STALE,
     "READONLY": pb.REASON_UNAVAILABLE,
@@ -20,6 +21,7 @@ NAMES = {value.number: value.name for value in pb.Refusal.DESCRIPTOR.fields_by_n
 STATUSES = {
     pb.REASON_INVALID: grpc.StatusCode.INVALID_ARGUMENT,
     pb.REASON_NOT_UNIQUE: grpc.StatusCode.ALREADY_EXISTS,
+    pb.REASON_ID_IN_USE: grpc.StatusCode.ALREADY_EXISTS,
     pb.REASON_FULL: grpc.StatusCode.RESOURCE_EXHAUSTED,
     pb.REASON_STALE: grpc.StatusCode.FAILED_PRECONDITION,
     pb.REASON_OVER: grpc.StatusCode.FAILED_PRECONDITION,

@@ -1,0 +1,133 @@
+"""The Idempotency-Key request header (draft-ietf-httpapi-idempotency-key-header), for every POST.
+
+A request locks its key, runs, and stores its response. If the broker dies in between, a retry takes the lock over and
+runs again. That creates no second job, because job ids and enqueue tokens derive from a seed in the key's record.
+"""
+
+import dataclasses
+import functools
+import hashlib
+import math
+import re
+from typing import Any
+
+import falcon
+import msgspec
+from msgspec import Raw, Struct
+
+from fastcore.tasks.job import new_jid
+from fastcore_services.openapi import Endpoint, Handler
+from fastcore_services.tasks.control.access import Access, body
+from fastcore_services.tasks.core.job import to_json
+
+HEADER = "Idempotency-Key"
+LOCK_MS = 10_000
+
+_KEY = re.compile(r'"([ -~]{1,255})"|([!#-~][ -~]{0,254})')  # A structured-field string, or bare text.
+_members = msgspec.json.Decoder(dict[str, Raw]).decode
+
+
+class Record(Struct, array_like=True):
+    """Times are milliseconds since 1970."""
+
+    fingerprint: bytes
+    seed: str
+    locked_until: int
+    owner: str
+    """Makes each attempt's lock unique."""
+    status: int = 0
+    """0 until there is a response."""
+    response: bytes = b""
+    """The JSON of a success, or the description of an error."""
+
+
+_encode = msgspec.msgpack.encode
+_decode = msgspec.msgpack.Decoder(Record).decode
+
+
+class Idempotency:
+    def __init__(self, access: Access, ttl: int):
+        """`ttl` is in milliseconds."""
+        self._access, self._ttl = access, ttl
+
+    def protect(self, endpoint: Endpoint) -> Endpoint:
+        """Return the endpoint with support for the header. Other methods than POST are idempotent already."""
+        if endpoint.method != "POST":
+            return endpoint
+        in_progress = "a request with this Idempotency-Key is in progress"
+        return dataclasses.replace(
+            endpoint,
+            handler=functools.partial(self._handle, endpoint.handler),
+            headers={HEADER: "A unique value. A retry with the same one gets the first response and changes nothing."},
+            refusals={
+                **endpoint.refusals,
+                409: "; or ".join(filter(None, (endpoint.refusals.get(409), in_progress))),
+                422: "this Idempotency-Key was used for a different request",
+            },
+        )
+
+    def _handle(self, handler: Handler, req: falcon.Request, resp: falcon.Response, **names: str) -> None:
+        header = req.get_header(HEADER)
+        if header is None:
+            handler(req, resp, **names)
+            return
+        if (match := _KEY.fullmatch(header)) is None:
+            raise falcon.HTTPBadRequest(description=f"{HEADER} must be 1 to 255 printable ASCII characters")
+        key = match[1] or match[2]
+        record = self._lock(key, hashlib.sha256(to_json(req.relative_uri) + body(req)).digest())
+        if record.status:
+            resp.set_header("Idempotent-Replayed", "true")
+            if record.status >= 400:
+                raise falcon.HTTPError(record.status, description=record.response.decode())
+            resp.status, resp.media = record.status, Raw(record.response)
+            return
+        req.context.idempotency = record.seed, math.ceil(self._ttl / 1000)
+        finish = functools.partial(msgspec.structs.replace, record, locked_until=0)
+        try:
+            handler(req, resp, **names)
+        except falcon.HTTPError as error:
+            if error.status_code == 400:  # Nothing has happened, so the client may correct the request.
+                self._swap(key, record, None)
+            elif error.status_code >= 500:  # The outcome is unknown or temporary, so a retry runs again.
+                self._swap(key, record, finish())
+            else:
+                self._swap(key, record, finish(status=error.status_code, response=(error.description or "").encode()))
+            raise
+        self._swap(key, record, finish(status=resp.status_code, response=to_json(resp.media)))
+
+    def _lock(self, key: str, fingerprint: bytes) -> Record:
+        """Return the key's record, which either has a response or is now locked for this request."""
+        now = self._access.server.clock()
+        wanted = Record(fingerprint, new_jid(), now + LOCK_MS, new_jid())
+        current = self._swap(key, None, wanted)
+        if current is not None and current.fingerprint != fingerprint:
+            raise falcon.HTTPError(422, description=f"this {HEADER} was used for a different request; use a new key")
+        if current is not None and not current.status and current.locked_until <= now:
+            wanted.seed = current.seed
+            current = self._swap(key, current, wanted)
+        if current is None or not (current.status or current == wanted):
+            description = f"a request with this {HEADER} is in progress; retry later"
+            raise falcon.HTTPConflict(description=description, headers={"Retry-After": "1"})
+        return current
+
+    def _swap(self, key: str, expected: Record | None, record: Record | None) -> Record | None:
+        old, new = (None if one is None else _encode(one) for one in (expected, record))
+        current = self._access.change(
+            lambda store, now: store.swap_idempotency_record(key, old, new, now + self._ttl, now)
+        )
+        return None if current is None else _decode(current)
+
+
+def identify_job(req: falcon.Request, text: bytes, index: int) -> bytes:
+    """Return the JSON of the request's job number `index` with a jid, which is the same in each retry."""
+    try:
+        members: dict[str, Any] = _members(text)
+        if "idempotency" not in req.context:
+            return text if "jid" in members else to_json({"jid": new_jid(), **members})
+        seed, ttl = req.context.idempotency
+        digest = hashlib.sha256(f"{seed} {index}".encode()).hexdigest()
+        custom = {} if bytes(members.get("custom", b"null")) == b"null" else _members(members["custom"])
+    except (msgspec.DecodeError, RecursionError):
+        return text  # `read_job` rejects it.
+    members["custom"] = {"enqueue_token": digest[24:48], "enqueue_token_ttl": ttl, **custom}
+    return to_json({"jid": digest[:24], **members})

@@ -1,0 +1,69 @@
+"""Enqueuing in the application's own PostgreSQL transaction: the statements, and which schema they use."""
+
+import logging
+import os
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from fastcore.tasks.errors import TasksError, Unavailable, WrongPassword
+from fastcore.tasks.verbs import Verbs, from_json
+
+log = logging.getLogger("fastcore.tasks")
+
+SCHEMA_VARIABLE = "FASTCORE_TASKS_STORE_SCHEMA"
+FIND_SCHEMAS = (
+    "SELECT coalesce(string_agg(nspname, ' '), '') FROM pg_catalog.pg_class c"
+    " JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE relname = 'inbox_seen'"
+)
+
+
+def check_schema(schema: str) -> str:
+    if not re.fullmatch("[A-Za-z_][A-Za-z0-9_]{0,62}", schema):
+        raise ValueError(f"the schema must be a name of letters, digits and underscores, not {schema!r}")
+    return schema
+
+
+def configured_schema(schema: str | None) -> str | None:
+    """Return the App's `schema`, or else the variable that also sets the broker's `store_schema`."""
+    schema = os.environ.get(SCHEMA_VARIABLE) or None if schema is None else schema
+    return None if schema is None else check_schema(schema)
+
+
+def ask_for_schema(broker: Verbs) -> str | None:
+    """Return the broker's schema, or None if the broker cannot be asked."""
+    try:
+        server = from_json(broker.call("INFO") or b"{}").get("server", {})
+    except WrongPassword:
+        raise
+    except TasksError as error:
+        log.warning("cannot ask the broker for its schema (%s); set App(schema=...) to skip this step", error)
+        return None
+    if not server.get("store_schema"):
+        raise TasksError("enqueue_with requires a broker that stores its jobs in PostgreSQL; use enqueue instead")
+    return check_schema(server["store_schema"])
+
+
+def only_schema(row: Any) -> str:
+    """Return the schema from the result of FIND_SCHEMAS. With several, a guess could reach another installation."""
+    schemas = _text(row).split()
+    if len(schemas) != 1:
+        raise Unavailable(
+            f"no broker is reachable, and the database has {len(schemas)} task queue schemas; set App(schema=...)"
+        )
+    return check_schema(schemas[0])
+
+
+def push_statement(schema: str) -> str:
+    """Return the statement whose parameter is a list of jobs as JSON."""
+    return f"""SELECT array_to_string("{schema}".push(%s), ' ')"""
+
+
+def read_created(row: Any) -> list[bool]:
+    """Return whether each job was created, from the result of `push_statement`."""
+    return [outcome == "created" for outcome in _text(row).split()]
+
+
+def _text(row: Any) -> str:
+    """Return a row's only column, whichever row factory the application's connection has."""
+    return row if isinstance(row, str) else str(next(iter(row.values() if isinstance(row, Mapping) else row)))

@@ -1,0 +1,281 @@
+"""How the SDK, the wire protocol and the HTTP API report an id that is in use."""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from fastcore.tasks import App, IdInUse, Job, ManyRefused, Refused, Snooze, chain, chord, current, group
+from fastcore_services.tasks.control import idempotency
+from fastcore_services.tasks.store import StoreFailed
+from fastcore_services.tasks.testing import Broker
+from tests.support.tasks.control_plane import ControlPlane
+
+JOB = {"jobtype": "t", "args": []}
+
+
+@pytest.fixture
+def app() -> App:
+    return App()
+
+
+@pytest.fixture
+def ran() -> list[Any]:
+    return []
+
+
+@pytest.fixture
+def task(app: App, ran: list[Any]) -> Any:
+    @app.task(track=True, retry=0)
+    def record(value: Any = None) -> Any:
+        ran.append(value)
+        if value == "fail":
+            raise ValueError
+        return value
+
+    return record
+
+
+@pytest.fixture
+def broker(app: App, task: Any) -> Iterator[Broker]:
+    with Broker(app) as broker:
+        yield broker
+
+
+def test_handle_tells_created_from_duplicate(app: App, task: Any, broker: Broker, ran: list[Any]) -> None:
+    a, b, c = (task.options(id=jid) for jid in "abc")
+    assert [handle.created for handle in (task.enqueue(0), a.enqueue(1), a.enqueue(2))] == [True, True, False]
+    handles = group(a.job(3), b.job(4), b.job(5), task.job(6)).enqueue()
+    assert [handle.created for handle in handles] == [False, True, False, True]
+    assert [handle.created for handle in c.enqueue_many([(7,), (8,)])] == [True, False]
+    assert chain(a.job(9), task.job()).enqueue().created is False
+    assert task.handle("a").created is None
+    broker.run_until_idle()
+    assert ran == [0, 1, 4, 6, 7]
+
+
+def test_id_chosen_by_middleware_is_reported_as_a_duplicate(app: App, task: Any, broker: Broker) -> None:
+    @app.around_enqueue
+    def name(job: Job) -> Iterator[None]:
+        job.jid = "named"
+        yield
+
+    assert [task.enqueue().created for _ in range(2)] == [True, False]
+
+
+class Resending:
+    """Sends every push twice and returns the second reply, as the client does when it has lost the first."""
+
+    def __init__(self, broker: Broker, runs_in_between: bool):
+        self._broker, self._runs_in_between = broker, runs_in_between
+
+    def call(self, verb: str, argument: bytes = b"") -> bytes | None:
+        if verb in ("PUSH", "PUSHB"):
+            self._broker.call(verb, argument)
+            if self._runs_in_between:
+                self._broker.run_until_idle()
+        return self._broker.call(verb, argument)
+
+
+@pytest.mark.parametrize("runs_in_between", [False, True], ids=["waiting", "ended"])
+def test_resent_request_is_reported_as_created(
+    app: App, task: Any, broker: Broker, ran: list[Any], runs_in_between: bool
+) -> None:
+    with app.using(Resending(broker, runs_in_between)):
+        handles = [
+            task.options(id="a").enqueue(1),
+            *group(task.options(id="b").job(2), task.job("fail")).enqueue(),
+            task.enqueue("fail"),
+            chain(task.job(3), task.job()).enqueue(),
+            chord([task.job(4), task.job(5)], task.job()).enqueue(),
+        ]
+    assert all(handle.created for handle in handles)
+    broker.run_until_idle()
+    assert sorted(map(str, ran)) == ["1", "2", "3", "3", "4", "5", "[4, 5]", "fail", "fail"]
+
+
+@pytest.mark.parametrize("mode", ["broker", "eager"])
+def test_dead_id_is_refused_and_finished_id_is_deduplicated(app: App, task: Any, ran: list[Any], mode: str) -> None:
+    with Broker(app) if mode == "broker" else app.eager(raises=False) as broker:
+        for jid, value, window in (("dead", "fail", None), ("once", 1, 60), ("again", 2, None)):
+            task.options(id=jid, dedupe_for=window).enqueue(value)
+        if mode == "broker":
+            broker.run_until_idle()
+        with pytest.raises(IdInUse, match="job dead is dead"):
+            task.options(id="dead").enqueue()
+        with pytest.raises(ManyRefused, match="job dead is dead"):
+            task.options(id="dead").enqueue_many([()])
+        assert [task.options(id=jid).enqueue().created for jid in ("once", "again")] == [False, True]
+
+
+def test_job_that_enqueues_its_own_id_is_told_to_snooze(app: App, broker: Broker) -> None:
+    errors = []
+
+    @app.task
+    def poll() -> None:
+        if len(errors) < 2:
+            try:
+                poll.options(id=current().id).enqueue_in(5)
+            except IdInUse as error:
+                errors.append(str(error))
+                raise Snooze(5) from None
+
+    poll.enqueue()
+    broker.clock.forward(seconds=10)
+    assert len(errors) == 2 and "raise Snooze(seconds)" in errors[0]
+
+
+def test_chord_does_not_run_its_callback_without_a_member(task: Any, broker: Broker, ran: list[Any]) -> None:
+    task.options(id="x").enqueue_in(3600, "other")
+    with pytest.raises(ManyRefused, match="use another id") as caught:
+        chord([task.job(1), task.options(id="x").job(2)], task.job()).enqueue()
+    assert list(caught.value.errors) == ["x"]
+    broker.run_until_idle()
+    assert ran == [1]
+    assert chord([task.job(1), task.options(id="y").job(2)], task.job()).enqueue().get() == [1, 2]
+
+
+def test_workflow_with_a_repeated_id_is_rejected(task: Any, broker: Broker) -> None:
+    same = task.options(id="x")
+    for workflow in (chain(same.job(), same.job()), chord([same.job(1), same.job(2)], task.job())):
+        with pytest.raises(ValueError, match="distinct ids"):
+            workflow.enqueue()
+
+
+# --- the wire ---
+
+
+def push(broker: Broker, verb: str, jobs: Any) -> Any:
+    reply = broker.call(verb, json.dumps(jobs).encode())
+    return reply if verb == "PUSH" else {jid: text.split()[0] for jid, text in json.loads(reply or b"").items()}
+
+
+def test_plain_duplicates_are_reported_to_clients_that_know_the_extensions(broker: Broker) -> None:
+    a, b = {"jid": "a", **JOB}, {"jid": "b", **JOB}
+    assert [push(broker, "PUSH", a) for _ in range(2)] == [b"OK", b"DUPLICATE"]
+    assert push(broker, "PUSHB", [a, {"jid": "c", **JOB}]) == {"a": "DUPLICATE"}
+    assert push(broker, "PUSHB", [b | {"args": [1]}, b]) == {"b": "DUPLICATE"}
+    assert [(job.jid, job.args) for job in broker.jobs()] == [("a", []), ("c", []), ("b", [1])]
+
+
+def test_faktory_client_sees_an_error_only_if_work_would_be_lost(broker: Broker) -> None:
+    broker._peer.knows_extensions = False
+    a = {"jid": "a", **JOB}
+    assert [push(broker, "PUSH", a), push(broker, "PUSH", a), push(broker, "PUSHB", [a])] == [b"OK", b"OK", {}]
+    broker.fetch(["default"])
+    assert push(broker, "PUSH", a) == b"OK"
+    successor = a | {"at": "2099-01-01T00:00:00Z"}
+    with pytest.raises(Refused, match="a different job with this id is running"):
+        push(broker, "PUSH", successor)
+    assert push(broker, "PUSHB", [successor]) == {"a": "DUPLICATE"}
+    broker.call("FAIL", b'{"jid":"a","final":true}')
+    assert push(broker, "PUSHB", [a]) == {"a": "IDINUSE"}
+
+
+def test_simultaneous_plain_pushes_of_one_id_create_one_job(broker: Broker) -> None:
+    text = json.dumps({"jid": "a", **JOB}).encode()
+    first, second = broker._store.push_texts([text, text], broker.clock.ms)
+    assert first is None and second.code == "DUPLICATE"
+
+
+# --- HTTP ---
+
+
+@pytest.fixture
+def plane() -> ControlPlane:
+    return ControlPlane("idempotency_ttl: 1h")
+
+
+def post(plane: ControlPlane, body: Any, key: str = "k", path: str = "/jobs") -> Any:
+    return plane.ask("POST", path, body, **{"Idempotency-Key": key})
+
+
+def ready(plane: ControlPlane) -> int:
+    return plane.get("/status")["jobs"]["ready"]
+
+
+def test_http_response_lists_duplicates(plane: ControlPlane) -> None:
+    response = plane.ask("POST", "/jobs", [{"jid": jid, **JOB} for jid in "aba"]).json
+    assert response == {"taken": 2, "jids": ["a", "b", "a"], "errors": {}, "duplicates": [2]}
+
+
+@pytest.mark.parametrize("remedy", ["retry", "delete"])
+def test_dead_id_can_run_after_the_remedy_in_the_error(plane: ControlPlane, remedy: str) -> None:
+    plane.bury("invoice-7")
+    response = plane.ask("POST", "/jobs", {"jid": "invoice-7", **JOB})
+    assert response.status_code == 409 and remedy in response.json["detail"]
+    if remedy == "retry":
+        plane.ask("POST", "/jobs/invoice-7/retry", {})
+    else:
+        plane.ask("DELETE", "/jobs/invoice-7")
+        assert plane.ask("POST", "/jobs", {"jid": "invoice-7", **JOB}).json["taken"] == 1
+    assert plane.take() == "invoice-7"
+
+
+def test_idempotency_key_replays_the_response_until_it_expires(plane: ControlPlane) -> None:
+    first = post(plane, [JOB, {"jobtype": "t"}])
+    plane.done(plane.take())
+    plane.now += 3_599_000
+    replay = post(plane, [JOB, {"jobtype": "t"}], '"k"')
+    assert (replay.status_code, replay.content, ready(plane)) == (200, first.content, 0)
+    assert "Idempotent-Replayed" in replay.headers and "Idempotent-Replayed" not in first.headers
+    plane.now += 2000
+    assert post(plane, [JOB, {"jobtype": "t"}]).json["jids"][0] != first.json["jids"][0]
+    assert ready(plane) == 1
+
+
+def test_idempotency_key_is_bound_to_one_request(plane: ControlPlane) -> None:
+    post(plane, JOB)
+    assert post(plane, JOB | {"args": [1]}).status_code == post(plane, JOB, path="/batches").status_code == 422
+    assert post(plane, JOB | {"args": [1]}, "new key").json["taken"] == 1
+    assert [post(plane, JOB, key).status_code for key in ("", '""', "x" * 256, "é")] == [400] * 4
+    assert ready(plane) == 2
+
+
+def test_idempotency_key_applies_to_every_post(plane: ControlPlane) -> None:
+    plane.ask("PUT", "/schedules/s", {"every": 60, "job": JOB})
+    for path in ("/batches", "/schedules/s/run"):
+        assert post(plane, {}, path, path).json == post(plane, {}, path, path).json
+    assert ready(plane) == 1
+
+
+def test_refusal_is_replayed_but_an_invalid_request_frees_its_key(plane: ControlPlane) -> None:
+    assert [post(plane, body).status_code for body in ({"jobtype": "t"}, JOB)] == [400, 200]
+    plane.done(plane.take())
+    plane.bury("a")
+    refused = post(plane, {"jid": "a", **JOB}, "second")
+    plane.ask("DELETE", "/jobs/a")
+    replay = post(plane, {"jid": "a", **JOB}, "second")
+    assert (replay.status_code, replay.json) == (409, refused.json)
+
+
+def test_request_to_a_full_queue_can_be_retried_with_its_key() -> None:
+    plane = ControlPlane(jobs_max=1)
+    plane.push("a")
+    assert post(plane, JOB).status_code == 507
+    plane.done(plane.take())
+    assert post(plane, JOB).json["taken"] == 1
+
+
+@pytest.mark.parametrize("body", [JOB, {"jid": "a", **JOB}], ids=["random id", "chosen id"])
+def test_retry_after_a_crash_before_the_response_creates_no_second_job(
+    plane: ControlPlane, monkeypatch: pytest.MonkeyPatch, body: Any
+) -> None:
+    swap = plane.store.swap_idempotency_record
+
+    def crash_on_response(key: str, expected: bytes | None, *rest: Any) -> Any:
+        if expected is not None:
+            raise StoreFailed("killed")
+        return swap(key, expected, *rest)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(plane.store, "swap_idempotency_record", crash_on_response)
+        patched.setattr(plane.server.carrier, "fail", lambda why: None)
+        assert post(plane, body).status_code == 503
+    plane.done(jid := plane.take())
+    busy = post(plane, body)
+    assert (busy.status_code, busy.headers["Retry-After"]) == (409, "1")
+    plane.now += idempotency.LOCK_MS
+    assert post(plane, body).json == {"taken": 1, "jids": [jid], "errors": {}}
+    assert ready(plane) == 0
