@@ -63,7 +63,7 @@ def identify(path: AnyPath) -> Format | None:
         return Format.KV
     if has(LOG_FILE):
         return Format.STORE if has("LOCK") else Format.LOG
-    if has(r"collab\.sqlite(-wal|-shm)?"):
+    if has(r"collab\.(sqlite(-wal|-shm)?|lock)"):
         return Format.DOCUMENTS
     if has("PG_VERSION"):
         return Format.POSTGRESQL

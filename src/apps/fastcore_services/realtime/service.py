@@ -3,16 +3,20 @@
 import logging
 import os
 import socket
+import sqlite3
+import sys
 import time
 
 import gevent
 import gevent.event
+from gunicorn.arbiter import Arbiter
 
 from fastcore.channels import Channels
 from fastcore.fanout import Fanout
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker, wsgi_server
-from fastcore_services import listening
+from fastcore_services import background, listening
+from fastcore_services.disk_space import log_disk_space
 from fastcore_services.history import History
 from fastcore_services.realtime.collab.rooms import Rooms
 from fastcore_services.realtime.config import Flags, Realtime
@@ -54,6 +58,7 @@ class RealtimeService:
         self.history: History | None = None
         self.rooms: Rooms | None = None
         self.draining = False
+        self._disk_logger: gevent.Greenlet[..., None] | None = None
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         settings, memory = self.settings, self.settings.memory
@@ -70,7 +75,12 @@ class RealtimeService:
         self.history.start()
         door = Door(settings, self.fanout)
         if settings.collab is not None:
-            self.rooms = Rooms(self.node, door, settings.collab)
+            try:
+                self.rooms = Rooms(self.node, door, settings.collab)
+            except (OSError, sqlite3.Error) as error:
+                log.critical("collab.folder: %s: %s", settings.collab.folder, getattr(error, "strerror", None) or error)
+                sys.exit(Arbiter.WORKER_BOOT_ERROR)
+            self._disk_logger = background.spawn(log_disk_space, settings.collab.folder)
         self._server = wsgi_server(worker, reactor, Front(self.node, door, self.rooms))
         assigned = listening.assign(listeners, settings.addresses())
         taken = [sock for sock, address in assigned.items() if address in settings.listen]
@@ -103,6 +113,8 @@ class RealtimeService:
         return self._requests_over.is_set() and not self.fanout.stats()["clients"]
 
     def stop(self) -> None:
+        if self._disk_logger is not None:
+            self._disk_logger.kill()
         if self.history is not None:
             self.history.stop()
         if self.node is not None:

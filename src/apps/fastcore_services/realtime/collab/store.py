@@ -5,6 +5,7 @@ latest ones. The next editor that connects and has them uploads them again.
 """
 
 import contextlib
+import errno
 import os
 import sqlite3
 import time
@@ -13,6 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from fastcore import directories
 from fastcore_services.realtime.config_collab import CollabLimits
 
 FORMAT = 1
@@ -71,10 +73,24 @@ class Full(Exception):
         self.limit = limit
 
 
+def check_directory(folder: Path) -> None:
+    """Raise OSError if the directory has another format or lacks a file, which SQLite would silently create again."""
+    directories.require(folder, directories.Format.DOCUMENTS)
+    database, log, index = (folder / f"{FILE}{suffix}" for suffix in ("", "-wal", "-shm"))
+    if any(folder.glob("collab.*")) and not database.exists():
+        advice = "put it back, or delete collab.* to start without documents"
+        raise OSError(errno.ENOENT, f"{FILE} is missing; {advice}")
+    # SQLite creates the log before its index and deletes it last. Another worker may be doing either right now.
+    if not log.exists() and index.exists() and not log.exists():
+        advice = f"put it back, or delete {index.name} to start without the latest updates"
+        raise OSError(errno.ENOENT, f"{log.name} is missing; {advice}")
+
+
 class Store:
     """One connection, for one thread. Each method is one transaction."""
 
     def __init__(self, folder: str, limits: CollabLimits):
+        check_directory(Path(folder))
         Path(folder).mkdir(mode=0o700, parents=True, exist_ok=True)
         path = Path(folder) / FILE
         if not path.exists():
