@@ -61,6 +61,20 @@ bool read_double(fc_slice text, double *v)
     return end == copy + text.n && !isnan(*v) && !(errno == ERANGE && (isinf(*v) || *v == 0));
 }
 
+bool read_lenient_double(fc_slice text, double *v)
+{
+    char copy[LONG_DOUBLE_MAX], *end;
+    if (read_double(text, v))
+        return true;
+    if (text.n >= sizeof copy)
+        return false;
+    memcpy(copy, text.p, text.n);
+    copy[text.n] = '\0';
+    locale_t c = other_locale();
+    *v = c != NULL ? strtod_l(copy, &end, c) : strtod(copy, &end);
+    return end == copy + text.n && !isnan(*v);
+}
+
 bool read_long_double(fc_slice text, long double *v)
 {
     char copy[LONG_DOUBLE_MAX], *end;

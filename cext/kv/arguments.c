@@ -28,7 +28,7 @@ bool check_timeout(fc_slice text, fc_resp_out *out)
     long double seconds;
     const char *wrong = !read_long_double(text, &seconds)                 ? "ERR timeout is not a float or out of range"
                         : seconds < 0                                     ? "ERR timeout is negative"
-                        : seconds * 1000 > (long double)(INT64_MAX / 2)   ? "ERR timeout is out of range"
+                        : seconds * 1000 > (long double)INT64_MAX         ? "ERR timeout is out of range"
                                                                           : NULL;
     if (wrong)
         say_error(out, wrong);

@@ -84,6 +84,8 @@ extern const collection_ops list_ops, set_ops, zset_ops, hash_ops, stream_ops;
 
 bool read_integer(fc_slice text, int64_t *v); /* false: "value is not an integer or out of range" is for the caller */
 bool read_double(fc_slice text, double *v);
+/* Like read_double, but also accepts an empty string, leading spaces, overflow and underflow, as Redis does in ranges. */
+bool read_lenient_double(fc_slice text, double *v);
 bool is_word(fc_slice text, const char *word); /* in any case */
 void say_ok(fc_resp_out *out);
 void say_wrong_type(fc_resp_out *out);

@@ -84,7 +84,8 @@ static int copy(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
                 return 0;
             }
             if (db != 0) {
-                say_error(out, "ERR DB index is out of range");
+                say_error(out, db == (int32_t)db ? "ERR DB index is out of range"
+                                                 : "ERR value is out of range, value must between -2147483648 and 2147483647");
                 return 0;
             }
         } else {

@@ -9,14 +9,15 @@
 bool read_cursor(fc_slice text, uint64_t *cursor, fc_resp_out *out)
 {
     uint64_t v = 0;
-    bool good = text.n > 0;
-    for (size_t i = 0; i < text.n && good; i++) {
+    bool negative = text.n > 0 && text.p[0] == '-'; /* from a client that keeps cursors in signed integers */
+    bool good = text.n > negative;
+    for (size_t i = negative; i < text.n && good; i++) {
         unsigned digit = (unsigned)(uint8_t)text.p[i] - '0';
         good = digit <= 9 && !__builtin_mul_overflow(v, 10u, &v) && !__builtin_add_overflow(v, digit, &v);
     }
     if (!good)
         say_error(out, "ERR invalid cursor");
-    *cursor = v;
+    *cursor = negative ? 0 - v : v;
     return good;
 }
 

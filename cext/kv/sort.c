@@ -256,7 +256,7 @@ static int sort_items(fc_keyspace *k, const fc_slice *args, uint32_t argc, const
     if (!read_request(args, argc, stores, &r, out))
         return 0;
     const entry *e = find(k, args[1], call);
-    if (e != NULL && (e->type == KV_STRING || e->type == KV_HASH)) {
+    if (e != NULL && e->type != KV_LIST && e->type != KV_SET && e->type != KV_ZSET) {
         say_wrong_type(out);
         return 0;
     }

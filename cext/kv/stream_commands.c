@@ -239,8 +239,9 @@ static uint64_t say_range(const list *l, stream_id from, stream_id to, bool back
     list_place first = stream_seek(l, from), at = first;
     uint64_t found = 0;
     if (back) {
+        bool empty = stream_compare(from, to) > 0;
         at = stream_id_up(&to) ? stream_seek(l, to) : list_seek(l, l->count);
-        while (found < most && (at.pack != first.pack || at.at != first.at) && stream_compare(from, to) < 0) {
+        while (!empty && found < most && (at.pack != first.pack || at.at != first.at)) {
             at = list_before(l, at);
             stream_say(l, at, &entries);
             found++;

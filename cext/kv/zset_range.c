@@ -23,7 +23,7 @@ static bool read_score(fc_slice text, bool is_max, edge *e)
 {
     bool open = text.n > 0 && text.p[0] == '(';
     *e = (edge){.by = BY_SCORE, .after = open != is_max};
-    return read_double((fc_slice){text.p + open, text.n - open}, &e->score);
+    return read_lenient_double((fc_slice){text.p + open, text.n - open}, &e->score);
 }
 
 static bool read_name(fc_slice text, bool is_max, edge *e)
@@ -120,6 +120,8 @@ static bool read_range(const fc_slice *args, uint32_t argc, range *r, bool direc
     }
     if (r->kind == ANY)
         r->kind = RANKS;
+    if (r->kind == RANKS) /* Redis accepts and ignores "LIMIT offset -1" here. */
+        r->offset = 0;
     const char *wrong = NULL;
     if (limited && r->kind == RANKS)
         wrong = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";

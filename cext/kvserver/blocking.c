@@ -51,7 +51,7 @@ static uint64_t patience_ms(const fc_command *command, const fc_slice *args, uin
     memcpy(digits, text.p, n);
     digits[n] = 0;
     double seconds = strtod(digits, NULL);
-    return seconds > 0 ? (uint64_t)ceil(seconds * 1000) : 0;
+    return seconds > 0 ? (uint64_t)fmin(ceil(seconds * 1000), (double)INT64_MAX) : 0;
 }
 
 /* What is new is what comes after now: "$" of XREAD becomes the ID that it means. */

@@ -95,7 +95,8 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
     }
     uint32_t number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
     shard *sh = next_asked(c, number ? number : 1);
-    if (!sh) {
+    bool past_end = !sh;
+    if (past_end && !(sh = next_asked(c, 1))) { /* Any shard can check the options. */
         PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
         return;
     }
@@ -107,6 +108,8 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
     if (one.failed || one.p[0] == FC_RESP_ERROR) {
         out->failed |= one.failed;
         fc_resp_put_raw(out, one.p, one.n);
+    } else if (past_end) {
+        PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
     } else { /* *2, $n, the cursor, then the keys */
         const char *next = next_line(next_line(one.p)), *keys = next_line(next);
         within = strtoull(next, NULL, 10);

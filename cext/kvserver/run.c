@@ -72,6 +72,8 @@ static void run_item(shard *sh, const batch *b, const item *it, bool in_transact
         slow_note(c, it->command, args, argc, took_us);
     if (it->kind == ITEM_RETRY)
         blocked_answered(c, !nothing);
+    else if (nothing && in_transaction && it->command->last_key == 2) /* BLMOVE acts as LMOVE. */
+        fc_resp_put_null(&s->out);
     else if (nothing && in_transaction)
         answer_nothing(&s->out);
     else if (nothing && !c->conn.dead)

@@ -55,3 +55,16 @@ def test_expired_keys_stay_gone_when_time_moves_back() -> None:
     keyspace.run("SET", "new", 1, "PX", 10, now=1005)
     assert keyspace.run("MGET", "short", "long", "new", now=1006) == b"*3\r\n$-1\r\n$1\r\n1\r\n$1\r\n1\r\n"
     assert keyspace.sweep(1015) == 1
+
+
+@pytest.mark.parametrize("command", [["SORT_RO", "stream"], ["SORT", "stream", "STORE", "d"]], ids=str)
+def test_sort_rejects_a_stream(command: list[str]) -> None:
+    keyspace = Keyspace()
+    keyspace.run("XADD", "stream", 1, "field", "value")
+    assert (keyspace.run(*command) or b"").startswith(b"-WRONGTYPE")
+
+
+def test_reverse_range_includes_the_largest_stream_id() -> None:
+    keyspace, largest = Keyspace(), f"{2**64 - 1}-{2**64 - 1}"
+    keyspace.run("XADD", "stream", largest, "field", "value")
+    assert keyspace.run("XREVRANGE", "stream", "+", "-") == keyspace.run("XRANGE", "stream", "-", "+") != b"*0\r\n"
