@@ -66,7 +66,7 @@ ifeq ($(strip $(CC_$(VARIANT))),)
 check:
 	@echo "cext: $(VARIANT) is not installed, so this variant is skipped"
 else
-check: $(RUNS)
+check: $(RUNS) $(OUT)/kv_node
 	@echo "cext: $(words $(RUNS)) programs passed ($(VARIANT))"
 endif
 
@@ -92,6 +92,10 @@ $(OUT)/libfastcore.a: $(OBJECTS)
 endif
 
 $(OUT)/test_%: $(OUT)/test/test_%.o $(OUT)/libfastcore.a
+	@$(COMPILE) $^ $(LIBS) -o $@
+
+# The command fuzzer in tests/kv/integration runs this server.
+$(OUT)/kv_node: $(OUT)/test/kv_node.o $(OUT)/libfastcore.a
 	@$(COMPILE) $^ $(LIBS) -o $@
 
 $(OUT)/replay_%: $(OUT)/fuzz/fuzz_%.o $(OUT)/fuzz/replay.o $(OUT)/libfastcore.a

@@ -80,7 +80,7 @@ static int draw(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
 {
     int64_t count = 0;
     drawing d = {.type = type, .both = argc > 3, .out = out};
-    if (argc > 2 && !read_signed_count(args[2], &count, out))
+    if (argc > 2 && (with || argc == 3) && !read_signed_count(args[2], &count, out))
         return 0;
     if (argc > (with ? 4 : 3) || (d.both && !is_word(args[3], with))) {
         say_syntax(out);

@@ -1,4 +1,4 @@
-"""Hashes, lists, sets, sorted sets and streams: random commands, each answered as a real Redis does."""
+"""Random members, scans, encodings and snapshots of collections. test_command_fuzz.py covers the other replies."""
 
 import random
 from collections import Counter
@@ -13,9 +13,6 @@ from tests.support.kv.redis_twin import RedisTwin, Reply, Word, read_reply, word
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
 
-COMMANDS = 12_000
-TOGETHER = 400
-
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
@@ -24,65 +21,10 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
     server.close()
 
 
-ANY_ORDER = {"SMEMBERS", "SINTER", "SUNION", "SDIFF", "HKEYS", "HVALS"}
-
-
-def comparable(words: list[Word], reply: Reply | None) -> object:
-    """Without what Redis leaves open: the order of sets and hashes, and (7.0) more digits of a score than it takes."""
-    if reply is None or reply[1] is None:
-        return None if str(words[0])[0] == "B" else reply
-    kind, value = reply
-    if words[0] == "HGETALL" and kind == "*":
-        return kind, sorted(zip(value[::2], value[1::2], strict=True))
-    if kind in "~%" or (kind == "*" and words[0] in ANY_ORDER):
-        return kind, sorted(value)
-    if kind == "*":
-        return kind, [comparable(words, item) for item in value]
-    if kind == "$" and str(words[0]).lstrip("B")[0] == "Z":
-        try:
-            return kind, float(value)
-        except ValueError:
-            return reply
-    return reply
-
-
 def shape(reply: Reply | None) -> object:
     """Types and lengths alone."""
     assert reply is not None
     return (reply[0], [shape(item) for item in reply[1]]) if isinstance(reply[1], list) else reply[0]
-
-
-def pair_up(twin: RedisTwin, words: list[Word]) -> Reply | None:
-    """Runs a command with ours, and notes for Redis what must come to the same."""
-    reply = twin.run(*words)
-    if words[0] == "SPOP" and reply and reply[0] != "-" and reply[1]:
-        taken = [item[1] for item in reply[1]] if reply[0] in "*~" else [reply[1]]
-        twin.theirs("SREM", words[1], *taken)
-        return ":", len(taken)
-    if str(words[0])[0] == "B":  # in a transaction nothing waits
-        twin.theirs("MULTI")
-        twin.theirs(*words)
-        twin.theirs("EXEC")
-    else:
-        twin.theirs(*words)
-    return reply
-
-
-@pytest.mark.parametrize("protocol", [2, 3])
-def test_replies_are_those_of_redis(server: RedisServer, protocol: int) -> None:
-    seed = SEED
-    words = CollectionCommands(seed)
-    with RedisTwin(server.port, protocol) as twin:
-        for _ in range(COMMANDS // TOGETHER):
-            commands = [words.command() for _ in range(TOGETHER)]
-            ours = [pair_up(twin, command) for command in commands]
-            replies = iter(twin.answers())
-            for command, mine in zip(commands, ours, strict=True):
-                theirs = next(replies)
-                if str(command[0])[0] == "B":
-                    next(replies)
-                    theirs = next(replies)[1][0]
-                assert comparable(command, mine) == comparable(command, theirs), f"seed {seed}: {command}"
 
 
 def reply_of(keyspace: Keyspace, *words: Word, protocol: Literal[2, 3] = 2, chance: int | None = None) -> Reply:

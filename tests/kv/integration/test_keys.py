@@ -1,16 +1,13 @@
-"""Strings, keys of any type and their time: random commands, each answered as a real Redis does."""
+"""SORT, SCAN and OBJECT against a real Redis, where test_command_fuzz.py compares their replies only in part."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from tests.support.kv.key_commands import TIMES, KeyCommands
-from tests.support.kv.redis_twin import RedisTwin, Reply, Word
+from tests.support.kv.key_commands import KeyCommands
+from tests.support.kv.redis_twin import RedisTwin, Word
 from tests.support.redis_server import RedisServer
 from tests.support.seeds import SEED
-
-COMMANDS = 16_000
-TOGETHER = 400
 
 
 @pytest.fixture(scope="module")
@@ -29,28 +26,6 @@ TO_SORT: list[list[Word]] = [
 ]
 
 
-def comparable(words: list[Word], reply: Reply | None) -> object:
-    """Without what depends on the order of a hash table."""
-    assert reply is not None
-    kind, value = reply
-    if words[0] == "OBJECT" and value in (b"int", b"embstr", b"listpack", b"hashtable"):
-        return "small"  # Redis calls a number INCRBYFLOAT has written no number; collections' names have a test of their own
-    if words[0] == "KEYS" and kind == "*":
-        return sorted(value)
-    if words[0] == "SCAN" and kind == "*":
-        return value[0], sorted(value[1][1])
-    return reply
-
-
-def is_same(words: list[Word], mine: Reply | None, theirs: Reply) -> bool:
-    if words[0] in TIMES and mine is not None and mine[0] == theirs[0] == ":" and mine[1] > 0:
-        unit = 1000 if str(words[0])[0] == "P" else 1
-        return abs(int(mine[1]) - int(theirs[1])) < 100 * unit  # Redis hears of it a little later
-    if words[0] in ("OBJECT", "MEMORY") and len(words) < 3:  # what they say without a key is the server's affair
-        return mine is not None and mine[0] == theirs[0] == "-"
-    return comparable(words, mine) == comparable(words, theirs)
-
-
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_sorting_is_that_of_redis(server: RedisServer, protocol: int) -> None:
     seed = SEED
@@ -64,16 +39,23 @@ def test_sorting_is_that_of_redis(server: RedisServer, protocol: int) -> None:
             assert mine == theirs, f"seed {seed}: {command}"
 
 
-@pytest.mark.parametrize("protocol", [2, 3])
-def test_replies_are_those_of_redis(server: RedisServer, protocol: int) -> None:
-    seed = SEED
-    words = KeyCommands(seed)
-    with RedisTwin(server.port, protocol) as twin:
-        for _ in range(COMMANDS // TOGETHER):
-            commands = [words.command() for _ in range(TOGETHER)]
-            commands.append(["KEYS", "*"])
-            ours = [twin.run(*command) for command in commands]
-            for command in commands:
+@pytest.mark.parametrize(
+    "options", [[], ["MATCH", "[a-c]*"], ["TYPE", "SET"], ["MATCH", "?", "TYPE", "string"]], ids=str
+)
+def test_complete_scan_returns_the_same_keys_as_redis(server: RedisServer, options: list[Word]) -> None:
+    with RedisTwin(server.port, 2) as twin:
+        for command in (["MSET", "a", 1, "d", 1, "bb", 1], ["SADD", "c", 1], ["SCAN", 0, "COUNT", 1000, *options]):
+            ours = twin.run(*command)
+            twin.theirs(*command)
+        assert ours is not None
+        assert sorted(ours[1][1][1]) == sorted(twin.answers()[-1][1][1][1])
+
+
+def test_string_encodings_are_named_as_in_redis(server: RedisServer) -> None:
+    writes: list[list[Word]] = [["SET", "k", value] for value in (7, "x" * 44, "x" * 45, 2**63)]
+    with RedisTwin(server.port, 2) as twin:
+        for write in [*writes, ["APPEND", "k", 1]]:
+            for command in (write, ["OBJECT", "ENCODING", "k"]):
+                ours = twin.run(*command)
                 twin.theirs(*command)
-            for command, mine, theirs in zip(commands, ours, twin.answers(), strict=True):
-                assert is_same(command, mine, theirs), f"seed {seed}: {command}: {mine}, and Redis {theirs}"
+            assert ours == twin.answers()[-1], write

@@ -1,4 +1,4 @@
-"""Random commands on hashes, lists, sets, sorted sets and streams, for differential tests."""
+"""Random commands on hashes, lists, sets, sorted sets and streams, for tests of a keyspace without a server."""
 
 import random
 from collections.abc import Callable

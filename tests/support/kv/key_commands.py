@@ -1,4 +1,4 @@
-"""Random commands on strings, keys and expiry times, for differential tests."""
+"""Random commands on strings, keys and expiry times, for tests of a keyspace without a server."""
 
 import random
 from collections.abc import Callable

@@ -20,7 +20,7 @@ def read_reply(text: bytes, at: int = 0) -> tuple[Reply, int] | None:
     kind, line, at = chr(text[at]), text[at + 1 : end], end + 2
     if (kind in "$*" and line == b"-1") or kind == "_":
         return (kind, None), at
-    if kind == "$":
+    if kind in "$=":
         end = at + int(line)
         return ((kind, text[at:end]), end + 2) if len(text) >= end + 2 else None
     if kind not in "*~%>":

@@ -1,0 +1,194 @@
+"""Fuzzes every command of the table against sanitized nodes, with a real Redis as the reference.
+
+FASTCORE_FUZZ_COMMANDS sets the number of commands; see docs/testing.md.
+"""
+
+import contextlib
+import os
+import socket
+import time
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import islice
+from typing import Any
+
+import pytest
+
+from fastcore.resp import pack_many
+from tests.support.kv.command_cases import PRIVATE_KEYS, Case, CaseGenerator, case_matches, is_data_command, normalize
+from tests.support.kv.command_generator import CommandGenerator, Spec, read_table
+from tests.support.kv.redis_twin import Reply, Word
+from tests.support.kv.sanitized_node import SanitizedNode, build_node, run_pipeline
+from tests.support.ports import free_ports
+from tests.support.redis_server import RedisServer
+from tests.support.seeds import SEED
+from tests.support.waiting import SECONDS, eventually
+
+COMMANDS = int(os.environ.get("FASTCORE_FUZZ_COMMANDS", "12000"))
+CASES_PER_PIPELINE = 300
+COMMANDS_PER_RESTART = min(COMMANDS // 3, 10_000)
+ELECTION_ERRORS = (b"MOVED", b"UNKNOWN", b"CLUSTERDOWN", b"TRYAGAIN", b"UNBLOCKED")
+DISRUPTIVE = {"client|pause", "client|kill", "config|set"}
+"""These would disturb the test's other connections."""
+
+READ_ALL: dict[bytes, list[Word]] = {
+    b"string": ["get"],
+    b"list": ["lrange", 0, -1],
+    b"set": ["smembers"],
+    b"zset": ["zrange", 0, -1, "WITHSCORES"],
+    b"hash": ["hgetall"],
+    b"stream": ["xrange", "-", "+"],
+    b"none": ["get"],
+}
+
+
+@dataclass
+class Servers:
+    redis: RedisServer
+    standalone: SanitizedNode
+    cluster: list[SanitizedNode]
+
+    def leader(self) -> SanitizedNode:
+        def find() -> SanitizedNode | None:
+            return next((n for n in self.cluster if run_pipeline(n.port, [["DEL", "{a}"]])[0][0] == ":"), None)
+
+        return eventually(find, "a leader", 3 * SECONDS)
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
+    build_node()
+    folder, peer_ports = tmp_path_factory.mktemp("fuzz"), free_ports(3)
+    with contextlib.ExitStack() as stack:
+        redis = stack.enter_context(contextlib.closing(RedisServer(folder, {"databases": "1"})))
+        nodes = []
+        for number in range(4):
+            nodes.append(SanitizedNode(folder / f"node-{number}", number, peer_ports))
+            stack.callback(nodes[-1].stop)
+        yield Servers(redis, nodes[0], nodes[1:])
+
+
+def table_of(port: int) -> list[Spec]:
+    return read_table(*run_pipeline(port, [["COMMAND"], ["COMMAND", "DOCS"]], protocol=3))
+
+
+def dump(port: int, keep_until_ms: int, is_redis: bool = False) -> dict[bytes, tuple[Any, ...]]:
+    """Return the type, value, expiry time and size of each key that does not expire before `keep_until_ms`."""
+
+    def read(commands: list[list[Word]]) -> list[Reply]:
+        return run_pipeline(port, [["PING" if is_redis else "READONLY"], *commands])[1:]
+
+    keys = [key for _, key in read([["KEYS", "*"]])[0][1]]
+    types = [kind for _, kind in read([["TYPE", key] for key in keys])]
+    commands: list[list[Word]] = []
+    for key, kind in zip(keys, types, strict=True):
+        name, *rest = READ_ALL.get(kind, ["get"])
+        commands += [[name, key, *rest], ["PEXPIRETIME", key], ["MEMORY", "USAGE", key]]
+    replies = iter(read(commands))
+    found = {key: (kind, *islice(replies, 3)) for key, kind in zip(keys, types, strict=True)}
+    return {key: row for key, row in found.items() if row[2][0] != ":" or row[2][1] == -1 or row[2][1] > keep_until_ms}
+
+
+def comparable_with_redis(keys: dict[bytes, tuple[Any, ...]]) -> dict[bytes, Any]:
+    return {
+        key: (kind, normalize(str(READ_ALL[kind][0]), value), expiry[1] == -1)
+        for key, (kind, value, expiry, _) in keys.items()
+        if not key.startswith(PRIVATE_KEYS)
+    }
+
+
+def check_data(servers: Servers, victim: SanitizedNode) -> None:
+    """Check that the data equals that of Redis, survives crashes, and is the same on all replicas."""
+    limit = int(time.time() + 3600) * 1000
+    reference = comparable_with_redis(dump(servers.redis.port, limit, is_redis=True))
+    before = dump(servers.standalone.port, limit)
+    assert comparable_with_redis(before) == reference
+    servers.standalone.crash_and_restart()
+    assert dump(servers.standalone.port, limit) == before
+
+    victim.crash_and_restart()
+    marker = os.urandom(8).hex().encode()
+    write, read = [["SET", "{a}scratch-marker", marker]], [["READONLY"], ["GET", "{a}scratch-marker"]]
+    eventually(lambda: run_pipeline(servers.leader().port, write)[0][0] == "+", "a write")
+    eventually(lambda: all(run_pipeline(n.port, read)[1][1] == marker for n in servers.cluster), "the replicas")
+    replicas = [dump(node.port, limit) for node in servers.cluster]
+    assert replicas[1] == replicas[0]
+    assert replicas[2] == replicas[0]
+    assert comparable_with_redis(replicas[0]) == reference
+
+
+def is_election_error(reply: Reply) -> bool:
+    return reply[0] == "-" and reply[1].startswith(ELECTION_ERRORS)
+
+
+def run_cases(servers: Servers, cases: list[Case], protocol: int, succeeded: Counter[str]) -> bool:
+    """Run the cases everywhere and compare the replies. Return False if an election interrupted them."""
+    requests = [request for case in cases for request in case.ours]
+    results = {
+        "standalone node": run_pipeline(servers.standalone.port, requests, protocol),
+        "cluster": run_pipeline(servers.leader().port, requests, protocol),
+    }
+    if any(map(is_election_error, results["cluster"])):
+        return False
+    reference = run_pipeline(servers.redis.port, [request for case in cases for request in case.theirs], protocol)
+    for server, replies in results.items():
+        ours_left, theirs_left = iter(replies), iter(reference)
+        for case in cases:
+            ours, theirs = list(islice(ours_left, len(case.ours))), list(islice(theirs_left, len(case.theirs)))
+            assert case_matches(case, ours, theirs, protocol), (
+                f"seed {SEED}, {server}, RESP{protocol}, {case.wrapper}: {[c.words for c in case.commands]!r:.2000}\n"
+                f"fastcore: {ours!r:.2000}\nRedis: {theirs!r:.2000}"
+            )
+            if len(case.commands) == 1 and case.wrapper in ("plain", "blocking") and ours[0][0] != "-":
+                succeeded[case.commands[0].spec.name] += 1
+    return True
+
+
+def flush(servers: Servers) -> None:
+    for port in (servers.redis.port, servers.standalone.port):
+        run_pipeline(port, [["FLUSHALL"]])
+    flush_and_confirm = [["DEL", "{a}"], ["FLUSHALL"], ["DEL", "{a}"]]
+    eventually(
+        lambda: all(kind != "-" for kind, _ in run_pipeline(servers.leader().port, flush_and_confirm)), "a flush"
+    )
+
+
+@pytest.mark.timeout(300 + COMMANDS // 100)
+def test_commands_match_redis_on_all_replicas_and_after_crashes(servers: Servers) -> None:
+    generator = CaseGenerator(SEED, table_of(servers.standalone.port), table_of(servers.redis.port))
+    succeeded = Counter[str]()
+    sent = pipelines = restarts = interruptions = 0
+    flush(servers)
+    while sent < COMMANDS:
+        cases = [case for _ in range(CASES_PER_PIPELINE) for case in generator.generate()]
+        pipelines += 1
+        if run_cases(servers, cases, 2 + pipelines % 2, succeeded):
+            sent += sum(len(case.commands) for case in cases)
+        else:
+            interruptions += 1
+            assert interruptions < 20 + pipelines // 2, "the cluster keeps losing its leader"
+            flush(servers)
+        if sent >= min((restarts + 1) * COMMANDS_PER_RESTART, COMMANDS):
+            restarts += 1
+            check_data(servers, servers.cluster[restarts % 3])
+    never = [spec.name for spec in generator.specs if not succeeded[spec.name]]
+    assert len(never) <= len(generator.specs) // 20, f"the generator produces no valid arguments for {never}"
+    print(f"{sent} commands, {restarts} restarts, {interruptions} interruptions; never successful: {never}")
+
+
+@pytest.mark.timeout(300 + COMMANDS // 100)
+def test_server_and_connection_commands_never_crash_a_node(servers: Servers) -> None:
+    table = table_of(servers.standalone.port)
+    specs = [spec for spec in table if not is_data_command(spec) and spec.name not in DISRUPTIVE]
+    generator = CommandGenerator(SEED)
+    for i in range(COMMANDS // 50):
+        node = [servers.standalone, *servers.cluster][i % 4]
+        commands = [generator.generate(spec).words for spec in generator.random.choices(specs, k=8)]
+        with socket.create_connection(("127.0.0.1", node.port), 3 * SECONDS) as connection:
+            connection.sendall(pack_many(commands))
+            connection.shutdown(socket.SHUT_WR)
+            with contextlib.suppress(ConnectionResetError):
+                while connection.recv(1 << 20):
+                    pass
+        assert run_pipeline(node.port, [["PING"]]) == [("+", b"PONG")], commands

@@ -1,0 +1,222 @@
+"""Wraps generated commands in MULTI, ONCE or a script, and compares their replies with those of Redis.
+
+Where Redis does not define a result, the command runs on a scratch copy of its key. The other keys then stay comparable
+with Redis, and scratch keys are still compared between replicas and across restarts.
+"""
+
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from tests.support.kv.command_generator import Command, CommandGenerator, Spec
+from tests.support.kv.redis_twin import Reply, Word
+
+PRIVATE_KEYS = (b"{a}scratch", b"fastcore:once:")
+"""Prefixes of the keys that may differ from those in Redis."""
+
+SCRIPT = """
+local replies, at = {}, 1
+while at <= #ARGV do
+    local last = at + ARGV[at]
+    replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, last))
+    at = last + 1
+end
+return replies
+"""
+
+UNORDERED = {"smembers", "sinter", "sunion", "sdiff", "hkeys", "hvals", "keys"}
+RANDOM = {"spop", "srandmember", "hrandfield", "zrandmember"}
+IMPLEMENTATION_DEFINED = {"scan", "sscan", "hscan", "zscan", "randomkey", "dbsize", "object", "memory"}
+TIME_TOLERANCE = {"ttl": 600, "expiretime": 600, "pttl": 600_000, "pexpiretime": 600_000}
+RARE = {"flushall": 0.03, "flushdb": 0.03, "del": 0.3, "unlink": 0.3}
+FREQUENT = {"set", "rpush", "sadd", "zadd", "hset", "xadd"}
+
+
+@dataclass
+class Case:
+    """`ours` and `theirs` are the requests to fastcore and to Redis; `theirs` is empty if Redis is no reference."""
+
+    wrapper: str
+    commands: list[Command]
+    ours: list[list[Word]]
+    theirs: list[list[Word]]
+
+
+def is_data_command(spec: Spec) -> bool:
+    return bool(spec.flags & {"write", "readonly"}) and spec.group != "scripting" and spec.name != "once"
+
+
+def _integers(words: list[bytes]) -> list[int]:
+    return [int(word) for word in words if re.fullmatch(rb"-?\d+", word)]
+
+
+def _depends_on_timing(command: Command) -> bool:
+    """Return whether the key may expire during the test, or two relative TTLs are compared."""
+    if command.spec.group == "stream":
+        return False
+    ttls = _integers(command.values("seconds", "milliseconds"))
+    return any(0 < ttl < 10**7 or command.has_token(b"GT", b"LT") for ttl in ttls)
+
+
+def _relies_on_c_parsing(command: Command) -> bool:
+    """Return whether Redis may accept or reject an argument only because of how C parses numbers."""
+    numbers = command.values("cursor", "id", "start", "end", "stop", "threshold", "min", "max")
+    is_id = command.spec.group == "stream" or bool(command.values("cursor"))
+    if any(b"\0" in word or (is_id and re.match(rb"[ +]\d|$", word)) for word in numbers):
+        return True
+    if command.spec.name == "scan" and any(not 0 <= cursor < 2**63 for cursor in _integers(numbers)):
+        return True  # A cluster never returns such a cursor, and rejects it.
+    with suppress(ValueError):  # Redis overflows and calls such a timeout negative.
+        return any(float(word) * 1000 >= 2**63 for word in command.values("timeout"))
+    return False
+
+
+def _is_lexical(command: Command) -> bool:
+    return "lex" in command.spec.name or command.has_token(b"BYLEX")
+
+
+def _has_random_result(command: Command) -> bool:
+    name = command.spec.name
+    if name in ("sort", "sort_ro"):  # Redis leaves the order of equal weights and of sets open; see test_keys.py.
+        return command.has_token(b"BY", b"STORE")
+    if name in ("xadd", "xtrim"):  # "~" allows any number of entries to stay.
+        return b"*" in command.words or command.has_token(b"~")
+    return name in RANDOM
+
+
+class CaseGenerator:
+    def __init__(self, seed: int, table: list[Spec], redis_table: list[Spec]) -> None:
+        self._generator = CommandGenerator(seed)
+        self._random = self._generator.random
+        self._redis = {spec.name: spec for spec in redis_table}
+        self.specs = [spec for spec in table if is_data_command(spec)]
+        self._weights = [RARE.get(spec.name, 8 if spec.name in FREQUENT else 1) for spec in self.specs]
+        self._tokens = 0
+
+    def generate(self) -> list[Case]:
+        """Return a case, after those that prepare its keys."""
+        wrapper = self._random.choice(["plain", "plain", "plain", "multi", "once", "script"])
+        command = self._command(wrapper)
+        if not command.values("key"):  # A cluster allows these only at the top level.
+            return [self._wrap("plain", [command])]
+        if not self._is_ordinary(command, wrapper):
+            return [*self._use_scratch_keys(command), self._wrap(wrapper, [command])]
+        others = [self._command(wrapper) for _ in range(self._random.randrange(5) * (wrapper in ("multi", "script")))]
+        return [
+            self._wrap(wrapper, [command, *(c for c in others if c.values("key") and self._is_ordinary(c, wrapper))])
+        ]
+
+    def _command(self, wrapper: str) -> Command:
+        while True:
+            [spec] = self._random.choices(self.specs, self._weights)
+            if wrapper != "once" or ("write" in spec.flags and "blocking" not in spec.flags):
+                return self._generator.generate(spec, may_block=wrapper != "plain")
+
+    def _has_reference(self, command: Command, wrapper: str) -> bool:
+        name = command.spec.name
+        if name not in self._redis or command.has_token(b"IFEQ") or _depends_on_timing(command):
+            return False
+        if _relies_on_c_parsing(command):
+            return False
+        if wrapper == "multi" and "|" in name and (command.values("extra") or not command.values("key")):
+            return False  # Redis checks the arity of a subcommand when it is queued, and we check it when it runs.
+        if wrapper == "script" and "blocking" in command.spec.flags:  # Redis 7.0 refuses some; 7.2 runs them, as we do.
+            return False
+        return name not in RANDOM or all(count > -(10**5) for count in _integers(command.values("count")))
+
+    def _is_ordinary(self, command: Command, wrapper: str) -> bool:
+        return self._has_reference(command, wrapper) and not _has_random_result(command) and not _is_lexical(command)
+
+    def _use_scratch_keys(self, command: Command) -> list[Case]:
+        """Replace the command's keys with scratch copies, and return the cases that make those."""
+        requests: list[list[Word]] = []
+        by_lex = _is_lexical(command)
+        for i, role in enumerate(command.roles):
+            if role in ("key", "extra"):
+                key, scratch = command.words[i], b"{a}scratch%d" % self._random.randrange(40)
+                # Lexical ranges are defined only for equal scores.
+                copy: list[Word] = ["ZUNIONSTORE", scratch, 1, key, "WEIGHTS", 0] if by_lex else ["COPY", key, scratch]
+                requests += [["DEL", scratch], copy]
+                command.words[i] = scratch
+        return [Case("setup", [], requests, requests)]
+
+    def _wrap(self, wrapper: str, commands: list[Command]) -> Case:
+        ours: list[list[Word]] = [list(command.words) for command in commands]
+        theirs = ours
+        if wrapper == "multi":
+            ours = theirs = [["MULTI"], *ours, ["EXEC"]]
+        elif wrapper == "script":
+            ours = theirs = [["EVAL", SCRIPT, 1, "{a}", *(word for words in ours for word in (len(words), *words))]]
+        elif wrapper == "once":
+            self._tokens += 1
+            ours = [["ONCE", self._tokens, 10**10, *ours[0]]] * 2
+        elif "blocking" in commands[0].spec.flags:  # Redis would round the timeout up to 100 ms.
+            wrapper, theirs = "blocking", [["MULTI"], *ours, ["EXEC"]]
+        has_reference = all(self._has_reference(command, wrapper) for command in commands)
+        return Case(wrapper, commands, ours, theirs if has_reference else [])
+
+
+def _shape(reply: Reply) -> Any:
+    kind, value = reply
+    return (kind, [_shape(item) for item in value]) if isinstance(value, list) else (kind, value is None)
+
+
+def _with_floats(reply: Reply) -> Any:
+    """Redis 7.0 prints scores with more digits than needed."""
+    kind, value = reply
+    if isinstance(value, list):
+        return kind, [_with_floats(item) for item in value]
+    with suppress(ValueError):
+        return (kind, float(value)) if kind == "$" and value and b"n" not in value else reply
+    return reply
+
+
+def normalize(name: str, reply: Reply) -> Any:
+    """Remove what Redis leaves open from a successful reply to the command `name`."""
+    kind, value = reply
+    if not isinstance(value, list):
+        return _with_floats(reply) if name.lstrip("b").startswith("z") else reply
+    if name.startswith("sort"):  # Redis compares with strcoll, which stops at a NUL byte.
+        return kind, [item[1] and item[1].partition(b"\0")[0] for item in value]
+    if name == "keys":
+        return kind, sorted(item for item in value if not item[1].startswith(PRIVATE_KEYS))
+    if name == "hgetall" and kind == "*":
+        return kind, sorted(zip(value[::2], value[1::2], strict=True))
+    if name in UNORDERED or name == "hgetall":
+        return kind, sorted(value)
+    return _with_floats(reply) if name.lstrip("b").startswith("z") else reply
+
+
+def replies_match(command: Command, ours: Reply, theirs: Reply) -> bool:
+    name = command.spec.name
+    if ours == theirs:
+        return True
+    if name.partition("|")[0] in IMPLEMENTATION_DEFINED:
+        return (ours[0] == "-") == (theirs[0] == "-") or name in ("object|freq", "object|idletime")
+    if "-" in (ours[0], theirs[0]):  # SORT parses weights as C does.
+        return name.startswith("sort") and {ours[0], theirs[0]} != {"-"} and "converted into" in repr((ours, theirs))
+    if name in TIME_TOLERANCE:
+        return min(ours[1], theirs[1]) >= 0 and abs(ours[1] - theirs[1]) < TIME_TOLERANCE[name]
+    if _has_random_result(command):
+        return ours[0] == theirs[0] if name.startswith("sort") else _shape(ours) == _shape(theirs)
+    return bool(normalize(name, ours) == normalize(name, theirs))
+
+
+def case_matches(case: Case, ours: list[Reply], theirs: list[Reply], protocol: int) -> bool:
+    """Return whether fastcore's replies to a case agree with those of Redis."""
+    if case.wrapper == "once" and ours[0] != ours[1]:
+        return False
+    if not theirs or case.wrapper == "setup":
+        return True
+    mine, reference = ours[-1], theirs[-1]
+    if case.wrapper == "once" and (protocol == 3 or b"'once'" in repr(mine).encode()):  # ONCE always replies in RESP2.
+        return (mine[0] == "-") == (reference[0] == "-")
+    if case.wrapper == "blocking":
+        reference = theirs[1] if theirs[1][0] == "-" else reference[1][0]
+        if mine[1] is None:
+            return reference[1] is None
+    elif case.wrapper in ("multi", "script") and mine[0] == reference[0] == "*":
+        pairs = zip(case.commands, mine[1], reference[1], strict=True)
+        return all(replies_match(*pair) for pair in pairs)
+    return replies_match(case.commands[0], mine, reference)
