@@ -36,7 +36,8 @@ function describeValue(value) {
 
 const describe = (doc) => JSON.stringify(roots(doc).map(describeValue));
 
-const WORDS = ["a", "bc", " word", "é", "日本語", "😀", "🌀🏆", "x😀y", "👨‍👩‍👧", "\n", "\0", "\ufeff", "\ud83d"];
+// No lone surrogates: when Yjs splits text after one, it overwrites the next character in the author's copy only.
+const WORDS = ["a", "bc", " word", "é", "日本語", "😀", "🌀🏆", "x😀y", "👨‍👩‍👧", "\n", "\0", "\ufeff"];
 const SCALARS = [
   null, true, false, 0, -0, -1, 2 ** 31, 2 ** 53 - 1, 0.5, 0.1, 1e300, NaN, -Infinity, 5n, 2n ** 60n, -(2n ** 63n), "", "😀",
 ];
@@ -123,7 +124,7 @@ class RandomEdits {
   editText(text, at, count) {
     // Yjs splits a surrogate pair locally, and tells nobody, if formatting it changes nothing. New values avoid that.
     const attributes = () => ({ [this.pick(["bold", "link"])]: this.call(() => this.serial++, () => [this.serial++]) });
-    const embed = () => this.call(() => ({ z: 1e300, a: [this.pick(WORDS), null] }), () => new Y.Map());
+    const embed = () => this.call(() => ({ z: 1e300, a: [this.pick(WORDS), "\ud83d", null] }), () => new Y.Map());
     this.call(
       () => text.insert(at, this.pick(WORDS)),
       () => this.several(() => text.insert(text.length, this.pick(WORDS))),

@@ -56,6 +56,14 @@ console.error = (...details) => { // y-protocols only logs an update that it can
   process.exitCode = 1;
 };
 
+function assertSame(actual, expected, subject) {
+  if (actual === expected) return;
+  let at = 0;
+  while (actual[at] === expected[at]) at++;
+  const excerpt = (content) => content.slice(Math.max(0, at - 80), at + 80).toWellFormed();
+  throw new Error(`${subject} has\n${excerpt(actual)}\nbut the reference has\n${excerpt(expected)}`);
+}
+
 class History {
   constructor(name, referenceUrl) {
     this.room = `history-${name}`;
@@ -164,8 +172,8 @@ class History {
   async compare() {
     await this.settle();
     const expected = await this.download(this.referenceUrl);
-    assert.strictEqual(await this.download(url), expected, "a late joiner differs from the reference");
-    for (const { doc } of this.editors) assert.strictEqual(describe(doc), expected, "an editor differs from the reference");
+    assertSame(await this.download(url), expected, "a late joiner");
+    for (const { doc } of this.editors) assertSame(describe(doc), expected, "an editor");
   }
 
   close() {
@@ -190,7 +198,8 @@ async function main() {
     await once(input, "line");
     await Promise.all(wave.map(async (history, index) => {
       const error = begun[index].reason ?? await history.finish().catch((reason) => reason);
-      write({ history: names[index], error: error ? [error.stack, error.actual, error.expected].join("\n") : null });
+      if (error) console.warn(`${history.room}: ${error.message}`);
+      write({ history: names[index], error: error?.stack ?? null });
       history.close();
     }));
   }
