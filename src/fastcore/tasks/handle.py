@@ -36,8 +36,11 @@ class Handle(Generic[R]):
 
     @property
     def state(self) -> str:
-        """scheduled, enqueued, working, failed (it will be tried again), success, dead, cancelled; unknown: it has
-        ended and has no `track`, or that is over, or what it comes after has not ended."""
+        """One of pending, scheduled, enqueued, working, failed (it will be retried), success, dead, cancelled, unknown.
+
+        A job is pending if it is a later step of a workflow, or was just committed in a transaction. It is unknown if
+        it never existed, or has ended and its result is not kept.
+        """
         return self._known().state
 
     @property
@@ -83,6 +86,10 @@ class Handle(Generic[R]):
         if known.state == "success":
             result: R = self._task.signature.decode_result(known.result)
             return result
+        if known.waits_for:  # An earlier job has failed, and its own error says more than its batch's.
+            for one in self._before:
+                if (earlier := one._known()).state in ("dead", "cancelled"):
+                    raise failed(one.id, earlier)
         raise failed(self.id, known)
 
 

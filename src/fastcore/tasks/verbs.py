@@ -38,6 +38,7 @@ class Track(Struct):
     desc: str | None = None
     result: Any = None
     failure: dict[str, Any] | None = None
+    waits_for: str | None = None
 
     @property
     def is_final(self) -> bool:

@@ -16,6 +16,7 @@ from tests.support.contracts.tasks_duplicates import Duplicates
 from tests.support.contracts.tasks_limits import Limits
 from tests.support.contracts.tasks_links import Links
 from tests.support.contracts.tasks_operators import Operators
+from tests.support.contracts.tasks_steps import Steps
 
 
 class Jobs(Contract):
@@ -355,5 +356,5 @@ class Jobs(Contract):
         assert bench.counts() == {}
 
 
-class StoreContract(Jobs, Links, Limits, Operators, Duplicates):
+class StoreContract(Jobs, Links, Steps, Limits, Operators, Duplicates):
     """All of it."""

@@ -194,6 +194,9 @@ class Chaos:
             producer.process.terminate()
         for producer in self._producers:
             assert producer.process.wait(DRAINED_WITHIN) == 0
+        if self._postgres is not None:  # A Faktory worker keeps a job whose fetch reply was lost until the worker ends.
+            for worker in [worker for worker in self._workers if worker.about.kind == "worker"]:
+                self._replace(worker)
         broker = self.brokers[0]
         with broker.connect() as operator:
 

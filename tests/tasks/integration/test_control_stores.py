@@ -1,12 +1,16 @@
 """The control plane over a real broker, on a directory and on a database: the same answers."""
 
+import json
+import random
+import urllib.error
+import urllib.request
 from collections.abc import Iterator
 
 import pytest
 
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 
 @pytest.fixture(scope="module", params=["embedded", "postgres"])
@@ -64,3 +68,79 @@ def test_a_day_at_the_control_plane(broker: BrokerProcess) -> None:
         broker.post("/jobs", [{"jobtype": "t", "args": [number], "queue": "mail"} for number in range(120)])
         broker.ask("DELETE", "/queues/mail")
         assert broker.counts() == {}
+
+
+def test_later_step_of_a_chain_is_pending(broker: BrokerProcess) -> None:
+    last = {"jid": "last", "jobtype": "t", "args": []}
+    broker.post("/jobs", {**last, "jid": "first", "custom": {"then": [last]}})
+    assert broker.get("/jobs/last") == {"jid": "last", "state": "pending", "waits_for": "first"}
+    broker.ask("DELETE", "/jobs/first")
+
+
+def test_hostile_values_do_not_affect_the_store(broker: BrokerProcess) -> None:
+    """Each request may fail or succeed, but neither as an internal error nor by taking the store down."""
+    strings = ["a\\u0000b", "a\0b", "\\ud800", *(random.Random(0).randbytes(n).hex() for n in (200, 40_000))]
+    values = ["1e999", "-1e308", "9" * 400, "null", *("[" * depth + "]" * depth for depth in (505, 960, 3000))]
+    job = '"jobtype":"t","args":[],"queue":"hostile"'
+    with_string = [
+        *("TRACK GET S", "TRACK WAIT S", 'TRACK SET {"jid":"S","percent":1}', 'CANCEL ["S"]', 'ACK {"jid":"S"}'),
+        *(
+            "QUEUE PAUSE S",
+            'QUEUE LIMIT S {"rate":1}',
+            "QUEUE REMOVE S",
+            "BATCH COMMIT S",
+            "BATCH OPEN S",
+            "CRON REMOVE S",
+        ),
+        *('BEAT {"wid":"S"}', 'FETCHB {"queues":["S"],"wait":0}', 'BATCH NEW {"description":"S"}'),
+        f'PUSH {{"jid":"S",{job}}}',
+        *(
+            f'PUSH {{"jid":"J",{job},"custom":{{{custom}}}}}'
+            for custom in ('"bid":"S"', '"limit":{"key":"S","rate":1}')
+        ),
+    ]
+    with_value = [
+        *('BEAT {"wid":"w","rss_kb":V}', 'REPORT {"failed":[{"jid":"J","token":V,"retry_in":V}]}'),
+        'PUSH {"jid":"J","jobtype":"t","queue":"hostile","args":[V],"custom":{"unique_for":1}}',
+        *(f'PUSH {{"jid":"J",{job},{member}}}' for member in ('"other":V', '"reserve_for":V', '"custom":{"mine":V}')),
+        'BATCH NEW {"success":{"jobtype":"t","args":[V]}}',
+        *(
+            'CRON SET {"name":"s","every":86400,"job":V}',
+            'CRON SET {"name":"s","every":86400,"job":{"jobtype":"t","args":[V]}}',
+        ),
+    ]
+    requests = [
+        request.replace('"S"', f'"{text}"').replace(" S ", f" {text} ")
+        for request in (f"{one} " for one in with_string)
+        for text in strings
+    ]
+    requests += [
+        request.replace(":V", f":{value}").replace("[V", f"[{value}") for request in with_value for value in values
+    ]
+    failures = []
+    with broker.connect("w") as peer:
+        for number, request in enumerate(requests):
+            verb, _, argument = request.strip().replace('"J"', f'"job{number}"').partition(" ")
+            try:
+                peer.ask(verb, argument)
+            except OSError as error:
+                if not str(error).startswith("ERR") or "in its log" in str(error):
+                    failures.append((request[:40], str(error)[:100]))
+        assert failures == []
+        with pytest.raises(OSError, match="queue name must"):
+            peer.fetch("q" * 256)
+        for value in values:
+            body = f'{{"jobtype":"t","queue":"hostile","args":[{value}]}}'.encode()
+            try:
+                url, headers = f"http://127.0.0.1:{broker.control}/jobs", {"Content-Type": "application/json"}
+                urllib.request.urlopen(urllib.request.Request(url, body, headers), timeout=SECONDS).close()
+            except urllib.error.HTTPError as error:
+                with error:
+                    assert error.code == 400
+        for listed in broker.get("/jobs?state=ready"):
+            broker.get(f"/jobs/{listed['jid']}")
+        assert json.loads(peer.ask("FETCHB", {"queues": ["hostile"], "n": 1000}))
+        assert broker.get("/workers") and broker.get("/schedules") and broker.ready()
+        assert not [line for line in broker.log if "Traceback" in line or "the store" in line]
+        peer.ask("CRON", "REMOVE s")
+        peer.ask("FLUSH")

@@ -268,7 +268,7 @@ def test_job_that_ends_while_it_is_read_is_never_unknown(brokers: Brokers) -> No
 
     def run_and_acknowledge(statement: str, *parameters: Any) -> Any:
         rows = run(statement, *parameters)
-        if "fastcore.tracks" in statement:
+        if "fastcore.track" in statement:
             worker.ack("a")
         return rows
 

@@ -13,9 +13,10 @@ from contextlib import ExitStack
 from itertools import cycle
 from pathlib import Path
 
+import psycopg
 import pytest
 
-from fastcore.tasks import Unavailable
+from fastcore.tasks import Unavailable, chain, chord
 from fastcore.tasks.client import Client
 from tests.support.ports import free_ports
 from tests.support.postgres_server import PostgresServer, binary
@@ -173,3 +174,19 @@ def test_each_job_runs_once_while_brokers_behind_haproxy_restart(deployment: Dep
     expected = [f"quick {number}" for number in range(990)]
     expected += [f"{event} {gate}" for gate in gates for event in ("begins", "ends")]
     assert Counter(worker.lines()) == Counter(expected)
+
+
+@pytest.mark.full
+def test_get_waits_for_transactional_jobs_and_later_steps(deployment: Deployment, database: PostgresServer) -> None:
+    broker = deployment.broker()
+    deployment.worker(broker.port, "--concurrency", "1")
+    deployment.enqueue_to(broker.port)
+    with psycopg.connect(database.dsn) as connection:
+        for number in range(10):
+            handle = jobs.double.enqueue_with(connection, number)
+            connection.commit()
+            assert handle.get(SECONDS) == 2 * number
+    last = chain(jobs.double.job(1), jobs.double.job()).enqueue(in_=1)
+    assert jobs.double.handle(last.id).get(SECONDS) == 4
+    callback = chord([jobs.nap.job(1)], jobs.double.options(takes_result=False).job(3)).enqueue()
+    assert jobs.double.handle(callback.id).get(SECONDS) == 6

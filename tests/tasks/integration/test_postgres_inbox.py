@@ -5,11 +5,13 @@ from collections.abc import Iterator
 from itertools import count
 from typing import Any
 
+import msgspec
 import psycopg
 import pytest
 
+from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.postgres import PostgresStore
+from fastcore_services.tasks.postgres import PostgresStore, lanes
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
 
@@ -140,3 +142,65 @@ def test_it_does_not_matter_who_leads(bench: Bench, application: Application) ->
     other.later(1)
     assert other.counts() == {"ready": 2}
     other.store.close()
+
+
+BAD_MEMBERS = {
+    "deep": '"args":' + "[" * 1100 + "]" * 1100,
+    "almost-too-deep-to-parse": '"args":' + "[" * 950 + "]" * 950,
+    "deep-unknown-member": '"args":[],"other":' + '{"a":' * 1100 + "1" + "}" * 1100,
+    "deep-steps": '"args":[]' + ',"custom":{"then":[{"jobtype":"t","args":[]' * 400 + "}]}" * 400,
+    "huge-number": '"args":[1e999],"custom":{"unique_for":60}',
+    "huge-retry": '"args":[],"retry":' + "9" * 5000,
+    "nul-in-queue": r'"args":[],"queue":"a\u0000b"',
+    "time-overflow": '"args":[],"at":"0001-01-01T00:00:00+23:59"',
+    "steps-of-wrong-type": '"args":[],"custom":{"then":[5,null,{"jid":{}}]}',
+    "repeated-member": '"args":[],"custom":{"then":[{"jid":5,"jid":"b","jobtype":"t","args":[]}]}',
+    "oversized": '"args":["' + "x" * (17 << 20) + '"]',
+}
+
+
+@pytest.mark.parametrize("fault", [*list(BAD_MEMBERS)[:-1], pytest.param("oversized", marks=pytest.mark.full)])
+def test_bad_job_is_dead_lettered_under_its_id_and_stops_nothing(
+    bench: Bench, application: Application, fault: str
+) -> None:
+    connection = application.connect()
+    application.push_texts(connection, '{"jid":"bad","jobtype":"t",' + BAD_MEMBERS[fault] + "}")
+    application.push(connection, "good")
+    connection.commit()
+    for _ in range(2):
+        bench.later(1)
+    assert bench.jids("dead") == ["bad"] and bench.all_taken() == ["good"]
+
+
+def test_jobs_without_a_producer_are_dead_lettered_at_the_queue_limit(
+    bench: Bench, application: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench.push("first", queue="q", custom={"then": [{"jid": "step", "jobtype": "t", "args": [], "queue": "new"}]})
+    monkeypatch.setattr(lanes, "LANES_MAX", 1)
+    connection = application.connect()
+    application.push(connection, "inbox", queue="new")
+    connection.commit()
+    bench.store.set_schedule(Schedule("s", msgspec.Raw(b'{"jobtype":"t","args":[],"queue":"new"}'), every=1), bench.now)
+    bench.later(1)
+    bench.ack(bench.taken("q"))
+    assert bench.counts() == {"dead": 3}
+
+
+def test_committed_job_and_its_steps_are_pending_in_the_inbox(bench: Bench, application: Application) -> None:
+    connection = application.connect()
+    last = {"jid": "c", "jobtype": "t", "args": []}
+    application.push(connection, "a", custom={"then": [{**last, "jid": "b", "custom": {"then": [last]}}]})
+    assert bench.store.track("a", bench.now).state == "unknown"
+    connection.commit()
+    assert [bench.store.track(jid, bench.now).state for jid in "abc"] == ["pending"] * 3
+    bench.later(1)
+    assert [bench.store.track(jid, bench.now).state for jid in "abc"] == ["enqueued", "pending", "pending"]
+
+
+def test_committed_job_can_be_cancelled_in_the_inbox(bench: Bench, application: Application) -> None:
+    connection = application.connect()
+    application.push(connection, "a", "b")
+    connection.commit()
+    assert bench.store.cancel(["a"], bench.now) == {"a": "cancelled"}
+    bench.later(1)
+    assert bench.all_taken() == ["b"]

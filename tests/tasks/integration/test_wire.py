@@ -140,7 +140,7 @@ def test_pipelined_requests_are_answered_in_order(broker: BrokerProcess) -> None
         ("PUSH []", "Expected `object`"),
         ('PUSH {"jid":"x","jobtype":"t"}', "missing required field `args`"),
         ('PUSH {"jid":"x","jobtype":"t","args":[NaN]}', r"malformed.*byte 33"),
-        ("PUSH " + '{"jid":"x","jobtype":"t","args":' + "[" * 5000 + "]" * 5000 + "}", "recursion depth"),
+        ("PUSH " + '{"jid":"x","jobtype":"t","args":' + "[" * 5000 + "]" * 5000 + "}", "nested more than"),
         ('PUSH {"jid":"x","jobtype":"t","args":["\\xff"]}', "invalid escaped"),
         ('PUSH {"jid":"x","jobtype":"t","args":5}', "Expected `array`.*args"),
         ("PUSHB {}", "Expected `array`"),

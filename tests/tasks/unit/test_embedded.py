@@ -7,6 +7,7 @@ import pytest
 
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.embedded import EmbeddedStore
+from fastcore_services.tasks.embedded.waiting import QUEUES_MAX
 from fastcore_services.tasks.store import JobStore, Rules, StoreFailed
 from tests.support.contracts.tasks_bench import NOW, Bench, S
 
@@ -101,4 +102,18 @@ def test_a_push_and_the_lease_that_follows_take_one_sync(tmp_path: Path) -> None
             assert len(store.claim(worker, ["default"], 1, NOW)) == 1
         store.sync()
         assert log.stats().log.syncs == before + 1
+    store.close()
+
+
+def test_queue_limit_refuses_new_queues_and_the_store_still_opens() -> None:
+    disk = SimDisk()
+    store = EmbeddedStore(disk, None, 0)
+    jobs = [b'{"jid":"%d","jobtype":"t","args":[],"queue":"q%d"}' % (n, n) for n in range(QUEUES_MAX + 2)]
+    assert store.push_array(b"[%b]" % b",".join(jobs[:-1]), 0) == {}
+    [refused] = store.push_texts(jobs[-1:], 0)
+    assert "different queues" in str(refused)
+    assert store.push_texts([b'{"jid":"a","jobtype":"t","args":[],"queue":"q1"}'], 0) == [None]
+    store.close()
+    store = EmbeddedStore(disk, None, 0)
+    assert store.job("a") is not None
     store.close()

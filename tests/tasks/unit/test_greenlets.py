@@ -141,7 +141,7 @@ def test_waiter_wakes_up_if_the_job_ends_while_the_store_is_read(broker: Broker,
             broker.go_on()
         return b"success" if number > reads_before_the_end else None
 
-    broker.commands.answer_to = lambda *_: read(0) or Later(3600, read, b"working", jid="a")
+    broker.commands.answer_to = lambda *_: read(0) or Later(3600, read, b"working", ids=("a",))
     broker.commands.goes_on.set()
     broker.peer = Asking()
     broker.carrier.has_requests(broker.peer)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from fastcore_services.tasks.core import chains, retry
 from fastcore_services.tasks.core.job import BadJob, Custom, Failure, Job, likeness, policy, read_job
+from fastcore_services.tasks.core.nesting import NESTING_MAX
 from fastcore_services.tasks.core.times import text_of
 
 NOW = 1_800_000_000_000
@@ -215,3 +216,14 @@ def test_jitter_is_full_and_nothing_is_endless() -> None:
 def test_bad_policies(told: Any, said: str) -> None:
     with pytest.raises(BadJob, match=said):
         policy_of(told)
+
+
+@pytest.mark.parametrize("text", ["", "[" * 600, "]" * 600, '\\"[' * 600, "[" * 600 + "\\"], ids=range(5))
+def test_nesting_limit_is_exact_and_ignores_brackets_in_strings(text: str) -> None:
+    def job(depth: int) -> bytes:
+        args = b"[" * (depth - 1) + b"]" * (depth - 1)
+        return b'{"jid":"a","jobtype":"t","note":%b,"args":%b}' % (json.dumps(text).encode(), args)
+
+    read_job(job(NESTING_MAX), 0)
+    with pytest.raises(BadJob, match="nested more than"):
+        read_job(job(NESTING_MAX + 1), 0)

@@ -108,7 +108,7 @@ class Track(Struct, omit_defaults=True):
     """What is known of a job, also after its end when it is tracked (`custom.track`)."""
 
     jid: str
-    state: Literal["unknown", "enqueued", "scheduled", "working", "success", "failed", "dead", "cancelled"]
+    state: Literal["unknown", "pending", "enqueued", "scheduled", "working", "success", "failed", "dead", "cancelled"]
     percent: int | None = None
     desc: str | None = None
     updated_at: str | None = None
@@ -119,6 +119,24 @@ class Track(Struct, omit_defaults=True):
     started_at: str | None = None
     reserve_until: str | None = None
     """Of one that runs: who has it, since when, and until when at the latest."""
+    waits_for: str | None = None
+    """For a workflow step that is not enqueued yet: the id of the job or batch that it waits for."""
+
+    @classmethod
+    def of_step(cls, jid: str, parent: Job | Group | None) -> "Track | None":
+        """Return the state of a step that waits for `parent`, or None if it does not.
+
+        It is dead while its parent has failed, so that nobody waits for it forever. Retrying the parent revives it.
+        """
+        if isinstance(parent, Job) and jid in parent.options.later_steps:
+            failure = parent.told_failure() if parent.died and parent.failure else None
+            return cls(jid, "dead" if parent.died else "pending", failure=failure, waits_for=parent.jid)
+        if not isinstance(parent, Group) or (needs_success := parent.pending_steps().get(jid)) is None:
+            return None
+        if needs_success and parent.ended > parent.done:
+            failure = {"errtype": "BatchFailed", "message": f"a job of batch {parent.bid} is dead or was cancelled"}
+            return cls(jid, "dead", failure=failure, waits_for=parent.bid)
+        return cls(jid, "pending", waits_for=parent.bid)
 
     @property
     def is_final(self) -> bool:
@@ -134,7 +152,7 @@ class JobStore(Protocol):
     woken: Callable[[], None]
     """Set by who serves those that wait: called when by another's doing a job may be due sooner, or has ended."""
     ended: set[str]
-    """Tracked jobs whose end this broker has seen. Who waits for them takes them out."""
+    """Ids of tracked jobs that have ended, and of batches with a failed member. The server removes them."""
 
     # --- producers ---
 

@@ -89,7 +89,8 @@ class WholeJob(Struct, kw_only=True):
 
     jid: str
     state: str
-    """ready, scheduled, retries, leased, dead; success or cancelled: it has ended."""
+    """ready, scheduled, retries, leased, dead; success or cancelled: it has ended; pending: it is a later step of a
+    workflow, or was just committed in a transaction."""
     reasons: list[str] | UnsetType = UNSET
     """Why it does not run; the first is enough."""
     jobtype: str | UnsetType = UNSET
@@ -113,6 +114,8 @@ class WholeJob(Struct, kw_only=True):
     started_at: str | UnsetType = UNSET
     reserve_until: str | UnsetType = UNSET
     """When its worker has had enough time."""
+    waits_for: str | UnsetType = UNSET
+    """For a later step of a workflow: the id of the job or batch that it waits for."""
     percent: int | UnsetType = UNSET
     desc: str | UnsetType = UNSET
     updated_at: str | UnsetType = UNSET
@@ -142,7 +145,17 @@ def listed_job(job: Job, wid: str | None) -> ListedJob:
 
 def whole_job(job: Job | None, track: Track, why: dict[str, Any] | None) -> WholeJob:
     whole = WholeJob(jid=track.jid, state=STATE_OF.get(track.state, track.state))
-    for name in ("percent", "desc", "updated_at", "result", "failure", "wid", "started_at", "reserve_until"):
+    for name in (
+        "percent",
+        "desc",
+        "updated_at",
+        "result",
+        "failure",
+        "wid",
+        "started_at",
+        "reserve_until",
+        "waits_for",
+    ):
         if (value := getattr(track, name)) is not None:
             setattr(whole, name, value)
     if job is None:

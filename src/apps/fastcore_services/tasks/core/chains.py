@@ -1,7 +1,9 @@
 """Jobs that follow one another: `custom.then` of a job are those that come when it is done."""
 
+from collections.abc import Sequence
+
 import msgspec
-from msgspec import Raw
+from msgspec import Raw, Struct
 
 from fastcore.tasks.job import new_jid
 
@@ -42,3 +44,26 @@ def takes_result(job: bytes) -> bool:
     members = _members(job)
     custom = _members(members["custom"]) if "custom" in members else {}
     return bytes(custom.get("takes_result", b"")) == b"true"
+
+
+class _StepOptions(Struct):
+    then: "list[_Step] | None" = None
+
+
+class _Step(Struct):
+    jid: str = ""
+    custom: _StepOptions | None = None
+
+
+_read_step = msgspec.json.Decoder(_Step).decode
+
+
+def step_ids(steps: Sequence[Raw | bytes]) -> list[str]:
+    """Return the jids of the jobs that will come from these steps. A step without a jid cannot be asked for."""
+    jids: list[str] = []
+    remaining = [_read_step(step) for step in steps]
+    while remaining:
+        jids += [step.jid for step in remaining if step.jid]
+        custom = remaining[-1].custom  # `following` replaces the `then` of every other step.
+        remaining = (custom and custom.then) or []
+    return jids

@@ -4,6 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from fastcore_services.tasks.core.chains import step_ids
 from fastcore_services.tasks.core.times import text_of
 
 
@@ -37,6 +38,11 @@ class Group(Struct, array_like=True):
             self.success_state = "1"
             made.append(self.success)
         return [text for text in made if text]
+
+    def pending_steps(self) -> dict[str, bool]:
+        """Map the jids that will come from the callbacks not pushed yet to whether they require success."""
+        callbacks = ((self.complete, self.complete_state, False), (self.success, self.success_state, True))
+        return {jid: needs for text, state, needs in callbacks if text and not state for jid in step_ids([text])}
 
     def told(self) -> dict[str, Any]:
         """As BATCH STATUS says it."""

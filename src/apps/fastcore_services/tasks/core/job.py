@@ -5,14 +5,16 @@ a number with more digits than a double has, arrives as it was sent.
 """
 
 import hashlib
+from collections.abc import Iterable
 from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from fastcore_services.tasks.core import retry
-from fastcore_services.tasks.core.chains import following
+from fastcore_services.tasks.core.chains import following, step_ids
 from fastcore_services.tasks.core.limits import Limit
+from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
 from fastcore_services.tasks.core.retry import Backoff
 from fastcore_services.tasks.core.times import ms_of, text_of
 
@@ -67,6 +69,11 @@ class Custom(Struct, omit_defaults=True):
     def track_seconds(self) -> int:
         """How long what became of it is kept; 0: not at all. Faktory's clients say 1 for yes."""
         return TRACK_SECONDS if self.track in (True, 1) else int(self.track or 0)
+
+    @property
+    def later_steps(self) -> list[str]:
+        """The jids of the jobs that follow it."""
+        return step_ids(self.then) if self.then else []
 
     @property
     def is_linked(self) -> bool:
@@ -187,10 +194,15 @@ _sorted_json = msgspec.json.Encoder(order="deterministic").encode
 
 
 def read_job(text: bytes, now: int) -> Job:
-    """A job as a producer sends it: JSON in UTF-8, which the caller has made sure of. Raises BadJob, also for numbers
-    that no double holds: workers could not read it."""
-    job = made_job(text, now)
+    """Parse a producer's job. `text` must be valid UTF-8.
+
+    Raises:
+        BadJob: It is invalid, or workers could not read it: it is nested too deeply or has a number like 1e999.
+    """
+    if is_too_deep(text):
+        raise BadJob(TOO_DEEP)
     try:
+        job = made_job(text, now)
         _READ_BY_WORKERS.decode(text)
     except (msgspec.DecodeError, RecursionError) as problem:
         raise BadJob(str(problem)) from None
@@ -240,6 +252,13 @@ def made_job(text: bytes, now: int) -> Job:
     return job
 
 
+def check_queue_names(names: Iterable[str]) -> None:
+    """Raise BadJob if no job can have one of these queue names."""
+    for name in names:
+        if not name.isprintable() or not 1 <= len(name.encode()) <= NAME_MAX:
+            raise BadJob(f"a queue name must have 1 to {NAME_MAX} bytes, all printable, not {name[:50]!r}")
+
+
 def _read_custom(job: Job, sent: _Sent, text: Raw) -> None:
     try:
         custom = _CUSTOM.decode(text)
@@ -255,6 +274,7 @@ def _read_custom(job: Job, sent: _Sent, text: Raw) -> None:
     for number, then in enumerate(custom.then or ()):
         try:
             made_job(following([then], b"null"), job.run_at)
+            step_ids([then])  # Unlike the line above, this also reads the earlier values of a repeated member.
         except (BadJob, KeyError, msgspec.DecodeError) as problem:
             raise BadJob(f"{problem} - in `$.custom.then[{number}]`") from None
     if custom.unique_for:

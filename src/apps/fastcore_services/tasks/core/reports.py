@@ -3,9 +3,11 @@
 import logging
 from typing import Literal
 
+import msgspec
 from msgspec import Raw, Struct
 
 from fastcore_services.tasks.core.job import Failure, Job, policy
+from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import time_after
 
@@ -75,6 +77,20 @@ def fail(job: Job, told: Failed, now: int, random: Random, crashes_max: int) -> 
         return "dead"
     job.run_at = run_at
     return "waiting"
+
+
+def reject_result(done: Done) -> Failed | None:
+    """Return a final failure if the result is unreadable, so that it cannot be stored or passed to another job."""
+    if not done.result:
+        return None
+    text = bytes(done.result)
+    if is_too_deep(text):
+        return Failed(done.jid, done.token, "BadResult", TOO_DEEP, final=True)
+    try:
+        msgspec.json.decode(text)
+    except msgspec.DecodeError as problem:
+        return Failed(done.jid, done.token, "BadResult", str(problem), final=True)
+    return None
 
 
 def took(told: Done | Failed, claimed: int, now: int) -> float:

@@ -24,8 +24,8 @@ class Later(Struct, frozen=True, eq=False):
     otherwise: bytes
     queues: tuple[str, ...] = ()
     """Where a job may come from, or:"""
-    jid: str = ""
-    """whose end is waited for."""
+    ids: tuple[str, ...] = ()
+    """the entries of `JobStore.ended` to wait for."""
 
 
 Answer = bytes | Later

@@ -9,7 +9,7 @@ from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core import chains
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import BadJob, read_job, to_json
+from fastcore_services.tasks.core.job import BadJob, check_queue_names, read_job, to_json
 from fastcore_services.tasks.core.reports import Report
 from fastcore_services.tasks.core.times import ms_of
 from fastcore_services.tasks.core.workers import QUEUES_MAX
@@ -58,6 +58,7 @@ read_batch, read_schedule, read_scale = Reader(Batch), Reader(Schedule), Reader(
 def fetch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> Answer:
     asked = read_fetch(rest)
     queues = tuple(dict.fromkeys(asked.queues))
+    check_queue_names(queues)
     worker = worker_of(peer, queues)
 
     def again(now: int) -> bytes | None:
@@ -114,7 +115,7 @@ def _wait(context: "Commands", jid: str, now: int) -> Answer:
 
     track = context.store.track(jid, now)
     answer = wire.bulk(to_json(track))
-    return answer if track.is_final else Later(TRACK_SECONDS, again, answer, jid=jid)
+    return answer if track.is_final else Later(TRACK_SECONDS, again, answer, ids=tuple({jid, track.waits_for or jid}))
 
 
 def batch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
@@ -148,6 +149,7 @@ def new_group(told: Batch, now: int) -> Group:
         if callback := bytes(getattr(told, name)):
             try:
                 read_job(chains.callback(callback, b"null"), now)
+                chains.step_ids([callback])
             except (BadJob, KeyError, msgspec.DecodeError) as problem:
                 raise BadRequest(f"{name}: {problem}") from None
             setattr(group, name, callback)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 from msgspec import Meta, Struct
 
 from fastcore import __version__
-from fastcore_services.tasks.core.job import BadJob, to_json
+from fastcore_services.tasks.core.job import BadJob, check_queue_names, to_json
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.reports import Done, Failed, Report
 from fastcore_services.tasks.core.workers import QUEUES_MAX, Worker
@@ -80,9 +80,13 @@ def push_bulk(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes
 def read_queues(text: bytes) -> tuple[str, ...]:
     """Of a FETCH. Raises BadRequest."""
     try:
-        return tuple(dict.fromkeys(text.decode().split())) or ("default",)
+        queues = tuple(dict.fromkeys(text.decode().split())) or ("default",)
+        check_queue_names(queues)
     except UnicodeDecodeError:
         raise BadRequest("queue names are UTF-8") from None
+    except BadJob as problem:
+        raise BadRequest(str(problem)) from None
+    return queues
 
 
 def fetch(context: "Commands", peer: "Peer", rest: bytes, now: int) -> Answer:

@@ -102,7 +102,7 @@ class Greenlets:
             if isinstance(made, Later):
                 if not peer.ended:  # lost while it was asked for: nobody waits
                     parked = self._parking.add(peer, made, self._clock())
-                    if made.jid:  # The job may have ended since the store was read.
+                    if made.ids:  # The job may have ended since the store was read.
                         self._ask(parked)
                     self._news.set()
                 return

@@ -32,7 +32,7 @@ class Parking:
     def add(self, peer: Peer, later: Later, now: int) -> Parked:
         parked = self._by_peer[peer] = Parked(peer, later)
         parked.timer = self._wheel.set(now / 1000 + later.seconds, parked)
-        for names, places in ((later.queues, self._by_queue), ((later.jid,) if later.jid else (), self._by_jid)):
+        for names, places in ((later.queues, self._by_queue), (later.ids, self._by_jid)):
             for name in names:
                 places.setdefault(name, {})[parked] = None
         return parked
@@ -44,7 +44,7 @@ class Parking:
         if parked.timer is not None:
             parked.timer.cancel()
         later = parked.later
-        for names, places in ((later.queues, self._by_queue), ((later.jid,) if later.jid else (), self._by_jid)):
+        for names, places in ((later.queues, self._by_queue), (later.ids, self._by_jid)):
             for name in names:
                 del places[name][parked]
                 if not places[name]:

@@ -9,11 +9,19 @@ import msgspec
 
 from fastcore.jobindex import JobIndex
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.job import Job, check_queue_names
 from fastcore_services.tasks.core.limits import Limit, opens_at
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import text_of
-from fastcore_services.tasks.embedded.database import Database, Lease, QueueSettings, encode, group_of, tracked_of
+from fastcore_services.tasks.embedded.database import (
+    JOB_PARENT,
+    Database,
+    Lease,
+    QueueSettings,
+    encode,
+    group_of,
+    tracked_of,
+)
 from fastcore_services.tasks.embedded.holdings import Holdings
 from fastcore_services.tasks.embedded.turn import Turn
 from fastcore_services.tasks.embedded.waiting import ONE, Line
@@ -160,6 +168,7 @@ class Browsing:
             self._settle_queue(queue, QueueSettings(paused, limit))
 
     def limit_queue(self, queue: str, limit: Limit | None) -> None:
+        check_queue_names([queue])
         self._settle_queue(queue, QueueSettings(self._held.queues.get(queue, QueueSettings()).paused, limit))
 
     def _settle_queue(self, queue: str, settings: QueueSettings) -> None:
@@ -168,6 +177,7 @@ class Browsing:
 
     def _named(self, queues: Iterable[str]) -> list[str]:
         names = list(queues)
+        check_queue_names(names)
         return sorted({*self._held.waiting.ready.queues(), *self._held.queues}) if "*" in names else names
 
     def remove_queues(self, queues: Iterable[str]) -> None:
@@ -202,6 +212,10 @@ class Browsing:
         packed = self._db.tracks.get(jid.encode())
         told = Track(jid, "unknown")
         job = self._held.find(jid)
+        if job is None and (link := self._db.steps.get(jid.encode())) is not None:
+            find = self._held.find if link[:1] == JOB_PARENT else self.group
+            if (step := Track.of_step(jid, find(link[1:].decode()))) is not None:
+                return step
         if job is not None:
             told.state = self._state_of(job, now)
             if (lease := self._held.leases.get(jid)) is not None:

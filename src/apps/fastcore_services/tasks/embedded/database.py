@@ -9,6 +9,7 @@
 | receipts | jid | Receipt |
 | idempotency | Idempotency-Key | its record |
 | tracks | jid | Tracked |
+| steps | jid of a workflow step that is not enqueued yet | JOB_PARENT and a jid, or BATCH_PARENT and a bid |
 | groups | bid | Group |
 | results | bid, 0, the member's place, 4 bytes | its result |
 | schedules | name | Schedule |
@@ -38,6 +39,8 @@ from fastcore_services.tasks.store import Refused, StoreFailed
 
 UNTIL_SYNC: Final = "memory"
 """The durability of all writes. The broker calls `Database.sync` before it replies, so that writes share a sync."""
+
+JOB_PARENT, BATCH_PARENT = b"j", b"b"
 
 
 class Lease(Struct, array_like=True):
@@ -95,6 +98,7 @@ class Database:
         self.jobs, self.leases, self.dead, self.unique = space("jobs"), space("leases"), space("dead"), space("unique")
         self.tracks, self.groups, self.results = space("tracks"), space("groups"), space("results")
         self.receipts, self.idempotency = space("receipts"), space("idempotency")
+        self.steps = space("steps")
         self.schedules, self.queues, self.starts, self.meta = (
             space("schedules"),
             space("queues"),

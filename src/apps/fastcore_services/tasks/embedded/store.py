@@ -19,7 +19,7 @@ from fastcore.jobindex import Job as Place
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import BadJob, Job
-from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, lost, overdue, took
+from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, lost, overdue, reject_result, took
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.embedded.browsing import Browsing
@@ -27,7 +27,7 @@ from fastcore_services.tasks.embedded.database import Database, Lease, Tracked, 
 from fastcore_services.tasks.embedded.holdings import CLOSED, Holdings
 from fastcore_services.tasks.embedded.intake import Intake
 from fastcore_services.tasks.embedded.turn import Turn
-from fastcore_services.tasks.embedded.waiting import ONE
+from fastcore_services.tasks.embedded.waiting import ONE, QUEUES_MAX
 from fastcore_services.tasks.pushing import Pushing
 from fastcore_services.tasks.store import Refused, Rules, StoreFailed
 
@@ -99,7 +99,9 @@ class EmbeddedStore(Browsing, Pushing):
         return self.push_each(others, now) if others else {}
 
     def _room(self) -> int:
-        """For so many more jobs."""
+        """Return how many jobs the fast path may take. It cannot check the number of queues."""
+        if len(self.figures.pushed) >= QUEUES_MAX:
+            return 0
         return self._held.rules.jobs_max - len(self._held.waiting) - len(self._held.leases)
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
@@ -240,6 +242,10 @@ class EmbeddedStore(Browsing, Pushing):
         figures = self.figures
         for done in report.done:
             if (lease := self._lease_of(done, worker, turn, refused)) is not None:
+                if lease.linked and (rejection := reject_result(done)) is not None:
+                    turn.failed(lease, rejection)
+                    figures.failed[lease.queue] += 1
+                    continue
                 turn.done(lease, b"" if done.result is None else bytes(done.result))
                 figures.done[lease.queue] += 1
                 figures.served(lease.queue, took(done, lease.claimed, now))

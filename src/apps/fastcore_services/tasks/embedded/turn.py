@@ -12,8 +12,17 @@ from fastcore_services.tasks.core.job import Custom, Job, made_job, to_json
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import time_after
-from fastcore_services.tasks.embedded.database import Lease, Tracked, encode, group_of, receipt_of, to_store
-from fastcore_services.tasks.embedded.waiting import Line
+from fastcore_services.tasks.embedded.database import (
+    BATCH_PARENT,
+    JOB_PARENT,
+    Lease,
+    Tracked,
+    encode,
+    group_of,
+    receipt_of,
+    to_store,
+)
+from fastcore_services.tasks.embedded.waiting import QUEUES_MAX, Line
 from fastcore_services.tasks.store import Refused
 
 if TYPE_CHECKING:
@@ -61,6 +70,8 @@ class Turn:
             return Refused("NOTUNIQUE", f"a job like it is there: {like}")
         if not forced and len(held.waiting) + len(held.leases) + len(self._come) >= held.rules.jobs_max:
             return Refused("FULL", f"there are {held.rules.jobs_max} jobs, as many as may be (limits.jobs)")
+        if not forced and len(held.figures.pushed) >= QUEUES_MAX and job.queue not in held.figures.pushed:
+            return Refused("FULL", f"at most {QUEUES_MAX} different queues can be used until the broker restarts")
         if job.linked and (refused := self._link(job, forced, heir)) is not None:
             return refused
         self._batch.put(key, encode(job), keyspace=held.db.jobs)
@@ -100,7 +111,17 @@ class Turn:
             self._batch.put(job.unique, job.jid.encode(), ttl=options.unique_for, keyspace=self._held.db.unique)
         if not heir:
             self._join(job, options)
+        self._index_steps(job, options)
         return None
+
+    def _index_steps(self, job: Job, options: Custom) -> None:
+        for jid in options.later_steps:
+            self._batch.put(jid.encode(), JOB_PARENT + job.jid.encode(), keyspace=self._held.db.steps)
+
+    def _unindex_steps(self, job: Job, options: Custom) -> None:
+        for jid in options.later_steps:
+            if self._held.db.steps.get(jid.encode()) == JOB_PARENT + job.jid.encode():
+                self._batch.delete(jid.encode(), keyspace=self._held.db.steps)
 
     def _join(self, job: Job, options: Custom) -> None:
         if options.bid and (group := self._group(options.bid)) is not None:
@@ -175,6 +196,8 @@ class Turn:
             options = job.options
             self._free_likeness(job, options)
             self._count(options, ended=1)
+            self._index_steps(job, options)
+            self._ended += options.later_steps
             if options.track_seconds:
                 self._ended.append(job.jid)
 
@@ -194,6 +217,8 @@ class Turn:
         self._batch.delete(key, keyspace=db.jobs)
         self._batch.delete(job.died.to_bytes(8, "big") + key, keyspace=db.dead)
         self._dead -= 1
+        if job.linked:
+            self._unindex_steps(job, job.options)
 
     def requeue(self, job: Job) -> None:
         """One that waits or is dead waits for nothing but its turn."""
@@ -240,6 +265,9 @@ class Turn:
 
     def _unlink(self, job: Job, options: Custom, state: str, result: bytes) -> None:
         self._free_likeness(job, options)
+        self._unindex_steps(job, options)
+        abandoned = [] if state == "success" else options.later_steps
+        self._ended += abandoned
         if (receipt := duplicates.make_receipt(options, state == "success", self._now)) is not None:
             seconds = (receipt.until - self._now) / 1000
             self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._held.db.receipts)
@@ -250,7 +278,8 @@ class Turn:
             self._ended.append(job.jid)
             failure = b"" if job.failure is None or state == "success" else to_json(job.told_failure())
             told = Tracked(self._now, state, 100 if state == "success" else None, None, result, failure)
-            self._batch.put(job.jid.encode(), encode(told), ttl=options.track_seconds, keyspace=self._held.db.tracks)
+            for jid in (job.jid, *abandoned):
+                self._batch.put(jid.encode(), encode(told), ttl=options.track_seconds, keyspace=self._held.db.tracks)
 
     def _keep_result(self, job: Job, options: Custom, result: bytes) -> None:
         if options.bid and result and (group := self._group(options.bid)) is not None and group.gathers:
@@ -274,11 +303,16 @@ class Turn:
 
     def keep_group(self, group: Group) -> None:
         self._groups[group.bid] = group
+        for jid in group.pending_steps():
+            parent = BATCH_PARENT + group.bid.encode()
+            self._batch.put(jid.encode(), parent, ttl=GROUP_SECONDS, keyspace=self._held.db.steps)
 
     def _count(self, options: Custom, *, ended: int = 0, done: int = 0) -> None:
         if options.bid and (group := self._group(options.bid)) is not None:
             group.ended += ended
             group.done += done
+            if ended > done:
+                self._ended.append(group.bid)
 
     def _settle_groups(self) -> None:
         called = True

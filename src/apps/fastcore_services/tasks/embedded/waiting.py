@@ -17,6 +17,10 @@ from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.core.limits import Limit, Starts, Usage
 
 KEYS_MAX = 10_000_000
+QUEUES_MAX = 65_536
+"""Producers can push to this many different queues while the broker runs."""
+INDEX_QUEUES_MAX = (1 << 24) - 1
+"""Much higher, because jobs are stored before they are indexed, and workflow steps cannot be refused."""
 ONE = "all"  # the one queue of an index that needs no others
 
 
@@ -35,7 +39,7 @@ class Waiting:
     def __init__(self, load: Callable[[str], Job]):
         """load: a job that waits, by its jid."""
         self._load = load
-        self.ready = JobIndex()
+        self.ready = JobIndex(max_queues=INDEX_QUEUES_MAX)
         self.behind = JobIndex(max_queues=KEYS_MAX)
         self.held_back: Counter[str] = Counter()
         """How many are in `behind`, by their queues."""

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.core.job import Job, check_queue_names
 from fastcore_services.tasks.core.limits import Limit, opens_at
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import text_of
@@ -17,11 +17,11 @@ from fastcore_services.tasks.postgres.connections import Connections, Missed
 from fastcore_services.tasks.postgres.lanes import Lanes
 from fastcore_services.tasks.postgres.limits import Account, Limits
 from fastcore_services.tasks.postgres.membership import Membership
-from fastcore_services.tasks.postgres.pages import page
-from fastcore_services.tasks.postgres.rows import CANCELLED, COLUMNS, DEAD, Found, Lookup, found, limit_name
+from fastcore_services.tasks.postgres.pages import WIDTH, page
+from fastcore_services.tasks.postgres.rows import CANCELLED, COLUMNS, DEAD, Found, Lookup, found, job_of, limit_name
 from fastcore_services.tasks.postgres.sessions import Sessions
 from fastcore_services.tasks.postgres.turn import Turn
-from fastcore_services.tasks.postgres.turns import Turns
+from fastcore_services.tasks.postgres.turns import GROUP_COLUMNS, Turns, group_of
 from fastcore_services.tasks.store import STATES, Filter, Page, QueueFigures, Rules, State, Track
 
 AT_ONCE = 200  # jobs that are dropped in one go: each may have a megabyte
@@ -147,6 +147,7 @@ class Browsing:
 
     def _named(self, queues: Iterable[str]) -> list[str]:
         names = list(queues)
+        check_queue_names(names)
         if "*" in names:
             self._lanes.refresh()
             return self._lanes.names()
@@ -161,6 +162,7 @@ class Browsing:
         self._lanes.refresh()
 
     def limit_queue(self, queue: str, limit: Limit | None) -> None:
+        check_queue_names([queue])
         name = f"queue:{queue}"
         if limit is None:
             self._db.run("DELETE FROM fastcore.limits WHERE name = %s", (name,))
@@ -192,6 +194,7 @@ class Browsing:
 
     def flush(self) -> None:
         self._db.run("SELECT fastcore.flush()")
+        self._db.run("DELETE FROM fastcore.workflow_steps")
         self._db.run("WITH cleared AS (DELETE FROM fastcore.receipts) DELETE FROM fastcore.idempotency_keys")
         self._forget_queues(self._named(["*"]))
 
@@ -200,17 +203,20 @@ class Browsing:
     def track(self, jid: str, now: int) -> Track:
         if "\0" in jid:
             return Track(jid, "unknown")
-        # One statement has one snapshot. With two, a job that ends in between would be in neither table.
-        [(*columns, text, ended, until)] = self._db.run(
-            "SELECT j.*, t.told, t.ended, l.until FROM (VALUES (1)) one"  # noqa: S608
-            " LEFT JOIN (SELECT " + COLUMNS + " FROM fastcore.jobs WHERE jid = %(jid)s) j ON true"
-            " LEFT JOIN fastcore.tracks t ON t.jid = %(jid)s AND t.until > %(now)s"
-            " LEFT JOIN fastcore.lease_timers l ON l.jid = %(jid)s AND l.token = j.token",
-            {"jid": jid, "now": now},
+        [(text, ended, until, in_inbox, parent_job, *columns)] = self._db.run(
+            "SELECT (track_row).told, (track_row).ended, lease_until, in_inbox, parent_job, j.*, g.*"  # noqa: S608
+            " FROM fastcore.track(%s, %s),"
+            " LATERAL (SELECT " + COLUMNS + " FROM (SELECT (job_row).*) r) j,"
+            " LATERAL (SELECT " + GROUP_COLUMNS + " FROM (SELECT (parent_group).*) r) g",
+            (jid, now),
         )
-        if columns[0] is None:
-            return _track_of(text) if ended else Track(jid, "unknown")
-        row = found(tuple(columns))
+        job_columns, group_columns = tuple(columns[:WIDTH]), tuple(columns[WIDTH:])
+        if job_columns[0] is None:
+            if in_inbox:
+                return Track(jid, "pending")
+            parent = job_of(parent_job, now) if parent_job else group_of(group_columns) if group_columns[0] else None
+            return Track.of_step(jid, parent) or (_track_of(text) if ended else Track(jid, "unknown"))
+        row = found(job_columns)
         told = Track(jid, "unknown") if text is None else _track_of(text)
         told.state = _state_of(row, now)
         if row.is_leased:

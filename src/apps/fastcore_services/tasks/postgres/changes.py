@@ -72,6 +72,9 @@ class Change(Struct):
     steps: list[str] = field(default_factory=list)
     receipts: list[dict[str, Any]] = field(default_factory=list)
     tracks: list[dict[str, Any]] = field(default_factory=list)
+    removed_steps: list[dict[str, str]] = field(default_factory=list)
+    added_steps: list[dict[str, str]] = field(default_factory=list)
+    """These two are the parameters of `fastcore.index_steps`."""
 
     def names(self) -> tuple[set[str], set[str]]:
         """What it was decided on, as `Missed` names it: what no other may change in the same go, and what others
@@ -147,14 +150,16 @@ class Changes:
         return [answers[number] for number in range(len(changes))]
 
     def _send(self, change: Change) -> Outcome:
-        sections = [(name, section) for name in SECTIONS if (section := getattr(change, name))]
+        sections = [(name, section) for name in SECTIONS[:-2] if (section := getattr(change, name))]
         if not sections:
             return Outcome({}, [])
         parameters: LiteralString = ", ".join([name + " => %s" for name, _ in sections])
-        [(refused, limits)] = self._db.run(
-            "SELECT * FROM fastcore.change(" + parameters + ")",  # noqa: S608
-            [_encode(section).decode() for _, section in sections],
-        )
+        statement: LiteralString = "SELECT c.* FROM fastcore.change(" + parameters + ") c"  # noqa: S608
+        values = [section for _, section in sections]
+        if change.removed_steps or change.added_steps:
+            statement += ", fastcore.index_steps(%s, %s, c.refused)"
+            values += [change.removed_steps, change.added_steps]
+        [(refused, limits)] = self._db.run(statement, [_encode(value).decode() for value in values])
         return Outcome({told["jid"]: _refusal(**told) for told in refused or ()}, limits or [])
 
 

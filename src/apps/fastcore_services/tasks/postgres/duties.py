@@ -27,6 +27,7 @@ class Duties:
         turns: Turns,
         limits: Limits,
         leases: Leases,
+        inbox: Inbox,
         schedules: Schedules,
         membership: Membership,
         rules: Rules,
@@ -34,7 +35,7 @@ class Duties:
     ):
         self._db, self._turns, self._limits, self._rules = db, turns, limits, rules
         self._leases, self._schedules, self._membership = leases, schedules, membership
-        self._inbox = Inbox(db, turns, membership)
+        self._inbox = inbox
         self._inbox_at = self._sweep_at = self._audit_at = self._expire_at = self._forget_at = now
         self._crowded = ""
         """The name of the limit that was looked at last."""
@@ -89,6 +90,7 @@ class Duties:
     def _forget(self, now: int) -> bool:
         """True: there is more."""
         self._db.run("SELECT fastcore.forget(%s)", (now,))
+        self._db.run("DELETE FROM fastcore.workflow_steps WHERE until <= %s", (now,))
         rows = self._db.run(
             "SELECT " + COLUMNS + " FROM fastcore.jobs WHERE state = 'd' AND run_at <= %s ORDER BY run_at, id LIMIT %s",  # noqa: S608
             (now - int(self._rules.dead_days * 86_400_000), AT_ONCE),

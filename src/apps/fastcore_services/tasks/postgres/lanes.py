@@ -84,19 +84,19 @@ class Lanes:
     def of_queue(self, queue: str) -> list[Lane]:
         return self._by_queue.get(queue, [])
 
-    def lane(self, queue: str, priority: int) -> Lane:
+    def lane(self, queue: str, priority: int, beyond_limit: bool = False) -> Lane:
         """Made when it is new. Raises Refused: there are too many."""
         lane = self._find(queue, priority)
         if lane is None:
             with self._making:  # by one of those who want it
-                lane = self._find(queue, priority) or self._make(queue, priority)
+                lane = self._find(queue, priority) or self._make(queue, priority, beyond_limit)
         return lane
 
     def _find(self, queue: str, priority: int) -> Lane | None:
         return next((lane for lane in self._by_queue.get(queue, ()) if lane.priority == priority), None)
 
-    def _make(self, queue: str, priority: int) -> Lane:
-        if len(self.by_id) >= LANES_MAX:
+    def _make(self, queue: str, priority: int, beyond_limit: bool) -> Lane:
+        if len(self.by_id) >= LANES_MAX and not beyond_limit:
             raise Refused("FULL", f"there are {LANES_MAX} queues and priorities in use, as many as may be")
         [(id, is_new)] = self._db.run(
             "INSERT INTO fastcore.lanes (queue, priority) VALUES (%s, %s)"

@@ -8,6 +8,7 @@ from fastcore_services.tasks.core.job import made_job
 from fastcore_services.tasks.postgres.connections import Connections, Missed
 from fastcore_services.tasks.postgres.membership import Membership
 from fastcore_services.tasks.postgres.turns import Turns
+from fastcore_services.tasks.store import Refused
 
 _schedule_of = msgspec.json.Decoder(Schedule).decode
 
@@ -70,7 +71,11 @@ class Schedules:
                 continue
             turn = self._turns.new(now)
             for tick in ticks:
-                turn.admit(made_job(schedule.job_at(tick), now))
+                job = made_job(schedule.job_at(tick), now)
+                try:
+                    turn.admit(job)
+                except Refused:
+                    turn.admit(job, follows=True)  # This dead-letters it.
             turn.change.terms.append(self._membership.condition())
             turn.change.ticks.append({"name": schedule.name, "was": schedule.last, "last": ticks[-1]})
             try:

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from fastcore_services.tasks.core.job import NAME_MAX
+from fastcore_services.tasks.core.nesting import is_too_deep
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.postgres.combining import Combiner
 from fastcore_services.tasks.postgres.connections import Connections
@@ -48,6 +48,12 @@ def reconnect_ms(timeout: int) -> int:
     return min(timeout, max(RECONNECT_MS_MIN, timeout // 3))
 
 
+def _is_small(hello: dict[str, Any]) -> bool:
+    """Return whether `hello` is safe to include in a statement that all workers' heartbeats share."""
+    text = _encode(hello)
+    return len(text) <= HELLO_BYTES_MAX and not is_too_deep(text)
+
+
 class Sessions:
     def __init__(self, db: Connections, membership: Membership):
         self._db, self._membership = db, membership
@@ -62,7 +68,7 @@ class Sessions:
         """Count a new connection."""
         worker = self._connected.setdefault(wid, Worker(wid, timeout, now, started=now))
         described: dict[str, Any] = {name: hello[name] for name in ("hostname", "pid", "labels") if name in hello}
-        worker.hello = described if len(_encode(described)) <= HELLO_BYTES_MAX else {}
+        worker.hello = described if _is_small(described) else {}
         worker.timeout, worker.recorded = timeout, 0
         worker.connections += 1
         self._greeted.add(wid)
@@ -125,7 +131,7 @@ class Sessions:
 
     def _session(self, worker: Worker, greeted: bool, disconnected: bool) -> dict[str, Any]:
         hello = worker.hello
-        queues = [queue for queue in worker.queues if len(queue) <= NAME_MAX]
+        queues = list(worker.queues)
         lifetime = reconnect_ms(worker.timeout) if disconnected else worker.timeout
         return {
             "wid": worker.wid,

@@ -17,7 +17,7 @@ import msgspec
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, took
+from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, reject_result, took
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import text_of
 from fastcore_services.tasks.core.workers import Worker
@@ -27,6 +27,7 @@ from fastcore_services.tasks.postgres.changes import ID_TAKEN
 from fastcore_services.tasks.postgres.claims import Asked, Claims, Lease
 from fastcore_services.tasks.postgres.connections import Connections, Missed
 from fastcore_services.tasks.postgres.duties import Duties
+from fastcore_services.tasks.postgres.inbox import Inbox
 from fastcore_services.tasks.postgres.leases import Leases
 from fastcore_services.tasks.postgres.membership import Membership
 from fastcore_services.tasks.postgres.migrations import migrate
@@ -83,8 +84,9 @@ class PostgresStore(Browsing, Pushing):
         self._leases = Leases(db, self._turns, self._lookup, membership, self.figures)
         self._claims = Claims(db, self._lanes, self._limits, self._turns, self._leases, self._membership)
         self._schedules = Schedules(db, self._turns, self._membership)
+        self._inbox = Inbox(db, self._turns, membership)
         self._duties = Duties(
-            db, self._turns, self._limits, self._leases, self._schedules, membership, self._rules, clock()
+            db, self._turns, self._limits, self._leases, self._inbox, self._schedules, membership, self._rules, clock()
         )
         self.woken: Callable[[], None] = lambda: None
         self._awaited: dict[str, int] = {}
@@ -147,6 +149,7 @@ class PostgresStore(Browsing, Pushing):
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
         wanted = list(jids)
+        self._inbox.take_in_now(wanted, now)
         while True:
             rows, turn, told = self._lookup(wanted), self._turns.new(now), dict.fromkeys(wanted, "unknown")
             for jid, row in rows.items():
@@ -230,8 +233,9 @@ class PostgresStore(Browsing, Pushing):
                 elif problem := _stale(row, one, worker):
                     refused[jid] = problem
                 else:
-                    settled.append((one, row.job.queue, row.claimed))
-                    _settle(turn, row, one)
+                    outcome = (isinstance(one, Done) and row.job.linked and reject_result(one)) or one
+                    settled.append((outcome, row.job.queue, row.claimed))
+                    _settle(turn, row, outcome)
             try:
                 self._turns.commit(turn)
             except Missed as missed:
@@ -338,11 +342,14 @@ class PostgresStore(Browsing, Pushing):
             self._leases.set_timers([(row, max(now, reserve_until))], replace=True)
 
     def open_group(self, group: Group, now: int) -> None:
+        bid, until = storable(group.bid), now + GROUP_MS
         rows = self._db.run(
-            "INSERT INTO fastcore.groups AS g (bid, until, told, gathers) VALUES (%s, %s, %s, %s)"
+            "WITH steps AS (INSERT INTO fastcore.workflow_steps SELECT unnest(%s::text[]), %s, %s"
+            " ON CONFLICT (jid) DO UPDATE SET parent = excluded.parent, until = excluded.until)"
+            " INSERT INTO fastcore.groups AS g (bid, until, told, gathers) VALUES (%s, %s, %s, %s)"
             " ON CONFLICT (bid) DO UPDATE SET committed = false WHERE g.complete_state = '' AND g.success_state = ''"
             " RETURNING bid",
-            (storable(group.bid), now + GROUP_MS, msgspec.msgpack.encode(group), group.gathers),
+            (list(group.pending_steps()), bid, until, bid, until, msgspec.msgpack.encode(group), group.gathers),
         )
         if not rows:
             raise Refused("ERR", f"batch {group.bid} is over: its callbacks have been pushed")

@@ -6,7 +6,7 @@ import msgspec
 
 from fastcore_services.tasks import duplicates
 from fastcore_services.tasks.core import chains, limits, reports
-from fastcore_services.tasks.core.job import Custom, Job, made_job
+from fastcore_services.tasks.core.job import PRIORITY, Custom, Failure, Job, made_job
 from fastcore_services.tasks.core.reports import Failed
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import text_of, time_after
@@ -24,7 +24,7 @@ from fastcore_services.tasks.postgres.rows import (
     limit_name,
     storable,
 )
-from fastcore_services.tasks.store import Rules, Track
+from fastcore_services.tasks.store import Refused, Rules, Track
 
 _json = msgspec.json.Encoder().encode
 
@@ -59,13 +59,29 @@ class Turn:
     # --- jobs that come ---
 
     def admit(self, job: Job, *, follows: bool = False) -> None:
-        """follows: nobody is there to be refused. Raises Refused: it has a queue too many."""
-        lane = self._lanes.lane(job.queue, job.priority)
+        """Add a job. `follows` means that it has no producer to refuse.
+
+        Raises:
+            Refused: It needs a new lane, and there are too many. A job without a producer is dead-lettered instead.
+        """
+        try:
+            lane = self._lanes.lane(job.queue, job.priority)
+        except Refused as full:
+            if not follows and not job.died:
+                raise
+            job.failure, job.died = job.failure or Failure.cut(self.now, "BadJob", str(full)), self.now
+            job.queue, job.priority = "default", PRIORITY
+            lane = self._lanes.lane(job.queue, job.priority, beyond_limit=True)
         push = Push(job.jid, lane.id, job.died or job.run_at, DEAD if job.died else WAITING, encode_job(job))
         self.change.pushes.append(push)
         self.awaited.append((lane.id, push.run_at))
-        if job.linked and not job.died:
-            self._link(job, job.options, push, follows)
+        if job.linked:
+            options = job.options
+            self.change.added_steps += _steps_of(job, options)
+            if job.died:
+                self.ended += [job.jid, *options.later_steps]
+            else:
+                self._link(job, options, push, follows)
 
     def follow(self, job: Job) -> None:
         """One that comes because of others. Raises as `admit`."""
@@ -83,8 +99,6 @@ class Turn:
             options = job.options
             self._join(job, options, follows=True)
             self._count(job.place, options, b"", ended=1)
-            if options.track_seconds:
-                self.ended.append(job.jid)
 
     def _alike(self, job: Job) -> str:
         """Return the jid that holds this job's unique key once this change is applied, or an empty string."""
@@ -153,13 +167,14 @@ class Turn:
         if row.job.linked:
             self._free(row.job, row.job.options)
             self._count(_place(row), row.job.options, b"", ended=1)
-            if row.job.options.track_seconds:
-                self.ended.append(row.job.jid)
+            self.ended += [row.job.jid, *row.job.options.later_steps]
 
     def drop(self, row: Found, state: str) -> None:
         """It is gone; state: what is said of it when it is tracked."""
         if row.job.linked and not row.job.died:
             self._unlink(row, state, b"")
+        elif row.job.linked:
+            self.change.removed_steps += _steps_of(row.job, row.job.options)
         self._end(row)
 
     def requeue(self, row: Found) -> None:
@@ -221,6 +236,9 @@ class Turn:
     def _unlink(self, row: Found, state: str, result: bytes) -> None:
         job, options = row.job, row.job.options
         self._free(job, options)
+        self.change.removed_steps += _steps_of(job, options)
+        abandoned = [] if state == "success" else options.later_steps
+        self.ended += abandoned
         if (receipt := duplicates.make_receipt(options, state == "success", self.now)) is not None:
             self.change.receipts.append({"jid": job.jid, **msgspec.structs.asdict(receipt)})
         if state != "success" or not options.then:  # else its place in the group is the next one's
@@ -234,7 +252,9 @@ class Turn:
             elif job.failure is not None:
                 told.failure = job.told_failure()
             until = self.now + seconds * 1000
-            self.change.tracks.append({"jid": job.jid, "until": until, "told": _json(told).decode()})
+            for jid in (job.jid, *abandoned):
+                told.jid = jid
+                self.change.tracks.append({"jid": jid, "until": until, "told": _json(told).decode()})
 
     def free(self, job: Job) -> None:
         """Others may be like it again."""
@@ -248,8 +268,14 @@ class Turn:
         if options.bid:
             bid = storable(options.bid)
             self.change.counts.append({"bid": bid, "ended": ended, "done": done})
+            if ended > done:
+                self.ended.append(bid)
             if place:  # else it has none yet
                 self.change.results.append({"bid": bid, "member": place, "result": (result or b"null").decode()})
+
+
+def _steps_of(job: Job, options: Custom) -> list[dict[str, str]]:
+    return [{"jid": jid, "parent": job.jid} for jid in options.later_steps]
 
 
 def _place(row: Found) -> int:

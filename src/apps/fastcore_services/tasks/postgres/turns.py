@@ -11,14 +11,23 @@ from fastcore_services.tasks.core.job import made_job
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.postgres.census import Census
 from fastcore_services.tasks.postgres.changes import Changes, Outcome
-from fastcore_services.tasks.postgres.connections import Connections, Missed
+from fastcore_services.tasks.postgres.connections import Connections, Missed, Row
 from fastcore_services.tasks.postgres.ids import Ids
 from fastcore_services.tasks.postgres.lanes import Lanes
 from fastcore_services.tasks.postgres.limits import Limits
 from fastcore_services.tasks.postgres.turn import Turn
 from fastcore_services.tasks.store import Refused, Rules
 
-_group_of = msgspec.msgpack.Decoder(Group).decode
+GROUP_COLUMNS = "told, total, ended, done, committed, complete_state, success_state"
+
+_decode_group = msgspec.msgpack.Decoder(Group).decode
+
+
+def group_of(row: Row) -> Group:
+    """Decode GROUP_COLUMNS."""
+    group = _decode_group(row[0])
+    _, group.total, group.ended, group.done, group.committed, group.complete_state, group.success_state = row
+    return group
 
 
 class Turns:
@@ -84,16 +93,8 @@ class Turns:
     # --- groups ---
 
     def group(self, bid: str) -> Group | None:
-        rows = self._db.run(
-            "SELECT told, total, ended, done, committed, complete_state, success_state"
-            " FROM fastcore.groups WHERE bid = %s",
-            (bid,),
-        )
-        if not rows:
-            return None
-        group = _group_of(rows[0][0])
-        _, group.total, group.ended, group.done, group.committed, group.complete_state, group.success_state = rows[0]
-        return group
+        rows = self._db.run("SELECT " + GROUP_COLUMNS + " FROM fastcore.groups WHERE bid = %s", (bid,))  # noqa: S608
+        return group_of(rows[0]) if rows else None
 
     def _with_callbacks(self, turn: Turn, groups: set[str], closed: str) -> Turn:
         """The same, and what these groups push when it is done."""

@@ -20,6 +20,7 @@ STATES = {
 }
 CHANGED = {state: text for state, text in STATES.items() if state != pb.JOB_STATE_RUNNING}
 STATE_OF = {text: state for state, text in STATES.items()} | {
+    "pending": pb.JOB_STATE_PENDING,
     "success": pb.JOB_STATE_SUCCEEDED,
     "cancelled": pb.JOB_STATE_CANCELLED,
 }

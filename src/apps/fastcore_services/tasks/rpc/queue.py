@@ -20,6 +20,7 @@ from fastcore_services.tasks.rpc.values import invalid, moment_of, seconds_of
 from fastcore_services.tasks.rpc.work import Stream
 
 STATES = {
+    "pending": pb.JOB_STATE_PENDING,
     "enqueued": pb.JOB_STATE_READY,
     "scheduled": pb.JOB_STATE_SCHEDULED,
     "failed": pb.JOB_STATE_RETRYING,

@@ -11,6 +11,7 @@ const SAID = {
   retries: ["waits after a failure", "warn"],
   leased: ["running", "good"],
   dead: ["dead", "bad"],
+  pending: ["pending", ""],
   success: ["done", "good"],
   cancelled: ["cancelled", "warn"],
 };

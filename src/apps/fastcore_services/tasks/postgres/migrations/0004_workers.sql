@@ -171,7 +171,8 @@ BEGIN
         ON CONFLICT (wid, broker) DO UPDATE
         SET seen = one.seen, timeout = one.timeout, expires = one.expires, process = one.process, info = one.info;
         IF one.greeted THEN
-            DELETE FROM fastcore.workers w WHERE w.wid = one.wid AND (w.departed OR w.process <> one.process);
+            DELETE FROM fastcore.workers w
+            WHERE w.wid = one.wid AND (w.departed OR (w.state <> '' AND w.process IS DISTINCT FROM one.process));
         END IF;
     END LOOP;
     RETURN QUERY

@@ -1,0 +1,24 @@
+"""A fixed limit on how deeply JSON is nested.
+
+Parsers recurse, so without one, whether a job can be read would depend on the depth of the caller's stack.
+"""
+
+import re
+from itertools import accumulate
+
+NESTING_MAX = 513
+"""Levels of arrays and objects: a job's own object, and the 512 that fc/json.h allows in one of its members."""
+TOO_DEEP = f"JSON must not be nested more than {NESTING_MAX} levels deep"
+
+_ESCAPE = re.compile(rb"\\.", re.DOTALL)
+_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_OTHER_BYTES = bytes(set(range(256)).difference(b'[{]}"'))
+
+
+def is_too_deep(text: bytes) -> bool:
+    """Return whether the JSON `text` exceeds NESTING_MAX. It need not be valid."""
+    if len(text) <= NESTING_MAX or text.count(b"[") + text.count(b"{") <= NESTING_MAX:
+        return False
+    steps_and_quotes = _ESCAPE.sub(b"", text).translate(_STEPS, _OTHER_BYTES)
+    steps = b"".join(steps_and_quotes.split(b'"')[::2])
+    return max(accumulate(memoryview(steps).cast("b")), default=0) > NESTING_MAX
