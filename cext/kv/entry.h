@@ -81,6 +81,8 @@ struct fc_keyspace {
         keyspace_checksum checksum;
     } copy;
     fc_grow parts; /* of a large value that is being loaded */
+    bool salvaging;     /* Pieces of the snapshot that is being loaded are missing. */
+    bool parts_suspect; /* The next large value may lack some of its parts. */
 };
 
 static inline fc_timer *entry_timer(const entry *e)

@@ -86,10 +86,33 @@ static bool load_key(fc_keyspace *k, const record *r)
     return true;
 }
 
+/* Sets, hashes and sorted sets start with their size, so loading fails if a part is missing. Lists and streams do not. */
+static void load_suspect(fc_keyspace *k, record *r)
+{
+    r->value = (fc_slice){k->parts.p, k->parts.len};
+    if (is_sound(k, r) && r->type != KV_LIST && r->type != KV_STREAM)
+        load_key(k, r);
+    fc_grow_reset(&k->parts, 0);
+    k->parts_suspect = false;
+}
+
+void fc_keyspace_load_gap(fc_keyspace *k)
+{
+    fc_grow_reset(&k->parts, 0);
+    k->salvaging = k->parts_suspect = true;
+}
+
 static const char *load_record(fc_keyspace *k, const char *p, const char *end)
 {
     record r;
     p = read_record(p, end, &r);
+    if (p != NULL && FC_UNLIKELY(k->salvaging)) {
+        k->index = r.version > k->index ? r.version : k->index; /* The first piece has the index. */
+        if (r.flags & COPY_IN_PARTS && k->parts_suspect) {
+            load_suspect(k, &r);
+            return p;
+        }
+    }
     if (p == NULL || !is_sound(k, &r))
         return NULL;
     if (r.flags & COPY_IN_PARTS)

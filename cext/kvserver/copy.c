@@ -190,6 +190,8 @@ static copying *begin(shard *sh)
     if (s->host) {
         c->head.place = fc_raft_group_place(sh->replica.group);
         c->head.position = c->head.place.index;
+    } else {
+        c->head.place = sh->copied.place; /* Empty, unless fc_kv_replay_save has set it. */
     }
     c->decided_bytes = sh->decided_bytes;
     fc_grow_init(&c->piece, COPY_PIECE_MAX);
@@ -212,7 +214,7 @@ static int end(copying *c)
         s->copied_ms = fc_monotonic_ns() / FC_NS_PER_MS;
         if (sh->log)
             sh->log->ops->forget(sh->log, c->head.position);
-        else
+        else if (s->wal)
             fc_wal_truncate_before(s->wal, c->head.position);
     } else {
         fc_disk_remove(s->disk, UNFINISHED);

@@ -24,6 +24,21 @@ int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *foun
     return replica_open(sh, &members);
 }
 
+int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
+{
+    if (!s->host || entry.group >= FC_KV_GROUPS_MAX)
+        return -EINVAL;
+    shard *sh = s->shards[entry.group] ? s->shards[entry.group] : shard_new(s, (uint32_t)entry.group);
+    if (sh && shard_skips(sh, entry.position, entry.term))
+        return 0;
+    fc_kv_entry_id *skipped = sh ? realloc(sh->skipped, (sh->skipped_count + 1) * sizeof *skipped) : NULL;
+    if (!skipped)
+        return -ENOMEM;
+    sh->skipped = skipped;
+    sh->skipped[sh->skipped_count++] = entry;
+    return 0;
+}
+
 void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
 {
     if (!s->host || number >= FC_KV_GROUPS_MAX)

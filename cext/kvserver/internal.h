@@ -13,6 +13,7 @@
  * replica.c   the log of several nodes: who leads, and what that means for clients; replica_copy.c  copies among them
  * checksum.c  checksums of replicas at a common log index
  * data_dir.c  missing files and torn tails at startup
+ * replay.c    offline replay for `fastcore kv repair`
  * wait.c      have other nodes what a client has written?
  * nodes.c     what nodes tell each other besides; groups.c  what the cluster's management asks for
  * available.c keys that can always be written
@@ -173,7 +174,7 @@ void available_told(server *s, uint64_t from, fc_slice text);
 
 /* --- data_dir.c --------------------------------------------------------------------------------------------------- */
 
-#define REPAIR_ADVICE "put the original file back, or run `fastcore kv repair` on this directory to recover the rest"
+#define REPAIR_ADVICE "put the original file back if you have it" /* The service adds the repair command. */
 
 bool data_dir_has(fc_disk *disk, const char *name);
 /* Describe a failure of fc_wal_open in `trouble`, or log the torn tail that it cut off. */
@@ -486,6 +487,9 @@ struct fc_kvserver {
     uint32_t slow_next, slow_count;
     uint64_t slow_id;
 };
+
+/* Returns a server without shards or a log, or NULL if memory is exhausted. */
+server *server_new(fc_disk *disk, const fc_kv_settings *settings);
 
 /* What a command has answered may be an error. */
 static inline void count_answer(server *s, const fc_command *command, size_t from)

@@ -4,10 +4,12 @@
  * Who begins to lead may have entries before him that he has not seen decided, and clocks differ: so he serves nobody
  * until all that is done. Then whatever he stamps comes after it. */
 #include <errno.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/event.h"
 #include "internal.h"
 
 #define PATIENCE 2u /* elections that clients wait for before they are told that there is no leader */
@@ -115,6 +117,23 @@ static bool is_next(const shard *sh, uint64_t index)
     return b && b->position == index;
 }
 
+static void replay_entry(shard *sh, const fc_raft_decided *e)
+{
+    if (FC_UNLIKELY(sh->skipped_count) && shard_skips(sh, e->index, e->term)) {
+        fc_event_log(FC_EVENT_WARNING, sh->number, "skipped log entry %u:%" PRIu64 ":%" PRIu64 ", as all replicas do",
+                     sh->number, e->index, e->term);
+        sh->copy_asked = true;
+    } else if (shard_replay(sh, e->index, e->term, e->entry) < 0) {
+        fc_event_log(FC_EVENT_CRITICAL, sh->number,
+                     "log entry %u:%" PRIu64 ":%" PRIu64 " is malformed or has an unknown command. If it comes from a "
+                     "newer version, upgrade this node; otherwise stop it and run `fastcore kv repair` with its settings",
+                     sh->number, e->index, e->term);
+        leave(sh, -EILSEQ);
+        return;
+    }
+    sh->decided = e->index;
+}
+
 static void on_decided(void *owner, const fc_raft_decided *e)
 {
     shard *sh = owner;
@@ -124,10 +143,8 @@ static void on_decided(void *owner, const fc_raft_decided *e)
         shard_decided(sh, sh->decided = e->index); /* it was carried out when it was proposed */
     else if (e->ours && is_next(sh, e->index))
         shard_decided(sh, e->index);
-    else if (batch_replay(sh, e->entry) < 0)
-        leave(sh, -EILSEQ);
     else
-        sh->decided = e->index;
+        replay_entry(sh, e);
     checksum_if_requested(sh, e);
     if (sh->s->held_first)
         clients_release_held(sh->s);

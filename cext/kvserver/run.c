@@ -212,6 +212,7 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
             skips = !watches_hold(sh, &p, end, now_ms);
             if (!p || !(p = fc_get_varint32(p, end, &in_transaction)))
                 return -1;
+            sh->watch_failures += skips;
             continue;
         }
         bool waited = argc & ENTRY_WAITED;

@@ -113,11 +113,11 @@ static int replay(server *s, uint64_t position, fc_kv_trouble *trouble)
     }
     int error = fc_wal_reader_open(s->wal, position, &reader);
     while (!error && (error = fc_wal_reader_next(reader, &record)) == 1)
-        error = record.type == KV_RECORD && batch_replay(s->alone, record.payload) == 0 ? 0 : -EILSEQ;
+        error = record.type == KV_RECORD && shard_replay(s->alone, record.pos, 0, record.payload) == 0 ? 0 : -EILSEQ;
     if (error)
-        snprintf(trouble->text, sizeof trouble->text, "the log cannot be read on from position %llu: %s",
+        snprintf(trouble->text, sizeof trouble->text, "cannot apply the log entry at position %llu: %s",
                  (unsigned long long)record.pos,
-                 error == -EILSEQ ? "this version does not know what is there" : fc_wal_strerror(error));
+                 error == -EILSEQ ? "it is malformed or has an unknown command" : fc_wal_strerror(error));
     else
         fc_wal_reader_close(reader);
     s->alone->decided = s->alone->last_proposed = r.end;
@@ -173,12 +173,11 @@ static bool make_parts(server *s)
            getrandom(&s->chance, sizeof s->chance, 0) == sizeof s->chance;
 }
 
-int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *trouble, fc_kvserver **out)
+server *server_new(fc_disk *disk, const fc_kv_settings *settings)
 {
     server *s = calloc(1, sizeof *s);
-    trouble->text[0] = 0;
     if (!s)
-        return -ENOMEM;
+        return NULL;
     s->disk = disk;
     s->settings = *settings;
     s->flight_bytes = FLIGHT_BYTES_MAX;
@@ -190,7 +189,19 @@ int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_troubl
     s->housekeeping.fn = keep_house;
     s->out = fc_resp_out_growing(settings->output_bytes, 2);
     s->get = fc_command_find((fc_slice){"get", 3});
-    int error = !make_parts(s) ? -ENOMEM : settings->id ? load_shared(s, trouble) : load_alone(s, trouble);
+    if (make_parts(s))
+        return s;
+    fc_kvserver_free(s);
+    return NULL;
+}
+
+int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *trouble, fc_kvserver **out)
+{
+    server *s = server_new(disk, settings);
+    trouble->text[0] = 0;
+    if (!s)
+        return -ENOMEM;
+    int error = settings->id ? load_shared(s, trouble) : load_alone(s, trouble);
     if (!error)
         error = available_open(s, trouble);
     if (error) {
@@ -326,7 +337,8 @@ static void copy_next(server *s)
         return;
     for (uint32_t i = 0; i < s->shards_end && !s->copying; i++) {
         shard *sh = s->shards[s->copied_next++ % s->shards_end];
-        if (!sh || (s->host && !sh->replica.group) || sh->astray || !(sh->copy_asked || wants_copy(sh)))
+        if (!sh || (s->host && !sh->replica.group) || sh->astray || sh->error == -EILSEQ ||
+            !(sh->copy_asked || wants_copy(sh)))
             continue;
         sh->copy_asked = !shard_is_settled(sh);
         if (sh->copy_asked)

@@ -92,6 +92,7 @@ void shard_free(shard *sh)
     if (fc_timer_armed(&sh->linger))
         fc_loop_timer_cancel(s->loop, &sh->linger);
     give_keyspace(sh->keyspace);
+    free(sh->skipped);
     sh->propose.fn = on_gone;
     if (!s->loop || s->stopped)
         free(sh);
@@ -352,6 +353,25 @@ void shard_decided(shard *sh, uint64_t position)
     if (!sh->proposed && first_waiting(sh))
         fc_loop_later(sh->s->loop, &sh->propose);
     clients_release_held(sh->s);
+}
+
+bool shard_skips(const shard *sh, uint64_t index, uint64_t term)
+{
+    for (uint32_t i = 0; i < sh->skipped_count; i++)
+        if (sh->skipped[i].position == index && sh->skipped[i].term == term)
+            return true;
+    return false;
+}
+
+int shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry)
+{
+    volatile fc_kv_entry_id *progress = sh->s->settings.progress;
+    if (progress)
+        *progress = (fc_kv_entry_id){sh->number, position, term};
+    int error = batch_replay(sh, entry);
+    if (progress)
+        *progress = (fc_kv_entry_id){0};
+    return error;
 }
 
 void shard_confirmed(shard *sh, uint64_t round)

@@ -143,6 +143,10 @@ struct shard {
     uint64_t decided_bytes; /* of entries so far */
     uint64_t written_ms;    /* when the last one was stamped */
 
+    fc_kv_entry_id *skipped; /* Entries that all replicas have agreed to ignore. */
+    uint32_t skipped_count;
+    uint64_t watch_failures; /* Of replayed transactions. */
+
     bool copy_asked;
     copy_head copied;      /* the last one */
     uint64_t copied_bytes; /* value of `decided_bytes` then */
@@ -173,6 +177,9 @@ void shard_decided(shard *sh, uint64_t position);
 void shard_confirmed(shard *sh, uint64_t round);
 /* Nobody knows what becomes of the entries that wait; `why` says so. Nothing else was done. */
 void shard_lost(shard *sh, const char *why);
+bool shard_skips(const shard *sh, uint64_t index, uint64_t term);
+/* Calls batch_replay, and names the entry in settings.progress meanwhile. */
+int shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry);
 /* It has to do with clients. */
 static inline bool shard_is_busy(const shard *sh)
 {

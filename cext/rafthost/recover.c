@@ -76,25 +76,25 @@ static int put(image *i, uint64_t index, const fc_raft_entry *e, fc_wal_pos begi
     return add(i, e, begin);
 }
 
-static image *image_of(host *h, uint64_t number)
+static image *image_of(directory *images, uint64_t number)
 {
-    image *i = directory_find(&h->images, number);
+    image *i = directory_find(images, number);
     if (i || !(i = calloc(1, sizeof *i)))
         return i;
     i->number = number;
-    if (directory_add(&h->images, i) == 0)
+    if (directory_add(images, i) == 0)
         return i;
     free(i);
     return NULL;
 }
 
-static int on_save(host *h, const fc_wal_record *record, fc_wal_pos begin)
+static int on_save(directory *images, const fc_wal_record *record, fc_wal_pos begin)
 {
     const char *p = record->payload.p, *end = p + record->payload.n;
     save_head s;
     if (!(p = save_head_read(&s, p, end)))
         return FC_WAL_EFORMAT;
-    image *i = image_of(h, s.number);
+    image *i = image_of(images, s.number);
     if (!i)
         return -ENOMEM;
     i->state = s.state;
@@ -117,17 +117,24 @@ static int on_save(host *h, const fc_wal_record *record, fc_wal_pos begin)
     return p == end ? 0 : FC_WAL_EFORMAT;
 }
 
-static int on_forget(host *h, const fc_wal_record *record)
+static int on_forget(directory *images, const fc_wal_record *record)
 {
     uint64_t number;
     if (!fc_get_varint(record->payload.p, record->payload.p + record->payload.n, &number))
         return FC_WAL_EFORMAT;
-    image *i = directory_find(&h->images, number);
+    image *i = directory_find(images, number);
     if (i) {
-        directory_remove(&h->images, number);
+        directory_remove(images, number);
         image_free(i);
     }
     return 0;
+}
+
+static int on_record(directory *images, const fc_wal_record *record, fc_wal_pos begin)
+{
+    return record->type == RECORD_SAVE     ? on_save(images, record, begin)
+           : record->type == RECORD_FORGET ? on_forget(images, record)
+                                           : FC_WAL_EFORMAT;
 }
 
 int journal_recover(host *h)
@@ -141,9 +148,7 @@ int journal_recover(host *h)
     fc_wal_record record;
     fc_wal_pos begin = report.first;
     while (error == 0 && (error = fc_wal_reader_next(reader, &record)) == 1) {
-        error = record.type == RECORD_SAVE     ? on_save(h, &record, begin)
-                : record.type == RECORD_FORGET ? on_forget(h, &record)
-                                               : FC_WAL_EFORMAT;
+        error = on_record(&h->images, &record, begin);
         begin = record.pos;
     }
     fc_wal_reader_close(reader);
@@ -181,4 +186,42 @@ int image_follow(image *i, const fc_raft_copy *copy)
     if (s->commit > last) /* the end of what it was saved with is missing */
         s->commit = last;
     return 0;
+}
+
+/* --- reading a log without a host --------------------------------------------------------------------------------- */
+
+struct fc_raft_journal {
+    directory images;
+};
+
+fc_raft_journal *fc_raft_journal_new(void) { return calloc(1, sizeof(fc_raft_journal)); }
+
+void fc_raft_journal_free(fc_raft_journal *j)
+{
+    for (uint32_t n = 0; n < j->images.len; n++)
+        image_free(j->images.all[n]);
+    free(j->images.all);
+    free(j);
+}
+
+int fc_raft_journal_add(fc_raft_journal *j, const fc_wal_record *record) { return on_record(&j->images, record, 0); }
+
+bool fc_raft_journal_has(const fc_raft_journal *j, uint64_t number) { return directory_find(&j->images, number); }
+
+fc_raft_span fc_raft_journal_follow(fc_raft_journal *j, uint64_t number, uint64_t index, uint64_t term)
+{
+    image *i = directory_find(&j->images, number);
+    if (!i)
+        return (fc_raft_span){0};
+    if (!term && index >= i->first && index < i->first + i->len)
+        term = i->entries[index - i->first].entry.term;
+    bool lacks_start = i->len && i->first > index && i->first > i->state.base + 1; /* The records before are lost. */
+    bool has_gap = lacks_start ? i->first > index + 1 : image_follow(i, &(fc_raft_copy){.index = index, .term = term}) < 0;
+    return (fc_raft_span){.has_gap = has_gap, .first = i->first, .count = i->len};
+}
+
+fc_raft_entry fc_raft_journal_entry(const fc_raft_journal *j, uint64_t number, uint64_t index)
+{
+    const image *i = directory_find(&j->images, number);
+    return i->entries[index - i->first].entry;
 }

@@ -56,6 +56,7 @@ def identify(path: AnyPath) -> Format | None:
         return Format.STORE
     if (
         has(r"\d+-[0-9a-f]{16}\.copy|(snapshot-\d+|available)\.expected")
+        or has(r"repair-backup-\d+|repair\.pending")
         or has("node", rb"[0-9a-f]{40}\Z")
         or has(r"cluster\.json", rb'\{"node":')
         or (has(r"node|cluster\.json") and has(r"wal\.lock"))

@@ -141,7 +141,11 @@ cdef extern from "fc/kvserver.h" nogil:
         const char *prefix
         int8_t read, write
 
+    ctypedef struct fc_kv_entry_id:
+        uint64_t group, position, term
+
     ctypedef struct fc_kv_settings:
+        fc_kv_entry_id *progress
         fc_kv_write write
         uint32_t clients_max, request_bytes
         uint64_t output_bytes, memory_bytes
@@ -200,6 +204,7 @@ cdef extern from "fc/kvserver.h" nogil:
     int fc_kvserver_share(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
     bint fc_kvserver_next_group(fc_kvserver *s, uint32_t from_, fc_kv_group *group)
     int fc_kvserver_change(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
+    int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
     int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
     int fc_kvserver_transfer(fc_kvserver *s, uint32_t number, uint64_t to)
     void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uint32_t argc, fc_kv_call *call)

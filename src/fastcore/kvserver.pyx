@@ -37,7 +37,13 @@ from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
 
-__all__ = ["Node", "set_fatal_log", "take_events", "use_one_heap"]
+cdef extern from "fc/store.h":
+    enum:
+        FC_DISK_SHORT
+        FC_STORE_ECORRUPT
+        FC_WAL_ECORRUPT
+
+__all__ = ["LogScan", "Node", "RaftJournal", "Replay", "create_log", "set_fatal_log", "take_events", "use_one_heap"]
 
 cdef dict WRITES = {"flushed": FC_KV_FLUSHED, "quorum": FC_KV_QUORUM, "local": FC_KV_LOCAL, "memory": FC_KV_MEMORY}
 cdef dict READS = {"linearizable": FC_KV_LINEARIZABLE, "lease": FC_KV_LEASE, "session": FC_KV_SESSION, "any": FC_KV_ANY}
@@ -180,8 +186,11 @@ cdef class Node:
     "siblings", "set" or "counter", how many nodes have a key, how many of these answer a read, and a write, and the most
     siblings. The same on all nodes.
 
+    progress: A writable buffer of three 64-bit integers. It holds the group, position and term of the log entry that is
+    being replayed, and zeros otherwise.
+
     Raises BlockingIOError while another process has the directory, and OSError when it cannot be used for another reason,
-    which the message says. May be made in any thread.
+    which the message says; its errno is EILSEQ if data is damaged or missing. May be made in any thread.
     """
 
     def __init__(self, path, *, str write="flushed", uint32_t clients_max=10_000, uint32_t request_bytes=16 << 20,
@@ -190,7 +199,8 @@ cdef class Node:
                  double slow=0.01, uint32_t slow_kept=128, str host="", uint16_t port=6380, password=None,
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), told=None,
                  double linger=0.002, double stall=0.25, available=(), Context outgoing=None, Context incoming=None,
-                 bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20):
+                 bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
+                 uint64_t[::1] progress=None):
         cdef fc_kv_settings settings
         cdef fc_kv_trouble trouble
         cdef fc_disk *disk
@@ -229,6 +239,11 @@ cdef class Node:
         settings.outgoing = &outgoing.slot.securer if outgoing is not None else NULL
         settings.incoming = &incoming.slot.securer if incoming is not None else NULL
         self.contexts += [outgoing, incoming]
+        if progress is not None:
+            if progress.shape[0] != 3:
+                raise ValueError(f"progress must have 3 items, not {progress.shape[0]}")
+            self.contexts.append(progress)
+            settings.progress = <fc_kv_entry_id *>&progress[0]
         settings.linger_ms = <uint32_t>round(linger * 1000)
         settings.stall_ms = <uint32_t>round(stall * 1000)
         settings.election_ms = <uint32_t>(election * 1000)
@@ -245,6 +260,8 @@ cdef class Node:
             error = fc_kvserver_open(disk, &settings, &trouble, &self.s)
         if error < 0:
             number = errno.EAGAIN if error == FC_WAL_ELOCKED else -error if error > -10000 else errno.EIO
+            if error in (FC_WAL_ECORRUPT, FC_STORE_ECORRUPT, FC_DISK_SHORT):
+                number = errno.EILSEQ
             raise OSError(number, trouble.text.decode(errors="replace"), os.fspath(path))
         self.disk.pin()
 
@@ -325,6 +342,10 @@ cdef class Node:
             ids[count] = id
             count += 1
         check(fc_kvserver_open_group(self.started(), number, ids, count))
+
+    def skip_entry(self, uint32_t number, uint64_t index, uint64_t term):
+        """Ignore an entry of a group's log. Every replica must do so, before it opens the group."""
+        check(fc_kvserver_skip_entry(self.started(), fc_kv_entry_id(number, index, term)))
 
     def drop_group(self, uint32_t number):
         """This node has no say in it any more: its keys are deleted here."""
@@ -514,3 +535,6 @@ cdef class Node:
                 fc_kvserver_free(self.s)
             self.disk.unpin()
             free(self.rules)
+
+
+include "kvserver_replay.pxi"

@@ -180,6 +180,8 @@ void fc_keyspace_expect(fc_keyspace *k, uint64_t keys);
 /* Pieces in their order make the same keyspace again, in an empty one, with versions and time. 0, or -1: they are
  * damaged. *used: how far they were sound. Pieces are whole as copy_next gave them, or several of them together. */
 int fc_keyspace_load(fc_keyspace *k, const char *p, size_t n, size_t *used);
+/* Tells the loader that pieces are missing here. A large value that may be incomplete is then left out. */
+void fc_keyspace_load_gap(fc_keyspace *k);
 
 /* One of the commands that make a key: how many arguments, and these as requests have them behind their number. */
 typedef void (*fc_keyspace_command_fn)(void *owner, fc_slice key, uint32_t argc, fc_slice args);

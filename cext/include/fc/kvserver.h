@@ -81,6 +81,11 @@ typedef struct fc_kv_ops {
     void (*document)(void *owner);                           /* group 0 has something new here */
 } fc_kv_ops;
 
+/* Identifies a log entry. For a standalone node, group and term are 0. */
+typedef struct fc_kv_entry_id {
+    uint64_t group, position, term;
+} fc_kv_entry_id;
+
 typedef struct fc_kv_settings {
     fc_kv_write write;
     uint32_t clients_max;    /* those beyond it are told so, and closed */
@@ -98,6 +103,8 @@ typedef struct fc_kv_settings {
     bool scripting_disabled;
     uint32_t script_busy_ms;      /* Clients receive BUSY once a script has run this long. 0: they keep waiting. */
     uint64_t script_memory_bytes; /* Limits a script's Lua heap and, separately, the data that it adds. 0: no limit. */
+    /* Holds the entry that is being replayed, and zeros otherwise. In shared memory it outlives a crash. May be NULL. */
+    volatile fc_kv_entry_id *progress;
     uint16_t port;                     /* that clients are told to come to */
     char host[FC_KV_HOST_MAX];         /* the same; empty: the one they have come to */
     char password[FC_KV_PASSWORD_MAX]; /* ends with a null byte; empty: none */
@@ -184,6 +191,8 @@ void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text);
  * group, the same for each; none: it exists, and its leader will say who else is in it. 0, -EEXIST: it is open, -EINVAL:
  * no such number or too many founders, -ENOMEM. */
 int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *founders, uint32_t count);
+/* Makes this replica ignore an entry. Call it before the group is opened, and on every replica. 0, -EINVAL or -ENOMEM. */
+int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry);
 /* Not any more: its keys are deleted here. REQUIRES: this node has no say in it. */
 void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number);
 /* The next that the folder has something of, from a number on, open or not; FC_KV_GROUPS_MAX: there is none. */

@@ -248,4 +248,24 @@ void fc_raft_group_refuse(fc_raft_group *g);
 /* copy_read has more than when it said -EAGAIN. */
 void fc_raft_group_copy_ready(fc_raft_group *g);
 
+/* --- reading a log without a host, for repair --------------------------------------------------------------------- */
+
+typedef struct fc_raft_journal fc_raft_journal;
+
+typedef struct fc_raft_span {
+    uint64_t first, count; /* The entries that the log holds. */
+    bool has_gap;          /* Entries between the snapshot and `first` are missing. */
+} fc_raft_span;
+
+/* NULL: out of memory. */
+fc_raft_journal *fc_raft_journal_new(void);
+void fc_raft_journal_free(fc_raft_journal *j);
+/* Adds the next record of the write-ahead log. 0, -ENOMEM or FC_WAL_EFORMAT. */
+int fc_raft_journal_add(fc_raft_journal *j, const fc_wal_record *record);
+bool fc_raft_journal_has(const fc_raft_journal *j, uint64_t number);
+/* Discards entries that conflict with a snapshot, as fc_raft_group_open does. Term 0: it is unknown. */
+fc_raft_span fc_raft_journal_follow(fc_raft_journal *j, uint64_t number, uint64_t index, uint64_t term);
+/* REQUIRES: the index is in the group's span. */
+fc_raft_entry fc_raft_journal_entry(const fc_raft_journal *j, uint64_t number, uint64_t index);
+
 #endif

@@ -213,8 +213,8 @@ def without_cluster_id(data: Path) -> None:
 
 DAMAGE: dict[str, tuple[Callable[[Path], object], str]] = {
     "older format": (without_cluster_id, "older format without a cluster ID.*fastcore kv backup"),
-    "no record": (lambda data: (data / record.NAME).unlink(), "cluster.json is missing.*Move the directory away"),
-    "corrupt record": (lambda data: (data / record.NAME).write_text("{"), "is corrupt.*Move the directory away"),
+    "no record": (lambda data: (data / record.NAME).unlink(), "cluster.json is missing"),
+    "corrupt record": (lambda data: (data / record.NAME).write_text("{"), "is corrupt"),
     "only the record": (lambda data: (data / record.SERVER_ID_FILE).unlink(), "data has been lost"),
 }
 

@@ -11,6 +11,8 @@ from tests.support.kv.cluster import Follower, KvCluster
 from tests.support.kv.damage import forge_snapshots, kv_command, take_snapshot
 from tests.support.waiting import eventually
 
+pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
+
 SETTINGS = "limits: {request: 1MB, segment: 4MB}\nchecksum_interval: 1s\n"
 
 
@@ -21,7 +23,6 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
     made.stop()
 
 
-@pytest.mark.full
 def test_replicas_match_under_local_writes_and_expiring_keys(cluster: KvCluster) -> None:
     cluster.wait_until_level()
     leader, stop = cluster.leader(), threading.Event()
@@ -47,7 +48,7 @@ def test_replicas_match_under_local_writes_and_expiring_keys(cluster: KvCluster)
     assert not any("mismatch" in line for node in cluster.living for line in node.log)
 
 
-def test_diverged_replica_is_reported(cluster: KvCluster) -> None:
+def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) -> None:
     call = Follower(cluster)
     call("SET", "key", "original value")
     call.close()
@@ -63,3 +64,13 @@ def test_diverged_replica_is_reported(cluster: KvCluster) -> None:
     for name in "status", "verify":
         shown = kv_command(name, "-c", healthy.file)
         assert shown.returncode == 1 and "Replicas differ" in shown.stdout and "kv repair --replace" in shown.stdout
+
+    diverged.stop()
+    assert kv_command("repair", "--replace", "-c", diverged.file).returncode == 0
+    diverged.start()
+    cluster.wait_until_replicated()
+    assert kv_command("verify", "-c", healthy.file).returncode == 0
+    eventually(lambda: "\nfastcore_kv_diverged_groups 0" in healthy.get("/metrics"), "the report clears")
+    with diverged.client() as client:
+        client.readonly()
+        assert client.get("key") == "original value"

@@ -116,6 +116,23 @@ class KvCluster:
 
         return eventually(attempt, f"a reply to {command}", 60)[0]
 
+    def wait_until_replicated(self) -> None:
+        """Wait until exactly the running nodes are members, and no replica is being moved."""
+
+        def is_settled() -> bool:
+            views = [node.get("/cluster") for node in self.living]
+            running = {view["node"] for view in views}
+            return all(
+                {node["id"] for node in view["nodes"]} == running
+                and all(
+                    g["leader"] and not g["learners"] and set(g["voters"]) == set(g["goal"]) for g in view["groups"]
+                )
+                and all(len(g["voters"]) == min(view["replicas"], len(running)) for g in view["groups"])
+                for view in views
+            )
+
+        eventually(is_settled, "all replicas are in place", 90)
+
     def followers(self) -> list[KvProcess]:
         leader = self.leader()
         return [node for node in self.living if node is not leader]

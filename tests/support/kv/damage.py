@@ -1,19 +1,33 @@
 """Ways to damage the data directory of a stopped node, and to follow the advice that it prints."""
 
+import contextlib
 import re
 import shlex
 import struct
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from fastcore.disk import Disk
 from fastcore.hashing import crc32c, crc32c_mask
+from fastcore.kvserver import LogScan
+from fastcore.wal import Log
 from tests.support.kv.process import KvProcess
-from tests.support.waiting import eventually
+from tests.support.waiting import SECONDS, eventually
 
 SNAPSHOT_HEADER = 368
+POISON = "p" * 77_777
+"""A value that crashes the processes that start after `preload_poison`."""
+
+
+def preload_poison(folder: Path, monkeypatch: pytest.MonkeyPatch, mode: str = "crash") -> None:
+    library = folder / "poison.so"
+    subprocess.run(["gcc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("poison.c")], check=True)
+    monkeypatch.setenv("LD_PRELOAD", str(library))
+    monkeypatch.setenv("FASTCORE_POISON", mode)
 
 
 def kv_command(*arguments: object) -> subprocess.CompletedProcess[str]:
@@ -22,11 +36,18 @@ def kv_command(*arguments: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
 
 
-def follow_advice(text: str, containing: str = "") -> subprocess.CompletedProcess[str]:
+def follow_advice(text: str, containing: str = "--data") -> subprocess.CompletedProcess[str]:
     """Run the last `fastcore kv repair` command that `text` quotes, exactly as it is written."""
     quoted = [line for line in re.findall(r"`fastcore kv (repair[^`]*)`", text) if containing in line]
     assert quoted, text
     return kv_command(*shlex.split(quoted[-1]))
+
+
+def log_after_exit(node: KvProcess) -> str:
+    """Wait until a node gives up by itself, and return its log."""
+    assert node.process.wait(2 * SECONDS) != 0
+    node.kill()
+    return "".join(node.log)
 
 
 def failed_start(node: KvProcess) -> str:
@@ -41,7 +62,7 @@ def take_snapshot(node: KvProcess, containing: bytes) -> Path:
     with node.client() as client:
 
         def found() -> Path | None:
-            client.bgsave()
+            client.save()
             try:
                 return next((file for file in node.data.glob("*.copy") if containing in file.read_bytes()), None)
             except FileNotFoundError:  # A newer snapshot has replaced it.
@@ -74,5 +95,25 @@ def forge_snapshots(directory: Path, old: bytes, new: bytes) -> None:
         file.write_bytes(data)
 
 
-def contents(directory: Path) -> dict[str, bytes]:
-    return {str(file.relative_to(directory)): file.read_bytes() for file in directory.rglob("*") if file.is_file()}
+@contextlib.contextmanager
+def open_log(directory: Path) -> Iterator[Log]:
+    """Open a node's log. `Log` would refuse the path, because the directory belongs to a node."""
+    with Disk(directory) as disk, Log(disk, segment_bytes=4 << 20, record_bytes_max=1 << 20) as log:
+        yield log
+
+
+def forge_log(directory: Path, old: bytes, new: bytes) -> None:
+    """Write the log again with some bytes replaced, so that its checksums are valid."""
+    records = list(LogScan(directory).records())
+    for file in [*directory.glob("*.wal"), *directory.glob("*.tmp"), *directory.glob("wal.state")]:
+        file.unlink()
+    with open_log(directory) as log:
+        for _, kind, payload in records:
+            log.append(payload.replace(old, new), kind)
+
+
+def contents(directory: Path) -> dict[str, int]:
+    """Return the CRC of each file, by its relative path."""
+    return {
+        str(file.relative_to(directory)): crc32c(file.read_bytes()) for file in directory.rglob("*") if file.is_file()
+    }

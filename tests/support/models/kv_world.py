@@ -108,6 +108,9 @@ class Host:
     def stats(self) -> dict[str, int]:
         return {"available_keys": 0}
 
+    def skip_entry(self, number: int, index: int, term: int) -> None:
+        raise AssertionError("simulated entries can always be applied")
+
     def checksum(self, number: int) -> None:
         """Do nothing, because simulated groups have no keys."""
 

@@ -8,6 +8,7 @@ from fastcore_services.commands import (
     kv_bootstrap,
     kv_cluster,
     kv_remove,
+    kv_repair,
     kv_setup,
     kv_status,
     kv_verify,
@@ -26,6 +27,7 @@ EXAMPLES = """\
   fastcore kv bootstrap -c kv.yaml         once, to create a cluster from the running nodes in `peers`
   fastcore kv bench                        how much it can do
   fastcore kv backup DIR                   all keys of a running node or cluster; `restore` brings them back
+  fastcore kv repair --data /srv/kv        recover a stopped node that no longer starts
   fastcore kv -c kv.yaml --listen :6380    for other machines: needs `password_file` in the file
 
   redis-cli -p 6380 set greeting hello     curl 127.0.0.1:6381/status
@@ -52,6 +54,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     kv_bootstrap.add(commands)
     kv_status.add(commands)
     kv_verify.add(commands)
+    kv_repair.add(commands)
     kv_remove.add(commands)
     kv_cluster.add(commands)
     kv_bench.add(commands)

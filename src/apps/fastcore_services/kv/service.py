@@ -1,5 +1,6 @@
 """What the one worker runs: the node, which speaks to clients without Python, and the callable of the control plane."""
 
+import errno
 import logging
 import socket
 import sys
@@ -17,6 +18,7 @@ from fastcore.worker import FastcoreWorker
 from fastcore_services import background, listening
 from fastcore_services.disk_space import log_disk_space
 from fastcore_services.history import History
+from fastcore_services.kv.apply_monitor import ApplyMonitor
 from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.clustered import client_address, identity, part
 from fastcore_services.kv.config import Flags, Kv
@@ -25,6 +27,7 @@ from fastcore_services.kv.events import flush_events, forward_events
 from fastcore_services.kv.figures import CHARTED, Figures
 from fastcore_services.kv.loading import send_clients_away
 from fastcore_services.kv.peer_tls import PeerTlsWatcher
+from fastcore_services.kv.repair.directory import check_no_pending_repair, repair_command
 from fastcore_services.kv.storage_errors import log_storage_errors
 from fastcore_services.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.threads import in_thread
@@ -64,18 +67,24 @@ class KvService:
         worker.tls = control_context(self.settings.control_tls, worker.region)
         if self.settings.peer_tls is not None:
             self._peer_tls = PeerTlsWatcher(self.settings.peer_tls, worker.region)
+        repair = repair_command(self.settings.data)
+        self._monitor = ApplyMonitor(worker.region, repair)
         meanwhile = [background.spawn(_show_life, worker), background.spawn(forward_events)]
+        meanwhile.append(background.spawn(self._monitor.watch_startup))
         if clustered:
             meanwhile.append(background.spawn(send_clients_away, clients, tls is not None))
         try:
             Path(self.settings.data).parent.mkdir(parents=True, exist_ok=True)
+            check_no_pending_repair(Path(self.settings.data))
+            self._monitor.check_predecessor()
             self.node = self._open(patience=0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING)
             self.cluster = part(self.settings, self.node) if clustered else None
         except BlockingIOError:
             log.critical(DIRECTORY_IN_USE, self.settings.data)
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
         except OSError as error:
-            log.critical("data: %s: %s", self.settings.data, error.strerror or error)
+            advice = f". To recover what is left, run {repair}" if error.errno == errno.EILSEQ else ""
+            log.critical("data: %s: %s%s", self.settings.data, error.strerror or error, advice)
             sys.exit(Arbiter.WORKER_BOOT_ERROR)  # another try would find the same
         finally:
             gevent.killall(meanwhile)
@@ -109,7 +118,7 @@ class KvService:
         until = time.monotonic() + patience
         while True:
             try:
-                return in_thread(open_node, self.settings, self._told, self._peer_tls)
+                return in_thread(open_node, self.settings, self._told, self._peer_tls, self._monitor.current)
             except BlockingIOError:
                 if time.monotonic() > until:
                     raise
@@ -149,7 +158,12 @@ def _show_life(worker: FastcoreWorker) -> None:
         gevent.sleep(BEAT)
 
 
-def open_node(settings: Kv, told: Callable[[int, bytes], None], tls: PeerTlsWatcher | None = None) -> Node:
+def open_node(
+    settings: Kv,
+    told: Callable[[int, bytes], None],
+    tls: PeerTlsWatcher | None = None,
+    progress: memoryview | None = None,
+) -> Node:
     """told: called with what other nodes say, and who did. tls: among them."""
     limits = settings.limits
     at = client_address(settings)
@@ -175,6 +189,7 @@ def open_node(settings: Kv, told: Callable[[int, bytes], None], tls: PeerTlsWatc
         password=settings.password.get_secret_value() if settings.password else None,
         id=identity(settings).node if settings.is_clustered else 0,
         told=told,
+        progress=progress,
         outgoing=tls.outgoing if tls else None,
         incoming=tls.context if tls else None,
         secret=settings.peer_secret.get_secret_value() if settings.peer_secret else None,

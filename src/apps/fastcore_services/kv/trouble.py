@@ -140,7 +140,8 @@ def _leaderless(groups: Collection[GroupView]) -> Iterator[Trouble]:
         yield Trouble(
             f"{max(1, round(100 * slots / SLOTS))} % of the keys can be neither read nor written: "
             f"{len(leaderless)} groups have no leader.",
-            "Unless this is an election, which takes seconds, a majority of their nodes is down: start them again.",
+            "Unless this is an election, which takes seconds, a majority of their nodes is down: start them again. "
+            "If they are lost for good, stop a survivor and run `fastcore kv repair --force-new-cluster` on it.",
             True,
         )
     elif leaderless:

@@ -13,6 +13,7 @@ foreign     nodes of other clusters that have been refused
 
 agent       the part of each node: follows the document, and leads the others while it leads group 0
 copies      the groups that it has
+skipping    agreement on skipping a log entry
 checksums   compares replicas
 register    how the document is changed
 heard       what nodes say of themselves

@@ -39,6 +39,7 @@ from fastcore_services.kv.cluster.messages import (
 from fastcore_services.kv.cluster.plan import STOCK, Pace, decide
 from fastcore_services.kv.cluster.record import Record, new_node_id
 from fastcore_services.kv.cluster.register import PATIENCE, Answered, Register
+from fastcore_services.kv.cluster.skipping import agreed_skips, describe_pending, pending_skips
 from fastcore_services.kv.cluster.state import META, Cluster, Node
 
 log = logging.getLogger("fastcore.kv.cluster")
@@ -123,7 +124,7 @@ class Agent:
         if self.is_out:
             return f"node {self.me.id} has been removed from the cluster"
         if self.record.joined:
-            return self._explain_mismatch()
+            return self._explain_mismatch() or describe_pending(self.cluster, self.record.unappliable)
         if self.record.cluster_id:
             return self.refused or (
                 f"waiting to be admitted to cluster {self.record.cluster_id}, which requires a majority of its nodes"
@@ -228,8 +229,9 @@ class Agent:
             for number in self._host.kept:
                 self._host.drop_group(number)
             return CALM
-        copies, leads = self._copies.follow(self.cluster)
-        self._say(Word(self.cluster.epoch, "", copies, leads, self._host.stats()["available_keys"]))
+        pending = pending_skips(self.cluster, self.record.unappliable)
+        copies, leads = self._copies.follow(self.cluster, closed={number for number, _, _ in pending})
+        self._say(Word(self.cluster.epoch, "", copies, leads, self._host.stats()["available_keys"], pending))
         self.checksums.turn(self.cluster, self.me.id, self.heard.words(now), now)
         self._present(self.cluster)
         self._make_sure()
@@ -292,7 +294,7 @@ class Agent:
         orders = decide(
             cluster, self.heard.reports(self._now), self._silent(cluster.nodes.values(), alive), self._pace, unfit
         )
-        for command in orders.commands:
+        for command in (*orders.commands, *agreed_skips(cluster, self.heard.words(self._now))):
             self._register.ask(command, lambda epoch, refused: None, self._now)
         if self._now >= self._levelled + CALM:
             self._levelled = self._now

@@ -73,7 +73,15 @@ class Move(Struct, tag=True, frozen=True):
     learners: tuple[int, ...] = ()
 
 
-Command = Join | Drain | Resume | Fail | Remove | Replicate | Assign | Move
+class SkipEntry(Struct, tag=True, frozen=True):
+    """All replicas of a group are to ignore a log entry; see skipping.py."""
+
+    group: int
+    index: int
+    term: int
+
+
+Command = Join | Drain | Resume | Fail | Remove | Replicate | Assign | Move | SkipEntry
 
 encode = msgspec.json.Encoder().encode
 decode = msgspec.json.Decoder(Command).decode
@@ -109,6 +117,10 @@ def _changed(cluster: Cluster, command: Command) -> Cluster:
             return _assign(cluster, epoch, goals)
         case Move():
             return _move(cluster, command)
+        case SkipEntry(number, index, term):
+            group = _group(cluster, number)
+            group = replace(group, skipped=tuple(sorted({*group.skipped, (index, term)})))
+            return replace(cluster, groups={**cluster.groups, number: group})
         case _:
             assert_never(command)
 

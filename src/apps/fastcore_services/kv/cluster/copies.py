@@ -1,13 +1,16 @@
 """The groups of which this node has copies, kept as the document orders (state.py)."""
 
+import errno
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from fastcore_services.kv.cluster.host import Host, Member
 from fastcore_services.kv.cluster.messages import Copy, Lead
 from fastcore_services.kv.cluster.state import Cluster, Group
 
 log = logging.getLogger("fastcore.kv.cluster")
+
+LOG_GAP = "the log does not continue from the snapshot; stop the node and run `fastcore kv repair` with its settings"
 
 
 class Copies:
@@ -24,15 +27,19 @@ class Copies:
         """unsure: as it was before the question. epoch: of the answer."""
         self._sure |= {number: (term, epoch) for number, term in unsure.items()}
 
-    def follow(self, cluster: Cluster) -> tuple[dict[int, Copy], dict[int, Lead]]:
-        """Does what is to be done now; the rest waits for the next call. What there is here, and what is led."""
+    def follow(self, cluster: Cluster, closed: Collection[int] = ()) -> tuple[dict[int, Copy], dict[int, Lead]]:
+        """Open, drop and reconfigure groups as the metadata requires, and return the replicas and the led groups.
+
+        Args:
+            closed: Groups that must not be opened yet.
+        """
         here = {member["number"]: member for member in self._host.groups()}
         for number in self._host.kept:
             if not self._is_named(cluster, number):
                 self._host.drop_group(number)
         here = {number: member for number, member in here.items() if self._is_named(cluster, number)}
         for number, group in cluster.groups.items():
-            if number not in here and self._me in group.members:
+            if number not in here and self._me in group.members and number not in closed:
                 self._open(number, group)
         if cluster is not self._placed:
             self._placed = cluster
@@ -54,9 +61,11 @@ class Copies:
 
     def _open(self, number: int, group: Group) -> None:
         try:
+            for index, term in group.skipped:
+                self._host.skip_entry(number, index, term)
             self._host.open_group(number, group.voters if group.version == 0 else ())
         except OSError as error:
-            log.error("group %d: %s", number, error.strerror or error)
+            log.error("group %d: %s", number, LOG_GAP if error.errno == errno.EINVAL else error.strerror or error)
 
     def _lead(self, cluster: Cluster, number: int, member: Member) -> Lead:
         group, term = cluster.groups[number], member["term"]

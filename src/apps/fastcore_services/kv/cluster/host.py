@@ -46,6 +46,9 @@ class Host(Protocol):
         """founders: all voters of a new group, the same for each. None: it exists. What is here of it is used. Raises
         OSError."""
 
+    def skip_entry(self, number: int, index: int, term: int) -> None:
+        """Ignore an entry of a group's log. Call it before the group is opened."""
+
     def drop_group(self, number: int) -> None:
         """What is here of it goes, open or not. REQUIRES: this node has no say in it any more."""
 

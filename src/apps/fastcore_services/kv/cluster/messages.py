@@ -4,7 +4,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore_services.kv.cluster.commands import Command
-from fastcore_services.kv.cluster.state import Node
+from fastcore_services.kv.cluster.state import EntryId, Node
 
 
 class Copy(Struct, frozen=True, array_like=True):
@@ -42,6 +42,8 @@ class Word(Struct, frozen=True, tag=1, array_like=True):
     leads: dict[int, Lead] = {}
     available: int = 0
     """Keys that it has of those that can always be written, with what is left of deleted ones."""
+    unappliable: tuple[EntryId, ...] = ()
+    """The log entries that this node waits to skip; see skipping.py."""
     candidate: Node | None = None
     """Before bootstrap: the node's entry for the first cluster metadata."""
     time: float = 0.0

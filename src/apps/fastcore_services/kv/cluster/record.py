@@ -9,14 +9,13 @@ import msgspec
 from msgspec import Struct
 
 from fastcore import directories
-from fastcore_services.kv.cluster.state import Cluster, NodeId
+from fastcore_services.kv.cluster.state import Cluster, EntryId, NodeId
 
 NAME = "cluster.json"
 SERVER_ID_FILE = "node"
 """The C server writes its node ID to this file when it first opens the directory."""
 IDS = range(100_000, 1_000_000)
 """Drawn by who joins: short, as people type them. If one is taken the cluster refuses it, before it holds anything."""
-REJOIN = "Move the directory away and start the node again to let it rejoin its cluster as a new member"
 
 
 class Record(Struct, frozen=True, omit_defaults=True):
@@ -30,6 +29,8 @@ class Record(Struct, frozen=True, omit_defaults=True):
     """Random, created at bootstrap, and verified by peers. It is provisional until the node has joined."""
     alias: int = 0
     """state.Node.alias"""
+    unappliable: tuple[EntryId, ...] = ()
+    """Log entries that the operator has asked to skip; see skipping.py."""
 
 
 _decode = msgspec.json.Decoder(Record).decode
@@ -39,7 +40,7 @@ def load(folder: Path) -> Record | None:
     """Return the record of a data directory, or None if the directory is new. Never modifies the directory.
 
     Raises:
-        OSError: The directory cannot be used by a cluster node.
+        OSError: The directory cannot be used by a cluster node. EILSEQ means that `fastcore kv repair` can help.
     """
     directories.require(folder, directories.Format.KV)
     was_opened = (folder / SERVER_ID_FILE).exists()
@@ -48,10 +49,10 @@ def load(folder: Path) -> Record | None:
     except FileNotFoundError:
         if was_opened:
             reason = f"{NAME} is missing, so this directory is incomplete or belongs to a standalone node"
-            raise OSError(errno.EINVAL, f"{reason}. {REJOIN}") from None
+            raise OSError(errno.EILSEQ, reason) from None
         return None
     except msgspec.DecodeError as error:
-        raise OSError(errno.EINVAL, f"{NAME} is corrupt ({error}). {REJOIN}") from None
+        raise OSError(errno.EILSEQ, f"{NAME} is corrupt ({error})") from None
     if record.cluster and not record.cluster_id:
         raise OSError(
             errno.EINVAL,
@@ -59,7 +60,7 @@ def load(folder: Path) -> Record | None:
             "and run `fastcore kv backup`; then bootstrap a cluster in empty directories and run `fastcore kv restore`",
         )
     if record.joined and not was_opened:
-        raise OSError(errno.EINVAL, f"the file `{SERVER_ID_FILE}` is missing, so data has been lost. {REJOIN}")
+        raise OSError(errno.EILSEQ, f"the file `{SERVER_ID_FILE}` is missing, so data has been lost")
     return record
 
 

@@ -32,6 +32,8 @@ NodeId = Annotated[int, Meta(ge=1, le=(1 << 53) - 1)]
 """Drawn when a node's data directory is made; also its id in raft. What readers of JSON keep exactly."""
 Host = Annotated[str, Meta(pattern=r"^[0-9A-Za-z._:-]{1,253}\Z")]
 Port = Annotated[int, Meta(ge=1, le=65535)]
+EntryId = tuple[int, int, int]
+"""The group, index and term of a log entry."""
 Replicas = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
 
 
@@ -70,6 +72,8 @@ class Group(Struct, frozen=True, omit_defaults=True):
     learners: tuple[int, ...] = ()
     version: int = 0
     """Of voters and learners."""
+    skipped: tuple[tuple[int, int], ...] = ()
+    """The index and term of log entries that every replica ignores; see skipping.py."""
 
     @property
     def members(self) -> tuple[int, ...]:

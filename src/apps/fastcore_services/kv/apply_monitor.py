@@ -1,0 +1,63 @@
+"""Names the log entry that a worker was applying when it crashed or hung, and ends the resulting crash loop."""
+
+import errno
+import logging
+import os
+import time
+
+import gevent
+
+from fastcore.shm import Region
+
+log = logging.getLogger("fastcore.kv")
+
+SLOW_SECONDS = 5.0
+POLL_SECONDS = 0.5
+
+
+class ApplyMonitor:
+    """The server writes the current entry to shared memory, which outlives the worker. Stores there need no I/O."""
+
+    def __init__(self, region: Region, advice: str):
+        words = region.section("kv_apply", 7 * 8).cast("Q")
+        self.current = words[:3]
+        """The group, log position and term; all 0 between entries. Pass it to the node as `progress`."""
+        self._previous, self._pid = words[3:6], words[6:]
+        self._advice = advice
+
+    def check_predecessor(self) -> None:
+        """Log the entry at which the previous worker died. Raise OSError if that has happened twice in a row."""
+        has_died = any(self.current) and not _is_alive(self._pid[0])
+        self._pid[0] = os.getpid()
+        if not has_died:
+            return
+        entry = self._describe()
+        if self.current == self._previous:
+            raise OSError(errno.EILSEQ, f"the server crashed or hung twice while applying {entry}")
+        self._previous[:] = self.current
+        self.current[:] = memoryview(bytes(self.current.nbytes)).cast("Q")
+        log.error("the previous worker crashed or hung while applying %s; trying once more", entry)
+
+    def watch_startup(self) -> None:
+        """Log entries that take long while another thread replays the log. Does not return."""
+        seen, since = self.current.tolist(), time.monotonic()
+        while True:
+            gevent.sleep(POLL_SECONDS)
+            if self.current.tolist() != seen:
+                seen, since = self.current.tolist(), time.monotonic()
+            elif any(seen) and time.monotonic() >= since + SLOW_SECONDS:
+                message = "still applying %s after %.0f s. If it does not finish, kill the node and run %s"
+                log.warning(message, self._describe(), SLOW_SECONDS, self._advice)
+                since = float("inf")
+
+    def _describe(self) -> str:
+        group, position, term = self.current
+        return f"log entry {group}:{position}:{term}" if term else f"the log entry at position {position}"
+
+
+def _is_alive(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,7 @@
+"""Offline repair of a node's data directory; see docs/kv/repair.md.
+
+directory    identifies and locks the directory, and replaces its files in a way that survives interruption
+replay       applies log entries in a child process, to find those that crash or hang
+diagnosis    finds what cannot be read or applied
+procedures   chooses and performs a repair
+"""

@@ -1,0 +1,191 @@
+"""Finds what cannot be read or applied in a data directory, without changing it."""
+
+import bisect
+import errno
+import functools
+import itertools
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+
+from fastcore import lsm, storecheck
+from fastcore.kvserver import LogScan, RaftJournal
+from fastcore_services.kv.cluster import record, state
+from fastcore_services.kv.cluster.record import Record
+from fastcore_services.kv.cluster.state import META, EntryId
+from fastcore_services.kv.repair import directory
+from fastcore_services.kv.repair.directory import RepairError
+from fastcore_services.kv.repair.replay import Entry, Outcome, Source, describe_commands, replay
+
+ENTRY_RECORD = 1
+CLUSTER_NAME_PREFIX = b"0" * 24
+"""The `node` file of a cluster node is its ID, padded with zeros."""
+OTHER_FORMAT = "the directory has the format of another version of fastcore; use that version"
+
+
+class Diagnosis:
+    """The state of a data directory.
+
+    Attributes:
+        damage: A description of everything that is missing or cannot be read.
+        unappliable: A description of each entry that cannot be applied.
+        record: The contents of cluster.json, if it can be read.
+
+    Raises:
+        RepairError: The directory has another format.
+    """
+
+    def __init__(self, path: Path, timeout: float):
+        self.path, self.timeout = path, timeout
+        self.damage: list[str] = []
+        self.unappliable: dict[EntryId, str] = {}
+        self.sources: dict[int, Source] = {}
+        self.outcomes: dict[int, Outcome] = {}
+        self.node_name = directory.read_node_name(path)
+        self.is_clustered = (path / record.NAME).exists() or (self.node_name or b"").startswith(CLUSTER_NAME_PREFIX)
+        self.record = self._read_record() if self.is_clustered else None
+        if self.node_name is None and (not self.record or self.record.joined):
+            self.damage.append(f"the file `{record.SERVER_ID_FILE}` is missing or damaged")
+        try:
+            self._scan_log()
+            self._find_sources()
+            for number in self.sources:
+                self._replay(number)
+        except OSError as error:
+            if error.errno == errno.ENOTSUP:
+                raise RepairError(OTHER_FORMAT) from None
+            raise
+        self.leaderless_damaged = self._check_leaderless()
+
+    @property
+    def cluster(self) -> state.Cluster | None:
+        """The latest cluster metadata that the directory has."""
+        if self.record:
+            return self.record.cluster
+        text = self.outcomes[META].metadata if self.is_clustered and META in self.outcomes else None
+        return state.decode(text) if text else None
+
+    def agreed_skips(self, number: int) -> tuple[tuple[int, int], ...]:
+        """Return the index and term of the entries that all replicas of a group skip."""
+        group = self.cluster.groups.get(number) if self.cluster else None
+        return group.skipped if group else ()
+
+    def read_entries(self, number: int) -> Iterable[Entry]:
+        return self.sources[number].read_log(self.outcomes[number].snapshot_term)[1]
+
+    # --- files ---
+
+    def _read_record(self) -> Record | None:
+        try:
+            found = msgspec.json.decode((self.path / record.NAME).read_bytes(), type=Record)
+        except (FileNotFoundError, msgspec.DecodeError):
+            self.damage.append(f"{record.NAME} is missing or damaged")
+            return None
+        if found.cluster and not found.cluster_id:
+            raise RepairError(OTHER_FORMAT)
+        return found
+
+    def _scan_log(self) -> None:
+        self.log = LogScan(self.path)
+        self.damage += [f"{name}, byte {offset}: {what}" for name, offset, what in self.log.damage]
+        if not self.log.damage and self.node_name and not directory.names_matching(self.path, directory.SEGMENT):
+            self.damage.append("the write-ahead log is missing")
+        segments = ((name, offset) for name, offset, _ in self.log.damage if directory.SEGMENT.fullmatch(name))
+        self.damaged_positions = sorted(int(name[:16], 16) + offset for name, offset in segments)
+
+    def _check_leaderless(self) -> bool:
+        store = self.path / directory.LEADERLESS
+        if not store.is_dir() or not any(store.iterdir()):
+            problems = ["the store of leaderless keys is missing"] * (self.path / directory.LEADERLESS_MARKER).exists()
+        else:
+            try:
+                found = storecheck.verify(store).problems
+            except lsm.FormatError:
+                raise RepairError(OTHER_FORMAT) from None
+            problems = [f"{store.name}/{p.file}, byte {p.offset}: {p.what}" for p in found if p.kind != "leftover"]
+        self.damage += problems
+        return bool(problems)
+
+    def _find_sources(self) -> None:
+        snapshots = {
+            int(match[1]): (self.path / match[0], int(match[2], 16))  # The names are sorted, so the newest wins.
+            for match in directory.names_matching(self.path, directory.SNAPSHOT)
+        }
+        for match in directory.names_matching(self.path, directory.SNAPSHOT_MARKER):
+            if int(match[1]) not in snapshots:
+                self.damage.append(f"the snapshot {match[1]}-*.copy is missing")
+        if not self.is_clustered:
+            if snapshots.keys() - {0}:
+                raise RepairError(f"the directory has snapshots of a cluster, but no {record.NAME}")
+            file, position = snapshots.get(0, (None, 0))
+            self.sources[0] = Source(0, file, position, functools.partial(self._read_standalone_log, position))
+            return
+        # A journal discards what precedes a gap, so each intact stretch of the log gets its own.
+        journals: dict[int, RaftJournal] = defaultdict(RaftJournal)
+        for position, kind, payload in self.log.records():
+            journals[bisect.bisect_left(self.damaged_positions, position)].add(kind, payload)
+        for number in range(state.GROUPS_MAX):
+            file, position = snapshots.get(number, (None, 0))
+            if file or any(journal.has_group(number) for journal in journals.values()):
+                read = functools.partial(_read_raft_log, list(journals.values()), number, position)
+                self.sources[number] = Source(number, file, position, read)
+
+    def _read_standalone_log(self, after: int, term: int) -> tuple[bool, Iterator[Entry]]:
+        def entries() -> Iterator[Entry]:
+            for position, kind, payload in self.log.records(after):
+                if kind != ENTRY_RECORD:
+                    raise OSError(errno.ENOTSUP, OTHER_FORMAT)
+                yield position, 0, payload
+
+        return not self.log.first <= after <= self.log.end, entries()
+
+    # --- entries ---
+
+    def _replay(self, number: int) -> None:
+        source = self.sources[number]
+        outcome = self.outcomes[number] = replay(source, self.timeout, self.agreed_skips(number))
+        if source.snapshot and outcome.lost_bytes:
+            self.damage.append(f"{source.snapshot.name}, byte {outcome.damaged_at}: the snapshot is damaged")
+            if not self.is_clustered and self._log_covers(source, outcome):
+                self.sources[0] = Source(0, None, 0, functools.partial(self._read_standalone_log, 0))
+                outcome = self.outcomes[0] = replay(self.sources[0], self.timeout)
+        if outcome.has_gap and not self.log.damage:
+            self.damage.append(f"{f'group {number}: ' * self.is_clustered}the log does not continue from the snapshot")
+        for position, term, payload in self.read_entries(number) if outcome.unappliable else ():
+            if reason := outcome.unappliable.get((position, term)):
+                name = f"entry {number}:{position}:{term}" if self.is_clustered else f"the entry at position {position}"
+                text = f"{name} cannot be applied: {reason}. Its commands: {describe_commands(payload)}"
+                self.unappliable[number, position, term] = text
+
+    def _log_covers(self, source: Source, outcome: Outcome) -> bool:
+        """Return whether the log still holds every write of a damaged snapshot, which is then not needed."""
+        if self.log.first or any(position < source.position for position in self.damaged_positions):
+            return False
+        prefix = replay(truncated(Source(0, None, 0, self._read_whole_log), source.position), self.timeout)
+        return prefix.position == source.position and outcome.snapshot_applied in (None, prefix.applied)
+
+    def _read_whole_log(self, term: int) -> tuple[bool, Iterator[Entry]]:
+        return self._read_standalone_log(0, term)
+
+
+def truncated(source: Source, last: int) -> Source:
+    """Return a source without the entries after position `last`."""
+
+    def read_log(term: int) -> tuple[bool, Iterable[Entry]]:
+        has_gap, entries = source.read_log(term)
+        return has_gap, itertools.takewhile(lambda entry: entry[0] <= last, entries)
+
+    return replace(source, read_log=read_log)
+
+
+def _read_raft_log(journals: Iterable[RaftJournal], number: int, index: int, term: int) -> tuple[bool, list[Entry]]:
+    any_gap, merged = False, list[Entry]()
+    for journal in journals:
+        has_gap, entries = journal.entries(number, index, term)
+        any_gap |= has_gap
+        if entries:
+            merged = [entry for entry in merged if entry[0] < entries[0][0]] + entries
+    return any_gap, merged

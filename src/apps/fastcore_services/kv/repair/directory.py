@@ -1,0 +1,141 @@
+"""The data directory under repair: its format, its lock, and the replacement of its files.
+
+New files are prepared in STAGING. Renaming it to PENDING commits the repair. The old files are then moved to a backup
+directory and the new ones into place. A node refuses to start while PENDING exists, and the next repair completes it.
+"""
+
+import contextlib
+import errno
+import itertools
+import json
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from fastcore import directories
+from fastcore.disk import Disk
+from fastcore_services.kv.backups.folder import sync
+from fastcore_services.kv.cluster import record
+
+STAGING, PENDING, MANIFEST = "repair.staging", "repair.pending", "manifest.json"
+BACKUP = "repair-backup-"
+LOCK = "wal.lock"
+LEADERLESS, LEADERLESS_MARKER = "available", "available.expected"
+SNAPSHOT = re.compile(r"(\d+)-([0-9a-f]{16})\.copy")
+SNAPSHOT_MARKER = re.compile(r"snapshot-(\d+)\.expected")
+SNAPSHOT_MAGIC = b"fckvcop2"
+SEGMENT = re.compile(r"[0-9a-f]{16}\.wal")
+PREALLOCATED = ("ballast.tmp", "spare.tmp", "next.tmp")
+"""Files without data, which the log creates again."""
+NODE_NAME = re.compile(rb"[0-9a-f]{40}")
+
+
+class RepairError(Exception):
+    """The repair was refused or could not finish. The data has not been changed."""
+
+
+def repair_command(path: Path | str, flags: str = "") -> str:
+    return f"`fastcore kv repair --data {shlex.quote(str(Path(path).absolute()))} {flags}".rstrip() + "`"
+
+
+def check_no_pending_repair(path: Path) -> None:
+    """Raise OSError if the directory has a mixture of old and new files."""
+    if (path / PENDING).exists():
+        raise OSError(errno.EILSEQ, "a repair was interrupted")
+
+
+def names_matching(path: Path, pattern: re.Pattern[str]) -> list[re.Match[str]]:
+    return [match for file in sorted(path.iterdir()) if (match := pattern.fullmatch(file.name))]
+
+
+def data_files(path: Path) -> list[str]:
+    """Return the names of the log, the snapshots and the node's identity."""
+    names = [match[0] for pattern in (SEGMENT, SNAPSHOT, SNAPSHOT_MARKER) for match in names_matching(path, pattern)]
+    fixed = ("wal.state", record.SERVER_ID_FILE, record.NAME, *PREALLOCATED)
+    return names + [name for name in fixed if (path / name).exists()]
+
+
+def read_node_name(path: Path) -> bytes | None:
+    """Return the contents of the `node` file, or None if it is missing or damaged."""
+    file = path / record.SERVER_ID_FILE
+    match = NODE_NAME.fullmatch(file.read_bytes()) if file.is_file() else None
+    return match[0] if match else None
+
+
+def check_format(path: Path) -> None:
+    """Raise RepairError unless `path` is a key-value node's directory with snapshots of this version."""
+    found = directories.identify(path)
+    if found is not directories.Format.KV:
+        contents = found.value if found else "no data"
+        raise RepairError(f"this is not the data directory of a key-value node; it contains {contents}")
+    for match in names_matching(path, SNAPSHOT):
+        with (path / match[0]).open("rb") as file:
+            magic = file.read(len(SNAPSHOT_MAGIC))
+        if magic != SNAPSHOT_MAGIC and magic[:-1] == SNAPSHOT_MAGIC[:-1]:
+            raise RepairError(f"{match[0]} has the format of another version of fastcore; use that version")
+
+
+@contextlib.contextmanager
+def locked(path: Path, create: bool) -> Iterator[None]:
+    """Keep nodes and other repairs out. Without `create`, a missing lock file is taken to mean that none is running."""
+    with contextlib.ExitStack() as stack:
+        if create or (path / LOCK).exists():
+            try:
+                stack.enter_context(stack.enter_context(Disk(path, create=False)).lock(LOCK))
+            except BlockingIOError:
+                raise RepairError("the directory is in use; stop the node first") from None
+        yield
+
+
+@contextlib.contextmanager
+def staging(path: Path) -> Iterator[Path]:
+    """Provide an empty directory for new files, and remove it unless `commit` has been called."""
+    shutil.rmtree(path / STAGING, ignore_errors=True)
+    (path / STAGING).mkdir(0o700)
+    try:
+        yield path / STAGING
+    finally:
+        shutil.rmtree(path / STAGING, ignore_errors=True)
+
+
+def commit(path: Path, replaced: Iterable[str]) -> Path:
+    """Replace the files named in `replaced` with the staged ones, and return the backup directory."""
+    backup = next(name for number in itertools.count(1) if not (path / (name := f"{BACKUP}{number}")).exists())
+    (path / STAGING / MANIFEST).write_text(json.dumps({"backup": backup, "replaced": list(replaced)}))
+    for file in (path / STAGING).iterdir():
+        sync(file)
+    sync(path / STAGING)
+    (path / STAGING).rename(path / PENDING)
+    sync(path)
+    complete(path)
+    return path / backup
+
+
+def complete(path: Path) -> None:
+    """Finish a committed repair. Every step can be repeated."""
+    pending = path / PENDING
+    if (pending / MANIFEST).exists():
+        manifest = json.loads((pending / MANIFEST).read_text())
+        backup = path / manifest["backup"]
+        backup.mkdir(0o700, exist_ok=True)
+        for name in manifest["replaced"]:
+            if name in PREALLOCATED:
+                (path / name).unlink(missing_ok=True)
+            elif not (backup / name).exists():
+                (path / name).rename(backup / name)
+        sync(backup)
+        sync(path)
+        (pending / MANIFEST).unlink()
+        sync(pending)
+    for file in list(pending.iterdir()):
+        file.rename(path / file.name)
+    if os.geteuid() == 0:  # The node may run as another user.
+        owner = path.stat()
+        for file in [*(path / name for name in (*data_files(path), LOCK)), *(path / LEADERLESS).rglob("*")]:
+            os.chown(file, owner.st_uid, owner.st_gid, follow_symlinks=False)
+    sync(path)
+    pending.rmdir()
+    sync(path)

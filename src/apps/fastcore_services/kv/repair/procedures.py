@@ -1,0 +1,299 @@
+"""The ways to repair a data directory, and the choice between them. docs/kv/repair.md explains each.
+
+A replica is never patched on its own, because it would then differ from the others, and could vote as if it still had
+the entries that it acknowledged. Data is rebuilt in place only if no other node has a replica of it.
+"""
+
+import secrets
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from fastcore import storecheck
+from fastcore.kvserver import Replay, create_log
+from fastcore_services.kv.cluster import record
+from fastcore_services.kv.cluster.bootstrap import new_cluster_id
+from fastcore_services.kv.cluster.record import Record
+from fastcore_services.kv.cluster.state import META, SLOTS, Cluster, EntryId, Group
+from fastcore_services.kv.events import format_ranges
+from fastcore_services.kv.repair import directory
+from fastcore_services.kv.repair.diagnosis import Diagnosis, truncated
+from fastcore_services.kv.repair.directory import RepairError, repair_command
+from fastcore_services.kv.repair.replay import replay
+from fastcore_services.progress import readable_bytes
+
+FIRST_INDEX = 2
+"""A new Raft group starts at index 1, so a snapshot must be later."""
+
+
+@dataclass(frozen=True)
+class Options:
+    dry_run: bool = False
+    truncate: bool = False
+    replace: bool = False
+    force_new_cluster: bool = False
+    skip_entries: Collection[EntryId] = ()
+    entry_timeout: float = 20.0
+
+
+@dataclass(frozen=True)
+class Plan:
+    description: list[str]
+    replaced: list[str]
+    """The files that move to the backup."""
+    stage: Callable[[Path], None]
+    """Writes the new files into a directory."""
+
+
+def repair(path: Path, options: Options, report: Callable[[str], object]) -> bool:
+    """Repair the data directory of a stopped node, and return whether it needed any change.
+
+    Raises:
+        RepairError: The repair was refused or failed, and nothing was changed.
+        OSError: A file could not be read or written.
+    """
+    directory.check_format(path)
+    with directory.locked(path, create=not options.dry_run):
+        if (path / directory.PENDING).exists():
+            if not options.dry_run:
+                directory.complete(path)
+            report(
+                "An interrupted repair must be completed." if options.dry_run else "Completed an interrupted repair."
+            )
+            return True
+        if not directory.data_files(path):
+            report("The directory has no data. The node joins its cluster as a new member when it starts.")
+            return False
+        found = Diagnosis(path, options.entry_timeout)
+        for problem in [*found.damage, *found.unappliable.values()]:
+            report(f"problem: {problem}")
+        if found.log.torn_bytes:
+            report(f"note: the log ends with {found.log.torn_bytes} bytes of an incomplete write, which are ignored")
+        plan = _choose(found, options)
+        if plan is None:
+            report("Nothing to repair.")
+            return False
+        for line in plan.description:
+            report(line)
+        if options.dry_run:
+            report("This was a dry run; nothing was changed.")
+            return True
+        with directory.staging(path) as staged:
+            plan.stage(staged)
+            backup = directory.commit(path, plan.replaced)
+        report(f"Done. The original files are in {backup}. Start the node again.")
+        return True
+
+
+def _choose(found: Diagnosis, options: Options) -> Plan | None:
+    if not found.is_clustered:
+        if options.replace or options.force_new_cluster or options.skip_entries:
+            raise RepairError("--replace, --skip-entry and --force-new-cluster require a cluster node's directory")
+        return _rebuild_standalone(found, options.truncate) if found.damage or found.unappliable else None
+    if options.truncate:
+        raise RepairError("--truncate requires a standalone node's directory")
+    if options.force_new_cluster:
+        return _force_new_cluster(found)
+    if options.replace:
+        return _replace(found)
+    if options.skip_entries:
+        return _skip_entries(found, options.skip_entries)
+    if not (found.damage or found.unappliable):
+        return None
+    groups = _voting_groups(found)
+    if found.record and groups and all(group.members == (found.record.node,) for group in groups.values()):
+        return _rebuild_groups(found, found.record, [*groups], ["No other node has a replica of this node's groups."])
+    if found.damage:
+        _check_others_have_quorum(found)
+        return _replace(found)
+    flags = " ".join(f"--skip-entry {group}:{index}:{term}" for group, index, term in found.unappliable)
+    shared = repair_command(found.path, flags)
+    if any(group == META for group, _, _ in found.unappliable):
+        shared = repair_command(found.path, "--force-new-cluster")
+    raise RepairError(
+        "nothing was changed, because the right repair depends on the other replicas.\n"
+        f"If they have applied the entry and are running, run {repair_command(found.path, '--replace')}.\n"
+        f"If it fails on all of them, stop them and run {shared}; --skip-entry must be run on each."
+    )
+
+
+# --- rebuilding in place ---
+
+
+def _describe_losses(found: Diagnosis) -> list[str]:
+    lines = []
+    if lost := sum(outcome.lost_bytes for outcome in found.outcomes.values()):
+        lines.append(f"LOST: the keys in {readable_bytes(lost)} of damaged snapshot blocks.")
+    if found.log.damage or any(outcome.has_gap for outcome in found.outcomes.values()):
+        lines.append("LOST: the writes in the damaged or missing part of the log, unless a snapshot has them.")
+    if found.unappliable:
+        lines.append("LOST: all commands of the entries that cannot be applied.")
+    if lines and (failures := sum(outcome.watch_failures for outcome in found.outcomes.values())):
+        lines.append(f"Possibly LOST: {failures} transaction(s) whose WATCH fails without the lost writes.")
+    if found.leaderless_damaged:
+        lines.append("LOST: the leaderless keys in damaged or missing files.")
+    return lines
+
+
+def _repair_leaderless(found: Diagnosis) -> None:
+    """Repair the store in place. It keeps the damaged files in its own `lost` directory."""
+    store = found.path / directory.LEADERLESS
+    if found.leaderless_damaged and store.is_dir() and any(store.iterdir()):
+        storecheck.repair(store)
+
+
+def _replaced_files(found: Diagnosis) -> list[str]:
+    has_marker = found.leaderless_damaged and (found.path / directory.LEADERLESS_MARKER).exists()
+    return directory.data_files(found.path) + [directory.LEADERLESS_MARKER] * has_marker
+
+
+def _rebuild_standalone(found: Diagnosis, truncate: bool) -> Plan:
+    source, outcome, losses = found.sources[0], found.outcomes[0], _describe_losses(found)
+    skip = set(outcome.unappliable)
+    if truncate:
+        ends = [position for position in found.damaged_positions if position >= source.position]
+        ends += [position - 1 for position, _ in skip] + [source.position] * outcome.has_gap
+        source = truncated(source, min(ends, default=found.log.end))
+        outcome = replay(source, found.timeout)
+        losses.append(f"LOST: all writes after log position {outcome.position}.")
+
+    def stage(staged: Path) -> None:
+        # The new log starts after every old position, so it cannot be mistaken for the complete history.
+        end = create_log(staged, (max(found.log.beyond, source.position) + 8) // 8 * 8)
+        if replay(source, found.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
+            raise RepairError("another entry failed on the second replay; run the repair again")
+        (staged / record.SERVER_ID_FILE).write_bytes(found.node_name or secrets.token_hex(20).encode())
+        _repair_leaderless(found)
+
+    return Plan([*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."], _replaced_files(found), stage)
+
+
+def _rebuild_groups(found: Diagnosis, identity: Record, numbers: list[int], description: list[str]) -> Plan:
+    """Write a snapshot of each group, with this node as its only member. Group 0 restarts from `identity`."""
+    replayed = [number for number in numbers if number != META and number in found.sources]
+
+    def stage(staged: Path) -> None:
+        def save(keys: Replay, index: int) -> None:
+            keys.save(staged, max(index, FIRST_INDEX), identity.node)
+
+        for number in numbers:
+            if number not in replayed:
+                save(Replay(number), 0)
+                continue
+            skip = {*found.outcomes[number].unappliable, *found.agreed_skips(number)}
+            if replay(found.sources[number], found.timeout, skip, save).unappliable:
+                raise RepairError("another entry failed on the second replay; run the repair again")
+        create_log(staged, 0)
+        (staged / record.SERVER_ID_FILE).write_text(f"{identity.node:040x}")
+        record.save(staged, replace(identity, unappliable=()))
+        _repair_leaderless(found)
+
+    keys = sum(found.outcomes[number].keys for number in replayed)
+    summary = f"Repair: write new snapshots of {len(replayed)} group(s) with {keys:,} keys."
+    return Plan([*description, *_describe_losses(found), summary], _replaced_files(found), stage)
+
+
+def _force_new_cluster(found: Diagnosis) -> Plan:
+    old, node = found.cluster, found.record.node if found.record else int(found.node_name or b"0", 16)
+    if old is None or node not in old.nodes:
+        raise RepairError("the directory has no cluster metadata that names this node; use another node's directory")
+    me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
+    groups = {number: Group((node,), (node,), group.slots) for number, group in old.groups.items()}
+    cluster = Cluster(old.epoch + 1, old.replicas, {node: me}, groups)
+    identity = Record(node, me.home, joined=True, cluster=cluster, cluster_id=new_cluster_id(), alias=me.alias)
+    description = [
+        f"Node {node} becomes the only member of a new cluster, with a new cluster ID.",
+        "Possibly LOST: writes that the old cluster acknowledged but had not yet replicated to this node.",
+        "Writes that it received but that were never acknowledged take effect.",
+    ]
+    lost = {
+        number: group.slots
+        for number, group in old.groups.items()
+        if group.slots and (number not in found.outcomes or not found.outcomes[number].position)
+        if node not in group.voters or found.damage
+    }
+    if lost:
+        slots = [slot for first, last in lost.values() for slot in range(first, last + 1)]
+        description.append(
+            f"LOST: all keys of group(s) {format_ranges(lost)}, because this node has no replica of them. "
+            f"They start empty: slots {format_ranges(slots)} ({len(slots) / SLOTS:.0%} of all)."
+        )
+    if (found.path / directory.LEADERLESS).exists():
+        description.append("Possibly LOST: leaderless keys of which this node has no current replica.")
+    description.append("To add an old member again, first run `fastcore kv repair --replace` on it.")
+    return _rebuild_groups(found, identity, [*groups], description)
+
+
+# --- replicas ---
+
+
+def _voting_groups(found: Diagnosis) -> dict[int, Group]:
+    node = found.record.node if found.record else int(found.node_name or b"0", 16)
+    return {i: group for i, group in found.cluster.groups.items() if node in group.voters} if found.cluster else {}
+
+
+def _check_others_have_quorum(found: Diagnosis) -> None:
+    nodes = found.cluster.nodes if found.cluster else {}
+    stuck = [
+        number
+        for number, group in _voting_groups(found).items()
+        if 2 * (sum(not nodes[voter].failed for voter in group.voters) - 1) <= len(group.voters)
+    ]
+    if stuck:
+        raise RepairError(
+            f"nothing was changed, because the other replicas of group(s) {format_ranges(stuck)} are no majority "
+            "without this node. Choose the node with the most complete data; if that is this one, run "
+            f"{repair_command(found.path, '--force-new-cluster')}"
+        )
+
+
+def _replace(found: Diagnosis) -> Plan:
+    if only := [number for number, group in _voting_groups(found).items() if len(group.voters) == 1]:
+        raise RepairError(f"--replace would discard the only replica of group(s) {format_ranges(only)}")
+    replaced = _replaced_files(found)
+    if found.leaderless_damaged and (found.path / directory.LEADERLESS).exists():
+        replaced.append(directory.LEADERLESS)
+    description = [
+        "Repair: set this node's data aside. It rejoins under a new ID and receives the data from the other nodes.",
+        "This requires a majority of them. Wait until `fastcore kv status` succeeds before you repair another node.",
+    ]
+    return Plan(description, replaced, lambda staged: None)
+
+
+def _skip_entries(found: Diagnosis, entries: Collection[EntryId]) -> Plan | None:
+    """Record that this replica has not applied the entries. cluster/skipping.py skips them once all replicas agree."""
+    identity, cluster = found.record, found.cluster
+    if found.damage or identity is None or cluster is None:
+        raise RepairError(
+            f"the directory is damaged; skip the entry on the others, and run {repair_command(found.path)}"
+        )
+    requested = set(identity.unappliable)
+    for entry in entries:
+        number, index, term = entry
+        name = f"entry {number}:{index}:{term}"
+        if number == META or number not in cluster.groups:
+            raise RepairError(f"{name} cannot be skipped: the group must be between 1 and {len(cluster.groups) - 1}")
+        if identity.node not in cluster.groups[number].members or (index, term) in found.agreed_skips(number):
+            continue
+        if number in found.sources and entry not in found.unappliable:
+            in_log = any(other[:2] == (index, term) for other in found.read_entries(number))
+            if in_log or index <= found.sources[number].position:
+                raise RepairError(
+                    f"{name} cannot be skipped, because this replica can apply it. Start this node, and run "
+                    "`fastcore kv repair --replace` on those that fail"
+                )
+        requested.add(entry)
+    if others := [":".join(map(str, entry)) for entry in found.unappliable if entry not in requested]:
+        raise RepairError(
+            f"more entries cannot be applied; add --skip-entry {' --skip-entry '.join(others)} on each node"
+        )
+    if requested == set(identity.unappliable):
+        return None
+    updated = replace(identity, unappliable=tuple(sorted(requested)))
+    description = [
+        "LOST: all commands of the skipped entries.",
+        "Repair: request to skip them. Their groups stay closed until every replica has made the same request.",
+    ]
+    return Plan(description, [record.NAME], lambda staged: record.save(staged, updated))

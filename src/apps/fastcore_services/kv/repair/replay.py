@@ -1,0 +1,195 @@
+"""Replays a group's log in a child process, so that an entry that crashes or hangs can be identified and skipped."""
+
+import contextlib
+import mmap
+import multiprocessing
+import resource
+import signal
+import struct
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+from fastcore.kvserver import Replay
+from fastcore_services.kv.repair.directory import RepairError
+
+Entry = tuple[int, int, bytes]
+"""The log position (in a cluster, the index), the term or 0, and the payload."""
+
+UNAPPLIABLE_MAX = 100
+"""More than this many suggest another cause, such as too little memory."""
+MALFORMED = "it is malformed or has an unknown command"
+OLD_SCRIPTS = (
+    "the log has the format of another version of fastcore, which logged scripts instead of their effects. Start that "
+    "version and run `fastcore kv backup`, then run `fastcore kv restore` against this version in an empty directory"
+)
+COMMANDS_SHOWN = 5
+ENTRY_HEADER = 16
+FLAG_BIT = 1 << 31
+PROGRESS = struct.Struct("QQ")
+
+
+@dataclass(frozen=True)
+class Source:
+    """The data of one group. A standalone node has only group 0."""
+
+    group: int
+    snapshot: Path | None
+    position: int
+    """The log position of the snapshot, or 0."""
+    read_log: Callable[[int], tuple[bool, Iterable[Entry]]]
+    """Given the snapshot's term, returns whether entries are missing after the snapshot, and those that exist."""
+
+
+@dataclass
+class Outcome:
+    position: int = 0
+    """The position of the last entry."""
+    keys: int = 0
+    watch_failures: int = 0
+    """Transactions whose WATCH failed during the replay."""
+    applied: int = 0
+    has_gap: bool = False
+    snapshot_term: int = 0
+    snapshot_applied: int | None = None
+    """The number of writes in the snapshot, if its header is intact."""
+    damaged_at: int = 0
+    lost_bytes: int = 0
+    """The size of the snapshot's damaged blocks."""
+    metadata: bytes | None = None
+    unappliable: dict[tuple[int, int], str] = field(default_factory=dict)
+    """Why each entry failed, by its position and term."""
+
+
+def replay(
+    source: Source,
+    timeout: float,
+    skip: Collection[tuple[int, int]] = (),
+    save: Callable[[Replay, int], None] | None = None,
+) -> Outcome:
+    """Rebuild a group's keys. After each entry that fails, start again without it, so that no part of it remains.
+
+    Args:
+        timeout: The CPU seconds that one entry may take.
+        skip: The position and term of entries to leave out from the start.
+        save: Called in the child process with the result and the position of the last entry.
+
+    Raises:
+        RepairError: The replay failed outside of an entry, or too many entries failed.
+    """
+    failed: dict[tuple[int, int], str] = {}
+    while len(failed) <= UNAPPLIABLE_MAX:
+        receiver, sender = multiprocessing.Pipe(duplex=False)
+        with mmap.mmap(-1, PROGRESS.size) as progress, receiver:
+            arguments = source, timeout, {*skip, *failed}, save, progress, sender
+            child = multiprocessing.get_context("fork").Process(target=_run, args=arguments, daemon=True)
+            child.start()
+            sender.close()
+            result = None
+            with contextlib.suppress(EOFError):
+                result = receiver.recv()
+            child.join()
+            position, term = PROGRESS.unpack(progress)
+        if isinstance(result, Outcome):
+            result.unappliable = failed
+            return result
+        if isinstance(result, RepairError):
+            raise result
+        reason = result or _describe_death(child.exitcode or 0, timeout)
+        if not position:
+            raise RepairError(f"cannot read or write the keys of group {source.group}: {reason}")
+        failed[position, term] = reason
+    raise RepairError(f"more than {UNAPPLIABLE_MAX} entries cannot be applied; check that there is enough free memory")
+
+
+def _describe_death(exit_code: int, timeout: float) -> str:
+    if exit_code == -signal.SIGPROF:
+        return f"it did not finish within {timeout:g} s of CPU time"
+    if exit_code in (-signal.SIGSEGV, -signal.SIGBUS, -signal.SIGFPE, -signal.SIGILL, -signal.SIGABRT, -signal.SIGKILL):
+        return f"it crashes the process ({signal.Signals(-exit_code).name})"
+    raise RepairError(f"the replay was interrupted (exit code {exit_code})")
+
+
+def _run(
+    source: Source,
+    timeout: float,
+    skip: Collection[tuple[int, int]],
+    save: Callable[[Replay, int], None] | None,
+    progress: mmap.mmap,
+    sender: Connection,
+) -> None:
+    """Send the outcome, or the reason for a failure. `progress` names the entry that is being applied."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    for number in signal.SIGINT, signal.SIGPROF:
+        signal.signal(number, signal.SIG_DFL)
+    try:
+        keys, outcome = Replay(source.group), Outcome(source.position)
+        if source.snapshot:
+            report = keys.load(source.snapshot)
+            outcome.damaged_at, outcome.lost_bytes = report["damaged_at"], report["lost_bytes"]
+            if outcome.damaged_at or not outcome.lost_bytes:
+                outcome.snapshot_term, outcome.snapshot_applied = report["term"], report["applied"]
+        outcome.has_gap, entries = source.read_log(outcome.snapshot_term)
+        for outcome.position, term, payload in entries:
+            if (outcome.position, term) in skip:
+                continue
+            PROGRESS.pack_into(progress, 0, outcome.position, term)
+            signal.setitimer(signal.ITIMER_PROF, timeout)
+            if not keys.apply(payload):
+                sender.send(RepairError(OLD_SCRIPTS) if _has_script(payload) else MALFORMED)
+                return
+            signal.setitimer(signal.ITIMER_PROF, 0)
+            PROGRESS.pack_into(progress, 0, 0, 0)
+        status = keys.status()
+        outcome.keys, outcome.applied = status["keys"], status["applied"]
+        outcome.watch_failures, outcome.metadata = status["watch_failures"], keys.metadata()
+        if save:
+            save(keys, outcome.position)
+        sender.send(outcome)
+    except (OSError, MemoryError) as error:
+        sender.send(getattr(error, "strerror", None) or "out of memory")
+
+
+def describe_commands(payload: bytes) -> str:
+    """Return the name and the first argument of an entry's commands. Values are left out, as they may be secret."""
+    commands = [" ".join(repr(word[:60])[2:-1] for word in arguments[:2]) for arguments in _decode(payload)]
+    more = f", and {len(commands) - COMMANDS_SHOWN} more" if len(commands) > COMMANDS_SHOWN else ""
+    return ", ".join(commands[:COMMANDS_SHOWN]) + more or "none readable"
+
+
+def _has_script(payload: bytes) -> bool:
+    commands = (words[3:] if words[0].lower() == b"once" else words for words in _decode(payload))
+    return any(words[0].lower() == b"eval" for words in commands if words)
+
+
+def _decode(payload: bytes) -> Iterator[list[bytes]]:
+    """Yield the commands of an entry in the format of cext/kvserver/batch.c, as far as it is well-formed."""
+    offset = ENTRY_HEADER
+
+    def read_number() -> int:
+        nonlocal offset
+        value = 0
+        for shift in range(0, 35, 7):
+            value |= (payload[offset] & 0x7F) << shift
+            offset += 1
+            if payload[offset - 1] < 0x80:
+                break
+        return value
+
+    def read_string(padding: int = 0) -> bytes:
+        nonlocal offset
+        length = read_number()
+        offset += length + padding
+        return payload[offset - length - padding : offset - padding]
+
+    with contextlib.suppress(IndexError):
+        while offset < len(payload):
+            if (count := read_number()) == FLAG_BIT:  # Two memory limits follow.
+                offset += 16
+            elif count:
+                yield [read_string() for _ in range(count & ~FLAG_BIT)]
+            else:  # A transaction starts with its watched keys and their versions, and its number of commands.
+                for _ in range(read_number()):
+                    read_string(padding=8)
+                read_number()

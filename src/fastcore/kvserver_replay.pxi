@@ -1,0 +1,230 @@
+# Offline access to a node's data directory, for `fastcore kv repair`. Included by kvserver.pyx.
+
+from fastcore.wal cimport FC_WAL_EFORMAT, fc_wal_strerror
+
+
+cdef extern from "fc/wal_scan.h" nogil:
+    ctypedef struct fc_wal_scan:
+        pass
+    ctypedef struct scanned_record "fc_wal_record":
+        uint64_t pos
+        uint8_t type
+        fc_slice payload
+    ctypedef struct fc_wal_scan_report:
+        uint64_t first, end, beyond, torn_bytes, segments
+    ctypedef void (*fc_wal_damage_fn)(void *ctx, const char *name, uint64_t offset, const char *what) noexcept
+    ctypedef int (*fc_wal_record_fn)(void *ctx, const scanned_record *record) noexcept
+    int fc_wal_scan_open(fc_disk *disk, fc_wal_scan **out)
+    int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx)
+    int fc_wal_scan_records(fc_wal_scan *s, size_t i, uint64_t after, fc_wal_record_fn fn, void *ctx)
+    const fc_wal_scan_report *fc_wal_scan_get_report(const fc_wal_scan *s)
+    void fc_wal_scan_close(fc_wal_scan *s)
+    int fc_wal_begin_at(fc_disk *disk, uint64_t position, uint32_t salt)
+
+
+cdef extern from "fc/raft_host.h" nogil:
+    enum:
+        FC_RAFT_DATA
+        FC_RAFT_QUICK
+    ctypedef struct fc_raft_entry:
+        uint64_t term
+        const char *p
+        uint32_t n
+        uint8_t kind
+    ctypedef struct fc_raft_journal:
+        pass
+    ctypedef struct fc_raft_span:
+        uint64_t first, count
+        bint has_gap
+    fc_raft_journal *fc_raft_journal_new()
+    void fc_raft_journal_free(fc_raft_journal *j)
+    int fc_raft_journal_add(fc_raft_journal *j, const scanned_record *record)
+    bint fc_raft_journal_has(const fc_raft_journal *j, uint64_t number)
+    fc_raft_span fc_raft_journal_follow(fc_raft_journal *j, uint64_t number, uint64_t index, uint64_t term)
+    fc_raft_entry fc_raft_journal_entry(const fc_raft_journal *j, uint64_t number, uint64_t index)
+
+
+cdef extern from "fc/kv_replay.h" nogil:
+    ctypedef struct fc_kv_replay:
+        pass
+    ctypedef struct fc_kv_snapshot_report:
+        uint64_t applied, keys, term, damaged_at, lost_bytes
+    ctypedef struct fc_kv_replay_status:
+        uint64_t applied, keys, watch_failures
+    fc_kv_replay *fc_kv_replay_new(uint32_t group)
+    void fc_kv_replay_free(fc_kv_replay *r)
+    int fc_kv_replay_load(fc_kv_replay *r, fc_disk *disk, const char *name, fc_kv_snapshot_report *report)
+    int fc_kv_replay_apply(fc_kv_replay *r, fc_slice entry)
+    fc_kv_replay_status fc_kv_replay_status_of(const fc_kv_replay *r)
+    fc_slice fc_kv_replay_metadata(fc_kv_replay *r)
+    int fc_kv_replay_save(fc_kv_replay *r, fc_disk *disk, uint64_t position, uint64_t voter)
+
+
+cdef int check_log(int error) except -1:
+    if error < 0:
+        number = errno.ENOTSUP if error == FC_WAL_EFORMAT else -error if error > -10000 else errno.EIO
+        raise OSError(number, fc_wal_strerror(error).decode())
+    return 0
+
+
+cdef void collect_damage(void *found, const char *name, uint64_t offset, const char *what) noexcept with gil:
+    (<list>found).append((name.decode(), offset, what.decode()))
+
+
+cdef int collect_record(void *found, const scanned_record *record) noexcept with gil:
+    try:
+        (<list>found).append((record.pos, record.type, record.payload.p[:record.payload.n]))
+    except MemoryError:
+        return -errno.ENOMEM
+    return 0
+
+
+def create_log(path, uint64_t position):
+    """Create an empty write-ahead log in a directory that has none, and return the position at which it ends.
+
+    It starts at `position`, which must be a multiple of 8. Raises OSError.
+    """
+    cdef Disk disk = open_disk(path, create=False)
+    with disk:
+        check_log(fc_wal_begin_at(disk.handle(), position, int.from_bytes(os.urandom(4), "little")))
+    return LogScan(path).end
+
+
+@cython.final
+cdef class LogScan:
+    """Reads the write-ahead log in a directory, also past damage. It writes nothing and takes no lock.
+
+    Attributes:
+        damage: The file, the offset and a description of each damaged place.
+        first: The position at which the oldest segment starts.
+        end: The position after the last intact record.
+        beyond: A position that no segment reaches.
+        torn_bytes: The size of an incomplete last write.
+
+    Raises:
+        OSError: With ENOTSUP if the log has another format.
+    """
+
+    cdef fc_wal_scan *scan
+    cdef Disk disk
+    cdef readonly list damage
+    cdef readonly uint64_t first, end, beyond, torn_bytes
+
+    def __cinit__(self, path):
+        cdef int more = 1
+        self.disk, self.damage = open_disk(path, create=False), []
+        check_log(fc_wal_scan_open(self.disk.handle(), &self.scan))
+        while more:
+            more = fc_wal_scan_step(self.scan, collect_damage, <void *>self.damage)
+            check_log(more)
+        cdef const fc_wal_scan_report *r = fc_wal_scan_get_report(self.scan)
+        self.first, self.end, self.beyond, self.torn_bytes = r.first, r.end, r.beyond, r.torn_bytes
+
+    def records(self, uint64_t after=0):
+        """Yield the position, type and payload of each intact record whose position is above `after`."""
+        cdef size_t i
+        for i in range(fc_wal_scan_get_report(self.scan).segments):
+            found = []
+            check_log(fc_wal_scan_records(self.scan, i, after, collect_record, <void *>found))
+            yield from found
+
+    def __dealloc__(self):
+        if self.scan != NULL:
+            fc_wal_scan_close(self.scan)
+
+
+@cython.final
+cdef class RaftJournal:
+    """The Raft logs of a cluster node's groups, rebuilt from the records of its write-ahead log."""
+
+    cdef fc_raft_journal *journal
+
+    def __cinit__(self):
+        self.journal = fc_raft_journal_new()
+        if self.journal == NULL:
+            raise MemoryError
+
+    def add(self, uint8_t type, bytes payload not None):
+        """Add the next record. Raises OSError, with ENOTSUP if it has another format."""
+        cdef scanned_record record = scanned_record(0, type, fc_slice(payload, len(payload)))
+        check_log(fc_raft_journal_add(self.journal, &record))
+
+    def has_group(self, uint32_t group):
+        """Return whether the log mentions a group."""
+        return fc_raft_journal_has(self.journal, group + 1)
+
+    def entries(self, uint32_t group, uint64_t index, uint64_t term):
+        """Return the entries of a group that follow a snapshot, including any that are not known to be committed.
+
+        Returns:
+            Whether entries are missing after the snapshot, and the index, term and payload of each entry with commands.
+        """
+        cdef uint64_t i, number = group + 1
+        cdef fc_raft_entry e
+        cdef fc_raft_span span = fc_raft_journal_follow(self.journal, number, index, term)
+        found = []
+        for i in range(span.first, span.first + span.count):
+            e = fc_raft_journal_entry(self.journal, number, i)
+            if i > index and e.kind in (FC_RAFT_DATA, FC_RAFT_QUICK):
+                found.append((i, e.term, e.p[:e.n]))
+        return span.has_gap, found
+
+    def __dealloc__(self):
+        if self.journal != NULL:
+            fc_raft_journal_free(self.journal)
+
+
+@cython.final
+cdef class Replay:
+    """Rebuilds the keys of one group, or of a standalone node (group 0), from a snapshot and log entries.
+
+    An entry that crashes or hangs a server does the same here, so use it in a separate process.
+    """
+
+    cdef fc_kv_replay *replay
+
+    def __cinit__(self, uint32_t group):
+        self.replay = fc_kv_replay_new(group)
+        if self.replay == NULL:
+            raise MemoryError
+
+    def load(self, path):
+        """Load a snapshot file, or the intact blocks of a damaged one. Raises OSError.
+
+        Returns:
+            A dict of the header's `applied`, `keys` and `term`, the offset `damaged_at`, and `lost_bytes`, which is 0
+            if the file is intact. If the damage is at offset 0, the header's values may be wrong.
+        """
+        cdef fc_kv_snapshot_report report
+        directory, name = os.path.split(os.fsencode(path))
+        cdef Disk disk = open_disk(directory or b".", create=False)
+        with disk:
+            check_log(fc_kv_replay_load(self.replay, disk.handle(), name, &report))
+        return report
+
+    def apply(self, bytes entry not None):
+        """Apply a log entry. Return False if it is malformed or has an unknown command; it may be partly applied."""
+        return fc_kv_replay_apply(self.replay, fc_slice(entry, len(entry))) == 0
+
+    def status(self):
+        """Return the numbers of `applied` write commands, of `keys`, and of `watch_failures` in transactions."""
+        return fc_kv_replay_status_of(self.replay)
+
+    def metadata(self):
+        """Return the cluster metadata that group 0 holds, or None."""
+        cdef fc_slice value = fc_kv_replay_metadata(self.replay)
+        return None if value.p == NULL else value.p[:value.n]
+
+    def save(self, path, uint64_t position, uint64_t voter=0):
+        """Write a snapshot at a log position into the directory `path`. Raises OSError.
+
+        Args:
+            voter: The only member of the Raft group that will start from it. 0 means a standalone node.
+        """
+        cdef Disk disk = open_disk(path, create=False)
+        with disk:
+            check_log(fc_kv_replay_save(self.replay, disk.handle(), position, voter))
+
+    def __dealloc__(self):
+        if self.replay != NULL:
+            fc_kv_replay_free(self.replay)

@@ -1,0 +1,227 @@
+"""`fastcore kv repair` in a cluster. The tests run the commands that the nodes and the tool print."""
+
+import contextlib
+import re
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from tests.support.kv import damage
+from tests.support.kv.cluster import Follower, KvCluster
+from tests.support.kv.damage import contents, failed_start, flip_byte, follow_advice, kv_command
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.timeout(300)
+
+SETTINGS = "limits: {request: 1MB, segment: 4MB}\n"
+VALUES = {f"key{number}": f"value-{number}-" for number in range(40)}
+
+Start = Callable[..., KvCluster]
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    """Start a cluster that holds VALUES."""
+    clusters = []
+
+    def start(count: int = 3, settings: str = "", groups: int = 2) -> KvCluster:
+        clusters.append(cluster := KvCluster(tmp_path, count, SETTINGS + settings, groups))
+        cluster.wait_until_level()
+        with contextlib.closing(Follower(cluster)) as call:
+            for key, value in VALUES.items():
+                call("SET", key, value)
+        return cluster
+
+    yield start
+    for cluster in clusters:
+        cluster.kill()
+
+
+def read_values(cluster: KvCluster) -> dict[str, Any]:
+    with contextlib.closing(Follower(cluster)) as call:
+        return {key: value for key in VALUES if (value := call("GET", key)) is not None}
+
+
+def assert_replicas_match(cluster: KvCluster) -> None:
+    cluster.wait_until_replicated()
+    verified = kv_command("verify", "-c", cluster.living[0].file)
+    assert verified.returncode == 0, verified.stdout
+
+
+@pytest.mark.full
+def test_node_with_a_damaged_log_rejoins_under_a_new_id(start: Start) -> None:
+    cluster = start(settings="available: [{prefix: 'cart:', kind: counter, w: 3}]\n")
+    node = cluster.nodes[3]
+    with node.client() as client:
+        eventually(lambda: node.get("/status")["connected"] == 2)
+        client.incrby("cart:1", 5)
+    assert_replicas_match(cluster)
+    node.stop()
+    flip_byte(node.data, "*.wal", b"value-15-")
+    repaired = follow_advice(failed_start(node))
+    assert repaired.returncode == 0 and "rejoins under a new ID" in repaired.stdout, repaired.stdout
+    assert "has no data" in kv_command("repair", "-c", node.file).stdout
+    node.start()
+    assert_replicas_match(cluster)
+    assert node.get("/cluster")["node"] != 3
+    with node.client() as client:
+        client.incr("cart:1")
+        eventually(lambda: client.get("cart:1") == "6", "the leaderless counter has both increments")
+    cluster.nodes[1].kill()
+    assert read_values(cluster) == VALUES
+
+
+def test_cluster_of_one_is_repaired_in_place(start: Start) -> None:
+    cluster = start(1)
+    node = cluster.nodes[1]
+    node.stop()
+    flip_byte(node.data, "*.wal", b"value-15-")
+    assert "only replica" in kv_command("repair", "-c", node.file, "--replace").stdout
+    assert "Done." in follow_advice(failed_start(node)).stdout
+    node.start()
+    assert read_values(cluster) == {key: value for key, value in VALUES.items() if key != "key15"}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["cluster.json", "node"])
+def test_cluster_of_one_survives_the_loss_of_an_identity_file(start: Start, name: str) -> None:
+    cluster = start(1)
+    node = cluster.nodes[1]
+    node.stop()
+    (node.data / name).unlink()
+    repaired = follow_advice(failed_start(node))
+    if name == "cluster.json":
+        repaired = follow_advice(repaired.stdout)
+    assert repaired.returncode == 0, repaired.stdout
+    node.start()
+    assert read_values(cluster) == VALUES
+
+
+@pytest.mark.full
+def test_unknown_command_in_a_raft_log_is_named_and_repaired(start: Start) -> None:
+    cluster = start(1)
+    node = cluster.nodes[1]
+    node.stop()
+    damage.forge_log(node.data, b"SET\x05key15", b"XYZ\x05key15")
+    node.launch()
+    node.wait_for_line(r"log entry \d+:\d+:\d+ is malformed or has an unknown command.*fastcore kv repair")
+    node.kill()
+    assert "Its commands: XYZ key15" in kv_command("repair", "-c", node.file).stdout
+    node.start()
+    assert read_values(cluster).keys() == VALUES.keys() - {"key15"}
+
+
+@pytest.mark.full
+def test_entry_that_crashes_every_replica_is_skipped_on_all_or_none(
+    start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    damage.preload_poison(tmp_path, monkeypatch)
+    cluster = start(groups=1)
+    with cluster.leader().client() as client, contextlib.suppress(redis.RedisError):
+        client.set("poison", damage.POISON)
+    crashed = eventually(lambda: [node for node in cluster.nodes.values() if node not in cluster.living], seconds=60)
+    assert crashed
+    log = damage.log_after_exit(crashed[0])
+    entry = re.findall(r"twice while applying log entry (1:\d+:\d+)", log)[0]
+    cluster.kill()
+
+    before = contents(crashed[0].data)
+    advice = follow_advice(log).stdout
+    assert f"entry {entry} cannot be applied" in advice and contents(crashed[0].data) == before
+    assert follow_advice(advice, "--skip-entry").returncode == 0
+    second, third = (node for node in cluster.nodes.values() if node is not crashed[0])
+    assert kv_command("repair", "-c", second.file, "--skip-entry", entry).returncode == 0
+    for node in crashed[0], second:
+        node.launch()
+    second.wait_for_line(f"stays closed until `fastcore kv repair --skip-entry {entry}`")
+    eventually(lambda: second.get("/cluster")["leader"], "the metadata group has a leader")
+    assert not second.get("/cluster")["groups"][1]["leader"]
+
+    assert kv_command("repair", "-c", third.file, "--skip-entry", entry).returncode == 0
+    third.start()
+    assert_replicas_match(cluster)
+    assert read_values(cluster) == VALUES
+    cluster.kill()
+    assert "Nothing to repair" in kv_command("repair", "-c", third.file).stdout
+    cluster.start()
+    assert read_values(cluster) == VALUES
+
+
+@pytest.mark.full
+def test_entry_that_crashes_one_replica_cannot_be_skipped_on_the_others(
+    start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = start(groups=1)
+    healthy, faulty = cluster.nodes[1], cluster.nodes[3]
+    with contextlib.closing(Follower(cluster)) as call:
+        call("SET", "poison", damage.POISON)
+    assert_replicas_match(cluster)
+    faulty.stop()
+    with monkeypatch.context() as patch:
+        damage.preload_poison(tmp_path, patch)
+        faulty.launch()
+        advice = follow_advice(damage.log_after_exit(faulty)).stdout
+        assert follow_advice(advice, "--replace").returncode == 0
+    healthy.stop()
+    refused = kv_command("repair", "-c", healthy.file, "--skip-entry", re.findall(r"1:\d+:\d+", advice)[-1])
+    assert refused.returncode == 1 and "this replica can apply it" in refused.stdout
+    cluster.start()
+    assert_replicas_match(cluster)
+
+
+@pytest.mark.full
+def test_survivor_of_a_lost_majority_starts_a_new_cluster(start: Start, tmp_path: Path) -> None:
+    cluster = start()
+    survivor, wiped, stale = cluster.nodes.values()
+    assert_replicas_match(cluster)
+    old_id = survivor.get("/cluster")["cluster_id"]
+    for node in wiped, stale:
+        node.kill()
+    shutil.rmtree(wiped.data)
+    eventually(lambda: "--force-new-cluster" in str(survivor.get("/trouble")), "the survivor names the way out")
+    survivor.stop()
+
+    before = contents(survivor.data)
+    planned = kv_command("repair", "-c", survivor.file, "--force-new-cluster", "--dry-run")
+    assert "Possibly LOST" in planned.stdout and contents(survivor.data) == before
+    assert kv_command("repair", "-c", survivor.file, "--force-new-cluster").returncode == 0
+    survivor.start()
+    assert survivor.get("/cluster")["cluster_id"] != old_id
+    assert read_values(cluster) == VALUES
+    assert "40 keys" in kv_command("backup", tmp_path / "backup", "--port", survivor.port).stdout
+
+    stale.launch()
+    stale.wait_for_line("cluster ID mismatch")
+    assert [node["id"] for node in survivor.get("/cluster")["nodes"]] == [1]
+    stale.stop()
+    assert kv_command("repair", "-c", stale.file, "--replace").returncode == 0
+    cluster.start()
+    assert_replicas_match(cluster)
+    survivor.kill()
+    assert read_values(cluster) == VALUES
+
+
+@pytest.mark.full
+def test_new_cluster_names_the_groups_that_the_survivor_lacks(start: Start) -> None:
+    cluster = start(settings="replicas: 2\n", groups=6)
+    survivor = cluster.nodes[1]
+    assert_replicas_match(cluster)
+    groups = [group for group in survivor.get("/cluster")["groups"] if group["slots"]]
+    lost = [group["slots"] for group in groups if 1 not in group["voters"]]
+    with survivor.client() as client:
+        slots = {key: client.execute_command("CLUSTER", "KEYSLOT", key) for key in VALUES}
+    kept = {key: VALUES[key] for key, slot in slots.items() if not any(a <= slot <= b for a, b in lost)}
+    assert 0 < len(kept) < len(VALUES)
+    cluster.kill()
+
+    (survivor.data / "wal.state").write_bytes(b"damaged")
+    refused = follow_advice(failed_start(survivor))
+    assert refused.returncode == 1 and "no majority without this node" in refused.stdout
+    forced = follow_advice(refused.stdout)
+    assert "because this node has no replica of them" in forced.stdout and f"{lost[0][0]}-" in forced.stdout
+    survivor.start()
+    assert read_values(cluster) == kept
