@@ -40,7 +40,7 @@ static const char *add_pack(value_checksum *v, kv_type type, const char *p, cons
 {
     pack *items = pack_read(&p, end);
     if (items == NULL)
-        abort();
+        fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
     for (uint32_t at = items->begin; at < items->end;) {
         fc_slice text = pack_get(items, at, &at);
         if (type == KV_ZSET) {
@@ -61,7 +61,7 @@ static const char *add_member(value_checksum *v, kv_type type, const char *p, co
         p += sizeof(double);
     }
     if ((p = read_text(p, end, &text)) == NULL)
-        abort();
+        fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
     add_item(v, type, text);
     return p;
 }
@@ -95,13 +95,13 @@ static void add_key(fc_keyspace *k, const entry *e)
         c->work += string_of(e).n;
     } else if (ops_of(e->type)->bytes(e->value) > PICTURE_MIN) {
         if (!take_picture(k, e))
-            fc_out_of_memory(0);
+            fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
         k->copy.pictures[k->copy.picture_n - 1].checksum = v;
         return;
     } else {
         c->scratch.len = 0;
         if (ops_of(e->type)->write(e->value, &c->scratch) < 0)
-            fc_out_of_memory(0);
+            fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
         add_serialized(&v, e->type, &c->scratch);
         c->work += c->scratch.len;
     }
@@ -137,7 +137,7 @@ static void add_part(fc_keyspace *k, size_t bytes)
     c->scratch.len = 0;
     int more = ops_of(p->type)->picture_write(p->value, bytes, &c->scratch);
     if (more < 0)
-        fc_out_of_memory(0);
+        fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
     add_serialized(&p->checksum, p->type, &c->scratch);
     c->work += c->scratch.len;
     if (!more) {
