@@ -26,7 +26,7 @@ RUNS = int(os.environ.get("FASTCORE_SOAK_RUNS", "40"))
 CODECS = st.sampled_from([None, "msgpack"])
 
 
-@pytest.fixture(scope="module", params=["embedded"])
+@pytest.fixture(scope="module", params=["embedded", pytest.param("postgres", marks=pytest.mark.full)])
 def broker(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
     store = ""
     if request.param == "postgres":
