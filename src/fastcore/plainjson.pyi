@@ -1,6 +1,6 @@
 """Checks that run for every job of `fastcore.tasks`: they find the calls whose arguments need no encoding."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 MAX_DEPTH: int
@@ -14,3 +14,6 @@ def are_plain(values: Iterable[object]) -> bool:
 
 def are_instances(values: Iterable[object], classes: tuple[Any, ...]) -> bool:
     """Return whether each of `values` is an instance of the class at the same index. Missing classes never match."""
+
+def are_plain_instances(values: Sequence[object], classes: tuple[Any, ...], least: int) -> bool:
+    """Return whether there are at least `least` values, and both `are_instances` and `are_plain` hold."""

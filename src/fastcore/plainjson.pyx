@@ -28,12 +28,23 @@ def are_plain(values):
 
 def are_instances(values, tuple classes not None):
     """Return whether each of `values` is an instance of the class at the same index. Missing classes never match."""
+    return match(values, classes, False)
+
+
+def are_plain_instances(values, tuple classes not None, Py_ssize_t least):
+    """Return whether there are at least `least` values, and both `are_instances` and `are_plain` hold."""
+    return len(values) >= least and match(values, classes, True)
+
+
+cdef bint match(values, tuple classes, bint must_be_plain) except -1:
     cdef Py_ssize_t index = 0
     for value in values:
         if index == len(classes):
             return False
         expected = classes[index]
         if expected is not object and not isinstance(value, expected):
+            return False
+        if must_be_plain and not plain_value(value, 0):
             return False
         index += 1
     return True

@@ -200,13 +200,18 @@ class App:
 
     def send(self, job: Job) -> bool:
         """Enqueue a job, and return whether it was created. Raises Refused."""
-        with self._around([job]):
-            try:
-                return self.broker.push(job) or _judge_duplicate(job)
-            except IdInUse:
-                if _has_random_id(job):
-                    return True
-                raise
+        if not self._around_enqueues:
+            return self._push(job)
+        with self._run_middleware([job]):
+            return self._push(job)
+
+    def _push(self, job: Job) -> bool:
+        try:
+            return self.broker.push(job) or _judge_duplicate(job)
+        except IdInUse:
+            if _has_random_id(job):
+                return True
+            raise
 
     def send_many(self, jobs: Sequence[Job]) -> list[bool]:
         """Enqueue jobs, and return whether each was created. Raises ManyRefused."""

@@ -57,22 +57,18 @@ class Signature:
             one for one in parameters if one.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
         ]
         # A call without keywords is valid if its number of arguments is in this range, which avoids `bind`.
-        self._least = sum(one.default is Parameter.empty for one in self._positional)
+        self.least = sum(one.default is Parameter.empty for one in self._positional)
         is_variadic = any(one.kind is Parameter.VAR_POSITIONAL for one in parameters)
         self._most = sys.maxsize if is_variadic else len(self._positional)
         if any(one.kind is Parameter.KEYWORD_ONLY and one.default is Parameter.empty for one in parameters):
-            self._most = -1
+            self.least = sys.maxsize
         self._resolved: _Annotations | None = None
-        self._classes: tuple[Any, ...] = ()
+        self.classes: tuple[Any, ...] = ()
         """By position, the classes whose instances match the annotation. Empty until the annotations are resolved."""
 
     @property
     def types(self) -> TypeRegistry:
         return self._annotations.types
-
-    def is_plain_call(self, args: Sequence[Any]) -> bool:
-        """Return True if these positional arguments are valid and need no encoding. False proves nothing."""
-        return self._least <= len(args) <= self._most and are_instances(args, self._classes) and are_plain(args)
 
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any], given: int = 0) -> Arguments:
         """Make arguments positional where possible, so that workers in other languages need no names.
@@ -83,7 +79,7 @@ class Signature:
         Raises:
             TypeError: The arguments do not fit the parameters.
         """
-        if not kwargs and self._least <= len(args) + given <= self._most:
+        if not kwargs and self.least <= len(args) + given <= self._most:
             return args, kwargs
         try:
             bound = self._signature.bind(*[None] * given, *args, **kwargs)
@@ -111,7 +107,7 @@ class Signature:
     def decode(self, job: Received) -> Arguments:
         """Return the arguments for the function. Raises TypeError, and whatever a codec raises."""
         args, custom = job.args, job.custom
-        if _ENCODING_MEMBERS.isdisjoint(custom) and are_instances(args, self._classes):
+        if _ENCODING_MEMBERS.isdisjoint(custom) and are_instances(args, self.classes):
             return args, _NO_KEYWORDS
         annotations, kwargs = self._annotations, custom.get("kwargs") or {}
         decoder = Decoder(annotations.types, self._app.codec)
@@ -188,9 +184,8 @@ class Signature:
             result = self._slot("return", (typing.get_args(result.annotation) or [Any])[-1])
         types = TypeRegistry(self._app.types, lambda: [task.signature.types for task in self._app.tasks.values()])
         types.add_annotations([slot.annotation for slot in (*slots.values(), result)])
-        self._classes = tuple(
-            instance_classes(one.annotation) for one in [*positional, *[variadic] * VARIADIC_FAST_MAX]
-        )
+        by_position = [*positional, *[variadic] * VARIADIC_FAST_MAX][: self._most]
+        self.classes = tuple(instance_classes(slot.annotation) for slot in by_position)
         return _Annotations(
             positional,
             variadic,

@@ -6,10 +6,13 @@ import hashlib
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
+from itertools import repeat
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
 
 import msgspec
 
+from fastcore.plainjson import are_plain_instances
 from fastcore.tasks.flow import Draft
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, new_enqueue_token, new_jid, time_text
@@ -23,6 +26,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
+_SEQUENCES = (tuple, list)
 _sorted_json = msgspec.json.Encoder(order="deterministic").encode
 
 
@@ -81,13 +85,13 @@ class Task(Generic[P, R]):
     def enqueue_many(self, calls: Iterable[Sequence[Any]]) -> Handles[R]:
         """calls: the arguments of each, as a tuple. Much quicker than one by one. Raises as `enqueue`, but ManyRefused
         in place of Refused: the others are enqueued."""
-        jobs = []
+        jobs, parent = [], traceparent()
         for args in calls:
-            if not isinstance(args, tuple | list):
+            if not isinstance(args, _SEQUENCES):
                 raise TypeError(f"enqueue_many takes a tuple of arguments for each call, not {args!r}")
-            jobs.append(self.job_of(args, {}))
+            jobs.append(self._build_job(args, {}, None, 0, parent))
         created = self.app.send_many(jobs)
-        return Handles([Handle(self, job.jid, (), is_new) for job, is_new in zip(jobs, created, strict=True)])
+        return Handles(map(Handle, repeat(self), map(attrgetter("jid"), jobs), repeat(()), created))
 
     def enqueue_with(self, connection: Any, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """By the database that the broker has its jobs in: the job is there when the transaction of `connection` (of
@@ -126,8 +130,13 @@ class Task(Generic[P, R]):
 
     def job_of(self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None = None, given: int = 0) -> Job:
         """at: seconds since 1970. given: how many arguments come before these when it is pushed. Raises TypeError."""
-        custom, parent = self._custom, traceparent()
-        if kwargs or given or self._varies or not self.signature.is_plain_call(args):
+        return self._build_job(args, kwargs, at, given, traceparent())
+
+    def _build_job(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None, given: int, parent: str | None
+    ) -> Job:
+        custom, signature = self._custom, self.signature
+        if kwargs or given or self._varies or not are_plain_instances(args, signature.classes, signature.least):
             args, custom = self._encode(args, kwargs, at, given)
         if parent is not None:
             custom = {**custom, "traceparent": parent}
