@@ -12,7 +12,7 @@
  *             unpack.c  turning them into commands for another store
  * replica.c   the log of several nodes: who leads, and what that means for clients; replica_copy.c  copies among them
  * checksum.c  checksums of replicas at a common log index
- * data_dir.c  missing files and torn tails at startup
+ * data_dir.c  missing files and torn tails at startup; old_log.c  logs of earlier versions
  * replay.c    offline replay for `fastcore kv repair`
  * wait.c      have other nodes what a client has written?
  * nodes.c     what nodes tell each other besides; groups.c  what the cluster's management asks for
@@ -188,6 +188,11 @@ int data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_tr
 /* Fail if there was a store of leaderless keys and its directory is missing or empty. */
 int data_dir_check_available(fc_disk *disk, fc_kv_trouble *trouble);
 void data_dir_expect_available(fc_disk *disk);
+
+/* --- old_log.c ---------------------------------------------------------------------------------------------------- */
+
+/* Fail, without changing the directory, if an earlier version has left a script in the log. */
+int old_log_check(fc_disk *disk, fc_kv_trouble *trouble);
 
 /* --- wait.c ------------------------------------------------------------------------------------------------------- */
 

@@ -135,7 +135,9 @@ static int adopt(server *s)
 static int load_alone(server *s, fc_kv_trouble *trouble)
 {
     fc_wal_report log = {0};
-    int error = open_wal(s, &log, trouble);
+    int error = old_log_check(s->disk, trouble);
+    if (!error)
+        error = open_wal(s, &log, trouble);
     if (error)
         return error;
     int known = read_node(s, trouble);

@@ -1,0 +1,48 @@
+"""Directories of the last version that logged the text of scripts."""
+
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from tests.support.kv.damage import contents, failed_start
+from tests.support.kv.process import KvProcess
+
+ARCHIVE = Path(__file__).parents[1] / "data" / "logs_with_script_text.tar.xz"
+"""Three states of one directory, written by that version with SETTINGS:
+
+without_script: after `SET plain eval`, and `INCR n` in a transaction.
+with_script: after a transaction with a script that increments `n`.
+after_save: after another start, `SAVE` and a shutdown, as the error message advises.
+"""
+SETTINGS = "limits: {request: 16KB, segment: 1MB}\n"
+
+
+def node_with(state: str, folder: Path) -> KvProcess:
+    data = folder / state
+    data.mkdir(mode=0o700)
+    with tarfile.open(ARCHIVE) as archive:
+        for member in archive:
+            if member.name.startswith(f"{state}/") and (file := archive.extractfile(member)):
+                (folder / member.name).write_bytes(file.read())
+    return KvProcess(folder, SETTINGS, data, start=False)
+
+
+def test_a_log_with_a_script_is_refused_untouched(tmp_path: Path) -> None:
+    node = node_with("with_script", tmp_path)
+    before = contents(node.data)
+    assert "Start the version that wrote it, disconnect all applications, send SAVE" in failed_start(node)
+    assert contents(node.data) == before
+
+
+@pytest.mark.parametrize(
+    ("state", "count"), [pytest.param("without_script", "1", marks=pytest.mark.full), ("after_save", "2")]
+)
+def test_a_log_without_a_script_after_its_snapshot_opens(tmp_path: Path, state: str, count: str) -> None:
+    node = node_with(state, tmp_path)
+    node.start()
+    try:
+        with node.client() as client:
+            assert client.mget("plain", "n") == ["eval", count]
+    finally:
+        node.stop()
