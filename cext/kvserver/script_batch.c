@@ -18,6 +18,7 @@
 #define SLICE_NS (10 * FC_NS_PER_MS)
 #define BATCH_NS (40 * FC_NS_PER_MS) /* After this time, the remaining requests are left for the next entry. */
 #define FOLLOWER_NS (5 * FC_NS_PER_S) /* A follower's log grows while a script keeps it from applying entries. */
+#define WRITES_NS (5 * FC_NS_PER_S)   /* Applying an entry cannot yield, so its commands must not take too long. */
 #define DRAIN_NS FC_NS_PER_S          /* A script that has run this long does not delay a shutdown. */
 #define REPLIES_MAX (1u << 30)        /* Offsets in a batch have 32 bits. */
 #define KEPT_BYTES 65536u
@@ -26,6 +27,7 @@
 static const char KILLED[] = "ERR Script killed by user with SCRIPT KILL..." NO_EFFECT;
 static const char TOO_MANY_EFFECTS[] = "ERR The script's writes and messages must not exceed limits.request." NO_EFFECT;
 static const char TOO_MUCH_DATA[] = "ERR The script must not add more data than scripting.memory." NO_EFFECT;
+static const char WRITES_TOO_SLOW[] = "ERR The script's write commands must not take more than 5 seconds." NO_EFFECT;
 static const char TOO_SLOW_FOR_FOLLOWER[] = "ERR A script on a follower must finish in 5 seconds. Run it on the leader.";
 static const char SHUTTING_DOWN[] = "ERR The server is shutting down." NO_EFFECT;
 static const char BUSY[] = "BUSY Redis is busy running a script. You can only call SCRIPT KILL.";
@@ -68,8 +70,11 @@ void script_execute(scripts *x, const fc_command *command, const fc_slice *args,
         call.chance = fc_hash_next(&x->s->chance);
     else if (memory_max && before.bytes - x->memory_before > (int64_t)memory_max)
         x->stop = TOO_MUCH_DATA;
+    else if (x->writes_ns > WRITES_NS)
+        x->stop = WRITES_TOO_SLOW;
     if (writes && !effects_fit(x, total_bytes(args, argc)))
         return;
+    uint64_t started_ns = writes ? coarse_ns() : 0;
     if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* XREAD does not block in a script. */
         answer_nothing(out);
     if (writes && fc_keyspace_trial_stats(k).changes != before.changes && !is_oom_error(out)) {
@@ -77,6 +82,7 @@ void script_execute(scripts *x, const fc_command *command, const fc_slice *args,
         require_memory(args_pack(entry, args, argc));
         x->output->grows |= (command->flags & FC_COMMAND_GROWS) != 0;
         x->applied++;
+        x->writes_ns += coarse_ns() - started_ns;
     }
 }
 
@@ -222,6 +228,7 @@ static void run_request(scripts *x, const item *it)
     size_t entry_before = b->entry.len, beside_before = b->beside.len;
     uint32_t count_before = b->count;
     x->started_ns = coarse_ns();
+    x->writes_ns = 0;
     x->output_before = batch_bytes(b);
     x->memory_before = fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes;
     x->memory = x->batch_memory;

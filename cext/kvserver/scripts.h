@@ -42,6 +42,7 @@ struct scripts {
 
     /* The request that is running: a script, or a transaction. */
     uint64_t started_ns;
+    uint64_t writes_ns;   /* spent in the commands that it has recorded */
     size_t output_before; /* batch_bytes(output) at its start, plus the bytes of its replies */
     int64_t memory_before;
     fc_memory_limits memory; /* for its next write */

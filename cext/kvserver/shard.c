@@ -255,6 +255,8 @@ static bool propose_waiting(shard *sh)
             run_ahead(sh, b);
             continue;
         }
+        if (b->entry.len && b->write != FC_KV_FLUSHED && !sh->proposed) /* Nothing else would report its commit. */
+            sh->log->ops->settle(sh->log, b->position);
         *sh->proposed_end = b;
         sh->proposed_end = &b->next;
     }

@@ -242,6 +242,37 @@ def test_a_script_serves_a_blocked_client_only_with_what_it_leaves(kv: KvProcess
         assert blocked.reply() == ("*", [("$", b"queue"), ("$", b"b")])
 
 
+def test_a_pop_that_a_script_enables_is_durable_when_it_is_answered(kv: KvProcess, client: "redis.Redis") -> None:
+    with Pending(kv, ("BLPOP", "jobs", 0)) as blocked:
+        eventually(lambda: client.info("clients")["blocked_clients"] == 1, "the client is blocked")
+        client.eval("redis.call('rpush', 'jobs', 'a', 'b')", 0)
+        blocked.reply()
+        kv.kill()
+    kv.start()
+    with kv.client() as again:
+        assert again.lrange("jobs", 0, -1) == ["b"]
+
+
+def test_a_script_does_not_see_keys_expire_while_it_runs(client: "redis.Redis") -> None:
+    script = """
+        local function now() local time = redis.call('time') return time[1] * 1000 + time[2] / 1000 end
+        local start = now()
+        redis.call('set', 'brief', 1, 'px', 1)
+        while now() < start + 30 do end
+        return redis.call('get', 'brief')
+    """
+    assert client.eval(script, 0) == "1"
+    assert client.eval("return redis.call('get', 'brief')", 0) is None and client.get("brief") is None
+
+
+@pytest.mark.parametrize("write", [("INCR", "n"), ("EVAL", "return redis.call('incr', 'n')", 0)], ids=["plain", "script"])
+def test_an_unflushed_write_is_answered_while_a_snapshot_is_pending(
+    kv: KvProcess, client: "redis.Redis", write: tuple[str | int, ...]
+) -> None:
+    with Pending(kv, ("CONSISTENCY", "WRITE", "local"), ("BGSAVE",), write) as sent:
+        assert [sent.reply() for _ in range(3)][-1] == (":", 1)
+
+
 def test_once_runs_a_cached_script_once(kv: KvProcess, client: "redis.Redis") -> None:
     script = "return redis.call('incr', 'once')"
     once = "ONCE", "token", 600_000, "EVALSHA", client.script_load(script), 0
@@ -318,6 +349,14 @@ def test_a_script_that_exceeds_a_limit_has_no_effect(client: "redis.Redis", scri
     with pytest.raises(redis.ResponseError, match=f"{setting}.*no effect"):
         client.eval("redis.call('set', 'written', 1) " + script, 0)
     assert client.dbsize() == 0
+
+
+@pytest.mark.full
+def test_writes_that_would_stall_the_replicas_are_refused(client: "redis.Redis") -> None:
+    client.rpush("q", *range(10_000))
+    with pytest.raises(redis.ResponseError, match=r"write commands must not take more than.*no effect"):
+        client.eval("while true do redis.call('sort', 'q', 'store', 'sorted') end", 0)
+    assert not client.exists("sorted")
 
 
 ENDLESS = [
@@ -467,8 +506,24 @@ def test_scripts_work_at_each_write_level_during_snapshots(tmp_path: Path, level
 
 
 @pytest.mark.full
+def test_writes_rejected_for_memory_beside_scripts_stay_rejected(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path, "limits: {memory: 1MB}\n")
+    fill = "EVAL", "redis.call('setrange', 'a', 2000000, 'x') return redis.call('incr', 'n')", 0
+    try:
+        with Pending(node, fill, ("INCR", "n"), fill, ("DEL", "a"), ("INCR", "n")) as sent:
+            replies = [sent.reply() for _ in range(5)]
+        assert [value if kind == ":" else value[:3] for kind, value in replies[:4]] == [1, b"OOM", b"OOM", 1]
+        node.kill()
+        node.start()
+        with node.client() as client:
+            assert client.get("n") == ("2" if replies[4][0] == ":" else "1") and not client.exists("a")
+    finally:
+        node.stop()
+
+
+@pytest.mark.full
 def test_a_server_shuts_down_during_an_endless_script(tmp_path: Path) -> None:
-    node = KvProcess(tmp_path, SOON_BUSY + "timeouts: {drain: 1s}\n")
+    node = KvProcess(tmp_path, SOON_BUSY + "timeouts: {drain: 600s}\n")
     try:
         with (
             node.client() as client,
