@@ -549,7 +549,8 @@ static void on_read(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
     server *s = c->s;
-    if (c->held && c->in.len - c->in_at >= HELD_IN_BYTES) {
+    /* A client that was just released may have a full buffer. Its turn executes those requests and resumes reading. */
+    if (c->in.len - c->in_at >= HELD_IN_BYTES && (c->held || (c->turn.queued && !c->closing))) {
         if (!c->waiting)
             fc_conn_pause(conn);
         else if (conn->peer_closed)
