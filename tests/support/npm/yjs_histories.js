@@ -56,6 +56,8 @@ console.error = (...details) => { // y-protocols only logs an update that it can
   process.exitCode = 1;
 };
 
+const clocks = (doc) => Y.encodeStateVector(doc).join();
+
 function assertSame(actual, expected, subject) {
   if (actual === expected) return;
   let at = 0;
@@ -73,6 +75,8 @@ class History {
     this.editors = [];
     this.providers = [];
     this.createdUpdates = 0;
+    // Like any Yjs peer, the reference server deletes redundant formatting. Our side needs those edits too.
+    this.referenceEdits = [];
   }
 
   async until(condition, what) {
@@ -110,11 +114,10 @@ class History {
     await once(this.mirror, "open");
     this.join();
     this.join();
-    // Like any Yjs peer, the reference server deletes redundant formatting. Those are edits, so our side needs them too.
     const [{ doc: author }] = this.editors;
     this.referenceDoc = reference.getYDoc(this.room);
     this.referenceDoc.on("update", (update, origin, _, transaction) => {
-      if (transaction.local) Y.applyUpdate(author, update);
+      if (transaction.local) this.referenceEdits.push(update);
     });
     await this.until(() => this.editors.every(({ provider }) => provider.synced), "the first sync");
     for (const edit of this.script ?? []) edit(author);
@@ -149,10 +152,13 @@ class History {
     for (let expected; expected !== this.createdUpdates;) {
       for (const { doc } of this.editors) doc.getArray("markers").push([0]);
       expected = this.createdUpdates;
+      await this.until(() => docs.every((doc) => clocks(doc) === clocks(docs[0])), "the same clocks everywhere");
+      // Only now: a provider would not send deletions that had to wait for content from the server.
       await this.until(() => {
+        for (const update of this.referenceEdits.splice(0)) Y.applyUpdate(docs[0], update);
         const [first, ...others] = docs.map((doc) => Y.snapshot(doc));
         return others.every((other) => Y.equalSnapshots(first, other));
-      }, "the same clocks and deletions everywhere");
+      }, "the same deletions everywhere");
     }
   }
 
