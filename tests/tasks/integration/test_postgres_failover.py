@@ -25,8 +25,9 @@ from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_process import WorkerProcess
 from tests.support.waiting import SECONDS, eventually
 
-RESTART_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "35"))
-"""How long brokers keep restarting: more than twice the workers' timeout of 15 s."""
+WORKER_TIMEOUT = 15  # Seconds; the default.
+RESTART_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", "20"))
+"""The minimum time for which brokers keep restarting."""
 
 
 class Deployment:
@@ -149,14 +150,17 @@ def test_each_job_runs_once_while_brokers_behind_haproxy_restart(deployment: Dep
     brokers = [deployment.broker() for _ in range(3)]
     port = deployment.haproxy(brokers)
     deployment.enqueue_to(port)
-    gates = [tmp_path / f"gate{number}" for number in range(10)]
+    gates = [tmp_path / f"gate{number}" for number in range(4)]
     for gate in gates:
-        jobs.until.enqueue(str(gate))
-    worker, _ = (deployment.worker(port, "--pool", "threads", "--concurrency", "12") for _ in range(2))
+        jobs.until.options(queue="long").enqueue(str(gate))
+    # Each long job fills its process, so the connection that fetched it stays silent.
+    flags = ("--pool=threads", "--concurrency=4", "--queue=long=processes:2")
+    worker, _ = (deployment.worker(port, *flags) for _ in range(2))
     for gate in gates:
         worker.has(f"begins {gate}")
-    for number in range(990):
-        jobs.quick.enqueue_in(RESTART_SECONDS * number / 990, number)
+    time.sleep(WORKER_TIMEOUT + 2)  # Nothing must happen when the timeout passes.
+    for number in range(996):
+        jobs.quick.enqueue_in(RESTART_SECONDS * number / 996, number)
 
     until = time.monotonic() + RESTART_SECONDS
     for restarts, broker in enumerate(cycle(brokers)):
@@ -171,7 +175,7 @@ def test_each_job_runs_once_while_brokers_behind_haproxy_restart(deployment: Dep
         gate.touch()
     eventually(lambda: not brokers[0].counts(), "all jobs to finish", 3 * SECONDS)
 
-    expected = [f"quick {number}" for number in range(990)]
+    expected = [f"quick {number}" for number in range(996)]
     expected += [f"{event} {gate}" for gate in gates for event in ("begins", "ends")]
     assert Counter(worker.lines()) == Counter(expected)
 
