@@ -216,7 +216,7 @@ static int flush(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_c
 #define TWO_KEYS .first_key = 1, .last_key = 2, .key_step = 1
 
 const fc_command key_commands[] = {
-    {.name = "copy", .arity = -3, .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, .group = "generic", TWO_KEYS,
+    {.name = "copy", .arity = -3, .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, .group = "generic", TWO_KEYS,
      .run = copy, .since = "6.2.0", .syntax = "source destination [DB destination-db] [REPLACE]",
      .summary = "Another key with the same value"},
     {.name = "dbsize", .arity = 1, .flags = FC_COMMAND_READS | FC_COMMAND_ALL, .group = "server", .run = dbsize,

@@ -56,3 +56,19 @@ bool measure_sources(fc_keyspace *k, const fc_slice *keys, uint32_t n, const fc_
     say_error(out, "ERR too many repetitions of large input keys; each key should be named only once");
     return false;
 }
+
+uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    uint32_t *at = take_memory(argc * sizeof *at);
+    uint64_t bytes = 0;
+    int64_t offset;
+    for (int i = 0, n = fc_command_keys(c, args, argc, at, argc); i < n; i++) {
+        const entry *e = peek(k, args[at[i]], 0);
+        bytes += e != NULL ? entry_bytes(e) : 0;
+    }
+    free(at);
+    if (strcmp(c->name, "setrange") != 0)
+        return bytes;
+    bool grows = read_integer(args[2], &offset) && offset > (int64_t)bytes && offset <= FC_STRING_MAX;
+    return grows ? (uint64_t)offset - bytes : 0;
+}

@@ -311,7 +311,7 @@ static int sort_ro(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 }
 
 const fc_command sort_commands[] = {
-    {.name = "sort", .arity = -2, .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY, .run = sort,
+    {.name = "sort", .arity = -2, .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, .run = sort,
      .group = "generic", .since = "1.0.0", .key_behind = "store",
      .syntax = "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA] [STORE destination]",
      .summary = "Items of a list, set or sorted set in order, answered or stored"},

@@ -95,13 +95,14 @@ static int getrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 
 #define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "string"
 #define GROWS .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS, ONE_KEY, .group = "string"
+#define COSTLY .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, .group = "string"
 
 const fc_command string_part_commands[] = {
     {.name = "append", .arity = 3, GROWS, .run = append, .since = "2.0.0",
      .syntax = "key value", .summary = "Add to the end of a string"},
     {.name = "getrange", .arity = 4, READS, .run = getrange, .since = "2.4.0", .syntax = "key start end",
      .summary = "Part of a string"},
-    {.name = "setrange", .arity = 4, GROWS, .run = setrange, .since = "2.2.0",
+    {.name = "setrange", .arity = 4, COSTLY, .run = setrange, .since = "2.2.0",
      .syntax = "key offset value", .summary = "Overwrite part of a string"},
     {.name = "strlen", .arity = 2, READS, .run = strlen_, .since = "2.2.0", .syntax = "key",
      .summary = "Bytes of a string"},

@@ -178,7 +178,7 @@ bool gather(client *c, shard *sh, const fc_command *command, item_kind kind, con
             fc_kv_write write)
 {
     server *s = c->s;
-    if (s->waiting_bytes > s->flight_bytes) {
+    if (s->waiting_bytes > s->flight_bytes || (FC_UNLIKELY(may_be_costly(command)) && !admit_cost(sh, command, args, argc))) {
         if (!c->call)
             client_hold(c, HELD_ROOM);
         return false;

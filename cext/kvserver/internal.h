@@ -22,7 +22,7 @@
  * script_*.c  Lua scripts; scripts.h lists these files
  * syntax.c    what commands take; counts.c  how often they were asked for
  * roster.c    names and who stands under each: subscribers of channels, clients that wait for keys
- * clock.c     the time that the node goes by; expiry.c  getting that time into the log; capacity.c  memory limits
+ * clock.c     the time that the node goes by; expiry.c  getting that time into the log; capacity.c  limits on memory and work
  * server.c    beginning and end
  */
 #ifndef FC_KVSERVER_INTERNAL_H
@@ -298,6 +298,11 @@ fc_memory_limits shard_memory_limits(const shard *sh);
 /* Return the limits for the commands within a transaction, which should rarely fail halfway. */
 fc_memory_limits transaction_memory_limits(fc_memory_limits limits);
 
+/* Account for the work of a write. False: it must wait until earlier writes have been applied. */
+bool admit_cost(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Return whether a transaction needs so much work that it would stall every replica and restart. */
+bool is_transaction_too_costly(shard *sh, const batch *commands);
+
 /* --- catalogue.c, pause.c ----------------------------------------------------------------------------------------- */
 
 /* Categories of commands, as ACL CAT has them; and what is in one. False: there is none of this name. */
@@ -328,6 +333,7 @@ void scripts_free(scripts *x);
 /* --- once.c ------------------------------------------------------------------------------------------------------- */
 
 extern const fc_command once_command;
+static inline bool may_be_costly(const fc_command *c) { return (c->flags & FC_COMMAND_COSTLY) || c == &once_command; }
 /* As fc_command_keys, also of a command within ONCE. */
 int command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t room);
 /* It has a key at first_key, or none if that is 0; never elsewhere. */

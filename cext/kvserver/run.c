@@ -162,6 +162,7 @@ void batch_run(shard *sh, batch *b)
         if (FC_UNLIKELY(batch_time(b) < sh->written_ms))
             clock_report_jump(sh->s, (int64_t)(batch_time(b) - sh->written_ms));
         shard_set_time(sh, batch_time(b));
+        sh->admitted_cost = 0;
     }
     answer_all(sh, b, false, NULL);
 }

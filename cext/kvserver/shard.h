@@ -146,6 +146,7 @@ struct shard {
     fc_kv_entry_id *skipped; /* Entries that all replicas have agreed to ignore. */
     uint32_t skipped_count;
     uint64_t watch_failures; /* Of replayed transactions. */
+    uint64_t admitted_cost; /* of the COSTLY commands that were admitted since the last entry was applied */
 
     bool copy_asked;
     copy_head copied;      /* the last one */

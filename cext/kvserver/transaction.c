@@ -138,6 +138,8 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
         fc_resp_put_error(&s->out, why, strlen(why));
     } else if (commands->entry.len && s->stats.error && !s->host) {
         PUT_ERROR(&s->out, KV_READ_ONLY);
+    } else if (is_transaction_too_costly(sh, commands)) {
+        PUT_ERROR(&s->out, "EXECABORT Transaction discarded because its writes must not scan or copy more than 32 GB.");
     } else {
         c->transaction = NULL; /* its commands run, and are not kept any more */
         carry_out(c, sh, commands, at_once, wanted.write);

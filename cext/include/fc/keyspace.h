@@ -67,6 +67,7 @@ enum { /* fc_command.flags */
     FC_COMMAND_GROWS = 4,   /* to be refused when memory is full */
     FC_COMMAND_BLOCKS = 8,  /* may have to wait: see fc_keyspace_ops */
     FC_COMMAND_ALL = 16,    /* of the whole keyspace: has no keys (DBSIZE, SCAN, FLUSHALL) */
+    FC_COMMAND_COSTLY = 32, /* a write whose work is bounded neither by its arguments nor by what it removes */
     FC_COMMAND_SCRIPT = 128, /* Uses the server's Lua interpreter. No command of the keyspace does. */
 };
 
@@ -104,6 +105,8 @@ int fc_keyspace_run(fc_keyspace *k, const fc_command *c, const fc_slice *args, u
 /* Is there more than memory_max? Then commands that GROW are answered with FC_KEYSPACE_FULL, before they are logged. */
 bool fc_keyspace_full(const fc_keyspace *k);
 #define FC_KEYSPACE_FULL "OOM command not allowed when used memory > 'maxmemory'."
+/* Estimate the bytes that a COSTLY command would scan or allocate if it ran now. */
+uint64_t fc_keyspace_cost(const fc_keyspace *k, const fc_command *c, const fc_slice *args, uint32_t argc);
 /* Has the processor fetch what commands on these keys are going to need. Of a pipeline, some 16 keys together: they
  * wait for memory once instead of one after the other. */
 void fc_keyspace_warm(const fc_keyspace *k, const fc_slice *keys, uint32_t count);

@@ -31,6 +31,10 @@ def existing(node: KvProcess) -> list[bool]:
         return [client.exists(key) == 1 for key in KEYS]
 
 
+def count_entries(node: KvProcess) -> int:
+    return int(node.get("/metrics").split("\nfastcore_kv_log_entries_total ")[1].split()[0])
+
+
 def restart_with(node: KvProcess, old: str, new: str) -> None:
     node.kill()
     node.file.write_text(node.file.read_text().replace(old, new))
@@ -111,3 +115,25 @@ def test_replicas_reject_the_same_commands_as_their_leader(tmp_path: Path) -> No
         eventually(lambda: all(existing(node) == succeeded for node in cluster.living), "equal replicas")
     finally:
         cluster.stop()
+
+
+@pytest.mark.full
+def test_expensive_writes_are_spread_over_entries_or_rejected(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path)
+    try:
+        with node.client() as client:
+            client.rpush("list", *["x" * MB] * 10)
+            entries = count_entries(node)
+            pipeline = client.pipeline(transaction=False)
+            for _ in range(300):
+                pipeline.lrem("list", 0, "missing")
+            assert pipeline.execute() == [0] * 300
+            assert count_entries(node) - entries >= 20
+            transaction = client.pipeline().set("first", 1)
+            for _ in range(5000):
+                transaction.lrem("list", 0, "missing")
+            with pytest.raises(redis.ResponseError, match="must not scan or copy more than 32 GB"):
+                transaction.execute()
+            assert client.get("first") is None
+    finally:
+        node.kill()

@@ -64,7 +64,7 @@ def test_sort_rejects_a_stream(command: list[str]) -> None:
     assert (keyspace.run(*command) or b"").startswith(b"-WRONGTYPE")
 
 
-def test_reverse_range_includes_the_largest_stream_id() -> None:
+def test_reverse_range_can_start_at_the_largest_stream_id() -> None:
     keyspace, largest = Keyspace(), f"{2**64 - 1}-{2**64 - 1}"
     keyspace.run("XADD", "stream", largest, "field", "value")
-    assert keyspace.run("XREVRANGE", "stream", "+", "-") == keyspace.run("XRANGE", "stream", "-", "+") != b"*0\r\n"
+    assert keyspace.run("XREVRANGE", "stream", "+", largest) == keyspace.run("XRANGE", "stream", "-", "+") != b"*0\r\n"
