@@ -6,6 +6,8 @@
 
 #include <stdlib.h>
 
+#include "edit.h"
+
 #define NUMBERS_MAX (2 + 4 * FC_VARINT64_MAX)
 
 /* --- records ------------------------------------------------------------------------------------------------------ */
@@ -106,7 +108,10 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 
 static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
 {
-    bool large = e->type != KV_STRING && ops_of(e->type)->bytes(e->value) > PICTURE_MIN;
+    /* A command can announce a collection again after it has edited it. Only the first state belongs in the snapshot. */
+    if (e->type != KV_STRING && collection_count(e->type, e->value) == 0)
+        return true;
+    bool large = e->type != KV_STRING && (ops_of(e->type)->bytes(e->value) > PICTURE_MIN || picture_of(k, e->value));
     return large ? take_picture(k, e) : write_whole(e, out);
 }
 

@@ -154,8 +154,32 @@ static void test_copy(uint64_t seed, int busy, size_t piece_bytes, bool flushes)
     calls_free(&loaded);
 }
 
+/* The key is announced twice: before the edit, and again, empty, when it is removed. */
+static void large_collection_emptied_by_one_command(void)
+{
+    calls c = calls_new(1), loaded = calls_new(2);
+    char text[64];
+    size_t used;
+    fc_grow snapshot;
+    fc_grow_init(&snapshot, SIZE_MAX);
+    for (int i = 0; i < 5000; i++) {
+        snprintf(text, sizeof text, "zadd z 1 member-%d", i);
+        run(&c, text);
+    }
+    CHECK(fc_keyspace_copy_begin(c.k) == 0);
+    CHECK(says(&c, "zremrangebyrank z 0 -1", ":5000\r\n"));
+    while (fc_keyspace_copy_next(c.k, 4096, &snapshot) == 1)
+        ;
+    CHECK(fc_keyspace_load(loaded.k, snapshot.p, snapshot.len, &used) == 0);
+    CHECK(says(&loaded, "zcard z", ":5000\r\n"));
+    free(snapshot.p);
+    calls_free(&c);
+    calls_free(&loaded);
+}
+
 int main(void)
 {
+    large_collection_emptied_by_one_command();
     test_copy(1, 0, 1 << 20, false);
     test_copy(2, 50, 500, false);
     test_copy(3, 500, 2000, false);
