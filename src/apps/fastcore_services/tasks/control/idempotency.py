@@ -118,16 +118,19 @@ class Idempotency:
         return None if current is None else _decode(current)
 
 
-def identify_job(req: falcon.Request, text: bytes, index: int) -> bytes:
-    """Return the JSON of the request's job number `index` with a jid, which is the same in each retry."""
+def identify_job(req: falcon.Request, text: bytes, index: int, prefix: str = "") -> bytes:
+    """Return the JSON of the request's job number `index` with a jid, which is the same in each retry.
+
+    A generated jid starts with `prefix`.
+    """
     try:
         members: dict[str, Any] = _members(text)
         if "idempotency" not in req.context:
-            return text if "jid" in members else to_json({"jid": new_jid(), **members})
+            return text if "jid" in members else to_json({"jid": prefix + new_jid(), **members})
         seed, ttl = req.context.idempotency
         digest = hashlib.sha256(f"{seed} {index}".encode()).hexdigest()
         custom = {} if bytes(members.get("custom", b"null")) == b"null" else _members(members["custom"])
     except (msgspec.DecodeError, RecursionError):
         return text  # `read_job` rejects it.
     members["custom"] = {"enqueue_token": digest[24:48], "enqueue_token_ttl": ttl, **custom}
-    return to_json({"jid": digest[:24], **members})
+    return to_json({"jid": prefix + digest[:24], **members})

@@ -99,7 +99,8 @@ class ScheduleViews:
 
     def run(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         def do(store: JobStore, now: int) -> str:
-            job = read_job(identify_job(req, to_json(_find(store, name).job_members()), 0), now)
+            text = to_json(_find(store, name).job_members())
+            job = read_job(identify_job(req, text, 0, f"cron-{name}-"), now)
             [refused] = store.push([job], now)
             if refused is not None:
                 raise refusal(refused)
