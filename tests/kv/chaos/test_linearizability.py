@@ -13,10 +13,10 @@ from random import Random
 import pytest
 
 from tests.support.endurance import repeatable, seeds
-from tests.support.kv.chaos import FAULTS, Verdict, run
+from tests.support.kv.chaos import CLOCK_JUMP, FAULTS, WIPE, Verdict, run
 from tests.support.namespaces import require_namespaces
 
-SECONDS = 200.0
+SECONDS = 300.0
 AT_ONCE = max(len(os.sched_getaffinity(0)) // 2, 1)
 """Concurrent runs. Each needs about two CPUs; with less, the load itself triggers elections."""
 FEW = 4
@@ -25,13 +25,15 @@ Run = tuple[Path, "Future[Verdict]"]
 
 
 def rounds_of(seed: int) -> list[str]:
-    """The first runs share all faults."""
-    dice = Random(seed)
-    return (
-        list(FAULTS)[seed::FEW]
-        if seed < FEW
-        else ["+".join(dice.sample(list(FAULTS), dice.randint(1, 2))) for _ in range(3)]
-    )
+    """Return the faults of a run. The first runs share all faults; each later one has a wipe and a clock jump."""
+    if seed < FEW:
+        return list(FAULTS)[seed::FEW]
+    rng = Random(seed)
+    others = [fault for fault in FAULTS if fault not in (WIPE, CLOCK_JUMP)]
+    rounds = [rng.sample(others, 1), rng.sample(others, rng.randint(0, 1)), rng.sample(others, rng.randint(1, 2))]
+    rounds[0].append(WIPE)
+    rounds[1].append(CLOCK_JUMP)
+    return ["+".join(faults) for faults in rng.sample(rounds, len(rounds))]
 
 
 @pytest.fixture(scope="module")

@@ -17,6 +17,8 @@ from typing import Any
 import msgspec
 import redis
 
+from fastcore_services.commands.kv_verify import collect_checksums
+from fastcore_services.exits import CommandError
 from tests.support.kv import chaos_leaderless as available
 from tests.support.kv.chaos_clients import KEYS, Caller, Client, judge, read
 from tests.support.kv.hosts import Fault, Host, cut, join, make_hosts, together
@@ -25,7 +27,11 @@ from tests.support.namespaces import UNSHARE
 from tests.support.waiting import SECONDS, eventually
 
 WRITERS, READERS = 8, 4
-SETTINGS = "copies: {log: 1MB}\nlimits: {request: 1MB}\n" + available.SETTINGS
+SETTINGS = "copies: {log: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n" + available.SETTINGS
+WIPE, CLOCK_JUMP = "disk wiped", "clocks jump"
+JUMPS = [-86_400, -3600, -5, 5, 3600, 86_400]
+"""Seconds."""
+REPLICATED_WITHIN = 90.0
 LARGE = 300_000
 """Bytes of a value where disks are to fill up: each log has two segments of 81 MB before it asks for room."""
 FULL_WITHIN = 20.0
@@ -54,7 +60,8 @@ class Chaos:
         self._settings = SETTINGS + f"read: {self._dice.choice(['linearizable', 'lease'])}\n"
         count, groups = self._dice.choice([3, 5]), self._dice.choice([1, 8])
         replicas = self._dice.choice([3, count])
-        self.hosts = make_hosts(folder, count, self._settings + f"groups: {groups}\nreplicas: {replicas}\n")
+        settings = self._settings + f"groups: {groups}\nreplicas: {replicas}\n"
+        self.hosts = make_hosts(folder, count, settings, any(CLOCK_JUMP in faults for faults in rounds))
         padding = LARGE if any("full" in faults for faults in rounds) else 0
         self._kbit = 50_000 if padding else 1000
         self.clients = [
@@ -104,7 +111,7 @@ class Chaos:
     def cause(self, faults: str) -> None:
         """For longer than elections and leases take."""
         with contextlib.ExitStack() as all_of_them:
-            for fault in faults.split("+"):
+            for fault in sorted(faults.split("+"), key=lambda fault: fault != WIPE):
                 self._note(fault)
                 all_of_them.enter_context(FAULTS[fault](self))
                 self._go_on(self._dice.uniform(0, 1))
@@ -169,6 +176,44 @@ class Chaos:
         yield
 
     @contextlib.contextmanager
+    def wipe(self) -> Iterator[None]:
+        """Wipe a leader's disk. This comes first in its round, so that other faults overlap the rebuild.
+
+        The cluster must have recovered from the previous wipe. Leaderless writes are acknowledged by a single node, so
+        they pause until they have spread; all other clients continue.
+        """
+        self._wait_until_replicated()
+        with contextlib.ExitStack() as paused:
+            for stayer in self._stayers:
+                paused.enter_context(stayer.pause)
+            assert not (problems := self._available_problems()), problems
+            self.leader().wipe()
+        yield
+
+    def jump_clocks(self) -> Fault:
+        hosts = dict.fromkeys([self.leader(), *self.some()])
+        return together([host.clock_jumped(self._dice.choice(JUMPS)) for host in hosts])
+
+    def _wait_until_replicated(self) -> None:
+        """Wait until exactly the running nodes are members, and no replica is being moved."""
+
+        def is_settled() -> bool:
+            self._look_after()
+            try:
+                views = [host.control().cluster() for host in self.hosts]
+            except CommandError:  # A node is starting.
+                return False
+            return all(
+                {node.id for node in view.nodes} == {other.node for other in views}
+                and all(
+                    group.leader and not group.learners and {*group.voters} == {*group.goal} for group in view.groups
+                )
+                for view in views
+            )
+
+        eventually(is_settled, "all replicas are in place", REPLICATED_WITHIN)
+
+    @contextlib.contextmanager
     def flap(self) -> Iterator[None]:
         for _ in range(10):
             with self.any().unheard_by(self.some()):
@@ -192,6 +237,7 @@ class Chaos:
         history = [one for client in self.clients for one in client.history] + last
         problems += [_explain(found) for found in wrong_keys(history, judge).values()]
         problems += self._unlike({one.key: one.answer for one in last})
+        problems += self._checksum_problems()
         answered = sorted(one.returned for one in history if one.kind != "get" and one.is_known)
         return Verdict(
             operations=len(history),
@@ -209,6 +255,17 @@ class Chaos:
         while (found := list(available.wrong(self.hosts, self._stayers))) and time.monotonic() < until:
             self._go_on(0.1)
         return found
+
+    def _checksum_problems(self) -> Iterator[str]:
+        """Compare all replicas now, and report mismatches that the background checks found during the run."""
+        self._wait_until_replicated()
+        results, missing = collect_checksums(self.hosts[0].control().ask, REPLICATED_WITHIN)
+        yield from (f"group {number} has no checksums" for number in missing)
+        for number, (index, checksums) in results.items():
+            if len(set(checksums.values())) > 1:
+                yield f"the replicas of group {number} differ at index {index}: {checksums}"
+        for host in self.hosts:
+            yield from (line for line in host.log.read_text().splitlines() if "checksum mismatch" in line)
 
     def _last(self) -> list[Operation]:
         """All that was acknowledged must be there."""
@@ -263,6 +320,8 @@ FAULTS: dict[str, Callable[[Chaos], Fault]] = {
     "links slow": lambda chaos: chaos.slow(),
     "halves with a bridge": lambda chaos: chaos.part_but_one(),
     "disks full": lambda chaos: chaos.fill(),
+    WIPE: lambda chaos: chaos.wipe(),
+    CLOCK_JUMP: lambda chaos: chaos.jump_clocks(),
 }
 
 

@@ -25,6 +25,19 @@ KINDS = {
     "l": ["get", "push", "push", "pop", "pop"],
 }
 CAS = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return false end return redis.call('SET', KEYS[1], ARGV[2])"
+RANDOM_INCREMENT = """
+local counter, trace, members, sample = unpack(KEYS)
+local time = redis.call('TIME')
+local amount = math.random(1000) + time[2]
+redis.call('INCRBY', counter, amount)
+redis.call('SADD', members, amount % 50, time[2] % 50)
+local seen = redis.call('SRANDMEMBER', members) .. redis.call('SPOP', members) .. tostring({})
+redis.call('SET', trace, redis.sha1hex((redis.call('GET', trace) or '') .. seen .. amount .. redis.call('PTTL', sample)))
+redis.call('SET', sample, seen, 'PX', 1 + amount % 500, 'NX')
+return redis.call('DECRBY', counter, amount - 1)
+"""
+"""Adds 1 to a counter by way of values that differ in every execution. They are chained into a trace key, so replicas
+that computed them separately would have different checksums for good."""
 
 Say = Callable[..., Any]
 
@@ -68,7 +81,9 @@ class Caller:
                         raise Unknown from None
                     if str(error).startswith("MISCONF"):
                         self.refused += 1
-                    elif not isinstance(error, redis.exceptions.TryAgainError | redis.exceptions.ClusterDownError):
+                    elif not str(error).startswith("BUSY") and not isinstance(
+                        error, redis.exceptions.TryAgainError | redis.exceptions.ClusterDownError
+                    ):
                         raise
                     self._turn()
                 except (redis.ConnectionError, redis.TimeoutError):
@@ -140,10 +155,15 @@ class Client(threading.Thread):
         new = f"{self._id}.{self._count}"
         if kind == "get":
             return None, lambda say: self._read(say, key)
+        if kind == "add" and self._dice.random() < 0.5:
+            keys = key, f"{{{key}}}trace", f"{{{key}}}members", f"{{{key}}}sample"
+            return 1, lambda say: say("EVAL", RANDOM_INCREMENT, len(keys), *keys)
         if kind == "add":
             return 1, lambda say: say("INCR", key)
         if kind == "push":
             return new, lambda say: say("RPUSH", key, new)
+        if kind == "pop" and self._dice.random() < 0.5:
+            return None, lambda say: say("EVAL", "return redis.call('LPOP', KEYS[1])", 1, key)
         if kind == "pop":
             return None, lambda say: say("LPOP", key)
         if kind == "set":

@@ -32,23 +32,27 @@ class Stayer(threading.Thread):
         self.members: dict[str, bool] = {}
         """Those whose fate he was told: are they there?"""
         self.keys: dict[str, bool] = {}
-        self.stop = threading.Event()
+        self.stop, self.pause = threading.Event(), threading.Lock()
         self.problem: Exception | None = None
 
     def run(self) -> None:
         try:
             for number in itertools.takewhile(lambda _: not self.stop.wait(PAUSE_SECONDS), itertools.count()):
-                answer = self._say("INCR", COUNTER)
-                self.counted += bool(answer)
-                self.perhaps_counted += answer is None
-                name, stays = f"last:{self._host.number}.{number}", number % 2 == 0
-                if self._say("SADD", SET, name) and (stays or self._say("SREM", SET, name)):
-                    self.members[name] = stays
-                if self._say("SET", name, "x") and (stays or self._say("DEL", name)):
-                    self.keys[name] = stays
+                with self.pause:
+                    self._write(number)
         except Exception as problem:
             self.problem = problem
         self._client.close()
+
+    def _write(self, number: int) -> None:
+        answer = self._say("INCR", COUNTER)
+        self.counted += bool(answer)
+        self.perhaps_counted += answer is None
+        name, stays = f"last:{self._host.number}.{number}", number % 2 == 0
+        if self._say("SADD", SET, name) and (stays or self._say("SREM", SET, name)):
+            self.members[name] = stays
+        if self._say("SET", name, "x") and (stays or self._say("DEL", name)):
+            self.keys[name] = stays
 
     def _say(self, *command: str) -> Any:
         """None: nobody knows. False: it was not done."""

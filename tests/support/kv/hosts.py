@@ -3,8 +3,10 @@
 The process that makes them needs a network and mounts of its own (`unshare --net --mount`), with which all of it is gone.
 """
 
+import argparse
 import contextlib
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -14,11 +16,14 @@ from pathlib import Path
 
 import redis
 
+from fastcore_services.commands.kv_control import Control
 from fastcore_services.commands.kv_files import bootstrap_nodes
+from tests.support.fake_clock import FakeClock
 from tests.support.waiting import SECONDS
 
 PORT, PEER_PORT, CONTROL_PORT = 6380, 6382, 6381
 PASSWORD, PEER_SECRET = "of the clients", "what the nodes know"
+CONTROL_TOKEN = "token-of-the-control-plane"
 DISK_BYTES = 380 << 20
 """The log has three segments of 81 MB from the start, that of available keys three of 16."""
 SHIM = "failing_disk.so"
@@ -30,9 +35,14 @@ def _run(*command: object, then: str | None = None) -> None:
 
 
 class Host:
-    """A node, its folder and its place in the network. `settings`: YAML."""
+    """A node, its folder and its place in the network. `settings`: YAML.
 
-    def __init__(self, number: int, folder: Path, settings: str):
+    fake_clock: Whether `clock_jumped` must work. It slows every clock call down.
+    """
+
+    def __init__(self, number: int, folder: Path, settings: str, fake_clock: bool = False):
+        self._clock = FakeClock(folder / f"n{number}.clock") if fake_clock else None
+        self._process: subprocess.Popen[bytes] | None = None
         self._deaf = Counter[str]()
         self.number, self.ip, self.name = number, f"10.0.0.{number}", f"n{number}"
         self._disk, self.file, self.log = folder / self.name, folder / f"{self.name}.yaml", folder / f"{self.name}.log"
@@ -50,7 +60,8 @@ class Host:
             _run("ip", "-n", self.name, "link", "set", device, "up")
         self.file.write_text(
             f"peer_listen: '{self.ip}:{PEER_PORT}'\npeer_secret: {PEER_SECRET}\n"
-            f"listen: ['{self.ip}:{PORT}']\npassword: {PASSWORD}\ncontrol: '127.0.0.1:{CONTROL_PORT}'\n"
+            f"listen: ['{self.ip}:{PORT}']\npassword: {PASSWORD}\ncontrol: '{self.ip}:{CONTROL_PORT}'\n"
+            f"control_token: {CONTROL_TOKEN}\n"
             f"data: {self._disk / 'kv'}\n{settings}"
         )
 
@@ -58,6 +69,9 @@ class Host:
 
     def start(self) -> None:
         self.is_down = False
+        if self._process is not None and self._process.poll() is None:  # Another fault has started it.
+            return
+        clock = self._clock.environment if self._clock else {}
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [
@@ -74,7 +88,8 @@ class Host:
                 ],
                 env={
                     **os.environ,
-                    "LD_PRELOAD": str(self._shim),
+                    **clock,
+                    "LD_PRELOAD": f"{self._shim} {clock.get('LD_PRELOAD', '')}",
                     "FASTCORE_FAILING_DISK": str(self._broken),
                 },
                 stdout=log,
@@ -84,7 +99,7 @@ class Host:
 
     def look_after(self) -> None:
         """To be called all the time."""
-        if not self.is_down and self._process.poll() is not None:
+        if not self.is_down:
             self.start()
         if self._filler.exists():
             self._fill()
@@ -92,9 +107,11 @@ class Host:
     def kill(self) -> None:
         self.is_down = True
         self._signal(signal.SIGKILL)
+        assert self._process is not None
         self._process.wait(SECONDS)
 
     def _signal(self, number: int) -> None:
+        assert self._process is not None
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._process.pid, number)
 
@@ -110,6 +127,17 @@ class Host:
         yield
         self._signal(signal.SIGCONT)
 
+    @contextlib.contextmanager
+    def clock_jumped(self, seconds: int) -> Iterator[None]:
+        if self._clock:  # A node that has joined later keeps the real time.
+            self._clock.set(seconds)
+        yield
+        if self._clock:
+            self._clock.set(0)
+
+    def control(self) -> Control:
+        return Control(argparse.Namespace(config=str(self.file), tls=False, ca=None, cert=None))
+
     def client(self, seconds: float) -> "redis.Redis":
         return redis.Redis(self.ip, PORT, password=PASSWORD, decode_responses=True, socket_timeout=seconds, retry=None)
 
@@ -120,6 +148,12 @@ class Host:
         return False
 
     # --- its disk ---
+
+    def wipe(self) -> None:
+        """Restart the node with an empty disk and unchanged settings."""
+        self.kill()
+        shutil.rmtree(self._disk / "kv")
+        self.start()
 
     @contextlib.contextmanager
     def full(self) -> Iterator[None]:
@@ -172,7 +206,7 @@ class Host:
         _run(*device, "delete", "dev", "eth0", "root")
 
 
-def make_hosts(folder: Path, count: int, settings: str) -> list[Host]:
+def make_hosts(folder: Path, count: int, settings: str, fake_clocks: bool = False) -> list[Host]:
     """That begin a cluster, on one switch with this process. Others may `join` them."""
     _run("gcc", "-shared", "-fPIC", "-O1", "-o", folder / SHIM, Path(__file__).parent / "failing_disk.c")
     _run("mount", "-t", "tmpfs", "tmpfs", "/run")  # `ip netns` keeps its names there
@@ -182,7 +216,7 @@ def make_hosts(folder: Path, count: int, settings: str) -> list[Host]:
     _run("ip", "link", "set", "switch", "up")
     numbers = range(1, count + 1)
     peers = ", ".join(f"{number}=10.0.0.{number}:{PEER_PORT}" for number in numbers)
-    hosts = [Host(number, folder, f"node: {number}\npeers: [{peers}]\n{settings}") for number in numbers]
+    hosts = [Host(number, folder, f"node: {number}\npeers: [{peers}]\n{settings}", fake_clocks) for number in numbers]
     bootstrap_nodes([host.file for host in hosts])
     for host in hosts:
         host.start()
