@@ -121,13 +121,11 @@ class TestOneChild:
         assert failure(broker, job.id, "dead")["message"] == "a task has left"
 
     def test_gets_what_python_cannot_read(self, broker: BrokerProcess, worker: WorkerProcess) -> None:
-        huge = {"jid": "huge", "jobtype": "quick", "args": [], "custom": {"takes_result": True}}
-        with broker.connect("another") as peer:
-            peer.push("a", queue="elsewhere", custom={"then": [huge]})
-            assert peer.fetch("elsewhere") is not None
-            assert peer.ask("ACK", '{"jid":"a","result":1e999}') == "OK"
-        told = failure(broker, "huge", "dead")
-        assert told["errtype"] == "Unreadable" and "out of range" in told["message"]
+        with broker.connect() as peer:
+            # The broker reads only the last value of a repeated member.
+            assert peer.ask("PUSH", '{"jid":"unreadable","jobtype":"quick","args":5,"args":[]}') == "OK"
+        told = failure(broker, "unreadable", "dead")
+        assert told["errtype"] == "Unreadable" and "args" in told["message"]
 
     def test_has_a_result_that_is_too_large(self, broker: BrokerProcess, worker: WorkerProcess) -> None:
         job = jobs.large.enqueue(2_000_000)
