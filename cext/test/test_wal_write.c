@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "check.h"
+#include "fc/clock.h"
 #include "fc/disk_sim.h"
 #include "fc/hash.h"
 #include "fc/wal.h"
@@ -128,10 +129,28 @@ static void test_threads_mix_all_levels(void)
     fc_disk_close(disk);
 }
 
+/* The caller of a write can be killed between its append and fc_wal_write. */
+static void test_wait_covers_a_record_that_its_caller_never_wrote(void)
+{
+    fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
+    fc_wal_options options = OPTIONS;
+    options.threaded = true;
+    fc_wal *w;
+    fc_wal_pos pos;
+    CHECK(fc_wal_open(disk, &options, &w) == 0);
+    for (int i = 0; i < 20 && !check_failed; i++) {
+        CHECK(fc_wal_append(w, 1, &(fc_slice){"abandoned", 9}, 1, FC_WAL_CALLER_WRITES, &pos) == 0);
+        CHECK(fc_wal_wait_for(w, pos, 20 * FC_NS_PER_S) == 0);
+    }
+    CHECK(fc_wal_close(w) == 0);
+    fc_disk_close(disk);
+}
+
 int main(void)
 {
     test_one_write_and_no_sync_per_record();
     test_power_loss_during_overlapping_writes_is_not_corruption();
     test_threads_mix_all_levels();
+    test_wait_covers_a_record_that_its_caller_never_wrote();
     return check_done("test_wal_write");
 }

@@ -152,7 +152,8 @@ void wal_want(fc_wal *w, fc_wal_pos pos)
 {
     if (pos > w->wanted)
         w->wanted = pos;
-    if (w->holds || w->unsynced)
+    /* The log thread may not have been woken for what has gathered: see FC_WAL_CALLER_WRITES. */
+    if (w->holds || w->unsynced || (w->gathering->n > 0 && w->gathering->lazy))
         pthread_cond_signal(&w->work);
 }
 
