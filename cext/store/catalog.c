@@ -1,7 +1,7 @@
 /* The file KEYSPACES: a second record of the keyspaces that were created and dropped.
  *
  * The log and the tables know keyspaces only by number. With this file, repair restores their names after the manifest was
- * lost, and a manifest that was cut off before the creation of a keyspace is recognized as damaged.
+ * lost, and a manifest that was cut off before a keyspace was created or dropped is recognized as damaged.
  *
  * Records are a length (4 bytes), a masked CRC-32C (4 bytes) and a manifest edit. They are written after the manifest was
  * synced, so the file is never ahead of it. It is redundant: writes are not synced, errors are ignored, readers stop at the
@@ -72,12 +72,19 @@ int store_catalog_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx)
     return result;
 }
 
-static int is_unknown(void *next_keyspace, const fc_edit_item *item)
+typedef struct manifest_keyspaces {
+    uint64_t next;
+    store_has_keyspace_fn has;
+    void *ctx;
+} manifest_keyspaces;
+
+static int is_unknown(void *ctx, const fc_edit_item *item)
 {
-    return item->keyspace >= *(uint64_t *)next_keyspace;
+    const manifest_keyspaces *m = ctx;
+    return item->keyspace >= m->next || (item->kind == FC_EDIT_DROP && m->has(m->ctx, item->keyspace));
 }
 
-bool store_catalog_is_ahead(fc_disk *disk, uint64_t next_keyspace)
+bool store_catalog_is_ahead(fc_disk *disk, uint64_t next_keyspace, store_has_keyspace_fn has, void *ctx)
 {
-    return store_catalog_read(disk, is_unknown, &next_keyspace) != 0;
+    return store_catalog_read(disk, is_unknown, &(manifest_keyspaces){next_keyspace, has, ctx}) != 0;
 }

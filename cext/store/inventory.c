@@ -49,6 +49,17 @@ inventory_keyspace *inventory_need(inventory *v, uint32_t id)
     return ks;
 }
 
+static bool has_keyspace(void *v, uint32_t id)
+{
+    const inventory_keyspace *ks = inventory_find(v, id);
+    return ks && ks->name.p && !ks->dropped;
+}
+
+bool inventory_is_truncated(inventory *v, fc_disk *disk)
+{
+    return store_catalog_is_ahead(disk, v->next_keyspace, has_keyspace, v);
+}
+
 /* --- tables ----------------------------------------------------------------------------------------------------- */
 
 int inventory_add_table(inventory_keyspace *ks, uint32_t level, const fc_table_meta *meta)

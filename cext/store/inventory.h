@@ -50,6 +50,8 @@ inventory_keyspace *inventory_need(inventory *v, uint32_t id);
 int inventory_add_table(inventory_keyspace *ks, uint32_t level, const fc_table_meta *meta);
 void inventory_remove_table(inventory_keyspace *ks, size_t i);
 bool inventory_mentions(const inventory *v, uint64_t number);
+/* Return whether the file KEYSPACES shows that the manifest's last edits are missing. */
+bool inventory_is_truncated(inventory *v, fc_disk *disk);
 /* All of it, as the first edit of a manifest. */
 void inventory_edit(const inventory *v, fc_edit *e);
 

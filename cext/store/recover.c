@@ -200,6 +200,8 @@ static int open_keyspace(reading *r, store_keyspace *ks, fc_damage *damage)
     return error;
 }
 
+static bool has_keyspace(void *store, uint32_t id) { return store_find(store, id) != NULL; }
+
 int store_read_manifest(fc_store *s, fc_damage *damage)
 {
     reading r = {.s = s};
@@ -210,7 +212,7 @@ int store_read_manifest(fc_store *s, fc_damage *damage)
     s->manifest_bytes = report.bytes;
     if (error == 0 && (!r.hash_key || store_find(s, 0) == NULL))
         error = wrong(&r, "the state is not whole");
-    if (error == 0 && store_catalog_is_ahead(s->disk, s->next_keyspace))
+    if (error == 0 && store_catalog_is_ahead(s->disk, s->next_keyspace, has_keyspace, s))
         error = wrong(&r, STORE_MANIFEST_TRUNCATED);
     if (r.what) {
         damage->offset = 0;

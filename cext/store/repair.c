@@ -192,7 +192,7 @@ static int read_manifest(fc_store_repair *r)
         r->report.changed = true;
     }
     if (error == 0 && r->inventory.contradictions == 0 && !is_behind(r) &&
-        !store_catalog_is_ahead(r->disk, r->inventory.next_keyspace))
+        !inventory_is_truncated(&r->inventory, r->disk))
         return 0;
     if (error == -ENOMEM || error == FC_MANIFEST_EFORMAT)
         return error == -ENOMEM ? error : FC_STORE_EFORMAT; /* sound, and of a version that knows more */

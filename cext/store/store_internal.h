@@ -222,8 +222,9 @@ void store_catalog_append(fc_disk *disk, const fc_edit *edit);
 void store_catalog_rewrite(fc_store *s);
 /* Call `fn` with each readable item until it returns a value other than 0, and return that. */
 int store_catalog_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx);
-/* Return whether a keyspace was created that a manifest with this next keyspace number does not know. */
-bool store_catalog_is_ahead(fc_disk *disk, uint64_t next_keyspace);
+typedef bool (*store_has_keyspace_fn)(void *ctx, uint32_t id);
+/* Return whether a manifest lacks the creation or the drop of a keyspace. `has` says which keyspaces exist in it. */
+bool store_catalog_is_ahead(fc_disk *disk, uint64_t next_keyspace, store_has_keyspace_fn has, void *ctx);
 
 /* --- files.c ---------------------------------------------------------------------------------------------------- */
 

@@ -76,7 +76,7 @@ static int read_manifest(fc_store_check *c)
         c->manifest = r.number;
         if (c->inventory.contradictions)
             tell(c, FC_PROBLEM_DAMAGE, r.damage.name, 0, "the manifest contradicts itself");
-        if (store_catalog_is_ahead(c->disk, c->inventory.next_keyspace))
+        if (inventory_is_truncated(&c->inventory, c->disk))
             tell(c, FC_PROBLEM_DAMAGE, r.damage.name, r.bytes, STORE_MANIFEST_TRUNCATED);
     } else if (error == -ENOENT) {
         tell(c, FC_PROBLEM_MISSING, "CURRENT", 0, "nothing says which manifest counts");

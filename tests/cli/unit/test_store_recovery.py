@@ -96,6 +96,19 @@ def test_truncated_manifest_is_refused_and_repairable(tmp_path: Path) -> None:
     assert refuse_then_repair(tmp_path, "the end of the manifest is missing") == {b"k": b"v"}
 
 
+def test_truncated_manifest_does_not_bring_back_a_dropped_keyspace(tmp_path: Path) -> None:
+    with lsm.Store(tmp_path, **OPTIONS) as store:
+        store.keyspace("users").put(b"k", b"v")
+        store.keyspace("dropped").put(b"k", b"v")
+        (manifest,) = tmp_path.glob("MANIFEST-*")
+        before = manifest.read_bytes()
+        store.drop_keyspace("dropped")
+    manifest.write_bytes(before)
+    assert refuse_then_repair(tmp_path, "the end of the manifest is missing") == {b"k": b"v"}
+    with lsm.Store(tmp_path, **OPTIONS) as store:
+        assert store.keyspaces() == ["default", "users"]
+
+
 @pytest.mark.parametrize("damage", ["flipped", "zeroed", "shortened"])
 def test_damaged_last_record_after_clean_stop_is_corruption(path: Path, damage: str) -> None:
     last = max(LOGGED)
