@@ -39,9 +39,21 @@ def test_missing_file_is_refused_until_put_back(crashed: Path, name: str, tmp_pa
     assert read_updates(crashed) == [b"old", b"new"]
 
 
+def test_emptied_database_is_refused_and_keeps_its_log(crashed: Path) -> None:
+    (crashed / "collab.sqlite").write_bytes(b"")
+    with pytest.raises(OSError, match=r"collab\.sqlite is empty; put it back"):
+        read_updates(crashed)
+    assert (crashed / "collab.sqlite-wal").stat().st_size
+
+
+def test_first_start_that_only_created_the_database_is_resumed(tmp_path: Path) -> None:
+    (tmp_path / "collab.sqlite").touch()
+    assert read_updates(tmp_path) == []
+
+
 @pytest.mark.parametrize(
     ("missing", "advised", "left"),
-    [("collab.sqlite", "collab.*", []), ("collab.sqlite-wal", "collab.sqlite-shm", [b"old"])],
+    [("collab.sqlite", "collab.sqlite* and collab.lock", []), ("collab.sqlite-wal", "collab.sqlite-shm", [b"old"])],
     ids=["database", "log"],
 )
 def test_deleting_the_advised_files_accepts_the_loss(
@@ -51,6 +63,6 @@ def test_deleting_the_advised_files_accepts_the_loss(
     with pytest.raises(OSError) as refused:
         read_updates(crashed)
     assert f"or delete {advised} to start" in str(refused.value)
-    for file in list(crashed.glob(advised)):
+    for file in [file for pattern in advised.split(" and ") for file in crashed.glob(pattern)]:
         file.unlink()
     assert read_updates(crashed) == left

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from fastcore import directories
+from fastcore_services.realtime.collab import room_locks
 from fastcore_services.realtime.config_collab import CollabLimits
 
 FORMAT = 1
@@ -77,9 +78,11 @@ def check_directory(folder: Path) -> None:
     """Raise OSError if the directory has another format or lacks a file, which SQLite would silently create again."""
     directories.require(folder, directories.Format.DOCUMENTS)
     database, log, index = (folder / f"{FILE}{suffix}" for suffix in ("", "-wal", "-shm"))
-    if any(folder.glob("collab.*")) and not database.exists():
-        advice = "put it back, or delete collab.* to start without documents"
-        raise OSError(errno.ENOENT, f"{FILE} is missing; {advice}")
+    # The other files are created after the database's first page has been synced.
+    was_used = any(file.exists() for file in (log, index, folder / room_locks.FILE))
+    if was_used and not (database.exists() and database.stat().st_size):
+        advice = f"put it back, or delete {FILE}* and {room_locks.FILE} to start without documents"
+        raise OSError(errno.ENOENT, f"{FILE} is {'empty' if database.exists() else 'missing'}; {advice}")
     # SQLite creates the log before its index and deletes it last. Another worker may be doing either right now.
     if not log.exists() and index.exists() and not log.exists():
         advice = f"put it back, or delete {index.name} to start without the latest updates"
