@@ -30,11 +30,20 @@ class Format(enum.Enum):
     UNRELATED = "unrelated files"
 
 
-# Files that prove nothing: those of file systems and process managers, and leftovers of an interrupted first start.
+# Files that say nothing about the format of a directory.
 NEUTRAL = re.compile(
-    r"\..*|lost\+found|.*\.pid|LOCK|wal\.lock|(next|spare|ballast)\.tmp|CURRENT(\.new)?|MANIFEST-\d+|cluster\.json\.new"
+    r"""
+    \..* | lost\+found                                                       # of file systems and tools
+    | .*\.(ya?ml|json|toml|ini|conf|env|secret|pem|crt|key|pid)              # settings of a service
+    | logs? | (?!\d+\.log).*\.(log|out|err)([.-].*)?                         # its logs; 000003.log is LevelDB's
+    | LOCK | wal\.lock | (next|spare|ballast)\.tmp                           # of an interrupted first start
+    | CURRENT(\.new)? | MANIFEST-\d+ | cluster\.json\.new
+    """,
+    re.VERBOSE,
 )
 LOG_FILE = r"[0-9a-f]{16}\.wal|wal\.state"
+FIRST_SEGMENT = "0000000000000000.wal"
+FIRST_RECORD = slice(32, 48)  # The header of a segment's first record.
 HEAD_BYTES = 64
 
 
@@ -59,7 +68,7 @@ def identify(path: AnyPath) -> Format | None:
         or has(r"repair-backup-\d+|repair\.pending")
         or has("node", rb"[0-9a-f]{40}\Z")
         or has(r"cluster\.json", rb'\{"node":')
-        or (has(r"node|cluster\.json") and has(r"wal\.lock"))
+        or (has(r"node|cluster\.json|available") and has(r"wal\.lock"))
     ):
         return Format.KV
     if has(LOG_FILE):
@@ -82,15 +91,22 @@ def identify(path: AnyPath) -> Format | None:
 def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> None:
     """Raise `error`, naming what the directory contains, unless it has the `expected` format or holds no data."""
     found = identify(path)
-    if found in (None, expected) or (found, expected) == (Format.LOG, Format.KV):  # A node creates its log first.
+    if found is None or found is expected:
         return
-    assert found is not None
+    directory = Path(os.fsdecode(path))
+    if (found, expected) == (Format.LOG, Format.KV) and _is_empty_log(directory):  # A node creates its log first.
+        return
     contents = found.value
     if found is Format.UNRELATED:
-        names = _list_names(Path(os.fsdecode(path)))
+        names = _list_names(directory)
         contents += f" such as {min((name for name in names if not NEUTRAL.fullmatch(name)), default='')!r}"
     message = f"this directory contains {contents}, not {expected.value}; nothing was changed. Use another directory"
     raise error(errno.EBADMSG, message, os.fsdecode(path))
+
+
+def _is_empty_log(directory: Path) -> bool:
+    header = _read_head(directory / FIRST_SEGMENT)[FIRST_RECORD]
+    return bool(header) and not any(header)
 
 
 def _list_names(directory: Path) -> list[str]:

@@ -14,6 +14,10 @@ from fastcore import directories, lsm, wal
 from fastcore.kvserver import Node
 from fastcore_services.cli import main
 from fastcore_services.exits import CONFIG, UNAVAILABLE, USAGE
+from fastcore_services.kv.cluster import record, state
+from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
+from fastcore_services.realtime.collab.store import Store as DocumentStore
+from fastcore_services.realtime.config_collab import CollabLimits
 from tests.support.foreign_directories import fingerprint, make_leveldb
 from tests.support.ports import free_ports
 from tests.support.postgres_server import binary, folder_for, identity, plain_user
@@ -49,6 +53,10 @@ def make_postgresql(directory: Path) -> None:
 
 def make_kv(directory: Path) -> None:
     Node(directory, **SMALL_NODE)
+
+
+def bootstrap_single_node(directory: Path) -> None:
+    bootstrap_directories({directory: state.Node(1, "127.0.0.1", 1)}, groups=1, replicas=1)
 
 
 def make_unrelated(directory: Path) -> None:
@@ -96,6 +104,57 @@ def test_node_leaves_store_untouched(tmp_path: Path) -> None:
     with pytest.raises(OSError, match=r"contains a fastcore\.lsm store"):
         Node(tmp_path, **SMALL_NODE)
     assert fingerprint(tmp_path) == before
+
+
+def test_node_leaves_log_of_another_program_untouched(tmp_path: Path) -> None:
+    with wal.Log(tmp_path, segment_bytes=1 << 16) as log:
+        log.append(b"an event")
+    before = fingerprint(tmp_path)
+    for use in (lambda path: Node(path, **SMALL_NODE), record.load):
+        with pytest.raises(OSError, match="contains a fastcore write-ahead log"):
+            use(tmp_path)
+    assert fingerprint(tmp_path) == before
+
+
+def test_node_resumes_first_start_that_only_created_the_log(tmp_path: Path) -> None:
+    wal.Log(tmp_path, segment_bytes=1 << 16).close()
+    Node(tmp_path, **SMALL_NODE)
+    assert directories.identify(tmp_path) is directories.Format.KV
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        pytest.param(lambda path: lsm.Store(path, segment_bytes=1 << 16).close(), id="store"),
+        pytest.param(lambda path: wal.Log(path, segment_bytes=1 << 16).close(), id="log"),
+        pytest.param(make_kv, id="kv"),
+        pytest.param(bootstrap_single_node, id="kv_bootstrap"),
+        pytest.param(lambda path: DocumentStore(str(path), CollabLimits()).close(), id="documents"),
+    ],
+)
+def test_new_volume_may_hold_the_files_of_its_service(use: Callable[[Path], object], tmp_path: Path) -> None:
+    names = ["kv.yaml", "collab.yml", "collab.log", "tasks.log.1", "tasks.pid", "nohup.out", "peers.secret", "tls.pem"]
+    (tmp_path / "lost+found").mkdir()
+    (tmp_path / "logs").mkdir()
+    for name in names:
+        (tmp_path / name).write_text(name)
+    use(tmp_path)
+    assert directories.identify(tmp_path) is not None
+    assert [(tmp_path / name).read_text() for name in names] == names
+
+
+def test_kv_init_accepts_a_new_volume(tmp_path: Path) -> None:
+    (tmp_path / "data" / "lost+found").mkdir(parents=True)
+    assert main(["kv", "init", "--dir", str(tmp_path)]) == 0
+
+
+def test_leveldb_log_is_not_taken_for_a_log_file(tmp_path: Path) -> None:
+    with plyvel.DB(str(tmp_path), create_if_missing=True) as db:
+        db.put(b"key", b"value")
+    for name in ("CURRENT", "LOG"):
+        (tmp_path / name).unlink()
+    with pytest.raises(lsm.FormatError):
+        lsm.Store(tmp_path)
 
 
 def test_mount_point_is_empty_and_stray_files_do_not_hide_a_store(tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from fastcore import directories
 from fastcore_services.commands.common import command, refuse_database_directory
 from fastcore_services.commands.kv_files import (
     CLIENTS_SECRET,
@@ -107,7 +108,7 @@ def join(arguments: argparse.Namespace) -> int:
 
 def _new_folder(name: str) -> Path:
     folder = Path(name)
-    if (folder / "kv.yaml").exists() or any(folder.glob("data/*")):
+    if (folder / "kv.yaml").exists() or directories.identify(folder / "data") is not None:
         raise CommandError(f"{folder} has a node already: name another folder by --dir", CONFIG)
     refuse_database_directory(folder)
     folder.mkdir(0o700, parents=True, exist_ok=True)

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from fastcore import directories
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.cluster.messages import Word
 from fastcore_services.kv.cluster.placement import found
@@ -74,7 +75,7 @@ def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int
         OSError: A directory is not empty or cannot be written.
     """
     for directory in nodes:
-        if directory.exists() and any(directory.iterdir()):
+        if directories.identify(directory) is not None:
             raise OSError(errno.ENOTEMPTY, "the data directory of a new cluster must be empty", str(directory))
     homes = {directory: replace(node, home=record.new_home()) for directory, node in nodes.items()}
     cluster, cluster_id = found(list(homes.values()), groups=groups, replicas=replicas), new_cluster_id()
