@@ -94,13 +94,16 @@ def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> 
     if found is None or found is expected:
         return
     directory = Path(os.fsdecode(path))
-    if (found, expected) == (Format.LOG, Format.KV) and _is_empty_log(directory):  # A node creates its log first.
-        return
+    advice = "Use another directory"
+    if (found, expected) == (Format.LOG, Format.KV):
+        if _is_empty_log(directory):  # A node creates its log first.
+            return
+        advice += ". If a node wrote this log, create an empty file `node` there and run `fastcore kv repair`"
     contents = found.value
     if found is Format.UNRELATED:
         names = _list_names(directory)
         contents += f" such as {min((name for name in names if not NEUTRAL.fullmatch(name)), default='')!r}"
-    message = f"this directory contains {contents}, not {expected.value}; nothing was changed. Use another directory"
+    message = f"this directory contains {contents}, not {expected.value}; nothing was changed. {advice}"
     raise error(errno.EBADMSG, message, os.fsdecode(path))
 
 

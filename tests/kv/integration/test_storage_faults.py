@@ -121,6 +121,18 @@ def test_missing_node_file_does_not_discard_the_log(start: Start) -> None:
         assert client.dbsize() == KEYS + 1
 
 
+@pytest.mark.full
+def test_advice_for_missing_node_file_before_the_first_snapshot_works(start: Start) -> None:
+    node = start()
+    node.kill()
+    (node.data / "node").unlink()
+    refused(node, "create an empty file `node` there and run `fastcore kv repair`")
+    (node.data / "node").touch()
+    assert main(["kv", "repair", "--data", str(node.data)]) == 0
+    node.start()
+    assert count_keys(node) == KEYS
+
+
 @pytest.mark.parametrize("clustered", MODES)
 def test_damaged_last_record_is_corruption_after_clean_stop(start: Start, clustered: bool) -> None:
     node = start(clustered=clustered)
