@@ -265,7 +265,9 @@ def test_a_script_does_not_see_keys_expire_while_it_runs(client: "redis.Redis") 
     assert client.eval("return redis.call('get', 'brief')", 0) is None and client.get("brief") is None
 
 
-@pytest.mark.parametrize("write", [("INCR", "n"), ("EVAL", "return redis.call('incr', 'n')", 0)], ids=["plain", "script"])
+@pytest.mark.parametrize(
+    "write", [("INCR", "n"), ("EVAL", "return redis.call('incr', 'n')", 0)], ids=["plain", "script"]
+)
 def test_an_unflushed_write_is_answered_while_a_snapshot_is_pending(
     kv: KvProcess, client: "redis.Redis", write: tuple[str | int, ...]
 ) -> None:
