@@ -198,6 +198,8 @@ def replies_match(command: Command, ours: Reply, theirs: Reply) -> bool:
         return name.startswith("sort") and {ours[0], theirs[0]} != {"-"} and "converted into" in repr((ours, theirs))
     if name in TIME_TOLERANCE:
         return min(ours[1], theirs[1]) >= 0 and abs(ours[1] - theirs[1]) < TIME_TOLERANCE[name]
+    if command.has_token(b"ALPHA") and command.has_token(b"GET", b"LIMIT"):  # These expose ties; see normalize.
+        return ours[0] == theirs[0] and (ours[0] != "*" or len(ours[1]) == len(theirs[1]))
     if _has_random_result(command):
         return ours[0] == theirs[0] if name.startswith("sort") else _shape(ours) == _shape(theirs)
     return bool(normalize(name, ours) == normalize(name, theirs))
