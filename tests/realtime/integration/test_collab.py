@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import os
 import signal
+import socket
 import sqlite3
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -23,6 +24,7 @@ from fastcore_services.realtime.collab.protocol import (
     STEP2,
     UPDATE,
     awareness_message,
+    block,
     denial,
     number,
     sync_message,
@@ -31,7 +33,7 @@ from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.realtime.process import RealtimeProcess
 from tests.support.realtime.webhook_backend import Operator
 from tests.support.realtime.yjs_editor import Editor
-from tests.support.realtime.yjs_updates import Typist, deletion, nested_types, nested_value, text_of, update_of
+from tests.support.realtime.yjs_updates import IN_ROOT, Typist, deletion, nested_types, nested_value, text_of, update_of
 from tests.support.waiting import SECONDS, eventually
 
 SECRET = "a secret of thirty-two characters"
@@ -268,6 +270,24 @@ def test_a_backend_reads_writes_lists_and_removes_documents(backend: RealtimePro
     for request in ({"room": "", "update": update}, {"room": "r", "update": "////"}, {"room": "r", "update": "?"}):
         with pytest.raises(OSError, match="bad request"):
             backend.api("collab_write", **request)
+
+
+@pytest.mark.full
+def test_large_document_opens_on_a_slow_connection(spacious: RealtimeProcess) -> None:
+    """The state vector comes first and fills the socket, so the document has to be queued behind it."""
+    clients, text = range(2**31 + 20_000, 2**31, -1), b"\4" + IN_ROOT + block(b"x" * 100)
+    update = number(len(clients)) + b"".join(update_of(text, client=client)[1:-1] for client in clients) + b"\0"
+    with connect(f"{url(spacious)}/slow", max_size=None) as author:
+        author.send(sync_message(UPDATE, update))
+        receive(author)
+    with socket.socket() as narrow:
+        narrow.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+        narrow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        narrow.connect(("127.0.0.1", spacious.port))
+        with connect(f"{url(spacious)}/slow", sock=narrow, max_size=None) as editor:
+            editor.send(sync_message(STEP1, b"\0"))
+            assert receive(editor)[:2] == bytes((0, STEP1))
+            assert receive(editor) == sync_message(STEP2, update)
 
 
 def test_a_user_who_is_sent_away_stays_away(backend: RealtimeProcess) -> None:

@@ -179,6 +179,24 @@ def test_full_document_accepts_only_deletions(start: Start) -> None:
     assert start().text() == "a" * 570 + "b" * 600
 
 
+def test_update_that_replaces_content_is_accepted_if_the_result_fits(start: Start) -> None:
+    ann, worker = Typist(), start({"document": 2000})
+    worker.write("room", ann.write("a" * 1500))
+
+    def replace(text: str) -> bytes:
+        with ann.doc.transaction():
+            del ann.text[:]
+            ann.text += text
+        return ann.updates[-1]
+
+    updates = [replace("b" * 1500), replace("c" * 1500), Typist().write("d")]
+    gevent.joinall([gevent.spawn(worker.write, "room", update) for update in updates], SECONDS, raise_error=True)
+    with pytest.raises(Full, match=r"limits\.document"):
+        worker.write("room", replace("e" * 1970))
+    assert worker.text().strip("d") == start().text().strip("d") == "c" * 1500
+    assert worker.listing("", "", 1)[0][1] <= 2000
+
+
 def test_long_lived_document_stays_within_the_limit(start: Start) -> None:
     ann, worker = Typist(), start({"document": 2000})
     for _ in range(50):
@@ -216,6 +234,16 @@ def test_number_of_client_ids_is_limited(start: Start, monkeypatch: pytest.Monke
     with pytest.raises(Full, match="client IDs"):
         worker.write("room", Typist().write("b"))
     assert worker.text() == "a"
+
+
+def test_update_in_progress_does_not_bring_back_a_removed_document(start: Start) -> None:
+    worker, editors = start(), {"ann"}
+    writer = gevent.spawn(worker.write, "room", Typist().write("a"), lambda: "ann" in editors)
+    gevent.sleep(0)
+    editors.clear()
+    worker.remove("room")
+    writer.get(timeout=SECONDS)
+    assert (worker.listing("", "", 1), worker.relayed) == ([], [])
 
 
 def test_invalid_update_creates_no_room(start: Start) -> None:

@@ -58,6 +58,9 @@ def test_invalid_update_is_rejected(name: str) -> None:
 
 @given(st.lists(st.sampled_from(JSON_PARTS), max_size=8).map("".join))
 @example(' {"a": [1e999, -0.5, {}, [ ]], "\\ud83d": {"b": null}} ')
+@example(json.dumps({"a\n" * 500: "\n" * 256}))
+@example('"' + "\\n" * 256)
+@example('[" \n"]')
 @example("[1}")
 @example('{"a":1,}')
 def test_json_validation_agrees_with_a_parser(text: str) -> None:
@@ -173,6 +176,8 @@ LONG_UPDATES = {
     "structs": update_of(*[b"\0\1"] * 2000),
     "values": update_of(b"\x08" + IN_ROOT + b"\1\x75" + number(2000) + b"\x7e" * 2000),
     "JSON": update_of(b"\5" + IN_ROOT + block(json.dumps([0] * 2000).encode())),
+    "JSON string": update_of(b"\5" + IN_ROOT + block(json.dumps("\n" * 100_000).encode())),
+    "JSON key": update_of(b"\5" + IN_ROOT + block(json.dumps({"\n" * 100_000: 0}).encode())),
     "deletions": b"\0\1\1" + number(2000) + b"".join(number(2 * clock) + b"\1" for clock in range(2000)),
 }
 

@@ -30,7 +30,7 @@ log = logging.getLogger("fastcore.realtime")
 P = ParamSpec("P")
 T = TypeVar("T")
 
-DOCUMENT_BYTES, CLIENT_BYTES = 4096, 256  # Overheads that count towards `collab.memory`.
+DOCUMENT_BYTES, ITEM_BYTES = 4096, 256  # Overheads that count towards `collab.memory`.
 PENDING_MAX = 10_000  # Runs of structs in one document that wait for missing updates.
 DELETION_HEADROOM = 2  # Deletions may fill a document to this multiple of its limit, because they lead to free space.
 SNAPSHOT_TO_LOG_RATIO = 8  # Compaction takes time in proportion to the snapshot, so it waits for a log of some size.
@@ -42,6 +42,7 @@ class UnreadableDocumentError(Exception):
 
 class _Write(NamedTuple):
     update: Update
+    is_allowed: Callable[[], bool]
     result: "AsyncResult[None]"
 
 
@@ -105,15 +106,19 @@ class DocumentCache:
             self._catch_up(entry)
             return entry.document.state_vector(), entry.document.diff(clocks)
 
-    def write(self, room: str, data: bytes) -> None:
+    def write(self, room: str, data: bytes, is_allowed: Callable[[], bool] = lambda: True) -> None:
         """Store and relay what is new in an update.
+
+        Args:
+            is_allowed: Called while the room is locked. If it returns False, the update is discarded. Validation can
+                take long enough for the document to be removed, and the update must not bring it back.
 
         Raises:
             Malformed: The update is invalid. Nothing was stored.
             Full: The update exceeds a limit. Nothing was stored.
             UnreadableDocumentError: The stored document is invalid.
         """
-        write = _Write(parse_update(data), AsyncResult())
+        write = _Write(parse_update(data), is_allowed, AsyncResult())
         with self._using(room) as entry:
             entry.queue.append(write)
             if len(entry.queue) == 1:
@@ -149,15 +154,9 @@ class DocumentCache:
             try:
                 with self._locks.holding(room):
                     self._catch_up(entry)
-                    incoming = sum(len(write.update.data) for write in batch)
-                    if entry.new_updates and entry.stored_bytes + incoming > self._settings.limits.document:
-                        self._compact(entry)
+                    self._compact_if_due(entry, sum(len(write.update.data) for write in batch))
                     self._commit(entry, batch)
-                    if (
-                        entry.new_updates >= self._settings.compact_after
-                        and entry.new_bytes * SNAPSHOT_TO_LOG_RATIO >= entry.stored_bytes - entry.new_bytes
-                    ):
-                        self._compact(entry)
+                    self._compact_if_due(entry, 0)
             except Exception as error:
                 entry.reset(Document(), None)  # It may contain updates that were not stored.
                 unfinished = [write.result for write in batch if not write.result.ready()]
@@ -169,10 +168,13 @@ class DocumentCache:
     def _commit(self, entry: _Entry, batch: Sequence[_Write]) -> None:
         rows: list[tuple[bytes, bool]] = []
         accepted, size = [], entry.stored_bytes
-        for update, result in batch:
+        for update, is_allowed, result in batch:
+            if not is_allowed():
+                accepted.append(result)
+                continue
             try:
                 with entry.document.applying(update) as change:
-                    size += self._check_limits(entry.document, update, change, size)
+                    size = self._check_limits(entry.document, update, change, size)
             except (Malformed, Full) as error:
                 result.set_exception(error)
                 continue
@@ -190,20 +192,37 @@ class DocumentCache:
         for result in accepted:
             result.set()
 
-    def _check_limits(self, document: Document, update: Update, change: Change, stored_bytes: int) -> int:
-        """Return the size of a change that has been applied to `document`. Raises Full."""
+    def _check_limits(self, document: Document, update: Update, change: Change, previous_size: int) -> int:
+        """Return the size of `document`, to which `change` has been applied. Raises Full."""
         # Released structs are stored a second time until the next compaction, but have already been counted.
-        size = min(len(update.data), len(change.integrated)) + sum(map(len, change.pending))
-        only_deletes = change.integrated.startswith(b"\0") and not change.pending
-        if size and stored_bytes + size > self._settings.limits.document * (DELETION_HEADROOM if only_deletes else 1):
-            raise Full("document")
-        if size and max(len(document.histories), len(document.deleted)) > CLIENTS_MAX:
+        added = min(len(update.data), len(change.integrated)) + sum(map(len, change.pending))
+        if not added:
+            return previous_size
+        if max(len(document.histories), len(document.deleted)) > CLIENTS_MAX:
             raise Full("document", f"a document must not have more than {CLIENTS_MAX} client IDs")
         if change.pending and len(document.pending) > PENDING_MAX:
             raise Full("pending", f"{PENDING_MAX} updates are waiting for earlier ones; send those first")
+        size, limit = previous_size + added, self._settings.limits.document
+        only_deletes = change.integrated.startswith(b"\0") and not change.pending
+        if size <= limit * (DELETION_HEADROOM if only_deletes else 1):
+            return size
+        # An update that replaces content can fit once the old content is gone. It must still fit into one message.
+        if update.deleted and len(change.integrated) <= limit:
+            with contextlib.suppress(Malformed):
+                compacted = compact(document, limit)
+                size = len(compacted.snapshot) + sum(map(len, compacted.pending))
+        if size > limit:
+            raise Full("document")
         return size
 
-    def _compact(self, entry: _Entry) -> None:
+    def _compact_if_due(self, entry: _Entry, incoming_bytes: int) -> None:
+        is_full = entry.stored_bytes + incoming_bytes > self._settings.limits.document
+        has_long_log = (
+            entry.new_updates >= self._settings.compact_after
+            and entry.new_bytes * SNAPSHOT_TO_LOG_RATIO >= entry.stored_bytes - entry.new_bytes
+        )
+        if not (entry.new_updates and (is_full or has_long_log)):
+            return
         assert entry.version is not None
         try:
             compacted = compact(entry.document, max(entry.stored_bytes, self._settings.limits.document))
@@ -241,7 +260,8 @@ class DocumentCache:
             yield entry
         finally:
             entry.users -= 1
-            size = DOCUMENT_BYTES + CLIENT_BYTES * len(entry.document.histories) + entry.stored_bytes
+            items = len(entry.document.histories) + len(entry.document.deleted) + len(entry.document.pending)
+            size = DOCUMENT_BYTES + ITEM_BYTES * items + entry.stored_bytes
             self._bytes += size - entry.charged_bytes
             entry.charged_bytes = size
             self._entries.move_to_end(room)

@@ -126,12 +126,12 @@ class Editor:
                 self.client.send(denial("you may read here, and not write"), binary=True)
             self._is_warned = True
         else:
-            self._rooms.documents.write(self.room.name, update)
+            self._rooms.documents.write(self.room.name, update, lambda: self.permit.access == "write")
 
     # --- what he is told ---
 
     def _tell_missing(self, state_vector: bytes) -> None:
-        """The document comes last: a client to whom much is on its way has no room for more."""
+        """Reply to sync step 1 with the awareness states, our state vector and what the editor lacks."""
         known, missing = self._rooms.documents.diff(self.room.name, state_vector)
         self._tell_who_is_here()
         if self.permit.access == "write":

@@ -10,9 +10,9 @@ from typing import Any
 import gevent
 
 from fastcore.channels import ChannelsError
-from fastcore.fanout import Client
+from fastcore.fanout import Client, Manner
 from fastcore_services import background
-from fastcore_services.realtime.collab.document_cache import DocumentCache
+from fastcore_services.realtime.collab.document_cache import DELETION_HEADROOM, DocumentCache
 from fastcore_services.realtime.collab.editor import BUSY, FAILED, FORBIDDEN, REMOVED, UNAUTHORIZED, Editor, refuse
 from fastcore_services.realtime.collab.gate import OVER, Denied, Gate
 from fastcore_services.realtime.collab.room import Room, tell_update
@@ -26,6 +26,7 @@ log = logging.getLogger("fastcore.realtime")
 CARE_SECONDS = 5.0  # between looks at whose time is over; editors wait 30 s for a sign of life
 CARES_AN_HOUR = 720
 HEAD_BYTES = 16  # of a message, before the update
+GREETING_BYTES = 2 << 20  # For the awareness states and the state vector, which are sent before the document.
 WHO = "\0collab"  # workers with editors in a room are asked here who they are
 
 
@@ -49,6 +50,7 @@ class Rooms:
         self._node, self._door, self._settings = node, door, settings
         self.gate, self.documents = Gate(node, settings), DocumentCache(settings, self._tell)
         self._rooms: dict[str, Room] = {}
+        self._manner = Manner(**node.timeouts, queue=GREETING_BYTES + DELETION_HEADROOM * settings.limits.document)
         node.fanout.listen(WHO, self._asked)
         node.on_order("collab_remove", self._remove)
         node.on_order("collab_disconnect", self._disconnect)
@@ -67,7 +69,7 @@ class Rooms:
 
         Who may not come in is told so on a connection: browsers do not show their pages why a handshake has failed, and
         y-websocket would try again for ever."""
-        manner, longest = self._node.frame_manner, self._settings.limits.document + HEAD_BYTES
+        manner, longest = self._manner, self._settings.limits.document + HEAD_BYTES
         try:
             name = self.gate.room(path.encode("latin-1"))
             permit = self.gate.permit(name, environ["QUERY_STRING"], headers)
@@ -111,7 +113,7 @@ class Rooms:
     def _remove(self, details: Mapping[str, Any]) -> bool:
         room = self._rooms.get(details["room"])
         for editor in list(room.editors) if room is not None else ():
-            editor.permit = Permit("none")  # what he has sent and nobody has looked at yet is for nothing
+            editor.permit = Permit("none")  # Discards the updates that are not stored yet.
             editor.refuse(REMOVED, "the document was removed")
         return True
 

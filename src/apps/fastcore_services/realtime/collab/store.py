@@ -23,7 +23,7 @@ FILE = "collab.sqlite"
 BUSY_SECONDS = 10.0  # for other workers, each of which writes for milliseconds
 
 TABLES = (
-    # AUTOINCREMENT: no id is used again, so nobody takes a removed room's document in his memory for that of a new one
+    # IDs are never reused, so a worker cannot mistake its cached copy of a removed room for a new room's document.
     """CREATE TABLE rooms (
         id INTEGER PRIMARY KEY AUTOINCREMENT,
         name TEXT NOT NULL UNIQUE,

@@ -15,15 +15,15 @@ _BINARY, _ARRAY, _OBJECT, _STRING, _INTEGER = 116, 117, 118, 119, 125
 _FIXED_SIZES = {120: 0, 121: 0, 122: 8, 123: 8, 124: 4, 126: 0, 127: 0}
 _INTEGER_BYTES_MAX = 8
 
-_JSON_STRING = rb'"(?:[^"\\\x00-\x1f]++|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+"'
+# A match cannot yield, so it covers a bounded part of a string. Group 1 is the closing quote.
+_JSON_STRING_PART = re.compile(rb'(?:[^"\\\x00-\x1f]++|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4}){1,256}+|(")[ \t\r\n]*+')
 _JSON_NUMBER = rb"-?(?:0|[1-9][0-9]*+)(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?"
 _SPACE = rb"[ \t\r\n]*+"
-# A complete value without members, or (group 1) the opening bracket of one with members.
+# A complete value, or (group 1) the first character of a string or of a value with members.
 _JSON_VALUE = re.compile(
-    rb"%s(?:%s|%s|true|false|null|\[%s\]|\{%s\}|([\[{]))%s"
-    % (_SPACE, _JSON_STRING, _JSON_NUMBER, _SPACE, _SPACE, _SPACE)
+    rb'%s(?:(?:%s|true|false|null|\[%s\]|\{%s\})%s|(["\[{]))' % (_SPACE, _JSON_NUMBER, _SPACE, _SPACE, _SPACE)
 )
-_JSON_KEY = re.compile(_SPACE + _JSON_STRING + _SPACE + b":")
+_JSON_QUOTE, _JSON_COLON = re.compile(_SPACE + b'"'), re.compile(b":")
 _JSON_SEPARATOR = re.compile(rb"([,\]}])" + _SPACE)
 _CLOSING = {b"[": b"]", b"{": b"}"}
 
@@ -80,10 +80,13 @@ def check_json(text: bytes) -> None:
     while True:
         checkpoint()
         if closing and closing[-1] == b"}":
-            at = _expect(_JSON_KEY, text, at).end()
+            at = _skip_string(text, _expect(_JSON_QUOTE, text, at).end())
+            at = _expect(_JSON_COLON, text, at).end()
         value = _expect(_JSON_VALUE, text, at)
         at = value.end()
-        if value[1]:
+        if value[1] == b'"':
+            at = _skip_string(text, at)
+        elif value[1]:
             closing.append(_CLOSING[value[1]])
             check_depth(len(closing))
             continue
@@ -104,6 +107,16 @@ def check_depth(depth: int) -> None:
     """Raise Malformed if `depth` exceeds DEPTH_MAX."""
     if depth > DEPTH_MAX:
         raise Malformed(f"values and shared types must not be nested more than {DEPTH_MAX} levels deep")
+
+
+def _skip_string(text: bytes, at: int) -> int:
+    """Return the position after a JSON string whose content starts at `at`, and after any whitespace."""
+    while True:
+        checkpoint()
+        part = _expect(_JSON_STRING_PART, text, at)
+        at = part.end()
+        if part[1]:
+            return at
 
 
 def _expect(pattern: re.Pattern[bytes], text: bytes, at: int) -> re.Match[bytes]:

@@ -52,11 +52,11 @@ class Node:
         self.id = secrets.token_hex(8)
         self.name = f"{socket.gethostname()}-{os.getpid()}"
         self.rules = Rules(settings)
-        times = {name: getattr(settings.timeouts, name) / 1000 for name in ("ping", "pong", "write")}
-        self.manner = Manner(**times, text=b"{}")
-        self.frame_manner = Manner(**times)
+        self.timeouts = {name: getattr(settings.timeouts, name) / 1000 for name in ("ping", "pong", "write")}
+        self.manner = Manner(**self.timeouts, text=b"{}")
+        self.frame_manner = Manner(**self.timeouts)
         """For clients who ask for Ping frames."""
-        self.ping = math.ceil(times["ping"])
+        self.ping = math.ceil(self.timeouts["ping"])
         self.tokens = TokenReader(settings.tokens) if settings.tokens else None
         channel_keys = settings.subscription_tokens
         self.channel_tokens = TokenReader(channel_keys) if channel_keys else self.tokens
