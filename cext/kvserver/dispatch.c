@@ -154,12 +154,15 @@ static const char *why_not(const client *c, const fc_command *command, uint8_t o
         return KV_READ_ONLY;
     if (!(command->flags & FC_COMMAND_GROWS))
         return NULL;
-    if (FC_UNLIKELY(command == &once_command) && (why = once_wrong(args, argc)))
+    if (FC_UNLIKELY(command == &once_command) && (why = once_wrong(s, args, argc)))
         return why;
     if (FC_UNLIKELY(s->full_until_ms) && fc_loop_now_ms(s->loop) < s->full_until_ms)
         return KV_DISK_FULL;
     bool full = s->alone ? fc_keyspace_full(s->alone->keyspace) : s->over_memory;
-    return FC_UNLIKELY(full) ? FC_KEYSPACE_FULL : NULL;
+    if (FC_LIKELY(!full))
+        return NULL;
+    /* A script may only delete, as when it releases a lock. Its commands are checked when it runs. */
+    return (command->flags & FC_COMMAND_SCRIPT) && !c->transaction ? NULL : FC_KEYSPACE_FULL;
 }
 
 fc_slice *args_room(server *s, uint32_t argc)
@@ -376,6 +379,8 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     source from;
     bool done = true;
     levels wanted = levels_of(c, command->first_key > 0 ? args[command->first_key] : (fc_slice){NULL, 0});
+    if (FC_UNLIKELY(c->s->settings.rules_count) && !has_one_place(command))
+        wanted = levels_raised(c, wanted, command, args, argc);
     shard *sh = find_shard(c, command, args, argc, wanted, &from, &done);
     if (!sh)
         return done;

@@ -94,6 +94,8 @@ typedef struct levels {
 
 /* What this connection wants for a key; p NULL: for any. */
 levels levels_of(const client *c, fc_slice key);
+/* Returns the strictest of `l` and the levels of all keys of a command. */
+levels levels_raised(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Does this node have what its client was told by others? */
 source session_source(client *c, const shard *sh);
 
@@ -341,7 +343,7 @@ static inline bool has_one_place(const fc_command *c)
 {
     return c->first_key == c->last_key && !c->count_at && !c->key_behind && !c->keys_behind && c != &once_command;
 }
-const char *once_wrong(const fc_slice *args, uint32_t argc); /* NULL: it may be carried out */
+const char *once_wrong(const server *s, const fc_slice *args, uint32_t argc); /* NULL: it may be carried out */
 void once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call);
 
 #define ONCE_INNER 3u /* the position of the wrapped command among the arguments */

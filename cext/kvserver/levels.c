@@ -41,6 +41,19 @@ levels levels_of(const client *c, fc_slice key)
     };
 }
 
+levels levels_raised(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    uint32_t *at = malloc(argc * sizeof *at);
+    if (!at)
+        return (levels){FC_KV_LINEARIZABLE, FC_KV_FLUSHED};
+    for (int i = 0, n = command_keys(command, args, argc, at, argc); i < n; i++) {
+        levels one = levels_of(c, args[at[i]]);
+        l = (levels){one.read < l.read ? one.read : l.read, one.write < l.write ? one.write : l.write};
+    }
+    free(at);
+    return l;
+}
+
 /* --- sessions ----------------------------------------------------------------------------------------------------- */
 
 /* What a node has only grows, so a connection never sees it go back. `seen` is what the client was told by others. */

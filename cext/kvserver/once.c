@@ -21,7 +21,7 @@ int command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint3
     return n;
 }
 
-const char *once_wrong(const fc_slice *args, uint32_t argc)
+const char *once_wrong(const server *s, const fc_slice *args, uint32_t argc)
 {
     const fc_command *inner = command_find(args[ONCE_INNER]);
     int64_t ms;
@@ -31,6 +31,8 @@ const char *once_wrong(const fc_slice *args, uint32_t argc)
         return "ERR the time to keep the reply must be a positive number of milliseconds below 2^62";
     if (!inner || !is_logged(inner) || inner == &once_command || (inner->flags & (FC_COMMAND_BLOCKS | FC_COMMAND_ALL)))
         return "ERR ONCE is for commands that write keys, and do not wait";
+    if (s->available && is_available(s, inner, args + ONCE_INNER, argc - ONCE_INNER))
+        return "ERR Available keys cannot be used with ONCE";
     return fc_command_check(inner, argc - ONCE_INNER);
 }
 

@@ -43,6 +43,8 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR This Redis command is not allowed from script");
     } else if (x->read_only && (c->flags & FC_COMMAND_WRITES)) {
         PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
+    } else if (x->s->available && is_available(x->s, c, args, argc)) {
+        PUT_ERROR(out, "ERR Available keys cannot be used in scripts");
     } else if (x->s->host && !is_within_slot(x, c, args, argc)) {
         PUT_ERROR(out, "ERR Script attempted to access a key of another slot than those it was given");
     } else {

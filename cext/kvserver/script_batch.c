@@ -152,6 +152,7 @@ static void run_script(scripts *x, const item *it)
     const fc_slice *args = batch_args(s, x->input, it, &argc);
     require_memory(args != NULL);
     x->slot = result.slot;
+    s->out.protocol = it->who->protocol;
     if (own_of(it->command)) /* SCRIPT in a transaction */
         own_of(it->command)->run(it->who, args, argc);
     else if (it->command == &once_command)

@@ -57,6 +57,18 @@ static int base_unpack(lua_State *L)
     return (int)(last - first) + 1;
 }
 
+/* As in Redis, the error of a failed command is returned as a string. */
+static int base_pcall(lua_State *L)
+{
+    fc_slice error;
+    int results = call_original(L);
+    if (!lua_toboolean(L, 1) && lua_istable(L, -1) && script_string_field(L, "err", &error)) {
+        lua_pushlstring(L, error.p, error.n);
+        lua_replace(L, -2);
+    }
+    return results;
+}
+
 /* Lua calls the handler of an error that a hook raised with hooks disabled, so nothing could stop it. This calls it
  * after the stack has been unwound. Without the debug library, a script cannot tell the difference. */
 static int base_xpcall(lua_State *L)
@@ -211,7 +223,7 @@ static void open_library(lua_State *L, lua_CFunction open, const char *name, con
 
 void script_open_sandbox(lua_State *L)
 {
-    static const luaL_Reg base[] = {{"unpack", base_unpack}, {"xpcall", base_xpcall}, {NULL, NULL}},
+    static const luaL_Reg base[] = {{"unpack", base_unpack}, {"pcall", base_pcall}, {"xpcall", base_xpcall}, {NULL, NULL}},
                           table[] = {{"insert", table_insert}, {"remove", table_remove}, {"sort", table_sort}, {NULL, NULL}},
                           string[] = {{"rep", string_rep}, {NULL, NULL}},
                           math[] = {{"random", math_random}, {"randomseed", math_randomseed}, {NULL, NULL}};

@@ -57,6 +57,36 @@ bool script_string_field(lua_State *L, const char *name, fc_slice *value)
     return value->p != NULL;
 }
 
+/* Pushes a field of the table on top of the stack, if it has this type. */
+static bool push_field(lua_State *L, const char *name, int type)
+{
+    lua_pushstring(L, name);
+    lua_rawget(L, -2);
+    bool found = lua_type(L, -1) == type;
+    lua_pop(L, !found);
+    return found;
+}
+
+/* Pops a table, and writes its pairs as a map or its keys as a set. */
+static void put_pairs(lua_State *L, fc_resp_out *out, bool is_map, int depth)
+{
+    uint64_t count = 0;
+    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1))
+        count++;
+    fc_resp_put_aggregate(out, is_map ? FC_RESP_MAP : FC_RESP_SET, count);
+    script_check(L);
+    int table = lua_gettop(L);
+    for (lua_pushnil(L); !out->failed && lua_next(L, table); lua_settop(L, table + 1), count--) {
+        lua_pushvalue(L, -2);
+        script_put_value(L, out, depth + 1);
+        if (is_map)
+            script_put_value(L, out, depth + 1);
+    }
+    for (count *= is_map ? 2 : 1; count > 0; count--) /* A weak table can lose entries after they were counted. */
+        fc_resp_put_null(out);
+    lua_settop(L, table - 1);
+}
+
 static void put_table(lua_State *L, fc_resp_out *out, int depth)
 {
     fc_slice text;
@@ -66,6 +96,16 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
     }
     if (script_string_field(L, "ok", &text)) {
         fc_resp_put_simple(out, text.p, text.n);
+        return;
+    }
+    if (push_field(L, "double", LUA_TNUMBER)) {
+        fc_resp_put_double(out, lua_tonumber(L, -1));
+        lua_pop(L, 1);
+        return;
+    }
+    bool is_map = push_field(L, "map", LUA_TTABLE);
+    if (is_map || push_field(L, "set", LUA_TTABLE)) {
+        put_pairs(L, out, is_map, depth);
         return;
     }
     int count = 0;
@@ -88,7 +128,7 @@ void script_put_value(lua_State *L, fc_resp_out *out, int depth)
     const char *p;
     if (depth > DEPTH_MAX)
         luaL_error(L, "the result must not nest more than %d tables", DEPTH_MAX);
-    luaL_checkstack(L, 4, "the result is too deeply nested");
+    luaL_checkstack(L, 6, "the result is too deeply nested");
     switch (lua_type(L, -1)) {
     case LUA_TNUMBER: /* Out of range, the conversion is undefined in C. This is what Redis returns on x86-64. */
         fc_resp_put_integer(out, fabs(lua_tonumber(L, -1)) < 0x1p63 ? (int64_t)lua_tonumber(L, -1) : INT64_MIN);

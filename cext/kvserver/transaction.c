@@ -116,6 +116,18 @@ static void carry_out(client *c, shard *sh, const batch *commands, bool at_once,
         batch_free(b);
 }
 
+static levels transaction_levels(client *c, const batch *commands)
+{
+    levels l = levels_of(c, (fc_slice){NULL, 0});
+    for (uint32_t i = 0, argc; c->s->settings.rules_count && i < commands->count; i++) {
+        const item *it = &commands->items[i];
+        const fc_slice *args = it->command->run ? batch_args(c->s, commands, it, &argc) : NULL;
+        if (args)
+            l = levels_raised(c, l, it->command, args, argc);
+    }
+    return l;
+}
+
 static void exec(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
@@ -125,7 +137,7 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&s->out, "ERR EXEC without MULTI");
         return;
     }
-    levels wanted = levels_of(c, (fc_slice){NULL, 0});
+    levels wanted = transaction_levels(c, commands);
     shard *sh = c->slot == NO_SLOT ? shard_any(s) : shard_of_slot(s, c->slot);
     source from = source_of(c, sh, commands->entry.len > 0, wanted.read);
     bool at_once = (from == FROM_HERE && !commands->scripts) || !commands->count;

@@ -53,6 +53,17 @@ def test_http_request_whose_path_looks_like_a_leaderless_key_closes_the_connecti
         assert sock.recv(100) == b""
 
 
+@pytest.mark.parametrize(
+    "command",
+    [("ONCE", "token", 60_000, "SET", "last:{a}", 1), ("EVAL", "redis.call('set', 'last:{a}', 1)", 1, "{a}")],
+    ids=["once", "script"],
+)
+def test_a_leaderless_key_is_not_written_to_the_raft_log(cluster: KvCluster, command: tuple[Any, ...]) -> None:
+    """No GET would ever find the value there."""
+    with cluster.leader().client() as client, pytest.raises(redis.ResponseError, match="Available keys cannot be used"):
+        client.execute_command(*command)
+
+
 def test_both_sides_of_a_partition_write(cluster: KvCluster) -> None:
     one, two, three = (node.client(protocol=2, decode_responses=False) for node in cluster.nodes.values())
     for node in cluster.nodes.values():

@@ -4,6 +4,7 @@ import contextlib
 import os
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ import redis
 
 from tests.support.kv.cluster import Follower, KvCluster
 from tests.support.kv.process import KvProcess
+from tests.support.kv.redis_twin import Word
 from tests.support.kv.scripts import SOON_BUSY, Pending, wait_until_busy
 from tests.support.waiting import eventually
 
@@ -154,3 +156,29 @@ def test_a_script_on_a_follower_sees_one_state_and_is_stopped(cluster: KvCluster
         call("SET", "stable", "after")
         assert "must finish in 5 seconds" in sent.error()
     wait_for_replicas(cluster, "stable", "after")
+
+
+@pytest.mark.full
+def test_a_rule_applies_to_every_key_of_a_request(tmp_path: Path) -> None:
+    key = "money:{a}"
+    rules = "write: local\nread: any\nrules: [{prefix: 'money:', write: flushed, read: linearizable}]\n"
+    writes: list[list[tuple[Word, ...]]] = [
+        [("EVAL", "redis.call('set', KEYS[2], 1)", 2, "{a}", key)],
+        [("ONCE", "token", 60_000, "SET", key, 1)],
+        [("MULTI",), ("SET", "{a}", 1), ("SET", key, 1), ("EXEC",)],
+        [("MSET", "{a}", 1, key, 1)],
+    ]
+    cluster = KvCluster(tmp_path, settings=rules)
+    try:
+        for commands in writes:
+            cluster.retry("SET", key, 0)
+            leader, followers = cluster.leader(), cluster.followers()
+            with frozen(*followers), Pending(leader, *commands) as sent:
+                replies = [sent.reply() for _ in commands]
+            assert replies[-1][0] == "-", f"{commands} was acknowledged without a majority"
+        for read in ("EVAL_RO", "return 1", 1, key), ("MGET", "{a}", key):
+            cluster.retry("SET", key, 0)
+            with Pending(cluster.followers()[0], read) as sent:
+                assert sent.error().split()[0] in {"MOVED", "TRYAGAIN", "CLUSTERDOWN"}
+    finally:
+        cluster.stop()

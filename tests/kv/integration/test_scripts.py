@@ -23,6 +23,9 @@ SCRIPTS = [
     "return redis.status_reply('fine')",
     "return {true, false}",
     "return {}",
+    "return {{double = 1.5}, {map = {a = {map = {b = 1}}}}, {set = {a = true}}, {map = 1}, 2}",
+    "local ok, message = pcall(redis.call, 'incr', 'k', 'extra') return 'failed: ' .. message",
+    "return {type(select(2, pcall(error, {}))), pcall(function() return {err = 'no error'} end) and 1}",
     "return redis.call('set', KEYS[1], ARGV[1])",
     "return redis.call('get', KEYS[1])",
     "return redis.call('get', 'none')",
@@ -539,3 +542,27 @@ def test_a_server_shuts_down_during_an_endless_script(tmp_path: Path) -> None:
             assert client.get("k") is None
     finally:
         node.stop()
+
+
+def test_a_full_server_runs_scripts_that_add_no_data(tmp_path: Path) -> None:
+    node = KvProcess(tmp_path, "limits: {memory: 1MB}\n")
+    try:
+        with node.client() as client:
+            lock = client.lock("lock")
+            assert lock.acquire()
+            client.setrange("big", 2_000_000, "x")
+            lock.release()  # redis-py does this with a script.
+            with pytest.raises(redis.exceptions.OutOfMemoryError):
+                client.eval("redis.call('set', 'more', 1)", 0)
+            with pytest.raises(redis.exceptions.OutOfMemoryError):
+                client.execute_command("ONCE", "token", 60_000, "EVAL", "return 1", 0)
+            assert client.keys() == ["big"]
+    finally:
+        node.stop()
+
+
+def test_once_does_not_change_the_protocol_of_later_scripts(kv: KvProcess, client: "redis.Redis") -> None:
+    script = "EVAL", "return nil", 0
+    with Pending(kv, ("HELLO", 3), ("MULTI",), ("ONCE", "nil", 60_000, *script), script, ("EXEC",)) as sent:
+        replies = [sent.reply() for _ in range(5)]
+    assert replies[-1][1][1][0] == "_"
