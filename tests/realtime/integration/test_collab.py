@@ -16,6 +16,7 @@ import jwt
 import pytest
 from pycrdt import Doc, Text
 from websockets.exceptions import ConnectionClosed
+from websockets.frames import Frame, Opcode
 from websockets.sync.client import ClientConnection, connect
 
 from fastcore_services.realtime.collab.protocol import (
@@ -170,6 +171,19 @@ def test_who_comes_back_brings_what_he_wrote_meanwhile(backend: RealtimeProcess)
         bob.do("insert", 0, "office")
         ann.do("connect")
         assert converged([ann, bob]) in ("tunneloffice", "officetunnel")
+
+
+def test_updates_are_stored_if_the_editor_exits_right_after_sending_them(backend: RealtimeProcess) -> None:
+    ann = Typist()
+    frames = [Frame(Opcode.BINARY, sync_message(UPDATE, ann.write("x"))).serialize(mask=True) for _ in range(200)]
+    with connect(f"{url(backend)}/exit") as editor:
+        editor.send(awareness_message([b"\1\1\2{}"]))  # Stops keepalives, which would reset the closed socket early.
+        receive(editor)
+        editor.socket.sendall(b"".join(frames))
+        editor.socket.shutdown(socket.SHUT_RDWR)
+    eventually(
+        lambda: text_of(base64.b64decode(backend.api("collab_read", room="exit")["update"])) == "x" * 200, "all updates"
+    )
 
 
 # --- who may do what --------------------------------------------------------------------------------------------------

@@ -110,7 +110,9 @@ class RealtimeService:
         gevent.spawn(self.node.send_away, self.settings.timeouts.drain / 1000 * 2 / 3, editors)
 
     def drained(self) -> bool:
-        return self._requests_over.is_set() and not self.fanout.stats()["clients"]
+        if not self._requests_over.is_set() or self.fanout.stats()["clients"]:
+            return False
+        return self.rooms is None or not self.rooms.editors()  # A closed editor may still have updates to store.
 
     def stop(self) -> None:
         if self._disk_logger is not None:

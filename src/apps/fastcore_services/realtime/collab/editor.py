@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Sequence
+from collections import deque
 from typing import TYPE_CHECKING
 
 import gevent
@@ -40,14 +40,29 @@ MALFORMED, UNAUTHORIZED, FORBIDDEN, REMOVED, FULL_DOCUMENT, LONG_NAME = 4400, 44
 FAILED, BUSY, FULL_STORE = 4500, 4503, 4507
 NO_CHANGE = b"\0\0"  # the update that y-websocket sends when it has nothing new
 INLINE_BYTES = 2048  # Longer awareness messages are validated in a greenlet, which can yield to other clients.
+INBOX_BYTES, MESSAGE_BYTES = 256 << 10, 64  # Each message counts as its length plus this overhead.
 CLOSE_CODES = {"document": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}  # By `Full.limit`.
 
 
 class Editor:
-    """What `fastcore.fanout.Client` tells of the connection. A message that needs the document is carried out in a
-    greenlet, and until then he is not read from: that is all there is of queues."""
+    """The session of a `fastcore.fanout.Client`. A greenlet handles the messages that need the document, in order.
 
-    __slots__ = ("_has_spoken", "_is_warned", "_rooms", "_time_slice", "client", "permit", "room")
+    They wait in an inbox, and the connection is paused only when that is full: a paused connection loses its unread
+    messages if the editor exits right after sending them.
+    """
+
+    __slots__ = (
+        "_close_code",
+        "_has_spoken",
+        "_inbox",
+        "_inbox_bytes",
+        "_is_warned",
+        "_rooms",
+        "_time_slice",
+        "client",
+        "permit",
+        "room",
+    )
 
     def __init__(self, rooms: "Rooms", room: "Room", permit: Permit):
         self.client: Client
@@ -57,6 +72,10 @@ class Editor:
         self._has_spoken = False
         """Of himself."""
         self._is_warned = False
+        self._inbox: deque[Message] = deque()
+        self._inbox_bytes = 0
+        """Received since the greenlet started. 0 if it is not running."""
+        self._close_code: int | None = None
 
     # --- what he says ---
 
@@ -69,22 +88,29 @@ class Editor:
                 raise Malformed("Yjs speaks in binary messages")
             messages = list(read_messages(data))
             is_cheap = len(data) <= INLINE_BYTES and [message.kind for message in messages] in ([], [AWARENESS])
-            if is_cheap and not self._time_slice.is_used_up:
+            if is_cheap and not self._inbox_bytes and not self._time_slice.is_used_up:
                 for message in messages:
                     self._speak(message.body)
                 return
         except Malformed as error:
-            self.refuse(MALFORMED, str(error))
+            refuse(self.client, MALFORMED, str(error))  # Earlier messages are still handled.
             return
         finally:
             self._time_slice.charge(began)
-        self.client.pause()
-        gevent.spawn(self._carry_out, messages)
+        if not self._inbox_bytes:
+            gevent.spawn(self._handle_inbox)
+        self._inbox += messages
+        self._inbox_bytes += len(data) + MESSAGE_BYTES * max(1, len(messages))
+        if self._inbox_bytes >= INBOX_BYTES:
+            self.client.pause()
 
-    def _carry_out(self, messages: Sequence[Message]) -> None:
+    def _handle_inbox(self) -> None:
         try:
             self._time_slice.yield_if_used_up()
-            for kind, step, body in messages:
+            while self._inbox:
+                kind, step, body = self._inbox.popleft()
+                if self.client.closing and (kind != SYNC or step == STEP1):
+                    continue  # Only updates matter after the connection has ended.
                 began = time.monotonic()
                 if kind == SYNC and step == STEP1:
                     self._tell_missing(body)
@@ -96,8 +122,6 @@ class Editor:
                     self._tell_who_is_here()
                 self._time_slice.charge(began)
                 self._time_slice.yield_if_used_up()
-                if self.client.closing:
-                    break
         except Malformed as error:
             self.refuse(MALFORMED, str(error))
         except Full as error:
@@ -109,7 +133,10 @@ class Editor:
             log.exception("room %r", self.room.name)
             self.refuse(FAILED, "the document is unavailable; see the server log")
         finally:
+            self._inbox_bytes = 0
             self.client.resume()
+            if self._close_code is not None:
+                self._rooms.leave(self, self._close_code)
 
     def _speak(self, update: bytes) -> None:
         entries = read_editor_entries(update)
@@ -145,6 +172,7 @@ class Editor:
     # --- what ends ---
 
     def refuse(self, code: int, reason: str) -> None:
+        self._inbox.clear()
         refuse(self.client, code, reason)
 
     def missed(self, slot: int) -> None:
@@ -158,7 +186,10 @@ class Editor:
         self.client.close(farewell.code, farewell.reason)
 
     def closed(self, code: int) -> None:
-        self._rooms.leave(self, code)
+        """Stay in the room until the inbox is empty, so that removing the document still discards its updates."""
+        self._close_code = code
+        if not self._inbox_bytes:
+            self._rooms.leave(self, code)
 
 
 def refuse(client: Client, code: int, reason: str) -> None:
