@@ -61,6 +61,9 @@ class Leases:
         [(expires,)] = self._db.run("SELECT min(expires) FROM fastcore.worker_expiries")
         if expires is None or expires > at:
             return None if expires is None else now + expires - at
+        self._membership.follow_clock()
+        if self._membership.at(now) != at:
+            return now
         rows = self._db.run(
             "SELECT jid, token FROM fastcore.leases()"
             " WHERE worker IN (SELECT wid FROM fastcore.worker_expiries WHERE expires <= %s) LIMIT %s",

@@ -110,6 +110,7 @@ class Sessions:
         self._write(None)
 
     def _write_unrecorded(self, callers: list[None]) -> Sequence[None]:
+        self._membership.follow_clock_if_set()
         workers, greeted, disconnected, flush_at = self._unrecorded, self._greeted, self._disconnected, self.flush_at
         if not workers:
             return callers
