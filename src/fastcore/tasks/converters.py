@@ -101,9 +101,9 @@ FIXED = [
     *(_fixed(cls, list) for cls in (tuple, set, frozenset)),
     *(_fixed(cls, str) for cls in (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_ADDRESSES)),
     _fixed(bytes, _dump_bytes, b64decode),
-    _fixed(bytearray, bytes),
+    _fixed(bytearray, bytes, lambda data: bytearray(memoryview(data))),  # An integer would be taken for a size.
     _fixed(complex, lambda value: [value.real, value.imag], lambda parts: complex(*parts)),
-    _fixed(Fraction, lambda value: [value.numerator, value.denominator], lambda parts: Fraction(*parts)),
+    _fixed(Fraction, lambda value: [value.numerator, value.denominator], lambda parts: Fraction(parts[0], parts[1])),
     _fixed(range, lambda value: [value.start, value.stop, value.step], lambda parts: range(*parts)),
     _fixed(date, date.isoformat, date.fromisoformat),
     *(_fixed(cls, _dump_moment, functools.partial(_load_moment, cls)) for cls in (datetime, time)),
@@ -137,7 +137,7 @@ def derive_converter(cls: Any) -> Converter | None:
     if issubclass(cls, Enum):
         return make(_dump_member, cls.__members__.__getitem__)
     if issubclass(cls, str):
-        return make(str.__str__, functools.partial(str.__new__, cls))
+        return make(_dump_string, functools.partial(_load_string, cls))
     if issubclass(cls, tuple) and hasattr(cls, "_fields"):
         return make(_dump_named_tuple, functools.partial(_load_named_tuple, cls))
     if issubclass(cls, msgspec.Struct):
@@ -197,6 +197,16 @@ def _set_attributes(value: Any, attributes: Mapping[str, Any]) -> Any:
     return value
 
 
+def _dump_string(value: str) -> Any:
+    attributes = _other_attributes(value, ())
+    return [str.__str__(value), attributes] if attributes else str.__str__(value)
+
+
+def _load_string(cls: Any, state: Any) -> Any:
+    text, attributes = (state, {}) if isinstance(state, str) else state
+    return _set_attributes(str.__new__(cls, text), attributes)
+
+
 def _dump_named_tuple(value: Any) -> dict[str, Any]:
     return _with_attributes(value, dict(zip(value._fields, value, strict=True)))
 
@@ -209,7 +219,13 @@ def _load_named_tuple(cls: Any, state: dict[str, Any]) -> Any:
 
 
 def _dump_struct(value: msgspec.Struct) -> dict[str, Any]:
-    return _with_attributes(value, msgspec.structs.asdict(value))
+    fields = msgspec.structs.asdict(value)
+    if hasattr(value, "__post_init__"):
+        try:
+            _load_struct(type(value), fields)
+        except Exception:
+            raise UnsupportedValueError("its __post_init__ must accept the values that it has produced") from None
+    return _with_attributes(value, fields)
 
 
 def _load_struct(cls: Any, state: dict[str, Any]) -> Any:
@@ -242,9 +258,12 @@ def _load_dataclass(cls: Any, state: dict[str, Any]) -> Any:
 
 def _dump_model(model: Any) -> dict[str, Any]:
     """Return a pydantic model's fields by name, which bypasses aliases, serializers and `exclude`."""
-    state = {name: model.__dict__[name] for name in type(model).model_fields if name in model.__dict__}
+    fields = type(model).model_fields
+    state = {name: model.__dict__[name] for name in fields if name in model.__dict__}
     if model.model_fields_set != state.keys():
         state["__fields_set__"] = sorted(model.model_fields_set)
+    if len(model.__dict__) > len(fields) and (others := _other_attributes(model, fields)):
+        state["__dict__"] = others
     if model.__pydantic_extra__ is not None:
         state["__extra__"] = model.__pydantic_extra__
     if model.__pydantic_private__ is not None:
@@ -254,7 +273,7 @@ def _dump_model(model: Any) -> dict[str, Any]:
 
 def _load_model(cls: Any, state: dict[str, Any]) -> Any:
     extra = state.pop("__extra__", {} if cls.model_config.get("extra") == "allow" else None)
-    private = state.pop("__private__", None)
+    private, others = state.pop("__private__", None), state.pop("__dict__", {})
     fields_set = state.pop("__fields_set__", None)
     fields = cls.model_fields
     _check_fields(state, fields, [name for name, field in fields.items() if not field.is_required()])
@@ -264,7 +283,7 @@ def _load_model(cls: Any, state: dict[str, Any]) -> Any:
             state[name] if name in state else field.get_default(call_default_factory=True, validated_data=values)
         )
     model = cls.__new__(cls)
-    object.__setattr__(model, "__dict__", values)
+    object.__setattr__(model, "__dict__", values | others)
     object.__setattr__(model, "__pydantic_fields_set__", set(state if fields_set is None else fields_set))
     if not cls.__pydantic_root_model__:
         object.__setattr__(model, "__pydantic_extra__", extra)

@@ -1,5 +1,6 @@
 """The types that a job may contain. A name in a payload is only ever looked up here, never imported."""
 
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
@@ -77,12 +78,21 @@ class TypeRegistry:
         # The producer may know an annotated class under another module: it runs as __main__, or the class has moved.
         suffix = name[name.index(":") :]
         found = [converter for converter in self._by_class.values() if converter.name.endswith(suffix)]
-        return found[0] if len(found) == 1 else None
+        return found[0] if len(found) == 1 and not _names_another_class(name, found[0].cls) else None
 
     def _own(self) -> Iterator["TypeRegistry"]:
         if self._parent is not None:
             yield self._parent
         yield self
+
+
+def _names_another_class(name: str, cls: type) -> bool:
+    """Return whether a module that is already loaded has a class other than `cls` under this name."""
+    module, _, path = name.partition(":")
+    found: Any = None if module == "__main__" else sys.modules.get(module)
+    for part in path.split("."):
+        found = getattr(found, "__dict__", {}).get(part)  # A module's own `__getattr__` might import something.
+    return isinstance(found, type) and found is not cls
 
 
 _FIXED_BY_CLASS = {converter.cls: converter for converter in FIXED}

@@ -356,3 +356,44 @@ def test_repr_of_a_job_masks_secrets(codec: str | None) -> None:
         receiver.task.enqueue(SecretStr("hunter2"))
     for job in (broker.jobs[0], receiver.task.job_of([SecretStr("hunter2")], {})):
         assert "$fastcore-secret:**********'" in repr(job)
+
+
+def test_unknown_class_is_not_mistaken_for_its_namesake(monkeypatch: pytest.MonkeyPatch) -> None:
+    billing, shipping = (enum.Enum("Status", "OPEN", module=module) for module in (__name__, "shipping"))
+    monkeypatch.setitem(globals(), "Status", billing)
+    job = Receiver(billing).wire(billing.OPEN)
+    assert "does not know" in Receiver(shipping | None).run(job).message
+
+
+class Translation(str):
+    language: str
+
+
+class Account(BaseModel):
+    name: str
+
+
+def test_attributes_of_strings_and_models_are_kept() -> None:
+    text = Translation("hallo")
+    text.language = "de"
+    assert Receiver(Translation).send(text).language == "de"
+    account = Account(name="a").model_copy(update={"role": "admin"})
+    assert Receiver(Account).send(account).role == "admin"
+
+
+class Booking(msgspec.Struct):
+    day: Any
+
+    def __post_init__(self) -> None:
+        self.day = date.fromisoformat(self.day)
+
+
+def test_struct_that_cannot_be_restored_is_refused_at_enqueue() -> None:
+    with pytest.raises(Unsendable, match=r"argument 'value'.*__post_init__"):
+        Receiver(Booking).wire(Booking("2026-01-31"))
+
+
+@pytest.mark.parametrize(("name", "state"), [("bytearray", 10**8), ("Fraction", ["1e100000"])])
+def test_small_tag_cannot_ask_for_a_huge_value(name: str, state: Any) -> None:
+    failure = Receiver().run({"args": [{"$fastcore": name, "value": state}], "custom": {"typed": True}})
+    assert isinstance(failure, Failed) and f"cannot decode this {name}" in failure.message.replace("fractions.", "")
