@@ -144,3 +144,9 @@ def test_hostile_values_do_not_affect_the_store(broker: BrokerProcess) -> None:
         assert not [line for line in broker.log if "Traceback" in line or "the store" in line]
         peer.ask("CRON", "REMOVE s")
         peer.ask("FLUSH")
+
+
+def test_invalid_memory_figure_does_not_break_the_list_of_workers(broker: BrokerProcess) -> None:
+    with broker.connect("odd") as peer:
+        assert peer.ask("BEAT", {"wid": "odd", "rss_kb": True}) == "OK"
+        assert "odd" in [worker["wid"] for worker in broker.get("/workers")]

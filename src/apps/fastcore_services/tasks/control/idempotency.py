@@ -129,8 +129,10 @@ def identify_job(req: falcon.Request, text: bytes, index: int, prefix: str = "")
             return text if "jid" in members else to_json({"jid": prefix + new_jid(), **members})
         seed, ttl = req.context.idempotency
         digest = hashlib.sha256(f"{seed} {index}".encode()).hexdigest()
-        custom = {} if bytes(members.get("custom", b"null")) == b"null" else _members(members["custom"])
+        custom = bytes(members.get("custom", b"null"))
+        if custom == b"null" or custom.startswith(b"{"):  # `read_job` rejects anything else.
+            own = {} if custom == b"null" else _members(custom)
+            members["custom"] = {"enqueue_token": digest[24:48], "enqueue_token_ttl": ttl, **own}
     except (msgspec.DecodeError, RecursionError):
         return text  # `read_job` rejects it.
-    members["custom"] = {"enqueue_token": digest[24:48], "enqueue_token_ttl": ttl, **custom}
     return to_json({"jid": prefix + digest[:24], **members})

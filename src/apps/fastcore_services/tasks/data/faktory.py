@@ -129,7 +129,7 @@ def beat(context: "Commands", peer: "Peer", rest: bytes, now: int) -> bytes:
     try:
         if told.current_state in ("quiet", "terminate") and not worker.state:
             store.signal_worker(worker.wid, "quiet")  # The worker has stopped fetching.
-        cancelled = store.beat(worker, now, told.rss_kb if isinstance(told.rss_kb, int) else 0)
+        cancelled = store.beat(worker, now, told.rss_kb if type(told.rss_kb) is int else 0)
     except StoreFailed:
         if peer.knows_extensions:  # It may know another broker. A Faktory client does not, and may exit on an error.
             raise
