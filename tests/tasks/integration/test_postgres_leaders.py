@@ -16,6 +16,7 @@ import pytest
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.postgres import PostgresStore
 from fastcore_services.tasks.postgres.connections import Missed
+from fastcore_services.tasks.postgres.membership import Membership
 from fastcore_services.tasks.postgres.store import now_ms
 from fastcore_services.tasks.store import StoreFailed
 from tests.support.contracts.tasks_bench import Bench, S
@@ -59,7 +60,9 @@ class Stopped:
 
 
 @pytest.mark.full
-def test_leaders_that_were_stopped_in_the_middle_of_it(server: PostgresServer) -> None:
+def test_leaders_that_were_stopped_in_the_middle_of_it(server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Terms follow the database's clock, so the real time between two brokers' starts would skew the simulated clocks.
+    monkeypatch.setattr(Membership, "at", lambda self, now: now)
     server.forget("fastcore")
     benches = [
         Bench(lambda rules, clock: PostgresStore(server.dsn, rules, clock=clock, lease=2 * S), f"w{number}")
