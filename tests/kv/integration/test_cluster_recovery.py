@@ -1,6 +1,7 @@
 """Follows the instructions about nodes and membership in the documentation and in `/trouble`."""
 
 import re
+import resource
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -83,6 +84,30 @@ def test_lost_majority_recovers_when_its_nodes_are_started(cluster: KvCluster) -
     assert kv(cluster.nodes[1], "status") == 1
     cluster.start()
     assert_recovers(cluster, cluster.nodes[1])
+
+
+def test_node_with_a_failed_disk_recovers_after_a_restart(cluster: KvCluster) -> None:
+    first, failing = cluster.nodes[1], cluster.nodes[3]
+    assert_recovers(cluster, first)
+    worker = re.findall(r"Booting worker with pid: (\d+)", "".join(failing.log))[-1]
+    resource.prlimit(int(worker), resource.RLIMIT_FSIZE, (1, 1))
+    cluster.retry("SET", "key", "kept")
+    wait_for_advice(failing, "The disk failed", "restart the node")
+    eventually(lambda: kv(first, "status") == 1, "a degraded cluster", 60)
+    failing.stop()
+    failing.start()
+    assert_recovers(cluster, first)
+
+
+def test_drained_node_can_be_resumed(cluster: KvCluster) -> None:
+    first, third = cluster.nodes[1], cluster.nodes[3]
+    assert_recovers(cluster, first)
+    first.post("/cluster/replicas", {"replicas": 2})
+    first.post("/cluster/nodes/3/drain", {})
+    wait_for_advice(first, "has been drained", "resume it")
+    first.post("/cluster/nodes/3/resume", {})
+    eventually(lambda: third.get("/status")["groups"], "it receives replicas", 60)
+    assert_recovers(cluster, first)
 
 
 def test_lost_machine_is_replaced_by_joining_and_removing(cluster: KvCluster, tmp_path: Path) -> None:

@@ -165,7 +165,8 @@ def test_entry_that_crashes_one_replica_cannot_be_skipped_on_the_others(
         damage.preload_poison(tmp_path, patch)
         faulty.launch()
         advice = follow_advice(damage.log_after_exit(faulty)).stdout
-        assert follow_advice(advice, "--replace").returncode == 0
+        assert follow_advice(advice, "--skip-entry").returncode == 0
+        assert follow_advice(advice, "--replace").returncode == 0, "this also withdraws the request"
     healthy.stop()
     refused = kv_command("repair", "-c", healthy.file, "--skip-entry", re.findall(r"1:\d+:\d+", advice)[-1])
     assert refused.returncode == 1 and "this replica can apply it" in refused.stdout
@@ -196,6 +197,7 @@ def test_survivor_of_a_lost_majority_starts_a_new_cluster(start: Start, tmp_path
 
     stale.launch()
     stale.wait_for_line("cluster ID mismatch")
+    assert "--force-new-cluster" not in str(stale.get("/trouble")), "that would create a third cluster"
     assert [node["id"] for node in survivor.get("/cluster")["nodes"]] == [1]
     stale.stop()
     assert kv_command("repair", "-c", stale.file, "--replace").returncode == 0
@@ -221,7 +223,50 @@ def test_new_cluster_names_the_groups_that_the_survivor_lacks(start: Start) -> N
     (survivor.data / "wal.state").write_bytes(b"damaged")
     refused = follow_advice(failed_start(survivor))
     assert refused.returncode == 1 and "no majority without this node" in refused.stdout
+    before = contents(survivor.data)
+    refused = follow_advice(refused.stdout)
+    assert refused.returncode == 1 and "--merge DIR" in refused.stdout and contents(survivor.data) == before
     forced = follow_advice(refused.stdout)
-    assert "because this node has no replica of them" in forced.stdout and f"{lost[0][0]}-" in forced.stdout
+    assert "LOST: all keys of group(s)" in forced.stdout and f"{lost[0][0]}-" in forced.stdout
     survivor.start()
     assert read_values(cluster) == kept
+
+
+@pytest.mark.full
+def test_new_cluster_takes_the_latest_replica_of_each_group_from_the_survivors(start: Start, tmp_path: Path) -> None:
+    cluster = start(4, groups=8)
+    outdated, second, third, _ = cluster.nodes.values()
+    assert_replicas_match(cluster)
+    outdated.stop()
+    for key in VALUES:
+        cluster.retry("SET", key, "newer")
+    force = "repair", "-c", outdated.file, "--force-new-cluster"
+    assert "is in use" in kv_command(*force, "--merge", second.data).stdout
+    cluster.kill()
+
+    foreign = shutil.copytree(second.data, tmp_path / "foreign")
+    assert kv_command("repair", "--data", foreign, "--force-new-cluster", "--allow-empty-groups").returncode == 0
+    assert "same cluster ID" in kv_command(*force, "--merge", foreign).stdout
+    assert "--merge DIR" in kv_command(*force).stdout
+    before = contents(second.data)
+    forced = kv_command(*force, "--merge", second.data, "--merge", third.data)
+    assert forced.returncode == 0 and "LOST: all keys" not in forced.stdout, forced.stdout
+    assert contents(second.data) == before
+    outdated.start()
+    assert read_values(cluster) == dict.fromkeys(VALUES, "newer")
+
+
+@pytest.mark.full
+def test_one_of_two_replicas_is_not_replaced(start: Start, tmp_path: Path) -> None:
+    cluster = start(2)
+    good, bad = cluster.nodes.values()
+    cluster.stop()
+    before = contents(bad.data)
+    refused = kv_command("repair", "-c", bad.file, "--replace")
+    assert refused.returncode == 1 and "no majority without this node" in refused.stdout
+    assert "move this directory away" in refused.stdout and contents(bad.data) == before
+    assert kv_command("repair", "-c", good.file, "--force-new-cluster").returncode == 0
+    bad.data.rename(tmp_path / "moved")
+    cluster.start()
+    assert_replicas_match(cluster)
+    assert read_values(cluster) == VALUES

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from fastcore_services.commands.common import command
-from fastcore_services.exits import CONFIG, FAILED, NO_INPUT, OK, CommandError
+from fastcore_services.exits import CONFIG, FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.kv.cluster.state import EntryId
 from fastcore_services.kv.config import CONFIG_VARIABLE, checked
 from fastcore_services.readable import file_error
@@ -19,6 +19,8 @@ EXAMPLES = """\
   fastcore kv repair -c kv.yaml --replace            discard this replica; the node gets the data from the others
   fastcore kv repair -c kv.yaml --skip-entry 3:97:2  run on every node, if an entry crashes all replicas
   fastcore kv repair -c kv.yaml --force-new-cluster  run on one survivor, if the majority is lost for good
+  fastcore kv repair -c kv.yaml --force-new-cluster --merge /mnt/kv2 --merge /mnt/kv3
+                                                     also use the replicas of other survivors
 
 The node must be stopped. Replaced files are kept in repair-backup-N in the data directory. If a repair is interrupted,
 run it again. See docs/kv/repair.md."""
@@ -53,6 +55,19 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
         action="store_true",
         help="cluster: make this node the only member of a new cluster; acknowledged writes may be lost",
     )
+    parser.add_argument(
+        "--merge",
+        type=Path,
+        action="append",
+        default=[],
+        metavar="DIR",
+        help="with --force-new-cluster: also read another survivor's data directory; may be repeated",
+    )
+    parser.add_argument(
+        "--allow-empty-groups",
+        action="store_true",
+        help="with --force-new-cluster: give up the keys of groups that have no surviving replica",
+    )
     parser.set_defaults(run=run)
 
 
@@ -72,9 +87,12 @@ def run(arguments: argparse.Namespace) -> int:
     from fastcore_services.kv.repair.directory import RepairError
     from fastcore_services.kv.repair.procedures import Options, repair
 
+    if (arguments.merge or arguments.allow_empty_groups) and not arguments.force_new_cluster:
+        raise CommandError("--merge and --allow-empty-groups require --force-new-cluster", USAGE)
     path = Path(arguments.data or _configured_directory(arguments.config))
-    if not path.is_dir():
-        raise CommandError(f"{path}: no such directory", NO_INPUT)
+    for given in path, *arguments.merge:
+        if not given.is_dir():
+            raise CommandError(f"{given}: no such directory", NO_INPUT)
     options = Options(
         arguments.dry_run,
         arguments.truncate,
@@ -82,6 +100,8 @@ def run(arguments: argparse.Namespace) -> int:
         arguments.force_new_cluster,
         arguments.skip_entry,
         arguments.entry_timeout,
+        list(dict.fromkeys(other.resolve() for other in arguments.merge)),
+        arguments.allow_empty_groups,
     )
     try:
         needed = repair(path, options, lambda line: print(line, flush=True))

@@ -32,7 +32,7 @@ def of_node(figures: Mapping[str, int], memory_max: int) -> Iterator[Trouble]:
     if has_failed(figures):
         yield Trouble(
             "The disk failed, so this node takes no writes.",
-            "The log says what it answered. When the disk is well, restart the node: all that was answered is there.",
+            "The server log has the error. Fix the disk and restart the node; acknowledged writes are intact.",
             True,
         )
     elif figures["full"]:
@@ -69,6 +69,7 @@ def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
     """Yield the problems of a cluster, the most urgent first."""
     if cluster.trouble:
         yield Trouble(f"This node is not a working cluster member: {cluster.trouble}.", _advise_outsider(cluster), True)
+        return  # Its view is stale, so advice based on it could harm the working nodes.
     if not cluster.nodes:
         return
     yield from _leaderless(cluster.groups)
@@ -141,7 +142,7 @@ def _leaderless(groups: Collection[GroupView]) -> Iterator[Trouble]:
             f"{max(1, round(100 * slots / SLOTS))} % of the keys can be neither read nor written: "
             f"{len(leaderless)} groups have no leader.",
             "Unless this is an election, which takes seconds, a majority of their nodes is down: start them again. "
-            "If they are lost for good, stop a survivor and run `fastcore kv repair --force-new-cluster` on it.",
+            "If they are lost for good, stop all survivors and run `fastcore kv repair --force-new-cluster` on one.",
             True,
         )
     elif leaderless:

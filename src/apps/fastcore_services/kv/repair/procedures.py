@@ -4,8 +4,10 @@ A replica is never patched on its own, because it would then differ from the oth
 the entries that it acknowledged. Data is rebuilt in place only if no other node has a replica of it.
 """
 
+import contextlib
 import secrets
-from collections.abc import Callable, Collection
+import shlex
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,11 +23,12 @@ from fastcore_services.kv.events import format_ranges
 from fastcore_services.kv.repair import directory
 from fastcore_services.kv.repair.diagnosis import Diagnosis, truncated
 from fastcore_services.kv.repair.directory import RepairError, repair_command
-from fastcore_services.kv.repair.replay import replay
+from fastcore_services.kv.repair.replay import Outcome, replay
 from fastcore_services.progress import readable_bytes
 
 FIRST_INDEX = 2
 """A new Raft group starts at index 1, so a snapshot must be later."""
+OLD_MEMBER_ADVICE = "If another node has started a new cluster, move this directory away and start this node again"
 
 
 @dataclass(frozen=True)
@@ -36,6 +39,9 @@ class Options:
     force_new_cluster: bool = False
     skip_entries: Collection[EntryId] = ()
     entry_timeout: float = 20.0
+    merge: Sequence[Path] = ()
+    """The data directories of other survivors, for `force_new_cluster`. They are only read."""
+    allow_empty_groups: bool = False
 
 
 @dataclass(frozen=True)
@@ -55,7 +61,7 @@ def repair(path: Path, options: Options, report: Callable[[str], object]) -> boo
         OSError: A file could not be read or written.
     """
     directory.check_format(path)
-    with directory.locked(path, create=not options.dry_run):
+    with directory.locked(path, create=not options.dry_run), contextlib.ExitStack() as stack:
         if (path / directory.PENDING).exists():
             if not options.dry_run:
                 directory.complete(path)
@@ -71,7 +77,11 @@ def repair(path: Path, options: Options, report: Callable[[str], object]) -> boo
             report(f"problem: {problem}")
         if found.log.torn_bytes:
             report(f"note: the log ends with {found.log.torn_bytes} bytes of an incomplete write, which are ignored")
-        plan = _choose(found, options)
+        survivors = [stack.enter_context(_open_survivor(other, found)) for other in options.merge]
+        for other in survivors:
+            for problem in [*other.damage, *other.unappliable.values()]:
+                report(f"problem in {other.path}: {problem}")
+        plan = _choose(found, survivors, options)
         if plan is None:
             report("Nothing to repair.")
             return False
@@ -87,7 +97,25 @@ def repair(path: Path, options: Options, report: Callable[[str], object]) -> boo
         return True
 
 
-def _choose(found: Diagnosis, options: Options) -> Plan | None:
+@contextlib.contextmanager
+def _open_survivor(path: Path, found: Diagnosis) -> Iterator[Diagnosis]:
+    """Lock and read the directory of another node of the same cluster."""
+    with contextlib.ExitStack() as stack:
+        try:
+            if path.samefile(found.path):
+                raise RepairError("this is the directory that is being repaired")
+            directory.check_format(path)
+            stack.enter_context(directory.locked(path, create=False))
+            directory.check_no_pending_repair(path)
+            other = Diagnosis(path, found.timeout)
+            if not (found.record and other.record and other.record.cluster_id == found.record.cluster_id):
+                raise RepairError(f"both directories must have a {record.NAME} with the same cluster ID")
+        except RepairError as error:
+            raise RepairError(f"cannot merge {path}: {error}") from None
+        yield other
+
+
+def _choose(found: Diagnosis, survivors: Sequence[Diagnosis], options: Options) -> Plan | None:
     if not found.is_clustered:
         if options.replace or options.force_new_cluster or options.skip_entries:
             raise RepairError("--replace, --skip-entry and --force-new-cluster require a cluster node's directory")
@@ -95,7 +123,7 @@ def _choose(found: Diagnosis, options: Options) -> Plan | None:
     if options.truncate:
         raise RepairError("--truncate requires a standalone node's directory")
     if options.force_new_cluster:
-        return _force_new_cluster(found)
+        return _force_new_cluster(found, survivors, options)
     if options.replace:
         return _replace(found)
     if options.skip_entries:
@@ -104,9 +132,9 @@ def _choose(found: Diagnosis, options: Options) -> Plan | None:
         return None
     groups = _voting_groups(found)
     if found.record and groups and all(group.members == (found.record.node,) for group in groups.values()):
-        return _rebuild_groups(found, found.record, [*groups], ["No other node has a replica of this node's groups."])
+        description = ["No other node has a replica of this node's groups."]
+        return _rebuild_groups(found, found.record, dict.fromkeys(groups, found), description)
     if found.damage:
-        _check_others_have_quorum(found)
         return _replace(found)
     flags = " ".join(f"--skip-entry {group}:{index}:{term}" for group, index, term in found.unappliable)
     shared = repair_command(found.path, flags)
@@ -170,32 +198,56 @@ def _rebuild_standalone(found: Diagnosis, truncate: bool) -> Plan:
     return Plan([*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."], _replaced_files(found), stage)
 
 
-def _rebuild_groups(found: Diagnosis, identity: Record, numbers: list[int], description: list[str]) -> Plan:
-    """Write a snapshot of each group, with this node as its only member. Group 0 restarts from `identity`."""
-    replayed = [number for number in numbers if number != META and number in found.sources]
+def _rebuild_groups(
+    found: Diagnosis, identity: Record, origins: Mapping[int, Diagnosis], description: list[str]
+) -> Plan:
+    """Write a snapshot of each group, with this node as its only member. Group 0 restarts from `identity`.
+
+    Args:
+        origins: By group, the directory to read it from.
+    """
+    replayed = {number: origin for number, origin in origins.items() if number != META and number in origin.sources}
 
     def stage(staged: Path) -> None:
         def save(keys: Replay, index: int) -> None:
             keys.save(staged, max(index, FIRST_INDEX), identity.node)
 
-        for number in numbers:
+        for number, origin in origins.items():
             if number not in replayed:
                 save(Replay(number), 0)
                 continue
-            skip = {*found.outcomes[number].unappliable, *found.agreed_skips(number)}
-            if replay(found.sources[number], found.timeout, skip, save).unappliable:
+            skip = {*origin.outcomes[number].unappliable, *origin.agreed_skips(number)}
+            if replay(origin.sources[number], found.timeout, skip, save).unappliable:
                 raise RepairError("another entry failed on the second replay; run the repair again")
         create_log(staged, 0)
         (staged / record.SERVER_ID_FILE).write_text(f"{identity.node:040x}")
         record.save(staged, replace(identity, unappliable=()))
         _repair_leaderless(found)
 
-    keys = sum(found.outcomes[number].keys for number in replayed)
+    keys = sum(origin.outcomes[number].keys for number, origin in replayed.items())
+    losses = {line for origin in {found, *replayed.values()} for line in _describe_losses(origin)}
     summary = f"Repair: write new snapshots of {len(replayed)} group(s) with {keys:,} keys."
-    return Plan([*description, *_describe_losses(found), summary], _replaced_files(found), stage)
+    return Plan([*description, *sorted(losses), summary], _replaced_files(found), stage)
 
 
-def _force_new_cluster(found: Diagnosis) -> Plan:
+def _has_replica(found: Diagnosis, number: int) -> bool:
+    """A voter without entries or damage has a replica of a group that was never written to."""
+    if number in found.outcomes and found.outcomes[number].position:
+        return True
+    return number in _voting_groups(found) and not found.damage
+
+
+def _find_latest_replica(survivors: Sequence[Diagnosis], number: int) -> Diagnosis:
+    """Compare the logs as a Raft election does. Among equal ones, prefer an undamaged directory, then the first."""
+
+    def rank(survivor: Diagnosis) -> tuple[int, int, bool]:
+        outcome = survivor.outcomes.get(number, Outcome())
+        return outcome.term, outcome.position, not survivor.damage
+
+    return max(survivors, key=rank)
+
+
+def _force_new_cluster(found: Diagnosis, others: Sequence[Diagnosis], options: Options) -> Plan:
     old, node = found.cluster, found.record.node if found.record else int(found.node_name or b"0", 16)
     if old is None or node not in old.nodes:
         raise RepairError("the directory has no cluster metadata that names this node; use another node's directory")
@@ -205,25 +257,37 @@ def _force_new_cluster(found: Diagnosis) -> Plan:
     identity = Record(node, me.home, joined=True, cluster=cluster, cluster_id=new_cluster_id(), alias=me.alias)
     description = [
         f"Node {node} becomes the only member of a new cluster, with a new cluster ID.",
-        "Possibly LOST: writes that the old cluster acknowledged but had not yet replicated to this node.",
-        "Writes that it received but that were never acknowledged take effect.",
+        "Possibly LOST: writes that the old cluster acknowledged but had not yet replicated to the surviving data.",
+        "Writes that were received but never acknowledged take effect.",
+    ]
+    survivors = [found, *others]
+    origins = {number: found if number == META else _find_latest_replica(survivors, number) for number in groups}
+    description += [
+        f"Group(s) {format_ranges(taken)} are taken from {other.path}."
+        for other in others
+        if (taken := [number for number, origin in origins.items() if origin is other])
     ]
     lost = {
         number: group.slots
         for number, group in old.groups.items()
-        if group.slots and (number not in found.outcomes or not found.outcomes[number].position)
-        if node not in group.voters or found.damage
+        if group.slots and not any(_has_replica(survivor, number) for survivor in survivors)
     }
     if lost:
         slots = [slot for first, last in lost.values() for slot in range(first, last + 1)]
-        description.append(
-            f"LOST: all keys of group(s) {format_ranges(lost)}, because this node has no replica of them. "
-            f"They start empty: slots {format_ranges(slots)} ({len(slots) / SLOTS:.0%} of all)."
-        )
+        missing = f"group(s) {format_ranges(lost)}: slots {format_ranges(slots)} ({len(slots) / SLOTS:.0%} of all)"
+        if not (options.allow_empty_groups or options.dry_run):
+            flags = "".join(f"--merge {shlex.quote(str(other.path.absolute()))} " for other in others)
+            raise RepairError(
+                f"nothing was changed, because there is no replica here of {missing}.\n"
+                "Stop the other surviving nodes, copy their data directories to this machine, and add --merge DIR for "
+                "each. If no replica has survived, give up these keys with "
+                f"{repair_command(found.path, f'--force-new-cluster {flags}--allow-empty-groups')}"
+            )
+        description.append(f"LOST: all keys of {missing}. There is no replica here; see --merge.")
     if (found.path / directory.LEADERLESS).exists():
         description.append("Possibly LOST: leaderless keys of which this node has no current replica.")
     description.append("To add an old member again, first run `fastcore kv repair --replace` on it.")
-    return _rebuild_groups(found, identity, [*groups], description)
+    return _rebuild_groups(found, identity, origins, description)
 
 
 # --- replicas ---
@@ -245,13 +309,16 @@ def _check_others_have_quorum(found: Diagnosis) -> None:
         raise RepairError(
             f"nothing was changed, because the other replicas of group(s) {format_ranges(stuck)} are no majority "
             "without this node. Choose the node with the most complete data; if that is this one, run "
-            f"{repair_command(found.path, '--force-new-cluster')}"
+            f"{repair_command(found.path, '--force-new-cluster')}. {OLD_MEMBER_ADVICE}"
         )
 
 
 def _replace(found: Diagnosis) -> Plan:
     if only := [number for number, group in _voting_groups(found).items() if len(group.voters) == 1]:
-        raise RepairError(f"--replace would discard the only replica of group(s) {format_ranges(only)}")
+        raise RepairError(
+            f"--replace would discard the only replica of group(s) {format_ranges(only)}. {OLD_MEMBER_ADVICE}"
+        )
+    _check_others_have_quorum(found)
     replaced = _replaced_files(found)
     if found.leaderless_damaged and (found.path / directory.LEADERLESS).exists():
         replaced.append(directory.LEADERLESS)

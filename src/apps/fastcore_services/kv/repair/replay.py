@@ -46,6 +46,8 @@ class Source:
 class Outcome:
     position: int = 0
     """The position of the last entry."""
+    term: int = 0
+    """Its Raft term."""
     keys: int = 0
     watch_failures: int = 0
     """Transactions whose WATCH failed during the replay."""
@@ -131,10 +133,11 @@ def _run(
             if outcome.damaged_at or not outcome.lost_bytes:
                 outcome.snapshot_term, outcome.snapshot_applied = report["term"], report["applied"]
         outcome.has_gap, entries = source.read_log(outcome.snapshot_term)
-        for outcome.position, term, payload in entries:
-            if (outcome.position, term) in skip:
+        outcome.term = outcome.snapshot_term
+        for outcome.position, outcome.term, payload in entries:
+            if (outcome.position, outcome.term) in skip:
                 continue
-            PROGRESS.pack_into(progress, 0, outcome.position, term)
+            PROGRESS.pack_into(progress, 0, outcome.position, outcome.term)
             signal.setitimer(signal.ITIMER_PROF, timeout)
             if not keys.apply(payload):
                 sender.send(RepairError(OLD_SCRIPTS) if _has_script(payload) else MALFORMED)
