@@ -80,7 +80,7 @@ def test_cluster_of_one_is_repaired_in_place(start: Start) -> None:
     node = cluster.nodes[1]
     node.stop()
     flip_byte(node.data, "*.wal", b"value-15-")
-    assert "only replica" in kv_command("repair", "-c", node.file, "--replace").stdout
+    assert "no majority without this node" in kv_command("repair", "-c", node.file, "--replace").stdout
     assert "Done." in follow_advice(failed_start(node)).stdout
     node.start()
     assert read_values(cluster) == {key: value for key, value in VALUES.items() if key != "key15"}
@@ -254,6 +254,29 @@ def test_new_cluster_takes_the_latest_replica_of_each_group_from_the_survivors(s
     assert contents(second.data) == before
     outdated.start()
     assert read_values(cluster) == dict.fromkeys(VALUES, "newer")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("nodes, replicas", [(2, 1), (4, 3)])
+def test_node_without_metadata_is_replaced_only_on_request(start: Start, nodes: int, replicas: int) -> None:
+    cluster = start(nodes, f"replicas: {replicas}\n", groups=4)
+    assert_replicas_match(cluster)
+    voters = cluster.nodes[1].get("/cluster")["groups"][0]["voters"]
+    [damaged] = [node for number, node in cluster.nodes.items() if number not in voters]
+    cluster.stop()
+    (damaged.data / "cluster.json").write_text("{")
+    before = contents(damaged.data)
+    refused = follow_advice(failed_start(damaged))
+    assert refused.returncode == 1 and "--merge DIR" in refused.stdout and contents(damaged.data) == before
+    if replicas == 1:
+        forced = kv_command(
+            "repair", "-c", cluster.nodes[voters[0]].file, "--force-new-cluster", "--merge", damaged.data
+        )
+        assert forced.returncode == 0, forced.stdout
+    assert follow_advice(refused.stdout, "--replace").returncode == 0
+    cluster.start()
+    assert_replicas_match(cluster)
+    assert read_values(cluster) == VALUES
 
 
 @pytest.mark.full

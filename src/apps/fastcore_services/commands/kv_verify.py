@@ -36,7 +36,9 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    results, missing = collect_checksums(Control(arguments).ask, arguments.timeout)
+    control = Control(arguments)
+    control.cluster()  # Fails with a clear message for a standalone node.
+    results, missing = collect_checksums(control.ask, arguments.timeout)
     mismatches = [Mismatch(number, *result) for number, result in results.items() if len(set(result[1].values())) > 1]
     if arguments.json:
         groups = [{"group": i, "index": index, "checksums": values} for i, (index, values) in sorted(results.items())]

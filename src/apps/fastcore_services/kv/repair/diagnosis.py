@@ -61,6 +61,11 @@ class Diagnosis:
         self.leaderless_damaged = self._check_leaderless()
 
     @property
+    def node_id(self) -> int:
+        """The ID of a cluster node, or 0 if it is unknown."""
+        return self.record.node if self.record else int(self.node_name or b"0", 16)
+
+    @property
     def cluster(self) -> state.Cluster | None:
         """The latest cluster metadata that the directory has."""
         if self.record:

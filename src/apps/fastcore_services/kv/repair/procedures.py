@@ -28,7 +28,6 @@ from fastcore_services.progress import readable_bytes
 
 FIRST_INDEX = 2
 """A new Raft group starts at index 1, so a snapshot must be later."""
-OLD_MEMBER_ADVICE = "If another node has started a new cluster, move this directory away and start this node again"
 
 
 @dataclass(frozen=True)
@@ -108,8 +107,11 @@ def _open_survivor(path: Path, found: Diagnosis) -> Iterator[Diagnosis]:
             stack.enter_context(directory.locked(path, create=False))
             directory.check_no_pending_repair(path)
             other = Diagnosis(path, found.timeout)
-            if not (found.record and other.record and other.record.cluster_id == found.record.cluster_id):
-                raise RepairError(f"both directories must have a {record.NAME} with the same cluster ID")
+            if found.record and other.record:
+                if other.record.cluster_id != found.record.cluster_id:
+                    raise RepairError("both directories must have the same cluster ID")
+            elif not (other.is_clustered and found.cluster and other.node_id in found.cluster.nodes):
+                raise RepairError("it does not belong to a node of this cluster")
         except RepairError as error:
             raise RepairError(f"cannot merge {path}: {error}") from None
         yield other
@@ -134,6 +136,14 @@ def _choose(found: Diagnosis, survivors: Sequence[Diagnosis], options: Options) 
     if found.record and groups and all(group.members == (found.record.node,) for group in groups.values()):
         description = ["No other node has a replica of this node's groups."]
         return _rebuild_groups(found, found.record, dict.fromkeys(groups, found), description)
+    if found.damage and found.cluster is None and found.sources:
+        raise RepairError(
+            "nothing was changed, because without cluster metadata it is unknown whether other nodes have this data.\n"
+            "If `fastcore kv status` on another node shows a leader for every group, run "
+            f"{repair_command(found.path, '--replace')}.\n"
+            "Otherwise stop all nodes, and repair another one with --force-new-cluster and a --merge DIR for each of "
+            "the rest."
+        )
     if found.damage:
         return _replace(found)
     flags = " ".join(f"--skip-entry {group}:{index}:{term}" for group, index, term in found.unappliable)
@@ -248,7 +258,7 @@ def _find_latest_replica(survivors: Sequence[Diagnosis], number: int) -> Diagnos
 
 
 def _force_new_cluster(found: Diagnosis, others: Sequence[Diagnosis], options: Options) -> Plan:
-    old, node = found.cluster, found.record.node if found.record else int(found.node_name or b"0", 16)
+    old, node = found.cluster, found.node_id
     if old is None or node not in old.nodes:
         raise RepairError("the directory has no cluster metadata that names this node; use another node's directory")
     me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
@@ -294,8 +304,8 @@ def _force_new_cluster(found: Diagnosis, others: Sequence[Diagnosis], options: O
 
 
 def _voting_groups(found: Diagnosis) -> dict[int, Group]:
-    node = found.record.node if found.record else int(found.node_name or b"0", 16)
-    return {i: group for i, group in found.cluster.groups.items() if node in group.voters} if found.cluster else {}
+    groups = found.cluster.groups if found.cluster else {}
+    return {number: group for number, group in groups.items() if found.node_id in group.voters}
 
 
 def _check_others_have_quorum(found: Diagnosis) -> None:
@@ -309,15 +319,12 @@ def _check_others_have_quorum(found: Diagnosis) -> None:
         raise RepairError(
             f"nothing was changed, because the other replicas of group(s) {format_ranges(stuck)} are no majority "
             "without this node. Choose the node with the most complete data; if that is this one, run "
-            f"{repair_command(found.path, '--force-new-cluster')}. {OLD_MEMBER_ADVICE}"
+            f"{repair_command(found.path, '--force-new-cluster')}.\n"
+            "If another node has started a new cluster, move this directory away and start this node again."
         )
 
 
 def _replace(found: Diagnosis) -> Plan:
-    if only := [number for number, group in _voting_groups(found).items() if len(group.voters) == 1]:
-        raise RepairError(
-            f"--replace would discard the only replica of group(s) {format_ranges(only)}. {OLD_MEMBER_ADVICE}"
-        )
     _check_others_have_quorum(found)
     replaced = _replaced_files(found)
     if found.leaderless_damaged and (found.path / directory.LEADERLESS).exists():
