@@ -48,8 +48,8 @@ def write_keys(cluster: KvCluster, prefix: str, count: int) -> set[str]:
 
 def local_keys(node: KvProcess) -> set[str]:
     with node.client() as client:
-        client.readonly()
         try:
+            client.readonly()
             return set(client.keys())
         except redis.RedisError:
             return set()
