@@ -205,7 +205,10 @@ cdef object off_the_hub(bint threaded, object function):
     if hub is None:
         return function()
     from greenlet import getcurrent
-    return function() if getcurrent() is hub else hub.threadpool.apply(function)
+    # After a fork that gevent did not patch, the pool waits forever for the threads of the parent process.
+    if getcurrent() is hub or hub.threadpool.pid != os.getpid():
+        return function()
+    return hub.threadpool.apply(function)
 
 
 cdef fc_wal_pos position_of(object position) except? 1:

@@ -5,6 +5,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
+import gevent
 import pytest
 
 from fastcore.lsm import Store
@@ -66,6 +67,7 @@ def put_after_memory_writes(store: Store) -> None:
 def test_default_write_survives_process_death(
     write: Callable[[Store], None], expected: list[bytes], killed: bool, tmp_path: Path
 ) -> None:
+    gevent.get_hub().threadpool.apply(object)  # The child must cope with a pool whose threads it does not inherit.
     pid = os.fork()
     if pid == 0:
         try:
