@@ -20,7 +20,8 @@ BUSY = "for i = 1, 3000000 do end return ARGV[1]"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    made = KvCluster(tmp_path_factory.mktemp("kv"), 3, f"replicas: 2\n{SMALL}", groups=4)
+    # The metadata group counts in leader balancing. With six groups, each node also leads at least one data group.
+    made = KvCluster(tmp_path_factory.mktemp("kv"), 3, f"replicas: 2\n{SMALL}", groups=6)
     yield made
     made.stop()
 
@@ -66,11 +67,11 @@ def test_a_node_is_drained_and_comes_back(browser: Browser, cluster: KvCluster) 
     press(browser, "Drain", "dialog")
     browser.wait_for("drained")
     browser.wait_for("Node 3 has been drained.")
-    assert cluster.nodes[2].get("/status")["groups"] == 4
+    assert cluster.nodes[2].get("/status")["groups"] == 6
     press(browser, "Resume", "tr[data-key='3']")
     eventually(lambda: cluster.nodes[3].get("/status")["groups"], "it gets its share")
     go(browser, "groups")
-    browser.wait_for("slots 0 to 4095")
+    browser.wait_for("slots 0 to 2729")
 
 
 @pytest.mark.full
@@ -81,7 +82,7 @@ def test_copies(browser: Browser, cluster: KvCluster) -> None:
     browser.type("3")
     browser.press("Enter")
     browser.wait_for("3 copies of each key…")
-    eventually(lambda: cluster.nodes[3].get("/status")["groups"] == 4, "it has all")
+    eventually(lambda: cluster.nodes[3].get("/status")["groups"] == 6, "it has all")
 
 
 def test_what_clients_say_is_text(browser: Browser, cluster: KvCluster) -> None:
