@@ -343,7 +343,7 @@ static inline bool has_one_place(const fc_command *c)
 {
     return c->first_key == c->last_key && !c->count_at && !c->key_behind && !c->keys_behind && c != &once_command;
 }
-const char *once_wrong(const server *s, const fc_slice *args, uint32_t argc); /* NULL: it may be carried out */
+const char *once_wrong(const server *s, const fc_slice *args, uint32_t argc); /* The error, or NULL if valid. */
 void once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call);
 
 #define ONCE_INNER 3u /* the position of the wrapped command among the arguments */
