@@ -161,7 +161,7 @@ class App:
             encode: Converts an instance to supported values. Not needed for enums, dataclasses, named tuples,
                 Structs and pydantic models.
             decode: Reverses `encode`.
-            name: The class's name in jobs, as "module:Class". Pass the old name after renaming a class.
+            name: The class's name in jobs, as "module:Class". Pass the old name after renaming or moving a class.
         """
         self.types.register(cls, encode, decode, name)
         return cls

@@ -8,6 +8,7 @@ import copy
 import dataclasses
 import functools
 import ipaddress
+import itertools
 import sys
 from base64 import b64decode, b64encode
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -17,7 +18,7 @@ from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
 from inspect import ismemberdescriptor
-from pathlib import PosixPath, PurePosixPath, PureWindowsPath
+from pathlib import Path, PosixPath, PurePosixPath, PureWindowsPath
 from typing import Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -129,9 +130,27 @@ def type_name(cls: type) -> str:
     return cls.__qualname__ if cls.__module__ == "builtins" else f"{cls.__module__}.{cls.__qualname__}"
 
 
+def tag_name(cls: type) -> str:
+    """Return the name of one of the application's classes in jobs, which is the same in every process."""
+    module = cls.__module__
+    return f"{_importable_name(module) if module in ('__main__', '__mp_main__') else module}:{cls.__qualname__}"
+
+
+def _importable_name(main: str) -> str:
+    """Return the name under which other processes import the module that is this one's main program."""
+    module = sys.modules.get(main)
+    if (spec := getattr(module, "__spec__", None)) is not None:  # python -m
+        return str(spec.name)
+    if (file := getattr(module, "__file__", None)) is None:
+        return main
+    path = Path(file).absolute()
+    packages = itertools.takewhile(lambda folder: (folder / "__init__.py").exists(), path.parents)
+    return ".".join(reversed([path.stem, *(folder.name for folder in packages)]))
+
+
 def derive_converter(cls: Any) -> Converter | None:
     """Return a converter for one of the application's classes, or None if its structure is not supported."""
-    make = functools.partial(Converter, f"{cls.__module__}:{cls.__qualname__}", cls)
+    make = functools.partial(Converter, tag_name(cls), cls)
     if issubclass(cls, Flag):
         return make(lambda member: member.value, cls)
     if issubclass(cls, Enum):

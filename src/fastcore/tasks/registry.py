@@ -1,11 +1,10 @@
 """The types that a job may contain. A name in a payload is only ever looked up here, never imported."""
 
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from fastcore.tasks.annotations import find_classes
-from fastcore.tasks.converters import FIXED, Converter, derive_converter, fixed_secrets
+from fastcore.tasks.converters import FIXED, Converter, derive_converter, fixed_secrets, tag_name
 
 
 class TypeRegistry:
@@ -34,7 +33,7 @@ class TypeRegistry:
         if cls in _FIXED_BY_CLASS or cls in (list, bool, type(None)):
             raise ValueError(f"{cls.__name__} is built in and must not be registered")
         if encode is not None and decode is not None:
-            converter = Converter(f"{cls.__module__}:{cls.__qualname__}", cls, encode, decode)
+            converter = Converter(tag_name(cls), cls, encode, decode)
             self.custom_loaders[cls] = decode
         elif (derived := derive_converter(cls)) is not None:
             converter = derived
@@ -75,24 +74,12 @@ class TypeRegistry:
         for registry in self._others():
             if name in registry._by_name:
                 return registry._by_name[name]
-        # The producer may know an annotated class under another module: it runs as __main__, or the class has moved.
-        suffix = name[name.index(":") :]
-        found = [converter for converter in self._by_class.values() if converter.name.endswith(suffix)]
-        return found[0] if len(found) == 1 and not _names_another_class(name, found[0].cls) else None
+        return None
 
     def _own(self) -> Iterator["TypeRegistry"]:
         if self._parent is not None:
             yield self._parent
         yield self
-
-
-def _names_another_class(name: str, cls: type) -> bool:
-    """Return whether a module that is already loaded has a class other than `cls` under this name."""
-    module, _, path = name.partition(":")
-    found: Any = None if module == "__main__" else sys.modules.get(module)
-    for part in path.split("."):
-        found = getattr(found, "__dict__", {}).get(part)  # A module's own `__getattr__` might import something.
-    return isinstance(found, type) and found is not cls
 
 
 _FIXED_BY_CLASS = {converter.cls: converter for converter in FIXED}

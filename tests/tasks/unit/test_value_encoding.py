@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Literal, NewType
 from uuid import UUID
 
@@ -338,15 +339,32 @@ def test_queued_job_survives_a_new_optional_field_but_never_loses_one(kind: str)
     assert "has no field 'a'" in Receiver(version(b=2)).run(job).message
 
 
-def test_queued_job_survives_a_moved_or_renamed_class() -> None:
-    old = enum.Enum("Kind", "A", module="__main__")
-    moved, renamed = enum.Enum("Kind", "A", module="shop"), enum.Enum("Sort", "A", module="shop")
-    job = Receiver(old).wire(old.A)
-    assert Receiver(moved).run(job) is moved.A
-    receiver = Receiver(renamed)
+@pytest.mark.parametrize(("module", "name"), [("shop", "Kind"), ("old", "Sort")], ids=["moved", "renamed"])
+def test_queued_job_needs_the_old_name_of_its_class(module: str, name: str) -> None:
+    old, new = enum.Enum("Kind", "A", module="old"), enum.Enum(name, "A", module=module)  # type: ignore[misc]
+    job, receiver = Receiver(old).wire(old.A), Receiver(new)
     assert "does not know" in receiver.run(job).message
-    receiver.app.register_type(renamed, name="__main__:Kind")
-    assert receiver.run(job) is renamed.A
+    receiver.app.register_type(new, name="old:Kind")
+    assert receiver.run(job) is new.A
+
+
+@pytest.mark.parametrize(
+    ("path", "spec", "module"),
+    [("jobs.py", None, "jobs"), ("shop/jobs.py", None, "shop.jobs"), ("x.py", "apps.shop.jobs", "apps.shop.jobs")],
+    ids=["script", "script in a package", "python -m"],
+)
+def test_class_in_the_main_program_has_the_name_of_its_module(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, path: str, spec: str | None, module: str
+) -> None:
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/__init__.py").touch()
+    main = SimpleNamespace(__file__=str(tmp_path / path), __spec__=spec and SimpleNamespace(name=spec))
+    monkeypatch.setitem(sys.modules, "__main__", main)
+    in_main, imported, namesake = (enum.Enum("Kind", "A", module=name) for name in ("__main__", module, "other"))
+    job = Receiver(in_main).wire(in_main.A)
+    assert Receiver(imported).run(job) is imported.A
+    assert Receiver(in_main).run(Receiver(imported).wire(imported.A)) is in_main.A
+    assert "does not know" in Receiver(namesake).run(job).message
 
 
 @pytest.mark.parametrize("codec", [None, "msgpack"])
@@ -358,9 +376,8 @@ def test_repr_of_a_job_masks_secrets(codec: str | None) -> None:
         assert "$fastcore-secret:**********'" in repr(job)
 
 
-def test_unknown_class_is_not_mistaken_for_its_namesake(monkeypatch: pytest.MonkeyPatch) -> None:
-    billing, shipping = (enum.Enum("Status", "OPEN", module=module) for module in (__name__, "shipping"))
-    monkeypatch.setitem(globals(), "Status", billing)
+def test_unknown_class_is_not_mistaken_for_its_namesake() -> None:
+    billing, shipping = (enum.Enum("Status", "OPEN", module=module) for module in ("billing", "shipping"))
     job = Receiver(billing).wire(billing.OPEN)
     assert "does not know" in Receiver(shipping | None).run(job).message
 
