@@ -12,6 +12,9 @@ import pytest
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.postgres import PostgresStore, lanes
+from fastcore_services.tasks.postgres.turn import Turn
+from fastcore_services.tasks.postgres.turns import Turns
+from fastcore_services.tasks.store import StoreFailed
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
 
@@ -204,3 +207,84 @@ def test_committed_job_can_be_cancelled_in_the_inbox(bench: Bench, application: 
     assert bench.store.cancel(["a"], bench.now) == {"a": "cancelled"}
     bench.later(1)
     assert bench.all_taken() == ["b"]
+
+
+@pytest.mark.parametrize("obstacle", ["closed batch", "dead job"])
+def test_refused_job_survives_a_broker_failure_after_any_commit(
+    bench: Bench, application: Application, monkeypatch: pytest.MonkeyPatch, obstacle: str
+) -> None:
+    connection = application.connect()
+    application.push(connection, "a", args=["mine"], custom={"bid": "over"} if obstacle == "closed batch" else {})
+    application.push(connection, "good")
+    if obstacle == "dead job":
+        bench.push("a")
+        bench.fail(bench.taken(), final=True)
+    connection.commit()
+    commit = Turns.commit
+
+    def commit_and_fail(turns: Turns, turn: Turn) -> None:
+        commit(turns, turn)
+        raise StoreFailed
+
+    with monkeypatch.context() as patch, pytest.raises(StoreFailed):
+        patch.setattr(Turns, "commit", commit_and_fail)
+        bench.later(1)
+    bench.restart()
+    bench.later(1)
+    assert [b"mine" in job.members for job in bench.jobs("dead")].count(True) == 1
+    assert bench.all_taken() == ["good"]
+
+
+def test_job_whose_id_is_taken_before_the_commit_is_a_duplicate(bench: Bench, application: Application) -> None:
+    connection = application.connect()
+    application.push(connection, "a", "b")
+    bench.push("a")
+    connection.commit()
+    bench.later(1)
+    assert bench.counts() == {"ready": 2}
+
+
+@pytest.mark.parametrize("fault", ["queue limit", "invalid option"])
+def test_dead_lettered_job_is_retried_with_all_its_arguments(
+    bench: Bench, application: Application, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    bench.push("first", queue="q")
+    monkeypatch.setattr(lanes, "LANES_MAX", 1)
+    arguments = {"kwargs": {"dry_run": True}, "typed": True, "codec": "msgpack"}
+    connection = application.connect()
+    application.push(connection, "a", queue="new", custom={**arguments, "priority": 1 if "limit" in fault else 1000})
+    connection.commit()
+    bench.later(1)
+    bench.store.requeue("a", bench.now)
+    job = bench.fetch()
+    assert job is not None and {name: job["custom"].get(name) for name in arguments} == arguments
+
+
+def test_committed_member_joins_a_batch_that_is_closed_at_once(bench: Bench, application: Application) -> None:
+    bench.store.open_group(Group("g", bench.now, success=b'{"jid":"end","jobtype":"t","args":[]}'), bench.now)
+    connection = application.connect()
+    application.push(connection, "a", custom={"bid": "g"})
+    connection.commit()
+    bench.store.commit_group("g", bench.now)
+    bench.later(1)
+    assert bench.all_taken() == ["a"]
+    bench.ack("a")
+    assert bench.all_taken() == ["end"]
+
+
+def test_retried_late_member_does_not_hide_a_failed_member(bench: Bench, application: Application) -> None:
+    bench.store.open_group(Group("g", bench.now, success=b'{"jid":"end","jobtype":"t","args":[]}'), bench.now)
+    bench.push("a", custom={"bid": "g"})
+    bench.store.commit_group("g", bench.now)
+    connection = application.connect()
+    application.push(connection, "late", custom={"bid": "g"})
+    connection.commit()
+    bench.later(1)
+    bench.store.requeue("late", bench.now)
+    assert bench.all_taken() == ["a", "late"]
+    bench.ack("late")
+    bench.fail("a", final=True)
+    assert bench.all_taken() == []
+    bench.store.requeue("a", bench.now)
+    bench.ack(bench.taken())
+    assert bench.all_taken() == ["end"]

@@ -87,12 +87,13 @@ def test_resent_request_is_reported_as_created(
             task.options(id="a").enqueue(1),
             *group(task.options(id="b").job(2), task.job("fail")).enqueue(),
             task.enqueue("fail"),
+            task.options(dedupe_for=60).enqueue(6),
             chain(task.job(3), task.job()).enqueue(),
             chord([task.job(4), task.job(5)], task.job()).enqueue(),
         ]
     assert all(handle.created for handle in handles)
     broker.run_until_idle()
-    assert sorted(map(str, ran)) == ["1", "2", "3", "3", "4", "5", "[4, 5]", "fail", "fail"]
+    assert sorted(map(str, ran)) == ["1", "2", "3", "3", "4", "5", "6", "[4, 5]", "fail", "fail"]
 
 
 @pytest.mark.parametrize("mode", ["broker", "eager"])

@@ -1,17 +1,17 @@
-"""Jobs that applications pushed in transactions of their own (`SELECT fastcore.push(...)`) are taken in by the
-leader."""
+"""Moves the jobs that applications enqueued in their own transactions (`SELECT fastcore.push(...)`) to the queues."""
 
 import contextlib
+from typing import LiteralString
 
 import msgspec
 from msgspec import Raw
 
 from fastcore_services.tasks.core.job import BadJob, Failure, Job, read_job
-from fastcore_services.tasks.duplicates import DUPLICATE, dead_letter_under_new_id
-from fastcore_services.tasks.postgres.changes import ID_TAKEN
+from fastcore_services.tasks.duplicates import DUPLICATE, Receipt, dead_letter_under_new_id
 from fastcore_services.tasks.postgres.connections import Connections, Missed, Row
 from fastcore_services.tasks.postgres.ids import Ids
 from fastcore_services.tasks.postgres.membership import Membership
+from fastcore_services.tasks.postgres.rows import Found, storable
 from fastcore_services.tasks.postgres.turn import Turn
 from fastcore_services.tasks.postgres.turns import Turns
 from fastcore_services.tasks.store import Refused
@@ -25,6 +25,8 @@ _COLUMNS = (
     " WHEN octet_length(job) > 16 << 20 THEN left(job, 1000) ELSE job END, octet_length(job)"
 )
 """The text is NULL for the rows that must wait for the next batch, and truncated if it exceeds BYTES_MAX."""
+_ARGUMENT_OPTIONS = ("kwargs", "typed", "codec")
+"""The members of `custom` without which the SDK would pass other arguments to the task."""
 
 _members = msgspec.json.Decoder(dict[str, Raw]).decode
 _encode = msgspec.json.encode
@@ -53,51 +55,73 @@ class Inbox:
 
     def take_in_now(self, jids: list[str], now: int) -> None:
         """Move these jobs out of the inbox without waiting for the leader, so that they can be changed."""
-        query = "SELECT " + _COLUMNS + " FROM fastcore.inbox WHERE jid = ANY (%s) ORDER BY id"  # noqa: S608
-        while rows := self._db.run(query, ([jid for jid in jids if "\0" not in jid],)):
+        self._move_matching("jid = ANY (%s)", [jid for jid in jids if "\0" not in jid], now)
+
+    def take_in_members(self, bid: str, now: int) -> None:
+        """Move the members of a batch out of the inbox, so that they join it before it is closed."""
+        self._move_matching("strpos(job, %s) > 0", storable(f'"{bid}"'), now)
+
+    def _move_matching(self, condition: LiteralString, value: object, now: int) -> None:
+        query = "SELECT " + _COLUMNS + " FROM fastcore.inbox WHERE " + condition + " ORDER BY id LIMIT %s"  # noqa: S608
+        while rows := self._db.run(query, (value, AT_ONCE)):
             self._move(rows, self._turns.new(now), now)
 
-    def _move(self, rows: list[Row], turn: Turn, now: int) -> bool:
-        jobs: dict[str, Job] = {}
+    def _move(self, rows: list[Row], base: Turn, now: int) -> bool:
+        """Delete the rows and store their jobs, alive or dead, in one transaction. Return whether it committed."""
+        jobs: list[Job] = []
         for xid, id, jid, text, size, *_ in rows:
             if text is None:
                 break
             try:
                 if size > BYTES_MAX:
                     raise BadJob(f"a job must not have more than {BYTES_MAX} bytes")
-                job = read_job(text.encode(), now)
+                jobs.append(read_job(text.encode(), now))
             except BadJob as problem:  # Its transaction has committed, so there is nobody to refuse.
-                job = _unreadable(id, jid, text, str(problem), now)
-            jobs[job.jid] = job
+                jobs.append(_unreadable(id, jid, text, str(problem), now))
+            base.change.taken_in.append({"xid": xid, "id": id})
+        while True:
+            turn = base.copy()
+            for job in jobs:
+                try:
+                    turn.admit(job)
+                except Refused:
+                    turn.admit(job, follows=True)  # This dead-letters it.
+                turn.require(job)
             try:
-                turn.admit(job)
-            except Refused as problem:
-                turn.admit(_unreadable(id, jid, text, str(problem), now))
-            turn.change.taken_in.append({"xid": xid, "id": id})
-        try:
-            outcome = self._turns.commit(turn)
-        except Missed:  # Another broker leads, or has moved one of these jobs.
-            return False
-        refused = {jid: why for jid, why in outcome.refused.items() if jid in jobs and why.code != "NOTUNIQUE"}
-        holders = self._turns.ids.holders([jobs[jid] for jid in refused], now)
-        turn = self._turns.new(now)
-        for jid, why in refused.items():
-            if why.code != ID_TAKEN:
-                turn.admit(_dead(jobs[jid], str(why), now))
-            elif (reply := Ids.judge(jobs[jid], holders.get(jid))) is not None and reply.code != DUPLICATE:
-                dead_letter_under_new_id(jobs[jid], str(reply), now)
-                turn.admit(jobs[jid])
-        if turn.change.pushes:
-            self._turns.commit(turn)
+                self._turns.commit(turn)
+            except Missed as missed:
+                refused = {job.jid: job for job in jobs if f"id {job.jid}" in missed.names}
+                if not refused:  # Another broker leads, or has moved one of these jobs.
+                    return False
+                self._turns.ids.suspected.difference_update(refused)
+                holders = self._turns.ids.holders(list(refused.values()), now)
+                jobs = [job for job in jobs if job.jid not in refused or _dead_letter(job, holders.get(job.jid), now)]
+            else:
+                return True
+
+
+def _dead_letter(job: Job, holder: Found | Receipt | None, now: int) -> bool:
+    """Turn a refused job into a dead one that can be stored. Return False if it is a duplicate instead."""
+    if holder is None and not job.died and (bid := job.options.bid):
+        _dead(job, f"there is no open batch {bid}", now)
         return True
+    reply = Ids.judge(job, holder)
+    if reply is None or reply.code == DUPLICATE:
+        return False
+    dead_letter_under_new_id(job, str(reply), now)
+    return True
 
 
 def _unreadable(id: int, jid: str | None, text: str, problem: str, now: int) -> Job:
     """Return a dead job that has as much of the original as can be read, so that its producer can find it by id."""
     with contextlib.suppress(BadJob, KeyError, msgspec.DecodeError, RecursionError):
         members = _members(text)
-        job = read_job(_encode({name: members[name] for name in ("jid", "jobtype", "args")}), now)
-        return _dead(job, problem, now)
+        kept: dict[str, object] = {name: members[name] for name in ("jid", "jobtype", "args")}
+        if bytes(members.get("custom", b"")).startswith(b"{"):
+            kept["custom"] = {
+                name: raw for name, raw in _members(members["custom"]).items() if name in _ARGUMENT_OPTIONS
+            }
+        return _dead(read_job(_encode(kept), now), problem, now)
     wrapped = {"jobtype": "unreadable", "args": [text]}
     if jid is not None:
         with contextlib.suppress(BadJob):

@@ -355,6 +355,7 @@ class PostgresStore(Browsing, Pushing):
             raise Refused("ERR", f"batch {group.bid} is over: its callbacks have been pushed")
 
     def commit_group(self, bid: str, now: int) -> None:
+        self._inbox.take_in_members(bid, now)
         self._turns.commit(self._turns.new(now), closed=storable(bid))
 
     def group(self, bid: str) -> Group | None:

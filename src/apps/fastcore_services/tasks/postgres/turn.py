@@ -93,8 +93,15 @@ class Turn:
         elif like := self._alike(job) if job.unique else "":
             reports.not_unique(job, like, self.now)
         self.admit(job, follows=True)
-        self.change.steps.append(job.jid)
         self._steps[job.jid] = job
+        self.require(job)
+
+    def require(self, job: Job) -> None:
+        """Make the whole change fail if this admitted job's id is in use or its batch is closed.
+
+        A dead job counts as a failed member of its batch, whether or not that is closed.
+        """
+        self.change.steps.append(job.jid)
         if job.died:
             options = job.options
             self._join(job, options, follows=True)

@@ -47,7 +47,8 @@ CREATE FUNCTION fastcore.change(
     uniques json DEFAULT NULL,  -- jid, key, now, until, follows: of pushes
     guards json DEFAULT NULL,   -- jid, token, now: pushes to which receipts apply
     pushes json DEFAULT NULL,   -- jid, lane, run_at, state, limited, job
-    steps json DEFAULT NULL,    -- the jids of pushes that cannot be refused; if one is in use, the detail is "id JID"
+    steps json DEFAULT NULL,    -- the jids of pushes that must not be refused; if one is in use or its batch is closed,
+                                -- the detail is "id JID"
     receipts json DEFAULT NULL, -- jid, token, blocks_until, until: of jobs that have ended
     tracks json DEFAULT NULL,   -- jid, until, told: of jobs that have ended
     OUT refused json,           -- jid, code, by
@@ -215,6 +216,7 @@ BEGIN
                     IF holder <> ALL (out) AND NOT EXISTS (SELECT FROM fastcore.jobs WHERE jid = holder) THEN
                         out := out || holder;
                         refusals := refusals || json_build_object('jid', holder, 'code', 'ERR', 'by', one.bid);
+                        taken := taken || ARRAY(SELECT s FROM json_array_elements_text(steps) s WHERE s = holder);
                     END IF;
                 END LOOP;
             END IF;
