@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.core.groups import Group
+from fastcore_services.tasks.store import Refused
 from tests.support.contracts.tasks_bench import Bench, Contract, Open, S
 
 
@@ -67,6 +68,29 @@ class Duplicates(Contract):
         assert outcomes(bench, job(enqueue_token="t")) == ["DUPLICATE"]
         bench.later(1)
         assert outcomes(bench, job(dedupe_for=100)) == ["created"]
+
+    @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
+    def test_receipt_limit_refuses_new_ids_and_forgets_none(self, open_store: Open, restarts: bool) -> None:
+        bench = Bench(open_store, receipts_max=2)
+
+        def store_key(key: str) -> bytes | None:
+            return bench.store.swap_idempotency_record(key, None, b"%d" % bench.now, bench.now + 5000 * S, bench.now)
+
+        record = store_key("k")
+        bench.push("a", custom={"dedupe_for": 1000, "enqueue_token": "mine"})
+        bench.ack(bench.taken())
+        if restarts:
+            bench.restart()
+        bench.later(900)
+        pushes = job("b", dedupe_for=5), job("c", enqueue_token="t"), job(dedupe_for=5), job("plain", track=1)
+        assert outcomes(bench, *pushes) == ["FULL", "FULL", "DUPLICATE", "created"]
+        assert outcomes(bench, job(enqueue_token="mine")) == ["created"]
+        assert store_key("k") == record
+        with pytest.raises(Refused, match=r"limits\.receipts"):
+            store_key("other")
+        assert bench.counts() == {"ready": 1}
+        bench.later(900)
+        assert outcomes(bench, job("b", dedupe_for=5)) == ["created"]
 
     def test_cancelled_job_does_not_block_its_id(self, bench: Bench) -> None:
         bench.push("a", custom={"dedupe_for": 100})

@@ -51,6 +51,10 @@ class Limits(Section):
     """A request, that is a job or a batch of them; longer ones are refused and end their connection."""
     jobs: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 10_000_000
     """Jobs that wait or are leased; a PUSH beyond it is answered `-FULL`. A waiting one takes up to 110 bytes."""
+    receipts: Annotated[int, Field(ge=1, le=1_000_000_000), Whole] = 10_000_000
+    """Maximum number of ended jobs and `Idempotency-Key`s that are remembered for deduplication. At the limit, none is
+    forgotten early: new keys, and new jobs that need deduplication, are refused with `-FULL` or 507 until some expire.
+    Jobs that were already accepted still add theirs."""
     crashes: Annotated[int, Field(ge=1, le=1000), Whole] = 5
     """A job whose worker was lost so often while it ran is dead."""
     dead_days: Annotated[float, Field(gt=0, le=36_500)] = 180.0

@@ -43,6 +43,11 @@ def make_receipt(options: Custom, succeeded: bool, now: int) -> Receipt | None:
     return Receipt(options.enqueue_token or "", now + blocks_for * 1000 if blocks_for else 0, now + keep_for * 1000)
 
 
+def too_many_receipts(most: int) -> Refused:
+    """Return the reply to a request that needs a receipt at the limit. Evicting one could run a job twice."""
+    return Refused("FULL", f"{most} ids and keys are remembered for deduplication, the maximum (limits.receipts)")
+
+
 def judge_push(job: Job, existing: Job | Receipt | None, is_running: bool = False) -> Refused | None:
     """Return the reply to a push whose id is in use. None means that it repeats the request that created the job.
 

@@ -48,6 +48,7 @@ class TaskService:
         settings, limits = self.settings, self.settings.limits
         rules = Rules(
             jobs_max=limits.jobs,
+            receipts_max=limits.receipts,
             crashes_max=limits.crashes,
             dead_days=limits.dead_days,
             worker_timeout=settings.timeouts.worker,

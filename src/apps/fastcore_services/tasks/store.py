@@ -51,6 +51,8 @@ class Rules(Struct, frozen=True, kw_only=True):
 
     jobs_max: int = 10_000_000
     """Waiting or leased; beyond, a push is refused as FULL."""
+    receipts_max: int = 10_000_000
+    """Receipts and idempotency records. At the limit, requests that would add one are refused as FULL."""
     crashes_max: int = 5
     dead_days: float = 180.0
     worker_timeout: int = 60_000

@@ -21,6 +21,7 @@ from fastcore_services.tasks.embedded.database import (
     settings_of,
     started_of,
 )
+from fastcore_services.tasks.embedded.expiries import ExpiryCounter
 from fastcore_services.tasks.embedded.waiting import ONE, Waiting
 from fastcore_services.tasks.store import Refused, Rules, StoreFailed
 
@@ -49,6 +50,8 @@ class Holdings:
         self.ended: set[str] = set()
         """Tracked jobs, until somebody has looked."""
         self.figures = Counts()
+        self.receipts = ExpiryCounter()
+        """Counts receipts and idempotency records."""
         self.dead = 0
         self._token = self._tokens_end = int.from_bytes(db.meta.get(TOKEN) or b"\0", "big")
         self._recover(now)
@@ -61,6 +64,10 @@ class Holdings:
             self.schedules[key.decode()] = schedule_of(value)
         for _, value in db.starts.scan(prefix=b"key:"):
             self.waiting.remember(*started_of(value), now)
+        for space in (db.receipts, db.idempotency):
+            for key in space.scan(include_value=False):
+                if (entry := space.get_entry(key)) is not None and entry.expires is not None:
+                    self.receipts.add(round(entry.expires * 1000), now)
         for key, value in db.leases.scan():
             lease = lease_of(value)
             if key not in db.jobs:
@@ -125,6 +132,9 @@ class Holdings:
         packed = self.db.jobs.get(jid.encode())
         return None if packed is None else job_of(packed)
 
+    def has_room_for_receipt(self, now: int) -> bool:
+        return self.receipts.count(now) < self.rules.receipts_max
+
     def take(self, lease: Lease) -> None:
         self.leases[lease.jid] = lease
         self.ends.add(lease.jid, ONE, 0, lease.until)
@@ -173,6 +183,7 @@ class Holdings:
         self.waiting.clear()
         self.leases.clear()
         self.ends.clear()
+        self.receipts = ExpiryCounter()
         self.dead = 0
         for worker in self.workers.by_wid.values():
             worker.jobs.clear()

@@ -22,6 +22,7 @@ from fastcore_services.tasks.core.job import BadJob, Job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report, lost, overdue, reject_result, took
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.duplicates import too_many_receipts
 from fastcore_services.tasks.embedded.browsing import Browsing
 from fastcore_services.tasks.embedded.database import Database, Lease, Tracked, encode, to_store
 from fastcore_services.tasks.embedded.holdings import CLOSED, Holdings
@@ -132,8 +133,12 @@ class EmbeddedStore(Browsing, Pushing):
             return current
         if record is None:
             self._db.delete(self._db.idempotency, key.encode())
-        else:
-            self._db.put(self._db.idempotency, key.encode(), record, max(1, until - now) / 1000)
+            return None
+        if current is None and not self._held.has_room_for_receipt(now):
+            raise too_many_receipts(self._held.rules.receipts_max)
+        self._db.put(self._db.idempotency, key.encode(), record, max(1, until - now) / 1000)
+        if current is None:
+            self._held.receipts.add(until, now)
         return record
 
     # --- workers ---

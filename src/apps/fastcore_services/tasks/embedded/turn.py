@@ -103,6 +103,8 @@ class Turn:
 
     def _link(self, job: Job, forced: bool, heir: bool) -> Refused | None:
         options = job.options
+        if options.uses_receipts and not forced and not self._held.has_room_for_receipt(self._now):
+            return duplicates.too_many_receipts(self._held.rules.receipts_max)
         group = self._group(options.bid) if options.bid else None
         if options.bid and not forced and (group is None or group.committed):
             return Refused("ERR", f"there is no open batch {options.bid}")
@@ -271,6 +273,7 @@ class Turn:
         if (receipt := duplicates.make_receipt(options, state == "success", self._now)) is not None:
             seconds = (receipt.until - self._now) / 1000
             self._batch.put(job.jid.encode(), encode(receipt), ttl=seconds, keyspace=self._held.db.receipts)
+            self._held.receipts.add(receipt.until, self._now)
         if state != "success" or not options.then:  # else its place in the group is the next one's
             self._count(options, ended=1, done=int(state == "success"))
             self._keep_result(job, options, result)

@@ -1,9 +1,11 @@
 """Job ids that are in use, and the records of idempotency keys."""
 
+import time
 from collections.abc import Sequence
 
 from fastcore_services.tasks.core.job import Job
 from fastcore_services.tasks.duplicates import Receipt, judge_push
+from fastcore_services.tasks.postgres.census import SHARE
 from fastcore_services.tasks.postgres.connections import Connections
 from fastcore_services.tasks.postgres.rows import Found, Lookup
 from fastcore_services.tasks.store import Refused
@@ -16,6 +18,16 @@ class Ids:
         self._db, self._lookup = db, Lookup(db)
         self.suspected: set[str] = set()
         """The ids of workflow steps that the database has just found in use. Other steps need no lookup."""
+        self.receipts = 0
+        """The number of receipts and idempotency records at the last `count_receipts`."""
+        self._count_at = 0
+
+    def count_receipts(self, now: int) -> None:
+        """Update `receipts`, unless counting has used up its share of the time."""
+        if now >= self._count_at:
+            started = time.monotonic()
+            [(self.receipts,)] = self._db.run(_COUNT, {"now": now})
+            self._count_at = now + round((time.monotonic() - started) * 1000 / SHARE)
 
     def holders(self, jobs: Sequence[Job], now: int) -> dict[str, Found | Receipt]:
         """Return what holds the ids of these jobs. Rows are read first, because a row can turn into a receipt."""
@@ -53,6 +65,9 @@ class Ids:
             self._db.run("DELETE FROM fastcore.idempotency_keys WHERE key = %(key)s AND record = %(expected)s", values)
         elif self._db.run(_INSERT if expected is None else _UPDATE, values):
             return record
+        return self.idempotency_record(key, now)
+
+    def idempotency_record(self, key: str, now: int) -> bytes | None:
         rows = self._db.run("SELECT record FROM fastcore.idempotency_keys WHERE key = %s AND until > %s", (key, now))
         return rows[0][0] if rows else None
 
@@ -61,6 +76,10 @@ class Ids:
         return max(len(self._db.run(query, {"now": now, "most": PRUNE_MAX})) for query in _PRUNE) == PRUNE_MAX
 
 
+_COUNT = (
+    "SELECT (SELECT count(*) FROM fastcore.receipts WHERE until > %(now)s)"
+    " + (SELECT count(*) FROM fastcore.idempotency_keys WHERE until > %(now)s)"
+)
 _INSERT = (
     "INSERT INTO fastcore.idempotency_keys AS k VALUES (%(key)s, %(until)s, %(record)s) ON CONFLICT (key)"
     " DO UPDATE SET until = excluded.until, record = excluded.record WHERE k.until <= %(now)s RETURNING 1"

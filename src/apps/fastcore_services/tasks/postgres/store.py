@@ -21,7 +21,7 @@ from fastcore_services.tasks.core.reports import Done, Failed, Released, Report,
 from fastcore_services.tasks.core.retry import Random
 from fastcore_services.tasks.core.times import text_of
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.duplicates import judge_push
+from fastcore_services.tasks.duplicates import judge_push, too_many_receipts
 from fastcore_services.tasks.postgres.browsing import Browsing
 from fastcore_services.tasks.postgres.changes import ID_TAKEN
 from fastcore_services.tasks.postgres.claims import Asked, Claims, Lease
@@ -120,7 +120,13 @@ class PostgresStore(Browsing, Pushing):
             return [ids.judge(job, holders[job.jid]) if job.jid in holders else Refused("FULL", full) for job in jobs]
         turn, lost_answers = self._turns.new(now), self._db.lost_answers
         refused: dict[str, Refused | None] = {}
-        for job in jobs:
+        admitted = jobs
+        if ids.receipts >= self._rules.receipts_max:
+            admitted = [job for job in jobs if not job.options.uses_receipts]
+            others = [job for job in jobs if job.options.uses_receipts]
+            holders, no_room = ids.holders(others, now), too_many_receipts(self._rules.receipts_max)
+            refused = {job.jid: ids.judge(job, holders[job.jid]) if job.jid in holders else no_room for job in others}
+        for job in admitted:
             try:
                 turn.admit(job)
             except Refused as problem:
@@ -132,7 +138,7 @@ class PostgresStore(Browsing, Pushing):
             except Missed:  # one like it has ended just now
                 continue
         taken = []
-        for job in jobs:
+        for job in admitted:
             if (reply := refused.get(job.jid)) is None:
                 self.figures.pushed[job.queue] += 1
             elif reply.code == ID_TAKEN:
@@ -145,7 +151,12 @@ class PostgresStore(Browsing, Pushing):
     def swap_idempotency_record(
         self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
     ) -> bytes | None:
-        return self._turns.ids.swap_idempotency_record(key, expected, record, until, now)
+        ids = self._turns.ids
+        if expected is None and ids.receipts >= self._rules.receipts_max:
+            if (current := ids.idempotency_record(key, now)) is None:
+                raise too_many_receipts(self._rules.receipts_max)
+            return current
+        return ids.swap_idempotency_record(key, expected, record, until, now)
 
     def cancel(self, jids: Iterable[str], now: int) -> dict[str, str]:
         wanted = list(jids)
@@ -278,6 +289,7 @@ class PostgresStore(Browsing, Pushing):
         if self._membership.next_beat <= now:
             self._membership.beat(now)
             self._claims.clean_up(now)
+            self._turns.ids.count_receipts(now)
             if self._membership.brokers > 1:
                 self._census.keep_up(now)
         self._duties.do(now)

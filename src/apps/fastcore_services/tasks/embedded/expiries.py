@@ -1,0 +1,28 @@
+"""Counts records that expire inside the storage engine, which does not report when they do."""
+
+import heapq
+
+BUCKET_MS = 60_000
+
+
+class ExpiryCounter:
+    """An upper bound: a record counts until the end of the minute in which it expires, even if it is replaced."""
+
+    def __init__(self) -> None:
+        self._counts: dict[int, int] = {}
+        self._ends: list[int] = []
+        """The keys of `_counts`, as a heap."""
+        self._total = 0
+
+    def add(self, until: int, now: int) -> None:
+        end = until + -until % BUCKET_MS
+        if end not in self._counts:
+            self.count(now)  # This drops the expired buckets.
+            heapq.heappush(self._ends, end)
+        self._counts[end] = self._counts.get(end, 0) + 1
+        self._total += 1
+
+    def count(self, now: int) -> int:
+        while self._ends and self._ends[0] <= now:
+            self._total -= self._counts.pop(heapq.heappop(self._ends))
+        return self._total
