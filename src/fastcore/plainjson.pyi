@@ -12,8 +12,15 @@ def is_plain(value: object) -> bool:
 def are_plain(values: Iterable[object]) -> bool:
     """Return whether `is_plain` holds for each of `values`."""
 
-def are_instances(values: Iterable[object], classes: tuple[Any, ...]) -> bool:
-    """Return whether each of `values` is an instance of the class at the same index. Missing classes never match."""
+def has_shape(value: object, shape: Any) -> bool:
+    """Return whether `value` has `shape`.
 
-def are_plain_instances(values: Sequence[object], classes: tuple[Any, ...], least: int) -> bool:
-    """Return whether there are at least `least` values, and both `are_instances` and `are_plain` hold."""
+    A shape is a class, a tuple of alternative shapes, `[shape]` for a list of such items, or `{str: shape}` for a
+    dictionary with string keys and such values.
+    """
+
+def have_shapes(values: Iterable[object], shapes: tuple[Any, ...]) -> bool:
+    """Return whether each of `values` has the shape at the same index. A value without a shape never matches."""
+
+def have_plain_shapes(values: Sequence[object], shapes: tuple[Any, ...], least: int) -> bool:
+    """Return whether there are at least `least` values, and both `have_shapes` and `are_plain` hold."""

@@ -26,28 +26,63 @@ def are_plain(values):
     return True
 
 
-def are_instances(values, tuple classes not None):
-    """Return whether each of `values` is an instance of the class at the same index. Missing classes never match."""
-    return match(values, classes, False)
+def has_shape(value, shape):
+    """Return whether `value` has `shape`.
+
+    A shape is a class, a tuple of alternative shapes, `[shape]` for a list of such items, or `{str: shape}` for a
+    dictionary with string keys and such values.
+    """
+    return matches(value, shape)
 
 
-def are_plain_instances(values, tuple classes not None, Py_ssize_t least):
-    """Return whether there are at least `least` values, and both `are_instances` and `are_plain` hold."""
-    return len(values) >= least and match(values, classes, True)
+def have_shapes(values, tuple shapes not None):
+    """Return whether each of `values` has the shape at the same index. A value without a shape never matches."""
+    return all_match(values, shapes, False)
 
 
-cdef bint match(values, tuple classes, bint must_be_plain) except -1:
+def have_plain_shapes(values, tuple shapes not None, Py_ssize_t least):
+    """Return whether there are at least `least` values, and both `have_shapes` and `are_plain` hold."""
+    return len(values) >= least and all_match(values, shapes, True)
+
+
+cdef bint all_match(values, tuple shapes, bint must_be_plain) except -1:
     cdef Py_ssize_t index = 0
     for value in values:
-        if index == len(classes):
-            return False
-        expected = classes[index]
-        if expected is not object and not isinstance(value, expected):
+        if index == len(shapes) or not matches(value, shapes[index]):
             return False
         if must_be_plain and not plain_value(value, 0):
             return False
         index += 1
     return True
+
+
+cdef bint matches(value, shape) except -1:
+    """The recursion is bounded by the depth of the shape, whatever the value."""
+    if shape is object or shape is type(value):
+        return True
+    kind = type(shape)
+    if kind is tuple:
+        for alternative in <tuple>shape:
+            if matches(value, alternative):
+                return True
+        return False
+    if kind is list:
+        if type(value) is not list:
+            return False
+        inner = (<list>shape)[0]
+        for item in <list>value:
+            if not matches(item, inner):
+                return False
+        return True
+    if kind is dict:
+        if type(value) is not dict:
+            return False
+        inner = (<dict>shape)[str]
+        for key, item in (<dict>value).items():
+            if type(key) is not str or not matches(item, inner):
+                return False
+        return True
+    return isinstance(value, shape)
 
 
 cdef bint plain_value(value, int depth) except -1:

@@ -7,13 +7,16 @@ import itertools
 import sys
 import types
 import typing
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 
+from fastcore.plainjson import has_shape
 from fastcore.tasks.converters import derive_converter, type_name
 from fastcore.tasks.values import ValuePathError, to_json
+
+SHAPE_DEPTH_MAX = 4  # A type alias can refer to itself. More deeply nested values take the slower check.
 
 _UNIONS = (typing.Union, types.UnionType)
 _PROMOTIONS: dict[Any, Any] = {float: (float, int), complex: (complex, float, int)}  # PEP 484's numeric tower
@@ -84,14 +87,19 @@ def find_classes(annotations: Iterable[Any]) -> Iterator[type]:
                 pending += getattr(annotation, "__orig_bases__", ())
 
 
-def instance_classes(annotation: Any) -> Any:
-    """Return a second argument for `isinstance` that accepts only matching values. It may reject some of them."""
+def shape_of(annotation: Any, depth: int = 0) -> Any:
+    """Return a shape for `has_shape` that accepts only matching values. It may reject some of them."""
     annotation = _unwrap(annotation)
-    origin = get_origin(annotation)
+    origin, args = get_origin(annotation), get_args(annotation)
     if origin in _UNIONS:
-        return tuple(map(instance_classes, get_args(annotation)))
+        return tuple(shape_of(arg, depth) for arg in args)
     if origin is None and not _is_typed_dict(annotation):
         return _checked_class(annotation)
+    if depth < SHAPE_DEPTH_MAX:
+        if origin in (list, Sequence, Collection, Iterable) and len(args) == 1:
+            return [shape_of(args[0], depth + 1)]
+        if origin in (dict, Mapping) and len(args) == 2 and args[0] in (str, Any):
+            return {str: shape_of(args[1], depth + 1)}
     return ()
 
 
@@ -138,10 +146,10 @@ def _compile(annotation: Any, compile_inner: Callable[[Any], Check]) -> Check:
         return check_literal
 
     if origin in _UNIONS:
-        choices, simple = [compile_inner(arg) for arg in args], instance_classes(annotation)
+        choices, simple = [compile_inner(arg) for arg in args], shape_of(annotation)
 
         def check_union(value: Any) -> None:
-            if isinstance(value, simple):
+            if has_shape(value, simple):
                 return None
             deepest = None
             for choice in choices:
@@ -181,7 +189,7 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
     if any(get_origin(arg) is typing.Unpack or getattr(arg, "__unpacked__", False) for arg in args):
         return None
     checks = [compile_inner(arg) for arg in args]
-    first = instance_classes(args[0])
+    first = shape_of(args[0])
 
     def check_tuple(value: tuple[Any, ...]) -> None:
         if len(value) != len(checks):
@@ -189,28 +197,28 @@ def _compile_items(cls: Any, args: tuple[Any, ...], compile_inner: Callable[[Any
         _check_each(zip(range(len(value)), value, checks, strict=True))
 
     def check_items(value: Any) -> None:
-        if first is not object and isinstance(value, Collection) and not _all_instances(value, first):
+        if first is not object and isinstance(value, Collection) and not _all_have_shape(value, first):
             _check_each((index, item, checks[0]) for index, item in enumerate(value))
 
     def check_mapping(value: Mapping[Any, Any]) -> None:
-        if not _all_instances(value, first):
+        if not _all_have_shape(value, first):
             try:
                 _check_each((key, key, checks[0]) for key in value)
             except ValuePathError as error:
                 raise ValuePathError(f"a key {error.reason}") from None
-        if second is not object and not _all_instances(value.values(), second):
+        if second is not object and not _all_have_shape(value.values(), second):
             _check_each((key, item, checks[1]) for key, item in value.items())
 
     if cls is tuple and args[-1] is not Ellipsis:
         return check_tuple
     if issubclass(cls, Mapping):
-        second = instance_classes(args[1]) if len(args) == 2 else object
+        second = shape_of(args[1]) if len(args) == 2 else object
         return check_mapping
     return check_items
 
 
-def _all_instances(values: Iterable[Any], classes: Any) -> bool:
-    return all(map(isinstance, values, itertools.repeat(classes)))
+def _all_have_shape(values: Iterable[Any], shape: Any) -> bool:
+    return all(map(has_shape, values, itertools.repeat(shape)))
 
 
 def _check_each(items: Iterable[tuple[Any, Any, Check]]) -> None:

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from fastcore.plainjson import TAG, are_instances, are_plain
-from fastcore.tasks.annotations import Check, compile_check, convert, instance_classes, resolve
+from fastcore.plainjson import TAG, are_plain, have_shapes
+from fastcore.tasks.annotations import Check, compile_check, convert, resolve, shape_of
 from fastcore.tasks.codecs import CODEC_TAG, Decoder, Encoder
 from fastcore.tasks.received import Received
 from fastcore.tasks.registry import TypeRegistry
@@ -63,8 +63,8 @@ class Signature:
         if any(one.kind is Parameter.KEYWORD_ONLY and one.default is Parameter.empty for one in parameters):
             self.least = sys.maxsize
         self._resolved: _Annotations | None = None
-        self.classes: tuple[Any, ...] = ()
-        """By position, the classes whose instances match the annotation. Empty until the annotations are resolved."""
+        self.shapes: tuple[Any, ...] = ()
+        """By position, the shapes of values that match the annotation. Empty until the annotations are resolved."""
 
     @property
     def types(self) -> TypeRegistry:
@@ -107,7 +107,7 @@ class Signature:
     def decode(self, job: Received) -> Arguments:
         """Return the arguments for the function. Raises TypeError, and whatever a codec raises."""
         args, custom = job.args, job.custom
-        if _ENCODING_MEMBERS.isdisjoint(custom) and are_instances(args, self.classes):
+        if _ENCODING_MEMBERS.isdisjoint(custom) and have_shapes(args, self.shapes):
             return args, _NO_KEYWORDS
         annotations, kwargs = self._annotations, custom.get("kwargs") or {}
         decoder = Decoder(annotations.types, self._app.codec)
@@ -185,7 +185,7 @@ class Signature:
         types = TypeRegistry(self._app.types, lambda: [task.signature.types for task in self._app.tasks.values()])
         types.add_annotations([slot.annotation for slot in (*slots.values(), result)])
         by_position = [*positional, *[variadic] * VARIADIC_FAST_MAX][: self._most]
-        self.classes = tuple(instance_classes(slot.annotation) for slot in by_position)
+        self.shapes = tuple(shape_of(slot.annotation) for slot in by_position)
         return _Annotations(
             positional,
             variadic,

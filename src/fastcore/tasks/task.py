@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
 
 import msgspec
 
-from fastcore.plainjson import are_plain_instances
+from fastcore.plainjson import have_plain_shapes
 from fastcore.tasks.flow import Draft
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, new_enqueue_token, new_jid, time_text
@@ -136,7 +136,7 @@ class Task(Generic[P, R]):
         self, args: Sequence[Any], kwargs: Mapping[str, Any], at: float | None, given: int, parent: str | None
     ) -> Job:
         custom, signature = self._custom, self.signature
-        if kwargs or given or self._varies or not are_plain_instances(args, signature.classes, signature.least):
+        if kwargs or given or self._varies or not have_plain_shapes(args, signature.shapes, signature.least):
             args, custom = self._encode(args, kwargs, at, given)
         if parent is not None:
             custom = {**custom, "traceparent": parent}

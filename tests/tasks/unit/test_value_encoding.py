@@ -7,7 +7,7 @@ import json
 import pickle
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from pathlib import Path
@@ -152,6 +152,9 @@ REFUSED: dict[str, tuple[Any, Callable[[], Any], str]] = {
     "text of a uuid": (UUID, lambda: str(ID), "must be uuid.UUID"),
     "none": (int, lambda: None, "must be int"),
     "wrong item": (dict[str, list[int]], lambda: {"a b": [1, "2"]}, r"at value\['a b'\]\[1\]: must be int"),
+    "wrong item of a sequence": (Sequence[int | None], lambda: [None, 1.5], r"at value\[1\]: must be int"),
+    "wrong value": (Mapping[str, float], lambda: {"a": 1, "b": "2"}, r"at value\.b: must be float"),
+    "key that is not a string": (dict[str, int], lambda: {1: 1}, "a key must be str"),
     "wrong key": (dict[int, int], lambda: {"1": 1}, "a key must be int"),
     "tuple for list": (list[int], lambda: (1,), r"must be list\[int\] as annotated, not tuple"),
     "short tuple": (tuple[int, int], lambda: (1,), "must have 2 items"),
