@@ -2,10 +2,12 @@
 transaction."""
 
 from collections.abc import Sequence
+from itertools import compress
 from typing import Any, LiteralString
 
 import msgspec
 from msgspec import Struct, field
+from msgspec.structs import astuple
 
 from fastcore_services.tasks.postgres.combining import Combiner
 from fastcore_services.tasks.postgres.connections import Connections, Missed
@@ -77,18 +79,26 @@ class Change(Struct):
     """These two are the parameters of `fastcore.index_steps`."""
 
     def names(self) -> tuple[set[str], set[str]]:
-        """What it was decided on, as `Missed` names it: what no other may change in the same go, and what others
-        may."""
-        own = {end.jid for end in self.ends}
-        own.update(move.jid for move in self.moves)
-        own.update([push.jid for push in self.pushes])  # Refusals are reported by jid.
-        own.update(f"id {jid}" for jid in self.steps)
-        own.update("term" for _ in self.terms)
-        own.update(f"tick {tick['name']}" for tick in self.ticks)
-        own.update(f"limit {start['name']}" for start in self.starts)
-        own.update(f"group {call['bid']}" for call in self.calls)
-        own.update(f"inbox {text['id']}" for text in self.taken_in)
-        return own, {f"group {count['bid']}" for count in self.counts} - own
+        """Return the names of its preconditions, as `Missed` reports them.
+
+        No other change in the same transaction may have a name of the first set. Those of the second can be shared.
+        """
+        # This runs for every request and most sections are empty, so plain loops are cheaper than generators.
+        own = {"term"} if self.terms else set()
+        for jobs in (self.ends, self.moves, self.pushes):  # Refused pushes are reported by jid.
+            for job in jobs:
+                own.add(job.jid)
+        for jid in self.steps:
+            own.add(f"id {jid}")
+        for tick in self.ticks:
+            own.add(f"tick {tick['name']}")
+        for start in self.starts:
+            own.add(f"limit {start['name']}")
+        for call in self.calls:
+            own.add(f"group {call['bid']}")
+        for text in self.taken_in:
+            own.add(f"inbox {text['id']}")
+        return own, {f"group {count['bid']}" for count in self.counts} - own if self.counts else set()
 
     @property
     def size(self) -> int:
@@ -96,9 +106,8 @@ class Change(Struct):
         return sum(len(push.job) for push in self.pushes) + sum(len(move.job or b"") for move in self.moves)
 
     def add(self, other: "Change") -> None:
-        for name in SECTIONS:
-            if more := getattr(other, name):
-                getattr(self, name).extend(more)
+        for name in compress(SECTIONS, astuple(other)):
+            getattr(self, name).extend(getattr(other, name))
 
 
 SECTIONS: tuple[LiteralString, ...] = Change.__struct_fields__

@@ -103,6 +103,8 @@ class PostgresStore(Browsing, Pushing):
     # --- producers ---
 
     def push(self, jobs: Sequence[Job], now: int) -> list[Refused | None]:
+        if len(jobs) == 1:
+            return self._push_distinct(jobs, now)
         first: dict[str, Job] = {}
         for job in jobs:
             first.setdefault(job.jid, job)
@@ -143,7 +145,7 @@ class PostgresStore(Browsing, Pushing):
                 self.figures.pushed[job.queue] += 1
             elif reply.code == ID_TAKEN:
                 taken.append(job)
-        holders = ids.holders(taken, now)
+        holders = ids.holders(taken, now) if taken else {}
         for job in taken:
             refused[job.jid] = ids.judge(job, holders.get(job.jid), self._db.lost_answers != lost_answers)
         return [refused.get(job.jid) for job in jobs]
