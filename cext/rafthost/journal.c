@@ -20,17 +20,18 @@
 
 /* --- to the log --------------------------------------------------------------------------------------------------- */
 
-/* When the disk is full, what has been begun may use the room that is kept for it; new proposals are refused. */
+/* When the disk is full, what has been begun may use the room that is kept for it; new proposals are refused.
+ * An entry may come from a leader with a larger limit, so only proposals are checked against this node's. */
 static int append(host *h, uint8_t type, fc_slice text, bool lazy)
 {
     journal *j = &h->journal;
     if (!j->held)
         fc_wal_hold(j->wal);
     j->held = true;
-    int error = fc_wal_append(j->wal, type, &text, 1, lazy ? FC_WAL_LAZY : 0, &j->end);
+    int error = fc_wal_append(j->wal, type, &text, 1, FC_WAL_OVERSIZE | (lazy ? FC_WAL_LAZY : 0), &j->end);
     if (error == -ENOSPC) {
         h->full = true;
-        error = fc_wal_append(j->wal, type, &text, 1, FC_WAL_URGENT, &j->end);
+        error = fc_wal_append(j->wal, type, &text, 1, FC_WAL_OVERSIZE | FC_WAL_URGENT, &j->end);
     }
     return error;
 }

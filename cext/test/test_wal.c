@@ -14,6 +14,7 @@
 #include "fc/hash.h"
 
 #define RECORDS_MAX 400
+#define OVERSIZE_MAX 9000 /* more than two segments */
 
 typedef struct model {
     uint64_t pos[RECORDS_MAX];
@@ -21,6 +22,7 @@ typedef struct model {
     size_t n;        /* appended */
     size_t first;    /* asked to be truncated before */
     uint64_t durable;
+    bool oversize; /* Some records are larger than a segment. */
 } model;
 
 static fc_wal_options small(void)
@@ -41,10 +43,10 @@ static void payload(char *out, size_t i, uint32_t n)
 
 static int append(fc_wal *w, model *m, uint32_t n)
 {
-    char bytes[1500];
+    char bytes[OVERSIZE_MAX];
     payload(bytes, m->n, n);
     fc_slice pieces[2] = {{bytes, n / 3}, {bytes + n / 3, n - n / 3}};
-    int error = fc_wal_append(w, (uint8_t)(1 + m->n % 200), pieces, 2, false, &m->pos[m->n]);
+    int error = fc_wal_append(w, (uint8_t)(1 + m->n % 200), pieces, 2, n > 1500 ? FC_WAL_OVERSIZE : 0, &m->pos[m->n]);
     if (error == 0)
         m->length[m->n++] = n;
     return error;
@@ -56,7 +58,7 @@ static void work(fc_wal *w, model *m, uint64_t *chance, int turns)
     for (int i = 0; i < turns && m->n < RECORDS_MAX; i++) {
         uint64_t draw = fc_hash_next(chance);
         if (draw % 4 != 0) {
-            append(w, m, (uint32_t)(draw >> 8) % 900);
+            append(w, m, (uint32_t)(draw >> 8) % (m->oversize && draw % 8 == 1 ? OVERSIZE_MAX : 900));
         } else if (fc_wal_step(w) < 0) {
             break;
         }
@@ -79,7 +81,7 @@ static void compare(fc_wal *w, model *m)
     fc_wal_reader *r;
     fc_wal_record record;
     size_t i = 0;
-    char bytes[1500];
+    char bytes[OVERSIZE_MAX];
     int answer;
     CHECK(fc_wal_reader_open(w, 0, &r) == 0);
     bool begun = false;
@@ -110,7 +112,7 @@ static void test_crash_at_every_step(void)
     for (uint64_t seed = 1; seed <= 40; seed++) {
         for (uint64_t at = 1;; at++) {
             fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed, .crash_at = at});
-            model m = {0};
+            model m = {.oversize = seed % 8 == 0};
             uint64_t chance = seed * 1000 + at;
             fc_wal *w;
             if (fc_wal_open(disk, &options, &w) == 0) {

@@ -90,7 +90,7 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
         length += pieces[i].n;
     if (type == 0 || type == WAL_END)
         return -EINVAL;
-    if (length > w->options.record_bytes_max)
+    if (length > (how & FC_WAL_OVERSIZE ? WAL_SEGMENT_MAX / 2 : w->options.record_bytes_max))
         return FC_WAL_ELARGE;
     uint64_t bytes = wal_record_bytes(length);
 
@@ -107,7 +107,8 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
     if (error == 0) {
         if (roll) {
             place_record(w, WAL_END, NULL, 0, 0);
-            w->e = (wal_extent){w->e.base + w->e.size, w->options.segment_bytes, (uint32_t)fc_hash_next(&w->salts)};
+            uint64_t needed = WAL_HEADER + bytes + WAL_RECORD, usual = w->options.segment_bytes;
+            w->e = (wal_extent){w->e.base + w->e.size, needed > usual ? needed : usual, (uint32_t)fc_hash_next(&w->salts)};
             w->next = w->e.base + WAL_HEADER;
         }
         place_record(w, type, pieces, n, (uint32_t)length);

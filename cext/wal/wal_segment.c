@@ -151,7 +151,10 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
     error = open_file(w, spare, FC_FILE_WRITE, out);
     if (error < 0)
         return error;
-    error = fc_file_write(*out, header, sizeof header, 0);
+    if (e.size > w->options.segment_bytes) /* FC_WAL_OVERSIZE */
+        error = fc_file_allocate(*out, e.size);
+    if (error == 0)
+        error = fc_file_write(*out, header, sizeof header, 0);
     if (error == 0)
         error = fc_file_sync(*out);
     if (error == 0)

@@ -131,6 +131,9 @@ enum {
     FC_WAL_URGENT = 1, /* also when the disk is full */
     FC_WAL_LAZY = 2,   /* written at once, and synced with the next that is not lazy, when somebody waits, or after lazy_ms */
     FC_WAL_CALLER_WRITES = 4, /* Like FC_WAL_LAZY, but does not wake the log thread. The caller must call fc_wal_write. */
+    /* Ignore record_bytes_max, up to 512 MiB. A record that needs it gets a larger segment. No room is reserved for that,
+     * so it fails the log if the disk is full. */
+    FC_WAL_OVERSIZE = 8,
 };
 
 /* A record of the pieces one after the other. how: of the above. 0 and its position; it is durable later (fc_wal_wait,

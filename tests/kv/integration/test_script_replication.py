@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import redis
 
+from fastcore_services.commands.kv_files import bootstrap_nodes
 from tests.support.kv.cluster import Follower, KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.kv.redis_twin import Word
@@ -69,11 +70,17 @@ def test_replicas_agree_on_results_that_depend_on_addresses(cluster: KvCluster, 
         local t, s = {}, tostring({})
         for i = 1, 30 do t[{id = i}] = 1 end
         for k in pairs(t) do s = s .. k.id end
-        redis.call('set', KEYS[1], s .. redis.call('randomkey') .. redis.call('time')[2])
+        redis.call('set', KEYS[1], s)
         return redis.call('get', KEYS[1])
     """
-    call("SET", "address", "")
     wait_for_replicas(cluster, "address", call("EVAL", script, 1, "address"))
+
+
+def test_replicas_agree_on_results_that_depend_on_time_and_chance(cluster: KvCluster, call: Follower) -> None:
+    script = "return redis.call('append', KEYS[1], redis.call('randomkey') .. redis.call('time')[2] .. math.random())"
+    call("SET", "chance", "")
+    assert call("EVAL", script, 1, "chance") > 0
+    wait_for_replicas(cluster, "chance", call("GET", "chance"))
 
 
 def test_a_failing_script_harms_no_replica(cluster: KvCluster, call: Follower) -> None:
@@ -182,3 +189,34 @@ def test_a_rule_applies_to_every_key_of_a_request(tmp_path: Path) -> None:
                 assert sent.error().split()[0] in {"MOVED", "TRYAGAIN", "CLUSTERDOWN"}
     finally:
         cluster.stop()
+
+
+@pytest.mark.full
+def test_a_follower_with_smaller_limits_stores_and_applies_large_entries(tmp_path: Path) -> None:
+    """The value exceeds the follower's limits on requests and replies, and the size of its log segments."""
+    size = 20 << 20
+    cluster = KvCluster(tmp_path, settings="limits: {request: 24MB, segment: 1MB}\n", start=False)
+    small = cluster.nodes[3]
+    small.file.write_text(small.file.read_text().replace("24MB", "64KB, output: 64KB"))
+    bootstrap_nodes([node.file for node in cluster.nodes.values()])
+
+    def has_caught_up() -> bool:
+        assert not [line for line in small.log if "CRITICAL" in line]
+        with contextlib.suppress(redis.exceptions.ClusterDownError, redis.exceptions.TryAgainError):
+            return bool(read_locally(small, "GET", "after"))
+        return False
+
+    cluster.launch()
+    try:
+        cluster.retry("SET", "large", "")
+        eventually(small.ready, "the small node is ready")
+        small.kill()  # It must not lead, or it would refuse the script.
+        cluster.retry("EVAL", "redis.call('set', KEYS[1], ('x'):rep(ARGV[1]))", 1, "large", size)
+        cluster.retry("SET", "after", 1)
+        for _ in range(2):
+            small.start()
+            eventually(has_caught_up, "the small node has caught up", 60)
+            assert read_locally(small, "STRLEN", "large") == size
+            small.kill()
+    finally:
+        cluster.kill()
