@@ -36,7 +36,7 @@ typedef struct item {
 typedef struct script_result {
     uint32_t slot;
     uint32_t effects, effects_end; /* write commands, in the entry */
-    uint32_t messages, reply;      /* beside the entry: PUBLISH commands, followed by the reply */
+    uint32_t messages, reply;      /* beside the entry: (S)PUBLISH commands, followed by the reply */
 } script_result;
 
 typedef struct batch {

@@ -17,13 +17,19 @@
 static int64_t wall_ms(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_MS); }
 static int64_t monotonic_ms(void) { return (int64_t)(fc_monotonic_ns() / FC_NS_PER_MS); }
 
+uint64_t server_clock_us(const server *s)
+{
+    int64_t own = (int64_t)(fc_wall_ns() / FC_NS_PER_US), base_ms = s->clock.cluster_base_ms;
+    int64_t cluster = base_ms ? base_ms * 1000 + (int64_t)(fc_monotonic_ns() / FC_NS_PER_US) : own;
+    return (uint64_t)(llabs(own - cluster) > TOLERANCE_MS * 1000 ? cluster : own);
+}
+
 uint64_t server_clock(server *s)
 {
     node_clock *c = &s->clock;
     if (c->read_ns != s->loop->now_ns) {
         c->read_ns = s->loop->now_ns;
-        int64_t own = wall_ms(), cluster = c->cluster_base_ms ? c->cluster_base_ms + monotonic_ms() : own;
-        c->now_ms = (uint64_t)(llabs(own - cluster) > TOLERANCE_MS ? cluster : own);
+        c->now_ms = server_clock_us(s) / 1000;
     }
     return c->now_ms;
 }

@@ -22,6 +22,8 @@ typedef struct node_clock {
 
 /* Return the milliseconds since 1970: the system clock, unless the cluster outvotes it. It can move backwards. */
 uint64_t server_clock(server *s);
+/* Return the same clock in microseconds. Unlike server_clock, it advances within a turn of the event loop. */
+uint64_t server_clock_us(const server *s);
 /* Update the cluster's time and report jumps. Called periodically. */
 void clock_tick(server *s);
 /* Record the system clock that a peer has just reported. */

@@ -62,11 +62,6 @@ uint32_t commands_all(const fc_command **to, uint32_t room)
     return n;
 }
 
-static bool fits(const fc_command *c, uint32_t argc)
-{
-    return c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
-}
-
 /* --- answers ------------------------------------------------------------------------------------------------------ */
 
 void answer_error(fc_resp_out *out, const char *format, ...)
@@ -156,13 +151,14 @@ static const char *why_not(const client *c, const fc_command *command, uint8_t o
         return NULL;
     if (FC_UNLIKELY(command == &once_command) && (why = once_wrong(s, args, argc)))
         return why;
-    if (FC_UNLIKELY(s->full_until_ms) && fc_loop_now_ms(s->loop) < s->full_until_ms)
+    /* A script may only delete, as when it releases a lock. Its commands are checked when it runs. */
+    bool is_script = command->flags & FC_COMMAND_SCRIPT;
+    if (is_disk_full(s) && !is_script)
         return KV_DISK_FULL;
     bool full = s->alone ? fc_keyspace_full(s->alone->keyspace) : s->over_memory;
     if (FC_LIKELY(!full))
         return NULL;
-    /* A script may only delete, as when it releases a lock. Its commands are checked when it runs. */
-    return (command->flags & FC_COMMAND_SCRIPT) && !c->transaction ? NULL : FC_KEYSPACE_FULL;
+    return is_script && !c->transaction ? NULL : FC_KEYSPACE_FULL;
 }
 
 fc_slice *args_room(server *s, uint32_t argc)
@@ -325,14 +321,14 @@ static bool refuse(client *c, const fc_command *command, const char *why, const 
         client_hold(c, HELD_ORDER);
         return false;
     }
-    if ((!command || !fits(command, argc)) && is_http(args, argc)) {
+    if ((!command || !has_arity(command, argc)) && is_http(args, argc)) {
         c->s->stats.http_requests++;
         client_close_soon(c);
         return true;
     }
     if (!command)
         put_unknown(out, args, argc);
-    else if (!fits(command, argc))
+    else if (!has_arity(command, argc))
         answer_error(out, "ERR wrong number of arguments for '%s' command", command->name);
     else if (why == SUBSCRIBED)
         answer_error(out, SUBSCRIBED, command->name);
@@ -429,7 +425,7 @@ static bool carry_out(client *c, const fc_command *command, fc_slice *args, uint
     if (FC_UNLIKELY(s->available != NULL) && c->authenticated && (c->protocol > 2 || !subscriptions(c)) &&
         is_available(s, command, args, argc) && !is_http_word(args[0]))
         return run_available(c, args, argc);
-    if (FC_UNLIKELY(!command || !fits(command, argc) || (why = why_not(c, command, own ? own->flags : 0, args, argc))))
+    if (FC_UNLIKELY(!command || !has_arity(command, argc) || (why = why_not(c, command, own ? own->flags : 0, args, argc))))
         return refuse(c, command, why, args, argc);
     if (FC_UNLIKELY(s->paused_until_ms) && is_paused(s, command)) {
         client_hold(c, HELD_ROOM);

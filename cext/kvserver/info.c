@@ -208,7 +208,7 @@ static void put_time(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
     char digits[24];
-    uint64_t now_us = fc_wall_ns() / 1000;
+    uint64_t now_us = server_clock_us(c->s);
     fc_resp_put_aggregate(&c->s->out, FC_RESP_ARRAY, 2);
     fc_resp_put_blob(&c->s->out, digits, fc_resp_format_integer(digits, (int64_t)(now_us / 1000000)));
     fc_resp_put_blob(&c->s->out, digits, fc_resp_format_integer(digits, (int64_t)(now_us % 1000000)));

@@ -249,6 +249,10 @@ extern const own_command keyless_commands[];
 const own_command *keyless_of(const fc_command *c); /* NULL: none */
 
 const fc_command *command_find(fc_slice name);
+static inline bool has_arity(const fc_command *c, uint32_t argc)
+{
+    return c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
+}
 /* All of them, the keyspace's first. How many. */
 uint32_t commands_all(const fc_command **to, uint32_t room);
 static inline const own_command *own_of(const fc_command *c)
@@ -399,8 +403,8 @@ void answer_nothing(fc_resp_out *out);
 uint32_t subscriptions(const client *c);
 /* How many heard it. */
 uint32_t pubsub_publish(server *s, fc_slice channel, fc_slice text);
-/* The number that pubsub_publish would return. */
-uint32_t pubsub_count_receivers(server *s, fc_slice channel);
+/* The number that pubsub_publish or pubsub_publish_shard would return. */
+uint32_t pubsub_count_receivers(server *s, bool sharded, fc_slice channel);
 void subscriptions_end(client *c);
 
 typedef struct slow_entry {
@@ -531,6 +535,12 @@ static inline shard *shard_next(const server *s, uint32_t number)
     return number < s->shards_end ? s->shards[number] : NULL;
 }
 #define FOR_SHARDS(s, sh) for (shard *sh = shard_next(s, 0); sh; sh = shard_next(s, sh->number + 1))
+
+/* Return whether the log has recently refused an entry for lack of space. */
+static inline bool is_disk_full(const server *s)
+{
+    return FC_UNLIKELY(s->full_until_ms) && fc_loop_now_ms(s->loop) < s->full_until_ms;
+}
 
 /* --- answers ------------------------------------------------------------------------------------------------------ */
 

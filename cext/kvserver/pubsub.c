@@ -133,12 +133,12 @@ uint32_t pubsub_publish(server *s, fc_slice channel, fc_slice text)
     return reached;
 }
 
-uint32_t pubsub_count_receivers(server *s, fc_slice channel)
+uint32_t pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
 {
     const roster *patterns = &s->rosters[PATTERNS];
-    const place *exact = roster_find(s, CHANNELS, channel);
+    const place *exact = roster_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
     uint32_t count = exact ? exact->count : 0;
-    for (uint32_t i = 0; i < patterns->room; i++)
+    for (uint32_t i = 0; !sharded && i < patterns->room; i++)
         for (const place *p = patterns->slots[i]; p; p = p->next)
             count += fc_glob(place_name(p), channel, false) ? p->count : 0;
     return count;

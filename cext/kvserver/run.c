@@ -34,8 +34,9 @@ static void run_result(shard *sh, const batch *b, const item *it)
         const fc_slice *args = args_unpack(s, &p, end, argc);
         if (!args)
             fc_out_of_memory(0);
-        pubsub_publish(s, args[1], args[2]);
-        nodes_publish(s, false, args[1], args[2]);
+        bool sharded = arg_is(args[0], "spublish");
+        (sharded ? pubsub_publish_shard : pubsub_publish)(s, args[1], args[2]);
+        nodes_publish(s, sharded, args[1], args[2]);
     }
     size_t from = s->out.n;
     fc_resp_put_raw(&s->out, b->beside.p + result.reply, it->at - result.reply);

@@ -6,6 +6,8 @@
 
 #define ARGS_ON_STACK 16
 
+static const char NOT_ALLOWED[] = "ERR This Redis command is not allowed from script";
+
 /* In a cluster, a script sees one group. It may read all of that group's key names, but use only the keys of its slot. */
 static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
@@ -15,32 +17,41 @@ static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice
     return slot_of_keys(c, args, argc, &slot) && (slot == NO_SLOT || slot == x->slot);
 }
 
-/* As in Redis, TIME advances, while keys expire by the time at which the script started. */
-static void put_time(fc_resp_out *out)
+/* Runs a command that is not about keys. As in Redis, TIME advances, while keys expire by the time at which the script
+ * started. */
+static void run_server_command(scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
-    char digits[FC_RESP_INTEGER_MAX];
-    uint64_t now_us = fc_wall_ns() / FC_NS_PER_US;
-    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
-    fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, (int64_t)(now_us / 1000000)));
-    fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, (int64_t)(now_us % 1000000)));
+    static const char *const HARMLESS[] = {"echo", "ping", "pubsub", "select", "time"};
+    bool sharded = !strcmp(c->name, "spublish");
+    if (sharded || !strcmp(c->name, "publish")) {
+        script_publish(x, args);
+        fc_resp_put_integer(&x->reply, pubsub_count_receivers(x->s, sharded, args[1]));
+        return;
+    }
+    for (size_t i = 0; i < FC_ARRAY_LEN(HARMLESS); i++)
+        if (!strcmp(c->name, HARMLESS[i])) {
+            fc_resp_out outer = x->s->out;
+            x->s->out = x->reply;
+            own_of(c)->run(x->client, args, argc);
+            x->reply = x->s->out;
+            x->s->out = outer;
+            return;
+        }
+    PUT_ERROR(&x->reply, NOT_ALLOWED);
 }
 
 static void run(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->reply;
-    const fc_command *c = fc_command_find(args[0]);
-    bool time = !c && arg_is(args[0], "time"), publish = !c && arg_is(args[0], "publish");
-    if (!c && !time && !publish) {
+    const fc_command *c = command_find(args[0]);
+    if (!c) {
         PUT_ERROR(out, "ERR Unknown Redis command called from script");
-    } else if (c ? fc_command_check(c, argc) != NULL : argc != (time ? 1 : 3)) {
+    } else if (!has_arity(c, argc)) {
         PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
-    } else if (time) {
-        put_time(out);
-    } else if (publish) {
-        script_publish(x, args);
-        fc_resp_put_integer(out, pubsub_count_receivers(x->s, args[1]));
+    } else if (own_of(c) || c == &once_command || (c->flags & FC_COMMAND_SCRIPT)) {
+        run_server_command(x, c, args, argc);
     } else if ((c->flags & FC_COMMAND_BLOCKS) && (c->flags & FC_COMMAND_WRITES)) {
-        PUT_ERROR(out, "ERR This Redis command is not allowed from script");
+        PUT_ERROR(out, NOT_ALLOWED);
     } else if (x->read_only && (c->flags & FC_COMMAND_WRITES)) {
         PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
     } else if (x->s->available && is_available(x->s, c, args, argc)) {
@@ -115,7 +126,11 @@ void script_open_api(lua_State *L)
 {
     static const luaL_Reg functions[] = {
         {"call", redis_call}, {"pcall", redis_pcall}, {"sha1hex", redis_sha1hex}, {NULL, NULL}};
-    static const char source[] = "function redis.error_reply(text) return {err = text} end\n"
+    static const char source[] = "function redis.error_reply(text)\n"
+                                 "    if type(text) ~= 'string' then return {err = 'ERR wrong number or type of arguments'} end\n"
+                                 "    text = text:gsub('^%-', '')\n"
+                                 "    return {err = text:find(' ', 1, true) and text or 'ERR ' .. text}\n"
+                                 "end\n"
                                  "function redis.status_reply(text) return {ok = text} end\n"
                                  "function redis.replicate_commands() return true end\n"
                                  "function redis.log() end\n"

@@ -68,6 +68,8 @@ void script_execute(scripts *x, const fc_command *command, const fc_slice *args,
     call.memory = x->memory;
     if (!writes)
         call.chance = fc_hash_next(&x->s->chance);
+    else if ((command->flags & FC_COMMAND_GROWS) && is_disk_full(x->s)) /* The log would refuse the whole batch. */
+        x->stop = KV_DISK_FULL;
     else if (memory_max && before.bytes - x->memory_before > (int64_t)memory_max)
         x->stop = TOO_MUCH_DATA;
     else if (x->writes_ns > WRITES_NS)
@@ -151,6 +153,7 @@ static void run_script(scripts *x, const item *it)
     uint32_t argc;
     const fc_slice *args = batch_args(s, x->input, it, &argc);
     require_memory(args != NULL);
+    x->client = it->who;
     x->slot = result.slot;
     s->out.protocol = it->who->protocol;
     if (own_of(it->command)) /* SCRIPT in a transaction */

@@ -14,7 +14,7 @@ static void push_table_of(lua_State *L, const char *name, const char *p, size_t 
     lua_setfield(L, -2, name);
 }
 
-/* p is our own writing, in protocol 2: it needs no checks. Returns what is behind the value. */
+/* The reply is RESP2 that this server wrote, so it needs no validation. */
 const char *script_push_reply(lua_State *L, const char *p)
 {
     char *line = strchr(p, '\r');
@@ -87,6 +87,20 @@ static void put_pairs(lua_State *L, fc_resp_out *out, bool is_map, int depth)
     lua_settop(L, table - 1);
 }
 
+/* Pops a table, and writes it if it has the fields of a verbatim string. */
+static bool put_verbatim(lua_State *L, fc_resp_out *out)
+{
+    fc_slice format, text;
+    bool valid = script_string_field(L, "format", &format) && script_string_field(L, "string", &text);
+    if (valid) {
+        char padded[3] = {' ', ' ', ' '};
+        memcpy(padded, format.p, format.n < sizeof padded ? format.n : sizeof padded);
+        fc_resp_put_verbatim(out, padded, text.p, text.n);
+    }
+    lua_pop(L, 1);
+    return valid;
+}
+
 static void put_table(lua_State *L, fc_resp_out *out, int depth)
 {
     fc_slice text;
@@ -103,6 +117,12 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
         lua_pop(L, 1);
         return;
     }
+    if (script_string_field(L, "big_number", &text)) {
+        fc_resp_put_big_number(out, text.p, text.n);
+        return;
+    }
+    if (push_field(L, "verbatim_string", LUA_TTABLE) && put_verbatim(L, out))
+        return;
     bool is_map = push_field(L, "map", LUA_TTABLE);
     if (is_map || push_field(L, "set", LUA_TTABLE)) {
         put_pairs(L, out, is_map, depth);

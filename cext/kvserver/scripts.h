@@ -50,6 +50,7 @@ struct scripts {
     bool reported_busy;
 
     /* The script that is running. */
+    client *client;
     uint32_t slot; /* In a cluster: of its declared keys. */
     bool read_only;
     uint64_t random;   /* the state of math.random */
@@ -64,7 +65,7 @@ scripts *scripts_of(server *s);
 void script_yield_if_due(scripts *x);
 /* Executes a command of the keyspace for the script, and records it if it changes anything. `out` must be empty. */
 void script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out);
-/* Records a PUBLISH command, which is executed after the commit. */
+/* Records a PUBLISH or SPUBLISH command, which is executed after the commit. */
 void script_publish(scripts *x, const fc_slice *args);
 /* Replies to SCRIPT KILL. */
 void script_kill(server *s);

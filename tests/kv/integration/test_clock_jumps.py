@@ -164,6 +164,8 @@ def test_cluster_outvotes_the_wrong_clock_of_its_leader(
         clock.set(offset)
         eventually(lambda: "the node uses the cluster's time" in trouble(leader), "the report")
         assert 0 < run("TTL", "session") <= HOUR
+        for now in run("TIME")[0], run("EVAL", "return redis.call('time')[1]", 1, "session"):
+            assert abs(int(now) - time.time()) < HOUR
         expires_on_time(run, "during")
         expires_on_time(run, "free:during")
         clock.set(0)

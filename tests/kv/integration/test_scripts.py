@@ -1,5 +1,6 @@
 """Lua scripts behave as in a real Redis, are isolated from each other, and cannot harm the server."""
 
+import contextlib
 import random
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,6 +22,8 @@ SCRIPTS = [
     "return {ok = 'fine'}",
     "return {err = 'MY bad'}",
     "return redis.status_reply('fine')",
+    "return {redis.error_reply('x').err, redis.error_reply('-MY x').err, redis.error_reply({}).err}",
+    "return {{big_number = '123'}, {verbatim_string = {format = 'txt', string = 'x'}}, {verbatim_string = {}}}",
     "return {true, false}",
     "return {}",
     "return {{double = 1.5}, {map = {a = {map = {b = 1}}}}, {set = {a = true}}, {map = 1}, 2}",
@@ -49,6 +52,10 @@ SCRIPTS = [
     "return {redis.call('keys', 'k*'), redis.call('dbsize'), redis.call('scan', 0, 'match', 'n', 'count', 100)}",
     "return {#redis.call('randomkey'), #redis.call('time'), redis.call('publish', 'nobody', 'x')}",
     "return redis.call('publish', 'nobody')",
+    "return {redis.call('ping'), redis.call('PING', 'x'), redis.call('echo', 1), redis.call('select', 0)}",
+    "return {redis.pcall('select', 99).err, redis.pcall('ping', 1, 2).err, redis.pcall('echo').err}",
+    "return {redis.call('spublish', 'nobody', 'x'), redis.call('pubsub', 'numsub', 'nobody')}",
+    "return {redis.pcall('multi').err, redis.pcall('eval', 'return 1', 0).err, redis.pcall('subscribe', 'c').err}",
     "redis.call('set', 'partial', 1) error('later')",
     "return redis.call('get', 'partial')",
     "redis.call('flushall') redis.call('set', 'only', 1) return redis.call('keys', '*')",
@@ -202,6 +209,16 @@ def test_scripts_in_pipelines_and_transactions(kv: KvProcess) -> None:
         client.script_flush()
         with pytest.raises(redis.exceptions.NoScriptError):
             client.evalsha(add.sha, 1, "sum", 1)
+
+
+def test_a_script_publishes_to_shard_channels(kv: KvProcess, client: "redis.Redis") -> None:
+    with Pending(kv, ("SSUBSCRIBE", "news"), ("PSUBSCRIBE", "n*")) as subscriber:
+        subscriber.reply(), subscriber.reply()
+        script = "return {redis.call('SPUBLISH', 'news', 'shard'), redis.call('spublish', 'none', 'x')}"
+        assert client.eval(script, 0) == [1, 0]
+        client.publish("news", "last")
+        assert subscriber.reply() == ("*", [("$", b"smessage"), ("$", b"news"), ("$", b"shard")])
+        assert subscriber.reply()[1][-1] == ("$", b"last")
 
 
 def test_a_transaction_can_load_the_script_that_it_calls(kv: KvProcess, client: "redis.Redis") -> None:
@@ -446,29 +463,38 @@ def test_a_crash_during_a_script_leaves_the_earlier_data(kv: KvProcess, client: 
 
 def test_effects_survive_a_restart_with_other_settings(tmp_path: Path) -> None:
     """Nothing that a script depended on exists at the restart: its cache, its addresses, its limits, or Lua itself."""
-    allocating = "local t={} for i=1,500000 do t[i]={i} end return redis.call('incr','n')"
+    allocating = "local t={} for i=1,500000 do t[i]={i} end return redis.call('incr',KEYS[1])"
+    padded = [f"return {number} --" + "x" * 1_900_000 for number in range(12)]
+    keys = "length", "address", "order", "library", "full-cache", "flushed-cache"
     node = KvProcess(tmp_path)
     try:
         with node.client() as client:
             client.set("big", "x" * 1_900_000)
             client.eval("redis.call('set','length',#redis.call('get','big'))", 0)
-            for number in range(12):
-                client.eval(f"return {number} --" + "x" * 1_900_000, 0)
-            assert client.eval(allocating, 0) == 1
-            client.script_flush()
-            assert client.eval(allocating, 0) == 2
             client.eval("redis.call('set','address',tostring({}))", 0)
             client.eval(
                 "local t={} for i=1,30 do t[{i}]=1 end for k in pairs(t) do redis.call('append','order',k[1]) end", 0
             )
-            before = client.mget("length", "n", "address", "order")
+            with contextlib.suppress(redis.ResponseError):
+                client.execute_command("EVAL_RO", "table.insert(math,'x')", 0)
+            client.eval("redis.call('set','library',#math)", 0)
+            for script in padded:
+                client.script_load(script)
+            with contextlib.suppress(redis.ResponseError):
+                client.eval(allocating, 1, "full-cache")
+            for script in padded:
+                client.eval(script, 0)
+            client.script_flush()
+            client.eval(allocating, 1, "flushed-cache")
+            before = {key: client.get(key) for key in keys}
         node.kill()
         node.file.write_text(
             node.file.read_text() + "limits: {request: 1MB, output: 1MB}\nscripting: {enabled: false}\n"
         )
         node.start()
         with node.client() as client:
-            assert all(before) and client.mget("length", "n", "address", "order") == before
+            assert {key: client.get(key) for key in keys} == before
+            assert all(before.values())
             for command in [
                 ("EVAL", "return 1", 0),
                 ("SCRIPT LOAD", "return 1"),

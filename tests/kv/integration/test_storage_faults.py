@@ -197,3 +197,28 @@ def test_full_disk_and_its_end_are_logged(tmp_path: Path) -> None:
                 assert client.set("again", "x" * 60_000)
         finally:
             node.kill()
+
+
+@pytest.mark.full
+def test_full_disk_admits_scripts_that_only_delete(tmp_path: Path) -> None:
+    delete = "return redis.call('del', KEYS[1])"
+    with SmallDisk(tmp_path / "disk", 128 << 20) as disk:
+        node = KvProcess(tmp_path, SMALL, data=disk.path)
+        try:
+            eventually((disk.path / "spare.tmp").exists, "the log's reserve")
+            disk.fill()
+            with node.client() as client:
+                client.mset({"kept": 1, "alone": 1, "queued": 1})
+                with pytest.raises(redis.ResponseError, match="disk is full"):
+                    for number in range(2000):
+                        client.set(str(number), "x" * 60_000)
+                with pytest.raises(redis.ResponseError, match="disk is full"):
+                    client.eval("redis.call('del', 'kept') redis.pcall('set', 'new', 1)", 0)
+                assert client.eval(delete, 1, "alone") == 1
+                assert client.pipeline().eval(delete, 1, "queued").execute() == [1]
+            node.kill()
+            node.start()
+            with node.client() as client:
+                assert client.mget("kept", "new", "alone", "queued") == ["1", None, None, None]
+        finally:
+            node.kill()
