@@ -21,6 +21,8 @@ in the same run; the median of all runs' quotients. 64 greenlets also wait for e
 longer than a sync of a fast disk. syncs per put is the log's own count. Where there is strace, the kernel counts the
 fdatasync calls of durable puts in a process of their own, too: what is more are a segment's, a table's, a manifest's.
 
+--quick only checks that the benchmark runs. Its 20,000 puts coincide with our zero-filling of the log's spare files.
+
 DIR decides which disk is measured; the default is a folder under build/. /tmp may be memory.
 """
 

@@ -13,6 +13,9 @@
 #include "fc/disk.h"
 
 #define BYTES_UNDER_WAY (4u << 20) /* before a writer is made to wait: 2 ms of a disk that writes 2 GB/s */
+/* Linux sizes a folio of the page cache by the write that creates it, and ext4 visits all of its blocks on each later
+ * write. With folios of 1 MiB that was a quarter of the cost of appending a small record. */
+#define ZERO_WRITE_BYTES (64u << 10)
 
 typedef struct posix_disk {
     fc_disk disk;
@@ -22,6 +25,7 @@ typedef struct posix_disk {
 typedef struct posix_file {
     fc_file file;
     int fd;
+    pid_t locked_by; /* The process that locked the file, or 0. */
 } posix_file;
 
 static int dir_of(fc_disk *d)
@@ -46,7 +50,7 @@ static int wrap(fc_disk *d, int fd, fc_file **out)
         close(fd);
         return -ENOMEM;
     }
-    *f = (posix_file){{d}, fd};
+    *f = (posix_file){{d}, fd, 0};
     *out = &f->file;
     return 0;
 }
@@ -133,7 +137,10 @@ static int posix_lock(fc_disk *d, const char *name, fc_file **out)
         close(fd);
         return error;
     }
-    return wrap(d, fd, out);
+    int error = wrap(d, fd, out);
+    if (error == 0)
+        ((posix_file *)*out)->locked_by = getpid();
+    return error;
 }
 
 static int64_t posix_free_bytes(fc_disk *d)
@@ -222,11 +229,12 @@ static int posix_allocate(fc_file *f, uint64_t size)
         if (errno != EINTR)
             return -errno;
     }
-    char *zeros = calloc(1, FC_DISK_PIECE);
+    char *zeros = calloc(1, ZERO_WRITE_BYTES);
     int error = zeros == NULL ? -ENOMEM : 0;
     for (uint64_t at = old; error == 0 && at < size; at += FC_DISK_PIECE) {
         size_t n = size - at < FC_DISK_PIECE ? size - at : FC_DISK_PIECE;
-        error = posix_write(f, zeros, n, at);
+        for (size_t done = 0; error == 0 && done < n; done += ZERO_WRITE_BYTES)
+            error = posix_write(f, zeros, n - done < ZERO_WRITE_BYTES ? n - done : ZERO_WRITE_BYTES, at + done);
         if (error == 0)
             error = posix_write_out(f, at, n);
     }
@@ -250,8 +258,12 @@ static int64_t posix_size(fc_file *f)
     return fstat(fd_of(f), &stat) < 0 ? -errno : (int64_t)stat.st_size;
 }
 
+/* Closing alone would leave a lock in place for as long as a forked child has the descriptor. */
 static void posix_close_file(fc_file *f)
 {
+    pid_t locked_by = ((posix_file *)f)->locked_by;
+    if (locked_by != 0 && locked_by == getpid())
+        fcntl(fd_of(f), F_OFD_SETLK, &(struct flock){.l_type = F_UNLCK, .l_whence = SEEK_SET});
     close(fd_of(f));
     free(f);
 }
