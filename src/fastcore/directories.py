@@ -9,7 +9,7 @@ import os
 import re
 from pathlib import Path
 
-__all__ = ["Format", "identify", "require"]
+__all__ = ["Format", "identify", "is_empty", "require"]
 
 AnyPath = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 
@@ -105,6 +105,15 @@ def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> 
         contents += f" such as {min((name for name in names if not NEUTRAL.fullmatch(name)), default='')!r}"
     message = f"this directory contains {contents}, not {expected.value}; nothing was changed. {advice}"
     raise error(errno.EBADMSG, message, os.fsdecode(path))
+
+
+def is_empty(directory: Path, ignore: str = "") -> bool:
+    """Return whether `directory` holds nothing but what a new volume may: `lost+found` and hidden files.
+
+    Args:
+        ignore: Another name that does not count.
+    """
+    return all(entry.name in ("lost+found", ignore) or entry.name.startswith(".") for entry in directory.iterdir())
 
 
 def _is_empty_log(directory: Path) -> bool:

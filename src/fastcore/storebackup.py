@@ -38,6 +38,7 @@ FORMAT = 1
 LIST = "backup.json"
 TABLES = "tables"
 LEAVING = "backup.leaving"  # the checkpoint that is copied, in the store's folder: links stay on its filesystem
+RESTORING = "restore.incomplete"  # Inside the target, which may be a mount point. A store does not open beside it.
 COPY_BYTES = 1 << 20
 # Of a table's end, where its index and its properties are; with size and time of its making it tells tables apart that
 # have the same number, as those of a store that was restored and went another way.
@@ -136,7 +137,8 @@ def _read(path: Path, number: int) -> dict[str, Any]:
         text = f"the list of backup {number} is damaged; delete the directory {file.parent}, and use another backup"
         raise CorruptionError(errno.EBADMSG, text, str(file))
     if content["format"] != FORMAT:
-        raise StoreError(errno.ENOTSUP, f"backup {number} was made by a later version of fastcore", str(file))
+        text = f"backup {number} was made by a later version of fastcore; use that version, or another backup"
+        raise StoreError(errno.ENOTSUP, text, str(file))
     return content
 
 
@@ -238,11 +240,13 @@ def _write_list(root: Path, number: int, source: Path, content: dict[str, Any]) 
 def restore(
     path: Where, target: Where, number: int | None = None, *, verify: bool = True, progress: Progress | None = None
 ) -> Backup:
-    """Make a store of a backup, of the newest unless a number is given.
+    """Create a store from a backup, by default the newest.
 
-    target: where nothing is yet, or an empty folder. It is there when all of it is.
-    verify: look at every block of it first; CorruptionError when one is damaged, and there is no store then.
-    progress: called with bytes that have been copied, and bytes to copy in all."""
+    Args:
+        target: A directory that is absent or empty. It may be the root of a new volume.
+        verify: Check every block first. A damaged backup then raises CorruptionError and creates no store.
+        progress: Called with the bytes copied so far and the total.
+    """
     root, goal = Path(path), Path(target).absolute()
     numbers = _numbers(root)
     if not numbers or number not in (None, *numbers):
@@ -250,26 +254,37 @@ def restore(
         raise MissingError(
             errno.ENOENT, "no such backup" if number is None else f"no backup {number}: {there}", str(root)
         )
-    if goal.exists() and (not goal.is_dir() or any(goal.iterdir())):
-        raise ExistsError(
-            errno.EEXIST, "there is something already; a backup is restored to where nothing is", str(goal)
-        )
+    existed = goal.exists()
+    if existed and not (goal.is_dir() and directories.is_empty(goal, ignore=RESTORING)):
+        raise ExistsError(errno.EEXIST, "the target is not empty; restore into a new or empty directory", str(goal))
     content = _read(root, number or numbers[-1])
-    made = goal.with_name(goal.name + ".restoring")
+    made = goal / RESTORING
+    goal.mkdir(0o700, parents=True, exist_ok=True)
     shutil.rmtree(made, ignore_errors=True)
-    made.mkdir(0o700, parents=True)
+    made.mkdir(0o700)
     try:
         _fill(root, number or numbers[-1], content, made, progress)
         if verify:
             _check(made)
-        if goal.exists():
-            goal.rmdir()
-        made.rename(goal)
     except BaseException:
         shutil.rmtree(made, ignore_errors=True)
+        if not existed:
+            with contextlib.suppress(OSError):
+                goal.rmdir()
         raise
+    _move_up(made)
     _sync(goal.parent)
     return _of(number or numbers[-1], content)
+
+
+def _move_up(made: Path) -> None:
+    """Move a store's files to the parent directory. Tables go first and CURRENT last, so that a part does not open."""
+    for file in sorted(made.iterdir(), key=lambda file: (file.name == "CURRENT", not _is_table(file.name))):
+        if file.name == "CURRENT":
+            _sync(made.parent)
+        file.rename(made.parent / file.name)
+    made.rmdir()
+    _sync(made.parent)
 
 
 def _fill(root: Path, number: int, content: dict[str, Any], made: Path, progress: Progress | None) -> None:

@@ -138,12 +138,24 @@ def test_what_was_answered_before_is_in_it(alone: KvProcess, tmp_path: Path) -> 
 
 
 @pytest.mark.full
+def test_backup_needs_an_empty_directory_or_a_new_volume(alone: KvProcess, tmp_path: Path) -> None:
+    (tmp_path / "volume" / "lost+found").mkdir(parents=True)
+    with alone.client() as client:
+        fill(client)
+        done("backup", tmp_path / "volume", "--port", alone.port)
+        again = fastcore("backup", tmp_path / "volume", "--port", alone.port)
+        assert again.returncode == 1 and "use a new directory for each backup" in again.stderr
+        done("backup", tmp_path / "new", "--port", alone.port)
+        client.flushall()
+        done("restore", tmp_path / "volume", "--port", alone.port)
+        check(client)
+
+
+@pytest.mark.full
 def test_damage_is_found_before_anything_is_restored(alone: KvProcess, tmp_path: Path) -> None:
     with alone.client() as client:
         fill(client)
         done("backup", tmp_path / "backup", "--port", alone.port)
-        again = fastcore("backup", tmp_path / "backup", "--port", alone.port)
-        assert again.returncode == 1 and "has files already" in again.stderr
         assert "sound" in done("backup", "--verify", tmp_path / "backup")
         file = tmp_path / "backup/0.copy"
         data = bytearray(file.read_bytes())

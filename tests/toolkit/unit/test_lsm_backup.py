@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from fastcore import storebackup
-from fastcore.lsm import CorruptionError, ExistsError, LockedError, MissingError, Store
+from fastcore.lsm import CorruptionError, ExistsError, LockedError, MissingError, Store, StoreError
 from fastcore.storebackup import backup, backups, purge, restore
 from fastcore.storecheck import verify
+from tests.support.small_disk import SmallDisk
 
 OPTIONS = {"memtable_bytes": 256 << 10, "segment_bytes": 1 << 20}
 
@@ -207,3 +208,56 @@ def test_refusals(store, root, tmp_path):
     with storebackup._locked(root), pytest.raises(LockedError, match="already"):
         backup(store, root)
     backup(store, root)
+
+
+def test_restore_into_root_of_new_volume(store, root, tmp_path):
+    fill(store, 0, 10)
+    backup(store, root)
+    with SmallDisk(tmp_path / "volume", 16 << 20) as disk:
+        mount_point = disk.path.parent
+        disk.path.rename(mount_point / "lost+found")
+        restore(root, mount_point)
+        assert content(mount_point)["users"] == [(b"last", b"10")]
+        assert (mount_point / "lost+found").is_dir()
+        with pytest.raises(ExistsError, match="restore into a new or empty directory"):
+            restore(root, mount_point)
+
+
+def test_interrupted_restore_does_not_open_and_can_be_run_again(store, root, tmp_path, monkeypatch):
+    fill(store, 0, 10)
+    backup(store, root)
+    target, rename = tmp_path / "target", Path.rename
+    crashed: list[Path] = []
+
+    def copy_then_rename(source: Path, destination: Path) -> Path:
+        crashed.append(shutil.copytree(target, tmp_path / f"crashed{len(crashed)}"))
+        return rename(source, destination)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(Path, "rename", copy_then_rename)
+        restore(root, target)
+    assert crashed
+    for path in crashed:
+        with pytest.raises(StoreError):
+            open_store(path)
+        for entry in path.iterdir():
+            shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+        restore(root, path)
+        assert content(path)["users"] == [(b"last", b"10")]
+
+
+def test_another_backup_restores_when_one_is_incomplete_or_of_a_later_version(store, root, tmp_path, monkeypatch):
+    fill(store, 0, 10)
+    backup(store, root)
+    backup(store, root)
+    (root / "2" / "CURRENT").unlink()
+    with monkeypatch.context() as later_version:
+        later_version.setattr(storebackup, "FORMAT", storebackup.FORMAT + 1)
+        backup(store, root)
+        restore(root, tmp_path / "by that version")
+    with pytest.raises(StoreError, match="later version of fastcore; use that version, or another backup"):
+        restore(root, tmp_path / "new")
+    with pytest.raises(CorruptionError, match="is missing; restore another backup"):
+        restore(root, tmp_path / "new", 2)
+    restore(root, tmp_path / "new", 1)
+    assert content(tmp_path / "new") == content(tmp_path / "by that version")

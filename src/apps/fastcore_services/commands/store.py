@@ -408,10 +408,10 @@ def _add_restore(actions: "argparse._SubParsersAction[argparse.ArgumentParser]")
   fastcore store restore /mnt/backups/app /var/lib/app/store             the newest
   fastcore store restore /mnt/backups/app /var/lib/app/store --number 12
 
-All of it is looked at before it gets its name, unless --no-verify is given."""
+Every block is checked first, unless --no-verify is given."""
     parser = _action(actions, "restore", "Make a store of a backup.", examples, _restore)
     parser.add_argument("backups", metavar="BACKUPS", help="the folder of backups")
-    parser.add_argument("path", metavar="PATH", help="where nothing is yet")
+    parser.add_argument("path", metavar="PATH", help="a new or empty directory, such as the root of a new volume")
     parser.add_argument("--number", type=_positive, metavar="N", help="which one (the newest)")
     parser.add_argument("--no-verify", action="store_true", help="even if it is damaged: to repair it then")
 

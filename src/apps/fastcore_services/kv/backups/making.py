@@ -4,6 +4,7 @@ import errno
 import time
 from pathlib import Path
 
+from fastcore import directories
 from fastcore.resp import ReplyError
 from fastcore_services.kv.backups import available
 from fastcore_services.kv.backups.calling import PASSING, SLOTS, Connection, Store
@@ -14,10 +15,12 @@ LOOK_SECONDS = 0.05
 
 
 def make(store: Store, folder: Path, progress: Progress = lambda done, total: None) -> Backup:
-    """folder: made if it is absent; what has files is refused. Raises OSError and ReplyError."""
+    """Back up `store` into `folder`, which must be absent or empty. Raises OSError and ReplyError."""
     folder.mkdir(0o700, parents=True, exist_ok=True)
-    if any(folder.iterdir()):
-        raise FileExistsError(errno.EEXIST, "the folder has files already: a backup gets one of its own", str(folder))
+    if not directories.is_empty(folder):
+        raise FileExistsError(
+            errno.EEXIST, "the directory is not empty; use a new directory for each backup", str(folder)
+        )
     created = time.time()
     for first, _, _ in store.leaders:  # so that all nodes begin
         store.ask(first, "BACKUP", "BEGIN", first)
