@@ -58,7 +58,7 @@ static int salvaged_range(void *ctx, const fc_range *range)
 static void salvaged_loss(void *ctx, const fc_salvage_loss *loss)
 {
     salvaged *s = ctx;
-    must(loss->what && loss->bytes > 0);
+    must(loss->what && (loss->bytes > 0 || !loss->to_known)); /* A missing end has no bytes. */
     s->bytes += loss->bytes;
 }
 

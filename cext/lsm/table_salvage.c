@@ -17,7 +17,7 @@ struct fc_table_salvage {
     uint64_t size, id, data_bytes;
     const fc_codecs *codecs;
     table_footer footer;
-    bool footer_known, index_known, ranges_given;
+    bool footer_known, index_known, ranges_given, end_reported;
     table_index index;
     fc_slice ranges;
     uint32_t next;    /* with an index: block */
@@ -282,6 +282,7 @@ static int step_searching(fc_table_salvage *s, const fc_salvage_sink *sink)
         } else if (answer == 0 && !s->footer_known) { /* range deletions may lie here, of any keys */
             lost.what = "nothing sound from here on: entries, and range deletions if there were any";
             lost.from_known = false;
+            s->end_reported = true;
         }
         sink->loss(sink->ctx, &lost);
     }
@@ -323,5 +324,11 @@ int fc_table_salvage_step(fc_table_salvage *s, const fc_salvage_sink *sink)
     }
     if (s->index_known)
         return s->next < s->index.n ? step_indexed(s, sink) : 0;
-    return s->at < s->data_bytes ? step_searching(s, sink) : 0;
+    if (s->at < s->data_bytes)
+        return step_searching(s, sink);
+    if (!s->footer_known && !s->end_reported) { /* The file is empty, or was cut off between two blocks. */
+        s->end_reported = true;
+        sink->loss(sink->ctx, &(fc_salvage_loss){.offset = s->at, .what = "the end of the table is missing"});
+    }
+    return 0;
 }

@@ -1,18 +1,21 @@
 """Incomplete and damaged stores are refused, and the advice in each error works."""
 
 import errno
+import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
 from fastcore import lsm, wal
-from fastcore.disk import SimDisk
+from fastcore.disk import Disk, SimDisk
 from fastcore_services.cli import main
+from tests.support.forks import child
 from tests.support.log_damage import flip_bit_in
 from tests.support.toolkit.lsm_stores import SMALL
 
@@ -85,6 +88,22 @@ def test_missing_metadata_or_table_is_refused_and_repairable(path: Path, pattern
     (file,) = path.glob(pattern)
     file.unlink()
     assert refuse_then_repair(path, file.name) == FLUSHED | LOGGED  # The log still has the table's keys.
+
+
+@pytest.mark.parametrize("blocks", [0, 1])
+def test_repair_reports_loss_of_table_cut_between_blocks(blocks: int, tmp_path: Path) -> None:
+    with lsm.Store(tmp_path, **OPTIONS) as store:
+        for key, value in LOGGED.items():
+            store.put(key, value)
+        store.checkpoint(tmp_path / "without log")
+    (table,) = (tmp_path / "without log").glob("*.tbl")
+    data = bytearray(table.read_bytes())
+    data[6000] ^= 1
+    table.write_bytes(data)
+    second_block = lsm.verify(table.parent).problems[0].offset
+    table.write_bytes(data[: blocks * second_block])
+    (loss,) = lsm.repair(table.parent).losses
+    assert (loss.file, loss.offset, loss.last) == (table.name, blocks * second_block, max(LOGGED))
 
 
 def test_truncated_manifest_is_refused_and_repairable(tmp_path: Path) -> None:
@@ -208,6 +227,52 @@ def test_advice_for_locked_store_works(path: Path, tmp_path: Path, capsys: pytes
         assert store.verify().sound and store.backup(tmp_path / "backups").number == 1
         store.checkpoint(tmp_path / "checkpoint")
     assert command("verify", path) == 0
+
+
+def test_advice_for_missing_existing_locked_and_closed_store_works(tmp_path: Path) -> None:
+    with pytest.raises(lsm.MissingError, match="open it with create_if_missing=True"):
+        lsm.Store(tmp_path, create_if_missing=False, **OPTIONS)
+    with lsm.Store(tmp_path, create_if_missing=True, **OPTIONS) as store:
+        store.put(b"k", b"v")
+        with pytest.raises(lsm.LockedError, match="close it in the process that has it open"):
+            lsm.Store(tmp_path, **OPTIONS)
+    with pytest.raises(lsm.ClosedError, match="open it anew"):
+        store.get(b"k")
+    with pytest.raises(lsm.ExistsError, match="open it with error_if_exists=False"):
+        lsm.Store(tmp_path, error_if_exists=True, **OPTIONS)
+    with lsm.Store(tmp_path, error_if_exists=False, **OPTIONS) as store:
+        assert store.get(b"k") == b"v"
+
+
+@pytest.mark.parametrize("module", [lsm, wal], ids=["store", "log"])
+def test_forked_child_can_open_the_directory_after_the_parent_closed_it(module: ModuleType, tmp_path: Path) -> None:
+    open_directory = lsm.Store if module is lsm else wal.Log
+    inherited = open_directory(tmp_path, segment_bytes=65536)
+    reader, writer = os.pipe()
+    if (pid := os.fork()) == 0:
+        status = 1
+        try:
+            os.close(writer)
+            with pytest.raises(module.ForkedError, match="open it anew there or here, after it was closed"):
+                inherited.sync()
+            os.read(reader, 1)
+            open_directory(tmp_path, segment_bytes=65536).close()
+            status = 0
+        finally:
+            os._exit(status)
+    try:
+        inherited.close()
+        open_directory(tmp_path, segment_bytes=65536).close()
+    finally:
+        os.close(reader)
+        os.close(writer)
+        wait_status = os.waitpid(pid, 0)[1]
+    assert wait_status == 0
+
+
+def test_forked_child_does_not_release_the_parents_lock(tmp_path: Path) -> None:
+    with Disk(tmp_path) as disk, disk.lock("LOCK") as lock:
+        assert child(lambda: (lock.close(), disk.lock("LOCK")), BlockingIOError) == 0
 
 
 def test_read_only_store_works_after_fixing_disk_and_reopening() -> None:
