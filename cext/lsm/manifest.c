@@ -148,7 +148,7 @@ static int slurp(fc_disk *disk, const char *name, uint64_t most, bytes *out, fc_
     if (size < 0)
         error = (int)size;
     else if ((uint64_t)size > most)
-        error = damaged(r, FC_MANIFEST_EFORMAT, 0, "larger than any file of its kind");
+        error = damaged(r, FC_MANIFEST_ECORRUPT, 0, "larger than any file of its kind");
     else if (!bytes_reserve(out, (size_t)size + 1))
         error = -ENOMEM;
     else
@@ -182,6 +182,8 @@ static int give_items(fc_slice edit, fc_manifest_item_fn fn, void *ctx)
 
 static int read_records(fc_slice file, uint64_t number, fc_manifest_item_fn fn, void *ctx, fc_manifest_report *r)
 {
+    if (file.n >= MANIFEST_HEADER && manifest_is_other_version(file.p))
+        return damaged(r, FC_MANIFEST_EFORMAT, 0, "a later version");
     if (file.n < MANIFEST_HEADER || !manifest_is_header(file.p, number))
         return damaged(r, FC_MANIFEST_ECORRUPT, 0, "no manifest of this number begins here");
     uint64_t at = r->bytes = MANIFEST_HEADER;

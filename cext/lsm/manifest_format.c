@@ -42,6 +42,12 @@ bool manifest_is_header(const char in[MANIFEST_HEADER], uint64_t number)
     return memcmp(in, right, MANIFEST_HEADER) == 0;
 }
 
+bool manifest_is_other_version(const char in[MANIFEST_HEADER])
+{
+    return memcmp(in, MANIFEST_MAGIC, 5) == 0 && memcmp(in, MANIFEST_MAGIC, 8) != 0 &&
+           fc_get32(in + 20) == fc_crc32c_mask(fc_crc32c(0, in, 20));
+}
+
 /*  0 checksum of the rest, 4 length, 8 batch, 12 type, 13 three bytes of the checksum of 4 to 13, 16 payload */
 static uint32_t check_of(const char *p, uint64_t number, uint64_t offset)
 {

@@ -27,6 +27,8 @@ static inline uint64_t manifest_record_bytes(uint64_t length)
 
 void manifest_put_header(char out[MANIFEST_HEADER], uint64_t number);
 bool manifest_is_header(const char in[MANIFEST_HEADER], uint64_t number);
+/* Return whether this is an intact header with another version in its magic. */
+bool manifest_is_other_version(const char in[MANIFEST_HEADER]);
 /* Completes the record whose payload lies at out + MANIFEST_RECORD. */
 void manifest_seal(char *out, uint64_t number, uint64_t offset, manifest_head head);
 /* The record at p, with n bytes behind p. */

@@ -40,7 +40,7 @@ int table_get_footer(const char in[TABLE_FOOTER], uint64_t file_bytes, table_foo
 {
     *what = "no table ends here";
     if (memcmp(in + 56, TABLE_MAGIC, 8) != 0)
-        return FC_TABLE_EFORMAT;
+        return FC_TABLE_ECORRUPT;
     *what = "the footer's checksum is wrong";
     if (fc_get32(in + 52) != fc_crc32c_mask(fc_crc32c(0, in, 52)))
         return FC_TABLE_ECORRUPT;

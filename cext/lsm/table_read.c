@@ -85,10 +85,8 @@ static int open_footer(fc_table *t, table_footer *f)
     int64_t size = fc_file_size(t->file);
     if (size < 0)
         return (int)size;
-    if (size < (int64_t)TABLE_FOOTER) {
-        table_damaged(t, 0, "too short for a table");
-        return FC_TABLE_EFORMAT;
-    }
+    if (size < (int64_t)TABLE_FOOTER)
+        return table_damaged(t, 0, "too short for a table");
     uint64_t at = (uint64_t)size - TABLE_FOOTER;
     int error = fc_file_read(t->file, bytes, sizeof bytes, at);
     if (error < 0)
@@ -294,13 +292,13 @@ const char *fc_table_strerror(int error)
     case FC_TABLE_ECORRUPT:
         return "a table is damaged";
     case FC_TABLE_EFORMAT:
-        return "not a table, or of a later version";
+        return "a table has the format of a later version";
     case FC_TABLE_EORDER:
         return "an entry that is not above the one before";
     case FC_TABLE_ESIZE:
         return "a key, value or table that is too large, or of an unknown type";
     case FC_TABLE_ECODEC:
-        return "a block is compressed by a library that is not on this machine";
+        return "the compression library of a table is missing; install liblz4.so.1 and libzstd.so.1, then open the store again";
     case FC_EWOULDREAD:
         return "the answer is on the disk";
     case FC_DISK_SHORT:

@@ -59,7 +59,7 @@ bool fc_store_damage(fc_store *s, fc_damage *out)
 
 int store_error_of(int error)
 {
-    return error == FC_TABLE_ECORRUPT || error == FC_TABLE_EFORMAT ? FC_STORE_ECORRUPT : error;
+    return error == FC_TABLE_ECORRUPT ? FC_STORE_ECORRUPT : error == FC_TABLE_EFORMAT ? FC_STORE_EFORMAT : error;
 }
 
 bool store_alive(fc_store *s) { return s->lock_file && fc_file_size(s->lock_file) >= 0; }

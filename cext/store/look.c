@@ -92,24 +92,21 @@ static void tell(store_look *l, fc_problem_kind kind, uint64_t offset, const cha
 {
     l->problems++;
     l->missing = l->missing || kind == FC_PROBLEM_MISSING;
-    l->unreadable = l->unreadable || kind == FC_PROBLEM_UNREADABLE;
     if (l->fn)
         l->fn(l->ctx, kind, l->name, offset, what);
 }
 
-/* 0 when the error is the table's own and has been told, else the error. */
+/* Report a damaged or missing table and return 0. Other errors, such as a later format or a missing codec, are returned. */
 static int tell_error(store_look *l, int error, const fc_damage *damage)
 {
-    if (error == FC_TABLE_ECORRUPT || error == FC_TABLE_EFORMAT)
+    if (error == FC_TABLE_ECORRUPT)
         tell(l, FC_PROBLEM_DAMAGE, damage->offset, damage->what ? damage->what : fc_table_strerror(error));
     else if (error == FC_DISK_SHORT || error == -EIO)
         tell(l, FC_PROBLEM_DAMAGE, damage->offset, "the disk cannot read it");
-    else if (error == FC_TABLE_ECODEC)
-        tell(l, FC_PROBLEM_UNREADABLE, damage->offset, fc_table_strerror(error));
     else if (error == -ENOENT)
         tell(l, FC_PROBLEM_MISSING, 0, "a table that the manifest names is not there");
     else
-        return error;
+        return store_error_of(error);
     return 0;
 }
 
@@ -128,7 +125,7 @@ int store_look_open(store_look *l, fc_disk *disk, const fc_codecs *codecs, uint6
     l->table = NULL;
     l->check = (fc_table_check){0};
     l->problems = 0;
-    l->missing = l->unreadable = false;
+    l->missing = false;
     int error = fc_table_open(disk, l->name, NULL, codecs, &damage, &l->table);
     if (error < 0) {
         l->table = NULL;
@@ -163,7 +160,7 @@ int store_look_step(store_look *l)
         l->check.block++;
         l->check.damaged++;
     }
-    return answer == FC_TABLE_ECODEC ? 0 : !l->check.over;
+    return !l->check.over;
 }
 
 void store_look_close(store_look *l)

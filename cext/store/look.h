@@ -32,7 +32,7 @@ typedef struct store_look {
     fc_table_check check;
     char name[STORE_NAME];
     uint64_t problems;
-    bool missing, unreadable; /* what kinds there were */
+    bool missing;
     store_problem_fn fn; /* may be NULL */
     void *ctx;
 } store_look;

@@ -170,8 +170,6 @@ static int judge(fc_store_repair *r, bool there)
         return error < 0 ? error : next_item(r);
     }
     store_look_close(&r->look);
-    if (r->look.unreadable) /* not damaged: the library it is compressed with is missing */
-        return FC_TABLE_ECODEC;
     if (!there) {
         error = lose_table(r, "the table is missing");
         return error < 0 ? error : next_item(r);

@@ -41,7 +41,7 @@ struct fc_store_check {
 static void tell(void *ctx, fc_problem_kind kind, const char *name, uint64_t offset, const char *what)
 {
     fc_store_check *c = ctx;
-    uint64_t *counts[] = {&c->report.damages, &c->report.missing, &c->report.unreadable, &c->report.leftovers};
+    uint64_t *counts[] = {&c->report.damages, &c->report.missing, &c->report.leftovers};
     ++*counts[kind - FC_PROBLEM_DAMAGE];
     if (c->problems_n == FC_PROBLEMS_MAX)
         return;
@@ -80,11 +80,11 @@ static int read_manifest(fc_store_check *c)
             tell(c, FC_PROBLEM_DAMAGE, r.damage.name, r.bytes, STORE_MANIFEST_TRUNCATED);
     } else if (error == -ENOENT) {
         tell(c, FC_PROBLEM_MISSING, "CURRENT", 0, "nothing says which manifest counts");
-    } else if (error == FC_MANIFEST_ECORRUPT || error == FC_MANIFEST_EFORMAT || error == -EIO) {
+    } else if (error == FC_MANIFEST_ECORRUPT || error == -EIO) {
         tell(c, FC_PROBLEM_DAMAGE, r.damage.name, r.damage.offset,
              r.damage.what ? r.damage.what : "the disk cannot read it");
     } else {
-        return error;
+        return error == FC_MANIFEST_EFORMAT ? FC_STORE_EFORMAT : error;
     }
     if (error < 0)
         inventory_clear(&c->inventory);

@@ -49,7 +49,7 @@ int store_table_open(fc_store *s, uint64_t number, fc_damage *damage, store_tabl
         error = FC_STORE_ECORRUPT;
     }
     free(t);
-    return error == FC_TABLE_ECORRUPT || error == FC_TABLE_EFORMAT ? FC_STORE_ECORRUPT : error;
+    return store_error_of(error);
 }
 
 void store_remove_file(fc_store *s, const char *name)

@@ -188,7 +188,7 @@ static inline fc_store_check_report check_store(fc_disk *disk)
     return report;
 }
 
-static inline bool is_sound(const fc_store_check_report *r) { return r->damages + r->missing + r->unreadable == 0; }
+static inline bool is_sound(const fc_store_check_report *r) { return r->damages + r->missing == 0; }
 
 static inline void note_losses(const fc_store_repair *r, model *m)
 {

@@ -125,7 +125,7 @@ static void test_each_byte(void)
         fc_wal_scan_report report = scan(disk, 0, &s);
         fc_wal *w;
         int error = fc_wal_open(disk, &o, &w);
-        CHECK((error == FC_WAL_ECORRUPT) == (s.damages > 0) || error == FC_WAL_EFORMAT);
+        CHECK((error == FC_WAL_ECORRUPT) == (s.damages > 0));
         if (error == FC_WAL_ECORRUPT) {
             fc_wal_report opened;
             fc_wal_get_report(w, &opened);

@@ -70,12 +70,13 @@ void wal_encode_segment(char out[WAL_HEADER], wal_extent e)
 
 int wal_decode_segment(const char in[WAL_HEADER], uint64_t base, wal_extent *out)
 {
+    if (memcmp(in, MAGIC, 5) != 0 || get32(in + 28) != fc_crc32c_mask(fc_crc32c(0, in, 28)))
+        return FC_WAL_ECORRUPT;
     if (memcmp(in, MAGIC, 8) != 0)
-        return memcmp(in, MAGIC, 5) == 0 ? FC_WAL_EFORMAT : FC_WAL_ECORRUPT;
+        return FC_WAL_EFORMAT;
     *out = (wal_extent){get64(in + 8), get64(in + 16), get32(in + 24)};
-    bool right = get32(in + 28) == fc_crc32c_mask(fc_crc32c(0, in, 28)) && out->base == base &&
-                 base <= WAL_POSITION_MAX && out->size >= WAL_SEGMENT_MIN && out->size <= WAL_SEGMENT_MAX &&
-                 out->size % WAL_ALIGN == 0;
+    bool right = out->base == base && base <= WAL_POSITION_MAX && out->size >= WAL_SEGMENT_MIN &&
+                 out->size <= WAL_SEGMENT_MAX && out->size % WAL_ALIGN == 0;
     return right ? 0 : FC_WAL_ECORRUPT;
 }
 

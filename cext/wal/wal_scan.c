@@ -5,7 +5,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/crc32c.h"
 #include "wal_state.h"
 
 struct fc_wal_scan {
@@ -158,8 +157,6 @@ static int read_header(fc_wal_scan *s, size_t i, fc_wal_damage_fn fn, void *ctx)
     if (p == NULL)
         return -ENOMEM;
     int error = wal_decode_segment(p, base, e);
-    if (error == FC_WAL_EFORMAT && number(p + 28) != fc_crc32c_mask(fc_crc32c(0, p, 28)))
-        error = FC_WAL_ECORRUPT;
     if (error < 0) {
         uint64_t size = s->file_bytes[i] & ~(uint64_t)(WAL_ALIGN - 1);
         size = size > WAL_SEGMENT_MAX ? WAL_SEGMENT_MAX : size < WAL_HEADER ? WAL_HEADER : size;

@@ -60,10 +60,11 @@ class ForkedError(StoreError, RuntimeError):
 
 
 REPAIR_ADVICE = "run `fastcore store repair` on this directory to recover the rest, or restore a backup"
+FORMAT_ADVICE = "use the version of fastcore that wrote it, or another directory"
 
 cdef dict KINDS = {
     FC_STORE_ECORRUPT: (CorruptionError, errno.EBADMSG, REPAIR_ADVICE),
-    FC_STORE_EFORMAT: (FormatError, errno.EBADMSG, "use the version of fastcore that wrote it, or another directory"),
+    FC_STORE_EFORMAT: (FormatError, errno.EBADMSG, FORMAT_ADVICE),
     FC_STORE_ELOCKED: (LockedError, errno.EBUSY, "close it in the process that has it open"),
     FC_STORE_ECLOSED: (ClosedError, errno.EBADF, "open it anew"),
     FC_STORE_EBUSY: (StoreError, errno.EAGAIN, "try again"),

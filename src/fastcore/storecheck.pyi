@@ -8,7 +8,7 @@ from fastcore.lsm import Store
 __all__ = ["CheckReport", "Loss", "Problem", "RepairReport", "repair", "verify"]
 
 class Problem(NamedTuple):
-    kind: Literal["damage", "missing", "unreadable", "leftover"]
+    kind: Literal["damage", "missing", "leftover"]
     file: str
     offset: int
     what: str

@@ -25,7 +25,7 @@ cimport cython
 from fastcore.disk cimport Disk, fc_disk
 from fastcore.lsm cimport (FC_STORE_ECORRUPT, FC_STORE_EFORMAT, FC_STORE_ELOCKED, FC_STORE_EMISSING, Core, Store, fc_damage,
                            fc_store, fc_store_strerror)
-from fastcore.wal cimport fc_slice, off_the_hub
+from fastcore.wal cimport FC_WAL_EFORMAT, fc_slice, off_the_hub
 
 __all__ = ["CheckReport", "Loss", "Problem", "RepairReport", "repair", "verify"]
 
@@ -40,7 +40,6 @@ cdef extern from "fc/store_check.h" nogil:
     enum:
         FC_PROBLEM_DAMAGE
         FC_PROBLEM_MISSING
-        FC_PROBLEM_UNREADABLE
         FC_PROBLEM_LEFTOVER
     ctypedef struct fc_problem:
         int kind
@@ -49,7 +48,7 @@ cdef extern from "fc/store_check.h" nogil:
         pass
     ctypedef struct fc_store_check_report:
         uint64_t bytes_done, bytes, keyspaces, tables, blocks, entries, log_records, log_torn_bytes
-        uint64_t damages, missing, unreadable, leftovers
+        uint64_t damages, missing, leftovers
         bint manifest
     int fc_store_check_open(fc_disk *disk, fc_store_check **out)
     int fc_store_check_live(fc_store *s, fc_store_check **out)
@@ -80,8 +79,8 @@ cdef extern from "fc/store_check.h" nogil:
 Problem = namedtuple("Problem", ["kind", "file", "offset", "what"])
 Problem.__doc__ = """Something that was found: what it is, in which file, where in it.
 
-kind: "damage", bytes that are not what was written; "missing", a file that ought to be there; "unreadable", not to be judged
-on this machine; "leftover", a file that nothing refers to, which is no harm."""
+kind: "damage", bytes that are not what was written; "missing", a file that ought to be there;
+"leftover", a file that nothing refers to, which is no harm."""
 
 _CheckReport = namedtuple("_CheckReport", ["bytes", "keyspaces", "tables", "blocks", "entries", "log_records", "log_torn_bytes",
                                            "manifest", "damages", "problems"])
@@ -98,7 +97,7 @@ class CheckReport(_CheckReport):
 
     @property
     def sound(self):
-        """Nothing is damaged, missing or unreadable."""
+        """Nothing is damaged or missing."""
         return self.damages == 0
 
 
@@ -116,8 +115,7 @@ changed: False when there was nothing to repair. tables_salvaged: damaged ones w
 log_records: read from the log into tables. keyspaces_rebuilt: whose tables were all merged anew.
 moved: where the files are that were damaged or replaced, in the store's folder."""
 
-cdef dict PROBLEMS = {FC_PROBLEM_DAMAGE: "damage", FC_PROBLEM_MISSING: "missing", FC_PROBLEM_UNREADABLE: "unreadable",
-                      FC_PROBLEM_LEFTOVER: "leftover"}
+cdef dict PROBLEMS = {FC_PROBLEM_DAMAGE: "damage", FC_PROBLEM_MISSING: "missing", FC_PROBLEM_LEFTOVER: "leftover"}
 
 # How long the GIL is let go of between two looks at signals and calls of `progress`.
 cdef uint64_t TURN_NS = 50_000_000
@@ -131,8 +129,10 @@ cdef object error_of(int error, object place):
         return lsm.LockedError(errno.EBUSY, f"{text}; close it there first", place)
     if error == FC_STORE_EMISSING:
         return lsm.MissingError(errno.ENOENT, text, place)
-    if error == FC_STORE_EFORMAT:
-        return lsm.FormatError(errno.EBADMSG, text, place)
+    if error == FC_STORE_EFORMAT or error == FC_WAL_EFORMAT:
+        return lsm.FormatError(errno.EBADMSG, f"{text}; {lsm.FORMAT_ADVICE}", place)
+    if error == FC_TABLE_ECODEC:
+        return lsm.StoreError(errno.ENOTSUP, text, place)
     if error == -errno.ENOSPC:
         return lsm.DiskFullError(errno.ENOSPC, f"{text}: repair needs about as much room as the damaged tables take", place)
     return lsm.StoreError(-error if -200 < error < 0 else errno.EIO, text, place)
@@ -184,7 +184,7 @@ cdef class Check:
         problems = tuple([Problem(PROBLEMS[p[i].kind], os.fsdecode(p[i].damage.name), p[i].damage.offset,
                                   p[i].damage.what.decode()) for i in range(n)])
         return CheckReport(r.bytes, r.keyspaces, r.tables, r.blocks, r.entries, r.log_records, r.log_torn_bytes,
-                           bool(r.manifest), r.damages + r.missing + r.unreadable, problems)
+                           bool(r.manifest), r.damages + r.missing, problems)
 
 
 def verify(where, *, progress=None):
@@ -303,9 +303,6 @@ def repair(where, *, progress=None):
             if progress is not None and answer >= 0:
                 fc_store_repair_get_report(work.r, &r)
                 progress(r.bytes_done, r.bytes)
-        if answer == FC_TABLE_ECODEC:
-            raise lsm.StoreError(errno.ENOTSUP, "a table is compressed by a library that is not on this machine: install lz4 or "
-                                 "zstd (liblz4.so.1, libzstd.so.1), then repair", place_of(work.disk))
         if answer < 0:
             raise error_of(answer, place_of(work.disk))
         return work.report()

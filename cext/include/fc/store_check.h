@@ -19,7 +19,6 @@
 typedef enum fc_problem_kind {
     FC_PROBLEM_DAMAGE = 1, /* bytes that are not what was written */
     FC_PROBLEM_MISSING,    /* a file that ought to be there */
-    FC_PROBLEM_UNREADABLE, /* cannot be judged here: compressed by a library that is not on this machine */
     FC_PROBLEM_LEFTOVER,   /* a file that nothing refers to; no damage: the store removes it when it is opened */
 } fc_problem_kind;
 
@@ -38,7 +37,7 @@ typedef struct fc_store_check_report {
     uint64_t bytes_done, bytes; /* of tables and log */
     uint64_t keyspaces, tables, blocks, entries;
     uint64_t log_records, log_torn_bytes; /* torn: not durable when power went, nobody was told that they are there */
-    uint64_t damages, missing, unreadable, leftovers;
+    uint64_t damages, missing, leftovers;
     bool manifest; /* it could be read: tables were looked at against it */
 } fc_store_check_report;
 

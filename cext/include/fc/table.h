@@ -44,7 +44,7 @@ typedef struct fc_table_writer fc_table_writer;
 
 enum {
     FC_TABLE_ECORRUPT = -10501, /* damaged; fc_damage says where */
-    FC_TABLE_EFORMAT = -10502,  /* not a table, or of a later version */
+    FC_TABLE_EFORMAT = -10502,  /* an intact footer of a later version */
     FC_TABLE_EORDER = -10503,   /* not above the entry before */
     FC_TABLE_ESIZE = -10504,    /* a key or value too large, a table of more than 2^32 blocks, an unknown type */
     FC_TABLE_ECODEC = -10505,   /* the block's codec is not on this machine */

@@ -13,6 +13,7 @@ import gevent.hub
 import pytest
 
 from fastcore.disk import Disk, SimDisk
+from fastcore.hashing import crc32c, crc32c_mask
 from fastcore.wal import (
     ClosedError,
     CorruptionError,
@@ -465,7 +466,8 @@ def test_corruption_that_comes_later() -> None:
 
 
 def test_other_peoples_files(tmp_path: Path) -> None:
-    (tmp_path / "0000000000000000.wal").write_bytes(b"fcwal999" + bytes(8192))
+    header = b"fcwal999" + bytes(20)
+    (tmp_path / "0000000000000000.wal").write_bytes(header + crc32c_mask(crc32c(header)).to_bytes(4, "little"))
     (tmp_path / "notes.txt").write_bytes(b"mine")
     with pytest.raises(FormatError):
         Log(tmp_path, **SMALL)

@@ -1,0 +1,117 @@
+"""A store that this installation cannot read is not damaged: it is refused untouched, and the advice works."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from fastcore import lsm
+from fastcore.hashing import crc32c, crc32c_mask
+from fastcore_services.cli import main
+
+OPTIONS = {"segment_bytes": 65536, "ballast": False}
+CONTENT = {b"key%04d" % i: b"v" * 100 for i in range(300)}
+
+
+def create(path: Path, compression: str | None = None) -> Path:
+    with lsm.Store(path, compression=compression, **OPTIONS) as store:
+        for key, value in CONTENT.items():
+            store.put(key, value)
+        store.flush()
+    return path
+
+
+def read(path: Path) -> dict[bytes, bytes]:
+    with lsm.Store(path, **OPTIONS) as store:
+        return dict(store.scan())
+
+
+def read_files(path: Path) -> dict[Path, bytes]:
+    return {file: file.read_bytes() for file in path.rglob("*") if file.is_file()}
+
+
+# For each kind of file: the offsets of its header or footer, of the version in that, and of its checksum.
+VERSION_FIELDS = {"MANIFEST-*": (0, 7, 20), "*.wal": (0, 7, 28), "*.tbl": (-64, 48, 52)}
+
+
+def increment_version(path: Path, pattern: str, *, update_checksum: bool) -> Callable[[], object]:
+    """Change the format version of a file, and return a function that undoes the change."""
+    (file,) = path.glob(pattern)
+    original = file.read_bytes()
+    data = bytearray(original)
+    start, version, checksum = VERSION_FIELDS[pattern]
+    data[start + version] += 1
+    if update_checksum:
+        at = start + checksum
+        data[at : at + 4] = crc32c_mask(crc32c(data[start:at])).to_bytes(4, "little")
+    file.write_bytes(data)
+    return lambda: file.write_bytes(original)
+
+
+@pytest.mark.parametrize("pattern", VERSION_FIELDS)
+def test_store_of_later_version_is_refused_untouched(
+    pattern: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = create(tmp_path / "store")
+    match_version = increment_version(path, pattern, update_checksum=True)
+    before = read_files(path)
+    advice = "use the version of fastcore that wrote it, or another directory"
+    with pytest.raises(lsm.FormatError, match=advice):
+        read(path)
+    for action in ("verify", "repair", "stats"):
+        assert main(["store", action, str(path)]) == 2
+        assert advice in capsys.readouterr().err
+    assert read_files(path) == before
+
+    assert read(create(tmp_path / "another")) == CONTENT
+    match_version()  # There is no later version to run, so the file is made to match this one.
+    assert read(path) == CONTENT
+
+
+@pytest.mark.parametrize("pattern", VERSION_FIELDS)
+def test_damaged_version_field_is_repairable(pattern: str, tmp_path: Path) -> None:
+    increment_version(create(tmp_path), pattern, update_checksum=False)
+    with pytest.raises(lsm.CorruptionError, match="run `fastcore store repair`"):
+        read(tmp_path)
+    assert main(["store", "repair", str(tmp_path)]) in (0, 1)
+    assert read(tmp_path) == CONTENT
+
+
+def test_oversized_current_file_is_repairable(tmp_path: Path) -> None:
+    (create(tmp_path) / "CURRENT").write_bytes(bytes(4096))
+    with pytest.raises(lsm.CorruptionError, match="run `fastcore store repair`"):
+        read(tmp_path)
+    assert main(["store", "repair", str(tmp_path)]) == 0
+    assert read(tmp_path) == CONTENT
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("compression", "library"), [("lz4", "liblz4.so.1"), ("zstd", "libzstd.so.1")])
+def test_store_is_readable_after_installing_its_compression_library(
+    compression: str, library: str, tmp_path: Path
+) -> None:
+    path = create(tmp_path / "store", compression)
+    with lsm.Store(path, compression=compression, **OPTIONS) as store:
+        store.backup(tmp_path / "backups")
+    unloadable = tmp_path / library  # It hides the system's library from the dynamic loader.
+    unloadable.touch()
+
+    def run(*words: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "fastcore_services.cli", "store", *words]
+        environment = {**os.environ, "LD_LIBRARY_PATH": str(tmp_path)}
+        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+
+    commands = [("verify", "store"), ("repair", "store"), ("restore", "backups", "restored"), ("dump", "store")]
+    before = read_files(path)
+    for words in commands:
+        assert read_files(path) == before
+        refused = run(*words)
+        assert refused.returncode == 2 and "install liblz4.so.1 and libzstd.so.1" in refused.stderr
+        assert "damaged" not in refused.stdout + refused.stderr
+
+    unloadable.unlink()
+    assert [run(*words).returncode for words in commands] == [0] * len(commands)
+    assert read(path) == read(tmp_path / "restored") == CONTENT
