@@ -148,7 +148,7 @@ static void say_replication(server *s, text *t)
             r.master->me ? "" : r.master->host, r.master->me ? 0 : r.master->port,
             !r.master->me && r.master->up ? "up" : "down", offset);
     }
-    text_say(t, "master_replid:%s\r\nmaster_repl_offset:%llu\r\n", r.master->name, offset);
+    text_say(t, "master_replid:%s\r\nmaster_repl_offset:%llu\r\n", s->host ? r.master->name : s->replication_id, offset);
 }
 
 static void say_cpu(server *s, text *t)

@@ -439,6 +439,7 @@ struct fc_kvserver {
     fc_kv_stats stats;
     uint64_t started_ms; /* loop time */
     char node[41];
+    char replication_id[41]; /* Of a standalone node. New at every start, because the data may have been rolled back. */
 
     listener *listeners;
     client *clients, *last_client;

@@ -21,11 +21,16 @@ static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice
  * started. */
 static void run_server_command(scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
-    static const char *const HARMLESS[] = {"echo", "ping", "pubsub", "select", "time"};
+    static const char *const HARMLESS[] = {"echo", "info", "ping", "pubsub", "select", "time"};
     bool sharded = !strcmp(c->name, "spublish");
     if (sharded || !strcmp(c->name, "publish")) {
         script_publish(x, args);
         fc_resp_put_integer(&x->reply, pubsub_count_receivers(x->s, sharded, args[1]));
+        return;
+    }
+    /* Scripts read the replication ID to detect lost writes, but a cluster's ID does not change when it is restored. */
+    if (!strcmp(c->name, "info") && (x->s->host || argc != 2 || !arg_is(args[1], "replication"))) {
+        PUT_ERROR(&x->reply, "ERR Scripts can call only INFO REPLICATION, and only on a standalone node");
         return;
     }
     for (size_t i = 0; i < FC_ARRAY_LEN(HARMLESS); i++)

@@ -27,13 +27,12 @@
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
 /* Among several nodes: the number. Else 160 bits of chance, which are no such number. */
-static int name_node(server *s)
+static int make_name(const server *s, char name[41])
 {
     uint64_t chance[3] = {0, 0, s->settings.id};
     if (!s->settings.id && getrandom(chance, sizeof chance, 0) != sizeof chance)
         return -EIO;
-    snprintf(s->node, sizeof s->node, "%08" PRIx32 "%016" PRIx64 "%016" PRIx64, (uint32_t)chance[0], chance[1],
-             chance[2]);
+    snprintf(name, 41, "%08" PRIx32 "%016" PRIx64 "%016" PRIx64, (uint32_t)chance[0], chance[1], chance[2]);
     return 0;
 }
 
@@ -66,7 +65,7 @@ static int read_node(server *s, fc_kv_trouble *trouble)
 static int make_node(server *s)
 {
     fc_file *file;
-    int named = name_node(s);
+    int named = make_name(s, s->node);
     if (named)
         return named;
     fc_disk_remove(s->disk, "node~");
@@ -240,7 +239,7 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     join_freed_memory();
     s->loop = loop;
     fc_loop_touch(loop);
-    int error = s->host ? fc_raft_host_start(s->host, loop) : 0;
+    int error = s->host ? fc_raft_host_start(s->host, loop) : make_name(s, s->replication_id);
     if (error)
         return error;
     if (s->alone && s->settings.write != FC_KV_MEMORY && !(s->alone->log = log_of_wal(s->alone, s->wal)))

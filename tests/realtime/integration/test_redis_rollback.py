@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.contracts.realtime_engine import say, texts
+from tests.support.kv.process import KvProcess
 from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.redis_server import RedisServer
 from tests.support.waiting import eventually
@@ -37,7 +39,9 @@ def server(redis: RedisServer, tmp_path_factory: pytest.TempPathFactory) -> Iter
 @contextlib.contextmanager
 def crash_after_snapshot(redis: RedisServer, folder: Path) -> Iterator[None]:
     """Lose the writes of the block by restarting from a snapshot."""
-    redis.client().save()
+    client = redis.client()
+    eventually(lambda: not client.info("persistence")["rdb_bgsave_in_progress"], "the last replication has ended")
+    client.save()
     yield
     redis.stop()
     redis.start()
@@ -86,6 +90,37 @@ def test_recovery_fails_after_a_rollback(
         result = recover(server, channel, position)
         assert not result.get("recovered") and result["epoch"] != position["epoch"]
     assert texts(recover(server, busy, first)["publications"]) == ["second"]
+
+
+@pytest.mark.full
+def test_recovery_fails_after_a_fastcore_kv_node_is_restored(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as held:
+        node = KvProcess(tmp_path)
+        held.callback(node.stop)
+        server = RealtimeProcess(tmp_path, f"{OPEN}redis: 'redis://127.0.0.1:{node.port}'\n", workers=1)
+        held.callback(server.stop)
+        server.api("publish", channel="news", data="kept")
+        backup = shutil.copytree(node.data, tmp_path / "backup")
+        lost = say(server, "news", "lost")
+        node.kill()
+        shutil.rmtree(node.data)
+        backup.rename(node.data)
+        node.start()
+        first = say(server, "news", "first")
+        say(server, "news", "second")
+        assert not recover(server, "news", lost).get("recovered")
+        assert texts(recover(server, "news", first)["publications"]) == ["second"]
+
+
+@pytest.mark.parametrize("keys", [["meta"], ["history"], ["meta", "history"]], ids="+".join)
+def test_recovery_fails_after_eviction(server: RealtimeProcess, redis: RedisServer, keys: list[str]) -> None:
+    channel = "-".join(keys)
+    position = say(server, channel, "received")
+    say(server, channel, "evicted")
+    assert redis.client().delete(*(f"fastcore{{:{channel}}}:{key}" for key in keys)) == len(keys)
+    for text in ("first", "second"):
+        say(server, channel, text)
+    assert not recover(server, channel, position).get("recovered")
 
 
 def test_lost_connection_does_not_end_the_epoch(server: RealtimeProcess, redis: RedisServer) -> None:
