@@ -2,6 +2,7 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 
 #include "internal.h"
 
@@ -18,7 +19,7 @@ static bool is_behind(const fc_client *c) { return c->lagging || c->conn.out.len
 void arm(fc_client *c)
 {
     uint64_t at = c->ping_at_ms, slow_at = c->taken_at_ms + c->manner->write_ms;
-    if (c->conn.dead || c->closing)
+    if (c->conn.dead || c->closing || c->broken)
         return;
     if (is_behind(c) && (at == 0 || slow_at < at))
         at = slow_at;
@@ -96,7 +97,7 @@ bool fc_client_pong(fc_client *c)
 static void flush(fc_client *c)
 {
     if (fc_conn_flush(&c->conn) < 0) {
-        fc_conn_close(&c->conn);
+        stop_writing(c);
     } else if (c->conn.out.len) {
         arm(c);
     } else if (c->lagging && c->conn.writable) {
@@ -133,7 +134,7 @@ int fc_client_send(fc_client *c, uint8_t byte0, const char *p, size_t n)
         c->conn.writable = true;
         flush(c);
     }
-    if (c->conn.dead || c->closing)
+    if (c->conn.dead || c->closing || c->broken)
         return -EPIPE;
     if (!has_room_for(c, n)) {
         c->fanout->stats.slow++;
@@ -166,6 +167,22 @@ static void leave_all(fc_client *c)
     be_current(c);
 }
 
+void stop_writing(fc_client *c)
+{
+    fc_conn *conn = &c->conn;
+    if (c->closing || !c->manner->reads_to_end) {
+        fc_conn_close(conn);
+        return;
+    }
+    c->broken = true;
+    leave_all(c);
+    fc_outq_clear(&conn->out);
+    fc_conn_deadline(conn, 0);
+    shutdown(conn->io.fd, SHUT_RDWR); /* Whatever the error was, the stream now ends after the bytes that have arrived. */
+    conn->peer_closed = conn->readable = true;
+    fc_conn_again(conn);
+}
+
 void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
 {
     char frame[2 + FC_WS_CONTROL_MAX];
@@ -174,6 +191,10 @@ void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
     leave_all(c);
     c->code = code;
     c->closing = true;
+    if (c->broken) {
+        fc_conn_close(&c->conn);
+        return;
+    }
     size_t n = reason.n < FC_WS_REASON_MAX ? reason.n : FC_WS_REASON_MAX;
     if (n < reason.n)
         n -= fc_utf8_cut(reason.p, n);
@@ -191,6 +212,40 @@ void fc_client_close(fc_client *c, uint16_t code, fc_slice reason)
 }
 
 /* --- in ----------------------------------------------------------------------------------------------------------- */
+
+/* Set the size of the client's incomplete message. A short one does not count. */
+static void count_incomplete(fc_client *c, size_t size)
+{
+    fc_fanout *f = c->fanout;
+    uint32_t bytes = size > INPUT_BYTES && c->manner->incomplete_max ? (uint32_t)size : 0;
+    if (bytes && !c->incomplete_bytes) {
+        c->incomplete = (fc_place){&f->incomplete, f->incomplete.prev};
+        f->incomplete.prev->next = &c->incomplete;
+        f->incomplete.prev = &c->incomplete;
+        c->incomplete_since_ms = now_ms(c);
+    } else if (!bytes && c->incomplete_bytes) {
+        c->incomplete.next->prev = c->incomplete.prev;
+        c->incomplete.prev->next = c->incomplete.next;
+    }
+    f->incomplete_bytes = f->incomplete_bytes - c->incomplete_bytes + bytes;
+    c->incomplete_bytes = bytes;
+}
+
+/* Enforce incomplete_max. Closing the newest sender lets the others finish, but a stalled one must not keep its share. */
+static void limit_incomplete(fc_client *c)
+{
+    static const char reason[] = "too many long messages are being received; try again later";
+    fc_fanout *f = c->fanout;
+    count_incomplete(c, c->reader.text.len);
+    while (c->incomplete_bytes && f->incomplete_bytes > c->manner->incomplete_max) {
+        fc_client *victim = FC_CONTAINER_OF(f->incomplete.next, fc_client, incomplete);
+        if (now_ms(c) < victim->incomplete_since_ms + victim->manner->write_ms)
+            victim = FC_CONTAINER_OF(f->incomplete.prev, fc_client, incomplete);
+        count_incomplete(victim, 0);
+        fc_client_close(victim, FC_FANOUT_TRY_LATER, (fc_slice){reason, sizeof reason - 1});
+        fc_conn_close(&victim->conn); /* Its Close frame would come only after the rest of the message. */
+    }
+}
 
 static void on_control(fc_client *c, const fc_ws_event *ev)
 {
@@ -226,6 +281,8 @@ static size_t feed(fc_client *c, char *p, size_t n)
         at += used;
         if (answer == FC_WS_DATA) {
             on_message(c, &ev);
+            fc_ws_reader_clear(&c->reader); /* A paused client would keep the message until it is resumed. */
+            count_incomplete(c, 0);
         } else if (answer == FC_WS_CONTROL) {
             on_control(c, &ev);
         } else {
@@ -233,6 +290,7 @@ static size_t feed(fc_client *c, char *p, size_t n)
             const char *why = fc_ws_error_text(error);
             if (answer == FC_WS_ERROR)
                 fc_client_close(c, fc_ws_error_code(error), (fc_slice){why, strlen(why)});
+            limit_incomplete(c);
             return n; /* behind an error it is swallowed until he closes */
         }
     }
@@ -320,7 +378,7 @@ static void on_sent(fc_conn *conn)
 static void on_broken(fc_conn *conn, int err)
 {
     (void)err;
-    fc_conn_close(conn);
+    stop_writing(client_of(conn));
 }
 
 static void on_closed(fc_conn *conn)
@@ -328,6 +386,7 @@ static void on_closed(fc_conn *conn)
     fc_client *c = client_of(conn);
     fc_fanout *f = c->fanout;
     leave_all(c);
+    count_incomplete(c, 0);
     f->stats.clients--;
     free(c->rest);
     fc_ws_reader_free(&c->reader);

@@ -86,6 +86,7 @@ fc_fanout *fc_fanout_new(fc_loop *loop, fc_channels *channels, const fc_fanout_o
                      .timer = {.fn = on_timer}, .watch = {.fn = on_watch}, .again = {.fn = on_again}};
     line_init(&f->turn.due);
     line_init(&f->lagging);
+    line_init(&f->incomplete);
     fc_grow_init(&f->turn.frames, SIZE_MAX);
     fc_grow_init(&f->turn.packed, SIZE_MAX);
     fc_grow_init(&f->turn.mixed, SIZE_MAX);

@@ -70,6 +70,8 @@ struct fc_fanout {
     bool freed;
     turn turn;
     fc_place lagging; /* who may go on at once */
+    fc_place incomplete; /* Clients in the middle of a long message, oldest message first. */
+    uint64_t incomplete_bytes;
     fc_fanout_stats stats;
     char input[INPUT_BYTES];
 };
@@ -139,6 +141,8 @@ void be_current(fc_client *c);
 void arm(fc_client *c);
 /* He has taken something, or begins to wait for room in his socket. */
 void note_taken(fc_client *c);
+/* Handle a reset or a failed write: close the client, at once or after its remaining input. */
+void stop_writing(fc_client *c);
 /* What his socket did not take of a frame. No memory: he is closed. */
 void queue_rest(fc_client *c, const char *p, size_t n);
 

@@ -90,7 +90,7 @@ static void send_some(fc_client *c, uint32_t *looked)
     ssize_t taken = fc_conn_send(&c->conn, frames->p, frames->len);
     f->stats.sends++;
     if (taken < 0) {
-        fc_conn_close(&c->conn);
+        stop_writing(c);
         return;
     }
     if (taken)

@@ -243,7 +243,7 @@ static void deliver(fc_client *c)
         f->stats.deliveries += (uint64_t)__builtin_popcountll(records);
         f->stats.bytes += bytes.n;
     } else if (taken < 0) {
-        fc_conn_close(&c->conn);
+        stop_writing(c);
     } else {
         f->stats.bytes += (uint64_t)taken;
         cut(c, records, (size_t)taken);

@@ -19,12 +19,15 @@ cdef extern from "fc/fanout.h" nogil:
         uint32_t write_ms
         uint32_t queue_max
         fc_slice ping
+        uint64_t incomplete_max
+        bint reads_to_end
 
     ctypedef struct fc_client:
         fc_conn conn
         uint64_t cursor
         bint lagging
         bint closing
+        bint broken
 
     ctypedef struct fc_fanout_ops:
         void (*message)(fc_client *c, int opcode, const char *p, size_t n) noexcept

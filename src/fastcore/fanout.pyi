@@ -23,7 +23,15 @@ class _Session(Protocol):
 @final
 class Manner:
     def __new__(
-        cls, *, ping: float = 25, pong: float = 8, write: float = 10, queue: int = 1048576, text: bytes = b""
+        cls,
+        *,
+        ping: float = 25,
+        pong: float = 8,
+        write: float = 10,
+        queue: int = 1048576,
+        text: bytes = b"",
+        incomplete: int = 0,
+        reads_to_end: bool = False,
     ) -> Manner: ...
 
 @final

@@ -54,10 +54,14 @@ cdef class Manner:
     """How clients of one kind are kept alive. ping: seconds between pings (0: none); pong: seconds for the answer;
     write: seconds after which a client who takes nothing of what is due to him is too slow; queue: bytes said to him
     alone that he may leave untaken; text: a text message that is the ping, and its own answer, instead of Ping frames,
-    which scripts in browsers cannot see."""
+    which scripts in browsers cannot see.
+
+    incomplete: the total bytes of the process's incomplete messages of more than 64 KB, beyond which a sender is closed
+    with 1013 (0: no limit). reads_to_end: after a reset or a failed write, deliver the messages that have arrived before
+    closing; `Client.closing` is true meanwhile."""
 
     def __cinit__(self, *, double ping=25, double pong=8, double write=10, uint32_t queue=1 << 20,
-                  bytes text=b""):
+                  bytes text=b"", uint64_t incomplete=0, bint reads_to_end=False):
         if not (0 <= ping < 1e6 and 0 < pong < 1e6 and 0 < write < 1e6):
             raise ValueError(f"ping={ping}, pong={pong}, write={write}: seconds below a million, the last two above 0")
         if queue > 1 << 30:
@@ -67,6 +71,8 @@ cdef class Manner:
         self.m.pong_ms = <uint32_t>(pong * 1000)
         self.m.write_ms = <uint32_t>(write * 1000)
         self.m.queue_max = queue
+        self.m.incomplete_max = incomplete
+        self.m.reads_to_end = reads_to_end
         self.m.ping.p = PyBytes_AS_STRING(text)
         self.m.ping.n = PyBytes_GET_SIZE(text)
 
@@ -286,7 +292,7 @@ cdef class Client:
     @property
     def closing(self):
         """Is he gone, or about to be?"""
-        return bool(not self.open or self.box.client.closing)
+        return bool(not self.open or self.box.client.closing or self.box.client.broken)
 
     @property
     def lagging(self):

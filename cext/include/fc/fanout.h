@@ -35,6 +35,7 @@ typedef struct fc_subscription fc_subscription;
 
 #define FC_FANOUT_SLOW 3008u    /* close codes of our own making: does not read */
 #define FC_FANOUT_NO_PONG 3012u
+#define FC_FANOUT_TRY_LATER 1013u
 
 /* How a kind of clients is kept alive. Outlives its clients. */
 typedef struct fc_client_manner {
@@ -45,6 +46,11 @@ typedef struct fc_client_manner {
     /* A text message instead of a Ping frame, for browsers, whose scripts cannot see those; its answer is the same
      * text. */
     fc_slice ping;     /* empty: Ping frames */
+    /* Total bytes of this process's incomplete messages of more than 64 KB; 0: no limit. Beyond it, the sender of the
+     * oldest one is closed with FC_FANOUT_TRY_LATER if that is older than write_ms, or else the sender of the newest. */
+    uint64_t incomplete_max;
+    /* After a reset or a failed write, still deliver the messages that have arrived, and only then close. */
+    bool reads_to_end;
 } fc_client_manner;
 
 typedef struct fc_fanout_ops {
@@ -101,8 +107,12 @@ struct fc_client {
     uint64_t taken_at_ms;   /* when he last took anything, or began to be offered it */
     char *rest;             /* received, and not read since he was paused */
     uint32_t rest_len, rest_at;
+    fc_place incomplete;    /* in the fan-out's list while incomplete_bytes is not 0 */
+    uint64_t incomplete_since_ms;
+    uint32_t incomplete_bytes;
     uint16_t code;
     bool lagging, missed, pinged, closing, packs, reading;
+    bool broken; /* Nothing can be sent, but the remaining input is being delivered (reads_to_end). */
 };
 
 /* owner: for ops->gap. NULL with errno set. REQUIRES: fc_channels_join. */

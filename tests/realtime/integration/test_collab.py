@@ -2,11 +2,14 @@
 
 import base64
 import contextlib
+import fcntl
 import itertools
 import os
 import signal
 import socket
 import sqlite3
+import struct
+import termios
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -30,6 +33,7 @@ from fastcore_services.realtime.collab.protocol import (
     number,
     sync_message,
 )
+from fastcore_services.realtime.collab.room_locks import RoomLocks
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.realtime.process import RealtimeProcess
 from tests.support.realtime.webhook_backend import Operator
@@ -184,6 +188,54 @@ def test_updates_are_stored_if_the_editor_exits_right_after_sending_them(backend
     eventually(
         lambda: text_of(base64.b64decode(backend.api("collab_read", room="exit")["update"])) == "x" * 200, "all updates"
     )
+
+
+@contextlib.contextmanager
+def writes_blocked(backend: RealtimeProcess, room: str) -> Iterator[None]:
+    with contextlib.closing(RoomLocks(str(backend.file.parent / "documents"))) as locks, locks.holding(room):
+        yield
+
+
+def test_updates_are_stored_if_a_paused_editor_resets_its_connection(backend: RealtimeProcess) -> None:
+    ann = Typist()
+    updates = [ann.write("first"), *[b"\0\0"] * 5000, ann.write(" last")]
+    frames = [Frame(Opcode.BINARY, sync_message(UPDATE, update)).serialize(mask=True) for update in updates]
+    with writes_blocked(backend, "reset"), socket.create_connection(("127.0.0.1", backend.port), SECONDS) as editor:
+        editor.sendall(
+            b"GET /collab/reset HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+            b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+        )
+        assert b" 101 " in editor.recv(4096)
+        editor.sendall(b"".join(frames))
+        eventually(lambda: fcntl.ioctl(editor, termios.TIOCOUTQ, bytes(4)) == bytes(4), "the server has acknowledged")
+        editor.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    eventually(
+        lambda: text_of(base64.b64decode(backend.api("collab_read", room="reset")["update"])) == "first last",
+        "all updates",
+    )
+
+
+@pytest.mark.full
+def test_long_messages_are_refused_temporarily_while_the_inboxes_are_full(start: Start) -> None:
+    backend = start("  limits: {document: 128k}\n", workers=1)
+    short, long = Typist().write("a"), update_of(b"\4" + IN_ROOT + block(b"x" * 120_000))
+    with contextlib.ExitStack() as held:
+        everybody = [held.enter_context(connect(f"{url(backend)}/flood")) for _ in range(40)]
+        with writes_blocked(backend, "flood"):
+            for editor in everybody:
+                editor.send(sync_message(UPDATE, long))
+            eventually(lambda: [editor.close_code for editor in everybody].count(4503) == 6, "34 messages fit")
+            with connect(f"{url(backend)}/other") as other:
+                other.send(sync_message(UPDATE, short))
+                assert receive(other) == sync_message(UPDATE, short)
+        for editor in everybody:
+            if editor.close_code is None:
+                editor.send(sync_message(STEP1, b"\0"))
+                assert receive(editor) == sync_message(UPDATE, long)
+                assert receive(editor)[:2] == bytes((0, STEP1))
+    with connect(f"{url(backend)}/other") as other:
+        other.send(sync_message(UPDATE, long))
+        assert receive(other) == sync_message(UPDATE, long)
 
 
 # --- who may do what --------------------------------------------------------------------------------------------------

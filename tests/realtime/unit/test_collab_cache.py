@@ -5,19 +5,23 @@ import sqlite3
 import subprocess
 import sys
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import gevent
+import gevent.event
 import pytest
 
 from fastcore_services.realtime.collab import document_cache
+from fastcore_services.realtime.collab.document import Document
 from fastcore_services.realtime.collab.document_cache import DocumentCache
-from fastcore_services.realtime.collab.protocol import Malformed
+from fastcore_services.realtime.collab.protocol import Malformed, block
 from fastcore_services.realtime.collab.store import Full, Store
+from fastcore_services.realtime.collab.update import Update, parse_update
 from fastcore_services.realtime.config_collab import Collab, CollabLimits
-from tests.support.realtime.yjs_updates import Typist, text_of
+from tests.support.realtime.yjs_updates import IN_ROOT, Typist, text_of, update_of
 from tests.support.waiting import SECONDS
 
 DAY = 24 * 3600
@@ -165,6 +169,48 @@ def test_write_waits_for_the_room_lock_of_another_process_until_that_dies(start:
         assert not blocked.ready()
         holder.kill()
     blocked.get(timeout=SECONDS)
+
+
+def test_few_long_updates_are_parsed_at_once_and_short_ones_do_not_wait(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def parse_slowly(data: bytes) -> Update:
+        if data == long:
+            started.append(data)
+            may_finish.wait()
+        return parse_update(data)
+
+    long, may_finish = update_of(b"\4" + IN_ROOT + block(b"x" * 100_000)), gevent.event.Event()
+    started: list[bytes] = []
+    monkeypatch.setattr(document_cache, "parse_update", parse_slowly)
+    worker = start()
+    writers = [gevent.spawn(worker.write, f"room {number % 10}", long) for number in range(20)]
+    try:
+        for letter in "abc":
+            worker.write("other", Typist().write(letter))
+        assert len(started) == 4
+    finally:
+        may_finish.set()
+    gevent.joinall(writers, SECONDS, raise_error=True)
+    assert {worker.read(f"room {number}") for number in range(10)} == {long}
+
+
+def test_rooms_that_are_always_in_use_do_not_keep_their_documents_beyond_the_limit(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def create_document() -> Document:
+        documents.add(document := Document())
+        return document
+
+    documents: weakref.WeakSet[Document] = weakref.WeakSet()
+    monkeypatch.setattr(document_cache, "Document", create_document)
+    worker, update = start(memory=250_000), Typist().write("x" * 100_000)
+    with contextlib.ExitStack() as held:
+        for room in "abcdefgh":
+            held.enter_context(worker._using(room))
+            worker.write(room, update)
+        assert sum(bool(document.histories) for document in documents) <= 3
+        assert {worker.read(room) for room in "abcdefgh"} == {update}
 
 
 def test_full_document_accepts_only_deletions(start: Start) -> None:

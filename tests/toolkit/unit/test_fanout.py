@@ -144,6 +144,48 @@ def test_messages_and_answers(fanout: Fanout) -> None:
         far.client.enter("news")
 
 
+@pytest.mark.parametrize("failure", ["reset", "reply", "publication"])
+def test_messages_of_a_broken_connection_are_delivered_before_it_closes(fanout: Fanout, failure: str) -> None:
+    far, messages = Far(fanout, Manner(ping=0, reads_to_end=True)), [b"%d" % n * 20_000 for n in range(5)]
+    far.subscribe("news")
+    far.session.on_message = lambda _: far.client.pause()
+    far.sock.sendall(b"".join(far.encoder.binary(message) for message in messages))
+    until(lambda: far.session.said)
+    if failure == "reset":
+        far.client.send(b"unread")
+    far.sock.close()
+    if failure == "reply":
+        far.client.send(b"late")
+    elif failure == "publication":
+        fanout.channels.publish("news", b"late")
+    until(lambda: far.client.closing)
+    assert not far.client.send(b"x") and not fanout.stats()["subscriptions"]
+    until(lambda: far.client.resume() or far.session.codes)
+    assert (far.session.said, far.session.codes) == ([(message, True) for message in messages], [1006])
+
+
+@pytest.mark.parametrize("is_stalled", [False, True])
+def test_incomplete_messages_are_limited_in_total(fanout: Fanout, is_stalled: bool) -> None:
+    manner = Manner(ping=0, write=0.001 if is_stalled else 1000, incomplete=200_000)
+    senders = [Far(fanout, manner, message_max=100_000) for _ in range(3)]
+    frame = senders[0].encoder.binary(b"x" * 100_000)
+    for far in senders:
+        time.sleep(0.005)
+        far.sock.sendall(frame[:80_000])
+        turn()
+    victim = senders.pop(0 if is_stalled else 2)
+    assert [close.code for close in victim.read()] == victim.session.codes == [1013]
+    victim.sock.close()
+    for far in senders:
+        far.sock.sendall(frame[80_000:])
+        turn()
+    for far in senders:  # Complete messages no longer count.
+        far.sock.sendall(frame)
+        turn()
+        assert len(far.session.said) == 2
+        leave(far)
+
+
 def test_closing(fanout: Fanout) -> None:
     far = Far(fanout)
     far.subscribe("news")

@@ -4,7 +4,7 @@ Everybody has a number and a clock that he moves on with each thing he says; `nu
 repeat to the server whatever they hear, so what is not newer has to be dropped: passed on, it would go round for ever.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from fastcore_services.realtime.collab.protocol import CLOCK_MAX, Malformed, Reader, awareness_message, block, number
@@ -37,13 +37,17 @@ class Person:
         self.at = at
 
 
-def read_entries(update: bytes, limit: int | None = None) -> list[Entry]:
+def read_entries(update: bytes) -> list[Entry]:
     """Parse an awareness update without validating its states. Raises Malformed."""
+    return list(_scan_entries(update))
+
+
+def _scan_entries(update: bytes, limit: int | None = None) -> Iterator[Entry]:
     reader = Reader(update)
     count = reader.number() if limit is None else reader.count(limit, "awareness entries")
-    entries = [Entry(reader.number(), reader.number(), reader.block()) for _ in range(count)]
+    for _ in range(count):
+        yield Entry(reader.number(), reader.number(), reader.block())
     reader.finish()
-    return entries
 
 
 def read_editor_entries(update: bytes) -> list[Entry]:
@@ -52,9 +56,9 @@ def read_editor_entries(update: bytes) -> list[Entry]:
     Raises:
         Malformed: Other editors could not read the update.
     """
-    entries = read_entries(update, ENTRIES_MAX)
-    for entry in entries:
+    for entry in _scan_entries(update, ENTRIES_MAX):  # No list yet: many editors can be suspended in this loop.
         check_json(entry.state)
+    entries = read_entries(update)
     # A client responds to its own removal with the next clock. If the server disconnected it for a clock that is too
     # large, any editor could get any other disconnected, so these entries are only dropped.
     return list({entry.person: entry for entry in entries if entry.clock <= CLOCK_MAX}.values())

@@ -2,6 +2,9 @@
 
 All workers share one store, and each catches up with a room's log before it uses the document. Work on a document runs
 in greenlets that yield to the event loop and holds only that room's lock. One thread does the SQLite calls.
+
+Parsed input can be a hundred times larger than its bytes. It is therefore parsed only under the room's lock, and with a
+permit that limits how many rooms do so at once. Locks are taken in this order: entry, room (between workers), permit.
 """
 
 import contextlib
@@ -20,7 +23,7 @@ from fastcore_services.realtime.collab.compaction import compact
 from fastcore_services.realtime.collab.document import Change, Document
 from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, Malformed
 from fastcore_services.realtime.collab.room_locks import RoomLocks
-from fastcore_services.realtime.collab.store import Full, Room, Store
+from fastcore_services.realtime.collab.store import Full, Log, Room, Store
 from fastcore_services.realtime.collab.update import Update, parse_state_vector, parse_update
 from fastcore_services.realtime.config_collab import Collab
 from fastcore_services.threads import in_thread_of
@@ -34,6 +37,7 @@ DOCUMENT_BYTES, ITEM_BYTES = 4096, 256  # Overheads that count towards `collab.m
 PENDING_MAX = 10_000  # Runs of structs in one document that wait for missing updates.
 DELETION_HEADROOM = 2  # Deletions may fill a document to this multiple of its limit, because they lead to free space.
 SNAPSHOT_TO_LOG_RATIO = 8  # Compaction takes time in proportion to the snapshot, so it waits for a log of some size.
+PERMITS = {1 << 20: 2, 64 << 10: 4, 2 << 10: 32}  # How many rooms may parse more than so many bytes at the same time.
 
 
 class UnreadableDocumentError(Exception):
@@ -41,9 +45,9 @@ class UnreadableDocumentError(Exception):
 
 
 class _Write(NamedTuple):
-    update: Update
+    data: bytes
     is_allowed: Callable[[], bool]
-    result: "AsyncResult[None]"
+    result: "AsyncResult[Exception | None]"
 
 
 class _Entry:
@@ -83,6 +87,7 @@ class DocumentCache:
         self._entries: OrderedDict[str, _Entry] = OrderedDict()
         self._bytes = 0
         self._writers = Group()
+        self._permits = {size: Semaphore(count) for size, count in PERMITS.items()}
         self._relay_for_killed_workers()
 
     def stop(self) -> None:
@@ -99,31 +104,34 @@ class DocumentCache:
             Malformed: The state vector is invalid.
             UnreadableDocumentError: The stored document is invalid.
         """
-        clocks = parse_state_vector(state_vector)
         if self._settings.keep:
             self._call(self._store.touch, [room], int(time.time()))
-        with self._using(room) as entry, entry.lock:
-            self._catch_up(entry)
-            return entry.document.state_vector(), entry.document.diff(clocks)
+        with self._using(room) as entry, entry.lock, self._caught_up(entry, len(state_vector)):
+            return entry.document.state_vector(), entry.document.diff(parse_state_vector(state_vector))
 
     def write(self, room: str, data: bytes, is_allowed: Callable[[], bool] = lambda: True) -> None:
         """Store and relay what is new in an update.
 
         Args:
-            is_allowed: Called while the room is locked. If it returns False, the update is discarded. Validation can
-                take long enough for the document to be removed, and the update must not bring it back.
+            is_allowed: Called while the room is locked. If it returns False, the update is discarded. It can
+                wait long enough for the document to be removed, and the update must not bring it back.
 
         Raises:
             Malformed: The update is invalid. Nothing was stored.
             Full: The update exceeds a limit. Nothing was stored.
             UnreadableDocumentError: The stored document is invalid.
         """
-        write = _Write(parse_update(data), is_allowed, AsyncResult())
+        write = _Write(data, is_allowed, AsyncResult())
         with self._using(room) as entry:
             entry.queue.append(write)
             if len(entry.queue) == 1:
                 self._writers.spawn(self._write_queue, room)
-            write.result.get()
+            error = write.result.get()
+        try:
+            if error is not None:
+                raise error
+        finally:
+            del write, error  # A reference cycle would keep a rejected update in memory until the next collection.
 
     def listing(self, prefix: str, after: str, limit: int) -> list[tuple[str, int, int]]:
         return self._call(self._store.listing, prefix, after, limit)
@@ -151,32 +159,33 @@ class DocumentCache:
         """Commit all updates that are queued for a room in one transaction."""
         with self._using(room) as entry, entry.lock:
             batch, entry.queue = entry.queue, []
+            size = sum(len(write.data) for write in batch)
             try:
-                with self._locks.holding(room):
-                    self._catch_up(entry)
-                    self._compact_if_due(entry, sum(len(write.update.data) for write in batch))
+                with self._locks.holding(room), self._caught_up(entry, size):
+                    self._compact_if_due(entry, size)
                     self._commit(entry, batch)
                     self._compact_if_due(entry, 0)
             except Exception as error:
                 entry.reset(Document(), None)  # It may contain updates that were not stored.
                 unfinished = [write.result for write in batch if not write.result.ready()]
                 for result in unfinished:
-                    result.set_exception(error)
+                    result.set(error)
                 if not unfinished:
                     log.exception("room %r: compaction failed", room)
 
     def _commit(self, entry: _Entry, batch: Sequence[_Write]) -> None:
         rows: list[tuple[bytes, bool]] = []
         accepted, size = [], entry.stored_bytes
-        for update, is_allowed, result in batch:
+        for data, is_allowed, result in batch:
             if not is_allowed():
                 accepted.append(result)
                 continue
             try:
+                update = parse_update(data)
                 with entry.document.applying(update) as change:
                     size = self._check_limits(entry.document, update, change, size)
             except (Malformed, Full) as error:
-                result.set_exception(error)
+                result.set(error.with_traceback(None))  # The traceback holds the parsed update.
                 continue
             accepted.append(result)
             if change.integrated:
@@ -233,8 +242,21 @@ class DocumentCache:
         version = self._call(self._store.replace, entry.name, entry.version, compacted.snapshot, compacted.pending)
         entry.reset(compacted.document, version)
 
-    def _catch_up(self, entry: _Entry) -> None:
-        version, snapshot, updates = self._call(self._store.read, entry.name, entry.version)
+    @contextlib.contextmanager
+    def _caught_up(self, entry: _Entry, input_bytes: int) -> Iterator[None]:
+        """Bring the document up to date, and hold a permit for parsing its new updates and `input_bytes` more."""
+        changes = self._call(self._store.read, entry.name, entry.version)
+        size = input_bytes + len(changes.snapshot or b"") + sum(map(len, changes.updates))
+        permit = next((permit for above, permit in self._permits.items() if size > above), Semaphore())
+        must_wait = permit.locked()
+        if must_wait:
+            del changes  # Any number of rooms can be waiting.
+        with permit:
+            self._load(entry, self._call(self._store.read, entry.name, entry.version) if must_wait else changes)
+            yield
+
+    def _load(self, entry: _Entry, changes: Log) -> None:
+        version, snapshot, updates = changes
         entry.version = None  # If loading fails, the next attempt starts from the snapshot.
         try:
             if snapshot is not None:
@@ -260,16 +282,23 @@ class DocumentCache:
             yield entry
         finally:
             entry.users -= 1
-            items = len(entry.document.histories) + len(entry.document.deleted) + len(entry.document.pending)
-            size = DOCUMENT_BYTES + ITEM_BYTES * items + entry.stored_bytes
-            self._bytes += size - entry.charged_bytes
-            entry.charged_bytes = size
+            self._charge(entry)
             self._entries.move_to_end(room)
             while self._bytes > self._settings.memory:
                 idle = next((other for other in self._entries.values() if not other.users), entry)
                 if idle is entry:
                     break
                 self._bytes -= self._entries.pop(idle.name).charged_bytes
+            # A room that is always in use is never idle, so it gives up its own document if such rooms fill the cache.
+            if self._bytes - entry.charged_bytes > self._settings.memory and not entry.lock.locked():
+                entry.reset(Document(), None)
+                self._charge(entry)
+
+    def _charge(self, entry: _Entry) -> None:
+        items = len(entry.document.histories) + len(entry.document.deleted) + len(entry.document.pending)
+        size = DOCUMENT_BYTES + ITEM_BYTES * items + entry.stored_bytes
+        self._bytes += size - entry.charged_bytes
+        entry.charged_bytes = size
 
     def _call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return in_thread_of(self._thread, function, *args, **kwargs)

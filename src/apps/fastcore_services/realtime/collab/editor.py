@@ -13,7 +13,6 @@ from fastcore_services.realtime.collab.awareness import read_editor_entries
 from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
 from fastcore_services.realtime.collab.protocol import (
     AWARENESS,
-    QUERY_AWARENESS,
     STEP1,
     STEP2,
     SYNC,
@@ -40,15 +39,16 @@ MALFORMED, UNAUTHORIZED, FORBIDDEN, REMOVED, FULL_DOCUMENT, LONG_NAME = 4400, 44
 FAILED, BUSY, FULL_STORE = 4500, 4503, 4507
 NO_CHANGE = b"\0\0"  # the update that y-websocket sends when it has nothing new
 INLINE_BYTES = 2048  # Longer awareness messages are validated in a greenlet, which can yield to other clients.
-INBOX_BYTES, MESSAGE_BYTES = 256 << 10, 64  # Each message counts as its length plus this overhead.
+MESSAGE_BYTES = 128  # A message in an inbox counts as its length plus this overhead.
+RESERVED_BYTES = 64 << 10  # An inbox can always hold this much, however full the others are.
 CLOSE_CODES = {"document": FULL_DOCUMENT, "rooms": FULL_STORE, "pending": BUSY}  # By `Full.limit`.
 
 
 class Editor:
     """The session of a `fastcore.fanout.Client`. A greenlet handles the messages that need the document, in order.
 
-    They wait in an inbox, and the connection is paused only when that is full: a paused connection loses its unread
-    messages if the editor exits right after sending them.
+    They wait in an inbox, and the connection is paused only when that is full: if a paused editor exits, its kernel
+    discards what it has not transmitted yet.
     """
 
     __slots__ = (
@@ -74,7 +74,7 @@ class Editor:
         self._is_warned = False
         self._inbox: deque[Message] = deque()
         self._inbox_bytes = 0
-        """Received since the greenlet started. 0 if it is not running."""
+        """Including the message that is being handled. 0 if the greenlet is not running."""
         self._close_code: int | None = None
 
     # --- what he says ---
@@ -97,31 +97,36 @@ class Editor:
             return
         finally:
             self._time_slice.charge(began)
-        if not self._inbox_bytes:
-            gevent.spawn(self._handle_inbox)
-        self._inbox += messages
-        self._inbox_bytes += len(data) + MESSAGE_BYTES * max(1, len(messages))
-        if self._inbox_bytes >= INBOX_BYTES:
+        size = sum(len(message.body) + MESSAGE_BYTES for message in messages)
+        if size > RESERVED_BYTES and self._rooms.inbox_bytes + size > self._rooms.input_max:
+            refuse(self.client, BUSY, "too many long messages are waiting; try again later")
+        elif size:
+            if not self._inbox_bytes:
+                gevent.spawn(self._handle_inbox)
+            self._inbox += messages
+            self._count(size)
+
+    def _count(self, size: int) -> None:
+        """Add to the size of the inbox, and pause or resume the connection accordingly."""
+        rooms = self._rooms
+        self._inbox_bytes += size
+        rooms.inbox_bytes += size
+        # Pausing early leaves the other half for the long messages that are already on their way.
+        capacity = rooms.inbox_max if rooms.inbox_bytes < rooms.input_max // 2 else RESERVED_BYTES
+        if self._inbox_bytes >= capacity:
             self.client.pause()
+        else:
+            self.client.resume()
 
     def _handle_inbox(self) -> None:
         try:
             self._time_slice.yield_if_used_up()
             while self._inbox:
-                kind, step, body = self._inbox.popleft()
-                if self.client.closing and (kind != SYNC or step == STEP1):
-                    continue  # Only updates matter after the connection has ended.
-                began = time.monotonic()
-                if kind == SYNC and step == STEP1:
-                    self._tell_missing(body)
-                elif kind == SYNC:
-                    self._write(body)
-                elif kind == AWARENESS:
-                    self._speak(body)
-                elif kind == QUERY_AWARENESS:
-                    self._tell_who_is_here()
+                message, began = self._inbox.popleft(), time.monotonic()
+                self._handle(message)
                 self._time_slice.charge(began)
                 self._time_slice.yield_if_used_up()
+                self._count(-len(message.body) - MESSAGE_BYTES)
         except Malformed as error:
             self.refuse(MALFORMED, str(error))
         except Full as error:
@@ -133,10 +138,21 @@ class Editor:
             log.exception("room %r", self.room.name)
             self.refuse(FAILED, "the document is unavailable; see the server log")
         finally:
-            self._inbox_bytes = 0
-            self.client.resume()
+            self._count(-self._inbox_bytes)
             if self._close_code is not None:
                 self._rooms.leave(self, self._close_code)
+
+    def _handle(self, message: Message) -> None:
+        if message.kind == SYNC and message.step != STEP1:
+            self._write(message.body)
+        elif self.client.closing:
+            return  # Only updates matter after the connection has ended.
+        elif message.kind == SYNC:
+            self._tell_missing(message.body)
+        elif message.kind == AWARENESS:
+            self._speak(message.body)
+        else:
+            self._tell_who_is_here()
 
     def _speak(self, update: bytes) -> None:
         entries = read_editor_entries(update)
@@ -183,7 +199,8 @@ class Editor:
         self.dismiss(codes.SLOW)
 
     def dismiss(self, farewell: Farewell) -> None:
-        self.client.close(farewell.code, farewell.reason)
+        if not self.client.closing:  # Closing a broken connection would discard the updates that remain in it.
+            self.client.close(farewell.code, farewell.reason)
 
     def closed(self, code: int) -> None:
         """Stay in the room until the inbox is empty, so that removing the document still discards its updates."""

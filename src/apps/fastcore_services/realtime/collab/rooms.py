@@ -27,6 +27,7 @@ CARE_SECONDS = 5.0  # between looks at whose time is over; editors wait 30 s for
 CARES_AN_HOUR = 720
 HEAD_BYTES = 16  # of a message, before the update
 GREETING_BYTES = 2 << 20  # For the awareness states and the state vector, which are sent before the document.
+INPUT_DOCUMENTS = 32  # A worker holds this many times `limits.document` in incomplete messages, and again in inboxes.
 WHO = "\0collab"  # workers with editors in a room are asked here who they are
 
 
@@ -50,7 +51,11 @@ class Rooms:
         self._node, self._door, self._settings = node, door, settings
         self.gate, self.documents = Gate(node, settings), DocumentCache(settings, self._tell)
         self._rooms: dict[str, Room] = {}
-        self._manner = Manner(**node.timeouts, queue=GREETING_BYTES + DELETION_HEADROOM * settings.limits.document)
+        self.inbox_max, self.input_max = settings.limits.document, INPUT_DOCUMENTS * settings.limits.document
+        self.inbox_bytes = 0
+        """The total of all editors."""
+        queue = GREETING_BYTES + DELETION_HEADROOM * settings.limits.document
+        self._manner = Manner(**node.timeouts, queue=queue, incomplete=self.input_max, reads_to_end=True)
         node.fanout.listen(WHO, self._asked)
         node.on_order("collab_remove", self._remove)
         node.on_order("collab_disconnect", self._disconnect)
