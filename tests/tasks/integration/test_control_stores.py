@@ -74,6 +74,9 @@ def test_later_step_of_a_chain_is_pending(broker: BrokerProcess) -> None:
     last = {"jid": "last", "jobtype": "t", "args": []}
     broker.post("/jobs", {**last, "jid": "first", "custom": {"then": [last]}})
     assert broker.get("/jobs/last") == {"jid": "last", "state": "pending", "waits_for": "first"}
+    assert broker.get("/why?jid=last")["reasons"] == ["it is a workflow step that waits for first"]
+    with pytest.raises(urllib.error.HTTPError, match="409"):
+        broker.post("/jobs/last/cancel", {})
     broker.ask("DELETE", "/jobs/first")
 
 

@@ -14,9 +14,10 @@ from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.postgres import PostgresStore, lanes
 from fastcore_services.tasks.postgres.turn import Turn
 from fastcore_services.tasks.postgres.turns import Turns
-from fastcore_services.tasks.store import StoreFailed
+from fastcore_services.tasks.store import StoreFailed, Track
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
+from tests.support.tasks.control_plane import ControlPlane
 
 numbers = count()
 
@@ -207,6 +208,47 @@ def test_committed_job_can_be_cancelled_in_the_inbox(bench: Bench, application: 
     assert bench.store.cancel(["a"], bench.now) == {"a": "cancelled"}
     bench.later(1)
     assert bench.all_taken() == ["b"]
+
+
+@pytest.fixture
+def plane(bench: Bench, application: Application) -> ControlPlane:
+    """The HTTP API over `bench`, with the committed job "a" in the inbox."""
+    connection = application.connect()
+    application.push(connection, "a", args=[7])
+    connection.commit()
+    plane = ControlPlane()
+    plane.server.store = bench.store
+    return plane
+
+
+def test_committed_job_can_be_cancelled_over_http(bench: Bench, plane: ControlPlane) -> None:
+    assert plane.ask("POST", "/jobs/a/cancel", {}).json == {"jid": "a", "state": "cancelled"}
+    bench.later(1)
+    assert bench.all_taken() == []
+
+
+def test_http_api_does_not_report_a_committed_job_as_missing(plane: ControlPlane) -> None:
+    assert plane.get("/why?jid=a")["state"] == "pending"
+    assert plane.ask("DELETE", "/jobs/a").status_code == 409
+
+
+@pytest.mark.parametrize("event", ["is enqueued", "ends"])
+def test_job_that_moves_while_it_is_shown(
+    bench: Bench, plane: ControlPlane, monkeypatch: pytest.MonkeyPatch, event: str
+) -> None:
+    if event == "ends":
+        bench.later(1)
+    track = bench.store.track
+
+    def move_and_track(jid: str, now: int) -> Track:
+        if event == "ends":
+            bench.ack(bench.taken())
+        bench.later(1)
+        return track(jid, bench.now)
+
+    monkeypatch.setattr(bench.store, "track", move_and_track)
+    reply = plane.ask("GET", "/jobs/a")
+    assert (reply.status_code, reply.json.get("args")) == ((404, None) if event == "ends" else (200, [7]))
 
 
 @pytest.mark.parametrize("obstacle", ["closed batch", "dead job"])

@@ -141,6 +141,11 @@ class Track(Struct, omit_defaults=True):
         return cls(jid, "pending", waits_for=parent.bid)
 
     @property
+    def is_deferred(self) -> bool:
+        """Whether the job exists but is not enqueued yet: a later workflow step, or a job that was just committed."""
+        return self.state == "pending" or self.waits_for is not None
+
+    @property
     def is_final(self) -> bool:
         return self.state in ("success", "dead", "cancelled", "unknown")
 

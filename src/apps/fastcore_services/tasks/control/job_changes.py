@@ -10,6 +10,7 @@ from msgspec import Struct
 from fastcore_services.audit import details
 from fastcore_services.openapi import Endpoint
 from fastcore_services.tasks.control.access import SECONDS, Access, known, pieces, sent
+from fastcore_services.tasks.control.job_documents import describe_deferral
 from fastcore_services.tasks.control.jobs import filter_of, page_of
 from fastcore_services.tasks.store import Filter, JobStore, State
 
@@ -44,7 +45,7 @@ class ChangeViews:
     def __init__(self, access: Access):
         self._access = access
         none = {404: "there is no such job"}
-        running = {**none, 409: "it runs: cancel it, or wait"}
+        running = {**none, 409: "it is running, or is not enqueued yet"}
         self.endpoints = (
             Endpoint(
                 "/jobs/{jid}",
@@ -77,7 +78,7 @@ class ChangeViews:
                 schema=NewState,
                 method="POST",
                 answers={200: "it is gone", 202: "its worker is told"},
-                refusals={**none, 409: "it is dead"},
+                refusals={**none, 409: "it is dead, or is a workflow step that is not enqueued yet"},
             ),
             *(
                 Endpoint(
@@ -110,7 +111,7 @@ class ChangeViews:
 
     def _change(self, jid: str, change: Callable[[JobStore, int], bool]) -> None:
         def do(store: JobStore, now: int) -> bool:
-            known(store.job(jid), "job")
+            _require_enqueued(store, now, jid)
             return change(store, now)
 
         if not self._access.change(do):
@@ -118,8 +119,9 @@ class ChangeViews:
 
     def cancel(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
         def do(store: JobStore, now: int) -> str:
-            known(store.job(jid), "job")
-            return store.cancel([jid], now)[jid]
+            if (outcome := store.cancel([jid], now)[jid]) == "unknown":
+                _require_enqueued(store, now, jid)
+            return outcome
 
         done = self._access.change(do)
         if done == "unknown":
@@ -147,3 +149,10 @@ def _change_page(store: JobStore, now: int, action: str, state: State, chosen: F
     page = page_of(store, now, state, chosen, made.after, AT_ONCE)
     made.changed += sum(change(job.jid, now) for job in page.jobs)
     made.after = page.after
+
+
+def _require_enqueued(store: JobStore, now: int, jid: str) -> None:
+    """Raise 409 for a job that is not enqueued yet, and 404 for one that does not exist."""
+    if (track := store.track(jid, now)).is_deferred:
+        raise falcon.HTTPConflict(description=f"the job cannot be changed yet: {describe_deferral(track)}")
+    known(store.job(jid), "job")

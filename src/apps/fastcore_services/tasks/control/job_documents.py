@@ -143,6 +143,13 @@ def listed_job(job: Job, wid: str | None) -> ListedJob:
     )
 
 
+def describe_deferral(track: Track) -> str:
+    """Return why a job for which `Track.is_deferred` holds is not in a queue yet."""
+    if track.waits_for is not None:
+        return f"it is a workflow step that waits for {track.waits_for}"
+    return "its transaction has committed, and it is about to be enqueued"
+
+
 def whole_job(job: Job | None, track: Track, why: dict[str, Any] | None) -> WholeJob:
     whole = WholeJob(jid=track.jid, state=STATE_OF.get(track.state, track.state))
     for name in (

@@ -16,15 +16,17 @@ from fastcore_services.tasks.control.job_documents import (
     Taken,
     WholeJob,
     check_sent_job,
+    describe_deferral,
     listed_job,
     whole_job,
 )
 from fastcore_services.tasks.core.job import BadJob, Job, read_job
 from fastcore_services.tasks.duplicates import DUPLICATE
-from fastcore_services.tasks.store import STATES, Filter, JobStore, Page, State
+from fastcore_services.tasks.store import STATES, Filter, JobStore, Page, State, Track
 
 JOBS_MAX = 1000  # listed or sent at one time
 SENT_BYTES = 16 << 20
+NO_SUCH_JOB = "there is no such job: it was done, or never came"
 
 FILTERS = {
     "queue": "only of this queue",
@@ -107,19 +109,14 @@ class JobViews:
         return found, after
 
     def show(self, req: falcon.Request, resp: falcon.Response, jid: str) -> None:
-        job, track, why = self._access.read(
-            lambda store, now: (store.job(jid), store.track(jid, now), store.why(jid, now))
-        )
-        if job is None and track.state == "unknown":
-            raise falcon.HTTPNotFound(description="there is no such job: it was done, or never came")
-        resp.media = whole_job(job, track, why)
+        resp.media = whole_job(*self._access.read(lambda store, now: _inspect(store, now, jid)))
 
     def why(self, req: falcon.Request, resp: falcon.Response) -> None:
         jid = req.get_param("jid", required=True)
-        found = self._access.read(lambda store, now: store.why(jid, now))
-        if found is None:
-            raise falcon.HTTPNotFound(description="there is no such job: it was done, or never came")
-        resp.media = found
+        _, track, why = self._access.read(lambda store, now: _inspect(store, now, jid))
+        if why is None and not track.is_deferred:
+            raise falcon.HTTPNotFound(description=NO_SUCH_JOB)
+        resp.media = why or {"jid": jid, "state": track.state, "reasons": [describe_deferral(track)]}
 
     # --- taking ---
 
@@ -179,3 +176,13 @@ def filter_of(
         text=f"*{glob.escape(text)}*" if text else None,
         newest_first=newest_first,
     )
+
+
+def _inspect(store: JobStore, now: int, jid: str) -> tuple[Job | None, Track, dict[str, Any] | None]:
+    """Return a job, its state and why it does not run. With PostgreSQL, it can be enqueued or end between two reads."""
+    job, track = store.job(jid), store.track(jid, now)
+    if track.state == "unknown":
+        raise falcon.HTTPNotFound(description=NO_SUCH_JOB)
+    if job is None and not track.is_final:
+        job = store.job(jid)
+    return job, track, store.why(jid, now)
