@@ -1,5 +1,12 @@
 # The store as a whole: opening, keyspaces, checkpoints, closing.
 
+cdef extern from "fc/codec.h" nogil:
+    ctypedef struct fc_codecs:
+        pass
+    void fc_codecs_open(fc_codecs *c)
+    void fc_codecs_close(fc_codecs *c)
+    bint fc_codecs_have(const fc_codecs *c, fc_codec codec)
+
 cdef dict CODECS = {None: FC_CODEC_NONE, "lz4": FC_CODEC_LZ4, "zstd": FC_CODEC_ZSTD}
 CODEC_NAMES = ", ".join(repr(name) for name in CODECS)
 KEYSPACE_OPTIONS = ("memtable_bytes", "memtables_max", "table_bytes", "level0_tables", "level_bytes", "level_factor",
@@ -15,6 +22,21 @@ cdef uint64_t natural(object value, str what, uint64_t bound) except? 0:
     if not 0 <= value <= bound:
         raise ValueError(f"{what} is {value}; it is 0 to {bound}")
     return value
+
+
+cdef int require_codec(object name) except -1:
+    """Raise ValueError unless `name` is a codec whose library can be loaded."""
+    cdef fc_codecs codecs
+    if name not in CODECS:
+        raise ValueError(f"compression is {name!r}; it is one of {CODEC_NAMES}")
+    cdef fc_codec codec = CODECS[name]
+    fc_codecs_open(&codecs)
+    available = fc_codecs_have(&codecs, codec)
+    fc_codecs_close(&codecs)
+    if not available:
+        raise ValueError(f"compression={name!r} needs lib{name}.so.1, which cannot be loaded; install it, or use "
+                         "compression=None")
+    return 0
 
 
 cdef int keyspace_options(fc_store_keyspace_options *o, dict given) except -1:
@@ -39,8 +61,7 @@ cdef int keyspace_options(fc_store_keyspace_options *o, dict given) except -1:
         elif name == "filter_bits":
             o.filter_bits = natural(value, name, 1 << 16)
         elif name == "compression":
-            if value not in CODECS:
-                raise ValueError(f"compression is {value!r}; it is one of {CODEC_NAMES}")
+            require_codec(value)
             o.codec = CODECS[value]
         else:
             raise TypeError(f"{name!r} is no option of a keyspace; those are {', '.join(KEYSPACE_OPTIONS)}")

@@ -115,3 +115,39 @@ def test_store_is_readable_after_installing_its_compression_library(
     unloadable.unlink()
     assert [run(*words).returncode for words in commands] == [0] * len(commands)
     assert read(path) == read(tmp_path / "restored") == CONTENT
+
+
+REQUEST_COMPRESSION = """
+import sys
+from fastcore import lsm
+
+def attempt(function, name):
+    try:
+        function(name, compression=sys.argv[1])
+    except ValueError as error:
+        print(error)
+
+attempt(lsm.Store, "compressed")
+with lsm.Store("plain", segment_bytes=65536, compression=None) as store:
+    attempt(store.keyspace, "compressed")
+    attempt(store.keyspace, "default")
+    print(*store.keyspaces())
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("compression", "library"), [("lz4", "liblz4.so.1"), ("zstd", "libzstd.so.1")])
+def test_compression_is_rejected_until_its_library_is_installed(compression: str, library: str, tmp_path: Path) -> None:
+    def request_compression() -> list[str]:
+        command = [sys.executable, "-c", REQUEST_COMPRESSION, compression]
+        environment = {**os.environ, "LD_LIBRARY_PATH": str(tmp_path)}
+        return subprocess.check_output(command, cwd=tmp_path, env=environment, text=True).splitlines()
+
+    unloadable = tmp_path / library  # It hides the system's library from the dynamic loader.
+    unloadable.touch()
+    error = f"compression={compression!r} needs {library}, which cannot be loaded; install it, or use compression=None"
+    assert request_compression() == [error, error, error, "default"]
+    assert not (tmp_path / "compressed").exists()
+
+    unloadable.unlink()
+    assert request_compression() == ["compressed default"]
