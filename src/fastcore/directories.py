@@ -19,6 +19,7 @@ class Format(enum.Enum):
 
     STORE = "a fastcore.lsm store, as used by `fastcore tasks` and `fastcore store`"
     STORE_BACKUPS = "backups made by `fastcore store backup`"
+    INCOMPLETE_RESTORE = "an unfinished `fastcore store restore`"
     LOG = "a fastcore write-ahead log"
     KV = "the data of a `fastcore kv` node"
     KV_BACKUP = "a backup made by `fastcore kv backup`"
@@ -45,6 +46,7 @@ LOG_FILE = r"[0-9a-f]{16}\.wal|wal\.state"
 FIRST_SEGMENT = "0000000000000000.wal"
 FIRST_RECORD = slice(32, 48)  # The header of a segment's first record.
 HEAD_BYTES = 64
+RESTORING = "restore.incomplete"  # Where a restore stages its files. It moves CURRENT out last.
 
 
 def identify(path: AnyPath) -> Format | None:
@@ -61,6 +63,8 @@ def identify(path: AnyPath) -> Format | None:
 
     if has(r"backup\.json") and has(r"\d+\.(copy|resp)"):
         return Format.KV_BACKUP
+    if RESTORING in names and "CURRENT" not in names and _list_names(directory / RESTORING):
+        return Format.INCOMPLETE_RESTORE
     if has(r"MANIFEST-\d+", b"fcman") or has("CURRENT", rb"MANIFEST-\d+ [0-9a-f]{8}\n") or has(r"\d{6,}\.tbl"):
         return Format.STORE
     if (
@@ -95,6 +99,8 @@ def require(path: AnyPath, expected: Format, error: type[OSError] = OSError) -> 
         return
     directory = Path(os.fsdecode(path))
     advice = "Use another directory"
+    if found is Format.INCOMPLETE_RESTORE:
+        advice = "Wait for the restore or, if it was interrupted, empty the directory and run the restore again"
     if (found, expected) == (Format.LOG, Format.KV):
         if _is_empty_log(directory):  # A node creates its log first.
             return

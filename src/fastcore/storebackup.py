@@ -17,6 +17,7 @@ are copied, not linked: the backup may be on another filesystem, and bits that r
 
 import contextlib
 import errno
+import fcntl
 import hashlib
 import json
 import os
@@ -38,7 +39,6 @@ FORMAT = 1
 LIST = "backup.json"
 TABLES = "tables"
 LEAVING = "backup.leaving"  # the checkpoint that is copied, in the store's folder: links stay on its filesystem
-RESTORING = "restore.incomplete"  # Inside the target, which may be a mount point. A store does not open beside it.
 COPY_BYTES = 1 << 20
 # Of a table's end, where its index and its properties are; with size and time of its making it tells tables apart that
 # have the same number, as those of a store that was restored and went another way.
@@ -254,27 +254,47 @@ def restore(
         raise MissingError(
             errno.ENOENT, "no such backup" if number is None else f"no backup {number}: {there}", str(root)
         )
-    existed = goal.exists()
-    if existed and not (goal.is_dir() and directories.is_empty(goal, ignore=RESTORING)):
-        raise ExistsError(errno.EEXIST, "the target is not empty; restore into a new or empty directory", str(goal))
     content = _read(root, number or numbers[-1])
-    made = goal / RESTORING
-    goal.mkdir(0o700, parents=True, exist_ok=True)
-    shutil.rmtree(made, ignore_errors=True)
-    made.mkdir(0o700)
-    try:
-        _fill(root, number or numbers[-1], content, made, progress)
-        if verify:
-            _check(made)
-    except BaseException:
+    existed = goal.exists()
+    made = goal / directories.RESTORING  # Inside the target, which may be a mount point.
+    with _reserve(goal):
         shutil.rmtree(made, ignore_errors=True)
-        if not existed:
-            with contextlib.suppress(OSError):
-                goal.rmdir()
-        raise
-    _move_up(made)
+        made.mkdir(0o700)
+        try:
+            _fill(root, number or numbers[-1], content, made, progress)
+            if verify:
+                _check(made)
+        except BaseException:
+            shutil.rmtree(made, ignore_errors=True)
+            if not existed:
+                with contextlib.suppress(OSError):
+                    goal.rmdir()
+            raise
+        _move_up(made)
     _sync(goal.parent)
     return _of(number or numbers[-1], content)
+
+
+@contextlib.contextmanager
+def _reserve(target: Path) -> Iterator[None]:
+    """Create `target` if necessary, lock it against other restores and check that it is empty."""
+    occupied = ExistsError(errno.EEXIST, "the target is not empty; restore into a new or empty directory", str(target))
+    try:
+        target.mkdir(0o700, parents=True, exist_ok=True)
+    except FileExistsError:
+        raise occupied from None
+    fd = os.open(target, os.O_RDONLY)
+    try:
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            text = "another restore is writing to this directory; wait until it is done"
+            raise LockedError(errno.EBUSY, text, str(target)) from None
+        if not directories.is_empty(target, ignore=directories.RESTORING):
+            raise occupied
+        yield
+    finally:
+        os.close(fd)
 
 
 def _move_up(made: Path) -> None:

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from fastcore import storebackup
-from fastcore.lsm import CorruptionError, ExistsError, LockedError, MissingError, Store, StoreError
+from fastcore.lsm import CorruptionError, ExistsError, FormatError, LockedError, MissingError, Store, StoreError
 from fastcore.storebackup import backup, backups, purge, restore
-from fastcore.storecheck import verify
+from fastcore.storecheck import repair, verify
 from tests.support.small_disk import SmallDisk
 
 OPTIONS = {"memtable_bytes": 256 << 10, "segment_bytes": 1 << 20}
@@ -238,12 +238,27 @@ def test_interrupted_restore_does_not_open_and_can_be_run_again(store, root, tmp
         restore(root, target)
     assert crashed
     for path in crashed:
-        with pytest.raises(StoreError):
-            open_store(path)
+        for action in (open_store, verify, repair):
+            with pytest.raises(FormatError, match="empty the directory and run the restore again"):
+                action(path)
         for entry in path.iterdir():
             shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
         restore(root, path)
         assert content(path)["users"] == [(b"last", b"10")]
+
+
+def test_second_restore_into_the_same_directory_is_refused(store, root, tmp_path):
+    fill(store, 0, 10)
+    backup(store, root)
+    refusals = []
+
+    def restore_again(done: int, total: int) -> None:
+        with pytest.raises(LockedError, match="wait until it is done") as refusal:
+            restore(root, tmp_path / "target")
+        refusals.append(refusal)
+
+    restore(root, tmp_path / "target", progress=restore_again)
+    assert refusals and content(tmp_path / "target")["users"] == [(b"last", b"10")]
 
 
 def test_another_backup_restores_when_one_is_incomplete_or_of_a_later_version(store, root, tmp_path, monkeypatch):
