@@ -76,12 +76,12 @@ void answer_error(fc_resp_out *out, const char *format, ...)
 
 void answer_text(fc_resp_out *out, const char *text) { fc_resp_put_blob(out, text, strlen(text)); }
 
-/* Is this the first word of one of the lines? */
+/* Return whether `word`, which may contain NUL bytes, is the first word of one of the lines. */
 static bool is_form(const char *forms, fc_slice word)
 {
     for (const char *line = forms; line; line = strchr(line, '\n')) {
         line += *line == '\n';
-        if (!strncasecmp(line, word.p, word.n) && strchr(" \n", line[word.n]))
+        if (strcspn(line, " \n") == word.n && !strncasecmp(line, word.p, word.n))
             return true;
     }
     return false;

@@ -54,6 +54,13 @@ def test_strangers(kv: KvProcess, sent: bytes, answer: bytes) -> None:
     assert said(kv, sent).startswith(answer)
 
 
+def test_a_subcommand_with_a_nul_byte_is_unknown(kv: KvProcess) -> None:
+    """The reply must not depend on the memory that follows the list of subcommands."""
+    words = [b"LIST\0" + b"x" * length for length in range(200)]
+    sent = b"".join(b"*2\r\n$6\r\nMODULE\r\n$%d\r\n%s\r\n" % (len(word), word) for word in words)
+    assert said(kv, b"AUTH heron\r\n" + sent).count(b"-ERR unknown subcommand") == len(words)
+
+
 def test_requests_and_transactions_have_a_bound(kv: KvProcess) -> None:
     with kv.client(password="heron") as client, pytest.raises(redis.RedisError, match="invalid bulk length"):
         client.set("k", "x" * 70_000)
