@@ -330,3 +330,20 @@ def test_retried_late_member_does_not_hide_a_failed_member(bench: Bench, applica
     bench.store.requeue("a", bench.now)
     bench.ack(bench.taken())
     assert bench.all_taken() == ["end"]
+
+
+def test_generated_id_of_an_unreadable_job_displaces_no_other_job(bench: Bench, application: Application) -> None:
+    connection = application.connect()
+    application.push(connection, "\x07")
+    application.push(connection, "inbox-1")
+    connection.commit()
+    bench.later(1)
+    assert bench.counts() == {"ready": 1, "dead": 1}
+
+
+def test_job_with_an_invalid_option_is_dead_lettered_in_its_queue(bench: Bench, application: Application) -> None:
+    connection = application.connect()
+    application.push(connection, "a", queue="mail", custom={"priority": 1000})
+    connection.commit()
+    bench.later(1)
+    assert [job.queue for job in bench.jobs("dead")] == ["mail"]

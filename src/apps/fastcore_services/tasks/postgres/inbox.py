@@ -6,6 +6,7 @@ from typing import LiteralString
 import msgspec
 from msgspec import Raw
 
+from fastcore.tasks.job import new_jid
 from fastcore_services.tasks.core.job import BadJob, Failure, Job, read_job
 from fastcore_services.tasks.duplicates import DUPLICATE, Receipt, dead_letter_under_new_id
 from fastcore_services.tasks.postgres.connections import Connections, Missed, Row
@@ -77,7 +78,7 @@ class Inbox:
                     raise BadJob(f"a job must not have more than {BYTES_MAX} bytes")
                 jobs.append(read_job(text.encode(), now))
             except BadJob as problem:  # Its transaction has committed, so there is nobody to refuse.
-                jobs.append(_unreadable(id, jid, text, str(problem), now))
+                jobs.append(_unreadable(jid, text, str(problem), now))
             base.change.taken_in.append({"xid": xid, "id": id})
         while True:
             turn = base.copy()
@@ -112,7 +113,7 @@ def _dead_letter(job: Job, holder: Found | Receipt | None, now: int) -> bool:
     return True
 
 
-def _unreadable(id: int, jid: str | None, text: str, problem: str, now: int) -> Job:
+def _unreadable(jid: str | None, text: str, problem: str, now: int) -> Job:
     """Return a dead job that has as much of the original as can be read, so that its producer can find it by id."""
     with contextlib.suppress(BadJob, KeyError, msgspec.DecodeError, RecursionError):
         members = _members(text)
@@ -121,12 +122,14 @@ def _unreadable(id: int, jid: str | None, text: str, problem: str, now: int) -> 
             kept["custom"] = {
                 name: raw for name, raw in _members(members["custom"]).items() if name in _ARGUMENT_OPTIONS
             }
+        with contextlib.suppress(BadJob, KeyError):  # The queue may be absent, or be the problem.
+            return _dead(read_job(_encode({**kept, "queue": members["queue"]}), now), problem, now)
         return _dead(read_job(_encode(kept), now), problem, now)
     wrapped = {"jobtype": "unreadable", "args": [text]}
     if jid is not None:
         with contextlib.suppress(BadJob):
             return _dead(read_job(_encode({"jid": jid, **wrapped}), now), problem, now)
-    return _dead(read_job(_encode({"jid": f"inbox-{id}", **wrapped}), now), problem, now)
+    return _dead(read_job(_encode({"jid": f"inbox-{new_jid()}", **wrapped}), now), problem, now)
 
 
 def _dead(job: Job, problem: str, now: int) -> Job:
