@@ -118,8 +118,7 @@ static int open_store(available *a, fc_disk *disk, fc_available_trouble *trouble
     fc_grow_init(&a->place, FC_KEY_MAX);
     int error = fc_store_open(disk, o, &damage, &a->store);
     if (error == FC_STORE_ECORRUPT && damage.what)
-        snprintf(trouble->text, sizeof trouble->text,
-                 "leaderless keys: %.80s (available/%.24s, byte %llu); run `fastcore store repair` on the subdirectory available",
+        snprintf(trouble->text, sizeof trouble->text, "leaderless keys: %.80s (available/%.24s, byte %llu)",
                  damage.what, damage.name, (unsigned long long)damage.offset);
     else if (error)
         snprintf(trouble->text, sizeof trouble->text, "available keys: %s", fc_store_strerror(error));

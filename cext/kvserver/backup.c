@@ -47,6 +47,7 @@ static void begin(client *c, const fc_slice *args)
     if (!sh)
         return;
     sh->copy_asked |= !has_copy(sh, sh->applied);
+    c->copy_failures = c->s->copy_failures;
     fc_resp_put_integer(&c->s->out, (int64_t)sh->applied);
 }
 
@@ -59,6 +60,8 @@ static void put_copy(client *c, const shard *sh)
     for (size_t i = 0; i < FC_ARRAY_LEN(figures); i++)
         fc_resp_put_integer(&s->out, (int64_t)figures[i]);
 }
+
+bool copies_failed_for(const client *c) { return c->s->stats.copy_error && c->copy_failures != c->s->copy_failures; }
 
 void backup_end(client *c)
 {
@@ -85,7 +88,7 @@ static void open_copy(client *c, const fc_slice *args)
             answer_error(&s->out, "ERR the copy cannot be read: %s", strerror(-error));
         else
             put_copy(c, sh);
-    } else if (s->stats.copy_error && !sh->copy_asked && !s->copying) {
+    } else if (copies_failed_for(c) || (s->stats.copy_error && !sh->copy_asked && !s->copying)) {
         answer_error(&s->out, "ERR no copy can be made: %s", strerror(-s->stats.copy_error));
     } else {
         fc_resp_put_null(&s->out);

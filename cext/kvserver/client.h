@@ -68,6 +68,7 @@ struct client {
     bool spoilt;        /* a command since MULTI was wrong */
     bool part_failed;   /* one of the parts was */
     bool saves;         /* SAVE: copies are being made */
+    uint32_t copy_failures; /* The server's count when this client last asked for a snapshot. */
     batch *transaction; /* commands since MULTI */
     uint32_t slot;      /* of all keys that are watched or in the transaction, among several nodes */
     fc_grow watched;

@@ -218,6 +218,7 @@ static int end(copying *c)
             fc_wal_truncate_before(s->wal, c->head.position);
     } else {
         fc_disk_remove(s->disk, UNFINISHED);
+        s->copy_failures++;
         sh->copy_asked = true; /* the log's host asks once for each copy that it gets */
         s->copy_after_ms = fc_monotonic_ns() / FC_NS_PER_MS + AGAIN_MS;
     }

@@ -133,6 +133,8 @@ static const char SUBSCRIBED[] =
     "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
     "allowed in this context";
 
+static const char WRONG_CLUSTER[] = "CLUSTERDOWN This node's data directory belongs to another cluster than its peers";
+
 /* NULL: it may. */
 static const char *why_not(const client *c, const fc_command *command, uint8_t own_flags, const fc_slice *args,
                            uint32_t argc)
@@ -349,6 +351,10 @@ static shard *find_shard(client *c, const fc_command *command, const fc_slice *a
         *from = source_of(c, s->alone, writes, wanted.read);
         return s->alone;
     }
+    if (FC_UNLIKELY(s->wrong_cluster)) {
+        *done = refuse(c, command, WRONG_CLUSTER, args, argc);
+        return NULL;
+    }
     if (command->flags & FC_COMMAND_ALL) {
         *done = c->transaction ? refuse(c, command, "ERR it is not about one slot, as transactions are", args, argc)
                                : run_everywhere(c, command, args, argc);
@@ -424,7 +430,7 @@ static bool carry_out(client *c, const fc_command *command, fc_slice *args, uint
     const char *why = NULL;
     if (FC_UNLIKELY(s->available != NULL) && c->authenticated && (c->protocol > 2 || !subscriptions(c)) &&
         is_available(s, command, args, argc) && !is_http_word(args[0]))
-        return run_available(c, args, argc);
+        return s->wrong_cluster ? refuse(c, command, WRONG_CLUSTER, args, argc) : run_available(c, args, argc);
     if (FC_UNLIKELY(!command || !has_arity(command, argc) || (why = why_not(c, command, own ? own->flags : 0, args, argc))))
         return refuse(c, command, why, args, argc);
     if (FC_UNLIKELY(s->paused_until_ms) && is_paused(s, command)) {

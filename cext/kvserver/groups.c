@@ -136,6 +136,12 @@ int fc_kvserver_change(fc_kvserver *s, uint32_t number, const fc_raft_members *m
     return is_open(sh) ? fc_raft_group_change(sh->replica.group, members) : -ENOENT;
 }
 
+int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id)
+{
+    shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
+    return is_open(sh) ? fc_raft_group_exclude(sh->replica.group, id) : -ENOENT;
+}
+
 int fc_kvserver_transfer(fc_kvserver *s, uint32_t number, uint64_t to)
 {
     shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;

@@ -285,7 +285,11 @@ static bool copies_are_made(client *c, const fc_slice *args)
     (void)args;
     FOR_SHARDS(s, sh)
         sh->copy_asked |= !c->saves;
+    if (!c->saves)
+        c->copy_failures = s->copy_failures;
     c->saves = true;
+    if (copies_failed_for(c))
+        return false;
     FOR_SHARDS(s, sh)
         if (sh->copy_asked && !sh->astray && (!s->host || sh->replica.group))
             return true;

@@ -374,6 +374,8 @@ static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)
 /* --- backup.c ----------------------------------------------------------------------------------------------------- */
 
 void backup_end(client *c);
+/* Whether a snapshot has failed since the client asked for one. It is retried, but the client must not wait for that. */
+bool copies_failed_for(const client *c);
 
 /* --- transaction.c, blocking.c, pubsub.c, slow.c ------------------------------------------------------------------ */
 
@@ -481,6 +483,8 @@ struct fc_kvserver {
     char why[FC_KV_HOST_MAX + 64];
 
     bool over_memory;       /* of several shards together */
+    uint32_t copy_failures; /* Snapshots that could not be written. */
+    bool wrong_cluster;     /* fc_kvserver_set_wrong_cluster */
     uint64_t full_until_ms; /* of the loop: the disk has no room */
     node_clock clock;
     uint64_t memory_capacity; /* bytes that keys may use before the process risks running out of memory */

@@ -20,6 +20,8 @@ void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
         fc_raft_host_set_cluster_id(s->host, id);
 }
 
+void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong) { s->wrong_cluster = wrong; }
+
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
 {
     fc_raft_peer_status p;

@@ -44,7 +44,9 @@ static int check_node(const server *s, fc_kv_trouble *trouble)
     if (id == s->settings.id)
         return 0;
     if (shares)
-        snprintf(trouble->text, sizeof trouble->text, "these are the keys of node %" PRIu64 " among several", id);
+        snprintf(trouble->text, sizeof trouble->text,
+                 "this directory belongs to node %" PRIu64 " of a cluster; start it with its cluster settings. To move "
+                 "the keys to a standalone node, use `fastcore kv backup` and `fastcore kv restore`", id);
     else
         snprintf(trouble->text, sizeof trouble->text, "these are the keys of a node that stands alone");
     return -EINVAL;

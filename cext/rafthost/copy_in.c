@@ -56,7 +56,7 @@ bool on_offer(peer *p, fc_slice content)
         copy.term > numbers[1])
         return false;
     group *g = directory_find(&h->groups, numbers[0]);
-    if (!g || g->silent) {
+    if (!g || g->silent || group_excludes(g, p->id)) {
         tell_done(h, p->id, numbers[0], copy.index, false);
         return true;
     }

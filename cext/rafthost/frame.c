@@ -81,7 +81,7 @@ static bool on_messages(peer *p, fc_slice content)
         m.to = h->o.id;
         group *g = directory_find(&h->groups, of[0]);
         h->stats.messages_in++;
-        if (!g || g->silent || m.kind == FC_RAFT_SNAPSHOT)
+        if (!g || g->silent || m.kind == FC_RAFT_SNAPSHOT || group_excludes(g, p->id))
             continue;
         if (fc_raft_step(g->r, now_of(h), &m) == FC_RAFT_EFORMAT)
             return false;

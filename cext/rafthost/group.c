@@ -238,6 +238,14 @@ static bool load(group *g, const image *i)
     return !i->known || group_mark(g, i->state.base + 1, image_begin(i));
 }
 
+int fc_raft_group_exclude(group *g, uint64_t id)
+{
+    if (g->excluded_len == FC_RAFT_MEMBERS)
+        return -ENOSPC;
+    g->excluded[g->excluded_len++] = id;
+    return 0;
+}
+
 int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *options, group **out)
 {
     if (!number || directory_find(&h->groups, number))

@@ -171,7 +171,18 @@ struct fc_raft_group {
     uint64_t needy[FC_RAFT_MEMBERS]; /* members who need a copy */
     uint32_t needy_len;
     taking taking;
+
+    uint64_t excluded[FC_RAFT_MEMBERS]; /* fc_raft_group_exclude */
+    uint32_t excluded_len;
 };
+
+static inline bool group_excludes(const group *g, uint64_t id)
+{
+    for (uint32_t i = 0; i < g->excluded_len; i++)
+        if (g->excluded[i] == id)
+            return true;
+    return false;
+}
 
 /* It has something to do at the end of the turn. */
 void group_busy(group *g);

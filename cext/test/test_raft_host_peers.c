@@ -63,6 +63,21 @@ static void node_of_another_cluster_is_refused(void)
     end();
 }
 
+static void excluded_member_neither_votes_nor_leads(void)
+{
+    begin(3, 1);
+    AWAIT(write_one(1, 1));
+    AWAIT(have_all(1, 1));
+    stop(2, false);
+    CHECK(fc_raft_group_exclude(nodes[1].owners[1].g, 3) == 0);
+    AWAIT(!leader_of(1));
+    run_for(5 * host_options.election_ms);
+    CHECK(!leader_of(1));
+    start(2);
+    AWAIT(leader_of(1));
+    end();
+}
+
 static int dial(uint64_t id)
 {
     struct sockaddr_in in = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK),
@@ -373,6 +388,7 @@ int main(void)
 {
     another_secret_stays_outside();
     node_of_another_cluster_is_refused();
+    excluded_member_neither_votes_nor_leads();
     strangers_learn_nothing();
     garbage_ends_the_connection();
     nodes_talk_by_tls();

@@ -43,7 +43,18 @@ cdef extern from "fc/store.h":
         FC_STORE_ECORRUPT
         FC_WAL_ECORRUPT
 
-__all__ = ["LogScan", "Node", "RaftJournal", "Replay", "create_log", "set_fatal_log", "take_events", "use_one_heap"]
+__all__ = [
+    "LogScan",
+    "Node",
+    "RaftJournal",
+    "Replay",
+    "crdt_is_permanent",
+    "crdt_merge",
+    "create_log",
+    "set_fatal_log",
+    "take_events",
+    "use_one_heap",
+]
 
 cdef dict WRITES = {"flushed": FC_KV_FLUSHED, "quorum": FC_KV_QUORUM, "local": FC_KV_LOCAL, "memory": FC_KV_MEMORY}
 cdef dict READS = {"linearizable": FC_KV_LINEARIZABLE, "lease": FC_KV_LEASE, "session": FC_KV_SESSION, "any": FC_KV_ANY}
@@ -308,6 +319,10 @@ cdef class Node:
             raise ValueError(f"the cluster ID must have 32 hexadecimal digits, not {cluster_id!r}")
         fc_kvserver_set_cluster_id(self.started(), raw)
 
+    def set_wrong_cluster(self, bint wrong):
+        """While this is set, clients' commands on keys are refused with CLUSTERDOWN."""
+        fc_kvserver_set_wrong_cluster(self.started(), wrong)
+
     def is_connected(self, uint64_t id):
         """Return whether this node has a connection to the other node."""
         return fc_kvserver_is_connected(self.use(), id)
@@ -346,6 +361,10 @@ cdef class Node:
     def skip_entry(self, uint32_t number, uint64_t index, uint64_t term):
         """Ignore an entry of a group's log. Every replica must do so, before it opens the group."""
         check(fc_kvserver_skip_entry(self.started(), fc_kv_entry_id(number, index, term)))
+
+    def exclude_member(self, uint32_t number, uint64_t id):
+        """Make an open group ignore a member, as if it were down."""
+        check(fc_kvserver_exclude_member(self.started(), number, id))
 
     def drop_group(self, uint32_t number):
         """This node has no say in it any more: its keys are deleted here."""

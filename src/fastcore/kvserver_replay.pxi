@@ -1,5 +1,8 @@
 # Offline access to a node's data directory, for `fastcore kv repair`. Included by kvserver.pyx.
 
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.stdint cimport SIZE_MAX, UINT64_MAX
+
 from fastcore.wal cimport FC_WAL_EFORMAT, fc_wal_strerror
 
 
@@ -58,6 +61,55 @@ cdef extern from "fc/kv_replay.h" nogil:
     fc_kv_replay_status fc_kv_replay_status_of(const fc_kv_replay *r)
     fc_slice fc_kv_replay_metadata(fc_kv_replay *r)
     int fc_kv_replay_save(fc_kv_replay *r, fc_disk *disk, uint64_t position, uint64_t voter)
+
+
+cdef extern from "fc/hlc.h":
+    const uint64_t FC_HLC_MS
+
+
+cdef extern from "fc/crdt.h" nogil:
+    enum:
+        FC_CRDT_ENOMEM
+    ctypedef struct crdt_buffer "fc_grow":
+        char *p
+        size_t len, cap, max
+    ctypedef struct fc_crdt_side:
+        fc_slice state
+        uint64_t horizon
+    int fc_crdt_check(fc_slice state, fc_crdt_kind kind, uint64_t latest)
+    int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, crdt_buffer *out)
+    bint fc_crdt_exists(fc_slice state, uint64_t now_ms)
+
+
+cdef fc_slice checked_state(bytes state) except *:
+    cdef fc_slice found = fc_slice(state, len(state))
+    for kind in KINDS.values():
+        if not state or fc_crdt_check(found, kind, UINT64_MAX) == 0:
+            return found
+    raise ValueError("not the state of a leaderless key")
+
+
+def crdt_merge(bytes first not None, uint64_t first_horizon, bytes second not None, uint64_t second_horizon):
+    """Merge two replicas' states of a leaderless key; see fc/crdt.h. An empty state means that the key is absent.
+
+    Raises:
+        ValueError: A state is malformed, or they have different kinds.
+    """
+    cdef fc_crdt_side a = fc_crdt_side(checked_state(first), first_horizon)
+    cdef fc_crdt_side b = fc_crdt_side(checked_state(second), second_horizon)
+    cdef crdt_buffer out = crdt_buffer(NULL, 0, 0, SIZE_MAX)
+    cdef int error = fc_crdt_merge(a, b, &out)
+    try:
+        if error:
+            raise MemoryError if error == FC_CRDT_ENOMEM else ValueError("the states have different kinds")
+        return PyBytes_FromStringAndSize(out.p, out.len)
+    finally:
+        free(out.p)
+
+
+def crdt_is_permanent(bytes state not None):
+    """Return whether a state has a value that never expires. Raises ValueError if it is malformed."""
+    return fc_crdt_exists(checked_state(state), UINT64_MAX // FC_HLC_MS)
 
 
 cdef int check_log(int error) except -1:

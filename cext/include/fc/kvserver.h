@@ -167,6 +167,8 @@ int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer);
 int fc_kvserver_listen_peers(fc_kvserver *s, int fd);
 /* Set the 16-byte cluster ID that other nodes must share; see fc_raft_host_set_cluster_id. */
 void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id);
+/* While this is set, clients' commands on keys are refused, because the node has the data of the wrong cluster. */
+void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong);
 /* Return whether this node has a connection to the other node. */
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id);
 /* Where another node is; again when it has moved. 0 or -errno. */
@@ -193,6 +195,8 @@ void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text);
 int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *founders, uint32_t count);
 /* Makes this replica ignore an entry. Call it before the group is opened, and on every replica. 0, -EINVAL or -ENOMEM. */
 int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry);
+/* Makes an open group ignore a member; see fc_raft_group_exclude. 0, -ENOENT or -ENOSPC. */
+int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id);
 /* Not any more: its keys are deleted here. REQUIRES: this node has no say in it. */
 void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number);
 /* The next that the folder has something of, from a number on, open or not; FC_KV_GROUPS_MAX: there is none. */

@@ -232,6 +232,9 @@ void fc_raft_group_astray(fc_raft_group *g);
 
 /* While a group is paused, ops->decided is not called. Replication and elections continue. */
 void fc_raft_group_pause(fc_raft_group *g, bool paused);
+/* Ignore a member's messages and snapshots until the group is closed, as if it were down. Returns 0, or -ENOSPC after
+ * FC_RAFT_MEMBERS calls. */
+int fc_raft_group_exclude(fc_raft_group *g, uint64_t id);
 
 /* Where a copy belongs that is made now: after all that the owner has got. index 0: none can be made, as what he has is
  * about to be replaced. */

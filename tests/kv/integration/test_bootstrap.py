@@ -146,6 +146,28 @@ def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Cal
 
 
 @pytest.mark.full
+def test_node_that_formed_its_own_cluster_refuses_keys(make_cluster: Callable[..., KvCluster]) -> None:
+    cluster = make_cluster(settings=SMALL + LEADERLESS)
+    keys, node = write_keys(cluster, "key", 5), cluster.nodes[1]
+    node.kill()
+    shutil.rmtree(node.data)
+    single_node_cluster(node.data, 1)
+    node.launch()
+    node.wait_for_line("cluster ID mismatch")
+    assert not node.ready()
+    with node.client() as client:
+        for command in "SET key 1", "GET key", "SET any:key 1", "FLUSHALL", "EVAL redis.call('set','key',1) 0":
+            with pytest.raises(redis.RedisError, match="belongs to another cluster"):
+                client.execute_command(*command.split())
+
+    assert "move the directory away" in node.get("/trouble")[0]["do"]
+    node.stop()
+    node.data.rename(node.data.with_suffix(".moved"))
+    node.start()
+    eventually(lambda: local_keys(node) == keys, "the node has rejoined", 60)
+
+
+@pytest.mark.full
 def test_wiped_first_node_acknowledges_nothing_and_rejoins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The nodes are set up with `kv init` and `kv join`, so the first one's settings name no other node."""
     monkeypatch.setenv("FASTCORE_KV_GROUPS", "2")

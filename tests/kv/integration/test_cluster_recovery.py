@@ -177,3 +177,44 @@ def test_cluster_survives_and_reports_clocks_that_are_a_day_off(tmp_path: Path, 
         eventually(lambda: "Clock skew" not in str(first.get("/trouble")))
     finally:
         cluster.kill()
+
+
+def test_failed_node_gets_its_place_back_when_it_is_started(cluster: KvCluster) -> None:
+    first, third = cluster.nodes[1], cluster.nodes[3]
+    assert_recovers(cluster, first)
+    third.stop()
+    eventually(lambda: first.get("/cluster")["leader"] in (1, 2), "a leader of group 0")
+    first.post("/cluster/nodes/3/fail", {})
+    first.post("/cluster/replicas", {"replicas": 2})
+    wait_for_advice(first, "marked as failed", "Start it again")
+    third.start()
+    assert_recovers(cluster, first)
+
+
+def test_node_with_a_wrong_peer_secret_joins_once_it_is_corrected(cluster: KvCluster, tmp_path: Path) -> None:
+    first = cluster.nodes[1]
+    first.post("/cluster/replicas", {"replicas": 4})
+    wait_for_advice(first, "only 3 usable node(s)", "Add nodes")
+    [port], seed = free_ports(1), first.get("/cluster")["nodes"][0]["address"]
+    settings = f"join: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a typo of all nodes\n{SMALL}"
+    new = cluster.nodes[4] = KvProcess(tmp_path, settings, start=False)
+    new.launch()
+    new.wait_for_line("waiting for a cluster")
+    wait_for_advice(new, "no member has responded", "the same peer_secret")
+    new.stop()
+    new.file.write_text(new.file.read_text().replace("a typo", "a secret"))
+    new.start()
+    cluster.wait_until_replicated()
+    eventually(lambda: "usable node(s)" not in str(first.get("/trouble")))
+    assert_recovers(cluster, new)
+
+
+def test_drained_node_can_be_removed(cluster: KvCluster) -> None:
+    first = cluster.nodes[1]
+    assert_recovers(cluster, first)
+    first.post("/cluster/replicas", {"replicas": 2})
+    first.post("/cluster/nodes/3/drain", {})
+    wait_for_advice(first, "has been drained", "Remove it with `fastcore kv remove` and stop it")
+    assert kv(first, "remove", "3") == 0
+    cluster.nodes.pop(3).stop()
+    assert_recovers(cluster, first)

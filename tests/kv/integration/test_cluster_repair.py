@@ -293,3 +293,105 @@ def test_one_of_two_replicas_is_not_replaced(start: Start, tmp_path: Path) -> No
     cluster.start()
     assert_replicas_match(cluster)
     assert read_values(cluster) == VALUES
+
+
+def store_poison(cluster: KvCluster, *keys: str) -> None:
+    """Write entries that every replica applies now, and that crash it after `preload_poison`."""
+    for key in keys:
+        cluster.retry("SET", key, damage.POISON)
+    assert_replicas_match(cluster)
+
+
+@pytest.mark.full
+def test_failed_node_that_applied_a_skipped_entry_does_not_return_as_a_replica(
+    start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = start(groups=1)
+    first, second, failed = cluster.nodes.values()
+    store_poison(cluster, "poison")
+    failed.stop()
+    eventually(lambda: first.get("/cluster")["leader"] in (1, 2), "a leader of group 0")
+    first.post("/cluster/nodes/3/fail", {})
+    for node in first, second:
+        node.wait_for_line("node 3 was marked as failed")
+    cluster.stop()
+    with monkeypatch.context() as patch:
+        damage.preload_poison(tmp_path, patch)
+        for node in first, second:
+            assert follow_advice(kv_command("repair", "-c", node.file).stdout, "--skip-entry").returncode == 0
+    for node in first, second:
+        node.launch()
+    first.wait_for_line("skipped log entry")
+
+    failed.launch()
+    failed.wait_for_line("skipped a log entry that this node may have applied.*`fastcore kv repair --replace`")
+    assert not failed.ready()
+    with failed.client() as client, pytest.raises(redis.RedisError):
+        client.readonly()
+        client.exists("poison")
+    assert kv_command("status", "-c", first.file).returncode == 1
+    failed.stop()
+    assert kv_command("repair", "--replace", "-c", failed.file).returncode == 0
+    failed.start()
+    assert_replicas_match(cluster)
+    assert cluster.retry("EXISTS", "poison") == 0 and read_values(cluster) == VALUES
+
+
+@pytest.mark.full
+def test_two_entries_are_skipped_although_one_replica_is_damaged(
+    start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = start(groups=1)
+    first, second, damaged = cluster.nodes.values()
+    store_poison(cluster, "poison1", "poison2")
+    cluster.stop()
+    flip_byte(damaged.data, "*.wal", b"value-15-")
+    damage.preload_poison(tmp_path, monkeypatch)
+    entry = re.findall(r"entry (1:\d+:\d+) cannot", kv_command("repair", "-c", first.file, "--dry-run").stdout)[0]
+
+    advice = kv_command("repair", "-c", damaged.file, "--skip-entry", entry).stdout
+    assert "skip the entry on the others" in advice
+    for node in first, second:
+        refused = kv_command("repair", "-c", node.file, "--skip-entry", entry).stdout
+        [flags] = re.findall("more entries cannot be applied; add (.*) on each node", refused)
+        assert kv_command("repair", "-c", node.file, "--skip-entry", entry, *flags.split()).returncode == 0
+    assert follow_advice(advice).returncode == 0
+    cluster.start()
+    assert_replicas_match(cluster)
+    assert cluster.retry("KEYS", "poison*") == [] and read_values(cluster) == VALUES
+
+
+@pytest.mark.full
+def test_metadata_entry_that_fails_on_every_replica_needs_a_new_cluster(start: Start) -> None:
+    cluster = start(groups=1)
+    first, *others = cluster.nodes.values()
+    assert_replicas_match(cluster)
+    cluster.stop()
+    for node in cluster.nodes.values():
+        damage.forge_log(node.data, b"SET\x07cluster", b"XYZ\x07cluster")
+    forced = follow_advice(kv_command("repair", "-c", first.file).stdout, "--force-new-cluster")
+    assert "first run `fastcore kv repair --replace` on it" in forced.stdout, forced.stdout
+    for node in others:
+        assert kv_command("repair", "--replace", "-c", node.file).returncode == 0
+    cluster.start()
+    assert_replicas_match(cluster)
+    assert read_values(cluster) == VALUES
+
+
+@pytest.mark.full
+def test_old_members_do_not_stop_the_survivor_that_superseded_them(start: Start) -> None:
+    cluster = start(groups=1)
+    survivor, *old = cluster.nodes.values()
+    assert_replicas_match(cluster)
+    cluster.stop()
+    assert kv_command("repair", "-c", survivor.file, "--force-new-cluster").returncode == 0
+    for node in old:
+        node.launch()
+    eventually(lambda: all(node.ready() for node in old), "the old members have found each other", 60)
+    survivor.launch()
+    survivor.wait_for_line("refusing node")
+    eventually(lambda: any(node["members_up"] == 2 for node in survivor.get("/cluster")["foreign"]))
+    assert not survivor.get("/cluster")["trouble"]
+    with survivor.client() as client:
+        eventually(survivor.ready)
+        assert client.set("key", "value")

@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.kv.cluster import Follower, KvCluster
 from tests.support.kv.damage import forge_snapshots, kv_command, take_snapshot
+from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
@@ -74,3 +75,33 @@ def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) ->
     with diverged.client() as client:
         client.readonly()
         assert client.get("key") == "original value"
+
+
+def test_correct_replica_starts_a_new_cluster_if_no_checksum_has_a_majority(cluster: KvCluster) -> None:
+    cluster.retry("SET", "key", "original value")
+    for node in cluster.living:
+        take_snapshot(node, b"original value")
+    cluster.stop()
+    for number in 2, 3:
+        forge_snapshots(cluster.nodes[number].data, b"original value", b"modified in #%d" % number)
+    cluster.start()
+    good = cluster.nodes[1]
+    eventually(lambda: "Diverged node(s): 1, 2, 3." in str(good.get("/trouble")), "the background check finds it", 60)
+    assert "`fastcore kv repair --force-new-cluster` on the one that is right" in str(good.get("/trouble"))
+
+    def read_locally(node: KvProcess) -> object:
+        with node.client() as client:
+            client.readonly()
+            return client.get("key")
+
+    assert [node for node in cluster.living if read_locally(node) == "original value"] == [good]
+    cluster.stop()
+    for node in cluster.nodes.values():
+        assert (
+            kv_command("repair", "--force-new-cluster" if node is good else "--replace", "-c", node.file).returncode
+            == 0
+        )
+    cluster.start()
+    cluster.wait_until_replicated()
+    assert kv_command("verify", "-c", good.file).returncode == 0
+    assert cluster.retry("GET", "key") == "original value"

@@ -167,8 +167,8 @@ def test_advice_for_damaged_or_missing_leaderless_keys_works(start: Start) -> No
     node.stop()
     next((node.data / "available").glob("MANIFEST-*")).unlink()
     flip_bit_in(node.data / "available", b"value-99")
-    refused(node, "run `fastcore store repair` on the subdirectory available")
-    main(["store", "repair", str(node.data / "available")])
+    refused(node, f"leaderless keys: .* run `fastcore kv repair --data {node.data}`")
+    assert main(["kv", "repair", "--data", str(node.data)]) == 0
     node.start()
     assert count_keys(node, "cart:") == KEYS - 1
     node.stop()

@@ -5,7 +5,7 @@ import pytest
 
 from fastcore.hashing import crc16_slot
 from fastcore_services.kv.cluster import commands
-from fastcore_services.kv.cluster.commands import Assign, Drain, Fail, Join, Move, Refused, Remove, apply
+from fastcore_services.kv.cluster.commands import Assign, Drain, Fail, Join, Move, Refused, Remove, SkipEntry, apply
 from fastcore_services.kv.cluster.placement import found
 from fastcore_services.kv.cluster.state import SLOTS, Cluster, Group, Node
 
@@ -31,6 +31,7 @@ def small() -> Cluster:
         (Move(1, 0, (1, 3), (2,)), "node 3 must learn before it votes"),
         (Move(1, 0, (1,)), "node 2 votes, and must be a learner before it goes"),
         (Move(1, 0, (), (1, 2)), "at least one voter"),
+        (SkipEntry(1, 9, 2, (1,)), "node 2 has not requested to skip the entry"),
     ],
 )
 def test_refusals(command, reason):
@@ -74,3 +75,13 @@ def test_every_slot_has_one_group():
     for key in ("a", "user:{17}:name", b"{17}"):
         first, last = cluster.groups[cluster.group_of(key)].slots
         assert first <= crc16_slot(key) <= last
+
+
+def test_failed_member_that_missed_a_skip_is_excluded_until_it_is_removed():
+    cluster = small()
+    for command in Move(1, 0, (1, 2), (3,)), Fail(3), SkipEntry(1, 9, 2, (1, 2)), Move(1, 1, (1, 2)):
+        cluster = apply(cluster, command)
+    assert apply(cluster, SkipEntry(1, 9, 2, ())) is cluster
+    with pytest.raises(Refused, match="node 3 may have applied"):
+        apply(cluster, Join(NODES[2]))
+    assert not apply(cluster, Remove(3)).is_excluded(3)

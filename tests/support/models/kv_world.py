@@ -61,6 +61,9 @@ class Host:
     def set_cluster_id(self, cluster_id: str) -> None:
         pass  # World.reaches compares the IDs.
 
+    def set_wrong_cluster(self, wrong: bool) -> None:
+        pass  # Simulated nodes have no clients.
+
     def is_connected(self, id: int) -> bool:
         return self.world.reaches(self.id, id)
 
@@ -110,6 +113,9 @@ class Host:
 
     def skip_entry(self, number: int, index: int, term: int) -> None:
         raise AssertionError("simulated entries can always be applied")
+
+    def exclude_member(self, number: int, id: int) -> None:
+        raise AssertionError("simulated entries are never skipped")
 
     def checksum(self, number: int) -> None:
         """Do nothing, because simulated groups have no keys."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from fastcore_services.commands.common import command
 from fastcore_services.exits import CONFIG, FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.kv.cluster.state import EntryId
-from fastcore_services.kv.config import CONFIG_VARIABLE, checked
+from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked
 from fastcore_services.readable import file_error
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.settings_file import FileError
@@ -89,7 +89,8 @@ def run(arguments: argparse.Namespace) -> int:
 
     if (arguments.merge or arguments.allow_empty_groups) and not arguments.force_new_cluster:
         raise CommandError("--merge and --allow-empty-groups require --force-new-cluster", USAGE)
-    path = Path(arguments.data or _configured_directory(arguments.config))
+    settings = None if arguments.data else _load_settings(arguments.config)
+    path = Path(settings.data if settings else arguments.data)
     for given in path, *arguments.merge:
         if not given.is_dir():
             raise CommandError(f"{given}: no such directory", NO_INPUT)
@@ -102,6 +103,7 @@ def run(arguments: argparse.Namespace) -> int:
         arguments.entry_timeout,
         list(dict.fromkeys(other.resolve() for other in arguments.merge)),
         arguments.allow_empty_groups,
+        has_cluster_settings=bool(settings and settings.is_clustered),
     )
     try:
         needed = repair(path, options, lambda line: print(line, flush=True))
@@ -113,7 +115,7 @@ def run(arguments: argparse.Namespace) -> int:
     return FAILED if needed and arguments.dry_run else OK
 
 
-def _configured_directory(file: str | None) -> str:
+def _load_settings(file: str | None) -> Kv:
     try:
         settings = checked(file or os.environ.get(CONFIG_VARIABLE), {}).settings
     except FileError as error:
@@ -121,4 +123,4 @@ def _configured_directory(file: str | None) -> str:
     except InvalidSettings as error:
         raise CommandError(str(error), CONFIG) from None
     assert settings is not None
-    return settings.data
+    return settings

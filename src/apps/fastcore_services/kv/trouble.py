@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from fastcore_services.kv.cluster import checksums
 from fastcore_services.kv.cluster.clocks import SKEW_MAX, describe_offset
+from fastcore_services.kv.cluster.skipping import EXCLUDED
 from fastcore_services.kv.cluster.state import SLOTS
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView, find_degraded_groups
 
@@ -100,6 +101,8 @@ def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
 
 
 def _advise_outsider(cluster: ClusterView) -> str:
+    if cluster.trouble == EXCLUDED:
+        return "It then rejoins as a new member and receives the data from the other nodes."
     if cluster.foreign or (cluster.nodes and all(node.id != cluster.node for node in cluster.nodes)):
         return (
             "If the node is still being admitted, start the nodes that are down. If it was removed or has the wrong "

@@ -39,7 +39,7 @@ from fastcore_services.kv.cluster.messages import (
 from fastcore_services.kv.cluster.plan import STOCK, Pace, decide
 from fastcore_services.kv.cluster.record import Record, new_node_id
 from fastcore_services.kv.cluster.register import PATIENCE, Answered, Register
-from fastcore_services.kv.cluster.skipping import agreed_skips, describe_pending, pending_skips
+from fastcore_services.kv.cluster.skipping import EXCLUDED, agreed_skips, describe_pending, pending_skips
 from fastcore_services.kv.cluster.state import META, Cluster, Node
 
 log = logging.getLogger("fastcore.kv.cluster")
@@ -123,8 +123,10 @@ class Agent:
         """Return why this node is not a working member of a cluster, or "" if it is."""
         if self.is_out:
             return f"node {self.me.id} has been removed from the cluster"
+        if self.cluster and self.cluster.is_excluded(self.me.id):
+            return EXCLUDED
         if self.record.joined:
-            return self._explain_mismatch() or describe_pending(self.cluster, self.record.unappliable)
+            return self.explain_mismatch() or describe_pending(self.cluster, self.record.unappliable)
         if self.record.cluster_id:
             return self.refused or (
                 f"waiting to be admitted to cluster {self.record.cluster_id}, which requires a majority of its nodes"
@@ -137,11 +139,12 @@ class Agent:
             )
         return "waiting for a cluster: no member has responded at the addresses in `join`"
 
-    def _explain_mismatch(self) -> str:
-        """Return a reason if this node is alone among the nodes of another cluster."""
-        assert self.cluster is not None
-        foreign = self.foreign.list_recent(self._now)
-        if not foreign or self.heard.words(self._now).keys() - {self.me.id}:
+    def explain_mismatch(self) -> str:
+        """Return a reason if this node is alone among the nodes of a cluster that it has not superseded."""
+        foreign = [
+            node for node in self.foreign.list_recent(self._now) if node.cluster_id not in self.record.supersedes
+        ]
+        if self.cluster is None or not foreign or self.heard.words(self._now).keys() - {self.me.id}:
             return ""
         largest = max(foreign, key=lambda node: node.members_up)
         if len(self.cluster.nodes) == 1 and largest.members_up == 1:
@@ -259,7 +262,7 @@ class Agent:
     def _present(self, cluster: Cluster) -> None:
         """The document is to have what this node says of itself."""
         known = cluster.nodes.get(self.me.id)
-        if self._joining or (known and replace(known, draining=False) == self.me):
+        if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
             return
 
         def answered(epoch: int, refused: str) -> None:

@@ -79,6 +79,8 @@ class SkipEntry(Struct, tag=True, frozen=True):
     group: int
     index: int
     term: int
+    requested_by: tuple[int, ...]
+    """The nodes that have not applied it. All other members must have failed, and are excluded."""
 
 
 Command = Join | Drain | Resume | Fail | Remove | Replicate | Assign | Move | SkipEntry
@@ -110,17 +112,15 @@ def _changed(cluster: Cluster, command: Command) -> Cluster:
         case Remove(number):
             if held := cluster.held_by(number):
                 raise Refused(f"node {number} has to do with {len(held)} groups: drain it, and wait until it has none")
-            return replace(cluster, nodes={i: node for i, node in cluster.nodes.items() if i != number})
+            return _without_node(cluster, number)
         case Replicate(count):
             return replace(cluster, replicas=count)
         case Assign(epoch, goals):
             return _assign(cluster, epoch, goals)
         case Move():
             return _move(cluster, command)
-        case SkipEntry(number, index, term):
-            group = _group(cluster, number)
-            group = replace(group, skipped=tuple(sorted({*group.skipped, (index, term)})))
-            return replace(cluster, groups={**cluster.groups, number: group})
+        case SkipEntry():
+            return _skip_entry(cluster, command)
         case _:
             assert_never(command)
 
@@ -131,6 +131,8 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
         raise Refused(f"at most {NODES_MAX} nodes")
     if known and known.home != node.home:
         raise Refused(f"node ID {node.id} belongs to another data directory")
+    if cluster.is_excluded(node.id):
+        raise Refused(f"node {node.id} may have applied a log entry that the other replicas skipped")
     if known:  # Its new address may be one that another node has not yet reported leaving.
         return _with_node(cluster, replace(node, draining=known.draining))
     # A new node in the place of an old one means that the old disk is lost. If it is not, its own Join undoes this.
@@ -163,6 +165,17 @@ def _move(cluster: Cluster, move: Move) -> Cluster:
     return replace(cluster, groups={**cluster.groups, move.group: moved})
 
 
+def _skip_entry(cluster: Cluster, skip: SkipEntry) -> Cluster:
+    group, entry = _group(cluster, skip.group), (skip.index, skip.term)
+    if entry in group.skipped:
+        return cluster
+    absent = set(group.members).difference(skip.requested_by)
+    if running := [number for number in absent if not cluster.nodes[number].failed]:
+        raise Refused(f"group {skip.group}: node {min(running)} has not requested to skip the entry")
+    group = replace(group, skipped=(*group.skipped, entry), excluded=tuple(sorted(absent.union(group.excluded))))
+    return replace(cluster, groups={**cluster.groups, skip.group: group})
+
+
 def _check_members(cluster: Cluster, voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> None:
     members = voters + learners
     if not voters or len(set(members)) < len(members):
@@ -185,3 +198,12 @@ def _group(cluster: Cluster, number: int) -> Group:
 
 def _with_node(cluster: Cluster, node: Node) -> Cluster:
     return replace(cluster, nodes={**cluster.nodes, node.id: node})
+
+
+def _without_node(cluster: Cluster, number: int) -> Cluster:
+    nodes = {i: node for i, node in cluster.nodes.items() if i != number}
+    groups = {
+        i: replace(group, excluded=tuple(node for node in group.excluded if node != number))
+        for i, group in cluster.groups.items()
+    }
+    return replace(cluster, nodes=nodes, groups=groups)

@@ -39,7 +39,7 @@ class Copies:
                 self._host.drop_group(number)
         here = {number: member for number, member in here.items() if self._is_named(cluster, number)}
         for number, group in cluster.groups.items():
-            if number not in here and self._me in group.members and number not in closed:
+            if number not in here and self._is_named(cluster, number) and number not in closed:
                 self._open(number, group)
         if cluster is not self._placed:
             self._placed = cluster
@@ -57,13 +57,16 @@ class Copies:
         return copies, leads
 
     def _is_named(self, cluster: Cluster, number: int) -> bool:
-        return number in cluster.groups and self._me in cluster.groups[number].members
+        group = cluster.groups.get(number)
+        return group is not None and self._me in group.members and self._me not in group.excluded
 
     def _open(self, number: int, group: Group) -> None:
         try:
             for index, term in group.skipped:
                 self._host.skip_entry(number, index, term)
             self._host.open_group(number, group.voters if group.version == 0 else ())
+            for node in set(group.excluded).intersection(group.members):
+                self._host.exclude_member(number, node)
         except OSError as error:
             log.error("group %d: %s", number, LOG_GAP if error.errno == errno.EINVAL else error.strerror or error)
 

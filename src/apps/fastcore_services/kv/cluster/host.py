@@ -33,6 +33,9 @@ class Member(TypedDict):
 class Host(Protocol):
     def set_cluster_id(self, cluster_id: str) -> None: ...
 
+    def set_wrong_cluster(self, wrong: bool) -> None:
+        """While this is set, clients' commands on keys are refused."""
+
     def is_connected(self, id: int) -> bool: ...
 
     def peer(self, id: int, address: str, port: int) -> None: ...
@@ -48,6 +51,9 @@ class Host(Protocol):
 
     def skip_entry(self, number: int, index: int, term: int) -> None:
         """Ignore an entry of a group's log. Call it before the group is opened."""
+
+    def exclude_member(self, number: int, id: int) -> None:
+        """Make an open group ignore a member, as if it were down."""
 
     def drop_group(self, number: int) -> None:
         """What is here of it goes, open or not. REQUIRES: this node has no say in it any more."""

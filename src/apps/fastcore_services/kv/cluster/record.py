@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import secrets
 from pathlib import Path
 
@@ -14,6 +15,13 @@ from fastcore_services.kv.cluster.state import Cluster, EntryId, NodeId
 NAME = "cluster.json"
 SERVER_ID_FILE = "node"
 """The C server writes its node ID to this file when it first opens the directory."""
+CLUSTER_NAME_PREFIX = b"0" * 24
+"""The `node` file of a cluster node is its ID, padded with zeros. That of a standalone node is random."""
+STANDALONE = (
+    "this directory belongs to a standalone node, but the settings are those of a cluster node. To move its keys, "
+    "start it without `peers` and `join`, run `fastcore kv backup`, and run `fastcore kv restore` against a cluster "
+    "with new directories"
+)
 IDS = range(100_000, 1_000_000)
 """Drawn by who joins: short, as people type them. If one is taken the cluster refuses it, before it holds anything."""
 
@@ -31,6 +39,8 @@ class Record(Struct, frozen=True, omit_defaults=True):
     """state.Node.alias"""
     unappliable: tuple[EntryId, ...] = ()
     """Log entries that the operator has asked to skip; see skipping.py."""
+    supersedes: tuple[str, ...] = ()
+    """The IDs of the clusters that this node has left with `fastcore kv repair --force-new-cluster`."""
 
 
 _decode = msgspec.json.Decoder(Record).decode
@@ -47,10 +57,12 @@ def load(folder: Path) -> Record | None:
     try:
         record = _decode((folder / NAME).read_bytes())
     except FileNotFoundError:
-        if was_opened:
-            reason = f"{NAME} is missing, so this directory is incomplete or belongs to a standalone node"
-            raise OSError(errno.EILSEQ, reason) from None
-        return None
+        if not was_opened:
+            return None
+        name = read_node_name(folder)
+        if name and not name.startswith(CLUSTER_NAME_PREFIX):
+            raise OSError(errno.EINVAL, STANDALONE) from None
+        raise OSError(errno.EILSEQ, f"{NAME} is missing, so this directory is incomplete") from None
     except msgspec.DecodeError as error:
         raise OSError(errno.EILSEQ, f"{NAME} is corrupt ({error})") from None
     if record.cluster and not record.cluster_id:
@@ -62,6 +74,13 @@ def load(folder: Path) -> Record | None:
     if record.joined and not was_opened:
         raise OSError(errno.EILSEQ, f"the file `{SERVER_ID_FILE}` is missing, so data has been lost")
     return record
+
+
+def read_node_name(folder: Path) -> bytes | None:
+    """Return the contents of the `node` file, or None if it is missing or damaged."""
+    file = folder / SERVER_ID_FILE
+    match = re.fullmatch(rb"[0-9a-f]{40}", file.read_bytes()) if file.is_file() else None
+    return match[0] if match else None
 
 
 def new_home() -> str:

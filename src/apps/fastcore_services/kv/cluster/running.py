@@ -155,6 +155,7 @@ class Running:
         if isinstance(message, Greeting):
             node = ForeignNode(message.sender, str(units.Address(*source)), datagram.cluster_id, message.members_up)
             if agent.foreign.add(node, time.monotonic()):
+                self._wake.set()
                 log.error(
                     "refusing node %d at %s: it belongs to cluster %s, and this node to cluster %s",
                     *(node.id, node.address, node.cluster_id, agent.record.cluster_id),
@@ -195,6 +196,7 @@ class Running:
         alive = {one.node for one in self.members.values() if one.state == ALIVE and one.profile.joined}
         unfit = {one.node for one in self.members.values() if one.state == LEFT or one.profile.stalled}
         pause = agent.turn(now, alive, unfit)
+        self._host.set_wrong_cluster(bool(agent.explain_mismatch()))
         self._links.aim(self._places())
         self._share()
         self._log_liveness(now)

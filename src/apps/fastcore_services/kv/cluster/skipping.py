@@ -3,6 +3,10 @@
 `fastcore kv repair --skip-entry` checks that a stopped replica has not applied the entry, and adds it to the node's
 record. The node then keeps that group closed and announces its request. Once all of the group's replicas request the
 same, the entry is added to the cluster metadata, and each replica skips it from then on, including future ones.
+
+A failed member is not waited for, but it may have applied the entry. The same metadata change excludes it from the
+group: the other replicas ignore it from the moment they reopen, so it can neither lead nor send them a snapshot. It
+deletes its replica when it receives the metadata, and stays failed until it is replaced.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -10,6 +14,11 @@ from collections.abc import Collection, Iterator, Mapping
 from fastcore_services.kv.cluster.commands import SkipEntry
 from fastcore_services.kv.cluster.messages import Word
 from fastcore_services.kv.cluster.state import Cluster, EntryId
+
+EXCLUDED = (
+    "the other replicas skipped a log entry that this node may have applied. Stop it, run "
+    "`fastcore kv repair --replace` with its settings, and start it again"
+)
 
 
 def pending_skips(cluster: Cluster, requested: Collection[EntryId]) -> tuple[EntryId, ...]:
@@ -34,4 +43,4 @@ def agreed_skips(cluster: Cluster, words: Mapping[int, Word]) -> Iterator[SkipEn
         agreeing = {node for node, word in words.items() if entry in word.unappliable}
         has_majority = 2 * len(agreeing.intersection(group.voters)) > len(group.voters)
         if has_majority and all(node in agreeing or cluster.nodes[node].failed for node in group.members):
-            yield SkipEntry(*entry)
+            yield SkipEntry(*entry, tuple(sorted(agreeing)))

@@ -74,6 +74,8 @@ class Group(Struct, frozen=True, omit_defaults=True):
     """Of voters and learners."""
     skipped: tuple[tuple[int, int], ...] = ()
     """The index and term of log entries that every replica ignores; see skipping.py."""
+    excluded: tuple[int, ...] = ()
+    """Failed nodes that were members when an entry was skipped, and may have applied it; see skipping.py."""
 
     @property
     def members(self) -> tuple[int, ...]:
@@ -92,6 +94,10 @@ class Cluster(Struct, frozen=True):
     def held_by(self, node: int) -> list[int]:
         """Groups that it has a copy of, or is to get one. Of a node that is being drained: what is left to do."""
         return [number for number, group in self.groups.items() if node in group.members or node in group.goal]
+
+    def is_excluded(self, node: int) -> bool:
+        """Return whether the node may have diverged from a group, and must therefore be replaced."""
+        return any(node in group.excluded for group in self.groups.values())
 
     def group_of(self, key: str | bytes) -> int:
         """The group of a key: by CRC16 of its hash tag, as Redis Cluster has it. Who asks for each request makes a

@@ -3,5 +3,6 @@
 directory    identifies and locks the directory, and replaces its files in a way that survives interruption
 replay       applies log entries in a child process, to find those that crash or hang
 diagnosis    finds what cannot be read or applied
+leaderless   merges and repairs the stores of leaderless keys
 procedures   chooses and performs a repair
 """

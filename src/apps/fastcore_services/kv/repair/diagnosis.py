@@ -14,15 +14,13 @@ import msgspec
 from fastcore import lsm, storecheck
 from fastcore.kvserver import LogScan, RaftJournal
 from fastcore_services.kv.cluster import record, state
-from fastcore_services.kv.cluster.record import Record
+from fastcore_services.kv.cluster.record import CLUSTER_NAME_PREFIX, Record
 from fastcore_services.kv.cluster.state import META, EntryId
 from fastcore_services.kv.repair import directory
 from fastcore_services.kv.repair.directory import RepairError
 from fastcore_services.kv.repair.replay import Entry, Outcome, Source, describe_commands, replay
 
 ENTRY_RECORD = 1
-CLUSTER_NAME_PREFIX = b"0" * 24
-"""The `node` file of a cluster node is its ID, padded with zeros."""
 OTHER_FORMAT = "the directory has the format of another version of fastcore; use that version"
 
 
@@ -44,7 +42,7 @@ class Diagnosis:
         self.unappliable: dict[EntryId, str] = {}
         self.sources: dict[int, Source] = {}
         self.outcomes: dict[int, Outcome] = {}
-        self.node_name = directory.read_node_name(path)
+        self.node_name = record.read_node_name(path)
         self.is_clustered = (path / record.NAME).exists() or (self.node_name or b"").startswith(CLUSTER_NAME_PREFIX)
         self.record = self._read_record() if self.is_clustered else None
         if self.node_name is None and (not self.record or self.record.joined):
@@ -72,6 +70,12 @@ class Diagnosis:
             return self.record.cluster
         text = self.outcomes[META].metadata if self.is_clustered and META in self.outcomes else None
         return state.decode(text) if text else None
+
+    @property
+    def has_leaderless(self) -> bool:
+        """Whether the directory has a store of leaderless keys."""
+        store = self.path / directory.LEADERLESS
+        return store.is_dir() and any(store.iterdir())
 
     def agreed_skips(self, number: int) -> tuple[tuple[int, int], ...]:
         """Return the index and term of the entries that all replicas of a group skip."""
@@ -103,7 +107,7 @@ class Diagnosis:
 
     def _check_leaderless(self) -> bool:
         store = self.path / directory.LEADERLESS
-        if not store.is_dir() or not any(store.iterdir()):
+        if not self.has_leaderless:
             problems = ["the store of leaderless keys is missing"] * (self.path / directory.LEADERLESS_MARKER).exists()
         else:
             try:

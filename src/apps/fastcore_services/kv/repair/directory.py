@@ -30,7 +30,6 @@ SNAPSHOT_MAGIC = b"fckvcop2"
 SEGMENT = re.compile(r"[0-9a-f]{16}\.wal")
 PREALLOCATED = ("ballast.tmp", "spare.tmp", "next.tmp")
 """Files without data, which the log creates again."""
-NODE_NAME = re.compile(rb"[0-9a-f]{40}")
 
 
 class RepairError(Exception):
@@ -56,13 +55,6 @@ def data_files(path: Path) -> list[str]:
     names = [match[0] for pattern in (SEGMENT, SNAPSHOT, SNAPSHOT_MARKER) for match in names_matching(path, pattern)]
     fixed = ("wal.state", record.SERVER_ID_FILE, record.NAME, *PREALLOCATED)
     return names + [name for name in fixed if (path / name).exists()]
-
-
-def read_node_name(path: Path) -> bytes | None:
-    """Return the contents of the `node` file, or None if it is missing or damaged."""
-    file = path / record.SERVER_ID_FILE
-    match = NODE_NAME.fullmatch(file.read_bytes()) if file.is_file() else None
-    return match[0] if match else None
 
 
 def check_format(path: Path) -> None:
@@ -134,7 +126,8 @@ def complete(path: Path) -> None:
         file.rename(path / file.name)
     if os.geteuid() == 0:  # The node may run as another user.
         owner = path.stat()
-        for file in [*(path / name for name in (*data_files(path), LOCK)), *(path / LEADERLESS).rglob("*")]:
+        files = [path / name for name in (*data_files(path), LOCK)]
+        for file in [*files, *path.glob(LEADERLESS), *(path / LEADERLESS).rglob("*")]:
             os.chown(file, owner.st_uid, owner.st_gid, follow_symlinks=False)
     sync(path)
     pending.rmdir()

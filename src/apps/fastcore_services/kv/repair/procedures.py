@@ -13,14 +13,13 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from fastcore import storecheck
 from fastcore.kvserver import Replay, create_log
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.cluster.bootstrap import new_cluster_id
 from fastcore_services.kv.cluster.record import Record
 from fastcore_services.kv.cluster.state import META, SLOTS, Cluster, EntryId, Group
 from fastcore_services.kv.events import format_ranges
-from fastcore_services.kv.repair import directory
+from fastcore_services.kv.repair import directory, leaderless
 from fastcore_services.kv.repair.diagnosis import Diagnosis, truncated
 from fastcore_services.kv.repair.directory import RepairError, repair_command
 from fastcore_services.kv.repair.replay import Outcome, replay
@@ -41,6 +40,8 @@ class Options:
     merge: Sequence[Path] = ()
     """The data directories of other survivors, for `force_new_cluster`. They are only read."""
     allow_empty_groups: bool = False
+    has_cluster_settings: bool = False
+    """The directory was named by the settings of a cluster node."""
 
 
 @dataclass(frozen=True)
@@ -119,6 +120,8 @@ def _open_survivor(path: Path, found: Diagnosis) -> Iterator[Diagnosis]:
 
 def _choose(found: Diagnosis, survivors: Sequence[Diagnosis], options: Options) -> Plan | None:
     if not found.is_clustered:
+        if options.has_cluster_settings and found.node_name:
+            raise RepairError(record.STANDALONE)
         if options.replace or options.force_new_cluster or options.skip_entries:
             raise RepairError("--replace, --skip-entry and --force-new-cluster require a cluster node's directory")
         return _rebuild_standalone(found, options.truncate) if found.damage or found.unappliable else None
@@ -175,16 +178,17 @@ def _describe_losses(found: Diagnosis) -> list[str]:
     return lines
 
 
-def _repair_leaderless(found: Diagnosis) -> None:
-    """Repair the store in place. It keeps the damaged files in its own `lost` directory."""
-    store = found.path / directory.LEADERLESS
-    if found.leaderless_damaged and store.is_dir() and any(store.iterdir()):
-        storecheck.repair(store)
+def _leaderless_sources(found: Diagnosis, others: Sequence[Diagnosis] = ()) -> list[Diagnosis]:
+    """Return the directories from which to rebuild the store of leaderless keys, or none if it stays as it is."""
+    is_rebuilt = found.leaderless_damaged or any(other.has_leaderless for other in others)
+    return [one for one in (found, *others) if is_rebuilt and one.has_leaderless]
 
 
-def _replaced_files(found: Diagnosis) -> list[str]:
-    has_marker = found.leaderless_damaged and (found.path / directory.LEADERLESS_MARKER).exists()
-    return directory.data_files(found.path) + [directory.LEADERLESS_MARKER] * has_marker
+def _replaced_files(found: Diagnosis, leaderless_sources: Sequence[Diagnosis] = ()) -> list[str]:
+    names = directory.data_files(found.path)
+    if found.leaderless_damaged or leaderless_sources:
+        names += [name for name in (directory.LEADERLESS, directory.LEADERLESS_MARKER) if (found.path / name).exists()]
+    return names
 
 
 def _rebuild_standalone(found: Diagnosis, truncate: bool) -> Plan:
@@ -203,20 +207,26 @@ def _rebuild_standalone(found: Diagnosis, truncate: bool) -> Plan:
         if replay(source, found.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
             raise RepairError("another entry failed on the second replay; run the repair again")
         (staged / record.SERVER_ID_FILE).write_bytes(found.node_name or secrets.token_hex(20).encode())
-        _repair_leaderless(found)
+        leaderless.rebuild(_leaderless_sources(found), staged)
 
     return Plan([*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."], _replaced_files(found), stage)
 
 
 def _rebuild_groups(
-    found: Diagnosis, identity: Record, origins: Mapping[int, Diagnosis], description: list[str]
+    found: Diagnosis,
+    identity: Record,
+    origins: Mapping[int, Diagnosis],
+    description: list[str],
+    others: Sequence[Diagnosis] = (),
 ) -> Plan:
     """Write a snapshot of each group, with this node as its only member. Group 0 restarts from `identity`.
 
     Args:
         origins: By group, the directory to read it from.
+        others: The other survivors, whose leaderless keys are merged with this node's.
     """
     replayed = {number: origin for number, origin in origins.items() if number != META and number in origin.sources}
+    sources = _leaderless_sources(found, others)
 
     def stage(staged: Path) -> None:
         def save(keys: Replay, index: int) -> None:
@@ -232,12 +242,12 @@ def _rebuild_groups(
         create_log(staged, 0)
         (staged / record.SERVER_ID_FILE).write_text(f"{identity.node:040x}")
         record.save(staged, replace(identity, unappliable=()))
-        _repair_leaderless(found)
+        leaderless.rebuild(sources, staged)
 
     keys = sum(origin.outcomes[number].keys for number, origin in replayed.items())
     losses = {line for origin in {found, *replayed.values()} for line in _describe_losses(origin)}
     summary = f"Repair: write new snapshots of {len(replayed)} group(s) with {keys:,} keys."
-    return Plan([*description, *sorted(losses), summary], _replaced_files(found), stage)
+    return Plan([*description, *sorted(losses), summary], _replaced_files(found, sources), stage)
 
 
 def _has_replica(found: Diagnosis, number: int) -> bool:
@@ -264,13 +274,14 @@ def _force_new_cluster(found: Diagnosis, others: Sequence[Diagnosis], options: O
     me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
     groups = {number: Group((node,), (node,), group.slots) for number, group in old.groups.items()}
     cluster = Cluster(old.epoch + 1, old.replicas, {node: me}, groups)
-    identity = Record(node, me.home, joined=True, cluster=cluster, cluster_id=new_cluster_id(), alias=me.alias)
+    survivors = [found, *others]
+    old_ids = {name for one in survivors if one.record for name in (one.record.cluster_id, *one.record.supersedes)}
+    identity = Record(node, me.home, True, cluster, new_cluster_id(), me.alias, supersedes=tuple(sorted(old_ids)))
     description = [
         f"Node {node} becomes the only member of a new cluster, with a new cluster ID.",
         "Possibly LOST: writes that the old cluster acknowledged but had not yet replicated to the surviving data.",
         "Writes that were received but never acknowledged take effect.",
     ]
-    survivors = [found, *others]
     origins = {number: found if number == META else _find_latest_replica(survivors, number) for number in groups}
     description += [
         f"Group(s) {format_ranges(taken)} are taken from {other.path}."
@@ -294,10 +305,11 @@ def _force_new_cluster(found: Diagnosis, others: Sequence[Diagnosis], options: O
                 f"{repair_command(found.path, f'--force-new-cluster {flags}--allow-empty-groups')}"
             )
         description.append(f"LOST: all keys of {missing}. There is no replica here; see --merge.")
-    if (found.path / directory.LEADERLESS).exists():
-        description.append("Possibly LOST: leaderless keys of which this node has no current replica.")
+    if any(survivor.has_leaderless for survivor in survivors):
+        description.append("Possibly LOST: leaderless keys of which the surviving data has no current replica.")
+    description += [f"The leaderless keys of {other.path} are merged." for other in others if other.has_leaderless]
     description.append("To add an old member again, first run `fastcore kv repair --replace` on it.")
-    return _rebuild_groups(found, identity, origins, description)
+    return _rebuild_groups(found, identity, origins, description, others)
 
 
 # --- replicas ---
@@ -313,7 +325,7 @@ def _check_others_have_quorum(found: Diagnosis) -> None:
     stuck = [
         number
         for number, group in _voting_groups(found).items()
-        if 2 * (sum(not nodes[voter].failed for voter in group.voters) - 1) <= len(group.voters)
+        if 2 * sum(voter != found.node_id and not nodes[voter].failed for voter in group.voters) <= len(group.voters)
     ]
     if stuck:
         raise RepairError(
@@ -326,14 +338,17 @@ def _check_others_have_quorum(found: Diagnosis) -> None:
 
 def _replace(found: Diagnosis) -> Plan:
     _check_others_have_quorum(found)
-    replaced = _replaced_files(found)
-    if found.leaderless_damaged and (found.path / directory.LEADERLESS).exists():
-        replaced.append(directory.LEADERLESS)
     description = [
         "Repair: set this node's data aside. It rejoins under a new ID and receives the data from the other nodes.",
         "This requires a majority of them. Wait until `fastcore kv status` succeeds before you repair another node.",
     ]
-    return Plan(description, replaced, lambda staged: None)
+    # The node may join another cluster, whose leaderless keys its horizons would declare deleted.
+    sources = [found] * found.has_leaderless
+    return Plan(
+        description,
+        _replaced_files(found, sources),
+        lambda staged: leaderless.rebuild(sources, staged, keep_horizons=False),
+    )
 
 
 def _skip_entries(found: Diagnosis, entries: Collection[EntryId]) -> Plan | None:

@@ -1,0 +1,100 @@
+"""Builds a store of leaderless keys from damaged stores, or from those of several nodes.
+
+cext/available/data.c describes the format. States are merged as running nodes merge them: a key that a replica lacks
+counts as deleted if it is older than that replica's horizon (fc/horizon.h). A damaged store also lacks the keys that
+it has lost, so its horizon is discarded. Otherwise the loss would spread to the other replicas as a deletion.
+"""
+
+import contextlib
+import shutil
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from fastcore import lsm, storecheck
+from fastcore.kvserver import crdt_is_permanent, crdt_merge
+from fastcore_services.kv.repair.diagnosis import Diagnosis
+from fastcore_services.kv.repair.directory import LEADERLESS, RepairError
+
+PARTS = 64
+PLACE_BYTES = 3
+"""A stored key starts with its part and its leaf. The leaf depends on the peer secret; a node corrects it on start."""
+MORTAL = 0x80
+"""Added to the part, it marks the index entry of a tombstone or an expiring value."""
+SEGMENT_BYTES = 16 << 20
+
+
+@dataclass(frozen=True)
+class Replica:
+    store: lsm.Store
+    has_valid_horizons: bool
+
+    def read_horizon(self, record_key: bytes) -> int:
+        """Return the first varint of a part's record."""
+        horizon = 0
+        for index, byte in enumerate(self.store.get(record_key, b"") if self.has_valid_horizons else b""):
+            horizon |= (byte & 0x7F) << 7 * index
+            if byte < 0x80:
+                break
+        return horizon
+
+
+def rebuild(sources: Sequence[Diagnosis], staged: Path, keep_horizons: bool = True) -> None:
+    """Write a store with the keys of all `sources` into the directory `staged`. The sources are not changed.
+
+    Raises:
+        RepairError: The stores cannot be merged.
+    """
+    if not sources:
+        return
+    with contextlib.ExitStack() as stack:
+        replicas = []
+        for number, source in enumerate(sources):
+            copy = shutil.copytree(source.path / LEADERLESS, staged / f"source-{number}")  # Opening a store changes it.
+            stack.callback(shutil.rmtree, copy)
+            if source.leaderless_damaged:
+                storecheck.repair(copy)
+            replicas.append(Replica(stack.enter_context(_open(copy)), keep_horizons and not source.leaderless_damaged))
+        merged = stack.enter_context(_open(staged / LEADERLESS))
+        for prefix in sorted({name for replica in replicas for name in replica.store.keyspaces()} - {"default"}):
+            try:
+                _merge_prefix([replica for replica in replicas if prefix in replica.store.keyspaces()], prefix, merged)
+            except ValueError as error:
+                raise RepairError(f"cannot merge the leaderless keys with the prefix {prefix!r}: {error}") from None
+        merged.sync()
+
+
+def _open(path: Path) -> lsm.Store:
+    return lsm.Store(path, segment_bytes=SEGMENT_BYTES, ballast=False)
+
+
+def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -> None:
+    kinds = {kind for replica in replicas if (kind := replica.store.get(prefix.encode()))}
+    if len(kinds) > 1:
+        raise ValueError("its `kind` differs between the nodes")
+    for kind in kinds:
+        merged.put(prefix.encode(), kind)
+    target = merged.keyspace(prefix)
+    for part in range(PARTS):
+        record_key, horizon = prefix.encode() + bytes([part]), 0
+        states: dict[bytes, bytes] = {}
+        places: dict[bytes, bytes] = {}
+        for replica in replicas:
+            theirs, their_horizon = {}, replica.read_horizon(record_key)
+            for stored, state in replica.store.keyspace(prefix).scan(prefix=bytes([part])):
+                theirs[stored[PLACE_BYTES:]], places[stored[PLACE_BYTES:]] = state, stored
+            states = {
+                key: crdt_merge(states.get(key, b""), horizon, theirs.get(key, b""), their_horizon) for key in places
+            }
+            horizon = max(horizon, their_horizon)
+        for key, state in states.items():
+            if state:
+                target.put(places[key], state, durability="memory")
+                if not crdt_is_permanent(state):
+                    target.put(bytes([part | MORTAL]) + places[key][1:], b"", durability="memory")
+        # Without flags and partners, the node compares the part with all other nodes before it serves it.
+        merged.put(record_key, _encode_varint(horizon) + b"\0")
+
+
+def _encode_varint(number: int) -> bytes:
+    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _encode_varint(number >> 7)

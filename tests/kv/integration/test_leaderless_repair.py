@@ -1,0 +1,154 @@
+"""What `fastcore kv repair` does to the leaderless keys of a cluster."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from fastcore import lsm
+from tests.support.kv.cluster import KvCluster
+from tests.support.kv.damage import contents, failed_start, flip_byte, follow_advice, kv_command
+from tests.support.kv.process import KvProcess
+from tests.support.waiting import eventually
+
+pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
+
+SMALL = "limits: {request: 1MB, segment: 4MB}\n"
+EVERYWHERE = "available: [{prefix: 'cart:', kind: register, w: 3}]\n"
+
+Start = Callable[..., KvCluster]
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    clusters = []
+
+    def start(settings: str, count: int = 3) -> KvCluster:
+        clusters.append(KvCluster(tmp_path, count, SMALL + settings))
+        return clusters[-1]
+
+    yield start
+    for cluster in clusters:
+        cluster.kill()
+
+
+def call(node: KvProcess, *command: Any) -> Any:
+    """Repeat a command while the node refuses it without effect."""
+
+    def attempt() -> list[Any]:
+        with node.client() as client, contextlib.suppress(redis.exceptions.ClusterDownError, redis.ConnectionError):
+            return [client.execute_command(*command)]
+        return []
+
+    return eventually(attempt, f"a reply to {command}", 60)[0]
+
+
+def count_stored(node: KvProcess) -> int:
+    view = node.get("/cluster")
+    return next(int(one["available"]) for one in view["nodes"] if one["id"] == view["node"])
+
+
+def advance_horizons(cluster: KvCluster, key: str) -> None:
+    """Delete a new key, and wait until the horizon of its part has made every node forget the tombstone."""
+    before = [count_stored(node) for node in cluster.living]
+    call(cluster.living[0], "SET", key, "")
+    eventually(lambda: all(count_stored(node) > count for node, count in zip(cluster.living, before, strict=True)))
+    call(cluster.living[0], "DEL", key)
+    eventually(lambda: [count_stored(node) for node in cluster.living] == before, "the tombstone is dropped", 60)
+
+
+def write_old_keys(cluster: KvCluster) -> dict[str, str]:
+    """Write keys of one part that are older than its horizon."""
+    values = {f"cart:{{part}}{number}": f"value-{number}-" for number in range(3)}
+    for key, value in values.items():
+        call(cluster.living[0], "SET", key, value)
+    eventually(lambda: all(count_stored(node) == len(values) for node in cluster.living))
+    advance_horizons(cluster, "cart:{part}deleted")
+    return values
+
+
+def test_merge_combines_the_leaderless_keys_of_all_survivors(start: Start) -> None:
+    cluster = start(
+        "available: [{prefix: 'one:', kind: register, n: 1}, {prefix: 'count:', kind: counter},"
+        " {prefix: 'tags:', kind: set}]\n"
+    )
+    first, second, third = cluster.nodes.values()
+    spread = {f"one:{number}": str(number) for number in range(30)}
+    for key, value in spread.items():
+        call(first, "SET", key, value, "EX", 3600)
+    call(first, "SADD", "tags:kept", "old", "removed")
+    call(first, "SADD", "tags:deleted", "old")
+    for node in second, third:
+        eventually(lambda node=node: call(node, "SCARD", "tags:kept") == 2 and call(node, "EXISTS", "tags:deleted"))
+    cluster.stop()
+    for node, commands in [
+        (first, ["INCRBY count:x 1", "SADD tags:kept new"]),
+        (second, ["INCRBY count:x 10", "SREM tags:kept removed", "DEL tags:deleted"]),
+    ]:
+        node.launch()
+        for command in commands:
+            call(node, *command.split())
+        node.kill()
+
+    before = contents(second.data)
+    forced = kv_command(
+        "repair", "-c", first.file, "--force-new-cluster", "--merge", second.data, "--merge", third.data
+    )
+    assert forced.returncode == 0 and contents(second.data) == before, forced.stdout
+    assert (first.data / "repair-backup-1/available").is_dir() and not list(first.data.glob("source-*"))
+    first.start()
+    assert {key: call(first, "GET", key) for key in spread} == spread
+    assert 0 < call(first, "TTL", "one:7") <= 3600
+    assert call(first, "GET", "count:x") == "11"
+    assert call(first, "SMEMBERS", "tags:kept") == {"old", "new"}
+    assert not call(first, "EXISTS", "tags:deleted")
+    eventually(lambda: count_stored(first) == len(spread) + 2, "the merged tombstone is dropped")
+
+
+def test_merge_does_not_revive_a_key_whose_tombstone_was_dropped(start: Start, tmp_path: Path) -> None:
+    cluster = start(EVERYWHERE)
+    first, second, _ = cluster.nodes.values()
+    values = write_old_keys(cluster)
+    first.stop()
+    with lsm.Store(first.data / "available", ballast=False) as store:
+        store.checkpoint(tmp_path / "outdated")
+    first.start()
+    call(second, "DEL", deleted := values.popitem()[0])
+    eventually(lambda: all(count_stored(node) == len(values) for node in cluster.living), "no tombstone", 60)
+    cluster.stop()
+    (first.data / "available").rename(tmp_path / "current")
+    (tmp_path / "outdated").rename(first.data / "available")
+    assert kv_command("repair", "-c", first.file, "--force-new-cluster", "--merge", second.data).returncode == 0
+    first.start()
+    assert {key: call(first, "GET", key) for key in (*values, deleted)} == {**values, deleted: None}
+
+
+def test_key_that_a_damaged_store_lost_is_not_deleted_on_the_other_nodes(start: Start) -> None:
+    cluster = start(EVERYWHERE + "replicas: 1\n")
+    values, damaged = write_old_keys(cluster), cluster.nodes[cluster.nodes[1].get("/cluster")["groups"][1]["leader"]]
+    damaged.stop()
+    flip_byte(damaged.data / "available", "*.wal", b"value-1-")
+    log = failed_start(damaged)
+    assert "store repair" not in log, "that command would keep the horizons"
+    assert follow_advice(log).returncode == 0
+    damaged.start()
+    for node in damaged, *cluster.living:
+        eventually(lambda node=node: {key: call(node, "GET", key) for key in values} == values, "all keys")
+
+
+def test_replaced_directory_of_another_cluster_deletes_no_keys(start: Start, tmp_path: Path) -> None:
+    ours, theirs = start(EVERYWHERE), start(EVERYWHERE)
+    values, misplaced = write_old_keys(ours), ours.nodes[3]
+    advance_horizons(theirs, "cart:{part}deleted")
+    theirs.stop()
+    misplaced.stop()
+    misplaced.data.rename(tmp_path / "lost")
+    theirs.nodes[3].data.rename(misplaced.data)
+    assert kv_command("repair", "-c", misplaced.file, "--replace").returncode == 0
+    misplaced.start()
+    ours.wait_until_replicated()
+    for node in misplaced, *ours.living:
+        eventually(lambda node=node: {key: call(node, "GET", key) for key in values} == values, "all keys")

@@ -1,0 +1,214 @@
+"""Follows the instructions about data directories, backups, disks and limits in the documentation and in messages."""
+
+import contextlib
+import re
+import resource
+import shutil
+import tarfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+from fastcore_services.cli import main
+from tests.support.kv.cluster import single_node_cluster
+from tests.support.kv.damage import contents, failed_start, flip_byte, kv_command
+from tests.support.kv.process import KvProcess
+from tests.support.ports import free_ports
+from tests.support.small_disk import SmallDisk
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.full
+
+SMALL = "limits: {request: 128KB, segment: 1MB}\n"
+SECRET = "peer_secret: a secret of all nodes\n"
+COUNTERS = "available: [{prefix: 'cart:', kind: counter}]\n"
+FILLER = "f" * 60_000
+ARCHIVE = Path(__file__).parents[1] / "data" / "cluster_without_id.tar.xz"
+"""Written by the last version without cluster IDs: `data` of a one-node cluster, and its `backup`."""
+
+Make = Callable[..., KvProcess]
+
+
+@pytest.fixture
+def make(tmp_path: Path) -> Iterator[Make]:
+    nodes = []
+
+    def make(settings: str = SMALL, **options: Any) -> KvProcess:
+        nodes.append(KvProcess(tmp_path, settings, **options))
+        return nodes[-1]
+
+    yield make
+    for node in nodes:
+        node.kill()
+
+
+def kv(*arguments: object) -> int:
+    return main(["kv", *map(str, arguments)])
+
+
+def new_cluster_settings(data: Path) -> str:
+    return single_node_cluster(data, free_ports(1)[0]) + SECRET + SMALL
+
+
+def wait_for_advice(node: KvProcess, what: str, do: str) -> None:
+    eventually(lambda: any(what in one["what"] and do in one["do"] for one in node.get("/trouble")), what, 60)
+
+
+def test_cluster_from_before_cluster_ids_moves_by_backup_and_restore(make: Make, tmp_path: Path) -> None:
+    with tarfile.open(ARCHIVE) as archive:
+        for member in archive:
+            if file := archive.extractfile(member):
+                (tmp_path / member.name).parent.mkdir(0o700, exist_ok=True)
+                (tmp_path / member.name).write_bytes(file.read())
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    settings = f"node: 1\npeers: ['1={address}']\npeer_listen: '{address}'\ngroups: 3\n{SECRET}{SMALL}{COUNTERS}"
+    node = make(settings, data=tmp_path / "data", start=False)
+    before = contents(node.data)
+    assert "then bootstrap a cluster in empty directories and run `fastcore kv restore`" in failed_start(node)
+    assert "another version" in kv_command("repair", "-c", node.file).stdout
+    assert contents(node.data) == before
+
+    node.data.rename(tmp_path / "old")
+    node.launch()
+    assert kv("bootstrap", "-c", node.file) == 0
+    eventually(node.ready)
+    assert kv("restore", tmp_path / "backup", "--port", node.port) == 0
+    with node.client() as client:
+        assert [client.get(key) for key in ("plain", "counted", "cart:1")] == ["value", "1", "5"]
+        assert client.lrange("list", 0, -1) == ["a", "b"] and client.hgetall("hash") == {"field": "1"}
+
+
+def test_standalone_directory_moves_to_a_cluster_and_back_by_backup_and_restore(make: Make, tmp_path: Path) -> None:
+    standalone = make()
+    with standalone.client() as client:
+        client.set("key", "kept")
+    standalone.stop()
+    settings = new_cluster_settings(tmp_path / "new")
+    mistaken, before = make(settings, data=standalone.data, start=False), contents(standalone.data)
+    log, repaired = failed_start(mistaken), kv_command("repair", "-c", mistaken.file)
+    assert "start it without `peers` and `join`" in log and "kv repair" not in log
+    assert repaired.returncode == 1 and "belongs to a standalone node" in repaired.stdout
+    assert contents(standalone.data) == before
+
+    standalone.start()
+    assert kv("backup", tmp_path / "first", "--port", standalone.port) == 0
+    member = make(settings, data=tmp_path / "new")
+    assert kv("restore", tmp_path / "first", "--port", member.port) == 0
+    member.stop()
+
+    assert "start it with its cluster settings" in failed_start(make(data=member.data, start=False))
+    member.start()
+    assert kv("backup", tmp_path / "second", "--port", member.port) == 0
+    last = make()
+    assert kv("restore", tmp_path / "second", "--port", last.port) == 0
+    with last.client() as client:
+        assert client.get("key") == "kept"
+
+
+def test_interrupted_restore_starts_again(make: Make, tmp_path: Path, capsys: Any) -> None:
+    source, backup = make(SMALL + COUNTERS), tmp_path / "backup"
+    with source.client() as client:
+        for number in range(50):
+            client.set(f"key{number}", FILLER)
+        client.incrby("cart:1", 5)
+    assert kv("backup", backup, "--port", source.port) == 0
+
+    target = make(SMALL.replace("}", ", memory: 1MB}"))
+    assert kv("restore", backup, "--port", target.port) == 1
+    [setting] = re.findall("give each node (.*) under `available`", capsys.readouterr().err)
+    target.stop()
+    target.file.write_text(target.file.read_text() + f"available: [{setting}]\n")
+    target.start()
+    assert kv("restore", backup, "--port", target.port) == 1, "the memory limit interrupts it"
+    wait_for_advice(target, "of limits.memory", "Raise it")
+    target.stop()
+    target.file.write_text(target.file.read_text().replace(", memory: 1MB", ", memory: 100MB"))
+    target.start()
+    with target.client() as client:
+        assert 0 < client.dbsize() < 50
+        client.flushall()
+        assert kv("restore", backup, "--port", target.port) == 0
+        assert client.dbsize() == 50 and client.get("cart:1") == "5"
+
+    target.stop()  # Once leaderless keys have been restored, another attempt needs a new directory.
+    shutil.rmtree(target.data)
+    target.start()
+    assert kv("restore", backup, "--port", target.port) == 0
+    with target.client() as client:
+        assert client.dbsize() == 50 and client.get("cart:1") == "5"
+
+
+@pytest.mark.parametrize("command", ["DEL {}", "PEXPIRE {} 1"], ids=["delete", "expire"])
+def test_writes_resume_when_keys_are_removed_at_the_memory_limit(make: Make, command: str) -> None:
+    node = make(SMALL.replace("}", ", memory: 1MB}"))
+    with node.client() as client:
+        with pytest.raises(redis.exceptions.OutOfMemoryError):
+            for number in range(50):
+                client.set(f"key{number}", FILLER)
+        wait_for_advice(node, "of limits.memory", "delete keys")
+        for key in client.keys("*"):
+            client.execute_command(*command.format(key).split())
+        eventually(lambda: not node.get("/trouble"))
+        assert client.set("again", FILLER)
+
+
+def test_standalone_node_with_a_failed_disk_keeps_acknowledged_writes_after_a_restart(make: Make) -> None:
+    node = make()
+    with node.client() as client:
+        client.set("key", "kept")
+        [worker] = re.findall(r"Booting worker with pid: (\d+)", "".join(node.log))
+        resource.prlimit(int(worker), resource.RLIMIT_FSIZE, (1, 1))
+        with pytest.raises(redis.RedisError):
+            client.set("other", "refused")
+    wait_for_advice(node, "The disk failed", "restart the node")
+    node.kill()
+    node.start()
+    with node.client() as client:
+        assert client.get("key") == "kept" and client.set("other", "accepted")
+
+
+def test_failed_snapshot_and_repair_succeed_once_the_disk_has_room(make: Make, tmp_path: Path) -> None:
+    with SmallDisk(tmp_path / "disk", 128 << 20) as disk:
+        node = make(data=disk.path)
+        try:
+            with node.client() as client:
+                client.mset({"key": "kept", "filler": FILLER})
+                client.set("lost", "this record gets damaged")
+                eventually((disk.path / "spare.tmp").exists, "the log's reserve")
+                disk.fill()
+                with pytest.raises(redis.ResponseError, match="could not be written"):
+                    client.save()
+                assert "No space left" in kv_command("backup", tmp_path / "backup", "--port", node.port).stdout
+                wait_for_advice(node, "copy of all keys failed", "no room")
+                disk.free()
+                client.save()
+                eventually(lambda: not node.get("/trouble"))
+            node.stop()
+
+            flip_byte(disk.path, "*.copy", b"this record")
+            disk.fill()
+            refused = kv_command("repair", "-c", node.file)
+            assert refused.returncode == 1 and "Remove the cause and run the repair again" in refused.stdout
+            disk.free()
+            assert kv("repair", "-c", node.file) == 0
+            node.start()
+            with node.client() as client:
+                assert client.get("key") == "kept"
+        finally:
+            node.kill()
+
+
+def test_idle_timeout_makes_room_at_the_client_limit(make: Make) -> None:
+    node = make(SMALL.replace("}", ", clients: 1}") + "timeouts: {idle: 2s}\n")
+
+    def is_served() -> bool:
+        with node.client() as client, contextlib.suppress(redis.RedisError):
+            return bool(client.ping())
+        return False
+
+    with node.client() as idle:
+        idle.ping()
+        eventually(is_served, "room for another client")
