@@ -174,6 +174,8 @@ void stop_writing(fc_client *c)
         fc_conn_close(conn);
         return;
     }
+    if (c->broken) /* Every shutdown(2) raises another event, which reports the reset again while the client is paused. */
+        return;
     c->broken = true;
     leave_all(c);
     fc_outq_clear(&conn->out);

@@ -160,6 +160,7 @@ def test_messages_of_a_broken_connection_are_delivered_before_it_closes(fanout: 
         fanout.channels.publish("news", b"late")
     until(lambda: far.client.closing)
     assert not far.client.send(b"x") and not fanout.stats()["subscriptions"]
+    until(lambda: not REACTOR.run_once(0))  # The loop is idle while the client is paused.
     until(lambda: far.client.resume() or far.session.codes)
     assert (far.session.said, far.session.codes) == ([(message, True) for message in messages], [1006])
 
