@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.contracts.realtime_engine import say, texts
+from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.realtime.process import OPEN, RealtimeProcess
 from tests.support.redis_server import RedisServer
@@ -110,6 +111,28 @@ def test_recovery_fails_after_a_fastcore_kv_node_is_restored(tmp_path: Path) -> 
         say(server, "news", "second")
         assert not recover(server, "news", lost).get("recovered")
         assert texts(recover(server, "news", first)["publications"]) == ["second"]
+
+
+@pytest.mark.full
+def test_fastcore_kv_cluster_requires_rollback_detection_to_be_off(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as held:
+        cluster = KvCluster(tmp_path)
+        held.callback(cluster.stop)
+
+        def start(options: str) -> RealtimeProcess:
+            settings = f"{OPEN}redis: {{urls: 'redis://127.0.0.1:{cluster.leader().port}', cluster: true{options}}}\n"
+            server = RealtimeProcess(tmp_path, settings, workers=1)
+            held.callback(server.stop)
+            return server
+
+        with pytest.raises(OSError, match=r"redis\.detect_rollbacks"):
+            start("").api("publish", channel="news", data="refused")
+        server = start(", detect_rollbacks: false")
+        first = say(server, "news", "first")
+        say(server, "news", "second")
+        assert first["offset"] == 1
+        assert texts(recover(server, "news", first)["publications"]) == ["second"]
+        assert not recover(start(", detect_rollbacks: false, prefix: restored"), "news", first).get("recovered")
 
 
 @pytest.mark.parametrize("keys", [["meta"], ["history"], ["meta", "history"]], ids="+".join)
