@@ -27,7 +27,6 @@ cdef extern from "fc/fanout.h" nogil:
         uint64_t cursor
         bint lagging
         bint closing
-        bint broken
 
     ctypedef struct fc_fanout_ops:
         void (*message)(fc_client *c, int opcode, const char *p, size_t n) noexcept

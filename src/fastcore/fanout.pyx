@@ -58,7 +58,7 @@ cdef class Manner:
 
     incomplete: the total bytes of the process's incomplete messages of more than 64 KB, beyond which a sender is closed
     with 1013 (0: no limit). reads_to_end: after a reset or a failed write, deliver the messages that have arrived before
-    closing; `Client.closing` is true meanwhile."""
+    closing; `Client.closing` is true meanwhile, and also once the peer has closed its side."""
 
     def __cinit__(self, *, double ping=25, double pong=8, double write=10, uint32_t queue=1 << 20,
                   bytes text=b"", uint64_t incomplete=0, bint reads_to_end=False):
@@ -291,8 +291,10 @@ cdef class Client:
 
     @property
     def closing(self):
-        """Is he gone, or about to be?"""
-        return bool(not self.open or self.box.client.closing or self.box.client.broken)
+        """Whether the connection has ended or is ending. With `reads_to_end`, messages may still be delivered."""
+        if not self.open or self.box.client.closing:
+            return True
+        return bool(self.manner.m.reads_to_end and self.box.client.conn.peer_closed)
 
     @property
     def lagging(self):

@@ -196,23 +196,43 @@ def writes_blocked(backend: RealtimeProcess, room: str) -> Iterator[None]:
         yield
 
 
-def test_updates_are_stored_if_a_paused_editor_resets_its_connection(backend: RealtimeProcess) -> None:
+@contextlib.contextmanager
+def paused_editor(backend: RealtimeProcess, room: str) -> Iterator[socket.socket]:
+    """Send "first last" in more messages than an inbox holds. Writes to the room must be blocked."""
     ann = Typist()
     updates = [ann.write("first"), *[b"\0\0"] * 5000, ann.write(" last")]
     frames = [Frame(Opcode.BINARY, sync_message(UPDATE, update)).serialize(mask=True) for update in updates]
-    with writes_blocked(backend, "reset"), socket.create_connection(("127.0.0.1", backend.port), SECONDS) as editor:
+    with socket.create_connection(("127.0.0.1", backend.port), SECONDS) as editor:
         editor.sendall(
-            b"GET /collab/reset HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
-            b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+            b"GET /collab/%b HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+            b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n" % room.encode()
         )
         assert b" 101 " in editor.recv(4096)
         editor.sendall(b"".join(frames))
         eventually(lambda: fcntl.ioctl(editor, termios.TIOCOUTQ, bytes(4)) == bytes(4), "the server has acknowledged")
+        yield editor
+
+
+def test_updates_are_stored_if_a_paused_editor_resets_its_connection(backend: RealtimeProcess) -> None:
+    with writes_blocked(backend, "reset"), paused_editor(backend, "reset") as editor:
         editor.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     eventually(
         lambda: text_of(base64.b64decode(backend.api("collab_read", room="reset")["update"])) == "first last",
         "all updates",
     )
+
+
+@pytest.mark.full
+def test_shutdown_stores_the_updates_of_a_paused_editor_that_has_exited(start: Start) -> None:
+    backend = start("  limits: {document: 64k}\n", workers=1)
+    with connect(f"{url(backend)}/other") as witness, writes_blocked(backend, "exited"):
+        with paused_editor(backend, "exited"):
+            pass
+        backend.process.terminate()
+        eventually(lambda: witness.close_code, "the editors are being disconnected")
+    assert backend.process.wait(SECONDS) == 0
+    backend.start()
+    assert text_of(base64.b64decode(backend.api("collab_read", room="exited")["update"])) == "first last"
 
 
 @pytest.mark.full

@@ -199,7 +199,7 @@ class Editor:
         self.dismiss(codes.SLOW)
 
     def dismiss(self, farewell: Farewell) -> None:
-        if not self.client.closing:  # Closing a broken connection would discard the updates that remain in it.
+        if not self.client.closing:  # If the editor has exited, closing would discard its unread updates.
             self.client.close(farewell.code, farewell.reason)
 
     def closed(self, code: int) -> None:
