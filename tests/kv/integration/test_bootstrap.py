@@ -88,6 +88,26 @@ def test_empty_nodes_wait_until_they_are_bootstrapped_once(make_cluster: Callabl
 
 
 @pytest.mark.full
+def test_bootstrap_that_timed_out_can_be_repeated(make_cluster: Callable[..., KvCluster], capsys: Any) -> None:
+    cluster = make_cluster(1, start=False)
+    node = cluster.nodes[1]
+    node.launch()
+    assert_is_waiting(node)
+    obstacle = node.data / record.NAME
+    obstacle.unlink(missing_ok=True)
+    obstacle.mkdir()  # The node cannot store the cluster ID.
+    assert bootstrap(node, "--wait", "5") != 0
+    assert "did not finish in time; it is safe to try again" in capsys.readouterr().err
+    obstacle.rmdir()
+    bootstrap(node)
+    keys = write_keys(cluster, "key", 1)
+    assert f"its ID is {node.get('/cluster')['cluster_id']}" in capsys.readouterr().err
+    node.kill()
+    node.start()
+    eventually(lambda: local_keys(node) == keys)
+
+
+@pytest.mark.full
 def test_wiped_majority_does_not_start_a_second_history(make_cluster: Callable[..., KvCluster], capsys: Any) -> None:
     cluster = make_cluster()
     *wiped, survivor = cluster.nodes.values()

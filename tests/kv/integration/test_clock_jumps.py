@@ -79,6 +79,7 @@ def test_keys_expire_on_time_after_the_clock_was_ahead(node: KvProcess, clock: F
         eventually(lambda: not client.exists("too-long"), "the repaired key to expire")
         assert client.xadd("stream", {"n": 2}) > last_id
     eventually(lambda: "The clock jumped back by 86" in trouble(node), "the report")
+    assert "reset other TTLs with EXPIRE" in trouble(node)
     eventually(lambda: "the clock jumped back by 86" in "".join(node.log), "the log line")
     assert "fastcore_kv_clock_jumps_total 0" not in node.get("/metrics")
 

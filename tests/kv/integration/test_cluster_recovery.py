@@ -40,6 +40,12 @@ def kv(node: KvProcess, *arguments: str) -> int:
     return main(["kv", *arguments, "-c", str(node.file)])
 
 
+def join(member: KvProcess, folder: Path) -> KvProcess:
+    [port], seed = free_ports(1), member.get("/cluster")["nodes"][0]["address"]
+    settings = f"join: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n{SMALL}"
+    return KvProcess(folder, settings)
+
+
 def wait_for_advice(node: KvProcess, what: str, do: str) -> None:
     eventually(lambda: any(what in one["what"] and do in one["do"] for one in node.get("/trouble")), what, 60)
 
@@ -110,6 +116,28 @@ def test_drained_node_can_be_resumed(cluster: KvCluster) -> None:
     assert_recovers(cluster, first)
 
 
+@pytest.mark.parametrize("remedy", ["add-node", "lower-replicas"])
+def test_blocked_drain_continues(tmp_path: Path, remedy: str) -> None:
+    cluster = KvCluster(tmp_path, 4, SMALL, groups=4)
+    try:
+        first = cluster.nodes[1]
+        cluster.retry("SET", "key", "kept")
+        assert_recovers(cluster, first)
+        cluster.nodes.pop(4).stop()
+        eventually(lambda: first.get("/cluster")["leader"] in (1, 2, 3), "a leader of group 0")
+        first.post("/cluster/nodes/3/drain", {})
+        first.post("/cluster/nodes/4/fail", {})
+        wait_for_advice(first, "Node 3 cannot be drained", "Add a node, or lower the number of replicas")
+        if remedy == "add-node":
+            cluster.nodes[5] = join(first, tmp_path)
+        else:
+            first.post("/cluster/replicas", {"replicas": 2})
+        wait_for_advice(first, "Node 3 has been drained", "Remove it")
+        assert cluster.retry("GET", "key") == "kept"
+    finally:
+        cluster.kill()
+
+
 def test_lost_machine_is_replaced_by_joining_and_removing(cluster: KvCluster, tmp_path: Path) -> None:
     first = cluster.nodes[1]
     assert_recovers(cluster, first)
@@ -117,9 +145,7 @@ def test_lost_machine_is_replaced_by_joining_and_removing(cluster: KvCluster, tm
     eventually(lambda: first.get("/cluster")["leader"] in (1, 2), "a leader of group 0")
     first.post("/cluster/nodes/3/fail", {})
     wait_for_advice(first, "marked as failed", "add a node")
-    [port], seed = free_ports(1), first.get("/cluster")["nodes"][0]["address"]
-    settings = f"join: ['{seed}']\npeer_listen: 127.0.0.1:{port}\npeer_secret: a secret of all nodes\n{SMALL}"
-    cluster.nodes[4] = KvProcess(tmp_path, settings)
+    cluster.nodes[4] = join(first, tmp_path)
     wait_for_advice(first, "marked as failed", "run `fastcore kv remove`")
     assert kv(first, "status") == 1
     assert kv(first, "remove", "3") == 0

@@ -116,6 +116,48 @@ def test_unknown_command_in_a_raft_log_is_named_and_repaired(start: Start) -> No
 
 
 @pytest.mark.full
+def test_entry_from_a_newer_version_is_applied_after_an_upgrade(start: Start) -> None:
+    """Renaming the command in the log stands in for a version that does not know it, and then for one that does."""
+    cluster = start(1)
+    node = cluster.nodes[1]
+    node.stop()
+    damage.forge_log(node.data, b"SET\x05key15", b"XYZ\x05key15")
+    node.launch()
+    node.wait_for_line("If it comes from a newer version, upgrade this node")
+    node.stop()
+    damage.forge_log(node.data, b"XYZ\x05key15", b"SET\x05key15")
+    node.start()
+    assert read_values(cluster) == VALUES
+
+
+@pytest.mark.full
+def test_gap_between_a_snapshot_and_the_log_is_repaired(start: Start) -> None:
+    cluster = start(1, groups=1)
+    node = cluster.nodes[1]
+    outdated = damage.take_snapshot(node, b"value-39-")
+    content = outdated.read_bytes()
+    for number in range(20):
+        cluster.retry("SET", "lost", f"filler-{number}-" + "f" * 500_000)
+    damage.take_snapshot(node, b"filler-19-")
+    cluster.retry("SET", "later", "kept")
+    node.stop()
+    [latest] = node.data.glob("1-*.copy")
+    latest.unlink()
+    outdated.write_bytes(content)
+
+    node.launch()
+    node.wait_for_line(
+        "group 1: the log does not continue from the snapshot; stop the node and run `fastcore kv repair`"
+    )
+    node.stop()
+    damage.fail_second_replay(node.data, b"kept")
+    repaired = kv_command("repair", "-c", node.file)
+    assert repaired.returncode == 0 and "LOST: the writes in the damaged or missing part" in repaired.stdout
+    node.start()
+    assert read_values(cluster) == VALUES and cluster.retry("GET", "later") == "kept"
+
+
+@pytest.mark.full
 def test_entry_that_crashes_every_replica_is_skipped_on_all_or_none(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ from fastcore import lsm
 from fastcore.kvserver import Node
 from fastcore_services.kv.repair.directory import PENDING, RepairError
 from fastcore_services.kv.repair.procedures import Options, repair
+from fastcore_services.kv.repair.replay import UNAPPLIABLE_MAX
 from tests.support.kv import damage
 from tests.support.kv.damage import contents, failed_start, flip_byte, follow_advice, kv_command
 from tests.support.kv.process import KvProcess
@@ -138,6 +139,28 @@ def test_unknown_command_is_named_and_later_entries_are_kept(node: KvProcess) ->
     report = run_repair(node.data)
     assert f"entry at position {position} cannot be applied" in report and "SET partial, NOSUCH key" in report
     assert "secret" not in report and count_keys(node.data) == 21
+
+
+def test_repair_succeeds_when_it_is_run_again_after_a_failed_second_replay(node: KvProcess) -> None:
+    flip_byte(node.data, "*.wal", b"value-15-")
+    damage.fail_second_replay(node.data, b"value-16-")
+    assert "Done." in run_repair(node.data)
+    assert count_keys(node.data) == 19
+
+
+@pytest.mark.full
+def test_repair_without_enough_memory_drops_no_entries(node: KvProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    flip_byte(node.data, "*.copy", b"value-3-")
+    with damage.open_log(node.data) as log:
+        for number in range(UNAPPLIABLE_MAX + 1):
+            log.append(bytes(16) + b"\3\3SET\3%03d\5large" % number)
+    before = contents(node.data)
+    with monkeypatch.context() as patch, pytest.raises(RepairError, match=r"more than 100 .* enough free memory"):
+        damage.kill_replay_at(patch, b"large")
+        run_repair(node.data)
+    assert contents(node.data) == before
+    assert "LOST" not in run_repair(node.data)
+    assert count_keys(node.data) == len(KEYS) + UNAPPLIABLE_MAX + 1
 
 
 @pytest.mark.full

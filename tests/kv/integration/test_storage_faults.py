@@ -192,6 +192,7 @@ def test_full_disk_and_its_end_are_logged(tmp_path: Path) -> None:
                     for number in range(2000):
                         client.set(str(number), "x" * 60_000)
                 eventually(lambda: "the disk is full" in "".join(node.log), "the error")
+                assert any("Free disk space" in one["do"] for one in node.get("/trouble"))
                 disk.free()
                 eventually(lambda: "the disk is no longer full" in "".join(node.log), "the recovery")
                 assert client.set("again", "x" * 60_000)

@@ -1,8 +1,10 @@
 """Ways to damage the data directory of a stopped node, and to follow the advice that it prints."""
 
 import contextlib
+import os
 import re
 import shlex
+import signal
 import struct
 import subprocess
 import sys
@@ -13,8 +15,10 @@ import pytest
 
 from fastcore.disk import Disk
 from fastcore.hashing import crc32c, crc32c_mask
-from fastcore.kvserver import LogScan
+from fastcore.kvserver import LogScan, Replay
 from fastcore.wal import Log
+from fastcore_services.kv.repair.directory import RepairError
+from fastcore_services.kv.repair.procedures import Options, repair
 from tests.support.kv.process import KvProcess
 from tests.support.waiting import SECONDS, eventually
 
@@ -28,6 +32,32 @@ def preload_poison(folder: Path, monkeypatch: pytest.MonkeyPatch, mode: str = "c
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("poison.c")], check=True)
     monkeypatch.setenv("LD_PRELOAD", str(library))
     monkeypatch.setenv("FASTCORE_POISON", mode)
+
+
+def kill_replay_at(monkeypatch: pytest.MonkeyPatch, marker: bytes) -> None:
+    """Kill a repair's child process at each entry that contains `marker`, as the kernel does when memory runs out."""
+
+    class KilledReplay:
+        def __init__(self, group: int):
+            self._keys = Replay(group)
+
+        def __getattr__(self, name: str) -> object:
+            return getattr(self._keys, name)
+
+        def apply(self, entry: bytes) -> bool:
+            if marker in entry:
+                os.kill(os.getpid(), signal.SIGKILL)
+            return self._keys.apply(entry)
+
+    monkeypatch.setattr("fastcore_services.kv.repair.replay.Replay", KilledReplay)
+
+
+def fail_second_replay(directory: Path, marker: bytes) -> None:
+    """Run a repair in which an entry fails only after the diagnosis, and check that it changes nothing."""
+    before = contents(directory)
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(RepairError, match="second replay; run the repair again"):
+        repair(directory, Options(), lambda _: kill_replay_at(patch, marker))
+    assert contents(directory) == before
 
 
 def kv_command(*arguments: object) -> subprocess.CompletedProcess[str]:

@@ -39,7 +39,7 @@ def of_node(figures: Mapping[str, int], memory_max: int) -> Iterator[Trouble]:
     elif figures["full"]:
         yield Trouble(
             "The disk is full: soon this node takes only commands that make room.",
-            "Free some of it, or delete keys. It goes on by itself.",
+            "Free disk space; writes then resume without a restart. Deleting keys does not free a full disk.",
             True,
         )
     if figures["copy_error"]:

@@ -33,7 +33,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} has no room for its log"
-          description: Writes are refused but those that make room. Free some of the disk or delete keys; it goes on by itself.
+          description: Most writes are refused. Free disk space; writes then resume without a restart. Deleting keys does not free a full disk.
 
       - alert: KvClockJumped
         expr: sum by (instance) (increase(fastcore_kv_clock_jumps_total[15m])) > 0
