@@ -90,6 +90,22 @@ def test_verify_a_damaged_store(place, run):
     assert status == 1 and json.loads(out)["problems"][0]["file"] == table.name
 
 
+def test_repair_refuses_the_leaderless_keys_of_a_kv_node(place, run, tmp_path):
+    store = place.rename(tmp_path / "available")
+    place.symlink_to(store)
+    damage(first_table(store), 300)
+    (tmp_path / "available.expected").touch()
+    before = {file: file.read_bytes() for file in store.iterdir()}
+    advice = f"fastcore kv repair --data {tmp_path}"
+    for path in store, place:
+        status, _, error = run("repair", path)
+        assert status == 2 and advice in error
+    assert {file: file.read_bytes() for file in store.iterdir()} == before
+    assert advice in run("verify", store)[1]
+    (tmp_path / "available.expected").unlink()
+    assert "repaired" in run("repair", store)[1], "the name alone means nothing"
+
+
 def test_repair(place, run):
     damage(first_table(place), 300)
     status, out, _ = run("repair", place)

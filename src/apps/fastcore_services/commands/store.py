@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from fastcore import directories
 from fastcore_services.dumping import json_line, text_line, unescaped
 from fastcore_services.exits import FAILED, OK, USAGE, CommandError
 from fastcore_services.progress import Progress, readable_bytes
@@ -169,7 +170,19 @@ def _print_check(place: str, report: "CheckReport") -> None:
         print(f"{place}: sound ({looked})")
     else:
         print(f"{place}: {_count(report.damages, 'problem')} ({looked})")
-        print(WHAT_NEXT.format(dir=shlex.quote(str(Path(place).resolve()))))
+        print(_advise_kv_repair(place) or WHAT_NEXT.format(dir=shlex.quote(str(Path(place).resolve()))))
+
+
+def _advise_kv_repair(place: str) -> str:
+    """Return what to run instead if `place` holds the leaderless keys of a key-value node, or else "".
+
+    After a plain repair, the other nodes would treat the keys that this store has lost as deleted.
+    """
+    for store in Path(place).absolute(), Path(place).resolve():
+        if store.name == "available" and directories.identify(store.parent) is directories.Format.KV:
+            command = f"fastcore kv repair --data {shlex.quote(str(store.parent))}"
+            return f"this store belongs to a key-value node; to repair it, stop the node and run `{command}`"
+    return ""
 
 
 # --- repair ----------------------------------------------------------------------------------------------------------
@@ -191,6 +204,8 @@ A deletion that is lost may bring an older value back. Nothing is changed in a s
 def _repair(arguments: argparse.Namespace) -> int:
     from fastcore.storecheck import repair
 
+    if advice := _advise_kv_repair(arguments.dir):
+        raise CommandError(f"{arguments.dir}: {advice}", USAGE)
     with Progress("repair") as progress:
         report = repair(arguments.dir, progress=progress)
     if arguments.json:
