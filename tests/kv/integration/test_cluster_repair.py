@@ -373,6 +373,7 @@ def test_failed_node_that_applied_a_skipped_entry_does_not_return_as_a_replica(
         client.exists("poison")
     assert kv_command("status", "-c", first.file).returncode == 1
     failed.stop()
+    assert "no replica here of group(s) 1" in kv_command("repair", "--force-new-cluster", "-c", failed.file).stdout
     assert kv_command("repair", "--replace", "-c", failed.file).returncode == 0
     failed.start()
     assert_replicas_match(cluster)

@@ -147,7 +147,7 @@ class Agent:
         if self.cluster is None or not foreign or self.heard.words(self._now).keys() - {self.me.id}:
             return ""
         largest = max(foreign, key=lambda node: node.members_up)
-        if len(self.cluster.nodes) == 1 and largest.members_up == 1:
+        if len(self.cluster.nodes) == 1 and largest.members_up <= 1:
             return ""
         return (
             f"cluster ID mismatch: this data directory belongs to cluster {self.record.cluster_id}, but node "

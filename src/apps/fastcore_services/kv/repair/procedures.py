@@ -316,8 +316,9 @@ def _force_new_cluster(found: Diagnosis, others: Sequence[Diagnosis], options: O
 
 
 def _voting_groups(found: Diagnosis) -> dict[int, Group]:
-    groups = found.cluster.groups if found.cluster else {}
-    return {number: group for number, group in groups.items() if found.node_id in group.voters}
+    """Return the groups in which the node votes. An excluded node is still listed, but has deleted its replica."""
+    groups, node = found.cluster.groups if found.cluster else {}, found.node_id
+    return {number: group for number, group in groups.items() if node in group.voters and node not in group.excluded}
 
 
 def _check_others_have_quorum(found: Diagnosis) -> None:

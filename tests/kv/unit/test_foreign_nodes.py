@@ -1,0 +1,18 @@
+"""When contact with another cluster makes a node refuse commands."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from fastcore_services.kv.cluster.agent import Agent
+from fastcore_services.kv.cluster.foreign import ForeignNode
+from fastcore_services.kv.cluster.record import Record
+from fastcore_services.kv.cluster.state import Cluster, Node
+
+
+@pytest.mark.parametrize("members_up", [0, 1, 2])  # A node that is shutting down does not count itself.
+def test_single_node_cluster_yields_only_to_a_larger_one(members_up: int) -> None:
+    me = Node(1, "localhost", 7380, "localhost:6380")
+    agent = Agent(Mock(), me, Record(1, me.home, True, Cluster(1, 1, {1: me}, {}), "ours"), None)
+    agent.foreign.add(ForeignNode(2, "localhost:7381", "theirs", members_up), 0)
+    assert bool(agent.explain_mismatch()) == (members_up > 1)
