@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "fc/event.h"
+#include "fc/store.h"
 #include "internal.h"
 
 #define AVAILABLE_MARKER "available.expected"
@@ -90,15 +91,15 @@ int data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_tr
 
 /* --- leaderless keys ---------------------------------------------------------------------------------------------- */
 
-static int stop_listing(void *ctx, const char *name)
+static int is_data_file(void *ctx, const char *name)
 {
-    (void)ctx, (void)name;
-    return 1;
+    (void)ctx;
+    return strcmp(name, FC_STORE_LOCK) != 0;
 }
 
 int data_dir_check_available(fc_disk *disk, fc_kv_trouble *trouble)
 {
-    int found = fc_disk_list(disk, "available", stop_listing, NULL);
+    int found = fc_disk_list(disk, "available", is_data_file, NULL);
     if ((found != 0 && found != -ENOENT) || !data_dir_has(disk, AVAILABLE_MARKER))
         return 0;
     snprintf(trouble->text, sizeof trouble->text,

@@ -294,5 +294,13 @@ def test_advice_for_damaged_leaderless_keys_works(tmp_path: Path) -> None:
         node.start()
         with node.client() as client:
             assert [client.get(f"cart:{number}") for number in range(3)] == ["value-0-", None, "value-2-"]
+
+        node.kill()
+        for file in (node.data / "available").iterdir():
+            if file.name != "LOCK":
+                file.unlink()
+        assert "leaderless keys (available/) is missing" in failed_start(node)
+        assert "leaderless keys is missing" in kv_command("repair", "--data", node.data).stdout
+        node.start()
     finally:
         node.kill()

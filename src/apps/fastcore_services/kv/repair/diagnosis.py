@@ -75,7 +75,7 @@ class Diagnosis:
     def has_leaderless(self) -> bool:
         """Whether the directory has a store of leaderless keys."""
         store = self.path / directory.LEADERLESS
-        return store.is_dir() and any(store.iterdir())
+        return store.is_dir() and any(file.name != "LOCK" for file in store.iterdir())
 
     def agreed_skips(self, number: int) -> tuple[tuple[int, int], ...]:
         """Return the index and term of the entries that all replicas of a group skip."""

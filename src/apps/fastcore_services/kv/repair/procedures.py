@@ -343,6 +343,8 @@ def _replace(found: Diagnosis) -> Plan:
         "Repair: set this node's data aside. It rejoins under a new ID and receives the data from the other nodes.",
         "This requires a majority of them. Wait until `fastcore kv status` succeeds before you repair another node.",
     ]
+    if found.has_leaderless:
+        description.append("Its leaderless keys are kept, and merged with those of the cluster that it joins.")
     # The node may join another cluster, whose leaderless keys its horizons would declare deleted.
     sources = [found] * found.has_leaderless
     return Plan(
