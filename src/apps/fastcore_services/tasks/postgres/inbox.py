@@ -39,6 +39,9 @@ class Inbox:
 
     def take_in(self, now: int) -> bool:
         """Move a batch of jobs out of the inbox, as the leader. Return whether there were any."""
+        # The inbox is usually empty, and planning the statement below costs several times as much as this one.
+        if not self._db.run("SELECT 1 FROM fastcore.come_in(1)"):
+            return False
         rows = self._db.run(
             "SELECT " + _COLUMNS + ", snapshot FROM fastcore.come_in(%s) c,"  # noqa: S608
             " LATERAL (SELECT jid FROM fastcore.inbox i WHERE i.xid = c.xid::xid8 AND i.id = c.id LIMIT 1) j"
