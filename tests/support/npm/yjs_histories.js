@@ -66,6 +66,17 @@ function assertSame(actual, expected, subject) {
   throw new Error(`${subject} has\n${excerpt(actual)}\nbut the reference has\n${excerpt(expected)}`);
 }
 
+// Yjs 13.6.33 throws when it restores a map entry whose successor was restored earlier and then garbage-collected. That
+// also happens in a single document without any server. The part that it has restored is sent as an ordinary update.
+function undoOrRedo(manager, method) {
+  try {
+    manager[method]();
+  } catch (error) {
+    if (!(error instanceof TypeError && /^\s*at redoItem /.test(error.stack.split("\n")[1]))) throw error;
+    manager.clear();
+  }
+}
+
 class History {
   constructor(name, referenceUrl) {
     this.room = `history-${name}`;
@@ -133,8 +144,7 @@ class History {
       else if (action < 6) provider.connect();
       else if (action < 7) provider.ws?.terminate();
       else if (action < 8 && this.editors.length < 4) this.join();
-      else if (action < 11) undo.undo();
-      else if (action < 13) undo.redo();
+      else if (action < 13) undoOrRedo(undo, action < 11 ? "undo" : "redo");
       else doc.transact(() => random.several(() => random.edit(doc)), random.pick(["undoable", null]));
       if (!random.below(3)) await sleep(random.below(20));
     }
