@@ -75,6 +75,7 @@ def test_node_with_a_damaged_log_rejoins_under_a_new_id(start: Start) -> None:
     assert read_values(cluster) == VALUES
 
 
+@pytest.mark.full
 def test_cluster_of_one_is_repaired_in_place(start: Start) -> None:
     cluster = start(1)
     node = cluster.nodes[1]

@@ -35,6 +35,8 @@ def test_a_cluster_from_its_beginning(live: Live) -> None:
     shown = {node.id: node for node in view(second.agent, second.members, time.monotonic()).nodes}
     assert (shown[1].state, shown[2].state, shown[2].copies) == ("drained", "up", 3)
 
+    # While the metadata still changes, the file can be one version ahead of the agent.
+    live.wait(lambda: live.world.is_settled() and not third.agent.unsaved)
     known = third.agent.me.id
     live.stop(known)
     assert record.load(live.folder / "third") == third.agent.record
