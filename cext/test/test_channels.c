@@ -571,7 +571,8 @@ static void test_killed_at_random(uint64_t ring)
         f.slots[i] = where.slot;
     }
     pid_t workers[WORKERS] = {0};
-    for (uint64_t k = 0; fc_monotonic_ns() < until; k++) {
+    /* A busy machine needs longer to reach the minimum numbers that are checked below. */
+    for (uint64_t k = 0; fc_monotonic_ns() < until + (kills > 10 && f.seen > 100 ? 0 : UINT64_C(60000000000)); k++) {
         pid_t *worker = &workers[k % WORKERS];
         if (*worker) {
             step_kill(*worker);

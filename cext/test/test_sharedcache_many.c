@@ -430,7 +430,7 @@ static void test_killed_at_random(void)
     uint64_t *wrong = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     pid_t workers[WORKERS] = {0};
     worker me = {.c = &c, .seed = 99, .wrong = wrong, .value = malloc(VALUE_MAX), .out = malloc(VALUE_MAX)};
-    for (uint64_t k = 0; fc_monotonic_ns() < until; k++) {
+    for (uint64_t k = 0; fc_monotonic_ns() < until || kills <= 10; k++) {
         int i = (int)(k % WORKERS);
         if (workers[i] != 0) {
             step_kill(workers[i]);
@@ -461,7 +461,7 @@ static void test_killed_at_random(void)
     fc_cache_expire(&c, fc_monotonic_ns());
     fc_cache_stats stats;
     fc_cache_stats_get(&c, &stats);
-    CHECK(stats.pending == 0 && stats.bytes <= stats.capacity && kills > 10);
+    CHECK(stats.pending == 0 && stats.bytes <= stats.capacity);
     audit(&c);
     printf("test_sharedcache_many: %lu kills, %lu repairs, %lu stored, slowest operation %lu us\n",
            (unsigned long)kills, (unsigned long)stats.repairs, (unsigned long)stats.stored,
