@@ -24,8 +24,11 @@ int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
         return -EAGAIN;
     fc_put64(entry, server_clock(s));
     fc_put64(entry + 8, CHECKSUM_MARK);
-    int error = fc_raft_group_propose(sh->replica.group, entry, sizeof entry, 0, &sh->checksum.proposed_index);
-    return error ? -EAGAIN : 0;
+    if (fc_raft_group_propose(sh->replica.group, entry, sizeof entry, 0, &sh->checksum.proposed_index))
+        return -EAGAIN;
+    /* The commit of this entry must not count as a confirmation of reads that arrive later (shard.c, is_decided). */
+    sh->last_proposed = sh->checksum.proposed_index;
+    return 0;
 }
 
 void checksum_abandon(shard *sh)

@@ -146,6 +146,8 @@ static void on_decided(void *owner, const fc_raft_decided *e)
     else
         replay_entry(sh, e);
     checksum_if_requested(sh, e);
+    if (e->index == sh->checksum.proposed_index && !sh->error)
+        shard_decided(sh, e->index); /* Reads may be waiting for this entry, which belongs to no batch. */
     if (sh->s->held_first)
         clients_release_held(sh->s);
     if (sh->number == 0)

@@ -346,7 +346,8 @@ void shard_decided(shard *sh, uint64_t position)
         sh->decided = sh->ahead;
     while (sh->proposed && is_decided(sh, sh->proposed, position)) {
         batch *b = take_proposed(sh);
-        sh->decided = b->position;
+        if (b->position > sh->decided) /* A read can complete after a later checksum request has been applied. */
+            sh->decided = b->position;
         sh->decided_bytes += b->entry.len;
         if (b->effects && b->entry.len)
             linger_for_clients(sh, b);

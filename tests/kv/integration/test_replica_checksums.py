@@ -49,6 +49,17 @@ def test_replicas_match_under_local_writes_and_expiring_keys(cluster: KvCluster)
     assert not any("mismatch" in line for node in cluster.living for line in node.log)
 
 
+def test_checksums_continue_in_a_group_that_only_serves_reads(cluster: KvCluster) -> None:
+    cluster.wait_until_level()
+    leader = cluster.leader()
+    with leader.client() as client:
+        client.set("key", "value")
+        for _ in range(3):
+            check = kv_command("verify", "-c", leader.file, "--timeout", "20")
+            assert check.returncode == 0, check.stderr
+            assert client.get("key") == "value"
+
+
 def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) -> None:
     call = Follower(cluster)
     call("SET", "key", "original value")
