@@ -21,6 +21,7 @@ class FakeClock:
             "PYTHONPATH": str(folder),
             "FAKETIME_NO_CACHE": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # Otherwise timed waits return at once, and threads spin.
         }
         self.set(offset_seconds)
 
