@@ -115,10 +115,13 @@ void compare_turn(available *a)
     for (uint32_t i = 0; i < COMPARISONS; i++)
         if (a->comparisons[i].id && (a->comparisons[i].until_ms <= a->now_ms || !a->comparisons[i].part->holds))
             end(&a->comparisons[i]);
-    for (uint32_t s = 0; s < a->options.spaces_count; s++)
-        for (uint32_t i = 0; i < PARTS; i++)
-            if (!begin_due(a, &a->spaces[s].parts[i]))
-                return;
+    /* Round robin, because unanswered requests for the first parts could otherwise occupy all comparisons forever. */
+    uint32_t parts = a->options.spaces_count * PARTS;
+    for (uint32_t left = parts; left > 0; left--) {
+        if (!begin_due(a, &a->spaces[a->next_compared / PARTS].parts[a->next_compared % PARTS]))
+            return;
+        a->next_compared = (a->next_compared + 1) % parts;
+    }
 }
 
 void hear_numbers(available *a, uint64_t from, fc_slice text)
@@ -216,7 +219,8 @@ void hear_compare(available *a, uint64_t from, fc_slice text)
         return;
     if (p->tree)
         fc_hash_tree_children(p->tree, (uint32_t)level, (uint32_t)which, numbers);
-    uint64_t time = fc_hlc_take(&a->clock, a->wall_ms, 1);
+    data_save_clock(a);
+    uint64_t time = a->durable_time; /* fc/horizon.h, rule 5 */
     char bytes[NUMBERS_BYTES];
     for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
         memcpy(bytes + 8 * i, &(uint64_t){fc_le64(numbers[i])}, 8);

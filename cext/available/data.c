@@ -5,15 +5,17 @@
  * the part plus MORTAL: so they are found without reading all others.
  *
  * The keyspace "default" has what is known of each space and part: its kind under the prefix, and under the prefix and
- * the part's number what part_write says. */
+ * the part's number what part_write says. CLOCK_KEY holds a time that the node's clock has reached. */
 #include <stdio.h>
 
+#include "fc/varint.h"
 #include "internal.h"
 
 #define PLACE 3u
 #define MORTAL 0x80u
 #define SWEEP_MS 100u
 #define SWEEP_KEYS 128u
+#define CLOCK_KEY ((fc_slice){"\0clock", 6}) /* No prefix starts with a NUL byte. */
 #define FOR_EVER (UINT64_MAX / FC_HLC_MS)
 
 /* --- places ------------------------------------------------------------------------------------------------------- */
@@ -55,10 +57,31 @@ static void put_entry(available *a, fc_batch *b, const part *p, fc_slice key, ui
         fc_batch_delete(b, p->of->id, slice_of(&a->place));
 }
 
+static void put_clock(const available *a, fc_batch *b)
+{
+    char text[FC_VARINT64_MAX];
+    fc_batch_put(b, 0, CLOCK_KEY, (fc_slice){text, (size_t)(fc_put_varint(text, a->clock.last) - text)}, 0);
+}
+
+static void on_clock_durable(available *a, const wait *w) { a->durable_time = w->time; }
+
+void data_save_clock(available *a)
+{
+    if (a->now_ms < a->clock_save_ms)
+        return;
+    a->clock_save_ms = a->now_ms + a->options.compare_ms / 2;
+    uint64_t time = fc_hlc_take(&a->clock, a->wall_ms, 1);
+    fc_batch b = {0};
+    put_clock(a, &b);
+    if (write_batch(a, &b) == 0)
+        when_durable(a, (wait){.done = on_clock_durable, .time = time});
+}
+
 int data_save_part(available *a, part *p)
 {
     fc_batch b = {0};
     part_write(&b, p);
+    put_clock(a, &b); /* A replica that has joined must not forget the times of its peers (fc/horizon.h, rule 3). */
     int error = write_batch(a, &b);
     if (!error)
         p->saved_horizon = p->horizon.horizon;
@@ -327,9 +350,20 @@ static int check_kind(available *a, const fc_available_space *settings, fc_avail
     return write_batch(a, &b);
 }
 
+static int load_clock(available *a)
+{
+    fc_grow text;
+    fc_grow_init(&text, FC_VARINT64_MAX);
+    int found = read_entry(a, 0, CLOCK_KEY, &text);
+    fc_slice rest = slice_of(&text);
+    fc_hlc_advance(&a->clock, take_number(&rest));
+    fc_grow_reset(&text, 0);
+    return found < 0 ? found : 0;
+}
+
 int data_open(available *a, fc_available_trouble *trouble)
 {
-    int error = 0;
+    int error = load_clock(a);
     for (uint32_t i = 0; i < a->options.spaces_count && !error; i++) {
         space *of = &a->spaces[i];
         error = check_kind(a, of->settings, trouble);

@@ -93,6 +93,8 @@ int data_merge(available *a, part *p, fc_slice key, fc_crdt_side theirs);
 int data_drop(available *a, part *p);
 /* Saves what part_write says. */
 int data_save_part(available *a, part *p);
+/* Advances `durable_time` in the background, at most twice per anti-entropy round. */
+void data_save_clock(available *a);
 /* Forgets tombstones, and values whose time is over, when the horizon allows it. */
 void data_sweep(available *a);
 
@@ -319,6 +321,8 @@ struct fc_available {
     space *spaces;
     uint64_t actor;
     fc_hlc clock;
+    uint64_t durable_time;  /* The clock restarts no earlier than this. */
+    uint64_t clock_save_ms; /* when the clock may be saved again */
     uint64_t now_ms, wall_ms, ready_ms;
     uint64_t last_id;
     node nodes[FC_AVAILABLE_NODES];
@@ -329,6 +333,7 @@ struct fc_available {
     uint32_t commands_count;
     wait *waits, **waits_end;
     comparison comparisons[COMPARISONS];
+    uint32_t next_compared; /* the part, counted across all spaces, that gets the next free comparison */
     uint64_t upkeep_ms, offer_ms, sweep_ms;
     fc_grow message, place;
     bool message_whole;

@@ -84,11 +84,12 @@ void fc_available_told(available *a, uint64_t from, fc_slice text)
     uint8_t kind = text.n ? (uint8_t)text.p[0] : 0;
     fc_slice rest = text.n ? (fc_slice){text.p + 1, text.n - 1} : text;
     uint64_t time = take_number(&rest);
-    /* After all wall clocks were set back, they say nothing about which times are plausible. */
-    if (rest.p && fc_hlc_is_ahead(&a->clock, a->wall_ms))
-        fc_hlc_advance(&a->clock, time);
-    if (!rest.p || kind >= MESSAGES || !HANDLERS[kind] || fc_hlc_observe(&a->clock, a->wall_ms, time))
+    if (!rest.p || kind >= MESSAGES || !HANDLERS[kind] || time > FC_HLC_MAX) {
         a->stats.misunderstood++;
-    else
-        HANDLERS[kind](a, from, rest);
+        return;
+    }
+    /* A peer's time is adopted however far ahead it is. The peer may have stored it while a clock was wrong, and
+     * refusing it would partition the cluster until that time arrives. */
+    fc_hlc_advance(&a->clock, time);
+    HANDLERS[kind](a, from, rest);
 }

@@ -232,6 +232,82 @@ static void test_old_copy(void)
     end_world();
 }
 
+#define DAY_MS 86400000
+
+static void set_clocks(uint32_t count, int32_t skew_ms)
+{
+    for (uint32_t i = 0; i < count; i++)
+        nodes[i].skew_ms = skew_ms;
+}
+
+static void test_new_node_joins_after_all_clocks_were_ahead(void)
+{
+    begin_world(6, 3);
+    set_clocks(3, DAY_MS);
+    run_for(10);
+    fill(0, 100);
+    set_clocks(3, 0);
+    start(3);
+    nodes[3].member = true;
+    tell_nodes();
+    CHECK(ms_until_equal() < 10000 && keys_of(3) > 0 && all_are(3, 100, "$1\r\n1\r\n"));
+    end_world();
+}
+
+static void test_writes_of_an_isolated_node_with_a_wrong_clock_spread(void)
+{
+    begin_world(7, 3);
+    cut((uint32_t[NODES]){1, 0, 0});
+    set_clocks(1, DAY_MS);
+    run_for(10);
+    SAY(0, "SET", "r:a", "ahead");
+    set_clocks(1, 0);
+    heal();
+    CHECK(ms_until_equal() < 10000 && is(SAY(1, "GET", "r:a"), "$5\r\nahead\r\n"));
+    SAY(1, "SET", "r:a", "later");
+    CHECK(ms_until_equal() < 10000 && is(SAY(0, "GET", "r:a"), "$5\r\nlater\r\n"));
+    end_world();
+}
+
+/* The other replicas would treat a write that is older than their horizon as deleted. */
+static void test_write_after_a_restart_is_later_than_the_horizon_of_the_others(void)
+{
+    begin_world(8, 3);
+    set_clocks(3, DAY_MS);
+    run_for(8000);
+    stop(0, true);
+    set_clocks(3, 0);
+    nodes[0].side = 1;
+    start(0);
+    tell_nodes();
+    CHECK(is(SAY(0, "INCR", "c:a"), ":1\r\n"));
+    heal();
+    run_for(8000);
+    for (uint32_t i = 0; i < 3; i++)
+        CHECK(is(SAY(i, "GET", "c:a"), "$1\r\n1\r\n"));
+    end_world();
+}
+
+/* A connected node whose settings lack a prefix ignores all requests about it. */
+static void test_unanswered_comparisons_do_not_starve_the_others(void)
+{
+    begin_world(9, 3);
+    stop(2, false);
+    settings.spaces[0].quorum.n = 2;
+    start(2);
+    choose_settings();
+    tell_nodes();
+    loss = 100;
+    SAY(0, "INCR", "c:a");
+    stop(0, false); /* Its hints are lost, so only anti-entropy can deliver the write. */
+    start(0);
+    loss = 0;
+    tell_nodes();
+    run_for(10000);
+    CHECK(is(SAY(1, "GET", "c:a"), "$1\r\n1\r\n"));
+    end_world();
+}
+
 /* What nodes say, with bytes that are not as they were: whatever comes of it, they go on. */
 static void test_nonsense(void)
 {
@@ -257,6 +333,10 @@ int main(void)
     test_partition();
     test_moves();
     test_old_copy();
+    test_new_node_joins_after_all_clocks_were_ahead();
+    test_writes_of_an_isolated_node_with_a_wrong_clock_spread();
+    test_write_after_a_restart_is_later_than_the_horizon_of_the_others();
+    test_unanswered_comparisons_do_not_starve_the_others();
     test_nonsense();
     return check_done("available");
 }

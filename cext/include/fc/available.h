@@ -75,7 +75,7 @@ typedef struct fc_available_options {
     bool memory;             /* changes count when they are in memory, not on the disk */
     uint32_t answer_ms;      /* that others have to answer; 0: 2,000 */
     uint32_t compare_ms;     /* between two comparisons of a part with a node; 0: 5,000 */
-    uint32_t ahead_ms;       /* how far clocks may differ (fc/hlc.h); 0: 500 */
+    uint32_t ahead_ms;       /* how far a client's timestamp may be ahead (fc/hlc.h); 0: 500 */
     uint64_t hint_bytes;     /* for each node that is away; 0: 64 MB */
     uint64_t hint_age_ms;    /* 0: an hour */
     uint32_t value_bytes;    /* of a value with what belongs to it; 0: 4 MB, and no more than the log takes */
@@ -102,7 +102,7 @@ typedef struct fc_available_stats {
     uint64_t repairs;          /* replicas that a read found behind */
     uint64_t comparisons;      /* that came to their end */
     uint64_t exchanged;        /* keys that came by them and changed something */
-    uint64_t misunderstood;    /* what nodes said that makes no sense here: their settings differ, or their clocks */
+    uint64_t misunderstood;    /* what nodes said that makes no sense here: their settings differ */
     uint64_t leaving;          /* parts that others have still to take */
     uint64_t joining;          /* parts that this node does not answer for yet; all, until it knows the nodes */
     int error;                 /* of the store: nothing can be changed here any more */

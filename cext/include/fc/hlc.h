@@ -5,8 +5,8 @@
  * with each use even when that stands still or goes back, and is later than every time that has been observed: what was
  * written after something was seen has a later time than what was seen.
  *
- * A time further ahead than `ahead_ms` is refused. Otherwise one node whose clock is a year ahead would take all others
- * along, and nothing written with the right time would ever count again.
+ * A time from an untrusted source is refused if it is more than `ahead_ms` ahead. While the clock is ahead of the wall
+ * clock, it still orders causally related events, but no longer orders concurrent ones by real time.
  *
  * Thread safety: one owner.
  */
@@ -16,6 +16,7 @@
 #include "fc/base.h"
 
 #define FC_HLC_MS 65536u /* times of one millisecond */
+#define FC_HLC_MAX (UINT64_MAX / 2) /* The year 6429. Later times are invalid, so that the clock cannot wrap. */
 #define FC_HLC_EFUTURE (-1)
 
 typedef struct fc_hlc {
@@ -30,13 +31,7 @@ static inline uint64_t fc_hlc_latest(const fc_hlc *c, uint64_t now_ms)
     return c->last > latest ? c->last : latest;
 }
 
-/* Return whether the wall clock has been set back by clearly more than `ahead_ms` since a time was taken. */
-static inline bool fc_hlc_is_ahead(const fc_hlc *c, uint64_t now_ms)
-{
-    return c->last / FC_HLC_MS > now_ms + 4ull * c->ahead_ms;
-}
-
-/* Make all later times follow this one, which comes from a trusted source such as the node's own disk. */
+/* Make all later times follow this one, which comes from a trusted source such as the node's own disk or a peer. */
 static inline void fc_hlc_advance(fc_hlc *c, uint64_t time) { c->last = time > c->last ? time : c->last; }
 
 /* `count` new times in a row; the first one. REQUIRES: count > 0. */
@@ -47,7 +42,7 @@ static inline uint64_t fc_hlc_take(fc_hlc *c, uint64_t now_ms, uint32_t count)
     return first;
 }
 
-/* Of another node. 0, or FC_HLC_EFUTURE: what came with it is to be refused, and one of the two clocks is wrong. */
+/* Advance to a time from an untrusted source, such as a client. Returns 0, or FC_HLC_EFUTURE if it is implausible. */
 static inline int fc_hlc_observe(fc_hlc *c, uint64_t now_ms, uint64_t time)
 {
     if (time > fc_hlc_latest(c, now_ms))

@@ -21,6 +21,7 @@
  *     changes.
  *  3. A new replica writes when all others count it among their peers and its clock has observed theirs.
  *  4. Before a replica is removed for good somebody has compared with it, or what only it had is lost.
+ *  5. A replica never makes a change at or before a time t that it has reported, even after a restart.
  *
  * Thread safety: one owner.
  */

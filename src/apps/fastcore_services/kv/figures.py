@@ -57,7 +57,7 @@ TOTALS = {
     ),
     "available_misunderstood": (
         "available_misunderstood_messages",
-        "Words of other nodes about available keys that make no sense here: settings or clocks differ",
+        "Rejected messages about leaderless keys, usually because the `available` settings of the nodes differ",
     ),
 }
 LEVELS = {
