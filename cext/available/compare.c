@@ -115,7 +115,7 @@ void compare_turn(available *a)
     for (uint32_t i = 0; i < COMPARISONS; i++)
         if (a->comparisons[i].id && (a->comparisons[i].until_ms <= a->now_ms || !a->comparisons[i].part->holds))
             end(&a->comparisons[i]);
-    /* Round robin, because unanswered requests for the first parts could otherwise occupy all comparisons forever. */
+    /* Round robin, because unanswered requests for the first partitions could occupy all comparisons forever. */
     uint32_t parts = a->options.spaces_count * PARTS;
     for (uint32_t left = parts; left > 0; left--) {
         if (!begin_due(a, &a->spaces[a->next_compared / PARTS].parts[a->next_compared % PARTS]))
@@ -129,6 +129,7 @@ void hear_numbers(available *a, uint64_t from, fc_slice text)
     uint64_t numbers[FC_HASH_TREE_CHILDREN];
     comparison *c = find(a, take_number(&text));
     uint64_t gives = take_number(&text), time = take_number(&text), low = take_number(&text);
+    uint64_t wall_ms = take_number(&text);
     fc_slice bytes = take_bytes(&text);
     if (!c || c->with != from || c->level == LEVELS || !c->part->holds || bytes.n != NUMBERS_BYTES || !is_whole(&text))
         return;
@@ -138,6 +139,9 @@ void hear_numbers(available *a, uint64_t from, fc_slice text)
         c->time = time;
         c->low = low;
         c->gives = gives;
+        partner *q = partner_of(c->part, from);
+        if (q)
+            q->wall_ms = wall_ms;
     }
     c->differ[c->level] = fc_hash_tree_compare(c->part->tree, c->level, c->node[c->level], numbers);
     go_on(a, c);
@@ -229,6 +233,7 @@ void hear_compare(available *a, uint64_t from, fc_slice text)
     say_number(a, !p->holds);
     say_number(a, time);
     say_number(a, fc_horizon_low(&p->horizon, time));
+    say_number(a, a->wall_ms);
     say_bytes(a, (fc_slice){bytes, sizeof bytes});
     message_send(a, from);
 }

@@ -111,6 +111,17 @@ static int change(available *a, part *p, fc_slice key, fc_slice before, fc_slice
     return !same;
 }
 
+/* Dropping an expired value deletes it on all replicas, so it must have expired by all their clocks. The horizon does not
+ * show that: one wrong clock can move it into the future. */
+static uint64_t earliest_wall_clock(const available *a, const part *p)
+{
+    uint64_t earliest_ms = a->wall_ms;
+    for (uint32_t i = 0; i < p->partners_count; i++)
+        if (p->partners[i].wall_ms < earliest_ms)
+            earliest_ms = p->partners[i].wall_ms;
+    return earliest_ms;
+}
+
 int data_merge(available *a, part *p, fc_slice key, fc_crdt_side theirs)
 {
     fc_grow before, after;
@@ -120,9 +131,8 @@ int data_merge(available *a, part *p, fc_slice key, fc_crdt_side theirs)
     if (!error)
         error = fc_crdt_merge((fc_crdt_side){slice_of(&before), p->horizon.horizon}, theirs, &after);
     if (!error) {
-        /* The horizon is ahead of a wall clock that has been set back. */
         bool forgets = fc_crdt_forgettable(slice_of(&after), p->horizon.horizon) &&
-                       !fc_crdt_exists(slice_of(&after), a->wall_ms);
+                       !fc_crdt_exists(slice_of(&after), earliest_wall_clock(a, p));
         after.len = forgets ? 0 : after.len;
         error = change(a, p, key, slice_of(&before), slice_of(&after), forgets);
     }

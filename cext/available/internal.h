@@ -41,6 +41,7 @@ typedef struct command command;
 typedef struct partner {
     uint64_t id;
     uint64_t compare_ms; /* when next */
+    uint64_t wall_ms;    /* its wall clock at the last comparison; 0 if there has been none since this node started */
     bool met;            /* has been compared with; of a part that is given away: has taken it */
 } partner;
 
@@ -139,7 +140,7 @@ typedef enum message_kind {
     FORWARD,  /* id, protocol, arguments */
     REPLY,    /* id, whether it was done, reply */
     COMPARE,  /* id, place, level, node */
-    NUMBERS,  /* id, gives, time, low, numbers */
+    NUMBERS,  /* id, gives, time, low, wall clock, numbers */
     LEAF,     /* id, place, leaf, key after which to begin */
     KEYS,     /* id, whether there are more, horizon, keys with their states */
     OFFER,    /* place: compare it with me */
@@ -333,7 +334,7 @@ struct fc_available {
     uint32_t commands_count;
     wait *waits, **waits_end;
     comparison comparisons[COMPARISONS];
-    uint32_t next_compared; /* the part, counted across all spaces, that gets the next free comparison */
+    uint32_t next_compared; /* the partition, counted across all spaces, that gets the next free comparison */
     uint64_t upkeep_ms, offer_ms, sweep_ms;
     fc_grow message, place;
     bool message_whole;

@@ -288,6 +288,20 @@ static void test_write_after_a_restart_is_later_than_the_horizon_of_the_others(v
     end_world();
 }
 
+static void test_one_wrong_clock_does_not_delete_values_that_have_not_expired(void)
+{
+    begin_world(10, 3);
+    set_clocks(1, DAY_MS);
+    run_for(10);
+    SAY(1, "SET", "r:long", "v", "EX", "3600");
+    SAY(1, "SET", "r:short", "v", "EX", "1");
+    run_for(10000);
+    CHECK(is(SAY(1, "GET", "r:long"), "$1\r\nv\r\n"));
+    for (uint32_t i = 0; i < 3; i++)
+        CHECK(keys_of(i) == 1);
+    end_world();
+}
+
 /* A connected node whose settings lack a prefix ignores all requests about it. */
 static void test_unanswered_comparisons_do_not_starve_the_others(void)
 {
@@ -336,6 +350,7 @@ int main(void)
     test_new_node_joins_after_all_clocks_were_ahead();
     test_writes_of_an_isolated_node_with_a_wrong_clock_spread();
     test_write_after_a_restart_is_later_than_the_horizon_of_the_others();
+    test_one_wrong_clock_does_not_delete_values_that_have_not_expired();
     test_unanswered_comparisons_do_not_starve_the_others();
     test_nonsense();
     return check_done("available");

@@ -24,8 +24,9 @@
  * nodes of all have to meet once before they take commands.
  *
  * Invariants
- *  1. Each start is a new actor (fc/crdt.h, invariant 3), so nothing depends on whether the disk is an old copy.
- *     Commands wait for ahead_ms after it.
+ *  1. Each start is a new actor (fc/crdt.h, invariant 3), and commands wait for ahead_ms after it. A node can
+ *     therefore start from an old copy of its disk. If the cluster's hybrid clock is ahead of the wall clock, such a
+ *     node must receive a peer's time before it writes (fc/horizon.h, rule 5); the owner has to ensure that.
  *  2. What a node tells others of its horizon (fc/horizon.h) rests on what its disk holds.
  *  3. A horizon is on the disk before, or with, the first thing that is forgotten because of it.
  *  4. A node that is to give a part away stays the others' peer until they have taken it: no horizon passes what only
@@ -75,7 +76,7 @@ typedef struct fc_available_options {
     bool memory;             /* changes count when they are in memory, not on the disk */
     uint32_t answer_ms;      /* that others have to answer; 0: 2,000 */
     uint32_t compare_ms;     /* between two comparisons of a part with a node; 0: 5,000 */
-    uint32_t ahead_ms;       /* how far a client's timestamp may be ahead (fc/hlc.h); 0: 500 */
+    uint32_t ahead_ms;       /* how far a client's timestamp may be ahead, and the delay after a start; 0: 500 */
     uint64_t hint_bytes;     /* for each node that is away; 0: 64 MB */
     uint64_t hint_age_ms;    /* 0: an hour */
     uint32_t value_bytes;    /* of a value with what belongs to it; 0: 4 MB, and no more than the log takes */

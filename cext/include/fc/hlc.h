@@ -21,7 +21,7 @@
 
 typedef struct fc_hlc {
     uint64_t last;     /* the latest time given or observed */
-    uint32_t ahead_ms; /* how far clocks of nodes may differ; 500 is much for nodes that run NTP */
+    uint32_t ahead_ms; /* how far a time from an untrusted source may be ahead of the wall clock */
 } fc_hlc;
 
 /* No time beyond this is to be believed. */
