@@ -115,7 +115,7 @@ static int change(available *a, part *p, fc_slice key, fc_slice before, fc_slice
  * show that: one wrong clock can move it into the future. */
 static uint64_t earliest_wall_clock(const available *a, const part *p)
 {
-    uint64_t earliest_ms = a->wall_ms;
+    uint64_t earliest_ms = a->wall_checked_ms && a->now_ms >= a->wall_checked_ms ? a->wall_ms : 0;
     for (uint32_t i = 0; i < p->partners_count; i++)
         if (p->partners[i].wall_ms < earliest_ms)
             earliest_ms = p->partners[i].wall_ms;

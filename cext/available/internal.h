@@ -325,6 +325,7 @@ struct fc_available {
     uint64_t durable_time;  /* The clock restarts no earlier than this. */
     uint64_t clock_save_ms; /* when the clock may be saved again */
     uint64_t now_ms, wall_ms, ready_ms;
+    uint64_t wall_checked_ms; /* when the owner has had time to compare wall_ms with a peer's clock; 0: not yet known */
     uint64_t last_id;
     node nodes[FC_AVAILABLE_NODES];
     uint32_t nodes_count;

@@ -181,6 +181,8 @@ void fc_available_nodes(available *a, const fc_available_node *nodes, uint32_t c
         next[i].leaves = nodes[i].leaves;
         if (next[i].connected && !was_connected)
             compare_soon(a, next[i].id);
+        if (!a->wall_checked_ms && next[i].connected && (next[i].id != a->options.id || count == 1))
+            a->wall_checked_ms = a->now_ms + a->options.ahead_ms;
     }
     for (uint32_t i = 0; i < a->nodes_count; i++)
         node_end(&a->nodes[i]);

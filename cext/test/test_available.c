@@ -302,6 +302,36 @@ static void test_one_wrong_clock_does_not_delete_values_that_have_not_expired(vo
     end_world();
 }
 
+static void test_only_replica_keeps_values_until_its_clock_has_been_checked(void)
+{
+    settings.spaces[0].quorum.n = 1;
+    begin_world(11, 3);
+    SAY(0, "SET", "r:a", "v", "EX", "3600");
+    uint32_t replica = keys_of(0) ? 0 : keys_of(1) ? 1 : 2;
+    stop(replica, false);
+    nodes[replica].skew_ms = DAY_MS;
+    nodes[replica].side = 1;
+    start(replica);
+    tell_nodes();
+    fc_hlc_take(&nodes[replica].a->clock, wall_of(&nodes[replica]), 1); /* as any write does */
+    run_for(3000);
+    nodes[replica].skew_ms = 0; /* The server adopts the cluster's time when it connects. */
+    heal();
+    CHECK(is(SAY(0, "GET", "r:a"), "$1\r\nv\r\n"));
+    SAY(0, "EXPIRE", "r:a", "1");
+    run_for(4000);
+    CHECK(keys_of(replica) == 0);
+    end_world();
+    choose_settings();
+}
+
+static void test_clock_that_is_far_ahead_accepts_a_slightly_later_client_time(void)
+{
+    fc_hlc clock = {.last = (uint64_t)DAY_MS * FC_HLC_MS, .ahead_ms = 500};
+    CHECK(fc_hlc_observe(&clock, 0, clock.last + 1000) == 0);
+    CHECK(fc_hlc_observe(&clock, 0, clock.last + 1000ull * FC_HLC_MS) == FC_HLC_EFUTURE);
+}
+
 /* A connected node whose settings lack a prefix ignores all requests about it. */
 static void test_unanswered_comparisons_do_not_starve_the_others(void)
 {
@@ -351,6 +381,8 @@ int main(void)
     test_writes_of_an_isolated_node_with_a_wrong_clock_spread();
     test_write_after_a_restart_is_later_than_the_horizon_of_the_others();
     test_one_wrong_clock_does_not_delete_values_that_have_not_expired();
+    test_only_replica_keeps_values_until_its_clock_has_been_checked();
+    test_clock_that_is_far_ahead_accepts_a_slightly_later_client_time();
     test_unanswered_comparisons_do_not_starve_the_others();
     test_nonsense();
     return check_done("available");

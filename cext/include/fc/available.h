@@ -26,7 +26,8 @@
  * Invariants
  *  1. Each start is a new actor (fc/crdt.h, invariant 3), and commands wait for ahead_ms after it. A node can
  *     therefore start from an old copy of its disk. If the cluster's hybrid clock is ahead of the wall clock, such a
- *     node must receive a peer's time before it writes (fc/horizon.h, rule 5); the owner has to ensure that.
+ *     node must receive a peer's time before it writes (fc/horizon.h, rule 5). The key-value server does not
+ *     ensure that, and does not support old copies.
  *  2. What a node tells others of its horizon (fc/horizon.h) rests on what its disk holds.
  *  3. A horizon is on the disk before, or with, the first thing that is forgotten because of it.
  *  4. A node that is to give a part away stays the others' peer until they have taken it: no horizon passes what only

@@ -17,6 +17,7 @@
 
 #define FC_HLC_MS 65536u /* times of one millisecond */
 #define FC_HLC_MAX (UINT64_MAX / 2) /* The year 6429. Later times are invalid, so that the clock cannot wrap. */
+#define FC_HLC_LAG (1u << 20)       /* Events by which a clock that is far ahead of the wall clock may trail another. */
 #define FC_HLC_EFUTURE (-1)
 
 typedef struct fc_hlc {
@@ -28,6 +29,8 @@ typedef struct fc_hlc {
 static inline uint64_t fc_hlc_latest(const fc_hlc *c, uint64_t now_ms)
 {
     uint64_t latest = (now_ms + c->ahead_ms) * FC_HLC_MS + (FC_HLC_MS - 1);
+    if (c->last / FC_HLC_MS > now_ms + 4ull * c->ahead_ms) /* The clocks only count now, and another may be further. */
+        return c->last + FC_HLC_LAG;
     return c->last > latest ? c->last : latest;
 }
 
