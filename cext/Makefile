@@ -66,7 +66,7 @@ ifeq ($(strip $(CC_$(VARIANT))),)
 check:
 	@echo "cext: $(VARIANT) is not installed, so this variant is skipped"
 else
-check: $(RUNS) $(OUT)/kv_node
+check: $(RUNS) $(if $(filter asan,$(VARIANT)),$(OUT)/kv_node)
 	@echo "cext: $(words $(RUNS)) programs passed ($(VARIANT))"
 endif
 
