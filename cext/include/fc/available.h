@@ -104,7 +104,7 @@ typedef struct fc_available_stats {
     uint64_t repairs;          /* replicas that a read found behind */
     uint64_t comparisons;      /* that came to their end */
     uint64_t exchanged;        /* keys that came by them and changed something */
-    uint64_t misunderstood;    /* what nodes said that makes no sense here: their settings differ */
+    uint64_t misunderstood;    /* rejected messages, usually because the nodes' settings differ */
     uint64_t leaving;          /* parts that others have still to take */
     uint64_t joining;          /* parts that this node does not answer for yet; all, until it knows the nodes */
     int error;                 /* of the store: nothing can be changed here any more */

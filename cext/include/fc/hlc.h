@@ -5,7 +5,7 @@
  * with each use even when that stands still or goes back, and is later than every time that has been observed: what was
  * written after something was seen has a later time than what was seen.
  *
- * A time from an untrusted source is refused if it is more than `ahead_ms` ahead. While the clock is ahead of the wall
+ * A time from an untrusted source is refused if it is later than fc_hlc_latest. While the clock is ahead of the wall
  * clock, it still orders causally related events, but no longer orders concurrent ones by real time.
  *
  * Thread safety: one owner.
@@ -25,11 +25,12 @@ typedef struct fc_hlc {
     uint32_t ahead_ms; /* how far a time from an untrusted source may be ahead of the wall clock */
 } fc_hlc;
 
-/* No time beyond this is to be believed. */
+/* Return the latest plausible time. A clock that is far ahead of the wall clock advances only by counting events, so
+ * another node's clock may be up to FC_HLC_LAG later. */
 static inline uint64_t fc_hlc_latest(const fc_hlc *c, uint64_t now_ms)
 {
     uint64_t latest = (now_ms + c->ahead_ms) * FC_HLC_MS + (FC_HLC_MS - 1);
-    if (c->last / FC_HLC_MS > now_ms + 4ull * c->ahead_ms) /* The clocks only count now, and another may be further. */
+    if (c->last / FC_HLC_MS > now_ms + 4ull * c->ahead_ms)
         return c->last + FC_HLC_LAG;
     return c->last > latest ? c->last : latest;
 }
