@@ -67,7 +67,7 @@ class Client:
 def serve(wire: Wire) -> None:
     while True:
         if b"POST" in wire.read_until(b"\r\n\r\n"):
-            wire.send(b"HTTP/1.1 413 Content Too Large\r\nContent-Length: 0\r\n\r\n")
+            wire.send(b"HTTP/1.1 413 Content Too Large\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
             wire.sock.close()
             return
         wire.send(answer(bytes(200_000) + b"end"))
