@@ -18,6 +18,7 @@ from gunicorn.pidfile import Pidfile
 from gunicorn.sock import close_sockets
 
 from fastcore_services import listening
+from fastcore_services.container_init import remove_stale_pid_file
 from fastcore_services.exits import UNAVAILABLE, CommandError
 from fastcore_services.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
 from fastcore_services.settings import InvalidSettings
@@ -61,6 +62,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
     def start(self) -> None:
         # A worker that cannot start logs the cause itself. gunicorn's own exit code would only confuse.
         self.log.error_log.addFilter(lambda record: not record.getMessage().endswith(BOOT_ERROR_SUFFIX))
+        remove_stale_pid_file(self.cfg.pidfile)
         super().start()
 
     def halt(self, reason: str | None = None, exit_status: int = 0) -> None:

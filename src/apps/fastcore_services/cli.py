@@ -4,12 +4,13 @@ import argparse
 import importlib
 import importlib.util
 import logging
+import signal
 import sys
 from collections.abc import Sequence
 
 from fastcore import __version__
-from fastcore_services.commands.common import EXIT_STATUSES
-from fastcore_services.exits import FAILED, UNAVAILABLE, CommandError
+from fastcore_services.container_init import discard_signal, run_under_init
+from fastcore_services.exits import EXIT_STATUSES, FAILED, UNAVAILABLE, CommandError
 
 EPILOG = f"""\
 first steps:
@@ -75,7 +76,10 @@ def _is_caused_by_partial_build(error: ImportError) -> bool:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Runs the command; returns its exit status."""
+    """Run the command and return its exit status. Without `argv`, this is the entry point of the process."""
+    if argv is None:
+        run_under_init()
+        discard_signal(signal.SIGUSR1)  # Log rotation must not kill a command that is starting or has no log file.
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
     words = sys.argv[1:] if argv is None else argv
     try:

@@ -148,3 +148,16 @@ def signals() -> None:
     """What a program that a task starts does with SIGTERM."""
     code = "import signal; print(signal.getsignal(signal.SIGTERM) is signal.SIG_DFL)"
     note("default", subprocess.run([sys.executable, "-c", code], capture_output=True, text=True).stdout.strip())
+
+
+@app.task
+def leave_orphans(count: int) -> None:
+    """Start background processes that outlive their shell, and note the exit statuses of the shells."""
+    statuses = [subprocess.run(["sh", "-c", f"sleep 600 & exit {number}"]).returncode for number in range(count)]
+    note("statuses", *statuses)
+
+
+@app.task
+async def leave_orphans_async(count: int) -> None:
+    shells = [await asyncio.create_subprocess_shell(f"sleep 600 & exit {number}") for number in range(count)]
+    note("statuses", *[await shell.wait() for shell in shells])

@@ -6,12 +6,8 @@ from os import PathLike
 from typing import Any
 
 from fastcore import directories
-from fastcore_services.exits import CONFIG, CommandError
+from fastcore_services.exits import CONFIG, EXIT_STATUSES, CommandError
 from fastcore_services.yaml_source import Path
-
-EXIT_STATUSES = """\
-exit status: 0 ok; 1 failed; 2 wrong usage; 66 a file is missing or unreadable; 69 an address is taken or a service died
-at start; 77 no permission; 78 the settings are wrong (every error is printed with its line)"""
 
 
 def command(

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from fastcore_services.container_init import run_under_init
 from fastcore_services.demo import modules
 from fastcore_services.exits import FAILED, OK
 
@@ -119,4 +120,5 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
+    run_under_init()
     sys.exit(main())

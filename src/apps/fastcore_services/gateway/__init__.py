@@ -7,7 +7,6 @@ def __getattr__(name: str) -> Any:
     """Create `app` on first use, so that importing one module of the service does not import all of it."""
     if name != "app":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from fastcore_services.gateway.serving import SERVICE
-    from fastcore_services.stock_gunicorn.entry_point import entry_point
+    from fastcore_services.stock_gunicorn import load_app
 
-    return entry_point(SERVICE)
+    return load_app(__name__)

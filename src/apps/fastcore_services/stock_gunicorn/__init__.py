@@ -9,3 +9,19 @@ divided as follows:
     fd_store      a small process that holds the result for as long as the master lives
     master        with `--preload`, keeps the master from exiting when its own options cannot be reloaded
 """
+
+import importlib
+import signal
+import sys
+
+from fastcore_services.container_init import run_under_init
+
+
+def load_app(package: str) -> object:
+    """Import the service in `package` and return its `app` object."""
+    # Only a master that preloads has no signal handlers yet. As PID 1, it would miss a TERM during the imports.
+    if "gunicorn.arbiter" in sys.modules and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        run_under_init()
+    from fastcore_services.stock_gunicorn.entry_point import entry_point
+
+    return entry_point(importlib.import_module(f"{package}.serving").SERVICE)

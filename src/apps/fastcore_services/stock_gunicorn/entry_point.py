@@ -17,6 +17,7 @@ from gunicorn.app.base import BaseApplication
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
+from fastcore_services.container_init import remove_stale_pid_file
 from fastcore_services.service_descriptor import ServiceDescriptor
 from fastcore_services.stock_gunicorn.master import reload_master
 from fastcore_services.stock_gunicorn.worker import StockWorker
@@ -43,6 +44,7 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
         _replace_main_loop()
         if application.cfg.preload_app and (master := _find_caller(Arbiter)) is not None:
             master.reload = functools.partial(reload_master, master)
+            remove_stale_pid_file(application.cfg.pidfile)
     return EntryPoint(service)
 
 

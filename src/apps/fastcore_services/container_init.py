@@ -1,0 +1,132 @@
+"""A minimal init process, for commands that are started as PID 1 of a container.
+
+PID 1 inherits every orphaned process, and the kernel discards the signals for which it has no handler. A command
+cannot reap orphans itself without taking exit statuses from `subprocess`, gevent or asyncio. It therefore forks and
+runs as an ordinary process, while PID 1 only forwards signals and reaps.
+
+This module must stay cheap to import, because a TERM that arrives before `run_under_init` is lost.
+"""
+
+import contextlib
+import os
+import signal
+import time
+
+INIT_NAME = b"fastcore-init"
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+CONTROL_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGTTIN, signal.SIGTTOU)
+SUCCESSOR_SIGNAL = signal.SIGRTMIN  # Sent to the init process by the new master of a USR2 upgrade.
+CLEANUP_SECONDS = 2.0  # How long the remaining processes have to exit after the command.
+
+
+def run_under_init() -> None:
+    """If this process is PID 1, turn it into an init process and return in its child. Call before starting threads."""
+    if os.getpid() != 1:
+        _announce_successor()
+        return
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # An inherited SIG_IGN would discard exit statuses.
+    # The two processes need separate groups. Otherwise Ctrl-C would arrive twice, which forces an immediate stop.
+    is_group_leader = os.getpgrp() == 1
+    if command := os.fork():
+        if not is_group_leader:
+            os.setpgid(0, 0)
+        with contextlib.suppress(OSError), open("/proc/self/comm", "wb") as name:  # noqa: PTH123
+            name.write(INIT_NAME)
+        os._exit(_supervise(command))
+    if is_group_leader:
+        _move_to_new_group()
+    if os.environ.get("LISTEN_PID") == "1":  # socket activation
+        os.environ["LISTEN_PID"] = str(os.getpid())
+    for number in CONTROL_SIGNALS:
+        discard_signal(number)
+    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def discard_signal(number: int) -> None:
+    """Disable a signal's default action until a handler is installed. Unlike SIG_IGN, this does not survive exec."""
+    if signal.getsignal(number) == signal.SIG_DFL:
+        signal.signal(number, lambda *_: None)
+
+
+def remove_stale_pid_file(path: str | None) -> None:
+    """Remove a pid file that names this process or its init process, and so was left by a previous container."""
+    if path:
+        with contextlib.suppress(OSError, ValueError), open(path, "rb") as file:  # noqa: PTH123
+            if (pid := int(file.read())) == os.getpid() or (pid == 1 and _has_our_init()):
+                os.unlink(path)  # noqa: PTH108
+
+
+def _supervise(command: int) -> int:
+    """Forward signals and reap children until `command` and its successors have exited. Return the exit status."""
+    successor = stop_signal = 0
+    while True:
+        received = signal.sigwaitinfo(signal.valid_signals())
+        if received.si_signo == signal.SIGCHLD:
+            while child := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG):
+                if child.si_pid != command:
+                    continue
+                if _parent_of(successor) == 1:
+                    command, successor = successor, 0
+                elif child.si_code == os.CLD_EXITED:
+                    _stop_remaining_processes()
+                    return child.si_status
+                else:
+                    return 128 + child.si_status
+        elif received.si_signo == SUCCESSOR_SIGNAL:
+            if _parent_of(received.si_pid) == command:
+                successor = received.si_pid
+                _send(successor, stop_signal)  # Signal 0 has no effect.
+        else:
+            if received.si_signo in STOP_SIGNALS:
+                stop_signal = received.si_signo
+                if _parent_of(successor) == command:
+                    _send(successor, stop_signal)
+            _send(command, received.si_signo)
+
+
+def _stop_remaining_processes() -> None:
+    """Give helper processes time to flush and clean up. The kernel kills them all when PID 1 exits."""
+    _send(-1, signal.SIGTERM)
+    deadline = time.monotonic() + CLEANUP_SECONDS
+    with contextlib.suppress(ChildProcessError):
+        while (remaining := deadline - time.monotonic()) > 0:
+            if not os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG):
+                signal.sigtimedwait([signal.SIGCHLD], remaining)
+
+
+def _move_to_new_group() -> None:
+    """Start a process group, and make it the terminal's foreground group if that of PID 1 is."""
+    os.setpgid(0, 0)
+    with contextlib.suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123
+        if os.tcgetpgrp(terminal.fileno()) == 1:
+            os.tcsetpgrp(terminal.fileno(), os.getpid())
+
+
+def _announce_successor() -> None:
+    """In the new master of a USR2 upgrade, ask the init process to keep running when the old master exits."""
+    if os.environ.get("GUNICORN_PID") == str(os.getppid()) and _has_our_init():
+        _send(1, SUCCESSOR_SIGNAL)
+
+
+def _has_our_init() -> bool:
+    return _read_status(1, b"Name") == INIT_NAME
+
+
+def _parent_of(pid: int) -> int:
+    """Return the parent's process ID, or 0 if there is no such process."""
+    return int(_read_status(pid, b"PPid") or 0)
+
+
+def _read_status(pid: int, field: bytes) -> bytes:
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/status", "rb") as status:  # noqa: PTH123
+        for line in status:
+            name, _, value = line.partition(b":")
+            if name == field:
+                return value.strip()
+    return b""
+
+
+def _send(pid: int, number: int) -> None:
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        os.kill(pid, number)
