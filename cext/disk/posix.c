@@ -2,15 +2,18 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <pthread.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/queue.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
-#include "fc/disk.h"
+#include "fc/disk_posix.h"
 
 #define BYTES_UNDER_WAY (4u << 20) /* before a writer is made to wait: 2 ms of a disk that writes 2 GB/s */
 /* Linux sizes a folio of the page cache by the write that creates it, and ext4 visits all of its blocks on each later
@@ -20,13 +23,30 @@
 typedef struct posix_disk {
     fc_disk disk;
     int dir;
+    atomic_uint operations; /* Those in progress that fc_disk_close_descriptors must wait for. */
+    atomic_bool closed;     /* fc_disk_close_descriptors has been called. */
+    pthread_mutex_t files_lock;
+    LIST_HEAD(, posix_file) files;
 } posix_disk;
 
 typedef struct posix_file {
     fc_file file;
     int fd;
     pid_t locked_by; /* The process that locked the file, or 0. */
+    LIST_ENTRY(posix_file) link;
 } posix_file;
+
+static void end_operation(posix_disk **d)
+{
+    atomic_fetch_sub(&(*d)->operations, 1);
+}
+
+/* Keep the disk's descriptors open until the calling function returns, so that their numbers cannot be reused under it. */
+#define HOLD_DESCRIPTORS(d)                                                       \
+    __attribute__((cleanup(end_operation))) posix_disk *held = (posix_disk *)(d); \
+    atomic_fetch_add(&held->operations, 1);                                       \
+    if (atomic_load(&held->closed))                                               \
+    return -EBADF
 
 static int dir_of(fc_disk *d)
 {
@@ -50,13 +70,18 @@ static int wrap(fc_disk *d, int fd, fc_file **out)
         close(fd);
         return -ENOMEM;
     }
-    *f = (posix_file){{d}, fd, 0};
+    *f = (posix_file){.file = {d}, .fd = fd};
+    posix_disk *disk = (posix_disk *)d;
+    pthread_mutex_lock(&disk->files_lock);
+    LIST_INSERT_HEAD(&disk->files, f, link);
+    pthread_mutex_unlock(&disk->files_lock);
     *out = &f->file;
     return 0;
 }
 
 static int posix_open(fc_disk *d, const char *name, int mode, fc_file **out)
 {
+    HOLD_DESCRIPTORS(d);
     int flags = mode == FC_FILE_READ ? O_RDONLY : O_RDWR | (mode == FC_FILE_CREATE ? O_CREAT | O_EXCL : 0);
     int fd = openat(dir_of(d), name, flags | O_CLOEXEC, 0600);
     return fd < 0 ? -errno : wrap(d, fd, out);
@@ -74,6 +99,7 @@ static int posix_link(fc_disk *d, const char *from, const char *to)
 
 static int posix_remove(fc_disk *d, const char *name)
 {
+    HOLD_DESCRIPTORS(d);
     return result(unlinkat(dir_of(d), name, 0));
 }
 
@@ -95,6 +121,7 @@ static int open_dir(fc_disk *d, const char *name)
 
 static int posix_list(fc_disk *d, const char *name, fc_disk_name_fn fn, void *ctx)
 {
+    HOLD_DESCRIPTORS(d);
     int fd = open_dir(d, name), stop = 0;
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     if (dir == NULL) {
@@ -151,12 +178,15 @@ static int64_t posix_free_bytes(fc_disk *d)
 
 static void posix_close(fc_disk *d)
 {
-    close(dir_of(d));
+    if (dir_of(d) >= 0)
+        close(dir_of(d));
+    pthread_mutex_destroy(&((posix_disk *)d)->files_lock);
     free(d);
 }
 
 static int posix_read(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
+    HOLD_DESCRIPTORS(f->disk);
     for (char *p = buf; n > 0;) {
         ssize_t got = pread(fd_of(f), p, n, (off_t)offset);
         if (got < 0 && errno == EINTR)
@@ -173,6 +203,7 @@ static int posix_read(fc_file *f, void *buf, size_t n, uint64_t offset)
 /* A read that ends early met a page that is not there, or the end of the file: the next one says which. */
 static int posix_read_now(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
+    HOLD_DESCRIPTORS(f->disk);
     for (char *p = buf; n > 0;) {
         struct iovec rest = {p, n};
         ssize_t got = preadv2(fd_of(f), &rest, 1, (off_t)offset, RWF_NOWAIT);
@@ -254,17 +285,30 @@ static int posix_sync(fc_file *f)
 
 static int64_t posix_size(fc_file *f)
 {
+    HOLD_DESCRIPTORS(f->disk);
     struct stat stat;
     return fstat(fd_of(f), &stat) < 0 ? -errno : (int64_t)stat.st_size;
 }
 
 /* Closing alone would leave a lock in place for as long as a forked child has the descriptor. */
-static void posix_close_file(fc_file *f)
+static void close_descriptor(posix_file *f)
 {
-    pid_t locked_by = ((posix_file *)f)->locked_by;
-    if (locked_by != 0 && locked_by == getpid())
-        fcntl(fd_of(f), F_OFD_SETLK, &(struct flock){.l_type = F_UNLCK, .l_whence = SEEK_SET});
-    close(fd_of(f));
+    if (f->locked_by != 0 && f->locked_by == getpid())
+        fcntl(f->fd, F_OFD_SETLK, &(struct flock){.l_type = F_UNLCK, .l_whence = SEEK_SET});
+    close(f->fd);
+    f->fd = -1;
+}
+
+static void posix_close_file(fc_file *file)
+{
+    posix_file *f = (posix_file *)file;
+    posix_disk *d = (posix_disk *)file->disk;
+    pthread_mutex_lock(&d->files_lock);
+    if (f->fd >= 0)
+        LIST_REMOVE(f, link);
+    pthread_mutex_unlock(&d->files_lock);
+    if (f->fd >= 0) /* Outside the lock: closing a removed file frees its blocks, which is slow. */
+        close_descriptor(f);
     free(f);
 }
 
@@ -291,32 +335,62 @@ static const fc_disk_ops posix_ops = {
     .close_file = posix_close_file,
 };
 
+void fc_disk_close_descriptors(fc_disk *disk)
+{
+    posix_disk *d = (posix_disk *)disk;
+    if (disk->ops != &posix_ops || atomic_exchange(&d->closed, true))
+        return;
+    while (atomic_load(&d->operations) > 0)
+        usleep(100);
+    pthread_mutex_lock(&d->files_lock);
+    for (posix_file *f; (f = LIST_FIRST(&d->files)) != NULL;) {
+        LIST_REMOVE(f, link);
+        close_descriptor(f);
+    }
+    pthread_mutex_unlock(&d->files_lock);
+    close(d->dir);
+    d->dir = -1;
+}
+
 /* The entry of a new directory lives in its parent, which must be synced for it to stay. */
 static int sync_parent(int dir)
 {
+    if (faccessat(dir, "..", W_OK, AT_EACCESS) < 0 && (errno == EACCES || errno == EROFS))
+        return 0; /* This user did not create the entry. */
     int parent = openat(dir, "..", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (parent < 0)
-        return -errno;
+        return errno == EACCES ? result(syncfs(dir)) : -errno;
     int error = result(fsync(parent));
     close(parent);
     return error;
 }
 
+static int stop_at_first_name(void *ctx, const char *name)
+{
+    (void)ctx, (void)name;
+    return 1;
+}
+
 int fc_disk_open(const char *path, bool create, fc_disk **out)
 {
-    bool made = create && mkdir(path, 0700) == 0;
-    if (create && !made && errno != EEXIST)
+    if (create && mkdir(path, 0700) < 0 && errno != EEXIST)
         return -errno;
     int dir = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (dir < 0)
         return -errno;
-    int error = made ? sync_parent(dir) : 0;
-    posix_disk *d = error ? NULL : malloc(sizeof *d);
+    posix_disk *d = malloc(sizeof *d);
     if (d == NULL) {
         close(dir);
-        return error ? error : -ENOMEM;
+        return -ENOMEM;
     }
-    *d = (posix_disk){{&posix_ops}, dir};
+    *d = (posix_disk){.disk = {&posix_ops}, .dir = dir};
+    pthread_mutex_init(&d->files_lock, NULL);
+    /* An empty directory may also come from a process that died between mkdir and the sync. */
+    int error = create && posix_list(&d->disk, "", stop_at_first_name, NULL) <= 0 ? sync_parent(dir) : 0;
+    if (error) {
+        posix_close(&d->disk);
+        return error;
+    }
     *out = &d->disk;
     return 0;
 }

@@ -18,6 +18,9 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 
 cimport cython
 
+cdef extern from "fc/disk_posix.h" nogil:
+    void fc_disk_close_descriptors(fc_disk *d)
+
 __all__ = ["Disk", "File", "SimDisk", "SimStats"]
 
 SimStats = namedtuple("SimStats", ["steps", "writes", "written_bytes", "syncs", "dir_syncs", "faults"])
@@ -98,19 +101,20 @@ cdef class Disk:
     cdef void unpin(self) noexcept:
         self.pins -= 1
         if self.pins == 0 and self.shut:
-            fc_disk_close(self.d)
-            self.d = NULL
+            fc_disk_close_descriptors(self.d)  # Iterators of a closed store can still refer to the disk and its files.
 
     cdef File file(self, bytes name, int mode):
         cdef fc_disk *d = self.handle()
         cdef const char *text = name
         cdef File file = File.__new__(File)
         cdef int error
-        self.pin()
         file.disk = self
         file.name = os.fsdecode(name)
+        self.pin()
         with nogil:
             error = fc_disk_file(d, text, mode, &file.f) if mode >= 0 else fc_disk_lock(d, text, &file.f)
+        if error < 0:
+            self.unpin()
         check(error, file.name)
         return file
 
@@ -326,7 +330,6 @@ cdef class File:
     def __dealloc__(self):
         if self.f != NULL:
             fc_file_close(self.f)
-        if self.disk is not None:
             self.disk.unpin()
 
     # A thread may close while another is reading: the file is closed when both are done.
@@ -342,6 +345,7 @@ cdef class File:
         if self.busy == 0 and self.shut and self.f != NULL:
             fc_file_close(self.f)
             self.f = NULL
+            self.disk.unpin()
 
     @property
     def closed(self):

@@ -139,6 +139,7 @@ cdef class Copy:
             fc_kv_copy_close(self.c)
             self.c = NULL
             self.disk.unpin()
+            self.disk.close()
 
     def __enter__(self):
         return self

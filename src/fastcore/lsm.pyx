@@ -27,7 +27,7 @@ from types import GenericAlias
 
 from greenlet import getcurrent
 
-from fastcore import directories
+from fastcore import directories, durable
 from fastcore.memtable import Memtable, MemtableFullError, MemtableScan
 from fastcore.wal import LogError
 

@@ -284,8 +284,10 @@ cdef class Store(Writer):
         return None if self.core.disk is None else self.core.disk.path
 
     def close(self):
-        """Make everything durable that was written and let go of the directory. Whoever waits gets an answer. Raises the error
-        that kept something from becoming durable; closed it is all the same. A forked child lets go of nothing."""
+        """Sync all writes, wake all waiters and release the directory and every file descriptor. Open iterators and
+        snapshots become unusable. In a forked child, this releases nothing.
+
+        Raises the error that kept a write from becoming durable; the store is closed nevertheless."""
         cdef Core core = self.core
         if core.closed or core.s == NULL:
             return
@@ -293,9 +295,11 @@ cdef class Store(Writer):
         self.waits.log.core.closed = True
         if core.generation != generation:
             return
-        error = off_the_hub(core.threaded, lambda: stop(core))
         if self.own_disk:
-            core.disk.close()
+            core.disk.close()  # Takes effect when `stop` unpins it.
+        error = off_the_hub(core.threaded, lambda: stop(core))
+        # Each station has an eventfd, which is closed when its last waiter has left.
+        self.waits.station = self.waits.stations = self.waits.log.station = self.waits.log.stations = None
         if error < 0:
             core.fail(error)
 
@@ -325,6 +329,7 @@ cdef int stop(Core core):
     cdef int error
     with nogil:
         error = fc_store_stop(core.s)
+    core.disk.unpin()
     return error
 
 
@@ -367,22 +372,12 @@ cdef object checkpoint_outside(Core core, str path):
         if error < 0:
             return error
         try:
-            os.rename(inside, path)
+            durable.rename(inside, path)
         except BaseException:
             shutil.rmtree(inside, ignore_errors=True)
             raise
-        sync_folder(parent)
-        sync_folder(core.place)
     except OSError as failure:
         return StoreError(failure.errno, f"no checkpoint was made: {failure.strerror}", path)
     except BaseException as failure:
         return failure
     return 0
-
-
-cdef object sync_folder(str path):
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)

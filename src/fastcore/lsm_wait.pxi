@@ -81,6 +81,8 @@ cdef class Core:
 
     cdef object exception(self, int error):
         cdef fc_damage damage
+        if self.closed and error == -errno.EBADF:  # Another thread closed the store during a read.
+            return ClosedError(errno.EBADF, "the store is closed; open it anew", self.place)
         if error == FC_TABLE_ECORRUPT:   # as iterators answer it
             error = FC_STORE_ECORRUPT
         if error == FC_STORE_ECORRUPT and self.s != NULL and fc_store_damage(self.s, &damage):
@@ -121,7 +123,8 @@ cdef class Core:
         with nogil:
             fc_pool_close(self.pool)
             fc_store_close(self.s)
-        self.disk.unpin()
+        if not self.closed:
+            self.disk.unpin()
 
 
 cdef Core NOWHERE = Core.__new__(Core)

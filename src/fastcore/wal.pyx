@@ -184,7 +184,8 @@ cdef class Core:
         if self.generation == generation:   # a child has no thread to wait for, and perhaps a lock that is held for ever
             with nogil:
                 fc_wal_close(self.w)
-            self.disk.unpin()
+            if not self.closed:
+                self.disk.unpin()
 
 
 cdef object get_hub_if_exists = None
@@ -573,17 +574,20 @@ cdef class Log:
         return self.core.closed or self.core.w == NULL
 
     def close(self):
-        """Make everything durable that was appended and let go of the directory. Whoever waits gets an answer. Raises the
-        LogError that kept something from becoming durable; closed it is all the same. A forked child lets go of nothing."""
+        """Sync all records, wake all waiters and release the directory and every file descriptor, also those of open
+        iterators. In a forked child, this releases nothing.
+
+        Raises the LogError that kept a record from becoming durable; the log is closed nevertheless."""
         cdef Core core = self.core
         if core.closed or core.w == NULL:
             return
         core.closed = True
         if core.generation != generation:
             return
-        error = off_the_hub(core.threaded, lambda: stop(core))
         if self.own_disk:
-            core.disk.close()
+            core.disk.close()  # Takes effect when `stop` unpins it.
+        error = off_the_hub(core.threaded, lambda: stop(core))
+        self.station = self.stations = None  # Each has an eventfd, which is closed when its last waiter has left.
         if error < 0 and fc_wal_durable(core.w) < fc_wal_end(core.w):
             core.fail(error)
 
@@ -622,6 +626,7 @@ cdef int stop(Core core):
     cdef int error
     with nogil:
         error = fc_wal_stop(core.w)
+    core.disk.unpin()
     return error
 
 

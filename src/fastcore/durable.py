@@ -1,0 +1,200 @@
+"""File operations that survive a power cut once they have returned.
+
+Each function syncs what it changed, including directory entries, and raises OSError if it cannot. All of them block
+until the disk has finished, so call them from a thread in a program that runs an event loop.
+"""
+
+import contextlib
+import errno
+import os
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO
+
+__all__ = ["append_line", "create", "make_directory", "remove", "rename", "replacing", "sync", "write"]
+
+StrPath = str | os.PathLike[str]
+
+LINKS_MAX = 40  # As in Linux.
+# Not the other security attributes, which are signatures of the old contents.
+PRESERVED_ATTRIBUTES = ("user.", "system.", "security.selinux")
+
+
+def sync(path: StrPath) -> None:
+    """Sync the contents of a file or the entries of a directory, but not the entry of `path` in its parent."""
+    try:
+        fd = os.open(path, os.O_RDONLY)
+    except PermissionError:  # A directory can be writable without being readable.
+        os.sync()
+        return
+    try:
+        os.fsync(fd)
+    except OSError as error:
+        # Some network and FUSE file systems do not implement fsync for directories.
+        if error.errno != errno.EINVAL or not stat.S_ISDIR(os.fstat(fd).st_mode):
+            raise OSError(error.errno, error.strerror, os.fspath(path)) from None
+    finally:
+        os.close(fd)
+
+
+def make_directory(path: StrPath, mode: int = 0o700) -> None:
+    """Create a directory unless it exists. Missing parents are created too, with the default mode.
+
+    Existing directories are synced as well, because the process that created them may have died before it did so.
+    """
+    Path(path).mkdir(mode, parents=True, exist_ok=True)
+    directory, status = Path(path), Path(path).stat()
+    while True:
+        if os.access(directory, os.W_OK, effective_ids=True):  # Otherwise this user has created nothing in it.
+            sync(directory)
+        directory, child = directory / "..", status
+        try:
+            status = directory.stat()
+        except PermissionError:  # A relative path can lie below a directory that this user cannot search.
+            return
+        if status.st_dev != child.st_dev or status.st_ino == child.st_ino:  # The root of the file system.
+            return
+
+
+def write(path: StrPath, data: bytes, mode: int = 0o600) -> None:
+    """Create or atomically replace a file. See `replacing`."""
+    with replacing(path, mode) as file:
+        file.write(data)
+
+
+@contextlib.contextmanager
+def replacing(path: StrPath, mode: int = 0o600) -> Iterator[BinaryIO]:
+    """Provide a new file that atomically replaces `path` when the block ends without an exception.
+
+    A replaced file keeps its mode, owner, group, ACL and extended attributes. If `path` is a symbolic link, its target
+    is replaced. Among concurrent writers, the last one to finish wins. A crash can leave a hidden `.tmp` file behind.
+
+    Args:
+        mode: The permissions of a file that does not exist yet, before the umask is applied.
+
+    Raises:
+        OSError: The file is unchanged, unless only the final sync of its directory failed.
+    """
+    target = _follow_links(path)
+    exists = target.exists()
+    if exists and not target.is_file():
+        raise OSError(errno.EINVAL, "only a regular file can be replaced", str(target))
+    with _temporary_file(target, 0o600 if exists else mode) as (temporary, file):
+        if exists:
+            _copy_access_rights(target, file.fileno())
+        yield file
+        file.flush()
+        os.fsync(file.fileno())
+        try:
+            temporary.replace(target)
+        except OSError as error:
+            if error.errno == errno.EBUSY:  # Overwriting it in place would not be atomic.
+                error.strerror = "a file that is a mount point cannot be replaced; mount its directory instead"
+            raise
+    sync(target.parent)
+
+
+def create(path: StrPath, data: bytes, mode: int = 0o600) -> None:
+    """Atomically create a file unless it exists. An existing file is kept and synced."""
+    target = _follow_links(path)
+    if not target.exists():
+        with _temporary_file(target, mode) as (temporary, file):
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+            try:
+                os.link(temporary, target)
+            except OSError:  # Another process was first, or the file system has no hard links.
+                if not target.exists():
+                    temporary.replace(target)
+    sync(target)
+    sync(target.parent)
+
+
+def append_line(path: StrPath, line: bytes) -> None:
+    """Append `line` and a newline to a file, which is created with mode 0600 if necessary.
+
+    If an earlier append was interrupted, its incomplete line is terminated first.
+    """
+    with os.fdopen(os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600), "ab") as file:
+        size = os.fstat(file.fileno()).st_size
+        is_torn = size and os.pread(file.fileno(), 1, size - 1) != b"\n"
+        file.write((b"\n" if is_torn else b"") + line + b"\n")
+        file.flush()
+        os.fsync(file.fileno())
+    sync(_follow_links(path).parent)  # Every time: another writer or log rotation may have just created the file.
+
+
+def rename(source: StrPath, target: StrPath) -> None:
+    """Rename a file or directory whose contents have already been synced."""
+    Path(source).rename(target)
+    for directory in dict.fromkeys((Path(target).parent, Path(source).parent)):
+        sync(directory)
+
+
+def remove(path: StrPath) -> None:
+    """Remove a file if it exists."""
+    Path(path).unlink(missing_ok=True)
+    sync(Path(path).parent)
+
+
+def _follow_links(path: StrPath) -> Path:
+    """Resolve only the last component. Resolving a parent such as /proc/PID/root would leave its mount namespace."""
+    target = Path(path)
+    for _ in range(LINKS_MAX):
+        if not target.is_symlink():
+            return target
+        target = target.parent / target.readlink()
+    raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), os.fspath(path))
+
+
+@contextlib.contextmanager
+def _temporary_file(target: Path, mode: int) -> Iterator[tuple[Path, BinaryIO]]:
+    """Provide a hidden file beside `target`, and remove it afterwards. Errors about it name `target` instead."""
+    temporary = target.with_name(f".{target.name[:50]}.{os.urandom(6).hex()}.tmp")
+    try:
+        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+            yield temporary, file
+    except OSError as error:
+        if error.errno is None or (isinstance(error.filename, str) and error.filename != str(temporary)):
+            raise
+        raise OSError(error.errno, error.strerror, str(target)) from None
+    finally:
+        with contextlib.suppress(OSError):
+            temporary.unlink()
+
+
+def _copy_access_rights(source: Path, fd: int) -> None:
+    """Give the open file the rights of `source`, in an order that never grants access to anyone else."""
+    old, new = source.stat(), os.fstat(fd)
+    # Only root can give a file away. Root itself needs no ownership, and a group matters only if its rights differ.
+    group_matters = (old.st_mode >> 3) & 0o7 != old.st_mode & 0o7
+    for differs, ids, matters in (
+        (old.st_gid != new.st_gid, (-1, old.st_gid), group_matters),
+        (old.st_uid != new.st_uid, (old.st_uid, -1), old.st_uid != 0),
+    ):
+        try:
+            if differs:
+                os.fchown(fd, *ids)
+        except PermissionError:
+            if matters:
+                reason = f"user {os.geteuid()} cannot preserve the owner and group {old.st_uid}:{old.st_gid}"
+                raise OSError(errno.EPERM, f"{reason}; make that user and its group the file's owner") from None
+    wanted, inherited = _read_attributes(source), _read_attributes(fd)
+    for name in inherited.keys() - wanted.keys():  # The directory's default ACL.
+        os.removexattr(fd, name)
+    for name, value in sorted(wanted.items(), reverse=True):  # `user.` first: the ACL can make the file read-only.
+        if inherited.get(name) != value:
+            os.setxattr(fd, name, value)
+    if os.fstat(fd).st_mode != old.st_mode:
+        os.fchmod(fd, stat.S_IMODE(old.st_mode))
+
+
+def _read_attributes(file: Path | int) -> dict[str, bytes]:
+    try:
+        return {name: os.getxattr(file, name) for name in os.listxattr(file) if name.startswith(PRESERVED_ATTRIBUTES)}
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
+        return {}
