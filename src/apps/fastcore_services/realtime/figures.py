@@ -94,6 +94,9 @@ class Figures:
         )
         self.publications = labelled("publications", "Messages published, by namespace", "namespace")
         self.updates = metrics.counter(f"{PREFIX}_document_updates", "Changes of documents that were kept")
+        self.document_sync_failures = metrics.counter(
+            f"{PREFIX}_document_sync_failures", "Failed disk syncs, each of which made a worker's documents read-only"
+        )
         self.editors = metrics.gauge(f"{PREFIX}_editors", "Open connections to documents")
         self.rooms = metrics.gauge(f"{PREFIX}_rooms", "Documents with editors, in each worker that has some")
         self.redis_unheard = metrics.gauge(

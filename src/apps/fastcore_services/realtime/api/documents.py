@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from fastcore_services.realtime.api.methods import Method
 from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
+from fastcore_services.realtime.collab.log_sync import SyncFailedError
 from fastcore_services.realtime.collab.store import Full
 from fastcore_services.realtime.core.codes import INTERNAL, LIMIT_EXCEEDED, ErrorCode, Refused
 from fastcore_services.realtime.core.messages import encode
@@ -59,10 +60,13 @@ class Documents:
     def write(self, request: Update) -> bytes:
         with _api_errors():
             self._rooms.documents.write(self._rooms.gate.room(request.room.encode()), request.update)
+            self._rooms.documents.log_sync.sync()
         return b"{}"
 
     def remove(self, request: Room) -> bytes:
-        self._rooms.remove(request.room)
+        with _api_errors():
+            self._rooms.remove(request.room)
+            self._rooms.documents.log_sync.sync()
         return b"{}"
 
 
@@ -72,5 +76,5 @@ def _api_errors() -> Iterator[None]:
         yield
     except Full as error:
         raise Refused(ErrorCode(LIMIT_EXCEEDED.code, str(error))) from None
-    except UnreadableDocumentError as error:
+    except (UnreadableDocumentError, SyncFailedError) as error:
         raise Refused(ErrorCode(INTERNAL.code, str(error))) from None

@@ -12,6 +12,7 @@ import logging
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
 from typing import NamedTuple, ParamSpec, TypeVar
 
 from gevent.event import AsyncResult
@@ -21,9 +22,10 @@ from gevent.threadpool import ThreadPool
 
 from fastcore_services.realtime.collab.compaction import compact
 from fastcore_services.realtime.collab.document import Change, Document
+from fastcore_services.realtime.collab.log_sync import LogSync
 from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, Malformed
 from fastcore_services.realtime.collab.room_locks import RoomLocks
-from fastcore_services.realtime.collab.store import Full, Log, Room, Store
+from fastcore_services.realtime.collab.store import LOG_FILE, Full, Log, Room, Store
 from fastcore_services.realtime.collab.update import Update, parse_state_vector, parse_update
 from fastcore_services.realtime.config_collab import Collab
 from fastcore_services.threads import in_thread_of
@@ -78,11 +80,14 @@ class _Entry:
 class DocumentCache:
     """Create it after fork. Its methods block the calling greenlet."""
 
-    def __init__(self, settings: Collab, relay: Callable[[str, bytes], None]):
+    def __init__(
+        self, settings: Collab, relay: Callable[[str, bytes], None], on_sync_failure: Callable[[], None] = lambda: None
+    ):
         """Open the store. `relay` is called with the room and the bytes of each update after it has been stored."""
         self._settings, self._relay = settings, relay
         self._thread = ThreadPool(1)
         self._store = self._call(Store, settings.folder, settings.limits)
+        self.log_sync = LogSync(Path(settings.folder, LOG_FILE), on_sync_failure)
         self._locks = RoomLocks(settings.folder)
         self._entries: OrderedDict[str, _Entry] = OrderedDict()
         self._bytes = 0
@@ -93,6 +98,7 @@ class DocumentCache:
     def stop(self) -> None:
         """Finish the queued writes and close the store."""
         self._writers.join()
+        self.log_sync.close()
         self._call(self._store.close)
         self._thread.kill()
         self._locks.close()
@@ -104,13 +110,13 @@ class DocumentCache:
             Malformed: The state vector is invalid.
             UnreadableDocumentError: The stored document is invalid.
         """
-        if self._settings.keep:
-            self._call(self._store.touch, [room], int(time.time()))
+        if self._settings.keep and not self.log_sync.failure:
+            self._modify(self._store.touch, [room], int(time.time()))
         with self._using(room) as entry, entry.lock, self._caught_up(entry, len(state_vector)):
             return entry.document.state_vector(), entry.document.diff(parse_state_vector(state_vector))
 
     def write(self, room: str, data: bytes, is_allowed: Callable[[], bool] = lambda: True) -> None:
-        """Store and relay what is new in an update.
+        """Store and relay what is new in an update. It is synced within a second, or by `log_sync.sync`.
 
         Args:
             is_allowed: Called while the room is locked. If it returns False, the update is discarded. It can
@@ -120,6 +126,7 @@ class DocumentCache:
             Malformed: The update is invalid. Nothing was stored.
             Full: The update exceeds a limit. Nothing was stored.
             UnreadableDocumentError: The stored document is invalid.
+            SyncFailedError: An earlier sync failed. Nothing was stored.
         """
         write = _Write(data, is_allowed, AsyncResult())
         with self._using(room) as entry:
@@ -138,15 +145,15 @@ class DocumentCache:
 
     def remove(self, room: str) -> None:
         with self._using(room) as entry, entry.lock, self._locks.holding(room):
-            self._call(self._store.remove, room)
+            self._modify(self._store.remove, room)
             entry.reset(Document(), None)
 
     def expire(self, open_rooms: Iterable[str]) -> None:
         """Remove the documents that have been unused for `collab.keep`. Must be called at least once an hour."""
-        if self._settings.keep:
+        if self._settings.keep and not self.log_sync.failure:
             now = int(time.time())
-            self._call(self._store.touch, open_rooms, now)
-            self._call(self._store.remove_unused, now - self._settings.keep // 1000)
+            self._modify(self._store.touch, open_rooms, now)
+            self._modify(self._store.remove_unused, now - self._settings.keep // 1000)
 
     def _relay_for_killed_workers(self) -> None:
         unrelayed = self._call(self._store.unrelayed)
@@ -192,7 +199,7 @@ class DocumentCache:
                 rows.append((change.integrated, True))
             rows += [(pending, False) for pending in change.pending]
         if rows:
-            entry.version, receipts = self._call(self._store.append, entry.name, entry.version, rows)
+            entry.version, receipts = self._modify(self._store.append, entry.name, entry.version, rows)
             entry.count([data for data, _ in rows])
             for data, is_relayed in rows:
                 if is_relayed:
@@ -239,7 +246,7 @@ class DocumentCache:
             log.warning("room %r: keeping the original updates, because compaction failed: %s", entry.name, error)
             entry.reset(entry.document, entry.version)
             return
-        version = self._call(self._store.replace, entry.name, entry.version, compacted.snapshot, compacted.pending)
+        version = self._modify(self._store.replace, entry.name, entry.version, compacted.snapshot, compacted.pending)
         entry.reset(compacted.document, version)
 
     @contextlib.contextmanager
@@ -299,6 +306,13 @@ class DocumentCache:
         size = DOCUMENT_BYTES + ITEM_BYTES * items + entry.stored_bytes
         self._bytes += size - entry.charged_bytes
         entry.charged_bytes = size
+
+    def _modify(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a method of the store that writes, and schedule a sync. Raises SyncFailedError."""
+        self.log_sync.check()
+        result = self._call(function, *args, **kwargs)
+        self.log_sync.schedule()
+        return result
 
     def _call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return in_thread_of(self._thread, function, *args, **kwargs)

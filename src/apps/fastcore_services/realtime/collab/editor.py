@@ -11,6 +11,7 @@ from fastcore.fanout import Client
 from fastcore_services.realtime.collab import awareness
 from fastcore_services.realtime.collab.awareness import read_editor_entries
 from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
+from fastcore_services.realtime.collab.log_sync import SyncFailedError
 from fastcore_services.realtime.collab.protocol import (
     AWARENESS,
     STEP1,
@@ -134,6 +135,8 @@ class Editor:
         except UnreadableDocumentError as error:
             log.error("%s", error)
             self.refuse(FAILED, "the stored document is invalid; see the server log")
+        except SyncFailedError as error:
+            self.refuse(FAILED, str(error))
         except Exception:
             log.exception("room %r", self.room.name)
             self.refuse(FAILED, "the document is unavailable; see the server log")

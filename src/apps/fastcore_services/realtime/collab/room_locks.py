@@ -22,7 +22,7 @@ class RoomLocks:
     """
 
     def __init__(self, folder: str):
-        self._file = os.open(Path(folder) / FILE, os.O_RDWR | os.O_CREAT, 0o600)
+        self._file = os.open(Path(folder) / FILE, os.O_RDWR | os.O_CREAT, 0o600)  # Not durable: a lock file.
 
     def close(self) -> None:
         os.close(self._file)

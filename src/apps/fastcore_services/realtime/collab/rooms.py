@@ -49,7 +49,8 @@ class Outsider:
 class Rooms:
     def __init__(self, node: Node, door: Door, settings: Collab):
         self._node, self._door, self._settings = node, door, settings
-        self.gate, self.documents = Gate(node, settings), DocumentCache(settings, self._tell)
+        self.gate = Gate(node, settings)
+        self.documents = DocumentCache(settings, self._tell, node.figures.document_sync_failures.inc)
         self._rooms: dict[str, Room] = {}
         self.inbox_max, self.input_max = settings.limits.document, INPUT_DOCUMENTS * settings.limits.document
         self.inbox_bytes = 0
@@ -112,6 +113,7 @@ class Rooms:
 
     def remove(self, name: str) -> None:
         """Editors go first, for what they write builds on the document."""
+        self.documents.log_sync.check()
         self._node.ask("collab_remove", room=name)
         self.documents.remove(name)
 

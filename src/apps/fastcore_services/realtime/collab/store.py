@@ -1,7 +1,6 @@
 """Persistent documents: for each room, a snapshot and a log of the updates that followed it.
 
-SQLite's write-ahead log is not synced. A write survives the death of any process, but a power failure can lose the
-latest ones. The next editor that connects and has them uploads them again.
+A committed write survives the death of any process. It survives a power cut once `log_sync` has synced it.
 """
 
 import contextlib
@@ -14,12 +13,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from fastcore import directories
+from fastcore import directories, durable
 from fastcore_services.realtime.collab import room_locks
 from fastcore_services.realtime.config_collab import CollabLimits
 
 FORMAT = 1
 FILE = "collab.sqlite"
+LOG_FILE = f"{FILE}-wal"
 BUSY_SECONDS = 10.0  # for other workers, each of which writes for milliseconds
 
 TABLES = (
@@ -94,10 +94,10 @@ class Store:
 
     def __init__(self, folder: str, limits: CollabLimits):
         check_directory(Path(folder))
-        Path(folder).mkdir(mode=0o700, parents=True, exist_ok=True)
+        durable.make_directory(folder)
         path = Path(folder) / FILE
-        if not path.exists():
-            path.touch(0o600)  # SQLite gives its other files the same mode.
+        if not path.exists():  # Closing a descriptor of an open database would release its locks.
+            durable.create(path, b"")  # With mode 0600, which SQLite also gives to its other files.
         self._limits, self._worker = limits, os.getpid()
         self._relayed: deque[int] = deque()
         self._db = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None)

@@ -60,6 +60,8 @@ class Plane:
     def not_ready(self) -> list[str]:
         if self._service.node is None:
             return ["the service has not started"]
+        if (rooms := self._service.rooms) is not None and rooms.documents.log_sync.failure:
+            return [rooms.documents.log_sync.failure]
         return ["stopping"] if self._service.draining else []
 
     def status(self) -> dict[str, Any]:

@@ -69,6 +69,13 @@ groups:
           summary: "{{ $labels.instance }}: kept messages go before their time"
           description: Raise memory.history, which needs a restart, or lower history_size of namespaces that carry much.
 
+      - alert: RealtimeDocumentSyncFailed
+        expr: sum by (instance) (fastcore_realtime_document_sync_failures_total) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: documents are read-only because a disk sync failed"
+          description: See the server log for the error. Fix the disk of collab.folder and restart the server.
+
       - alert: RealtimeSlowClients
         expr: |
           sum by (instance) (fastcore_realtime_lagging_clients) > 10

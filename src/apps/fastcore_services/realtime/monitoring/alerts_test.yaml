@@ -86,6 +86,15 @@ tests:
       - expr: ALERTS{alertname="RealtimeHistoryFull",alertstate="firing"}
         eval_time: 40m
         exp_samples: [{labels: 'ALERTS{alertname="RealtimeHistoryFull", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+  - name: RealtimeDocumentSyncFailed
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_realtime_document_sync_failures_total{instance="b"}', values: '0x5 1x10'}
+      - {series: 'fastcore_realtime_document_sync_failures_total{instance="c"}', values: '0x15'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="RealtimeDocumentSyncFailed",alertstate="firing"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeDocumentSyncFailed", alertstate="firing", instance="b", severity="page"}', value: 1}]
   - name: RealtimeSlowClients
     interval: 1m
     input_series:

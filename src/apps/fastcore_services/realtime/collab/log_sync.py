@@ -1,0 +1,84 @@
+"""Syncs SQLite's write-ahead log, which makes every transaction that was committed before it durable.
+
+With `synchronous = NORMAL`, SQLite syncs only around checkpoints, and with `FULL` every keystroke would wait for the
+disk while it holds the write lock of all workers. This sync takes no database lock and has its own thread.
+"""
+
+import contextlib
+import logging
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+import gevent
+from gevent.lock import Semaphore
+from gevent.threadpool import ThreadPool
+
+from fastcore import durable
+from fastcore_services.threads import in_thread_of
+
+log = logging.getLogger("fastcore.realtime")
+
+DELAY_SECONDS = 0.5  # Half of the documented second. The other half is for the disk.
+
+
+class SyncFailedError(Exception):
+    """A sync has failed, so the documents are read-only."""
+
+
+class LogSync:
+    """The syncs of one worker. Create it after the database has been opened, so that the log exists."""
+
+    def __init__(self, file: Path, on_failure: Callable[[], None]):
+        self._file, self._on_failure = file, on_failure
+        self._thread, self._lock = ThreadPool(1), Semaphore()
+        self._started = self._finished = 0
+        self._timer: gevent.Greenlet[..., None] | None = None
+        self.failure: str | None = None
+        """Set for good by a failed sync. The kernel drops the unwritten pages, so a retry would succeed falsely."""
+        # It stays open because Linux reports a write error only to the descriptors that were open when it occurred.
+        self._fd = os.open(file, os.O_RDONLY)
+        in_thread_of(self._thread, os.fdatasync, self._fd)  # A killed worker may have left unsynced updates.
+        in_thread_of(self._thread, durable.sync, file.parent)
+
+    def check(self) -> None:
+        """Raise SyncFailedError if a sync has failed."""
+        if self.failure is not None:
+            raise SyncFailedError(self.failure)
+
+    def sync(self) -> None:
+        """Wait until all committed transactions are on disk. Concurrent calls share a sync. Raises SyncFailedError."""
+        needed = self._started + 1
+        with self._lock:
+            if self._finished < needed and self.failure is None:
+                self._started += 1
+                in_flight = self._started
+                try:
+                    in_thread_of(self._thread, os.fdatasync, self._fd)
+                except OSError as error:
+                    self._fail(error)
+                self._finished = in_flight
+        self.check()
+
+    def schedule(self) -> None:
+        """Sync the committed transactions soon, in the background."""
+        if self._timer is None:
+            self._timer = gevent.spawn_later(DELAY_SECONDS, self._sync_scheduled)
+
+    def close(self) -> None:
+        """Sync once more, and release the file and the thread."""
+        if self._timer is not None:
+            self._timer.kill()
+        self._sync_scheduled()
+        self._thread.kill()
+        os.close(self._fd)
+
+    def _sync_scheduled(self) -> None:
+        self._timer = None
+        with contextlib.suppress(SyncFailedError):  # `_fail` has reported it.
+            self.sync()
+
+    def _fail(self, error: OSError) -> None:
+        self.failure = f"documents are read-only because a sync failed ({error.strerror}); fix the disk and restart"
+        log.error("%s: %s", self._file, self.failure)
+        self._on_failure()
