@@ -28,7 +28,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from fastcore import directories
+from fastcore import directories, durable
 from fastcore.disk import Disk, File
 from fastcore.lsm import CorruptionError, ExistsError, FormatError, LockedError, MissingError, Store, StoreError
 from fastcore.storecheck import verify as verify_store
@@ -63,27 +63,15 @@ class Backup(NamedTuple):
 # --- files -----------------------------------------------------------------------------------------------------------
 
 
-def _sync(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
-
-
 def _copy(source: Path, target: Path, told: Callable[[int], None]) -> None:
-    """Bytes and time of the last change; synced under another name first, so that the name stands for all of it."""
-    made = target.with_name(target.name + ".new")
-    made.touch(0o600)
-    with source.open("rb") as reader, made.open("wb") as writer:
+    """Copy a file and its modification time, atomically and durably."""
+    with source.open("rb") as reader, durable.replacing(target) as writer:
         while data := reader.read(COPY_BYTES):
             writer.write(data)
             told(len(data))
         writer.flush()
         status = os.fstat(reader.fileno())
-        os.utime(made, ns=(status.st_atime_ns, status.st_mtime_ns))
-        os.fsync(writer.fileno())
-    made.rename(target)
+        os.utime(writer.fileno(), ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 def _digest(table: Path) -> str:
@@ -174,8 +162,8 @@ def backup(store: Store, path: Where, *, progress: Progress | None = None) -> Ba
     root, leaving = Path(path), Path(os.fsdecode(store.path)) / LEAVING
     directories.require(root, directories.Format.STORE_BACKUPS, FormatError)
     if not root.is_dir():
-        root.mkdir(0o700)
-        _sync(root.absolute().parent)
+        root.mkdir(0o700)  # Without parents: a missing one can mean that the backup volume is not mounted.
+    durable.make_directory(root)
     with _locked(root):
         shutil.rmtree(leaving, ignore_errors=True)  # a crash's
         store.checkpoint(leaving)
@@ -203,7 +191,7 @@ def _copy_checkpoint(source: Path, root: Path, progress: Progress | None) -> Bac
     counter = _Counter(total, progress)
     for table, kept, _ in missing:
         _copy(table, kept, counter)
-    _sync(shared)
+    durable.sync(shared)  # An interrupted backup may have left tables that this one reuses.
     number = max(_numbers(root), default=0) + 1
     content = {
         "format": FORMAT,
@@ -224,14 +212,9 @@ def _write_list(root: Path, number: int, source: Path, content: dict[str, Any]) 
     content["files"] = [entry.name for entry in others]
     for entry in others:
         _copy(entry, made / entry.name, lambda n: None)
-    file = made / LIST
-    file.touch(0o600)
-    file.write_text(json.dumps({**content, "checksum": _checksum(content)}, indent=1) + "\n")
-    _sync(file)
-    _sync(made)
-    _sync(root)
-    made.rename(root / str(number))
-    _sync(root)
+    durable.write(made / LIST, json.dumps({**content, "checksum": _checksum(content)}, indent=1).encode() + b"\n")
+    durable.sync(root)
+    durable.rename(made, root / str(number))
 
 
 # --- restoring -------------------------------------------------------------------------------------------------------
@@ -259,7 +242,7 @@ def restore(
     made = goal / directories.RESTORING  # Inside the target, which may be a mount point.
     with _reserve(goal):
         shutil.rmtree(made, ignore_errors=True)
-        made.mkdir(0o700)
+        durable.make_directory(made)
         try:
             _fill(root, number or numbers[-1], content, made, progress)
             if verify:
@@ -271,7 +254,6 @@ def restore(
                     goal.rmdir()
             raise
         _move_up(made)
-    _sync(goal.parent)
     return _of(number or numbers[-1], content)
 
 
@@ -280,7 +262,7 @@ def _reserve(target: Path) -> Iterator[None]:
     """Create `target` if necessary, lock it against other restores and check that it is empty."""
     occupied = ExistsError(errno.EEXIST, "the target is not empty; restore into a new or empty directory", str(target))
     try:
-        target.mkdir(0o700, parents=True, exist_ok=True)
+        durable.make_directory(target)
     except FileExistsError:
         raise occupied from None
     fd = os.open(target, os.O_RDONLY)
@@ -301,10 +283,10 @@ def _move_up(made: Path) -> None:
     """Move a store's files to the parent directory. Tables go first and CURRENT last, so that a part does not open."""
     for file in sorted(made.iterdir(), key=lambda file: (file.name == "CURRENT", not _is_table(file.name))):
         if file.name == "CURRENT":
-            _sync(made.parent)
+            durable.sync(made.parent)
         file.rename(made.parent / file.name)
     made.rmdir()
-    _sync(made.parent)
+    durable.sync(made.parent)
 
 
 def _fill(root: Path, number: int, content: dict[str, Any], made: Path, progress: Progress | None) -> None:
@@ -317,7 +299,6 @@ def _fill(root: Path, number: int, content: dict[str, Any], made: Path, progress
     except FileNotFoundError as error:
         text = f"a file of backup {number} is missing; restore another backup"
         raise CorruptionError(errno.EBADMSG, text, error.filename) from None
-    _sync(made)
 
 
 def _check(made: Path) -> None:
@@ -347,7 +328,7 @@ def purge(path: Where, *, keep: int) -> list[int]:
         kept = [_read(root, number) for number in numbers[-keep:]]  # before anything is removed
         for number in gone:
             (root / str(number)).rename(root / f"{number}.gone")
-        _sync(root)
+        durable.sync(root)
         for entry in root.iterdir():
             if re.fullmatch(r"[1-9][0-9]*\.(new|gone)", entry.name):
                 shutil.rmtree(entry)

@@ -9,12 +9,13 @@ Requests that were refused stand there as well, with the status they got. What e
 
 import json
 import logging
-import os
 from collections.abc import Callable, Collection
 from datetime import UTC, datetime
 from typing import Any
 
 import falcon
+
+from fastcore import durable
 
 log = logging.getLogger("fastcore.audit")
 
@@ -62,19 +63,6 @@ class AuditTrail:
             log.info("%s", line)
             return
         try:
-            self._in_thread(append, self._path, line + "\n")
+            self._in_thread(durable.append_line, self._path, line.encode())
         except OSError as error:
             log.error("%s: %s; this change is told here only: %s", self._path, error.strerror, line)
-
-
-def append(path: str, line: str) -> None:
-    """The whole line, on the disk when this returns. Raises OSError; then a part of it may stand there, which the next
-    line is kept apart from."""
-    file = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    with os.fdopen(file, "ab") as out:
-        size = os.fstat(file).st_size
-        if size and os.pread(file, 1, size - 1) != b"\n":
-            line = "\n" + line
-        out.write(line.encode())
-        out.flush()
-        os.fsync(file)

@@ -3,16 +3,29 @@
 import os
 from pathlib import Path
 
+from fastcore_services.config_damage import EMPTY_FILE, is_blank
+
 BYTES_MAX = 1 << 20
 
 
-def read(file: str) -> bytes:
-    """Raises ValueError when it is too long, and OSError."""
+def read(file: str, *, allow_empty: bool = False) -> bytes:
+    """Return the contents of a file. Raises ValueError if it is too long or empty, and OSError."""
     with Path(file).open("rb") as stream:
         data = stream.read(BYTES_MAX + 1)
     if len(data) > BYTES_MAX:
         raise ValueError(f"{file}: longer than {BYTES_MAX} bytes")
+    if not allow_empty and is_blank(data):
+        raise ValueError(f"{file}: {EMPTY_FILE}")
     return data
+
+
+def find_problem(file: str) -> str | None:
+    """Return why `read` fails for a file that a library is going to open later, or None."""
+    try:
+        read(file)
+    except (OSError, ValueError) as error:
+        return said(error)
+    return None
 
 
 def said(error: OSError | ValueError) -> str:

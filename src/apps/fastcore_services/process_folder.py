@@ -41,4 +41,5 @@ def process_folder(prefix: str, parent: Path | None = None, *, owner: int | None
         with contextlib.suppress(OSError):
             if pid.isdigit() and left.stat().st_uid == os.geteuid() and not is_alive(int(pid)):
                 shutil.rmtree(left)
+    # Not durable: the directory is only used while its owner runs.
     return Path(tempfile.mkdtemp(prefix=f"{prefix}{owner or os.getpid()}-", dir=parent))

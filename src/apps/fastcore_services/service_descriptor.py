@@ -7,8 +7,8 @@ from typing import Generic, Literal
 
 from fastcore_services.plan import Plan
 from fastcore_services.service_settings import Flags, Model
-from fastcore_services.settings import InvalidSettings, Loaded
-from fastcore_services.settings_file import is_empty, read_settings
+from fastcore_services.settings import Loaded
+from fastcore_services.settings_file import sync_settings
 from fastcore_services.units import Address
 
 
@@ -48,11 +48,7 @@ class ServiceDescriptor(Generic[Model]):
         return f"FASTCORE_{self.name.upper()}_CONFIG"
 
     def plan(self, launch: Launch) -> Plan:
-        """Call `make_plan`, unless a reload finds the config file empty.
-
-        An interrupted write leaves such a file. It would reset every setting, including addresses and passwords.
-        """
-        file = launch.file
-        if launch.is_reload and file and Path(file).is_file() and is_empty(read_settings(file)):
-            raise InvalidSettings(f"{file}: the file must not be empty; write {{}} to use the default settings")
+        """Sync the config file and call `make_plan`."""
+        if launch.file:
+            sync_settings(launch.file)
         return self.make_plan(launch)

@@ -15,6 +15,7 @@ from typing import Any, Generic, TypeVar, Union, get_args, get_origin
 from pydantic import BaseModel, ValidationError
 
 from fastcore_services import masking, yaml_source
+from fastcore_services.config_damage import find_damage
 from fastcore_services.yaml_source import Document, Path, Position, Problem, dotted
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -91,6 +92,8 @@ def load(
     text, file: the YAML text and the name errors give it. environ: variables; those with `prefix` are settings, named
     by their path (`timeouts.connect` is `<prefix>TIMEOUTS_CONNECT`). flags: path to (name of the flag, value).
     """
+    if file and (damage := find_damage(text)):
+        return Loaded(model, problems=[Problem((), damage, source=file)], document=Document(file))
     loaded = Loaded(model, document=yaml_source.parse(text, file))
     loaded.problems.extend(loaded.document.problems)
     data = loaded.document.data

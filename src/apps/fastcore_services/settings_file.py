@@ -1,15 +1,20 @@
 """The files a service's settings are in: the file itself, and the one with the control plane's token."""
 
+import contextlib
 import errno
+import os
 from pathlib import Path
 from typing import Any
 
 from pydantic import SecretStr
 
+from fastcore import durable
+from fastcore_services.config_damage import EMPTY_FILE
 from fastcore_services.settings import Loaded
 from fastcore_services.yaml_source import Bounds
 
 LONGEST_TOKEN = 4096
+NUL = "\0"
 
 
 class FileError(Exception):
@@ -32,10 +37,17 @@ def read_settings(file: str) -> str:
         raise FileError(file, error) from None
 
 
-def is_empty(text: str) -> bool:
-    """Return whether a YAML text has only comments, directives, markers or `null`, as a failed template leaves."""
-    lines = (line.partition("#")[0] for line in text.removeprefix("\ufeff").splitlines() if not line.startswith("%"))
-    return all(word.lower() in ("---", "...", "null", "~") for line in lines for word in line.split())
+def sync_settings(file: str) -> None:
+    """Sync a config file that is about to be applied, so that a power cut cannot bring back its previous version.
+
+    Editors and deployment tools rarely do this. Errors are ignored, because the file can be on read-only media.
+    """
+    with contextlib.suppress(OSError):
+        target = Path(os.path.realpath(file))
+        if target.is_file():
+            for path in dict.fromkeys((target, target.parent, Path(file).absolute().parent)):
+                if os.access(path, os.R_OK):
+                    durable.sync(path)
 
 
 def read_token(loaded: Loaded[Any], file: str, setting: str = "control_token_file") -> SecretStr | None:
@@ -48,7 +60,11 @@ def read_token(loaded: Loaded[Any], file: str, setting: str = "control_token_fil
         reason = error.strerror if isinstance(error, OSError) else "not text"
         loaded.problems.append(loaded.problem((setting,), f"{file}: {reason}"))
         return None
-    if not token or len(token) > LONGEST_TOKEN:
+    if not token or NUL in token:
+        damage = "the file contains NUL bytes; restore it from a backup or write it again"
+        loaded.problems.append(loaded.problem((setting,), f"{file}: {damage if token.strip(NUL) else EMPTY_FILE}"))
+        return None
+    if len(token) > LONGEST_TOKEN:
         message = f"{file}: a token has 1 to {LONGEST_TOKEN} characters"
         loaded.problems.append(loaded.problem((setting,), message))
         return None

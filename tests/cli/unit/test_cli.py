@@ -97,10 +97,7 @@ def test_check_knows_the_files_of_other_services(
     file = settings_file(tmp_path, wrong)
     assert main(["check", "--service", service, "-c", file]) == 78
     assert f"{file}{problem}" in capsys.readouterr().err
-    assert (
-        main(["check", "--service", service, "-c", settings_file(tmp_path, "workers: 1\n" * (service == "realtime"))])
-        == 0
-    )
+    assert main(["check", "--service", service, "-c", settings_file(tmp_path, "{}")]) == 0
     assert capsys.readouterr().out.startswith(f"{file}: ok")
 
 

@@ -131,7 +131,7 @@ def test_the_settings_file_is_followed(gateway: Gateway, targets: dict[str, str]
     assert body(gateway, "/first") == b"a"
     before = gateway.file.read_text()
     gateway.file.write_text("")  # as it is for a moment whenever somebody writes in place
-    gateway.wait_log("is empty; the running ones stay")
+    gateway.wait_log(f"{gateway.file}: the file must not be empty")
     gateway.file.write_text("# the same in other words\n" + before)
     gateway.file.write_text(gateway.text(ROUTES.format(**targets) + "  - {name: new, path: /new, upstream: b}\n"))
     gateway.wait_log("number 4 in force (file)", times=2)  # and the one before was none

@@ -57,7 +57,7 @@ def test_what_is_right_has_no_problems() -> None:
             "introspection: {url: 'https://as.example/i', client_id: a, client_secret_file: /nowhere}",
             "/nowhere: No such file",
         ),
-        ("introspection: {url: 'https://as.example/i', client_id: a, ca_file: /nowhere}", "/nowhere: no such file"),
+        ("introspection: {url: 'https://as.example/i', client_id: a, ca_file: /nowhere}", "/nowhere: No such file"),
         ("jwt: {audience: a, jwks_url: 'https://a/b'}", "issuer"),
         ("jwt: {issuer: i, jwks_url: 'https://a/b'}", "audience"),
         ("jwt: {issuer: [], audience: a, jwks_url: 'https://a/b'}", "issuer"),
@@ -94,7 +94,7 @@ def test_mistakes_in_a_provider(text: str, message: str) -> None:
         ("jwks_url: 'https://user@issuer.example/jwks'", "no URL of an issuer"),
         ("jwks_url: 'https://a/b', algorithms: [none]", "algorithms"),
         ("jwks_url: 'https://a/b', algorithms: [HS256]", "HS is for secrets"),
-        ("jwks_url: 'https://a/b', jwks_ca_file: /nowhere", "/nowhere: no such file"),
+        ("jwks_url: 'https://a/b', jwks_ca_file: /nowhere", "/nowhere: No such file"),
         ("keys: [{alg: HS256}]", "one of a file, an environment variable"),
         ("keys: [{alg: HS256, env: A, file: b}]", "one of a file, an environment variable"),
         (

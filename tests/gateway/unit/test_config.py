@@ -47,8 +47,8 @@ def test_the_smallest_file() -> None:
     assert str(loaded.position(("routes", 0, "upstream"))) == "g.yaml:7:17"
 
 
-def test_an_empty_file_has_defaults_that_run() -> None:
-    assert load("").settings == Gateway()
+def test_empty_mapping_gives_the_defaults() -> None:
+    assert load("{}").settings == Gateway()
 
 
 def test_settings_do_not_change() -> None:

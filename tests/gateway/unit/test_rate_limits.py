@@ -242,7 +242,7 @@ def test_reset(region: Region) -> None:
 def test_without_limits_there_is_no_table(region: Region) -> None:
     metrics = Metrics(region)
     metrics.claim()
-    settings = load("").settings
+    settings = load("{}").settings
     assert settings is not None
     limits = RouteLimits(settings, region, metrics, "g")
     assert limits.engine is None

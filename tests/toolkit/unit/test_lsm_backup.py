@@ -148,7 +148,7 @@ def test_broken_off(store, root, tmp_path, at, monkeypatch):
         return step
 
     with monkeypatch.context() as patched:
-        patched.setattr(storebackup.os, "fsync", after_some(os.fsync))
+        patched.setattr(os, "fsync", after_some(os.fsync))
         patched.setattr(storebackup.Path, "rename", after_some(Path.rename))
         patched.setattr(storebackup.shutil, "rmtree", lambda *args, **kwargs: None)  # who is dead tidies nothing up
         with contextlib.suppress(Off):

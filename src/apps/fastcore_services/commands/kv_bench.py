@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from fastcore_services.commands.bench import readable_us
 from fastcore_services.commands.common import command
-from fastcore_services.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, CommandError
+from fastcore_services.commands.kv_files import read_secret
+from fastcore_services.exits import FAILED, OK, UNAVAILABLE, USAGE, CommandError
 
 if TYPE_CHECKING:
     from fastcore.respload import Report
@@ -92,10 +93,7 @@ def run(arguments: argparse.Namespace) -> int:
 def password(file: str | None) -> str:
     if file is None:
         return os.environ.get(PASSWORD_VARIABLE, "")
-    try:
-        return Path(file).read_text().strip()
-    except OSError as error:
-        raise CommandError(f"{file}: {error.strerror}", NO_INPUT) from None
+    return read_secret(Path(file))
 
 
 def show_progress(phase: str, seconds: float, answered: int, failed: int) -> None:

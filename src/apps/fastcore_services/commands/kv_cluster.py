@@ -3,17 +3,18 @@
 import argparse
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from fastcore_services import listening, supervisor
-from fastcore_services.commands.common import command, refuse_database_directory
-from fastcore_services.commands.kv_files import PEERS_SECRET, bootstrap_nodes, free_ports, write_secret
-from fastcore_services.commands.kv_files import write_settings as write_file
+from fastcore_services.commands.common import command
+from fastcore_services.commands.kv_files import PEERS_SECRET, create_cluster, free_ports, preparing, write_secret
 from fastcore_services.exits import CONFIG, CommandError
 from fastcore_services.helper_process import helper_command
 from fastcore_services.kv.config import Kv, checked
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.supervisor import Child
 
+CONFIG_FILES = "node-*.yaml"
 NODES_MAX = 15
 START_SECONDS = 30.0
 STOP_SECONDS = 15.0
@@ -33,11 +34,11 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 def run(arguments: argparse.Namespace) -> int:
     folder = Path(arguments.data)
-    files = sorted(folder.glob("node-*.yaml"))
-    if files and arguments.nodes not in (None, len(files)):
+    if arguments.nodes is not None and not 1 <= arguments.nodes <= NODES_MAX:
+        raise CommandError(f"--nodes: 1 to {NODES_MAX}", CONFIG)
+    files = write_settings(folder, arguments.nodes or 3)
+    if arguments.nodes not in (None, len(files)):
         raise CommandError(f"{folder} has {len(files)} nodes, not {arguments.nodes}", CONFIG)
-    if not files:
-        files = write_settings(folder, 3 if arguments.nodes is None else arguments.nodes)
     try:
         nodes = [settings for file in files if (settings := checked(str(file)).settings)]
     except InvalidSettings as error:
@@ -60,18 +61,21 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def write_settings(folder: Path, count: int) -> list[Path]:
-    """Write a settings file with free ports for each node, and bootstrap the cluster."""
-    if not 1 <= count <= NODES_MAX:
-        raise CommandError(f"--nodes: 1 to {NODES_MAX}", CONFIG)
-    refuse_database_directory(folder)
-    folder.mkdir(0o700, parents=True, exist_ok=True)
+    """Return the config files of the cluster in `folder`. If there is none, bootstrap one with `count` nodes."""
+    with preparing(folder, CONFIG_FILES, "node-*"):
+        if not any(folder.glob(CONFIG_FILES)):
+            create_cluster(_make_settings(folder, count))
+        return sorted(folder.glob(CONFIG_FILES))
+
+
+def _make_settings(folder: Path, count: int) -> dict[Path, dict[str, Any]]:
     secret = write_secret(folder / PEERS_SECRET)
     ports = free_ports("127.0.0.1", 3 * count)
     peers = [f"{i + 1}=127.0.0.1:{ports[3 * i + 2]}" for i in range(count)]
-    files = [folder / f"node-{i + 1:02}.yaml" for i in range(count)]
-    for i, file in enumerate(files):
+    nodes = {}
+    for i in range(count):
         client, control, peer = (f"127.0.0.1:{port}" for port in ports[3 * i : 3 * i + 3])
-        settings = {
+        nodes[folder / f"node-{i + 1:02}.yaml"] = {
             "node": i + 1,
             "peers": peers,
             "peer_listen": peer,
@@ -81,9 +85,7 @@ def write_settings(folder: Path, count: int) -> list[Path]:
             "data": str((folder / f"node-{i + 1:02}").resolve()),
             "limits": SMALL,
         }
-        write_file(file, settings)
-    bootstrap_nodes(files)
-    return files
+    return nodes
 
 
 def greeting(nodes: Sequence[Kv], files: Sequence[Path]) -> str:

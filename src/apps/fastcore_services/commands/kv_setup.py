@@ -5,16 +5,20 @@ import getpass
 import shlex
 import socket
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from fastcore import directories
-from fastcore_services.commands.common import command, refuse_database_directory
+from fastcore_services.commands.common import command
 from fastcore_services.commands.kv_files import (
     CLIENTS_SECRET,
     PEERS_SECRET,
-    bootstrap_nodes,
+    create_cluster,
     free_ports,
+    preparing,
+    read_secret,
     write_secret,
     write_settings,
 )
@@ -24,6 +28,7 @@ from fastcore_services.kv.config import SECRET_MIN
 from fastcore_services.units import Address, parse_address
 
 FOLDER = "var/kv-node"
+CONFIG_FILE = "kv.yaml"
 PORTS = (6380, 6381, 6382)
 INIT = f"""\
   fastcore kv init                                  in {FOLDER}, for other nodes on this machine
@@ -58,13 +63,13 @@ def _add_common(parser: argparse.ArgumentParser) -> None:
 
 
 def init(arguments: argparse.Namespace) -> int:
-    folder = _new_folder(arguments.dir)
-    secret = write_secret(folder / PEERS_SECRET)
     at = Address(arguments.host, 0)
-    if not at.is_loopback:
-        write_secret(folder / CLIENTS_SECRET)
-    peer, file = _write(folder, arguments, arguments.host, secret, {"node": 1})
-    cluster_id = bootstrap_nodes([file])
+    with _new_folder(arguments.dir) as folder:
+        secret, file = write_secret(folder / PEERS_SECRET), folder / CONFIG_FILE
+        if not at.is_loopback:
+            write_secret(folder / CLIENTS_SECRET)
+        peer, settings = _make_settings(folder, arguments, arguments.host, secret, {"node": 1})
+        cluster_id = create_cluster({file: settings})
     copied = [] if at.is_loopback else [f"  scp {shlex.quote(str(folder))}/*.secret MACHINE:DIR/"]
     elsewhere = (
         f"--secrets {shlex.quote(str(folder))} --dir {shlex.quote(str(folder))}-2" if at.is_loopback else "--dir DIR"
@@ -96,29 +101,32 @@ def join(arguments: argparse.Namespace) -> int:
         raise CommandError(
             f"{secrets / CLIENTS_SECRET} is missing: other machines need a password, the same on all nodes", NO_INPUT
         )
-    folder = _new_folder(arguments.dir)
-    file = write_secret(folder / PEERS_SECRET, secret)
-    if (secrets / CLIENTS_SECRET).is_file():
-        write_secret(folder / CLIENTS_SECRET, (secrets / CLIENTS_SECRET).read_text().strip())
-    _, settings = _write(folder, arguments, arguments.host or own, file, {"join": [str(place) for place in places]})
+    password = read_secret(secrets / CLIENTS_SECRET) if (secrets / CLIENTS_SECRET).is_file() else None
+    with _new_folder(arguments.dir) as folder:
+        secret_file = write_secret(folder / PEERS_SECRET, secret)
+        if password is not None:
+            write_secret(folder / CLIENTS_SECRET, password)
+        seeds = {"join": [str(place) for place in places]}
+        _, settings = _make_settings(folder, arguments, arguments.host or own, secret_file, seeds)
+        write_settings(folder / CONFIG_FILE, settings)
     print(f"The cluster answers; nodes that are up: {known}. Start this one:")
-    print(f"  fastcore kv -c {shlex.quote(str(settings))}")
+    print(f"  fastcore kv -c {shlex.quote(str(folder / CONFIG_FILE))}")
     return OK
 
 
-def _new_folder(name: str) -> Path:
+@contextmanager
+def _new_folder(name: str) -> Iterator[Path]:
     folder = Path(name)
-    if (folder / "kv.yaml").exists() or directories.identify(folder / "data") is not None:
-        raise CommandError(f"{folder} has a node already: name another folder by --dir", CONFIG)
-    refuse_database_directory(folder)
-    folder.mkdir(0o700, parents=True, exist_ok=True)
-    return folder
+    with preparing(folder, CONFIG_FILE, "data"):
+        if (folder / CONFIG_FILE).exists() or directories.identify(folder / "data") is not None:
+            raise CommandError(f"{folder} has a node already: name another folder by --dir", CONFIG)
+        yield folder
 
 
-def _write(
+def _make_settings(
     folder: Path, arguments: argparse.Namespace, host: str, secret: Path, part: dict[str, Any]
-) -> tuple[Address, Path]:
-    """Its address for other nodes, and its settings."""
+) -> tuple[Address, dict[str, Any]]:
+    """Return a new node's peer address and its settings."""
     try:
         client, control, peer = (Address(host, port) for port in free_ports(host, 3, PORTS))
     except OSError:
@@ -136,20 +144,19 @@ def _write(
         "data": str((folder / "data").resolve()),
         **({"zone": arguments.zone} if arguments.zone else {}),
     }
-    write_settings(folder / "kv.yaml", settings, "Written by `fastcore kv`; all keys: docs/kv/configuration.md")
-    return peer, folder / "kv.yaml"
+    return peer, settings
 
 
 def _secret(folder: Path) -> str:
     file = folder / PEERS_SECRET
     if file.is_file():
-        secret = file.read_text().strip()
+        secret = read_secret(file)
     elif sys.stdin.isatty():
         secret = getpass.getpass(f"what {PEERS_SECRET} of a running node has: ").strip()
     else:
         raise CommandError(f"{file} is missing: copy it from the folder of a running node", NO_INPUT)
     if len(secret.encode()) < SECRET_MIN:
-        raise CommandError(f"{PEERS_SECRET}: at least {SECRET_MIN} bytes", CONFIG)
+        raise CommandError(f"{file}: the secret must have at least {SECRET_MIN} bytes; copy it again", CONFIG)
     return secret
 
 

@@ -2,12 +2,13 @@
 
 import fcntl
 import json
-import os
 import secrets
 from pathlib import Path
 from typing import BinaryIO
 
-from fastcore_services.exits import NO_PERMISSION, UNAVAILABLE, CommandError
+from fastcore import durable
+from fastcore_services.config_damage import is_blank, with_end_marker
+from fastcore_services.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 from fastcore_services.units import Address
 
 TASK_ROUTES = """\
@@ -58,8 +59,8 @@ class Files:
         """
         path = self.folder / "up.lock"
         try:
-            self.folder.mkdir(parents=True, exist_ok=True)
-            file = path.open("ab")
+            durable.make_directory(self.folder, 0o777)
+            file = path.open("ab")  # Not durable: a lock file.
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
@@ -114,23 +115,20 @@ class Files:
     def _write(self, service: str, settings: str) -> str:
         path = self.folder / f"{service}.yaml"
         again = f"fastcore {'up' if service == 'gateway' else service} -c COPY"
+        comment = f"Written by `fastcore up` at each start; copy it to change it, and run `{again}`."
         try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text(
-                f"# Written by `fastcore up` at each start; copy it to change it, and run `{again}`.\n{settings}"
-            )
+            durable.make_directory(self.folder, 0o777)
+            durable.write(path, with_end_marker(f"# {comment}\n{settings}").encode(), 0o666)
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
         return str(path)
 
     def _keep_secret(self, path: Path) -> None:
-        """Made once: what was signed with it before a restart is good after it."""
+        """Create a secret unless it exists, so that tokens stay valid across restarts."""
         try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        except FileExistsError:
-            return
+            durable.make_directory(self.folder, 0o777)
+            durable.create(path, secrets.token_urlsafe(32).encode())
+            if is_blank(path.read_bytes()):
+                raise CommandError(f"{path}: the file is empty; restore it, or delete it to get a new secret", CONFIG)
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
-        with os.fdopen(file, "w") as out:
-            out.write(secrets.token_urlsafe(32))

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from fastcore import durable
 from fastcore_services.container_init import run_under_init
 from fastcore_services.demo import modules
 from fastcore_services.exits import FAILED, OK
@@ -79,7 +80,7 @@ def install(directory: Path) -> None:
     if directory.exists() and any(directory.iterdir()) and not (directory / MARKER).exists():
         raise DownloadError(f"{directory} must be empty or have been created by this command")
     pinned, registry = modules.pinned(), registry_url()
-    directory.parent.mkdir(parents=True, exist_ok=True)
+    durable.make_directory(directory.parent, 0o777)
     with (
         tempfile.TemporaryDirectory(prefix=f".{directory.name}-", dir=directory.parent) as temporary,
         ThreadPoolExecutor(len(pinned.versions)) as pool,  # All at once, so an unreachable registry costs one timeout.
@@ -88,13 +89,15 @@ def install(directory: Path) -> None:
         for files in pool.map(lambda package: fetch_package(registry, package, pinned), pinned.versions):
             for path, data in files.items():
                 (staging / path).parent.mkdir(parents=True, exist_ok=True)
-                (staging / path).write_bytes(data)
+                durable.write(staging / path, data, 0o666)
         if not modules.is_current(staging):
             raise DownloadError(f"a package.json from {registry} does not match modules.json")
-        (staging / MARKER).touch()
+        for parent in staging.glob("**/"):
+            durable.sync(parent)
+        durable.write(staging / MARKER, b"", 0o666)
         with contextlib.suppress(FileNotFoundError):
             directory.rename(Path(temporary, "old"))
-        staging.rename(directory)
+        durable.rename(staging, directory)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

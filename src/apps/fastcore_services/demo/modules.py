@@ -125,4 +125,4 @@ def import_map(folder: Path | None) -> tuple[dict[str, dict[str, str]], list[str
 
 if __name__ == "__main__":
     text = json.dumps(read(Path(sys.argv[1]))._asdict(), indent=2, sort_keys=True)
-    Path(__file__).with_suffix(".json").write_text(text + "\n")
+    Path(__file__).with_suffix(".json").write_text(text + "\n")  # Not durable: a source file, under version control.

@@ -221,7 +221,7 @@ class AuthService:
             return
         now = time.time()
         try:
-            lines = self._file.load(now)
+            lines = in_thread(self._file.load, now)
         except OSError as error:
             log.error("auth.revocations: %s; what was revoked earlier is not known", said(error))
             return

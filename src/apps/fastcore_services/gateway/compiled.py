@@ -78,6 +78,7 @@ def _try_log(path: str) -> None:
     if path in ("off", "-"):
         return
     try:
+        # Not durable: the access log is never synced, as in nginx.
         os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640))
     except OSError as error:
         raise InvalidSettings(f"access_log.path: {path}: {error.strerror}") from None

@@ -214,7 +214,7 @@ class Respond(Section):
         """Raises OSError and ValueError."""
         if self._content is None:
             if self.file is not None:
-                self._content = read(self.file)
+                self._content = read(self.file, allow_empty=True)
             elif self.json_body is not None:
                 self._content = (json.dumps(self.json_body, ensure_ascii=False) + "\n").encode()
             else:

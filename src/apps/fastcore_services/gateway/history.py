@@ -13,9 +13,11 @@ files: they belong into a thread where the folder may lie on a disk.
 
 import atexit
 import contextlib
+import errno
 import fcntl
 import itertools
 import json
+import logging
 import os
 import pickle
 import shutil
@@ -25,8 +27,11 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import IO
 
+from fastcore import durable
 from fastcore_services.gateway.compiled import PROTOCOL, Compiled
 from fastcore_services.process_folder import is_alive, memory_directory, process_folder
+
+log = logging.getLogger("fastcore.gateway")
 
 INDEX = "index.json"
 SEEN = "seen"
@@ -60,7 +65,7 @@ class History:
     """Raises OSError when the folder cannot be made or belongs to somebody else."""
 
     def __init__(self, folder: Path):
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        durable.make_directory(folder)
         found = folder.stat()
         if found.st_uid != os.geteuid() or stat.S_IMODE(found.st_mode) & 0o077:
             raise PermissionError(1, "must be ours, and closed to everybody else (mode 0700)", str(folder))
@@ -76,9 +81,15 @@ class History:
             entries = self.entries()
             last = entries[-1].number if entries else 0
             entry = Entry(last + 1, time.time(), source, by, len(compiled.routes), compiled.digest)
-            self._write(f"{entry.number}.settings", pickle.dumps(compiled, PROTOCOL))
+            durable.write(self.folder / f"{entry.number}.settings", pickle.dumps(compiled, PROTOCOL))
             kept = [*entries, entry][-keep:]
-            self._write(INDEX, json.dumps([asdict(each) for each in kept]).encode())
+            try:
+                durable.write(self.folder / INDEX, json.dumps([asdict(each) for each in kept]).encode())
+            except OSError as error:
+                if self.current() != entry:
+                    raise
+                # The workers follow the new index already, and a restart reads the config file, not the history.
+                log.error("reload.directory: %s; a power cut may remove number %d from it", error, entry.number)
             for gone in {each.number for each in entries} - {each.number for each in kept}:
                 (self.folder / f"{gone}.settings").unlink(missing_ok=True)
         return entry
@@ -100,6 +111,9 @@ class History:
             return [Entry(**each) for each in json.loads((self.folder / INDEX).read_bytes())]
         except FileNotFoundError:
             return []
+        except ValueError:
+            reason = "the file is damaged; delete it to start without earlier configurations"
+            raise OSError(errno.EBADMSG, reason, str(self.folder / INDEX)) from None
 
     def current(self) -> Entry | None:
         entries = self.entries()
@@ -113,7 +127,7 @@ class History:
             raise KeyError(number) from None
         try:
             made: Compiled = pickle.loads(data)  # noqa: S301
-        except (ImportError, AttributeError):  # Another release wrote it, with other module or class names.
+        except (ImportError, AttributeError, EOFError, pickle.UnpicklingError):  # From another release, or damaged.
             raise KeyError(number) from None
         return made
 
@@ -180,13 +194,14 @@ class History:
 
     def _lock(self, name: str) -> IO[bytes]:
         path = self.folder / f"{name}.lock"
-        path.touch(0o600)
+        path.touch(0o600)  # Not durable: a lock file.
         lock = path.open("wb")
         fcntl.flock(lock, fcntl.LOCK_EX)
         return lock
 
     def _write(self, name: str, data: bytes) -> None:
-        """All of it under that name, or nothing."""
+        """Replace a file atomically."""
+        # Not durable: the state of running processes, which every start writes again.
         part = self.folder / f".{name}.{os.getpid()}.{next(self._parts)}"
         part.touch(0o600)
         part.write_bytes(data)

@@ -1,11 +1,10 @@
 """Checks of the providers of authentication that need more than one key of the settings, or a file they name."""
 
 from collections.abc import Iterator, Mapping
-from pathlib import Path as FilePath
 
 from fastcore_services.config_base import Finding
 from fastcore_services.gateway.config_auth import SCOPES_MAX, Auth, Introspection, Provider, RouteAuth
-from fastcore_services.named_files import said
+from fastcore_services.named_files import find_problem, said
 from fastcore_services.tokens.config import check_sources, file_or_variable
 from fastcore_services.yaml_source import Path
 
@@ -33,8 +32,8 @@ def check_provider(name: str, provider: Provider, environ: Mapping[str, str]) ->
 
 
 def _check_introspection(at: Path, asked: Introspection, environ: Mapping[str, str]) -> Iterator[Finding]:
-    if asked.ca_file is not None and not FilePath(asked.ca_file).is_file():
-        yield (*at, "ca_file"), f"{asked.ca_file}: no such file"
+    if asked.ca_file is not None and (problem := find_problem(asked.ca_file)):
+        yield (*at, "ca_file"), problem
     try:
         secret = file_or_variable(asked.client_secret_file, asked.client_secret_env, environ, "the secret")
         asked._secret = secret.decode().rstrip("\r\n")

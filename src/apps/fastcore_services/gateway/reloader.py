@@ -20,10 +20,12 @@ import gevent
 import gevent.lock
 from gevent.socket import wait_read
 
+from fastcore import durable
 from fastcore.filewatch import FolderWatch
 from fastcore.metrics import Metrics
 from fastcore.shm import RegionError
 from fastcore_services import background, listening
+from fastcore_services.config_damage import EMPTY_CONFIG, is_empty
 from fastcore_services.exits import CommandError
 from fastcore_services.gateway.compiled import Compiled
 from fastcore_services.gateway.compiler import Compiler
@@ -36,7 +38,7 @@ from fastcore_services.gateway.turns import Turns
 from fastcore_services.named_files import place_of
 from fastcore_services.plan import values_of, verify_unchanged
 from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError, is_empty, read_settings
+from fastcore_services.settings_file import FileError, read_settings, sync_settings
 from fastcore_services.threads import in_thread
 
 log = logging.getLogger("fastcore.gateway")
@@ -106,7 +108,7 @@ class Reloader:
     def roll_back(self, number: int, *, by: str, save: bool = True) -> dict[str, Any]:
         """Apply the text of an earlier configuration, as `put` does. Raises KeyError if it is not in the history."""
         text = in_thread(self._history.load, number).text
-        if is_empty(text):  # The gateway started without a config file, or with an empty one.
+        if is_empty(text):  # The gateway started without a config file.
             text = "{}\n"
         return self._change(text, f"rollback to {number}", by, save, None)
 
@@ -203,13 +205,20 @@ class Reloader:
     @contextlib.contextmanager
     def _saved(self, file: Path | None, text: str) -> Iterator[None]:
         """Write `text` to the config file, if one is given, and restore the previous text if the block fails."""
-        previous = in_thread(_replace, file, text.encode()) if file is not None else None
+        if file is None:
+            yield
+            return
+        previous = in_thread(_read_if_exists, file)
         try:
+            in_thread(durable.write, file, text.encode())
             yield
         except Exception:
-            if file is not None and previous is not None:
-                in_thread(_replace, file, previous)
-                in_thread(self._history.saw, place_of(str(file)))
+            # A failed write has changed the file only if the sync of its directory failed.
+            if previous is not None and in_thread(_read_if_exists, file) != previous:
+                try:
+                    in_thread(durable.write, file, previous)
+                finally:
+                    in_thread(self._history.saw, place_of(str(file)))
             raise
 
     def _apply(self, compiled: Compiled, source: str, by: str) -> Entry:
@@ -306,8 +315,9 @@ class Reloader:
         try:
             text = in_thread(read_settings, str(file))
             if is_empty(text):  # An editor may have truncated the file; its next write triggers another reload.
-                log.warning("settings: %s is empty; the running ones stay", file)
+                log.error("settings refused, the running ones stay:\n%s: %s", file, EMPTY_CONFIG)
                 return
+            in_thread(sync_settings, str(file))
             compiled = self._compiler.compile(text)
             if self._history.seen() == place:  # A HUP has made the master read the same file in the meantime.
                 return
@@ -401,21 +411,5 @@ def _settle() -> None:
     gc.freeze()
 
 
-def _replace(file: Path, content: bytes) -> bytes | None:
-    """Replace the file atomically, keeping its permissions. Return its previous content, if it existed."""
-    previous = file.read_bytes() if file.exists() else None
-    part = file.with_name(f".{file.name}.{os.getpid()}")
-    try:
-        with part.open("wb") as stream:
-            if file.exists():
-                os.fchmod(stream.fileno(), file.stat().st_mode & 0o7777)
-            else:
-                os.fchmod(stream.fileno(), 0o600)
-            stream.write(content)
-            stream.flush()
-            os.fsync(stream.fileno())
-        part.replace(file)
-    except BaseException:
-        part.unlink(missing_ok=True)
-        raise
-    return previous
+def _read_if_exists(file: Path) -> bytes | None:
+    return file.read_bytes() if file.exists() else None

@@ -8,11 +8,12 @@ the file is written anew beside and put in place.
 import fcntl
 import json
 import logging
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
+
+from fastcore import durable
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -33,17 +34,9 @@ class RevocationFile:
         self._path = Path(path)
 
     def append(self, mark: bytes, at: float, until: float) -> None:
-        """It is on the disk when this returns."""
-        line = json.dumps(asdict(Line(mark.hex(), at, until))).encode() + b"\n"
-        with self._locked(), self._path.open("ab+") as stream:
-            os.fchmod(stream.fileno(), 0o600)
-            if stream.seek(0, os.SEEK_END):
-                stream.seek(-1, os.SEEK_END)
-                if stream.read(1) != b"\n":  # somebody died in the middle of a line
-                    line = b"\n" + line
-            stream.write(line)
-            stream.flush()
-            os.fsync(stream.fileno())
+        """Append a revocation and sync it to disk."""
+        with self._locked():
+            durable.append_line(self._path, json.dumps(asdict(Line(mark.hex(), at, until))).encode())
 
     def load(self, now: float) -> list[Line]:
         """Those that are not over. A line that cannot be read is told in the log and left out; it stays in the file."""
@@ -67,17 +60,12 @@ class RevocationFile:
                 yield line
 
     def _rewrite(self, lines: list[Line]) -> None:
-        part = self._path.with_name(f".{self._path.name}.new")
-        with part.open("w") as stream:
-            os.fchmod(stream.fileno(), 0o600)
-            stream.writelines(json.dumps(asdict(line)) + "\n" for line in lines)
-            stream.flush()
-            os.fsync(stream.fileno())
-        part.replace(self._path)
+        durable.write(self._path, "".join(json.dumps(asdict(line)) + "\n" for line in lines).encode())
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
         """Held on a file beside, because this one may be replaced."""
+        # Not durable: a lock file.
         with self._path.with_name(f".{self._path.name}.lock").open("wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield

@@ -12,6 +12,7 @@ from typing import Any
 import gevent
 from gunicorn.arbiter import Arbiter
 
+from fastcore import durable
 from fastcore.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker
@@ -74,7 +75,7 @@ class KvService:
         if clustered:
             meanwhile.append(background.spawn(send_clients_away, clients, tls is not None))
         try:
-            Path(self.settings.data).parent.mkdir(parents=True, exist_ok=True)
+            in_thread(durable.make_directory, self.settings.data)
             check_no_pending_repair(Path(self.settings.data))
             self._monitor.check_predecessor()
             self.node = self._open(patience=0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING)

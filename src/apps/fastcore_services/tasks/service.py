@@ -1,7 +1,6 @@
 """What the one worker runs: store, broker, raw socket, and the WSGI callable of the control plane."""
 
 import logging
-import os
 import socket
 import sys
 import time
@@ -9,7 +8,7 @@ import time
 import gevent
 from gunicorn.arbiter import Arbiter
 
-from fastcore import lsm
+from fastcore import durable, lsm
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services import background, listening
@@ -23,6 +22,7 @@ from fastcore_services.tasks.embedded import EmbeddedStore
 from fastcore_services.tasks.figures import Figures
 from fastcore_services.tasks.rpc.process import GrpcProcess
 from fastcore_services.tasks.store import JobStore, Rules, StoreFailed
+from fastcore_services.threads import in_thread
 from fastcore_services.tls import control_context, watched_context
 
 log = logging.getLogger("fastcore.tasks")
@@ -84,7 +84,7 @@ class TaskService:
                 from fastcore_services.tasks.postgres import PostgresStore  # psycopg is an extra
 
                 return PostgresStore(settings.store.get_secret_value(), rules, schema=settings.store_schema)
-            os.makedirs(settings.data, mode=0o700, exist_ok=True)  # noqa: PTH103 (a mode for the parents as well)
+            in_thread(durable.make_directory, settings.data)
             return self._open_folder(rules, 0.0 if is_first else settings.timeouts.drain / 1000 + LEAVING_SECONDS)
         except lsm.LockedError:
             log.critical(DIRECTORY_IN_USE, settings.data)

@@ -6,14 +6,13 @@ Key material is read once, while the settings are loaded, so that nothing later 
 import json
 import os
 from collections.abc import Iterator, Mapping
-from pathlib import Path as FilePath
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, PrivateAttr, WithJsonSchema
 
 from fastcore_services import masking
 from fastcore_services.config_base import Finding, Listed, Section, split_url
-from fastcore_services.named_files import read, said
+from fastcore_services.named_files import find_problem, read, said
 from fastcore_services.tokens import jwk
 from fastcore_services.tokens.jws import Refused, base64url
 from fastcore_services.units import Duration, Timeout, parse_address
@@ -92,8 +91,8 @@ def check_sources(at: Path, sources: KeySources, environ: Mapping[str, str]) -> 
         yield (*at, "leeway"), "more than 5m: clocks that far apart are to be set, not allowed for"
     if any(name.startswith("HS") for name in sources.algorithms):
         yield (*at, "algorithms"), "HS is for secrets, which no published set can hold; they stand in keys"
-    if sources.jwks_ca_file is not None and not FilePath(sources.jwks_ca_file).is_file():
-        yield (*at, "jwks_ca_file"), f"{sources.jwks_ca_file}: no such file"
+    if sources.jwks_ca_file is not None and (problem := find_problem(sources.jwks_ca_file)):
+        yield (*at, "jwks_ca_file"), problem
     for index, key in enumerate(sources.keys):
         try:
             _read_key(key, environ)

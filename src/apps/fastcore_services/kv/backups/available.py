@@ -12,9 +12,10 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+from fastcore import durable
 from fastcore.resp import ReplyError, RequestReader, pack
 from fastcore_services.kv.backups.calling import Connection, Place, Store
-from fastcore_services.kv.backups.folder import Space, digest, sync
+from fastcore_services.kv.backups.folder import Space, digest
 
 PARTS = 64
 """FC_AVAILABLE_PARTS. The names of one are in memory at a time."""
@@ -82,15 +83,13 @@ def has_keys(store: Store) -> bool:
 def save(store: Store, prefix: str, kind: str, file: Path, written: Callable[[int, float], object]) -> Space:
     """written: told of the bytes so far, and which share of all they are. Raises OSError and ReplyError."""
     count = 0
-    file.touch(0o600)
-    with file.open("wb") as writer:
+    with durable.replacing(file) as writer:
         for done, names in enumerate(_names(store, prefix), 1):
             for place in set(names.values()):
                 keys = [key for key, holder in names.items() if holder == place]
                 for key, answers in _values(store.at(place), keys, READS[kind]):
                     count += writer.write(b"".join(_commands(kind, key, *answers))) > 0
             written(writer.tell(), done / PARTS)
-    sync(file)
     return Space(file.name, prefix, kind, count, file.stat().st_size, digest(file))
 
 

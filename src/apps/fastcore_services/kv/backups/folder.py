@@ -8,7 +8,6 @@ backup.json       which files, with a checksum over the list; written last, so w
 import errno
 import hashlib
 import json
-import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -16,6 +15,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from fastcore import durable
 from fastcore.kvcopy import Copy
 
 FORMAT = 1
@@ -71,22 +71,9 @@ def digest(file: Path) -> str:
         return hashlib.file_digest(reader, "sha256").hexdigest()
 
 
-def sync(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
-
-
 def write_list(folder: Path, backup: Backup) -> None:
     content = msgspec.to_builtins(backup)
-    made = folder / f"{LIST}.new"
-    made.touch(0o600)
-    made.write_text(json.dumps({**content, "checksum": _checksum(content)}, indent=1) + "\n")
-    sync(made)
-    made.rename(folder / LIST)
-    sync(folder)
+    durable.write(folder / LIST, json.dumps({**content, "checksum": _checksum(content)}, indent=1).encode() + b"\n")
 
 
 def read_list(folder: Path) -> Backup:

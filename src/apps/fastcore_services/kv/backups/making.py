@@ -4,11 +4,11 @@ import errno
 import time
 from pathlib import Path
 
-from fastcore import directories
+from fastcore import directories, durable
 from fastcore.resp import ReplyError
 from fastcore_services.kv.backups import available
 from fastcore_services.kv.backups.calling import PASSING, SLOTS, Connection, Store
-from fastcore_services.kv.backups.folder import Backup, Group, Progress, sync, verify, write_list
+from fastcore_services.kv.backups.folder import Backup, Group, Progress, verify, write_list
 
 PART = 256 << 10
 LOOK_SECONDS = 0.05
@@ -16,7 +16,7 @@ LOOK_SECONDS = 0.05
 
 def make(store: Store, folder: Path, progress: Progress = lambda done, total: None) -> Backup:
     """Back up `store` into `folder`, which must be absent or empty. Raises OSError and ReplyError."""
-    folder.mkdir(0o700, parents=True, exist_ok=True)
+    durable.make_directory(folder)
     if not directories.is_empty(folder):
         raise FileExistsError(
             errno.EEXIST, "the directory is not empty; use a new directory for each backup", str(folder)
@@ -37,7 +37,6 @@ def make(store: Store, folder: Path, progress: Progress = lambda done, total: No
 
     for number, (prefix, kind) in enumerate(available.kinds(store).items()):
         backup.spaces.append(available.save(store, prefix, kind, folder / f"{number}.resp", written))
-    sync(folder)
     write_list(folder, backup)
     return verify(folder)
 
@@ -75,9 +74,7 @@ def _copy(store: Store, slot: int, folder: Path, progress: _Share) -> Group:
 
 def _read(connection: Connection, file: Path, group: Group, progress: _Share) -> None:
     done = 0
-    file.touch(0o600)
-    with file.open("wb") as writer:
+    with durable.replacing(file) as writer:
         while done < group.bytes:
             done += writer.write(connection.ask("BACKUP", "READ", done, PART))
             progress(group, done)
-    sync(file)

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from fastcore import directories
+from fastcore import directories, durable
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.cluster.messages import Word
 from fastcore_services.kv.cluster.placement import found
@@ -80,6 +80,6 @@ def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int
     homes = {directory: replace(node, home=record.new_home()) for directory, node in nodes.items()}
     cluster, cluster_id = found(list(homes.values()), groups=groups, replicas=replicas), new_cluster_id()
     for directory, node in homes.items():
-        directory.mkdir(0o700, parents=True, exist_ok=True)
+        durable.make_directory(directory)
         record.save(directory, record.Record(node.id, node.home, cluster=cluster, cluster_id=cluster_id))
     return cluster_id

@@ -1,7 +1,6 @@
 """The file `cluster.json` in a data directory: the node's identity, its cluster ID and the latest cluster metadata."""
 
 import errno
-import os
 import re
 import secrets
 from pathlib import Path
@@ -9,7 +8,7 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from fastcore import directories
+from fastcore import directories, durable
 from fastcore_services.kv.cluster.state import Cluster, EntryId, NodeId
 
 NAME = "cluster.json"
@@ -96,28 +95,17 @@ def new_node_id() -> int:
 def begin(folder: Path, node: int) -> Record:
     """Create the record of a new directory. If `node` is 0, the node gets a random ID."""
     record = Record(node or new_node_id(), new_home())
-    folder.mkdir(0o700, parents=True, exist_ok=True)
+    durable.make_directory(folder)
     save(folder, record)
     return record
 
 
 def save_with_new_node_id(folder: Path, record: Record) -> None:
     """Save the record of a node that has never joined a cluster, and let the C server reopen it under the new ID."""
-    (folder / SERVER_ID_FILE).unlink(missing_ok=True)
+    durable.remove(folder / SERVER_ID_FILE)
     save(folder, record)
 
 
 def save(folder: Path, record: Record) -> None:
-    """All of it or nothing, on the disk. Blocks for that. Raises OSError."""
-    new = folder / f"{NAME}.new"
-    new.touch(0o600)
-    with new.open("wb") as file:
-        file.write(msgspec.json.encode(record))
-        file.flush()
-        os.fsync(file.fileno())
-    new.replace(folder / NAME)
-    directory = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    """Replace the record atomically, and block until it is on disk. Raises OSError."""
+    durable.write(folder / NAME, msgspec.json.encode(record))

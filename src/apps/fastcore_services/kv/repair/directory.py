@@ -15,9 +15,8 @@ import shutil
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from fastcore import directories
+from fastcore import directories, durable
 from fastcore.disk import Disk
-from fastcore_services.kv.backups.folder import sync
 from fastcore_services.kv.cluster import record
 
 STAGING, PENDING, MANIFEST = "repair.staging", "repair.pending", "manifest.json"
@@ -86,7 +85,7 @@ def locked(path: Path, create: bool) -> Iterator[None]:
 def staging(path: Path) -> Iterator[Path]:
     """Provide an empty directory for new files, and remove it unless `commit` has been called."""
     shutil.rmtree(path / STAGING, ignore_errors=True)
-    (path / STAGING).mkdir(0o700)
+    (path / STAGING).mkdir(0o700)  # Not durable: it is discarded unless `commit` syncs it.
     try:
         yield path / STAGING
     finally:
@@ -96,12 +95,10 @@ def staging(path: Path) -> Iterator[Path]:
 def commit(path: Path, replaced: Iterable[str]) -> Path:
     """Replace the files named in `replaced` with the staged ones, and return the backup directory."""
     backup = next(name for number in itertools.count(1) if not (path / (name := f"{BACKUP}{number}")).exists())
-    (path / STAGING / MANIFEST).write_text(json.dumps({"backup": backup, "replaced": list(replaced)}))
-    for file in (path / STAGING).iterdir():
-        sync(file)
-    sync(path / STAGING)
-    (path / STAGING).rename(path / PENDING)
-    sync(path)
+    for file in (path / STAGING).rglob("*"):
+        durable.sync(file)
+    durable.write(path / STAGING / MANIFEST, json.dumps({"backup": backup, "replaced": list(replaced)}).encode())
+    durable.rename(path / STAGING, path / PENDING)
     complete(path)
     return path / backup
 
@@ -118,10 +115,9 @@ def complete(path: Path) -> None:
                 (path / name).unlink(missing_ok=True)
             elif not (backup / name).exists():
                 (path / name).rename(backup / name)
-        sync(backup)
-        sync(path)
-        (pending / MANIFEST).unlink()
-        sync(pending)
+        durable.sync(backup)
+        durable.sync(path)
+        durable.remove(pending / MANIFEST)
     for file in list(pending.iterdir()):
         file.rename(path / file.name)
     if os.geteuid() == 0:  # The node may run as another user.
@@ -129,6 +125,6 @@ def complete(path: Path) -> None:
         files = [path / name for name in (*data_files(path), LOCK)]
         for file in [*files, *path.glob(LEADERLESS), *(path / LEADERLESS).rglob("*")]:
             os.chown(file, owner.st_uid, owner.st_gid, follow_symlinks=False)
-    sync(path)
+    durable.sync(path)
     pending.rmdir()
-    sync(path)
+    durable.sync(path)

@@ -50,7 +50,8 @@ def rebuild(sources: Sequence[Diagnosis], staged: Path, keep_horizons: bool = Tr
     with contextlib.ExitStack() as stack:
         replicas = []
         for number, source in enumerate(sources):
-            copy = shutil.copytree(source.path / LEADERLESS, staged / f"source-{number}")  # Opening a store changes it.
+            # Not durable: a scratch copy, because opening a store changes it.
+            copy = shutil.copytree(source.path / LEADERLESS, staged / f"source-{number}")
             stack.callback(shutil.rmtree, copy)
             if source.leaderless_damaged:
                 storecheck.repair(copy)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from fastcore import durable
 from fastcore.kvserver import Replay, create_log
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.cluster.bootstrap import new_cluster_id
@@ -206,7 +207,7 @@ def _rebuild_standalone(found: Diagnosis, truncate: bool) -> Plan:
         end = create_log(staged, (max(found.log.beyond, source.position) + 8) // 8 * 8)
         if replay(source, found.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
             raise RepairError("another entry failed on the second replay; run the repair again")
-        (staged / record.SERVER_ID_FILE).write_bytes(found.node_name or secrets.token_hex(20).encode())
+        durable.write(staged / record.SERVER_ID_FILE, found.node_name or secrets.token_hex(20).encode())
         leaderless.rebuild(_leaderless_sources(found), staged)
 
     return Plan([*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."], _replaced_files(found), stage)
@@ -240,7 +241,7 @@ def _rebuild_groups(
             if replay(origin.sources[number], found.timeout, skip, save).unappliable:
                 raise RepairError("another entry failed on the second replay; run the repair again")
         create_log(staged, 0)
-        (staged / record.SERVER_ID_FILE).write_text(f"{identity.node:040x}")
+        durable.write(staged / record.SERVER_ID_FILE, b"%040x" % identity.node)
         record.save(staged, replace(identity, unappliable=()))
         leaderless.rebuild(sources, staged)
 

@@ -1,0 +1,257 @@
+"""Config files, secrets, backups and Yjs documents survive a power cut once their command or request has succeeded.
+
+Each test cuts the power right after the write that it is about, because a later sync would commit the whole journal.
+"""
+
+import base64
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from fastcore import lsm
+from tests.support.ports import free_ports
+from tests.support.power import FILE_SYSTEMS, PowerDisk
+from tests.support.realtime.process import RealtimeProcess
+from tests.support.realtime.yjs_updates import Typist, text_of
+from tests.support.service_process import ServiceProcess
+from tests.support.waiting import SECONDS, eventually
+
+pytestmark = pytest.mark.full
+
+FASTCORE = [sys.executable, "-m", "fastcore_services.cli"]
+SMALL_KV = {"FASTCORE_KV_LIMITS": "{request: 1MB, segment: 4MB}", "FASTCORE_KV_GROUPS": "1"}
+ONLY_XFS = pytest.mark.parametrize("disk", ["xfs"], indirect=True)  # It loses more than ext4.
+EDITOR_UPDATE = """
+import os, sys, gevent
+from fastcore_services.realtime.collab.document_cache import DocumentCache
+from fastcore_services.realtime.config_collab import Collab
+
+cache, fdatasync = DocumentCache(Collab(folder=sys.argv[1]), lambda room, update: None), os.fdatasync
+os.fdatasync = lambda fd: (fdatasync(fd), print("synced", flush=True))
+cache.write("room", bytes.fromhex(sys.argv[2]))
+gevent.sleep(60)
+"""
+
+
+@pytest.fixture(params=FILE_SYSTEMS)
+def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[PowerDisk]:
+    with PowerDisk(tmp_path, request.param) as made:
+        yield made
+
+
+@pytest.fixture
+def cleanup(disk: PowerDisk) -> Iterator[contextlib.ExitStack]:
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
+def cut_power(disk: PowerDisk, *services: ServiceProcess) -> None:
+    disk.cut()
+    for service in services:
+        service.kill()
+    disk.restore()
+
+
+def run(*words: object) -> None:
+    result = subprocess.run([*FASTCORE, *map(str, words)], capture_output=True, text=True, timeout=SECONDS)
+    assert result.returncode == 0, result.stderr
+
+
+class Node(ServiceProcess):
+    """A node that `kv init` or `kv join` has prepared. It is not started."""
+
+    def __init__(self, directory: Path, *command: object):
+        self.port, control, self.peer = ports = free_ports(3)
+        script = f"from fastcore_services import cli; from fastcore_services.commands import kv_setup; kv_setup.PORTS = {tuple(ports)}; exit(cli.main())"
+        words = [sys.executable, "-c", script, "kv", *map(str, command), "--dir", str(directory)]
+        subprocess.run(words, check=True, env=os.environ | SMALL_KV, timeout=SECONDS)
+        super().__init__("kv", directory / "kv.yaml", control, SMALL_KV, start=False)
+
+    def execute(self, *command: str) -> object:
+        with redis.Redis(port=self.port, socket_timeout=SECONDS) as client:
+            return client.execute_command(*command)
+
+
+def test_initialized_and_joined_kv_nodes_and_their_backup_survive(
+    disk: PowerDisk, cleanup: contextlib.ExitStack
+) -> None:
+    first = Node(disk.path / "srv/kv/first", "init")
+    cut_power(disk)
+    assert "data:" in first.file.read_text()
+    first.start()
+    cleanup.callback(first.kill)
+    first.execute("SET", "a", "1")
+    second = Node(disk.path / "other/second", "join", f"127.0.0.1:{first.peer}", "--secrets", first.file.parent)
+    cut_power(disk, first)
+    assert "join:" in second.file.read_text()
+    first.start()
+    assert first.execute("GET", "a") == b"1"
+    run("kv", "backup", disk.path / "backups/today/first", "--port", first.port)
+    cut_power(disk, first)
+    assert json.loads((disk.path / "backups/today/first/backup.json").read_text())["groups"][0]["keys"] == 1
+    first.start()
+    second.start()
+    cleanup.callback(second.kill)
+    eventually(lambda: len(first.get("/cluster")["nodes"]) == 2, "the second node has joined")
+
+
+def test_store_backup_and_restore_survive(disk: PowerDisk, tmp_path: Path) -> None:
+    with lsm.Store(tmp_path / "store", segment_bytes=1 << 20) as store:
+        store.put(b"key", b"value")
+        store.backup(disk.path / "backups")
+    cut_power(disk)
+    run("store", "restore", disk.path / "backups", disk.path / "new/parent/store")
+    cut_power(disk)
+    with lsm.Store(disk.path / "new/parent/store", create_if_missing=False, segment_bytes=1 << 20) as store:
+        assert store.get(b"key") == b"value"
+
+
+@ONLY_XFS
+def test_secrets_and_settings_of_up_survive(disk: PowerDisk) -> None:
+    """Only the files are written here, because `fastcore up` itself competes for the default ports."""
+    script = """
+import sys, pathlib
+from fastcore_services.commands.up_files import Files
+files = Files(pathlib.Path(sys.argv[1]))
+with files.lock():
+    files.realtime("127.0.0.1:1", "127.0.0.1:2")
+"""
+    var = disk.path / "new/var"
+    subprocess.run([sys.executable, "-c", script, var], check=True)
+    secrets = {file: file.read_text() for file in var.glob("*.secret")}
+    cut_power(disk)
+    run("check", "--service", "realtime", "-c", var / "realtime.yaml")
+    subprocess.run([sys.executable, "-c", script, var], check=True)
+    assert len(secrets) == 2 and {file: file.read_text() for file in secrets} == secrets
+
+
+class Gateway(ServiceProcess):
+    token = "the control token"
+
+    def __init__(self, directory: Path, settings: str):
+        self.port, control = free_ports(2)
+        (directory / "secret").write_text("a secret of thirty-two characters")
+        self.open_route = f"""
+listen: ['127.0.0.1:{self.port}']
+control: '127.0.0.1:{control}'
+control_token: {self.token}
+workers: 1
+{settings}
+auth:
+  revocations: {directory}/revoked
+  providers:
+    login: {{jwt: {{issuer: [tests], audience: [api], keys: [{{alg: HS256, file: {directory}/secret}}]}}}}
+upstreams: {{app: {{targets: ['127.0.0.1:{control}']}}}}
+routes:
+  - path: /
+    upstream: app
+"""
+        (directory / "gateway.yaml").write_text(self.open_route)
+        super().__init__("gateway", directory / "gateway.yaml", control, start=False)
+
+    def protect_route(self) -> None:
+        headers = {"Content-Type": "application/yaml", **self._authorization()}
+        text = (self.open_route + "    auth: login\n").encode()
+        request = urllib.request.Request(f"http://127.0.0.1:{self.control}/config", text, headers, method="PUT")
+        urllib.request.urlopen(request, timeout=SECONDS).close()  # noqa: S310
+
+    def status(self) -> int:
+        try:
+            with urllib.request.urlopen(f"http://127.0.0.1:{self.port}/livez", timeout=SECONDS) as response:
+                return int(response.status)
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code
+
+
+def start_gateway(disk: PowerDisk, cleanup: contextlib.ExitStack, settings: str = "") -> Gateway:
+    gateway = Gateway(disk.path, settings)
+    disk.sync()
+    gateway.start()
+    cleanup.callback(gateway.kill)
+    return gateway
+
+
+def test_route_protected_by_put_config_stays_protected(disk: PowerDisk, cleanup: contextlib.ExitStack) -> None:
+    gateway = start_gateway(disk, cleanup)
+    assert gateway.status() != 401
+    gateway.protect_route()
+    cut_power(disk, gateway)
+    gateway.start()
+    assert gateway.status() == 401
+
+
+@ONLY_XFS
+def test_unsynced_edit_survives_once_the_gateway_has_applied_it(disk: PowerDisk, cleanup: contextlib.ExitStack) -> None:
+    gateway = start_gateway(disk, cleanup)
+    (disk.path / "edited").write_text(gateway.open_route + "    auth: login\n")
+    (disk.path / "edited").replace(gateway.file)
+    eventually(lambda: gateway.status() == 401, "the edit is active")
+    cut_power(disk, gateway)
+    assert "auth: login" in gateway.file.read_text()
+
+
+@ONLY_XFS
+def test_gateway_history_revocations_and_rotated_audit_log_survive(
+    disk: PowerDisk, cleanup: contextlib.ExitStack
+) -> None:
+    audit = disk.path / "audit.log"
+    gateway = start_gateway(disk, cleanup, f"audit_log: {audit}\nreload: {{directory: {disk.path}/state/history}}")
+    gateway.protect_route()
+    audit.rename(disk.path / "audit.log.1")
+    gateway.post("/tokens/revoke", {"provider": "login", "sub": "mallory"})
+    cut_power(disk, gateway)
+    assert json.loads(audit.read_text())["path"] == "/tokens/revoke"
+    assert json.loads((disk.path / "revoked").read_text())["mark"]
+    gateway.start()
+    assert gateway.status() == 401
+    gateway.post("/config/rollback", {"number": 1})
+    assert gateway.status() != 401
+
+
+def start_realtime(disk: PowerDisk, cleanup: contextlib.ExitStack, directory: Path) -> RealtimeProcess:
+    server = RealtimeProcess(directory, f"collab: {{folder: {disk.path}/new/documents}}", workers=1)
+    cleanup.callback(server.kill)
+    return server
+
+
+def read_document(server: RealtimeProcess, room: str) -> str:
+    return text_of(base64.b64decode(server.api("collab_read", room=room)["update"]))
+
+
+def test_backend_write_and_removal_of_a_document_survive(
+    disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    server = start_realtime(disk, cleanup, tmp_path)
+    server.api("collab_write", room="room", update=base64.b64encode(Typist().write("hello")).decode())
+    cut_power(disk, server)
+    server.start()
+    assert read_document(server, "room") == "hello"
+    server.api("collab_remove", room="room")
+    cut_power(disk, server)
+    server.start()
+    assert read_document(server, "room") == ""
+
+
+@ONLY_XFS
+def test_update_of_an_idle_document_is_synced_in_the_background(
+    disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    command = [sys.executable, "-c", EDITOR_UPDATE, str(disk.path / "new/documents"), Typist().write("typed").hex()]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as worker:
+        try:
+            assert worker.stdout is not None and worker.stdout.readline() == b"synced\n"
+            disk.cut()
+        finally:
+            worker.kill()
+    disk.restore()
+    assert read_document(start_realtime(disk, cleanup, tmp_path), "room") == "typed"
