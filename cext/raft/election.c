@@ -5,12 +5,30 @@
 
 enum { NO_ANSWER, YES, NO };
 
-void set_election_time(fc_raft *r)
+uint32_t vote_delay(const fc_raft *r)
 {
-    r->election_at = r->time + r->o.election_ms + fc_hash_next(&r->chance) % r->o.election_ms;
+    return r->promise_ms && !FC_UNSAFE(FC_UNSAFE_RAFT_OWN_TIMEOUT) ? r->promise_ms : r->o.election_ms;
 }
 
-bool heeds_leader(const fc_raft *r) { return r->role == FC_RAFT_LEADS || r->time < r->heard_at + r->o.election_ms; }
+uint32_t election_timeout(const fc_raft *r) { return vote_delay(r) > r->o.election_ms ? vote_delay(r) : r->o.election_ms; }
+
+/* A shorter promise may replace a longer one: a leader's timeout is constant during its term, and the leases of earlier
+ * terms ended before it was elected. */
+void adopt_promise(fc_raft *r, uint64_t ms)
+{
+    uint32_t promise_ms = ms < INT32_MAX ? (uint32_t)ms : INT32_MAX;
+    if (promise_ms == r->promise_ms)
+        return;
+    r->promise_ms = promise_ms;
+    note_new_term(r);
+}
+
+void set_election_time(fc_raft *r)
+{
+    r->election_at = r->time + election_timeout(r) + fc_hash_next(&r->chance) % r->o.election_ms;
+}
+
+bool heeds_leader(const fc_raft *r) { return r->role == FC_RAFT_LEADS || r->time < r->heard_at + vote_delay(r); }
 
 static uint64_t said_yes(const progress *p) { return p->vote == YES; }
 static uint64_t said_no(const progress *p) { return p->vote != NO; }
@@ -104,7 +122,9 @@ void on_ask(fc_raft *r, const fc_raft_message *m)
     bool supposed = m->kind == FC_RAFT_PRE_VOTE;
     bool free_to = supposed ? m->term > r->term
                             : r->vote == m->from || (!r->vote && !r->leader) || FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_TWICE);
-    bool grants = free_to && is_as_new(r, m) && !r->recovers;
+    /* heed_term checks the promise only for a later term, but any other message may have advanced the term already. */
+    bool promised = !m->forced && r->vote != m->from && heeds_leader(r) && !FC_UNSAFE(FC_UNSAFE_RAFT_LEADER_UNHEEDED);
+    bool grants = free_to && !promised && is_as_new(r, m) && !r->recovers;
     if (grants && !supposed) {
         if (r->vote != m->from) {
             r->vote = m->from;

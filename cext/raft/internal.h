@@ -69,6 +69,7 @@ typedef struct progress {
     uint64_t commit_told;
     uint64_t round;    /* the last one he answered */
     uint64_t heard_at; /* r->time */
+    uint64_t lease_until; /* By the leader's now_ms, the follower withholds its vote until then. */
     uint32_t vote;     /* of this election: 0 none yet, 1 yes, 2 no */
     uint8_t flow;
     bool waits;        /* for his answer, before more is said */
@@ -99,11 +100,12 @@ struct fc_raft {
     uint64_t time;     /* counts no more than a heartbeat for a gap in it: after a pause others are heard first */
     uint64_t election_at, heartbeat_at;
     uint64_t heard_at; /* from a leader; also our start */
+    uint32_t promise_ms; /* See fc_raft_state. */
     uint64_t chance;
 
     /* saving */
     uint64_t changes;      /* number of the last one */
-    uint64_t term_changed; /* the last one of term or vote */
+    uint64_t term_changed; /* the last one of term, vote or promise_ms */
     uint64_t waited_for;   /* the last one that somebody waits to be flushed */
     uint64_t given, written, saved;
     uint64_t unsaved_from; /* first index that no save has */
@@ -171,6 +173,12 @@ void campaign(fc_raft *r, bool forced);
 void set_election_time(fc_raft *r);
 void on_ask(fc_raft *r, const fc_raft_message *m);
 void on_vote_answer(fc_raft *r, const fc_raft_message *m);
+/* Return how long this member withholds its vote after heard_at. */
+uint32_t vote_delay(const fc_raft *r);
+/* Return how long this member waits for a leader before it may campaign. */
+uint32_t election_timeout(const fc_raft *r);
+/* Adopt the election timeout in a leader's heartbeat. Replies wait until it is saved. */
+void adopt_promise(fc_raft *r, uint64_t ms);
 bool heeds_leader(const fc_raft *r);
 bool may_lead(const fc_raft *r);
 
@@ -185,6 +193,12 @@ void on_heartbeat_answer(fc_raft *r, const fc_raft_message *m);
 void begin_round(fc_raft *r);
 /* Values of all members, in their order; our own is given. */
 uint64_t agreed_of(const fc_raft *r, uint64_t (*value)(const progress *p), uint64_t own);
+
+/* --- reads.c */
+#define ROUND_SHIFT 16 /* A round's number is its start time, followed by a counter within that millisecond. */
+
+/* Record the promise in a follower's heartbeat response. */
+void extend_lease(progress *p, const fc_raft_message *m);
 
 /* --- handover.c */
 /* Goes on with it, at the end of a turn. */

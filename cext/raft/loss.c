@@ -63,7 +63,8 @@ void tick_loss(fc_raft *r)
 {
     if (r->time >= r->quick_at + SETTLE_MS)
         fc_raft_settle(r);
-    if (r->recovers && (is_alone(r) || r->time >= r->heard_at + r->o.patience_ms))
+    uint64_t patience_ms = r->o.patience_ms ? r->o.patience_ms : 10ull * election_timeout(r);
+    if (r->recovers && (is_alone(r) || r->time >= r->heard_at + patience_ms))
         go_on(r);
 }
 

@@ -16,7 +16,6 @@ static void set_defaults(fc_raft_options *o)
     o->inflight_max = o->inflight_max ? o->inflight_max : 65536;
     o->inflight_bytes = o->inflight_bytes ? o->inflight_bytes : 16 << 20;
     o->uncommitted_max = o->uncommitted_max ? o->uncommitted_max : 64 << 20;
-    o->patience_ms = o->patience_ms ? o->patience_ms : 10 * o->election_ms;
 }
 
 static bool add_era(fc_raft *r, uint64_t since, const fc_raft_members *members)
@@ -57,7 +56,8 @@ fc_raft *fc_raft_new(const fc_raft_options *options, const fc_raft_state *state,
     r->unsaved_from = base + 1;
     r->chance = fc_hash_mix(r->o.seed ^ r->o.id);
     r->now_ms = now_ms;
-    r->time = r->o.election_ms; /* so that 0 is long ago */
+    r->promise_ms = FC_UNSAFE(FC_UNSAFE_RAFT_PROMISE_FORGOTTEN) ? r->o.election_ms : state->promise_ms;
+    r->time = election_timeout(r); /* so that 0 is long ago */
     r->heard_at = FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_AT_START) ? 0 : r->time;
     if (base != state->base) /* it must be saved once */
         note_new_term(r);
@@ -220,7 +220,7 @@ bool fc_raft_to_save(fc_raft *r, fc_raft_save *save)
         .number = r->changes,
         .state = {.term = r->term, .vote = r->vote, .commit = r->commit, .base = r->log.base,
                   .base_term = r->log.base_term, .members = r->eras[0].members, .boot = r->boot,
-                  .losses = r->losses, .recovers = r->recovers},
+                  .losses = r->losses, .recovers = r->recovers, .promise_ms = r->promise_ms},
         .first = r->unsaved_from,
         .last = last,
         .waits = r->waited_for > r->given};
@@ -403,6 +403,8 @@ int fc_raft_step(fc_raft *r, uint64_t now_ms, const fc_raft_message *m)
     if (leads) {
         if (r->role != FC_RAFT_FOLLOWS || r->leader != m->from)
             become_follower(r, r->term, m->from);
+        if (m->kind == FC_RAFT_HEARTBEAT)
+            adopt_promise(r, m->index);
         r->heard_at = r->time;
         set_election_time(r);
     }

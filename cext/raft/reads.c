@@ -1,4 +1,4 @@
-/* Reads that are never from the past. */
+/* Linearizable reads: ReadIndex and leader leases (Raft thesis, section 6.4). */
 #include "fc/unsafe.h"
 #include "internal.h"
 
@@ -24,11 +24,20 @@ int fc_raft_readable(const fc_raft *r, const fc_raft_ticket *ticket)
     return r->round >= ticket->round && agreed_of(r, round_of, r->round) >= ticket->round && r->commit >= ticket->index;
 }
 
+/* The promise began after the round did. A tenth of it is the allowance for clock drift. */
+void extend_lease(progress *p, const fc_raft_message *m)
+{
+    uint64_t until = (m->round >> ROUND_SHIFT) + m->index - m->index / 10;
+    if (m->index && until > p->lease_until)
+        p->lease_until = until;
+}
+
+static uint64_t lease_of(const progress *p) { return p->lease_until; }
+
 bool fc_raft_has_lease(const fc_raft *r, uint64_t now_ms)
 {
     if (!r->o.lease || r->role != FC_RAFT_LEADS || r->commit < r->first_of_term ||
         (r->handed && !FC_UNSAFE(FC_UNSAFE_RAFT_LEASE_AFTER_HANDING)))
         return false;
-    uint64_t began = agreed_of(r, round_of, r->now_ms << 16) >> 16;
-    return now_ms < began + r->o.election_ms - r->o.election_ms / 10;
+    return now_ms < agreed_of(r, lease_of, UINT64_MAX);
 }

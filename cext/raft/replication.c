@@ -2,8 +2,6 @@
 #include "fc/unsafe.h"
 #include "internal.h"
 
-#define ROUND_SHIFT 16 /* a round's number is when it began, and which one of that millisecond */
-
 /* --- what a leader knows of the others ---------------------------------------------------------------------------- */
 
 progress *peer_of(fc_raft *r, uint64_t id)
@@ -52,6 +50,7 @@ void lead(fc_raft *r)
 {
     r->role = FC_RAFT_LEADS;
     r->leader = r->o.id;
+    r->promise_ms = r->o.election_ms;
     r->peers_len = 0;
     sync_peers(r);
     r->handing_to = 0;
@@ -133,7 +132,7 @@ static void beat(fc_raft *r, progress *p, uint64_t round)
     p->commit_told = p->match < r->commit ? p->match : r->commit;
     say(r,
         (fc_raft_message){.kind = FC_RAFT_HEARTBEAT, .to = p->id, .round = round, .commit = p->commit_told,
-                          .hint = p->losses, .refused = !is_whole(p)},
+                          .index = r->o.election_ms, .hint = p->losses, .refused = !is_whole(p)},
         0);
 }
 
@@ -300,7 +299,8 @@ void on_heartbeat(fc_raft *r, const fc_raft_message *m)
     on_whole(r, m);
     if (!m->round)
         return;
-    say(r, (fc_raft_message){.kind = FC_RAFT_HEARTBEAT_ANSWER, .to = m->from, .round = m->round}, r->term_changed);
+    say(r, (fc_raft_message){.kind = FC_RAFT_HEARTBEAT_ANSWER, .to = m->from, .round = m->round, .index = r->promise_ms},
+        r->term_changed);
 }
 
 /* --- answers ------------------------------------------------------------------------------------------------------ */
@@ -358,6 +358,7 @@ void on_heartbeat_answer(fc_raft *r, const fc_raft_message *m)
 {
     progress *p = peer_of(r, m->from);
     note_round(p, m->round);
+    extend_lease(p, m);
     p->waits = false;
     p->asks_again = p->flow == STREAMS && p->match + 1 < p->next;
 }

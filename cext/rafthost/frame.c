@@ -1,4 +1,5 @@
 /* What connections carry, and who in here hears it. */
+#include "fc/clock.h"
 #include "fc/crc32c.h"
 #include "fc/varint.h"
 #include "internal.h"
@@ -70,6 +71,8 @@ static bool on_messages(peer *p, fc_slice content)
 {
     host *h = p->h;
     uint64_t of[2]; /* group, length */
+    /* The loop's cached time may be older than these messages, which would shorten a promise to the leader. */
+    uint64_t now_ms = fc_monotonic_ns() / FC_NS_PER_MS;
     while (content.n) {
         fc_raft_message m;
         if (!frame_numbers(&content, of, 2) || of[1] > content.n ||
@@ -83,7 +86,7 @@ static bool on_messages(peer *p, fc_slice content)
         h->stats.messages_in++;
         if (!g || g->silent || m.kind == FC_RAFT_SNAPSHOT || group_excludes(g, p->id))
             continue;
-        if (fc_raft_step(g->r, now_of(h), &m) == FC_RAFT_EFORMAT)
+        if (fc_raft_step(g->r, now_ms, &m) == FC_RAFT_EFORMAT)
             return false;
         group_busy(g);
     }

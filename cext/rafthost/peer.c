@@ -9,6 +9,7 @@
 
 #define FRAME_BYTES (256u << 10) /* of messages; then another begins */
 #define PAUSE_MS 20u             /* before the second attempt; twice as long before each next */
+#define KEEPALIVE_MS 200u
 #define OUT_KEPT (64u << 10)
 
 /* --- connecting --------------------------------------------------------------------------------------------------- */
@@ -176,13 +177,14 @@ void peer_flush(peer *p)
         link_close(l); /* half a frame may be queued */
 }
 
-/* A connection without a word for long is closed by who waits: so there is always one. */
+/* The peer closes a connection that is silent for three of its own election timeouts, which may be shorter than this
+ * node's. The keepalive interval is therefore a constant. */
 void peer_tick(peer *p)
 {
     host *h = p->h;
     if (!p->stands)
         return;
-    if (now_of(h) >= p->link->said_ms + h->o.election_ms)
+    if (now_of(h) >= p->link->said_ms + KEEPALIVE_MS)
         peer_write(p, FRAME_MESSAGES, NULL, 0, (fc_slice){0});
     copy_tick(p);
 }

@@ -1,6 +1,6 @@
 /* raft_world.h - members of a group (fc/raft.h) in a world that is decided by a seed: a network that loses, doubles,
- * delays and cuts, disks that are slow and forget what they had not finished, clocks that differ, processes that pause
- * and die, machines that lose power.
+ * delays and cuts, disks that are slow and forget what they had not finished, clocks and timeouts that differ,
+ * processes that pause and die, machines that lose power.
  * After each event the world looks whether anything is wrong (`wrong` says what), by what only an onlooker can know:
  *
  *   one leader a term; what is applied at an index is the same everywhere, for ever; what a client was told is written
@@ -140,6 +140,11 @@ static world *world_new(uint64_t seed)
     w->chaos_ms = 30 + (uint32_t)pick(w, 400);
     w->likes = (uint32_t)pick(w, 2048);
     w->plots = happens(w, 150);
+    w->mixed_timeouts = seed % 8 == 4;
+    if (w->mixed_timeouts) {
+        w->election_ms = 1200;
+        w->plots = happens(w, 500);
+    }
     fc_raft_members members = {.len = happens(w, 50) ? 1 : 3 + 2 * (uint32_t)pick(w, 2)};
     for (uint32_t i = 0; i < members.len; i++)
         members.all[i] = (fc_raft_member){i + 1, FC_RAFT_VOTER};
@@ -153,6 +158,7 @@ static world *world_new(uint64_t seed)
     for (uint32_t id = 1; id <= NODES; id++) {
         node *n = &w->nodes[id];
         n->disk = calloc(1, sizeof *n->disk);
+        n->disk->state.promise_ms = w->mixed_timeouts ? 0 : w->election_ms;
         n->boot = 2;
         n->clock_rate = 960 + (uint32_t)pick(w, 80);
         n->disk_ms = happens(w, 150) ? 400 : 6;

@@ -196,6 +196,10 @@ static void start(world *w, uint32_t id)
                          .boot = w->quick ? n->boot : 0,
                          .patience_ms = w->loses_power == MANY ? 1500 : UINT32_MAX,
                          .seed = fc_hash_next(&w->chance)};
+    if (w->mixed_timeouts) { /* The longest heartbeat interval exceeds the shortest election timeout. */
+        o.election_ms = (uint32_t[]){150, 300, w->election_ms}[pick(w, 3)];
+        o.heartbeat_ms = o.election_ms == w->election_ms ? 200 : 50;
+    }
     n->life++;
     n->r = fc_raft_new(&o, &d->state, clock_of(w, id));
     n->effects = d->copy.effects;

@@ -104,6 +104,7 @@ typedef struct world {
     uint64_t truce_until; /* a plot needs quiet */
     bool kills_leaders; /* soon after they are elected */
     bool hurries;       /* wants other members again and again, while the last change is under way */
+    bool mixed_timeouts; /* Each start of a node picks new timeouts; election_ms is the longest. */
     uint32_t dead_ms;   /* at most */
     power loses_power;
     uint32_t voters;    /* at the beginning */

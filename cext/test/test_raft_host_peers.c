@@ -108,6 +108,21 @@ static int pretend(const char *secret, handshake *shake)
     return fd;
 }
 
+/* The peer's timeout may be much shorter than this node's, which is longer than the test waits. */
+static void keepalives_do_not_depend_on_the_election_timeout(void)
+{
+    fc_raft_host_options usual = host_options;
+    host_options.election_ms = 3600 * 1000;
+    begin(1, 1);
+    handshake shake;
+    char text[PROOF + FRAME_HEAD];
+    int fd = pretend(host_options.secret, &shake);
+    CHECK(hear(fd, text, sizeof text));
+    close(fd);
+    host_options = usual;
+    end();
+}
+
 static void strangers_learn_nothing(void)
 {
     begin(1, 1);
@@ -389,6 +404,7 @@ int main(void)
     another_secret_stays_outside();
     node_of_another_cluster_is_refused();
     excluded_member_neither_votes_nor_leads();
+    keepalives_do_not_depend_on_the_election_timeout();
     strangers_learn_nothing();
     garbage_ends_the_connection();
     nodes_talk_by_tls();

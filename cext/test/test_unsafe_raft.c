@@ -41,6 +41,8 @@ static const struct {
     {"not counting what was there before a loss of power", 3},
     {"all that may be forgotten before a vote after a loss of power", 537},
     {"no heartbeat from before a loss of power", 26250},
+    {"withholding the vote for the leader's timeout", 44},
+    {"keeping that promise after a restart", 452},
 };
 _Static_assert(sizeof RULES / sizeof *RULES == FC_UNSAFE_RAFT_STEPS - FC_UNSAFE_STEPS, "a name for each");
 

@@ -53,6 +53,7 @@ cdef extern from "fc/raft.h" nogil:
         uint64_t boot
         uint64_t losses
         bint recovers
+        uint32_t promise_ms
     ctypedef struct fc_raft_options:
         uint64_t id
         uint32_t heartbeat_ms

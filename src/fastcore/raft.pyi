@@ -38,6 +38,7 @@ class State(NamedTuple):
     base: int
     base_term: int
     members: dict[int, int]
+    promise_ms: int = 0
 
 class Save(NamedTuple):
     number: int

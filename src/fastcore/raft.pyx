@@ -34,8 +34,9 @@ ROLES = ("follower", "follower", "candidate", "leader")
 Entry = namedtuple("Entry", ["index", "term", "kind", "data"])
 Entry.__doc__ = """One of the log. kind: 0 what was proposed; 1 a new leader's first, empty; 2 a change of members."""
 
-State = namedtuple("State", ["term", "vote", "commit", "base", "base_term", "members"])
-State.__doc__ = """What the disk must hold besides the entries behind `base`. members: role by id, as of `base`."""
+State = namedtuple("State", ["term", "vote", "commit", "base", "base_term", "members", "promise_ms"], defaults=[0])
+State.__doc__ = """What the disk must hold besides the entries behind `base`. members: role by id, as of `base`.
+promise_ms: how long the member must withhold its vote after a restart, because a leader's lease may depend on it."""
 
 Save = namedtuple("Save", ["number", "state", "first", "entries"])
 Save.__doc__ = """To be written: the log is `entries` from index `first` on, and what stood there is gone."""
@@ -96,7 +97,7 @@ cdef int members_from(object members, fc_raft_members *m) except -1:
 
 
 cdef state_to(const fc_raft_state *s):
-    return State(s.term, s.vote or None, s.commit, s.base, s.base_term, members_to(&s.members))
+    return State(s.term, s.vote or None, s.commit, s.base, s.base_term, members_to(&s.members), s.promise_ms)
 
 
 @cython.final
@@ -105,6 +106,7 @@ cdef class Member:
     member of a new group, and empty for who joins one. now: seconds of a clock that never goes back.
 
     heartbeat, election: seconds; without a leader's word for `election` to twice as long, another is elected.
+    Members may use different values: a follower waits at least for the leader's `election`.
     message_bytes: of entries in one message. inflight: how many entries, and bytes, are sent before an answer.
     uncommitted_bytes: beyond it, proposals are refused. lease: has_lease may say yes; trusts others' clocks to run at
     most a tenth faster.
@@ -127,7 +129,7 @@ cdef class Member:
         if state is None:
             state = State(0, None, 0, 0, 0, members or {})
         s.term, s.vote, s.commit = state.term, state.vote or 0, state.commit
-        s.base, s.base_term = state.base, state.base_term
+        s.base, s.base_term, s.promise_ms = state.base, state.base_term, state.promise_ms
         s.boot = s.losses = s.recovers = 0
         members_from(state.members, &s.members)
         self.r = fc_raft_new(&o, &s, self.clock(now))

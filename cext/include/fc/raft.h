@@ -19,8 +19,11 @@
  * the leader follows up with one of the new set. The latest that stands in a member's log counts, committed or not.
  *
  * Reads: the leader confirms that he is still the leader by a round of heartbeats begun after they arrived; one round
- * serves all reads of a turn. With `lease` a round that was answered counts for some time; that trusts the others'
- * clocks to run at most a tenth faster.
+ * serves all reads of a turn.
+ *
+ * Leases: members may have different timeouts, so each heartbeat carries the leader's election_ms. A follower saves that
+ * value, then promises in its reply not to vote or campaign for that long, even across a restart. With `lease`, the
+ * leader reads without a round while a quorum's promises last. This assumes that no clock runs more than 10% faster.
  *
  * Entries may count for a member as soon as his system has them (fc_raft_propose, unflushed): they survive the death of
  * every process, and the loss of power of a minority of machines. Who lost power may have forgotten what he had
@@ -32,7 +35,7 @@
  * Invariants
  *  1. Log indexes begin at 1. Entries up to `base` have been given up; their effect is in what the owner keeps.
  *  2. Nothing is answered that an earlier save does not hold, whatever the order in which later ones fail.
- *  3. A member never votes within election_ms of its start or of a leader's last word, but for one the leader wants.
+ *  3. A member never votes within promise_ms of its start or of a leader's last message, except in a leadership transfer.
  *  4. What is kept for others is bounded: uncommitted entries by uncommitted_max, messages by what the log holds.
  *
  * Thread safety: one owner. Memory: all of the log behind `base`.
@@ -94,6 +97,7 @@ typedef struct fc_raft_state {
     uint64_t boot;
     uint64_t losses; /* how often he may have forgotten some */
     bool recovers;
+    uint32_t promise_ms; /* The last leader's election_ms; 0 if unknown, in which case the member's own applies. */
 } fc_raft_state;
 
 typedef struct fc_raft_options {
@@ -106,7 +110,7 @@ typedef struct fc_raft_options {
     uint64_t uncommitted_max; /* bytes; 0: 64 MB */
     bool lease;
     uint64_t boot;        /* above 1, another one after each loss of power; 0: nothing counts before it is flushed */
-    uint32_t patience_ms; /* of who recovers and hears no leader; 0: ten times election_ms */
+    uint32_t patience_ms; /* of who recovers and hears no leader; 0: ten times election_ms or promise_ms, if longer */
     uint64_t seed;        /* of election timeouts */
 } fc_raft_options;
 
@@ -126,7 +130,9 @@ typedef enum fc_raft_message_kind {
 
 typedef struct fc_raft_message {
     uint64_t to, from, term;
-    uint64_t index, log_term; /* the entry before the first; the last that agrees; the candidate's last, answers too */
+    /* The entry before the first, the last matching entry, or the candidate's last entry (also in vote responses).
+     * In HEARTBEAT and HEARTBEAT_ANSWER, index is the requested and the granted promise_ms. Older versions send 0. */
+    uint64_t index, log_term;
     /* APPEND_ANSWER, refused: the last that may agree, and its term in log_term; above index: that is decided here.
      * HEARTBEAT, CAMPAIGN: how many losses of yours I know of; refused: you lack some that you may have forgotten. */
     uint64_t hint;

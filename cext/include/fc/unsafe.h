@@ -52,6 +52,8 @@ typedef enum fc_unsafe_step {
     FC_UNSAFE_RAFT_FORGOT_UNNOTICED,    /* a leader counts what a member had before he lost power */
     FC_UNSAFE_RAFT_WHOLE_TOO_EARLY,     /* before he has all that he may have acknowledged */
     FC_UNSAFE_RAFT_HEARD_BEFORE_LOSS,   /* a heartbeat commits what was here before a loss of power */
+    FC_UNSAFE_RAFT_OWN_TIMEOUT,         /* a follower withholds its vote for its own timeout, not for the leader's */
+    FC_UNSAFE_RAFT_PROMISE_FORGOTTEN,   /* the same, but only after a restart */
     FC_UNSAFE_RAFT_STEPS,
 } fc_unsafe_step;
 

@@ -109,6 +109,49 @@ def test_a_lease_ends_when_nobody_answers() -> None:
     assert not leader.has_lease(group.now + 1)
 
 
+def restart(group: Group, id: int, **options: float) -> None:
+    saves = group.saves[id]
+    entries = {entry.index: entry for save in saves for entry in save.entries}
+    group.members[id] = Member(id, now=group.now, state=saves[-1].state, entries=entries.values(), **options)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("heard_since", [0, 1], ids=["restart_during_the_lease", "restart_before_the_lease"])
+def test_followers_with_a_shorter_timeout_elect_no_leader_during_a_lease(heard_since: int) -> None:
+    group = Group(THREE, lease=True, election=2)
+    leader = group.leader()
+    for id in THREE.keys() - {leader.status().id}:
+        restart(group, id, heartbeat=0.05, election=0.2)
+    group.pass_time(heard_since)
+    group.away.add(leader.status().id)
+    assert leader.has_lease(group.now)
+    while leader.has_lease(group.now):
+        assert {member.status().term for member in group.members.values()} == {leader.status().term}
+        group.pass_time(0.05)
+    assert group.leader() is not leader
+
+
+def test_leader_stays_when_its_heartbeat_interval_exceeds_the_followers_timeout() -> None:
+    group = Group(THREE, heartbeat=0.8, election=2)
+    before = group.leader().status()
+    for id in THREE.keys() - {before.id}:
+        restart(group, id, heartbeat=0.05, election=0.2)
+    group.pass_time(10)
+    assert {member.status()[2:4] for member in group.members.values()} == {(before.term, before.id)}
+
+
+def test_follower_keeps_its_promise_after_another_message_has_advanced_its_term() -> None:
+    group = Group(THREE, lease=True)
+    status = group.leader().status()
+    follower, rival = THREE.keys() - {status.id}
+    refused_pre_vote, vote = 2 | 32, 3
+    for kind in refused_pre_vote, vote:
+        message = [kind, follower, rival, status.term + 1, status.last, status.term, 0, 0, 0, 0]
+        group.members[follower].step(group.now, bytes(message))
+    save = group.members[follower].to_save()
+    assert save is not None
+    assert (save.state.term, save.state.vote) == (status.term + 1, None)
+
+
 def test_members_change_and_newcomers_get_a_copy() -> None:
     group = Group(THREE, ids=5)
     leader = group.leader()

@@ -59,7 +59,8 @@ class Timeouts(Section):
     """The most that a sync of the disk waits for the clients whom the last one has answered, so that all share it;
     never longer than that one took, and not for a client who writes alone. 0: it begins at once."""
     election: Annotated[Duration, Field(ge=200, le=60_000)] = 750
-    """In a cluster: without a word of the leader for so long, to twice as long, the others choose another."""
+    """In a cluster: followers start an election after one to two times this long without a message from the leader.
+    Nodes may differ: a follower waits at least for its leader's value, which also sets the length of the lease."""
     stall: Annotated[Duration, Field(ge=10, le=60_000)] = 250
     """In a cluster: a node that waits for its disk or its processor for so long has others lead for a while. More where
     all nodes do now and then: each change of leaders ends blocking commands, and sends clients elsewhere."""
