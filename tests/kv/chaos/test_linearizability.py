@@ -59,4 +59,5 @@ def test_history_is_linearizable(seed: int, runs: dict[str, Run], request: pytes
         verdict = result.result()
         assert verdict.problems == []
         assert verdict.operations > 100
+        assert verdict.lease_reads > 10
     print(f"seed {seed}: {', '.join(rounds_of(seed))}: {verdict}")

@@ -41,6 +41,7 @@ HEALED_WITHIN = 15.0
 
 class Verdict(msgspec.Struct):
     operations: int
+    lease_reads: int
     unknown: int
     refused: int
     """Because a disk was full, or its log had failed."""
@@ -57,10 +58,9 @@ class Chaos:
     def __init__(self, folder: Path, seed: int, rounds: Sequence[str]):
         self._dice, self._folder = Random(seed), folder
         self._diary: list[tuple[float, str]] = []
-        self._settings = SETTINGS + f"read: {self._dice.choice(['linearizable', 'lease'])}\n"
         count, groups = self._dice.choice([3, 5]), self._dice.choice([1, 8])
         replicas = self._dice.choice([3, count])
-        settings = self._settings + f"groups: {groups}\nreplicas: {replicas}\n"
+        settings = SETTINGS + f"groups: {groups}\nreplicas: {replicas}\n"
         self.hosts = make_hosts(folder, count, settings, any(CLOCK_JUMP in faults for faults in rounds))
         padding = LARGE if any("full" in faults for faults in rounds) else 0
         self._kbit = 50_000 if padding else 1000
@@ -172,7 +172,7 @@ class Chaos:
     @contextlib.contextmanager
     def join(self) -> Iterator[None]:
         """Keys move to it, while clients go on."""
-        self.hosts.append(join(self.hosts, self._folder, self._settings))
+        self.hosts.append(join(self.hosts, self._folder, SETTINGS))
         yield
 
     @contextlib.contextmanager
@@ -239,8 +239,10 @@ class Chaos:
         problems += self._unlike({one.key: one.answer for one in last})
         problems += self._checksum_problems()
         answered = sorted(one.returned for one in history if one.kind != "get" and one.is_known)
+        leasing = [client for client in self.clients if client.caller.read_level == "lease"]
         return Verdict(
             operations=len(history),
+            lease_reads=sum(one.kind == "get" and one.is_known for client in leasing for one in client.history),
             unknown=sum(not one.is_known for one in history),
             refused=self._refused(),
             silence=max(after - before for before, after in itertools.pairwise(answered)),

@@ -15,6 +15,8 @@ from tests.support.models.linearizable import Operation, State, queue, register
 PATIENCE = [1.0, 6.0]
 """Seconds that clients wait for an answer, by turns. Who is patient still waits when a node wakes that was paused, and
 hears what that one believes."""
+READ_LEVELS = ["linearizable", "linearizable", "lease", "lease"]
+"""By client number, so that each level occurs with each patience. Both must be linearizable."""
 PAUSE_SECONDS = 0.01
 """The most that a client waits before it asks again. So a run has thousands of operations, not more than can be judged."""
 REGISTERS, COUNTERS, LISTS = [f"r{n}" for n in range(4)], ["c0", "c1"], ["l0"]
@@ -59,6 +61,7 @@ class Caller:
         self._ips = [host.ip for host in hosts]
         self._ip = self._ips[number % len(hosts)]
         self._patience = PATIENCE[number % len(PATIENCE)]
+        self.read_level = READ_LEVELS[number % len(READ_LEVELS)]
         self._connection: redis.Connection | None = None
         self.refused = 0
         """How often a disk was full, or the log had failed."""
@@ -68,7 +71,7 @@ class Caller:
         while True:
             try:
                 connection = self._connected()
-            except (redis.ConnectionError, redis.TimeoutError):
+            except (redis.ConnectionError, redis.TimeoutError, redis.ResponseError):
                 self._turn()
             else:
                 try:
@@ -97,6 +100,7 @@ class Caller:
             )
             made.connect()
             self._connection = made
+            _say(made, "CONSISTENCY", "READ", self.read_level)
         return self._connection
 
     def _turn(self) -> None:

@@ -5,6 +5,7 @@ The process that makes them needs a network and mounts of its own (`unshare --ne
 
 import argparse
 import contextlib
+import itertools
 import os
 import shutil
 import signal
@@ -26,6 +27,8 @@ PASSWORD, PEER_SECRET = "of the clients", "what the nodes know"
 CONTROL_TOKEN = "token-of-the-control-plane"
 DISK_BYTES = 380 << 20
 """The log has three segments of 81 MB from the start, that of available keys three of 16."""
+TIMEOUTS = [("400ms", "150ms"), ("1500ms", "400ms"), ("600ms", "250ms")]
+"""Values of `timeouts.election` and `timeouts.stall`. Neighbours differ, and each restart takes the next pair."""
 SHIM = "failing_disk.so"
 NOBODY = "02:00:00:00:00:00"
 
@@ -44,6 +47,7 @@ class Host:
         self._clock = FakeClock(folder / f"n{number}.clock") if fake_clock else None
         self._process: subprocess.Popen[bytes] | None = None
         self._deaf = Counter[str]()
+        self._timeouts = itertools.islice(itertools.cycle(TIMEOUTS), number, None)
         self.number, self.ip, self.name = number, f"10.0.0.{number}", f"n{number}"
         self._disk, self.file, self.log = folder / self.name, folder / f"{self.name}.yaml", folder / f"{self.name}.log"
         self._broken, self._shim = folder / f"{self.name}.broken", folder / SHIM
@@ -72,6 +76,7 @@ class Host:
         if self._process is not None and self._process.poll() is None:  # Another fault has started it.
             return
         clock = self._clock.environment if self._clock else {}
+        election, stall = next(self._timeouts)
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [
@@ -91,6 +96,8 @@ class Host:
                     **clock,
                     "LD_PRELOAD": f"{self._shim} {clock.get('LD_PRELOAD', '')}",
                     "FASTCORE_FAILING_DISK": str(self._broken),
+                    "FASTCORE_KV_TIMEOUTS_ELECTION": election,
+                    "FASTCORE_KV_TIMEOUTS_STALL": stall,
                 },
                 stdout=log,
                 stderr=log,
