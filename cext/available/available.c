@@ -63,6 +63,18 @@ static int check(const fc_available_options *o, fc_available_trouble *trouble)
     return wrong ? -EINVAL : 0;
 }
 
+void fc_available_adjust(fc_available *a, const char *prefix, uint32_t r, uint32_t w, bool refused)
+{
+    for (uint32_t i = 0; i < a->options.spaces_count; i++) {
+        fc_quorum *q = &a->options.spaces[i].quorum;
+        if (strcmp(a->options.spaces[i].prefix, prefix) != 0)
+            continue;
+        a->spaces[i].refused = refused;
+        if (r >= 1 && r <= q->n && w >= 1 && w <= q->n)
+            *q = (fc_quorum){.n = q->n, .r = (uint8_t)r, .w = (uint8_t)w};
+    }
+}
+
 /* --- beginning ---------------------------------------------------------------------------------------------------- */
 
 /* Nodes call a space by what must be the same everywhere. */

@@ -64,6 +64,7 @@ struct space {
     const fc_available_space *settings;
     uint32_t id;       /* in the store */
     uint32_t name;     /* among nodes: follows from its settings */
+    bool refused;      /* fc_available_adjust */
     fc_grow swept;     /* the next entry to be looked at for whether it can be forgotten; empty: the first */
     part parts[PARTS];
 };

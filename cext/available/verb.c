@@ -138,7 +138,9 @@ static void run(available *a, const fc_slice *args, uint32_t argc, uint8_t proto
     static const char NO_SPACE[] = "-CROSSSLOT A command is about available keys alone, or about others alone\r\n";
     space *of = argc > 1 ? find_space(a, args[1]) : NULL;
     const verb *v = of ? find(args[0], of->settings->kind) : NULL;
-    if (!of)
+    if (from_other && (!of || of->refused))
+        answered(who, (fc_slice){NOT_HERE, sizeof NOT_HERE - 1});
+    else if (!of)
         answered(who, (fc_slice){NO_SPACE, sizeof NO_SPACE - 1});
     else if (!v)
         answer_unknown(of->settings, args[0], answered, who);

@@ -328,9 +328,9 @@ static bool refuse(client *c, const fc_command *command, const char *why, const 
         client_close_soon(c);
         return true;
     }
-    if (!command)
+    if (!command && !why)
         put_unknown(out, args, argc);
-    else if (!has_arity(command, argc))
+    else if (command && !has_arity(command, argc))
         answer_error(out, "ERR wrong number of arguments for '%s' command", command->name);
     else if (why == SUBSCRIBED)
         answer_error(out, SUBSCRIBED, command->name);
@@ -428,6 +428,8 @@ static bool carry_out(client *c, const fc_command *command, fc_slice *args, uint
     server *s = c->s;
     const own_command *own = own_of(command);
     const char *why = NULL;
+    if (FC_UNLIKELY(s->refused_count) && c->authenticated && (why = find_prefix_refusal(s, command, args, argc)))
+        return refuse(c, command, why, args, argc);
     if (FC_UNLIKELY(s->available != NULL) && c->authenticated && (c->protocol > 2 || !subscriptions(c)) &&
         is_available(s, command, args, argc) && !is_http_word(args[0]))
         return s->wrong_cluster ? refuse(c, command, WRONG_CLUSTER, args, argc) : run_available(c, args, argc);

@@ -174,6 +174,11 @@ bool is_available(const server *s, const fc_command *command, const fc_slice *ar
 bool run_available(client *c, const fc_slice *args, uint32_t argc);
 void available_told(server *s, uint64_t from, fc_slice text);
 
+/* --- prefixes.c --------------------------------------------------------------------------------------------------- */
+
+/* Return the error for a request with a key under a refused prefix, or NULL. `command` is NULL if it is unknown. */
+const char *find_prefix_refusal(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
+
 /* --- data_dir.c --------------------------------------------------------------------------------------------------- */
 
 #define REPAIR_ADVICE "put the original file back if you have it" /* The service adds the repair command. */
@@ -485,6 +490,8 @@ struct fc_kvserver {
     bool over_memory;       /* of several shards together */
     uint32_t copy_failures; /* Snapshots that could not be written. */
     bool wrong_cluster;     /* fc_kvserver_set_wrong_cluster */
+    uint32_t refused_count;
+    fc_kv_prefix *refused;  /* fc_kvserver_set_prefixes */
     uint64_t full_until_ms; /* of the loop: the disk has no room */
     node_clock clock;
     uint64_t memory_capacity; /* bytes that keys may use before the process risks running out of memory */

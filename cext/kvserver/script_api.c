@@ -49,6 +49,7 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->reply;
     const fc_command *c = command_find(args[0]);
+    const char *refusal;
     if (!c) {
         PUT_ERROR(out, "ERR Unknown Redis command called from script");
     } else if (!has_arity(c, argc)) {
@@ -59,6 +60,8 @@ static void run(scripts *x, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, NOT_ALLOWED);
     } else if (x->read_only && (c->flags & FC_COMMAND_WRITES)) {
         PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
+    } else if (x->s->refused_count && (refusal = find_prefix_refusal(x->s, c, args, argc))) {
+        fc_resp_put_error(out, refusal, strlen(refusal));
     } else if (x->s->available && is_available(x->s, c, args, argc)) {
         PUT_ERROR(out, "ERR Available keys cannot be used in scripts");
     } else if (x->s->host && !is_within_slot(x, c, args, argc)) {

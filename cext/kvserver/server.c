@@ -491,6 +491,7 @@ void fc_kvserver_free(fc_kvserver *s)
     slow_clear(s);
     scripts_free(s->scripts);
     available_free(s);
+    free(s->refused);
     fc_resp_out_free(&s->out);
     while (s->spares) {
         batch *b = s->spares;

@@ -202,6 +202,11 @@ cdef extern from "fc/kvserver.h" nogil:
     void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
     uint32_t fc_kvserver_next_kept(const fc_kvserver *s, uint32_t from_)
     int fc_kvserver_place(fc_kvserver *s, const fc_kv_place *places, uint32_t count)
+    ctypedef struct fc_kv_prefix:
+        char prefix[64]
+        uint32_t r, w
+        char error[512]
+    int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
     int fc_kvserver_share(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
     bint fc_kvserver_next_group(fc_kvserver *s, uint32_t from_, fc_kv_group *group)
     int fc_kvserver_change(fc_kvserver *s, uint32_t number, const fc_raft_members *members)

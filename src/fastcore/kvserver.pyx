@@ -411,6 +411,23 @@ cdef class Node:
             count += 1
         check(fc_kvserver_share(self.started(), all, count))
 
+    def set_prefixes(self, policies):
+        """Set how leaderless prefixes are served. Each policy is (prefix, r, w, refusal).
+
+        If `refusal` is not empty, commands on keys with the prefix fail with CLUSTERDOWN and that text.
+        """
+        cdef bytearray memory = bytearray(len(policies) * sizeof(fc_kv_prefix))
+        cdef fc_kv_prefix *all = <fc_kv_prefix *><char *>memory
+        cdef uint32_t i
+        cdef bytes text
+        for i, (prefix, r, w, refusal) in zip(range(len(memory) // sizeof(fc_kv_prefix)), policies):
+            all[i].r, all[i].w = r, w
+            text = prefix.encode()[:sizeof(all[i].prefix) - 1]
+            memcpy(all[i].prefix, <char *>text, len(text))
+            text = f"CLUSTERDOWN {refusal}".encode()[:sizeof(all[i].error) - 1] if refusal else b""
+            memcpy(all[i].error, <char *>text, len(text))
+        check(fc_kvserver_set_prefixes(self.started(), all, len(memory) // sizeof(fc_kv_prefix)))
+
     def groups(self):
         """Those that are open here, each as a dict: number, leader (0: none is known), term, members (id: "voter", "old
         voter" or "learner"), changing, decided, keys, bytes; and where this node leads `up`, ids that have answered

@@ -118,6 +118,9 @@ int fc_available_close(fc_available *a);
 
 /* All of them, this one too. At most FC_AVAILABLE_NODES. */
 void fc_available_nodes(fc_available *a, const fc_available_node *nodes, uint32_t n);
+/* Change the quorums of the space with this prefix, if there is one; values outside 1 to n are ignored. While the space
+ * is `refused`, commands that other nodes forward to it are declined, so that they try another replica. */
+void fc_available_adjust(fc_available *a, const char *prefix, uint32_t r, uint32_t w, bool refused);
 /* What time it is: before a command or what another node said, for the process may have stood still. now_ms: of a clock
  * that does not jump; wall_ms: since 1970. */
 void fc_available_time(fc_available *a, uint64_t now_ms, uint64_t wall_ms);

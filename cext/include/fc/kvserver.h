@@ -217,6 +217,16 @@ int fc_kvserver_place(fc_kvserver *s, const fc_kv_place *places, uint32_t count)
  * than FC_AVAILABLE_NODES. */
 int fc_kvserver_share(fc_kvserver *s, const fc_available_node *nodes, uint32_t count);
 
+/* How this node must treat a prefix that it or another node has configured as leaderless. */
+typedef struct fc_kv_prefix {
+    char prefix[FC_AVAILABLE_PREFIX];
+    uint32_t r, w;   /* See fc_available_adjust. */
+    char error[512]; /* Unless it is empty, this is the reply to every command on a key with the prefix. */
+} fc_kv_prefix;
+
+/* Replace the previous list, which is initially empty. Returns 0 or -ENOMEM. */
+int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count);
+
 typedef struct fc_kv_group {
     uint32_t number;
     uint64_t leader, term;   /* 0: none is known */

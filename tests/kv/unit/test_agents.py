@@ -75,7 +75,7 @@ def test_bootstrap_requires_equal_settings():
     world.kill(3)
     world.start(world.says[3], BootstrapPlan(list(world.says.values()), 5, 3))
     world.run(10)
-    with pytest.raises(BootstrapError, match="must be the same on node 3"):
+    with pytest.raises(BootstrapError, match=r"must be the same on node 3: it has .*groups: 5.* has .*groups: 4"):
         world.running[1].agent.bootstrap()
 
 

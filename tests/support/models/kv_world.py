@@ -64,6 +64,9 @@ class Host:
     def set_wrong_cluster(self, wrong: bool) -> None:
         pass  # Simulated nodes have no clients.
 
+    def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
+        pass  # Simulated nodes have no clients.
+
     def is_connected(self, id: int) -> bool:
         return self.world.reaches(self.id, id)
 

@@ -13,6 +13,7 @@ from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.bootstrap import BootstrapPlan, bootstrap_directories
 from fastcore_services.kv.cluster.record import Record
 from fastcore_services.kv.cluster.running import Running
+from fastcore_services.kv.cluster.state import Leaderless
 from fastcore_services.kv.cluster.state import Node as Described
 from fastcore_services.kv.cluster.strain import Figures
 from fastcore_services.kv.config import Kv
@@ -44,7 +45,16 @@ def client_address(settings: Kv) -> Address:
 def describe_node(settings: Kv) -> Described:
     """Return this node's entry for the cluster metadata, without the identity of its data directory."""
     at, clients = peer_address(settings), str(client_address(settings))
-    return Described(settings.node, at.host, at.port, clients=clients, zone=settings.zone, weight=settings.weight)
+    available = tuple(Leaderless(one.prefix, one.kind, one.n, one.r, one.w) for one in settings.available)
+    return Described(
+        settings.node,
+        at.host,
+        at.port,
+        clients=clients,
+        zone=settings.zone,
+        weight=settings.weight,
+        available=available,
+    )
 
 
 def bootstrap_local(nodes: Sequence[Kv]) -> str:

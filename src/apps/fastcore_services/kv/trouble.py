@@ -82,6 +82,11 @@ def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
             "Do not stop another node. Replicas catch up by themselves once their nodes are up.",
             degraded=True,
         )
+    for refusal in cluster.refused_prefixes[:NAMED_MAX]:
+        yield Trouble(  # The cluster does not count as degraded, so that a rolling change can proceed.
+            f"This node refuses some keys, because {refusal}.",
+            "Finish the rolling change, or correct this node's setting and restart it.",
+        )
     for foreign in cluster.foreign[:NAMED_MAX]:
         yield Trouble(
             f"Node {foreign.id} at {foreign.address} was refused: it belongs to another cluster, {foreign.cluster_id}.",

@@ -92,7 +92,7 @@ class Agent:
         self._number = secrets.randbits(48)  # an answer to who was here before a restart is not taken for another
         self._joining = self._assuring = False
         self._now = 0.0
-        self._invited_at = -inf
+        self._invited_at = self._presented_at = -inf
         if record.cluster:
             self._follow(record.cluster)  # Marks a directory from `bootstrap_directories` as joined.
 
@@ -248,7 +248,7 @@ class Agent:
 
     def _announce_waiting(self) -> None:
         plan = None if self.record.cluster_id else self._plan
-        self._say(Word(plan=plan.fingerprint, candidate=self.me) if plan else Word())
+        self._say(Word(plan=plan.settings, candidate=self.me) if plan else Word())
 
     def _say(self, word: Word) -> None:
         """At once when something has changed that others act on, else each second."""
@@ -264,11 +264,15 @@ class Agent:
         known = cluster.nodes.get(self.me.id)
         if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
             return
+        # A leader of an older version drops `available` from every Join, so repeating it at once would never end.
+        is_dropped = known and replace(known, draining=False) == replace(self.me, available=None)
+        if is_dropped and self._now < self._presented_at + JOIN_SECONDS:
+            return
 
         def answered(epoch: int, refused: str) -> None:
             self._joining, self.refused = False, refused
 
-        self._joining = True
+        self._joining, self._presented_at = True, self._now
         self.ask(Join(self.me), answered)
 
     def _make_sure(self) -> None:

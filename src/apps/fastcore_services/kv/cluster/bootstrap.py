@@ -11,7 +11,6 @@ vote under these node IDs.
 """
 
 import errno
-import hashlib
 import secrets
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -45,8 +44,8 @@ class BootstrapPlan:
         self.nodes = {node.id: node for node in sorted(nodes, key=lambda node: node.id)}
         self.coordinator = min(self.nodes)
         self._groups, self._replicas = groups, replicas
-        described = [(node.id, node.host, node.port) for node in self.nodes.values()], groups, replicas
-        self.fingerprint = hashlib.sha256(repr(described).encode()).hexdigest()[:16]
+        peers = ", ".join(f"{node.id}={node.host}:{node.port}" for node in self.nodes.values())
+        self.settings = f"{{peers: [{peers}], groups: {groups}, replicas: {replicas}}}"
 
     def build_metadata(self, words: Mapping[int, Word]) -> Cluster:
         """Return the first cluster metadata, given the latest status message of each node.
@@ -62,8 +61,11 @@ class BootstrapPlan:
                 "directory and the same peer_secret"
             )
         for number in self.nodes:
-            if waiting[number].plan != self.fingerprint:
-                raise BootstrapError(f"`peers`, `groups` and `replicas` must be the same on node {number}")
+            if waiting[number].plan != self.settings:
+                raise BootstrapError(
+                    f"`peers`, `groups` and `replicas` must be the same on node {number}: it has "
+                    f"{waiting[number].plan}, but this node has {self.settings}"
+                )
         nodes = [node for number in self.nodes if (node := waiting[number].candidate)]
         return found(nodes, groups=self._groups, replicas=self._replicas)
 

@@ -68,6 +68,9 @@ class Host(Protocol):
     def share(self, nodes: Iterable[tuple[int, bool]]) -> None:
         """Who has the keys that can always be written: nodes, and whether they are to give theirs away."""
 
+    def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
+        """Set how leaderless prefixes are served; see prefixes.py."""
+
     def stats(self) -> Mapping[str, int]:
         """Among them `available_keys`."""
 

@@ -37,7 +37,7 @@ class Word(Struct, frozen=True, tag=1, array_like=True):
     epoch: int = 0
     """Of the document it has; 0: none."""
     plan: str = ""
-    """Before bootstrap: `BootstrapPlan.fingerprint`."""
+    """Before bootstrap: `BootstrapPlan.settings`."""
     copies: dict[int, Copy] = {}
     leads: dict[int, Lead] = {}
     available: int = 0

@@ -21,6 +21,7 @@ from fastcore_services.kv.cluster.heard import FRESH
 from fastcore_services.kv.cluster.host import Host
 from fastcore_services.kv.cluster.links import Links
 from fastcore_services.kv.cluster.membership import Address, Membership, Ping
+from fastcore_services.kv.cluster.prefixes import PrefixPolicy, reconcile_prefixes
 from fastcore_services.kv.cluster.record import Record, save, save_with_new_node_id
 from fastcore_services.kv.cluster.rumours import ALIVE, LEFT, Profile, Rumour
 from fastcore_services.kv.cluster.sealing import Datagram, Greeting
@@ -59,6 +60,7 @@ class Running:
         self._links = Links(host)
         self._host = host
         self._sharing: set[tuple[int, bool]] = set()
+        self._policies: list[PrefixPolicy] = []
         self._strain = Strain(time.monotonic(), figures(), stall)
         self._wake = Event()
         self._left = False
@@ -72,6 +74,7 @@ class Running:
         """What the record says is there when it returns: groups are open, and clients can be told who has what."""
         self._apply_cluster_id()
         self.agent.turn(time.monotonic())
+        self._apply_prefixes()
         self._gossip.start()
         self._greenlets = [background.spawn(self._run), background.spawn(self._links.run)]
 
@@ -198,6 +201,7 @@ class Running:
         pause = agent.turn(now, alive, unfit)
         self._host.set_wrong_cluster(bool(agent.explain_mismatch()))
         self._links.aim(self._places())
+        self._apply_prefixes()
         self._share()
         self._log_liveness(now)
         self._log_trouble()
@@ -230,6 +234,16 @@ class Running:
             down = {node for node in agent.cluster.nodes if agent.heard.silence(node, now) >= FRESH}
             log_events(describe_liveness(self._down, down, agent.cluster))
             self._down = down
+
+    def _apply_prefixes(self) -> None:
+        policies = list(reconcile_prefixes(self.agent.cluster, self.agent.me))
+        if policies == self._policies:
+            return
+        self._host.set_prefixes(policies)
+        for policy in policies:
+            if policy.refusal and policy not in self._policies:
+                log.warning("refusing keys: %s", policy.refusal)
+        self._policies = policies
 
     def _share(self) -> None:
         """A node that is silent keeps its share until it is removed: it may have what nobody else has."""

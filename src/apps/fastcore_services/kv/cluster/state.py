@@ -37,6 +37,16 @@ EntryId = tuple[int, int, int]
 Replicas = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
 
 
+class Leaderless(Struct, frozen=True, array_like=True):
+    """An entry of a node's `available` setting."""
+
+    prefix: str
+    kind: str
+    n: int
+    r: int
+    w: int
+
+
 class Node(Struct, frozen=True, omit_defaults=True):
     id: NodeId
     host: Host
@@ -57,6 +67,8 @@ class Node(Struct, frozen=True, omit_defaults=True):
     """The node's `node` setting, if that is not its ID: it joined after the bootstrap, usually to replace a disk."""
     replaced: bool = False
     """A new node has joined with this one's number or address, so it is removed once it holds no replicas."""
+    available: tuple[Leaderless, ...] | None = None
+    """The node's setting; see prefixes.py. None if it is unknown, because older versions do not record it."""
 
     @property
     def usable(self) -> bool:

@@ -8,6 +8,7 @@ from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.checksums import Mismatch, reported
 from fastcore_services.kv.cluster.foreign import ForeignNode
 from fastcore_services.kv.cluster.messages import Lead, Word
+from fastcore_services.kv.cluster.prefixes import reconcile_prefixes
 from fastcore_services.kv.cluster.rumours import Rumour
 from fastcore_services.kv.cluster.state import META, Cluster, Group, Node
 from fastcore_services.units import Address
@@ -86,6 +87,8 @@ class ClusterView(Struct, frozen=True):
     """Empty until the node has found or bootstrapped a cluster."""
     foreign: list[ForeignNode] = []
     """Nodes of other clusters that this node has recently refused."""
+    refused_prefixes: list[str] = []
+    """For each key prefix that this node refuses, how its `available` setting differs from the other nodes'."""
 
 
 def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView:
@@ -113,6 +116,7 @@ def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView
         groups,
         agent.record.cluster_id,
         agent.foreign.list_recent(now),
+        [policy.refusal for policy in reconcile_prefixes(cluster, agent.me) if policy.refusal],
     )
 
 

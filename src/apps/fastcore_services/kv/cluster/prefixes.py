@@ -1,0 +1,42 @@
+"""Reconciles this node's `available` setting with those of the other nodes, which the cluster metadata records.
+
+Nodes that disagree on whether a prefix is leaderless, or on its kind or `n`, would keep its keys in different places. A
+node therefore serves a prefix only if most nodes define it in the same way. During a rolling change, the old definition
+is served until the new one has the majority. Nodes that differ only in `r` and `w` all use the largest values.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from fastcore_services.kv.cluster.state import Cluster, Leaderless, Node
+
+
+class PrefixPolicy(NamedTuple):
+    prefix: str
+    r: int = 0
+    w: int = 0
+    refusal: str = ""
+    """Why this node must not serve the prefix, or "" if it may."""
+
+
+def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPolicy]:
+    """Yield a policy for each prefix that this node defines or must refuse."""
+    others = cluster.nodes.values() if cluster else ()
+    nodes = [me, *(node for node in others if node.id != me.id and node.available is not None and not node.failed)]
+    settings = {node.id: {one.prefix: one for one in node.available or ()} for node in nodes}
+    for prefix in sorted({prefix for setting in settings.values() for prefix in setting}):
+        definitions = {node: setting.get(prefix) for node, setting in settings.items()}
+        own = _describe(definitions[me.id])
+        differing = [node for node, one in definitions.items() if _describe(one) != own]
+        if 2 * len(differing) >= len(nodes):
+            refusal = (
+                f"the setting `available` must be the same on all nodes: prefix {prefix!r} is {own} on node {me.id}, "
+                f"but {_describe(definitions[differing[0]])} on node {differing[0]}"
+            )
+            yield PrefixPolicy(prefix, refusal=refusal)
+        elif alike := [one for node, one in definitions.items() if one and node not in differing]:
+            yield PrefixPolicy(prefix, max(one.r for one in alike), max(one.w for one in alike))
+
+
+def _describe(definition: Leaderless | None) -> str:
+    return f"{{kind: {definition.kind}, n: {definition.n}}}" if definition else "not listed"

@@ -1,0 +1,48 @@
+"""How a node treats leaderless prefixes when the nodes' `available` settings differ."""
+
+import pytest
+from msgspec.structs import replace
+
+from fastcore_services.kv.cluster.prefixes import PrefixPolicy, reconcile_prefixes
+from fastcore_services.kv.cluster.state import Cluster, Leaderless, Node
+
+REGISTER = Leaderless("a:", "register", 3, 1, 1)
+
+
+def make_node(number: int, *available: Leaderless) -> Node:
+    return Node(number, "host", number, available=available)
+
+
+def reconcile(me: Node, *others: Node) -> list[PrefixPolicy]:
+    return list(reconcile_prefixes(Cluster(1, 3, {node.id: node for node in (me, *others)}, {}), me))
+
+
+@pytest.mark.parametrize(
+    ("own", "described"),
+    [
+        ((), "not listed"),
+        ((replace(REGISTER, n=2),), "{kind: register, n: 2}"),
+        ((replace(REGISTER, kind="set"),), "{kind: set, n: 3}"),
+    ],
+    ids=["missing", "n", "kind"],
+)
+def test_only_the_minority_refuses_a_prefix(own: tuple[Leaderless, ...], described: str) -> None:
+    odd, two, three = make_node(1, *own), make_node(2, REGISTER), make_node(3, REGISTER)
+    [policy] = reconcile(odd, two, three)
+    assert policy.refusal.endswith(f"'a:' is {described} on node 1, but {{kind: register, n: 3}} on node 2")
+    assert reconcile(two, odd, three) == [PrefixPolicy("a:", 1, 1)]
+
+
+def test_both_halves_of_a_tie_refuse_a_prefix() -> None:
+    one, two = make_node(1, REGISTER), make_node(2)
+    assert reconcile(one, two)[0].refusal and reconcile(two, one)[0].refusal
+
+
+def test_the_largest_quorums_apply() -> None:
+    nodes = make_node(1, REGISTER), make_node(2, replace(REGISTER, r=2)), make_node(3, replace(REGISTER, w=3))
+    assert reconcile(*nodes) == [PrefixPolicy("a:", 2, 3)]
+
+
+def test_failed_nodes_and_older_versions_do_not_count() -> None:
+    others = replace(make_node(2), failed=True), replace(make_node(3), available=None)
+    assert reconcile(make_node(1, REGISTER), *others) == [PrefixPolicy("a:", 1, 1)]
