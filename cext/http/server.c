@@ -103,13 +103,14 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
     fc_http_listener *l = FC_CONTAINER_OF(io, fc_http_listener, io);
     fc_http_server *server = l->server;
     const char *rejection = l->securer ? NULL : REJECTION;
+    uint32_t clients_max = server->proxies ? fc_fd_clients_max(true) : UINT32_MAX;
     /* An admin listener takes one connection per event, so that a health check is read before a flood can evict it. */
     for (int i = 0; i < (server->admin ? 1 : ACCEPT_BATCH); i++) {
         if (!server->admin && server->stats.open >= server->settings.connections_max) {
             listener_watch(l, false); /* fc_http_server_left turns it on again */
             return;
         }
-        bool full = server->admin && server->stats.open >= fc_fd_share() && !evict_one(server);
+        bool full = server->admin ? server->stats.open >= fc_fd_share() && !evict_one(server) : server->stats.open >= clients_max;
         fc_addr peer;
         int fd = fc_accept(loop, io->fd, server->admin ? FC_FD_ADMIN : FC_FD_CLIENT, rejection, &peer);
         if (fd == -ECONNABORTED)

@@ -6,10 +6,10 @@
  * An entry is applied without a pause, so a pipeline of expensive commands is spread over many entries. A transaction
  * cannot be split, and is rejected if it is far too expensive. */
 #include <stdio.h>
-#include <string.h>
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include "fc/cgroup.h"
 #include "internal.h"
 
 #define TRANSACTION_SLACK (64u << 20)
@@ -19,35 +19,14 @@
 
 static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
 
-/* Return the number that a file starts with, or `otherwise`. */
-static uint64_t read_number(const char *path, uint64_t otherwise)
+static uint64_t mapped_pages(void)
 {
-    unsigned long long number;
-    FILE *f = fopen(path, "re");
-    bool found = f && fscanf(f, "%llu", &number) == 1;
+    unsigned long long pages;
+    FILE *f = fopen("/proc/self/statm", "re");
+    bool found = f && fscanf(f, "%llu", &pages) == 1;
     if (f)
         fclose(f);
-    return found ? number : otherwise;
-}
-
-/* Return the smallest limit of the process's cgroup and its ancestors. */
-static uint64_t cgroup_limit(void)
-{
-    char line[512], path[600];
-    uint64_t limit = read_number("/sys/fs/cgroup/memory/memory.limit_in_bytes", UINT64_MAX); /* cgroup v1 */
-    FILE *f = fopen("/proc/self/cgroup", "re");
-    while (f && fgets(line, sizeof line, f)) {
-        if (strncmp(line, "0::", 3) != 0)
-            continue;
-        for (char *end = line + strcspn(line, "\n"); end; end = strrchr(line, '/')) {
-            *end = 0;
-            snprintf(path, sizeof path, "/sys/fs/cgroup%s/memory.max", line + 3);
-            limit = smaller(limit, read_number(path, UINT64_MAX));
-        }
-    }
-    if (f)
-        fclose(f);
-    return limit;
+    return found ? pages : 0;
 }
 
 static uint64_t resource_limit(int resource, uint64_t used)
@@ -60,8 +39,8 @@ static uint64_t resource_limit(int resource, uint64_t used)
 
 uint64_t memory_capacity(void)
 {
-    uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE), mapped = read_number("/proc/self/statm", 0) * page;
-    uint64_t bytes = smaller((uint64_t)sysconf(_SC_PHYS_PAGES) * page, cgroup_limit());
+    uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE), mapped = mapped_pages() * page;
+    uint64_t bytes = smaller((uint64_t)sysconf(_SC_PHYS_PAGES) * page, fc_cgroup_memory_limit(""));
     bytes = smaller(bytes, smaller(resource_limit(RLIMIT_AS, mapped), resource_limit(RLIMIT_DATA, mapped)));
     return bytes / 4 * 3; /* The rest is for buffers, snapshots and the allocator. */
 }

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "fc/accept.h"
 #include "fc/glob.h"
 #include "internal.h"
 
@@ -32,7 +33,7 @@ static bool set_busy_ms(server *s, int64_t v)
 
 static bool set_clients(server *s, int64_t v)
 {
-    if (v < 1 || v > 1000000)
+    if (v < 1 || v > 1000000 || v > fc_fd_clients_max(false))
         return false;
     s->settings.clients_max = (uint32_t)v;
     return true;
@@ -137,6 +138,8 @@ static bool set_one(server *s, fc_slice name, fc_slice text)
         if (arg_number(text, &value) && o->set(s, value))
             return true;
         why = "argument couldn't be parsed into an integer, or is out of range";
+        if (o->set == set_clients)
+            why = "argument must be a positive integer that fits the limit on open files (ulimit -Hn)";
     }
     answer_error(&s->out, "ERR CONFIG SET failed (possibly related to argument '%s') - %s", o->name, why);
     return false;

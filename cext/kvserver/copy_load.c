@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "fc/cgroup.h"
 #include "internal.h"
 
 #define RECORD_MIN 12u /* bytes that a key has in a copy at least */
@@ -85,9 +86,8 @@ static void *load_next(void *arg)
 static void load_together(loads *all)
 {
     pthread_t threads[THREADS_MAX];
-    long cores = sysconf(_SC_NPROCESSORS_ONLN);
-    uint32_t others = 0;
-    while (others < THREADS_MAX && others + 1 < all->count && (long)others + 1 < cores &&
+    uint32_t cpus = fc_available_cpus("").count, others = 0;
+    while (others < THREADS_MAX && others + 1 < all->count && others + 1 < cpus &&
            run_thread(&threads[others], load_next, all) == 0)
         others++;
     load_next(all);

@@ -13,6 +13,8 @@
 
 #define SHARES 16
 #define SHARE_MAX 1024
+#define STARTUP_FILES 32 /* A worker has about this many open files before the first client connects. */
+#define UPSTREAM_RESERVE_MAX (4 * SHARE_MAX)
 
 /* Not cached, because an operator can change the limit of a running process with prlimit(1). */
 static int fd_limit(void)
@@ -34,13 +36,62 @@ static bool is_reserved(int fd, fc_fd_use use)
 
 uint32_t fc_fd_share(void) { return (uint32_t)share_of(fd_limit()); }
 
-bool fc_fd_available(const fc_loop *loop, fc_fd_use use)
+uint32_t fc_fd_clients_max(bool proxied)
 {
-    int next = fcntl(loop->wake_fd, F_DUPFD_CLOEXEC, 0);
+    int limit = fd_limit(), clients = limit - FC_FD_CLIENT * share_of(limit) - STARTUP_FILES;
+    if (proxied)
+        clients -= clients / 2 < UPSTREAM_RESERVE_MAX ? clients / 2 : UPSTREAM_RESERVE_MAX;
+    return clients > 1 ? (uint32_t)clients : 1;
+}
+
+void fc_fd_pool_add(fc_loop *loop, fc_fd_pool *pool)
+{
+    pool->next = loop->fd_pools;
+    if (pool->next)
+        pool->next->link = &pool->next;
+    pool->link = &loop->fd_pools;
+    loop->fd_pools = pool;
+}
+
+void fc_fd_pool_remove(fc_fd_pool *pool)
+{
+    if (!pool->link)
+        return;
+    *pool->link = pool->next;
+    if (pool->next)
+        pool->next->link = pool->link;
+    pool->link = NULL;
+}
+
+static bool close_idle_descriptor(fc_loop *loop)
+{
+    for (fc_fd_pool *pool = loop->fd_pools; pool; pool = pool->next)
+        if (pool->close_one(pool))
+            return true;
+    return false;
+}
+
+/* Return a duplicate of `fd` that is not reserved, closing idle descriptors as necessary, or -1. */
+static int duplicate_unreserved(fc_loop *loop, int fd, fc_fd_use use)
+{
+    do {
+        int duplicate = fcntl(fd, F_DUPFD_CLOEXEC, 0);
+        if (duplicate >= 0 && !is_reserved(duplicate, use))
+            return duplicate;
+        if (duplicate >= 0)
+            close(duplicate);
+    } while (close_idle_descriptor(loop));
+    return -1;
+}
+
+bool fc_fd_available(fc_loop *loop, fc_fd_use use)
+{
+    int next = duplicate_unreserved(loop, loop->wake_fd, use);
     if (next < 0)
-        return false;
-    close(next);
-    return !is_reserved(next, use);
+        loop->stats.fd_shortages++;
+    else
+        close(next);
+    return next >= 0;
 }
 
 void fc_reject(fc_loop *loop, int fd, const char *rejection)
@@ -69,8 +120,13 @@ int fc_accept(fc_loop *loop, int listener, fc_fd_use use, const char *rejection,
         return -errno;
     }
     if (is_reserved(fd, use)) {
-        fc_reject(loop, fd, rejection);
-        return -ECONNABORTED;
+        int lower = duplicate_unreserved(loop, fd, use);
+        if (lower < 0) {
+            fc_reject(loop, fd, rejection);
+            return -ECONNABORTED;
+        }
+        close(fd);
+        fd = lower;
     }
     if (from.ss_family != AF_UNIX)
         setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);

@@ -95,6 +95,8 @@ void fc_loop_free(fc_loop *loop)
 {
     if (!loop)
         return;
+    for (fc_fd_pool *pool = loop->fd_pools; pool; pool = pool->next)
+        pool->link = NULL;
     if (loop->epoll_fd >= 0)
         close(loop->epoll_fd);
     if (loop->timer_fd >= 0)

@@ -32,6 +32,7 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
     proxy->name_len = strlen(proxy->settings.name);
     fc_http_server_init(&proxy->server, loop, &exchange_http_ops, proxy, &proxy->settings.http);
     proxy->server.stalled = on_stalled;
+    proxy->server.proxies = true;
     return 0;
 }
 

@@ -8,6 +8,8 @@
 
 /* Endpoints that refuse cost nothing and are all tried; of those that do not answer at all, this many. */
 #define CONNECT_ROUNDS 2
+/* Any part of the process can free a descriptor, so leases that wait for one poll at this interval. */
+#define DESCRIPTOR_RETRY_MS 10
 
 static const fc_conn_ops conn_ops;
 
@@ -67,6 +69,17 @@ static void drop(fc_upconn *c)
     if (c->link)
         idle_remove(c);
     fc_conn_close(&c->conn);
+}
+
+static bool close_one_idle(fc_fd_pool *pool)
+{
+    fc_upstream *u = FC_CONTAINER_OF(pool, fc_upstream, fd_pool);
+    for (uint32_t i = 0; i < u->endpoints_len; i++)
+        if (u->endpoints[i]->idle) {
+            drop(u->endpoints[i]->idle);
+            return true;
+        }
+    return false;
 }
 
 /* --- leasing ----------------------------------------------------------------------------------------------------- */
@@ -223,9 +236,15 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool fresh, bool timed_ou
         int rc = connect_to(e, lease);
         if (rc == 0)
             return true;
-        if (rc == -EMFILE || rc == -ENFILE || rc == -ENOMEM || rc == -ENOBUFS) {
+        /* A local shortage says nothing about the endpoint's health. */
+        if (rc == -EMFILE || rc == -ENFILE) {
             fc_lease_forget_endpoint(lease, e);
-            fail(lease, FC_LEASE_BUSY); /* it is we who have nothing left: no reason to avoid the endpoint */
+            u->out_of_descriptors = true;
+            return false;
+        }
+        if (rc == -ENOMEM || rc == -ENOBUFS) {
+            fc_lease_forget_endpoint(lease, e);
+            fail(lease, FC_LEASE_BUSY);
             return true;
         }
         lease->attempts++;
@@ -250,49 +269,69 @@ static void wait_remove(fc_lease *lease)
     u->waiting_len--;
 }
 
-static void on_waiting_timer(fc_timer *timer, void *ctx)
+static void wait_insert(fc_upstream *u, fc_lease *lease, fc_lease **at)
 {
-    fc_upstream *u = FC_CONTAINER_OF(timer, fc_upstream, waiting_timer);
-    uint64_t now = fc_loop_now_ms(ctx);
-    while (u->waiting && u->waiting->since_ms + u->settings.connect_timeout_ms <= now) {
-        fc_lease *lease = u->waiting;
-        wait_remove(lease);
-        u->timed_out++;
-        fail(lease, FC_LEASE_TIMEOUT);
-    }
-    if (u->waiting)
-        fc_loop_timer(u->loop, timer, u->waiting->since_ms + u->settings.connect_timeout_ms);
+    lease->next = *at;
+    lease->link = at;
+    *at = lease;
+    if (lease->next)
+        lease->next->link = &lease->next;
+    else
+        u->waiting_end = &lease->next;
+    u->waiting_len++;
 }
 
+/* REQUIRES: a lease is waiting. */
+static void arm_waiting_timer(fc_upstream *u)
+{
+    uint64_t timeout = u->waiting->since_ms + u->settings.connect_timeout_ms;
+    fc_loop_timer(u->loop, &u->waiting_timer, u->out_of_descriptors ? fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS : timeout);
+}
+
+/* pending_max does not apply to a wait for descriptors. The limits on clients and their streams bound that queue. */
 static void wait_in_line(fc_upstream *u, fc_lease *lease)
 {
-    if (u->waiting_len >= u->settings.pending_max) {
+    if (u->waiting_len >= u->settings.pending_max && !u->out_of_descriptors) {
         u->rejected++;
         fail(lease, FC_LEASE_BUSY);
         return;
     }
     lease->since_ms = fc_loop_now_ms(u->loop);
-    lease->next = NULL;
-    lease->link = u->waiting_end;
-    *u->waiting_end = lease;
-    u->waiting_end = &lease->next;
-    if (u->waiting_len++ == 0)
-        fc_loop_timer(u->loop, &u->waiting_timer, lease->since_ms + u->settings.connect_timeout_ms);
+    wait_insert(u, lease, u->waiting_end);
+    if (u->waiting_len == 1)
+        arm_waiting_timer(u);
 }
 
 static void serve_waiting(fc_upstream *u)
 {
+    u->out_of_descriptors = false;
     while (u->waiting) {
         fc_lease *lease = u->waiting;
-        uint64_t from[FC_BALANCE_WORDS_MAX];
-        if (fc_upstream_candidates(u, lease, from) == FC_CHOICE_WAIT)
-            return;
         wait_remove(lease);
         if (!try_lease(u, lease, false, false)) {
-            wait_in_line(u, lease);
+            wait_insert(u, lease, &u->waiting);
+            arm_waiting_timer(u);
             return;
         }
     }
+}
+
+static void on_waiting_timer(fc_timer *timer, void *ctx)
+{
+    fc_upstream *u = FC_CONTAINER_OF(timer, fc_upstream, waiting_timer);
+    uint64_t now = fc_loop_now_ms(ctx);
+    if (u->out_of_descriptors)
+        serve_waiting(u);
+    while (u->waiting && u->waiting->since_ms + u->settings.connect_timeout_ms <= now) {
+        fc_lease *lease = u->waiting;
+        wait_remove(lease);
+        u->timed_out++;
+        fail(lease, u->out_of_descriptors ? FC_LEASE_BUSY : FC_LEASE_TIMEOUT);
+    }
+    if (u->waiting)
+        arm_waiting_timer(u);
+    else
+        u->out_of_descriptors = false;
 }
 
 void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *ops, uint64_t hash, bool fresh)
@@ -468,6 +507,8 @@ fc_upstream *fc_upstream_new(fc_loop *loop, const char *name, const fc_upstream_
     u->waiting_end = &u->waiting;
     u->waiting_timer.fn = on_waiting_timer;
     u->seed = seed;
+    u->fd_pool.close_one = close_one_idle;
+    fc_fd_pool_add(loop, &u->fd_pool);
     if (!u->name) {
         fc_upstream_free(u);
         return NULL;
@@ -492,6 +533,7 @@ void fc_upstream_free(fc_upstream *u)
     for (uint32_t i = 0; i < u->endpoints_len; i++)
         retire(u->endpoints[i]);
     fc_loop_timer_cancel(u->loop, &u->waiting_timer);
+    fc_fd_pool_remove(&u->fd_pool);
     fc_balancer_free(u->balancer);
     free(u->endpoints);
     free(u->health);

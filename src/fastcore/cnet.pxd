@@ -46,7 +46,7 @@ cdef extern from "fc/wheel.h" nogil:
 
 cdef extern from "fc/loop.h" nogil:
     ctypedef struct fc_loop_stats:
-        uint64_t wakeups, batches, events, timers, budget_exhausted, rejected, accept_errors
+        uint64_t wakeups, batches, events, timers, budget_exhausted, rejected, accept_errors, fd_shortages
         int accept_errno
 
     ctypedef struct fc_loop:

@@ -10,33 +10,55 @@ import resource
 import time
 from collections.abc import Callable
 from logging import Logger
+from pathlib import Path
+from typing import TYPE_CHECKING
 
-from fastcore.metrics import Metrics
-from fastcore.reactor import Reactor
+if TYPE_CHECKING:
+    from fastcore.metrics import Metrics
+    from fastcore.reactor import Reactor
 
-__all__ = ["RejectionReporter", "raise_file_limit"]
+__all__ = ["HOW_TO_RAISE", "INHERITED_FILES_MAX", "RejectionReporter", "describe_file_limit", "raise_file_limit"]
 
 LOG_INTERVAL = 10.0  # seconds
+FILES_MAX = 1 << 20  # Containers often have a hard limit above one billion.
+INHERITED_FILES_MAX = 1 << 16
+"""The ceiling for a process that starts other programs, some of which loop over every possible descriptor."""
+NR_OPEN = Path("/proc/sys/fs/nr_open")
+HOW_TO_RAISE = "ulimit -Hn, LimitNOFILE= in systemd, --ulimit nofile= in Docker"
 
 
-def raise_file_limit() -> int:
-    """Raise the soft limit on open files to the hard limit, and return the new soft limit."""
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    with contextlib.suppress(ValueError, OSError):  # The hard limit can exceed the kernel's fs.nr_open.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+def raise_file_limit(ceiling: int = FILES_MAX) -> int:
+    """Raise the soft limit on open files to the hard limit or `ceiling`, and return it. It is never lowered."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.suppress(OSError, ValueError):
+        hard = min(hard, int(NR_OPEN.read_text()))  # The kernel refuses any change that keeps a higher hard limit.
+    if soft < min(hard, ceiling):
+        with contextlib.suppress(OSError, ValueError):  # A sandbox may forbid the call.
+            resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, ceiling), hard))
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
-class RejectionReporter:
-    """Copies a reactor's counts of rejected connections and accept errors to the metrics and the log."""
+def describe_file_limit() -> str:
+    """Return the soft limit on open files and its relation to the hard limit, for the log."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return f"{soft} (the hard limit)" if soft == hard else f"{soft} (capped; the hard limit is {hard})"
 
-    def __init__(self, reactor: Reactor, metrics: Metrics, log: Logger, clock: Callable[[], float] = time.monotonic):
+
+class RejectionReporter:
+    """Copies a reactor's counts of rejected connections, accept errors and descriptor shortages to metrics and log."""
+
+    def __init__(
+        self, reactor: "Reactor", metrics: "Metrics", log: Logger, clock: Callable[[], float] = time.monotonic
+    ):
         self._reactor, self._log, self._clock = reactor, log, clock
         self._counters = {
             "rejected": metrics.counter(
                 "fastcore_connections_rejected", "Connections closed because of a connection or file descriptor limit"
             ),
             "accept_errors": metrics.counter("fastcore_accept_errors", "Failed attempts to accept a connection"),
+            "fd_shortages": metrics.counter(
+                "fastcore_descriptor_shortages", "Attempts to connect to an upstream while no file descriptor was free"
+            ),
         }
         self._published = self._logged = reactor.stats()
         self._logged_at = -math.inf
@@ -47,8 +69,8 @@ class RejectionReporter:
         for name, counter in self._counters.items():
             counter.inc(stats[name] - self._published[name])
         self._published = stats
-        rejected, errors = (stats[name] - self._logged[name] for name in self._counters)
-        if not (rejected or errors) or self._clock() < self._logged_at + LOG_INTERVAL:
+        rejected, errors, shortages = (stats[name] - self._logged[name] for name in self._counters)
+        if not (rejected or errors or shortages) or self._clock() < self._logged_at + LOG_INTERVAL:
             return
         self._logged, self._logged_at = stats, self._clock()
         if rejected:
@@ -57,6 +79,12 @@ class RejectionReporter:
                 "%d open files (ulimit -Hn)",
                 rejected,
                 resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+            )
+        if shortages:
+            self._log.warning(
+                "requests are waiting for upstream connections, because the limit of %d open files is reached (%s)",
+                resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+                HOW_TO_RAISE,
             )
         if errors:
             reason = os.strerror(stats["accept_errno"])

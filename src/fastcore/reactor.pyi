@@ -7,7 +7,17 @@ from typing_extensions import Buffer, disjoint_base
 
 from fastcore.tls import ServerContext
 
-__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "Transport", "WriteState", "descriptor_share"]
+__all__ = [
+    "Connection",
+    "Protocol",
+    "Reactor",
+    "Server",
+    "Timer",
+    "Transport",
+    "WriteState",
+    "connection_limit",
+    "descriptor_share",
+]
 
 class WriteState(IntEnum):
     SENT = 0
@@ -94,4 +104,5 @@ class Server:
     def drain(self, drained: Callable[[], object] | None = None) -> None: ...
     def close(self) -> None: ...
 
+def connection_limit(*, proxied: bool = False) -> int: ...
 def descriptor_share() -> int: ...

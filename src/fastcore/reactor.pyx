@@ -24,7 +24,8 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from fastcore.cnet cimport *
 
-__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "Transport", "WriteState", "descriptor_share"]
+__all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "Transport", "WriteState", "connection_limit",
+           "descriptor_share"]
 
 cdef extern from "<sys/epoll.h>" nogil:
     uint32_t EPOLLIN
@@ -33,6 +34,7 @@ cdef extern from "fc/accept.h" nogil:
     ctypedef enum fc_fd_use:
         FC_FD_CLIENT
     uint32_t fc_fd_share()
+    uint32_t fc_fd_clients_max(bint proxied)
     int fc_accept(fc_loop *loop, int listener, fc_fd_use use, const char *rejection, fc_addr *peer)
     void fc_reject(fc_loop *loop, int fd, const char *rejection)
 
@@ -123,12 +125,13 @@ cdef class Reactor:
 
     def stats(self):
         """Counters since the start: wakeups, batches, events, timers, budget_exhausted, rejected (connections) and
-        accept_errors; accept_errno of the last such error; and buffers_mapped and buffers_in_use, in bytes."""
+        accept_errors; accept_errno of the last such error; fd_shortages (attempts to connect to an upstream without a
+        free descriptor); and buffers_mapped and buffers_in_use, in bytes."""
         cdef fc_loop_stats s = self.loop.stats
         return {"wakeups": s.wakeups, "batches": s.batches, "events": s.events, "timers": s.timers,
                 "budget_exhausted": s.budget_exhausted, "buffers_mapped": fc_bufpool_mapped(self.loop.bufs),
                 "buffers_in_use": fc_bufpool_in_use(self.loop.bufs), "rejected": s.rejected,
-                "accept_errors": s.accept_errors, "accept_errno": s.accept_errno}
+                "accept_errors": s.accept_errors, "accept_errno": s.accept_errno, "fd_shortages": s.fd_shortages}
 
     cdef void sync_clock(self) noexcept:
         """Refresh the loop's cached clock, which stands still while Python code runs."""
@@ -556,6 +559,11 @@ cdef void on_accept(fc_loop *loop, fc_io *io, uint32_t events) noexcept with gil
                 on_broken(&c.box.conn, error)
                 continue
         c.begin()
+
+
+def connection_limit(*, proxied=False):
+    """Return how many clients fit into the limit on open files. `proxied` clients also need upstream connections."""
+    return fc_fd_clients_max(proxied)
 
 
 def descriptor_share():

@@ -191,7 +191,8 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         self.reactor.start()
         listeners: list[socket.socket] = list(self.sockets)
         self.service = getattr(self.wsgi, "fastcore_service", None)
-        if self.service is not None:  # A plain WSGI application may use select(2), which needs low descriptors.
+        # A plain WSGI application may use select(2), which needs low descriptors. Its limit is raised only on request.
+        if self.service is not None or self.cfg.worker_connections > self.cfg.settings["worker_connections"].default:
             raise_file_limit()
         rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
         taken = self.service.start(self, self.reactor, listeners) if self.service is not None else []

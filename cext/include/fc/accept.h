@@ -23,8 +23,17 @@ typedef enum fc_fd_use { FC_FD_CLIENT = 4, FC_FD_UPSTREAM = 2, FC_FD_ADMIN = 1, 
 /* Return the size of one share at the current limit; at least 1. */
 uint32_t fc_fd_share(void);
 
+/* Return how many clients fit into the current limit; at least 1. If they are `proxied`, each also gets a descriptor for
+ * its upstream connection, up to a total of four full-size shares. */
+uint32_t fc_fd_clients_max(bool proxied);
+
 /* Return whether the next descriptor that the process opens may be used in this way. */
-bool fc_fd_available(const fc_loop *loop, fc_fd_use use);
+bool fc_fd_available(fc_loop *loop, fc_fd_use use);
+
+/* Let fc_fd_available and fc_accept close the pool's idle descriptors instead of failing. */
+void fc_fd_pool_add(fc_loop *loop, fc_fd_pool *pool);
+/* May be called after the loop was freed. */
+void fc_fd_pool_remove(fc_fd_pool *pool);
 
 /* Accept one connection as a non-blocking socket with TCP_NODELAY. If it would take a reserved descriptor, reject it
  * with `rejection`. Returns the socket, or:

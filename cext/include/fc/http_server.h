@@ -105,6 +105,7 @@ struct fc_http_server {
     /* Serves health checks: uses the admin descriptors (fc/accept.h) instead of connections_max, and evicts an idle
      * or stalled connection to admit a new one. */
     bool admin;
+    bool proxies; /* Its clients need upstream connections, so fewer fit into the limit on open files. */
     int accept_errno; /* last reason why accepting failed (EMFILE ...), for health; 0 when it works */
     /* Called when the last connection has gone while draining. */
     void (*drained)(fc_http_server *server);

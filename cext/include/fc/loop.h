@@ -62,7 +62,14 @@ typedef struct fc_loop_stats {
     uint64_t rejected;      /* connections closed because of a connection or descriptor limit (fc/accept.h) */
     uint64_t accept_errors; /* failed calls of accept(2) */
     int accept_errno;       /* the error of the last one */
+    uint64_t fd_shortages;  /* Times that fc_fd_available returned false. */
 } fc_loop_stats;
+
+/* An owner of idle descriptors, which it gives up when they are needed elsewhere; see fc/accept.h. */
+typedef struct fc_fd_pool {
+    struct fc_fd_pool *next, **link;
+    bool (*close_one)(struct fc_fd_pool *pool); /* Returns false if none is idle. */
+} fc_fd_pool;
 
 struct fc_loop {
     int epoll_fd, timer_fd, wake_fd;
@@ -77,6 +84,7 @@ struct fc_loop {
     fc_io timer_io, wake_io;
     pthread_mutex_t jobs_lock;
     fc_job *jobs, **jobs_end;
+    fc_fd_pool *fd_pools;
     fc_loop_stats stats;
 };
 

@@ -99,6 +99,8 @@ struct fc_upstream {
     fc_lease *waiting, **waiting_end;
     uint32_t waiting_len;
     fc_timer waiting_timer;
+    bool out_of_descriptors; /* The first waiting lease waits for a file descriptor. */
+    fc_fd_pool fd_pool;
     uint64_t rejected, timed_out;
     fc_upstream_health *health; /* NULL: it is not watched */
     fc_adaptive *adaptive;      /* NULL: it takes as many requests as come */
@@ -108,7 +110,7 @@ struct fc_upstream {
 typedef enum fc_lease_failure {
     FC_LEASE_NO_ENDPOINT = 1, /* the upstream has none that takes traffic (name not resolved, weights 0) */
     FC_LEASE_UNREACHABLE,     /* every endpoint has been tried, and the last one refused */
-    FC_LEASE_BUSY,            /* pending_max reached, or no descriptor or memory left for a connection */
+    FC_LEASE_BUSY,            /* pending_max reached, no memory left, or no descriptor became free in time */
     FC_LEASE_TIMEOUT,         /* waited connect_timeout_ms for a free connection, or for the last untried endpoint */
     FC_LEASE_SICK,            /* all that are left are known to be ill, and there is no panic */
     FC_LEASE_OPEN,            /* the breaker of the upstream, or those of all endpoints left, hold requests back */

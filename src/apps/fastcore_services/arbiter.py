@@ -64,6 +64,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self.log.error_log.addFilter(lambda record: not record.getMessage().endswith(BOOT_ERROR_SUFFIX))
         remove_stale_pid_file(self.cfg.pidfile)
         super().start()
+        self.app.plan.log_limits()
 
     def halt(self, reason: str | None = None, exit_status: int = 0) -> None:
         if exit_status != self.WORKER_BOOT_ERROR:
@@ -182,6 +183,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
             self._roll_back(pending, str(error))
             return
         self._finish(pending, pending.old_workers, pending.listeners, pending.pidfile)
+        self.app.plan.log_limits()
         log.info("reload complete; listening at %s", ", ".join(map(str, self.app.plan.addresses)))
 
     def _abandon_generation(self, pending: PendingReload) -> None:

@@ -31,6 +31,8 @@ class Plan:
     """gunicorn's settings."""
     load: Callable[[], Any]
     """Returns the WSGI callable. Each worker calls it after the fork."""
+    log_limits: Callable[[], None] = _ignore
+    """Logs the chosen limits. Called once, when the plan becomes active."""
     restart_only: Mapping[str, Any] = field(default_factory=dict)
     """The values of the settings that a reload cannot change, by dotted name."""
     helper_addresses: Sequence[Address] = ()

@@ -93,6 +93,13 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
     assert "Traceback" not in "\n".join(made.lines)
 
 
+def test_log_states_the_limits_of_each_service_once(up: Up) -> None:
+    def services() -> list[str]:
+        return sorted(re.findall(r"(\w+) limits: CPUs .* open-file limit", "\n".join(up.lines)))
+
+    eventually(lambda: services() == ["gateway", "kv", "realtime", "tasks", "worker"])
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("same_address", [True, False])
 def test_second_up_in_the_same_directory_fails_without_writing(up: Up, same_address: bool) -> None:

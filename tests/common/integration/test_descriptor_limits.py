@@ -1,62 +1,36 @@
 """No number of connections can use up the file descriptors that storage, upstreams and health checks need."""
 
 import contextlib
+import errno
 import http.client
 import os
-import re
 import resource
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import grpc
 import pytest
 import redis
+import websockets.sync.client
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from tests.support.http1 import Wire
 from tests.support.kv.cluster import single_node_cluster
+from tests.support.limited_service import LimitedService, file_limit
 from tests.support.ports import free_ports
-from tests.support.processes import children, command_line
-from tests.support.service_process import ServiceProcess
-from tests.support.stock_gunicorn import gunicorn_command
+from tests.support.processes import children
 from tests.support.tasks.broker_process import Peer
+from tests.support.upstream import ANSWER, RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
 full = pytest.mark.full
 VARIANTS = pytest.mark.parametrize(
     ("limit", "stock"), [(256, False), pytest.param(1024, True, marks=full)], ids=["256", "1024-stock-gunicorn"]
 )
+EVERY_SERVICE = pytest.mark.parametrize("name", ["gateway", "realtime", "tasks", "kv"])
+EVERY_LAUNCHER = pytest.mark.parametrize("stock", [False, True], ids=["command", "stock-gunicorn"])
 SMALL_LOG = "limits: {request: 256KB, segment: 1MB}\ncopies: {log: 1MB}\n"
-
-
-class LimitedService(ServiceProcess):
-    """A service whose hard limit on open files is `limit`. Its soft limit starts at half of that."""
-
-    def __init__(self, service: str, directory: Path, settings: str, limit: int, stock: bool = False):
-        self.port, control = free_ports(2)
-        self._limit, self._stock = limit, stock
-        file = directory / f"{service}.yaml"
-        file.write_text(f"listen: ['127.0.0.1:{self.port}']\ncontrol: '127.0.0.1:{control}'\n{settings}")
-        super().__init__(service, file, control, {f"FASTCORE_{service.upper()}_CONFIG": str(file)})
-
-    def command_line(self) -> list[str]:
-        http_port = self.control if self._command in ("kv", "tasks") else self.port
-        command = super().command_line()
-        if self._stock:
-            command = gunicorn_command(self._command, "--bind", f"127.0.0.1:{http_port}")
-        return ["sh", "-c", f'ulimit -Sn {self._limit // 2}; ulimit -Hn {self._limit}; exec "$@"', "sh", *command]
-
-    @property
-    def worker(self) -> int:
-        (pid,) = (pid for pid in children(self.process.pid) if "fd_store" not in command_line(pid))
-        return pid
-
-    def wait_log(self, text: str) -> None:
-        eventually(lambda: text in "".join(self.log), f"{text!r} in the log")
-
-    def rejected(self) -> int:
-        found = re.search(r"^fastcore_connections_rejected_total (\d+)", self.get("/metrics"), re.MULTILINE)
-        return int(found[1]) if found else 0
 
 
 @pytest.fixture
@@ -68,8 +42,17 @@ def stack() -> Iterator[contextlib.ExitStack]:
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def start(stack: contextlib.ExitStack, *arguments: object) -> LimitedService:
-    service = LimitedService(*arguments)
+def start(
+    stack: contextlib.ExitStack,
+    name: str,
+    directory: Path,
+    settings: str,
+    limit: int,
+    stock: bool = False,
+    soft: int = 0,
+) -> LimitedService:
+    """Start a service whose hard limit on open files is `limit`. By default, its soft limit is half of that."""
+    service = LimitedService(name, directory, settings, file_limit(soft or limit // 2, limit), stock)
     stack.callback(service.kill)
     return service
 
@@ -153,20 +136,185 @@ def test_gateway_reaches_its_upstream_while_all_its_ports_are_flooded(
     assert stack.enter_context(upstream.accept()[0]).recv(100).startswith(b"GET / ")
 
 
+def start_gateway(
+    stack: contextlib.ExitStack, directory: Path, limit: int, *upstreams: RawUpstream, options: str = ""
+) -> LimitedService:
+    """Start a gateway that routes /0 to the first upstream, /1 to the second, and so on."""
+    settings = "workers: 1\ntimeouts: {header: 10m, connect: 1m}\nupstreams:\n"
+    for number, upstream in enumerate(upstreams):
+        stack.callback(upstream.close)
+        settings += f"  u{number}: {{targets: ['{upstream.address}'], {options}}}\n"
+    routes = ", ".join(f"{{path: /{number}, upstream: u{number}}}" for number in range(len(upstreams)))
+    return start(stack, "gateway", directory, f"{settings}routes: [{routes}]\n", limit)
+
+
+def connect(stack: contextlib.ExitStack, port: int) -> Wire:
+    return Wire(stack.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS)))
+
+
+def test_every_admitted_gateway_client_gets_an_upstream_connection(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    upstreams = [RawUpstream() for _ in range(4)]
+    gateway = start_gateway(stack, tmp_path, 256, *upstreams)
+    clients = [connect(stack, gateway.port) for _ in range(256)]
+    assert clients[-1].read_response().status == 503
+    admitted = clients[: gateway.get("/status")["workers"][0]["connections"]]
+    # The idle connections that each round leaves behind must make way for those of the next.
+    for number, upstream in enumerate(upstreams):
+        for client in admitted:
+            client.send(b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n" % number)
+        busy = [upstream.accept() for _ in admitted]
+        assert gateway.ready()
+        for wire in busy:
+            wire.read_request()
+            wire.send(ANSWER)
+        assert {client.read_response().status for client in admitted} == {200}
+    assert len(admitted) == gateway.connection_limit()
+
+
 @full
-def test_busy_upstream_connections_leave_descriptors_for_health_checks(
+def test_requests_wait_for_a_descriptor_without_opening_the_breaker(
     stack: contextlib.ExitStack, tmp_path: Path
 ) -> None:
-    stalled = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=1000))
-    target = f"127.0.0.1:{stalled.getsockname()[1]}"
-    settings = f"workers: 1\nupstreams: {{a: {{targets: ['{target}']}}}}\nroutes: [{{path: /, upstream: a}}]\n"
-    gateway = start(stack, "gateway", tmp_path, settings, 256)
-    clients = [stack.enter_context(socket.create_connection(("127.0.0.1", gateway.port), SECONDS)) for _ in range(140)]
+    options = "max_pending: 1, breaker: {failures: 1}"
+    gateway = start_gateway(stack, tmp_path, 256, RawUpstream().serve(), options=options)
+    clients = [connect(stack, gateway.port) for _ in range(5)]
     eventually(lambda: gateway.get("/status")["workers"][0]["connections"] == len(clients))
-    for client in clients:
-        client.sendall(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-    assert clients[-1].recv(100).startswith(b"HTTP/1.1 503")
-    assert gateway.ready()
+    with no_free_descriptors(gateway.worker):
+        for client in clients:
+            client.send(b"GET /0 HTTP/1.1\r\nHost: a\r\n\r\n")
+        gateway.wait_log("requests are waiting for upstream connections, because the limit of 3 open files is reached")
+    assert {client.read_response().status for client in clients} == {200}
+    assert "breaker opened" not in "".join(gateway.log)
+
+
+@full
+def test_target_stays_healthy_while_no_descriptor_is_free_to_check_it(
+    stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    options = "health_check: {interval: 1s, timeout: 1s, unhealthy: 1}"
+    gateway = start_gateway(stack, tmp_path, 256, RawUpstream().serve(), options=options)
+    with no_free_descriptors(gateway.worker):
+        gateway.wait_log(f"upstream u0: skipping health checks: {os.strerror(errno.EMFILE)}")
+    assert f"unhealthy: {os.strerror(errno.EMFILE)}" not in "".join(gateway.log)
+
+
+def start_with_client(
+    stack: contextlib.ExitStack, name: str, directory: Path, soft: int, hard: int, stock: bool
+) -> tuple[LimitedService, Callable[[], Callable[[], None]]]:
+    """Start a service. Also return a function that connects a client and returns a check of that client."""
+    upstream = RawUpstream().serve()
+    stack.callback(upstream.close)
+    settings = {
+        "gateway": f"workers: 1\ntimeouts: {{header: 10m}}\nupstreams: {{a: {{targets: ['{upstream.address}']}}}}\n"
+        "routes: [{path: /, upstream: a}]\n",
+        "realtime": "workers: 1\nanonymous: true\n",
+        "tasks": f"data: {directory}/data\ntimeouts: {{hello: 10m}}\n",
+        "kv": f"data: {directory}/data\n{SMALL_LOG}",
+    }
+    service = start(stack, name, directory, settings[name], hard, stock, soft)
+
+    def connect_client() -> Callable[[], None]:
+        if name == "tasks":
+            peer = stack.enter_context(Peer(service.port))
+            return lambda: peer.push("job")
+        if name == "kv":
+            client = stack.enter_context(redis.Redis(port=service.port, retry=None, socket_timeout=SECONDS))
+            client.ping()
+            return lambda: [client.set("key", b"x" * 100_000) for _ in range(30)]  # Rotates the log and snapshots.
+        if name == "realtime":
+            url = f"ws://127.0.0.1:{service.port}/connection/websocket"
+            websocket = stack.enter_context(websockets.sync.client.connect(url, open_timeout=SECONDS))
+            websocket.send('{"id":1,"connect":{}}')
+            assert '"client"' in websocket.recv(SECONDS)
+
+            def ping() -> None:
+                assert websocket.ping().wait(SECONDS)
+
+            return ping
+        wire = connect(stack, service.port)
+
+        def request() -> None:
+            wire.send(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            assert wire.read_response().body == b"ok"
+
+        return request
+
+    return service, connect_client
+
+
+@full
+@EVERY_SERVICE
+@EVERY_LAUNCHER
+def test_service_accepts_clients_beyond_the_default_soft_limit(
+    stack: contextlib.ExitStack, tmp_path: Path, name: str, stock: bool
+) -> None:
+    service, connect_client = start_with_client(stack, name, tmp_path, 1024, 16384, stock)
+    flood(stack, service.port, 1050)
+    connect_client()()
+    assert service.get("/livez") and service.ready() and service.rejected() == 0
+    assert resource.prlimit(service.worker, resource.RLIMIT_NOFILE) == (16384, 16384)
+    assert service.connection_limit() > 8000
+    assert "open-file limit 16384 (the hard limit)" in service.limits_line()
+
+
+@full
+@EVERY_SERVICE
+@EVERY_LAUNCHER
+def test_existing_client_is_served_at_the_connection_limit_of_the_lowest_supported_file_limit(
+    stack: contextlib.ExitStack, tmp_path: Path, name: str, stock: bool
+) -> None:
+    service, connect_client = start_with_client(stack, name, tmp_path, 64, 64, stock)
+    check_client = connect_client()
+    assert flood(stack, service.port, 64).recv(100), "the rejection"
+    flood(stack, service.control, 64)
+    check_client()
+    assert service.get("/livez")
+    assert_healthy_and_reporting(service, 64)
+    assert os.strerror(errno.EMFILE) not in "".join(service.log)
+
+
+@full
+def test_gateway_reloads_its_routes_at_the_connection_limit(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    gateway = start_gateway(stack, tmp_path, 128, RawUpstream().serve())
+    client = connect(stack, gateway.port)
+    assert flood(stack, gateway.port, 128).recv(100).startswith(b"HTTP/1.1 503")
+    changed = tmp_path / "changed"
+    changed.write_text(gateway.file.read_text().replace("path: /0", "path: /new"))
+    changed.replace(gateway.file)
+
+    def has_new_route() -> bool:
+        client.send(b"GET /new HTTP/1.1\r\nHost: a\r\n\r\n")
+        return client.read_response().status == 200
+
+    eventually(has_new_route)
+
+
+@full
+@EVERY_LAUNCHER
+def test_service_refuses_to_start_with_too_few_descriptors(tmp_path: Path, stock: bool) -> None:
+    with pytest.raises(AssertionError, match="limit on open files is 48, but the kv service requires at least 64"):
+        LimitedService("kv", tmp_path, f"data: {tmp_path}/data\n", file_limit(48, 48), stock)
+
+
+@full
+@EVERY_SERVICE
+def test_explicit_connection_limit_is_lowered_with_a_warning(
+    stack: contextlib.ExitStack, tmp_path: Path, name: str
+) -> None:
+    key = "clients" if name == "kv" else "connections"
+    settings = f"data: {tmp_path}/data\n" if name in ("tasks", "kv") else "workers: 2\n"
+    service = start(stack, name, tmp_path, f"{settings}limits: {{{key}: 5000}}\n", 256)
+    service.wait_log(f"limits.{key} is 5000, but the open-file limit allows only {service.connection_limit()}")
+
+
+def test_kv_reports_and_enforces_the_derived_client_limit(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    kv = start(stack, "kv", tmp_path, f"data: {tmp_path}/data\n", 256)
+    client = stack.enter_context(redis.Redis(port=kv.port, retry=None, socket_timeout=SECONDS))
+    with pytest.raises(redis.ResponseError, match="limit on open files"):
+        client.config_set("maxclients", 161)
+    assert client.config_get("maxclients") == {"maxclients": "160"}
+    assert kv.connection_limit() == 160
+    assert "allows only" not in "".join(kv.log), "a default is lowered without a warning"
 
 
 @VARIANTS

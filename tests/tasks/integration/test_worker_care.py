@@ -118,6 +118,27 @@ def test_children_are_replaced_while_the_health_port_is_flooded(broker: BrokerPr
         done(broker)
 
 
+SET_FILE_LIMIT = "import resource; resource.setrlimit(resource.RLIMIT_NOFILE, {})"
+
+
+@pytest.mark.full
+def test_worker_raises_its_file_limit_for_itself_and_its_jobs(start: Start) -> None:
+    worker = start(*ONE, before=SET_FILE_LIMIT.format((20, 500)))
+    worker.says("workers 1 (concurrency 1), open-file limit 500 (the hard limit)")
+    (child,) = eventually(worker.children)
+    assert resource.prlimit(child, resource.RLIMIT_NOFILE) == (500, 500)
+
+
+@pytest.mark.full
+def test_worker_starts_only_as_many_processes_as_its_file_limit_allows(broker: BrokerProcess, start: Start) -> None:
+    refused = start("--concurrency", "4", before=SET_FILE_LIMIT.format((64, 64)))
+    refused.says("the limit of 64 open files allows only 3 worker processes, not 4")
+    assert refused.process.wait(SECONDS) != 0
+    start("--concurrency", "3", "--max-jobs", "1", before=SET_FILE_LIMIT.format((64, 64)))
+    jobs.quick.enqueue_many([(n,) for n in range(5)])  # The last two need replacement processes.
+    done(broker)
+
+
 def test_figures_outlive_children(broker: BrokerProcess, start: Start) -> None:
     (port,) = free_ports(1)
     jobs.quick.enqueue_many([(n,) for n in range(10)])

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from fastcore.cpus import available_cpus
 from fastcore.tasks.worker.evidence import Tail, how_it_ended
 from fastcore.tasks.worker.files import Files
 from fastcore.tasks.worker.ledger import END, FREE, PARKED, PLACES, RUNNING, Ledger, Pipe
@@ -25,7 +26,7 @@ def read(*words: str) -> Settings:
 
 class TestFlags:
     def test_a_process_for_each_cpu(self) -> None:
-        cpus = len(os.sched_getaffinity(0))
+        cpus = available_cpus().usable
         assert read().groups == (Group(pool="processes", slots=1, least=cpus, most=cpus),)
 
     def test_groups(self) -> None:

@@ -2,6 +2,7 @@
 
 import hashlib
 import re
+import resource
 import subprocess
 import time
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.processes import children
 from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, chunks, request
 from tests.support.toolkit.wsgi_apps import FILE_BYTES
 
@@ -464,6 +466,22 @@ def test_worker_connections_is_a_bound() -> None:
         c.sock.settimeout(10)
         a.sock.close()
         assert c.answer().endswith(b"hello")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("connections", "is_raised"), [(1000, False), (2000, True)])
+def test_file_limit_is_raised_if_worker_connections_is_above_its_default(
+    tmp_path: Path, connections: int, is_raised: bool
+) -> None:
+    config = tmp_path / "config.py"
+    config.write_text("import resource\nresource.setrlimit(resource.RLIMIT_NOFILE, (256, 512))\n")
+    with (
+        Gunicorn(APP, "-c", str(config), "--worker-connections", str(connections)) as server,
+        Client(server.address) as client,
+    ):
+        assert client.get("/hello")
+        (worker,) = children(server.process.pid)
+        assert resource.prlimit(worker, resource.RLIMIT_NOFILE)[0] == (512 if is_raised else 256)
 
 
 def test_tls_is_refused_with_a_reason(tmp_path: Path) -> None:

@@ -4,7 +4,6 @@ import itertools
 import os
 from typing import Any
 
-from fastcore.descriptors import raise_file_limit
 from fastcore_services import listening, masking
 from fastcore_services.exits import CONFIG, OK, CommandError
 from fastcore_services.gunicorn_app import ServiceApplication
@@ -17,7 +16,6 @@ from fastcore_services.settings_file import FileError
 
 def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags) -> int:
     """Run `service` until it is stopped. Raises CommandError if its settings are wrong or an address is taken."""
-    raise_file_limit()
     masking.mask_logs()
     masking.mask_greenlet_errors()
     file = file or os.environ.get(service.config_variable)

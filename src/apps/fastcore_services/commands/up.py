@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from fastcore.descriptors import INHERITED_FILES_MAX, raise_file_limit
 from fastcore_services import listening, supervisor
 from fastcore_services.commands.common import add_service_flags, command, flags, refuse_database_directory
 from fastcore_services.commands.up_files import Files
@@ -70,6 +71,7 @@ def run(arguments: argparse.Namespace) -> int:
     except InvalidSettings as error:
         raise CommandError(str(error), CONFIG) from None
     assert settings is not None
+    raise_file_limit(INHERITED_FILES_MAX)
     refuse_database_directory(Path(arguments.var))
     files = Files(Path(arguments.var))
     with files.lock() as lock:

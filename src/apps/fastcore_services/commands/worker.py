@@ -204,6 +204,7 @@ def _group(
     scale: tuple[int, int] | None = None,
 ) -> "Group":
     """jobs: at a time."""
+    from fastcore.cpus import available_cpus
     from fastcore.tasks.worker.ledger import SLOTS_MAX
     from fastcore.tasks.worker.settings import Group
 
@@ -212,7 +213,7 @@ def _group(
     if pool == "processes":
         if workers is not None:
             raise CommandError("--workers is for other pools; processes run one job each: --concurrency N", USAGE)
-        slots, workers = 1, jobs or len(os.sched_getaffinity(0))
+        slots, workers = 1, jobs or available_cpus().usable
     else:
         slots, workers = jobs or SLOTS[pool], workers or 1
     if slots > SLOTS_MAX:

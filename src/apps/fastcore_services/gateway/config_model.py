@@ -193,7 +193,8 @@ class Limits(Section):
     body_bytes: Size = 1 << 30
     """Request body; larger is answered 413. Bodies stream in constant memory, so this protects targets; 0 is none."""
     connections: Annotated[int, Field(ge=1, le=10_000_000), Whole] = 65_536
-    """Open client connections per worker; beyond it none are accepted until one closes."""
+    """Open client connections per worker; beyond it none are accepted until one closes. The limit on open files can
+    lower it; clients beyond that limit receive 503."""
     requests_per_connection: Annotated[int, Field(ge=0), Whole] = 0
     """A client connection is closed after this many requests; 0 is never."""
     compressions: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 1000
@@ -423,7 +424,7 @@ class Gateway(Section):
     control_hosts: Annotated[tuple[HostPattern, ...], Listed] = ()
     """Host names the control plane answers to besides its own address and localhost (against DNS rebinding)."""
     workers: Annotated[int, Field(ge=0, le=1024), Whole, BeforeValidator(_auto)] = 0
-    """Worker processes; 0 or `auto` is one for each CPU this process may use."""
+    """Worker processes; 0 or `auto` is one for each CPU that the affinity mask and the cgroup's quota allow."""
     access_log: Annotated[AccessLog, short_for("path")] = AccessLog()
     """`off`, `-`, a path, or a mapping with path and sample. One JSON object a line (see PROTOCOL.md)."""
     audit_log: Annotated[str, Field(min_length=1)] = "-"

@@ -85,6 +85,7 @@ class Checker:
         self._due: dict[str, float] = {}
         self._loop: gevent.Greenlet[[], None] | None = None
         self._looks: dict[str, gevent.Greenlet[..., None]] = {}
+        self._is_skipping = False
 
     def set_targets(self, endpoints: list[Endpoint]) -> None:
         self._targets = {endpoint.name(): endpoint for endpoint in endpoints}
@@ -135,8 +136,14 @@ class Checker:
             look(endpoint, self._check, self._tls, self._http2)
         except CheckFailed as error:
             reason = str(error)
+        except OSError as error:
+            if not self._is_skipping:
+                log.error("upstream %s: skipping health checks: %s", self._upstream.name, error.strerror)
+            self._is_skipping = True
+            return
         finally:
             self._looks.pop(name, None)
+        self._is_skipping = False
         before = next((view["check"] for view in self._upstream.endpoints() if view["address"] == name), None)
         after = self._upstream.probed(name, not reason)
         self._count(name, not reason)

@@ -1,5 +1,6 @@
 """One look at one target: is it well? Over TLS and HTTP/2 where the upstream speaks them: these may be what is ill."""
 
+import errno
 from typing import Any
 
 import gevent
@@ -11,6 +12,7 @@ from fastcore_services.gateway.tls import Client
 
 AGENT = "fastcore-health-check"
 STATUS_LINE_MAX = 4096
+LOCAL_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 
 
 class CheckFailed(Exception):
@@ -18,7 +20,12 @@ class CheckFailed(Exception):
 
 
 def look(endpoint: Endpoint, check: model.HealthCheck, tls: Client | None = None, http2: bool = False) -> None:
-    """Raises CheckFailed, also after `check.timeout`."""
+    """Run one health check.
+
+    Raises:
+        CheckFailed: The target failed the check or did not respond within `check.timeout`.
+        OSError: This process lacks descriptors or memory, so the target's health is unknown.
+    """
     try:
         with gevent.Timeout(check.timeout / 1000, CheckFailed("no answer in time")):
             family = socket.AF_UNIX if isinstance(endpoint.address, str) else _family(endpoint.address[0])
@@ -35,6 +42,8 @@ def look(endpoint: Endpoint, check: model.HealthCheck, tls: Client | None = None
                 else:
                     _ask_http1(stream, endpoint, check)
     except OSError as error:
+        if error.errno in LOCAL_SHORTAGES:
+            raise
         raise CheckFailed(error.strerror or str(error)) from None
 
 

@@ -2,11 +2,12 @@
 
 import contextlib
 import functools
-import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path as FilePath
 from typing import Any
 
+from fastcore.cpus import available_cpus
+from fastcore.reactor import connection_limit
 from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_live import RESTART_ONLY
@@ -18,6 +19,7 @@ from fastcore_services.gateway.service import GatewayApp
 from fastcore_services.gunicorn_app import service_options
 from fastcore_services.named_files import place_of, said
 from fastcore_services.plan import Plan, values_of
+from fastcore_services.resource_limits import ResourceLimits
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.settings import InvalidSettings, Loaded
 from fastcore_services.settings_file import read_settings
@@ -29,17 +31,12 @@ SPAN_BYTES = 8 << 20  # for the queue of fastcore.spans
 CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
 
 
-def cpu_count() -> int:
-    """CPUs this process may use, which in a container is less than the machine has."""
-    return len(os.sched_getaffinity(0))
-
-
-def gunicorn_options(settings: Gateway) -> dict[str, Any]:
+def gunicorn_options(settings: Gateway, workers: int) -> dict[str, Any]:
     """Return gunicorn's options for these settings."""
     return service_options(
         "gateway",
         settings.addresses(),
-        workers=settings.workers or cpu_count(),
+        workers=workers,
         connections=settings.limits.connections,
         drain_ms=settings.timeouts.drain,
         pid_file=settings.pid_file,
@@ -67,7 +64,9 @@ def plan(launch: Launch) -> Plan:
     place = place_of(file) if file else ""
     compiled = compile_text(read_settings(file) if file else "", file, flags)
     settings, known = compiled.settings({}, no_turn)
-    size_region(settings.workers or cpu_count(), table_bytes(settings))
+    cpus = available_cpus()
+    workers, source = (settings.workers, "configured") if settings.workers else (cpus.usable, "one per CPU")
+    size_region(settings.workers or cpus.affinity, table_bytes(settings))  # The quota may be higher at a reload.
     directory = FilePath(settings.reload.directory) if settings.reload.directory else launch.directory
     with _history_errors():
         history = History(directory) if directory else _private_history()
@@ -78,8 +77,11 @@ def plan(launch: Launch) -> Plan:
             entry = history.activate(compiled, source="start")
             history.drain(False)  # An earlier gateway with the same directory may have left the marker.
     return Plan(
-        gunicorn_options(settings),
+        gunicorn_options(settings, workers),
         functools.partial(GatewayApp, Origin(file, flags, history, entry, compiled, settings, known)),
+        ResourceLimits(
+            "gateway", cpus, workers, source, settings.limits, "connections", connection_limit(proxied=True)
+        ).log,
         restart_only=values_of(settings, RESTART_ONLY),
         on_commit=functools.partial(_record_reload, history, compiled, place),
         on_refusal=history.record_refusal,

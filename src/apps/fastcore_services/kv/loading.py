@@ -11,6 +11,7 @@ from socket import MSG_DONTWAIT, socket
 import gevent
 from gevent import select
 from gevent.pool import Pool
+from gevent.socket import wait_read
 
 from fastcore.reactor import descriptor_share
 
@@ -35,6 +36,6 @@ def send_clients_away(listeners: Sequence[socket], tls: bool) -> None:
 
 def _send_away(client: socket, answer: bytes) -> None:
     with client, contextlib.suppress(OSError):
-        if select.select([client], [], [], FIRST_WORD)[0]:
-            client.recv(1 << 16, MSG_DONTWAIT)
-            client.send(answer, MSG_DONTWAIT)
+        wait_read(client.fileno(), FIRST_WORD)  # select() cannot wait for a descriptor above 1023.
+        client.recv(1 << 16, MSG_DONTWAIT)
+        client.send(answer, MSG_DONTWAIT)

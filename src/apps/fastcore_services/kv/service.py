@@ -14,7 +14,7 @@ from gunicorn.arbiter import Arbiter
 
 from fastcore import durable
 from fastcore.kvserver import Node, use_one_heap
-from fastcore.reactor import Reactor
+from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
 from fastcore_services import background, listening
 from fastcore_services.disk_space import log_disk_space
@@ -171,7 +171,7 @@ def open_node(
     return Node(
         settings.data,
         write=settings.write,
-        clients_max=limits.clients,
+        clients_max=min(limits.clients, connection_limit()),
         request_bytes=limits.request,
         output_bytes=limits.output,
         memory_bytes=limits.memory,

@@ -3,13 +3,14 @@
 import functools
 from typing import Any
 
+from fastcore.cpus import available_cpus
+from fastcore.reactor import connection_limit
 from fastcore_services.gunicorn_app import service_options
 from fastcore_services.kv.config import Kv, checked
 from fastcore_services.kv.service import KvApp
 from fastcore_services.plan import Plan, values_of
+from fastcore_services.resource_limits import ResourceLimits
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
-
-CONTROL_CONNECTIONS = 1000
 
 
 def gunicorn_options(settings: Kv) -> dict[str, Any]:
@@ -18,7 +19,7 @@ def gunicorn_options(settings: Kv) -> dict[str, Any]:
         "kv",
         settings.addresses(),
         workers=1,
-        connections=CONTROL_CONNECTIONS,
+        connections=settings.limits.clients,
         drain_ms=settings.timeouts.drain,
         pid_file=settings.pid_file,
     )
@@ -29,7 +30,8 @@ def plan(launch: Launch) -> Plan:
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
     load = functools.partial(KvApp, settings, launch.file, launch.flags)
-    return Plan(gunicorn_options(settings), load, values_of(settings, ["data"]), exclusive=True)
+    resources = ResourceLimits("kv", available_cpus(), 1, "fixed", settings.limits, "clients", connection_limit())
+    return Plan(gunicorn_options(settings), load, resources.log, values_of(settings, ["data"]), exclusive=True)
 
 
 SERVICE = ServiceDescriptor(

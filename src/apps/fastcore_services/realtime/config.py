@@ -186,7 +186,7 @@ class Realtime(Section):
     control_hosts: Annotated[tuple[str, ...], Listed] = ()
     """Host names the control plane answers to besides its own address and localhost (against DNS rebinding)."""
     workers: Annotated[int, Field(ge=0, le=WORKERS_MAX), Whole, BeforeValidator(_auto)] = 0
-    """Worker processes; 0 or `auto` is one for each CPU this process may use."""
+    """Worker processes; 0 or `auto` is one for each CPU that the affinity mask and the cgroup's quota allow."""
     api_key: SecretStr | None = None
     """What your backend sends as `X-API-Key` to `/api/`. Without it nobody may."""
     api_key_file: str | None = None

@@ -1,7 +1,6 @@
 """What each worker runs: channels, their clients, the backend's API, and the WSGI callable of the control plane."""
 
 import logging
-import os
 import socket
 import sqlite3
 import sys
@@ -12,6 +11,7 @@ import gevent.event
 from gunicorn.arbiter import Arbiter
 
 from fastcore.channels import Channels
+from fastcore.cpus import available_cpus
 from fastcore.fanout import Fanout
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker, wsgi_server
@@ -19,7 +19,7 @@ from fastcore_services import background, listening
 from fastcore_services.disk_space import log_disk_space
 from fastcore_services.history import History
 from fastcore_services.realtime.collab.rooms import Rooms
-from fastcore_services.realtime.config import Flags, Realtime
+from fastcore_services.realtime.config import WORKERS_MAX, Flags, Realtime
 from fastcore_services.realtime.control import create_app
 from fastcore_services.realtime.control.reports import Reports
 from fastcore_services.realtime.data.node import Node
@@ -37,8 +37,8 @@ SKIPLIST_BYTES_MAX = 32 << 30
 
 
 def worker_count(settings: Realtime) -> int:
-    """Return the configured number of workers, or else the number of CPUs that this process may use."""
-    return settings.workers or len(os.sched_getaffinity(0))
+    """Return the configured number of workers, or else one per CPU, up to WORKERS_MAX."""
+    return settings.workers or min(available_cpus().usable, WORKERS_MAX)
 
 
 def counts_bytes(settings: Realtime) -> int:

@@ -4,25 +4,29 @@ import functools
 from typing import Any
 
 from fastcore import channels
+from fastcore.cpus import available_cpus
 from fastcore.descriptors import raise_file_limit
-from fastcore.reactor import descriptor_share
+from fastcore.reactor import connection_limit, descriptor_share
 from fastcore_services.gunicorn_app import service_options
 from fastcore_services.plan import Plan, values_of
 from fastcore_services.realtime.config import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes, worker_count
+from fastcore_services.resource_limits import ResourceLimits
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.shared_region import size_region
 
-OTHER_FILES = 32  # A worker has about this many open files before the first client connects.
-OTHER_SHARES = 5  # The reactor reserves four shares of the descriptors, and one more is left for API requests.
 WEBHOOK_SHARES = 2  # The shares that the gateway uses for its upstream connections.
 RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]
 
 
+def _clients_max() -> int:
+    return max(1, connection_limit() - descriptor_share())  # One share is left for API requests.
+
+
 def within_files(settings: Realtime) -> Realtime:
     """Return the settings with the numbers of clients and webhook calls lowered to fit the limit on open files."""
-    files = raise_file_limit()
-    connections = min(settings.limits.connections, max(1, files - OTHER_SHARES * descriptor_share() - OTHER_FILES))
+    raise_file_limit()
+    connections = min(settings.limits.connections, _clients_max())
     limits = settings.limits.model_copy(update={"connections": connections})
     calls = min(settings.webhooks.at_once, WEBHOOK_SHARES * descriptor_share())
     webhooks = settings.webhooks.model_copy(update={"at_once": calls})
@@ -46,7 +50,7 @@ def table_bytes(settings: Realtime) -> int:
     where. A reload may raise the number of workers, and doubles it for a while. Untouched pages cost no memory."""
     memory = settings.memory
     ring = channels.section_size(ring=memory.ring, channels=memory.channels)
-    presence = 2 * max(WORKERS_MAX, worker_count(settings)) * memory.presence
+    presence = 2 * WORKERS_MAX * memory.presence
     return ring + 2 * (memory.history + memory.idempotency) + presence + counts_bytes(settings)
 
 
@@ -54,9 +58,16 @@ def plan(launch: Launch) -> Plan:
     """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
-    size_region(worker_count(settings), table_bytes(settings))
+    workers = worker_count(settings)
+    source = "configured" if settings.workers else f"one per CPU, at most {WORKERS_MAX}"
+    size_region(workers, table_bytes(settings))
     return Plan(
-        gunicorn_options(settings), functools.partial(_load, settings, launch), values_of(settings, RESTART_ONLY)
+        gunicorn_options(settings),
+        functools.partial(_load, settings, launch),
+        ResourceLimits(
+            "realtime", available_cpus(), workers, source, settings.limits, "connections", _clients_max()
+        ).log,
+        values_of(settings, RESTART_ONLY),
     )
 
 

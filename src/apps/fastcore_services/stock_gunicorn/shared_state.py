@@ -118,6 +118,7 @@ class SharedState:
         self.pending_plan = pickle.dumps(plan)
         if not self.plan:
             self.commit()
+            plan.log_limits()
 
     def commit(self) -> None:
         """Make the pending plan the running one."""

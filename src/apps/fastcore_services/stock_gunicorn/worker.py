@@ -102,8 +102,10 @@ class StockWorker(FastcoreWorker):
         if started := self._state.pending_plan:
             with self._edit_state() as state:
                 if state.pending_plan == started:
-                    state.load_plan().on_commit()
+                    plan = state.load_plan()
+                    plan.on_commit()
                     state.commit()
+                    plan.log_limits()
                 elif state.plan and state.plan != started:  # Another worker has rolled it back.
                     self.alive = False
             self._state.commit()

@@ -9,7 +9,7 @@ import gevent
 from gunicorn.arbiter import Arbiter
 
 from fastcore import durable, lsm
-from fastcore.reactor import Reactor
+from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services import background, listening
 from fastcore_services.disk_space import log_disk_space
@@ -59,7 +59,7 @@ class TaskService:
             password=settings.password.get_secret_value() if settings.password else None,
             line_bytes=limits.line_bytes,
             hello_seconds=settings.timeouts.hello / 1000,
-            connections=limits.connections,
+            connections=min(limits.connections, connection_limit()),
             tls=watched_context(settings.tls, worker.region),
         )
         worker.tls = control_context(settings.control_tls, worker.region)

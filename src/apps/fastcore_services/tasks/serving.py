@@ -3,8 +3,11 @@
 import functools
 from typing import Any
 
+from fastcore.cpus import available_cpus
+from fastcore.reactor import connection_limit
 from fastcore_services.gunicorn_app import service_options
 from fastcore_services.plan import Plan
+from fastcore_services.resource_limits import ResourceLimits
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.tasks.config import Tasks, checked
 from fastcore_services.tasks.service import TasksApp
@@ -30,6 +33,7 @@ def plan(launch: Launch) -> Plan:
     return Plan(
         gunicorn_options(settings),
         functools.partial(TasksApp, settings, launch.file, launch.flags),
+        ResourceLimits("tasks", available_cpus(), 1, "fixed", settings.limits, "connections", connection_limit()).log,
         restart_only={"data": settings.data} if is_embedded else {},
         helper_addresses=settings.grpc.listen,
         exclusive=is_embedded,

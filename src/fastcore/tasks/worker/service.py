@@ -1,8 +1,11 @@
 """A supervisor with what it has beside it."""
 
+import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from fastcore.cpus import available_cpus
+from fastcore.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
 from fastcore.tasks.worker.scaler import Scaler
 from fastcore.tasks.worker.settings import Settings
 from fastcore.tasks.worker.supervisor import Supervisor
@@ -10,14 +13,44 @@ from fastcore.tasks.worker.supervisor import Supervisor
 if TYPE_CHECKING:
     from fastcore.tls import ServerContext
 
+SUPERVISOR_FILES = 32  # Includes those of one more child, so that children can always be replaced.
+FILES_PER_CHILD = 8
+
+log = logging.getLogger("fastcore.tasks.worker")
+
+
+def _fit_limits(settings: Settings) -> int:
+    """Raise the limit on open files, log the values in use, and return how many children may exist at once.
+
+    Raises:
+        OSError: The configured children do not fit into the limit.
+    """
+    children = sum(group.most for group in settings.groups)
+    files = raise_file_limit(INHERITED_FILES_MAX)
+    fitting = max(0, files - files // 16 - SUPERVISOR_FILES) // FILES_PER_CHILD  # 1/16 is for the health port.
+    if fitting < children:
+        raise OSError(
+            f"the limit of {files} open files allows only {fitting} worker processes, not {children}; "
+            f"raise it ({HOW_TO_RAISE}) or run fewer processes"
+        )
+    log.info(
+        "worker limits: CPUs %s, workers %d (concurrency %d), open-file limit %s",
+        available_cpus(),
+        children,
+        sum(group.most * group.slots for group in settings.groups),
+        describe_file_limit(),
+    )
+    return fitting + 1
+
 
 def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" = lambda: None) -> int:
     """Run the supervisor until it is stopped, and return the exit status. See `health.serve` for `health_tls`.
 
     Raises:
-        OSError: The health address cannot be bound, or a certificate file cannot be read.
+        OSError: The health address cannot be bound, a certificate file cannot be read, or the limit on open files is
+            too low.
     """
-    supervisor = Supervisor(settings)
+    supervisor = Supervisor(settings, children_max=_fit_limits(settings))
     if settings.health is not None:
         from fastcore.tasks.worker import health  # Loads gevent and the HTTP server.
 

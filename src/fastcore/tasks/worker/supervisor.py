@@ -51,8 +51,10 @@ class Team:
 class Supervisor:
     """Raises OSError: a file is missing, or no certificate."""
 
-    def __init__(self, settings: Settings):
+    def __init__(self, settings: Settings, children_max: int):
         self.settings = settings
+        self._children_max = children_max
+        """Includes the children that are being replaced, because they still hold file descriptors."""
         self.teams = [Team(group) for group in settings.groups]
         self.children: list[Process] = []
         self.endings: Counter[str] = Counter()
@@ -198,7 +200,7 @@ class Supervisor:
     def _resize(self, team: Team, now: float) -> None:
         mine = [child for child in self.children if child.group is team.group]
         staying = [child for child in mine if not child.leaving]
-        while len(staying) < team.size and now >= team.next_start:
+        while len(staying) < team.size and now >= team.next_start and len(self.children) < self._children_max:
             staying.append(self._start(team))
         if len(staying) > team.size:
             idle_first = sorted(staying, key=lambda child: child.ledger.count(FREE), reverse=True)
