@@ -150,3 +150,12 @@ def test_what_is_wrong_is_told_with_its_place() -> None:
 )
 def test_settings_that_need_new_workers(more: str, names: list[str]) -> None:
     assert at_start_only(settings(TEXT), settings(more + TEXT.replace("/b", "/other"))) == names
+
+
+def test_empty_index_names_itself_and_can_be_deleted(tmp_path: Path) -> None:
+    history = History(tmp_path / "history")
+    (history.folder / "index.json").touch()
+    with pytest.raises(OSError, match=r"delete it .*index\.json"):
+        history.entries()
+    (history.folder / "index.json").unlink()
+    assert history.entries() == []
