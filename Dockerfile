@@ -19,5 +19,6 @@ USER fastcore
 WORKDIR /var/lib/fastcore
 # TERM drains: in-flight requests finish before the container stops.
 STOPSIGNAL SIGTERM
+# The exec form makes the command PID 1, which forwards signals and reaps orphans itself.
 ENTRYPOINT ["fastcore"]
 CMD ["--help"]

@@ -25,7 +25,7 @@ import socket
 import stat
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol
@@ -137,6 +137,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     def prepare(self) -> None:
         """Initialize the attributes that GeventWorker lacks."""
         self._told_to_stop = 0
+        self._abort_start: Callable[[], None] | None = None
         self.reactor: Reactor | None = None
         self.server: WSGIServer | None = None
         self.service: Service | None = None
@@ -177,6 +178,32 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     def handle_exit(self, sig: int, frame: Any) -> None:
         self._told_to_stop += 1
         super().handle_exit(sig, frame)
+        if self._abort_start is not None:
+            self._abort_start()
+
+    def handle_quit(self, sig: int, frame: Any) -> None:
+        if self._abort_start is not None:
+            self._abort_start()
+        super().handle_quit(sig, frame)
+
+    @contextlib.contextmanager
+    def interruptible(self, before_exit: Callable[[], None] = lambda: None) -> Iterator[None]:
+        """Make a stop signal end the process at once, without cleanup, during a long step of a service's `start`.
+
+        The step must be safe against a crash, as replaying a log or waiting for a lock is.
+        """
+
+        def abort() -> None:
+            before_exit()
+            os._exit(0)
+
+        self._abort_start = abort
+        try:
+            if not self.alive:
+                abort()
+            yield
+        finally:
+            self._abort_start = None
 
     def handle_usr1(self, sig: int, frame: Any) -> None:
         super().handle_usr1(sig, frame)
@@ -278,7 +305,10 @@ def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[
 
     def trusted(address: str) -> bool:
         ip = ipaddress.ip_address(address)
-        return "*" in cfg.forwarded_allow_ips or any(ip in network for network in cfg.forwarded_allow_networks())
+        # On a dual-stack listener, gunicorn's own workers match an IPv4 peer by its IPv4-mapped address.
+        mapped = ipaddress.ip_address(f"::ffff:{ip}") if ip.version == 4 else ip
+        networks = cfg.forwarded_allow_networks()
+        return "*" in cfg.forwarded_allow_ips or any(ip in network or mapped in network for network in networks)
 
     environ = base_environ(cfg)
     environ.update({"wsgi.multithread": True, "wsgi.file_wrapper": FileWrapper, "SERVER_SOFTWARE": SERVER_SOFTWARE})

@@ -17,10 +17,10 @@ from tests.support.waiting import SECONDS, eventually
 FASTCORE = str(Path(sys.executable).with_name("fastcore"))
 START_SECONDS = 4 * SECONDS  # `fastcore up` starts six services.
 IS_ROOT = os.geteuid() == 0
+CLIENT_ENVIRONMENT = {"PATH": os.environ["PATH"]}  # without proxy variables
 UNKNOWN_ID = 54321  # a user and group without an entry in /etc/passwd
 
 MOUNTS = """
-set -e
 mount --bind "$0" "$0"
 mount -t tmpfs -o "size=1m,$1" tmpfs /dev/shm
 for directory in / /tmp /var/tmp; do
@@ -54,15 +54,16 @@ def kubernetes_variables() -> dict[str, str]:
 class Container:
     """A read-only root, a 1 MB /dev/shm, an unknown user without a home, and the variables of Kubernetes.
 
-    Files outlive each `start`, as they do when a container restarts. The network is that of the test.
+    Files outlive each `start`, as they do when a container restarts.
 
     Args:
         directory: The only writable directory. It holds `volume`, which has a `lost+found` that cannot be read.
         has_tmp: Provide a writable directory for temporary files, and make /dev/shm read-only instead.
+        has_own_network: Use a private loopback interface, on which the default ports are free.
     """
 
-    def __init__(self, directory: Path, *, has_tmp: bool = False):
-        unshare = ["unshare", "--mount", *([] if IS_ROOT else ["--map-root-user"])]
+    def __init__(self, directory: Path, *, has_tmp: bool = False, has_own_network: bool = False):
+        unshare = ["unshare", "--mount", *([] if IS_ROOT else ["--map-root-user"]), *(["--net"] * has_own_network)]
         probe = subprocess.run([*unshare, *NEW_PID_NAMESPACE, *AS_UNKNOWN_USER, "true"], capture_output=True, text=True)
         if probe.returncode != 0:
             pytest.skip(f"needs user and PID namespaces: {probe.stderr.strip()}")
@@ -74,11 +75,19 @@ class Container:
         inherited = {name: value for name, value in os.environ.items() if name in ("PATH", "PYTHONPATH", "LANG")}
         self.environment = inherited | kubernetes_variables()
         self._mounts = subprocess.Popen(
-            [*unshare, "sh", "-c", MOUNTS, directory, "ro" if has_tmp else "rw"],
+            [
+                *unshare,
+                "sh",
+                "-ec",
+                "ip link set lo up" * has_own_network + MOUNTS,
+                directory,
+                "ro" if has_tmp else "rw",
+            ],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
         )
         assert self._mounts.stdout is not None and self._mounts.stdout.readline() == b"mounted\n"
+        self._network = [f"--net=/proc/{self._mounts.pid}/ns/net"] * has_own_network
         self.scratch = Path(f"/proc/{self._mounts.pid}/root/dev/shm")
         """The directory in which the container can create temporary files."""
         if has_tmp:
@@ -90,7 +99,7 @@ class Container:
 
     def _enter(self, *namespaces: str) -> list[str]:
         user = [] if IS_ROOT else [f"--user=/proc/{self._mounts.pid}/ns/user", "--preserve-credentials"]
-        return ["nsenter", *user, *namespaces]
+        return ["nsenter", *user, *self._network, *namespaces]
 
     def start(self, *command: str | Path, **options: Any) -> None:
         """Start `command` as PID 1 of a new PID namespace. `options` are passed to Popen."""
@@ -125,25 +134,30 @@ class Container:
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self.log}") from None
 
-    def execute(self, script: str) -> None:
-        """Run a shell script in the container's PID namespace, as `docker exec` does."""
-        subprocess.run([*self._enter(f"--pid=/proc/{self.init}/ns/pid"), "sh", "-c", script], check=True)
+    def run_client(self, script: str) -> str:
+        """Run a bash script in the container's network, and return its output. Raises OSError if it fails."""
+        ran = subprocess.run(
+            [*self._enter(), "bash", "-ec", script], capture_output=True, text=True, env=CLIENT_ENVIRONMENT
+        )
+        if ran.returncode != 0:
+            raise OSError(f"{script}: exit status {ran.returncode}: {ran.stdout}{ran.stderr}\n{self.log}")
+        return ran.stdout
 
-    def orphans(self) -> set[int]:
-        """Return the `sleep` processes that PID 1 has inherited, including zombies."""
+    def leave_orphans(self, *statuses: int) -> None:
+        """Make PID 1 inherit processes that exit with these statuses, and wait until it has reaped them."""
+        script = "for status; do (while [ -e /proc/$parent ]; do sleep 0.01; done; exit $status) & done"
+        enter = self._enter(f"--pid=/proc/{self.init}/ns/pid", f"--mount=/proc/{self.init}/ns/mnt")
+        subprocess.run([*enter, "sh", "-c", f"parent=$$; {script}", "sh", *map(str, statuses)], check=True)
+        eventually(lambda: not self.orphans("sh"), "PID 1 to reap the orphans")
+
+    def orphans(self, program: str) -> set[int]:
+        """Return the children of PID 1 that run `program`, including zombies."""
         found = set()
         for pid in children(self.init):
             with contextlib.suppress(OSError):
-                if Path(f"/proc/{pid}/comm").read_text() == "sleep\n":
+                if Path(f"/proc/{pid}/comm").read_text().strip() == program:
                     found.add(pid)
         return found
-
-    def assert_reaps(self, count: int) -> None:
-        """Wait for `count` orphans, kill them, and wait until they are reaped."""
-        self.wait_until(lambda: len(self.orphans()) == count, f"{count} orphans")
-        for pid in self.orphans():
-            os.kill(pid, signal.SIGKILL)
-        eventually(lambda: not self.orphans(), "PID 1 to reap the orphans")
 
     def find(self, text: str) -> list[int]:
         """Return the processes other than PID 1 whose command line contains `text`, parents first."""

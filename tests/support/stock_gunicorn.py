@@ -76,12 +76,12 @@ class StockGunicorn(ServiceProcess):
 
         def started() -> set[int] | None:
             workers = self.workers()
-            return workers if len(workers) == count and all(_epoll_sets(pid) > 1 for pid in workers) else None
+            return workers if len(workers) == count and all(count_epoll_sets(pid) > 1 for pid in workers) else None
 
         return eventually(started, f"{count} workers have started")
 
 
-def _epoll_sets(pid: int) -> int:
+def count_epoll_sets(pid: int) -> int:
     count = 0
     with contextlib.suppress(OSError):
         for descriptor in Path(f"/proc/{pid}/fd").iterdir():

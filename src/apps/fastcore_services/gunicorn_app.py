@@ -5,7 +5,6 @@ A service supplies a function that reads its settings and returns a `Plan`. HUP 
 
 import gc
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import Any
 
 from gunicorn.app.base import BaseApplication
@@ -13,9 +12,15 @@ from gunicorn.app.base import BaseApplication
 from fastcore_services.arbiter import ServiceArbiter
 from fastcore_services.listening import BACKLOG
 from fastcore_services.plan import Plan
+from fastcore_services.process_folder import memory_directory
 from fastcore_services.units import Address
 
 WORKER_CLASS = "fastcore.worker.FastcoreWorker"
+
+
+def heartbeat_directory() -> str | None:
+    """Return gunicorn's `worker_tmp_dir`. On a disk that stalls, the master would kill a healthy worker."""
+    return str(directory) if (directory := memory_directory()) else None
 
 
 def service_options(
@@ -33,8 +38,7 @@ def service_options(
         "proc_name": f"fastcore {name}",
         # One default control socket for all of a user's gunicorns: a second service would take the first one's away.
         "control_socket_disable": True,
-        # The heartbeat file on a disk would stall with that disk, and the master kill a healthy worker.
-        "worker_tmp_dir": "/dev/shm" if Path("/dev/shm").is_dir() else None,  # noqa: S108
+        "worker_tmp_dir": heartbeat_directory(),
     }
 
 

@@ -1,10 +1,13 @@
-"""Folders that end with their process: what killed ones have left is taken away by the next of their kind."""
+"""Process inspection, and temporary directories that are cleaned up after their process was killed."""
 
 import contextlib
+import fcntl
 import os
 import shutil
 import tempfile
 from pathlib import Path
+
+SUFFIX = ".held"
 
 
 def process_stat(pid: int) -> list[str]:
@@ -33,13 +36,49 @@ def memory_directory() -> Path | None:
 
 
 def process_folder(prefix: str, parent: Path | None = None, *, owner: int | None = None) -> Path:
-    """A new one that only this user can enter; whoever asks for it removes it in the end. prefix: of its kind. parent:
-    None is where temporary files go. owner: the process that it belongs to, by default this one. Raises OSError."""
-    parent = parent or Path(tempfile.gettempdir())
-    for left in parent.glob(f"{prefix}*"):
-        pid = left.name.removeprefix(prefix).partition("-")[0]
+    """Create and hold a private directory, and remove those with the same prefix that no process holds.
+
+    Locks tell which directories are in use. Process IDs cannot: a restarted container gets the same ones, and the
+    containers of a pod share /dev/shm without seeing each other's processes.
+
+    Args:
+        parent: Defaults to the directory for temporary files, or to /dev/shm if that is not writable.
+        owner: The process ID to include in the name; by default that of this process.
+
+    Raises:
+        OSError: The directory cannot be created.
+    """
+    parent = parent or _temporary_directory()
+    for left in parent.glob(f"{prefix}*{SUFFIX}"):
         with contextlib.suppress(OSError):
-            if pid.isdigit() and left.stat().st_uid == os.geteuid() and not is_alive(int(pid)):
+            if left.lstat().st_uid == os.geteuid():
+                os.close(_lock(left, fcntl.LOCK_EX))
                 shutil.rmtree(left)
+    # The suffix is added last, so that no other process can find the directory before it is locked.
     # Not durable: the directory is only used while its owner runs.
-    return Path(tempfile.mkdtemp(prefix=f"{prefix}{owner or os.getpid()}-", dir=parent))
+    created = Path(tempfile.mkdtemp(prefix=f"{prefix}{owner or os.getpid()}-", dir=parent))
+    hold_folder(created)
+    return created.rename(f"{created}{SUFFIX}")
+
+
+def hold_folder(folder: Path) -> None:
+    """Protect a `process_folder` from removal until this process and its forks have exited. Raises OSError."""
+    _lock(folder, fcntl.LOCK_SH)
+
+
+def _lock(folder: Path, operation: int) -> int:
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        fcntl.flock(descriptor, operation | fcntl.LOCK_NB)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+def _temporary_directory() -> Path:
+    with contextlib.suppress(FileNotFoundError):
+        # tempfile's last resort is the working directory, which may hold a service's data.
+        if not (directory := Path(tempfile.gettempdir())).samefile("."):
+            return directory
+    return memory_directory() or Path(tempfile.gettempdir())

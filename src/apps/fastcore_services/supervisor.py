@@ -53,7 +53,7 @@ def run(
     `start_seconds`; the others are stopped first. A child that has not ended `stop_seconds` after TERM is killed.
     replace: who dies once all are up is started again, for the others can do without.
     """
-    watched = {*STOPPING, signal.SIGCHLD}
+    watched = {*STOPPING, signal.SIGCHLD, signal.SIGUSR1}
     before = signal.pthread_sigmask(signal.SIG_BLOCK, watched)
     try:
         for child in children:
@@ -65,8 +65,12 @@ def run(
         started()
         while True:
             told = signal.sigtimedwait(watched, LOOK_SECONDS)
-            if told is not None and told.si_signo != signal.SIGCHLD:
+            if told is not None and told.si_signo in STOPPING:
                 return OK
+            if told is not None and told.si_signo == signal.SIGUSR1:  # log rotation
+                for child in children:
+                    if child.process is not None:
+                        child.process.send_signal(signal.SIGUSR1)
             if replace:
                 for child in children:
                     if child.process is not None and child.process.poll() is not None:

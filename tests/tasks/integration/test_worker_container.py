@@ -1,5 +1,6 @@
 """`fastcore worker` as PID 1 of a container."""
 
+import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ from tests.support.tasks import worker_fixtures
 from tests.support.tasks import worker_jobs as jobs
 from tests.support.tasks.broker_process import BrokerProcess
 from tests.support.tasks.worker_process import APP
+from tests.support.waiting import eventually
 
 broker = pytest.fixture(scope="module")(worker_fixtures.a_broker)
 enqueues = pytest.fixture(worker_fixtures.enqueues)
@@ -49,7 +51,10 @@ def test_orphans_of_jobs_are_reaped_and_jobs_keep_their_exit_statuses(
     container.start(FASTCORE, "worker", APP, f"--broker=tcp://127.0.0.1:{broker.port}", flags)
     (jobs.leave_orphans_async if "asyncio" in flags else jobs.leave_orphans).enqueue(ORPHANS)
     assert wait_for_note(container, "statuses").split()[1:-1] == [str(status) for status in range(ORPHANS)]
-    container.assert_reaps(ORPHANS)
+    container.wait_until(lambda: len(container.orphans("sleep")) == ORPHANS, "the orphans")
+    for pid in container.orphans("sleep"):
+        os.kill(pid, signal.SIGKILL)
+    eventually(lambda: not container.orphans("sleep"), "PID 1 to reap the orphans")
     assert container.stop() == 0 and "Traceback" not in container.log, container.log
 
 

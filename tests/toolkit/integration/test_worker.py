@@ -435,6 +435,16 @@ def test_untrusted_peers_do_not_choose_the_scheme() -> None:
         assert b"SCRIPT_NAME=''" in text
 
 
+@pytest.mark.full
+@pytest.mark.skipif(not Path("/proc/net/if_inet6").exists(), reason="needs IPv6")
+@pytest.mark.parametrize("proxy", ["127.0.0.1", "::ffff:127.0.0.1"])
+def test_ipv4_proxy_is_trusted_on_a_dual_stack_listener(proxy: str) -> None:
+    with Gunicorn(APP, "--forwarded-allow-ips", proxy, "-b", "[::]:0") as server:
+        port = int(server.wait_for(r"\[::\]:(\d+)")[0][1])
+        with Client(("127.0.0.1", port)) as client:
+            assert b"wsgi.url_scheme='https'" in client.get("/env", "X-Forwarded-Proto: https")
+
+
 def test_keepalive_zero_closes_after_each_answer() -> None:
     with Gunicorn(APP, "--keep-alive", "0") as server, Client(server.address) as client:
         answer = client.get("/hello")

@@ -11,7 +11,7 @@ from fastcore_services.commands.common import command
 from fastcore_services.demo import modules
 from fastcore_services.demo.settings import Settings, of_environment
 from fastcore_services.exits import NO_INPUT, OK, USAGE, CommandError
-from fastcore_services.gunicorn_app import WORKER_CLASS, ServiceApplication
+from fastcore_services.gunicorn_app import WORKER_CLASS, ServiceApplication, heartbeat_directory
 from fastcore_services.plan import Plan
 from fastcore_services.units import parse_address
 
@@ -55,6 +55,7 @@ def run(arguments: argparse.Namespace) -> int:
         "worker_class": WORKER_CLASS,
         "proc_name": "fastcore demo",
         "control_socket_disable": True,
+        "worker_tmp_dir": heartbeat_directory(),
     }
     ServiceApplication(lambda: Plan(options, functools.partial(_load, settings))).run()
     return OK

@@ -27,7 +27,7 @@ class ApplyMonitor:
 
     def check_predecessor(self) -> None:
         """Log the entry at which the previous worker died. Raise OSError if that has happened twice in a row."""
-        has_died = any(self.current) and not _is_alive(self._pid[0])
+        has_died = any(self.current) and self._pid[0] != 0 and not _is_alive(self._pid[0])
         self._pid[0] = os.getpid()
         if not has_died:
             return
@@ -37,6 +37,10 @@ class ApplyMonitor:
         self._previous[:] = self.current
         self.current[:] = memoryview(bytes(self.current.nbytes)).cast("Q")
         log.error("the previous worker crashed or hung while applying %s; trying once more", entry)
+
+    def record_interruption(self) -> None:
+        """Record that this worker exits on request, so that the next one does not blame the current entry."""
+        self._pid[0] = 0
 
     def watch_startup(self) -> None:
         """Log entries that take long while another thread replays the log. Does not return."""

@@ -78,7 +78,9 @@ class KvService:
             in_thread(durable.make_directory, self.settings.data)
             check_no_pending_repair(Path(self.settings.data))
             self._monitor.check_predecessor()
-            self.node = self._open(patience=0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING)
+            patience = 0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING
+            with worker.interruptible(before_exit=self._monitor.record_interruption):
+                self.node = self._open(patience)
             self.cluster = part(self.settings, self.node) if clustered else None
         except BlockingIOError:
             log.critical(DIRECTORY_IN_USE, self.settings.data)

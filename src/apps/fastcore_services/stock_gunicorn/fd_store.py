@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import NamedTuple, Self
 
 from fastcore_services.helper_process import helper_command, helper_environment
-from fastcore_services.process_folder import is_alive, start_ticks
+from fastcore_services.process_folder import hold_folder, is_alive, start_ticks
 
 DESCRIPTORS_MAX = 253  # SCM_MAX_FD in the kernel
 POLL_SECONDS = 0.05
@@ -149,7 +149,9 @@ def _serve(listener: socket.socket, master: int) -> None:
             _send(connection, held)
             _, replacement = _receive(connection)
             _close(held.descriptors)
-            held = replacement
+            previous, held = held, replacement
+            if held.directory not in ("", previous.directory):
+                hold_folder(Path(held.directory))
     _close(held.descriptors)
     if held.directory:
         shutil.rmtree(held.directory, ignore_errors=True)

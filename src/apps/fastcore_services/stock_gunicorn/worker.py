@@ -268,7 +268,7 @@ class StockWorker(FastcoreWorker):
         """Wait for the outcome of the reload that is replacing this worker. Return True if there was a refusal."""
         successors = self._find_successors()
         while True:
-            is_starting = any(map(is_alive, successors))
+            is_starting = any(is_alive(pid) and not self._is_new_master(pid) for pid in successors)
             if not is_alive(self._store_pid):
                 self._refresh_state()
             try:
@@ -307,6 +307,12 @@ class StockWorker(FastcoreWorker):
         recently = (time.clock_gettime(time.CLOCK_BOOTTIME) - FORK_SECONDS) * os.sysconf("SC_CLK_TCK")
         since = max(recently, start_ticks(os.getpid()))
         return [pid for pid, started in self._siblings().items() if pid not in known and started >= since]
+
+    def _is_new_master(self, pid: int) -> bool:
+        """Return whether a child of the master is the new master of a USR2 upgrade, and not a worker."""
+        with contextlib.suppress(OSError):
+            return b"GUNICORN_PID=%d" % self.ppid in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+        return False
 
     def _siblings(self) -> dict[int, int]:
         """Return the start time, in clock ticks, of each of the master's other children."""

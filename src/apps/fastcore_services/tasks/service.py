@@ -53,7 +53,8 @@ class TaskService:
             dead_days=limits.dead_days,
             worker_timeout=settings.timeouts.worker,
         )
-        self._store = self._open_store(rules, is_first=worker.age == 1)
+        with worker.interruptible():
+            self._store = self._open_store(rules, is_first=worker.age == 1)
         self.server = TaskServer(
             self._store,
             password=settings.password.get_secret_value() if settings.password else None,
