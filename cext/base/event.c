@@ -14,6 +14,7 @@ static fc_event queue[FC_EVENT_QUEUE_MAX];
 static uint32_t first, count;
 static uint64_t dropped;
 static _Atomic int fatal_fd = STDERR_FILENO;
+static ssize_t (*_Atomic fatal_writer)(int, const void *, size_t) = write;
 
 void fc_event_log(fc_event_level level, int64_t group, const char *format, ...)
 {
@@ -50,6 +51,8 @@ bool fc_event_take(fc_event *event)
 
 void fc_fatal_set_fd(int fd) { fatal_fd = fd; }
 
+void fc_fatal_set_writer(ssize_t (*writer)(int, const void *, size_t)) { fatal_writer = writer; }
+
 static void write_event(const fc_event *event)
 {
     static const char *const names[] = {"INFO", "WARNING", "ERROR", "CRITICAL"};
@@ -57,8 +60,7 @@ static void write_event(const fc_event *event)
     if (event->group != FC_EVENT_NO_GROUP)
         snprintf(group, sizeof group, "group %" PRId64 ": ", event->group);
     int n = snprintf(line, sizeof line, "%s %s%s\n", names[(event->level - FC_EVENT_INFO) / 10], group, event->text);
-    ssize_t written = write(fatal_fd, line, (size_t)n);
-    (void)written; /* There is nowhere left to report a failure. */
+    fatal_writer(fatal_fd, line, (size_t)n); /* There is nowhere left to report a failure. */
 }
 
 void fc_fatal(const char *format, ...)

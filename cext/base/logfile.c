@@ -2,34 +2,251 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <limits.h>
+#include <poll.h>
 #include <pthread.h>
 #include <signal.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/ioctl.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "fc/clock.h"
 
-/* How long lines may gather before they are written: long enough that a busy service writes large blocks, short enough
- * for somebody who watches with tail -f. */
-#define GATHER_MS 100
+#define GATHER_MS 100     /* Long enough for large writes under load, and short enough for tail -f. */
+#define HANDOFF_MS 10     /* The longest that fc_logfile_write waits for the thread. */
+#define RETRY_MS 64       /* The longest pause between attempts to write to a full output. */
+#define STALLED_MS 1000   /* An output that has accepted nothing for this long is stalled. */
+#define DRAIN_MIN_MS 100  /* Even a stalled output gets this long to resume. */
+#define DRAIN_MAX_MS 5000
+#define NOTICE_MAX 160    /* Space after each buffer for the line that reports drops. */
+#define SHARED_PIPE_BYTES (256 * 1024)
 
 struct fc_logfile {
     pthread_t thread;
     pthread_mutex_t lock;
-    pthread_cond_t ready;
-    char *path;
+    pthread_cond_t ready, idle;
+    char *path; /* NULL for an immediate log. */
     int fd;
+    _Atomic mode_t type;
+    bool nonblocking; /* write_some never waits. */
+    _Atomic bool leave_room;
     char *filling, *writing;
     size_t used, size;
-    uint64_t lines_filling;
-    bool closing;
-    bool torn; /* a write stopped inside a line */
+    bool has_thread, closing, detached;
+    bool torn;                    /* A failed write stopped inside a line. Only the current writer uses it. */
+    _Atomic bool pending;         /* The thread has work, and is the only writer until it clears this. */
+    _Atomic uint64_t progress_ns; /* When `pending` was set, or the output last accepted data. */
+    uint64_t next_handoff_ns;
+    uint64_t unreported, *dropped;
     fc_logfile_stats stats;
 };
+
+static struct timespec after_ms(uint64_t ms)
+{
+    uint64_t ns = fc_monotonic_ns() + ms * FC_NS_PER_MS;
+    return (struct timespec){.tv_sec = (time_t)(ns / FC_NS_PER_S), .tv_nsec = (long)(ns % FC_NS_PER_S)};
+}
+
+/* --- output --- */
+
+/* Return false if the rest of the output's capacity is reserved. A socket polls as writable only while it is at most a
+ * quarter full, and pipes get the same limit here. */
+static bool has_room(const fc_logfile *log)
+{
+    if (!log->leave_room || !(S_ISFIFO(log->type) || S_ISSOCK(log->type)))
+        return true;
+    struct pollfd output = {.fd = log->fd, .events = POLLOUT};
+    if (poll(&output, 1, 0) == 0)
+        return false;
+    int queued;
+    return S_ISSOCK(log->type) || (output.revents & POLLERR) || ioctl(log->fd, FIONREAD, &queued) < 0 ||
+           queued < fcntl(log->fd, F_GETPIPE_SZ) / 4;
+}
+
+/* Return the length of the next write: whole lines of at most PIPE_BUF bytes, which are atomic (pipe(7)), or else one
+ * longer line. */
+static size_t next_piece(const fc_logfile *log, const char *p, size_t n)
+{
+    if (n <= PIPE_BUF || S_ISREG(log->type))
+        return n;
+    const char *end = memrchr(p, '\n', PIPE_BUF);
+    if (!end)
+        end = memchr(p, '\n', n);
+    return end ? (size_t)(end - p) + 1 : n;
+}
+
+static ssize_t write_some(const fc_logfile *log, const char *p, size_t n)
+{
+    return S_ISSOCK(log->type) ? send(log->fd, p, n, MSG_DONTWAIT | MSG_NOSIGNAL) : write(log->fd, p, n);
+}
+
+/* Write everything, waiting as long as necessary. Returns 0 or an errno, and sets `*done` to the bytes written. */
+static int write_all(fc_logfile *log, const char *p, size_t n, size_t *done)
+{
+    int pause_ms = 1;
+    for (*done = 0; *done < n;) {
+        if (!has_room(log)) {
+            poll(NULL, 0, pause_ms);
+            pause_ms = pause_ms < RETRY_MS ? 2 * pause_ms : RETRY_MS;
+            continue;
+        }
+        ssize_t written = write_some(log, p + *done, next_piece(log, p + *done, n - *done));
+        if (written > 0) {
+            *done += (size_t)written;
+            log->progress_ns = fc_monotonic_ns();
+            pause_ms = 1;
+        } else if (written == 0) {
+            return EIO;
+        } else if (errno == EAGAIN) {
+            poll(&(struct pollfd){.fd = log->fd, .events = POLLOUT}, 1, RETRY_MS);
+        } else if (errno != EINTR) {
+            return errno;
+        }
+    }
+    return 0;
+}
+
+/* --- the thread --- */
+
+static void count_dropped(fc_logfile *log, uint64_t *counter, uint64_t lines)
+{
+    *counter += lines;
+    if (log->dropped) {
+        log->unreported += lines;
+        __atomic_fetch_add(log->dropped, lines, __ATOMIC_RELAXED);
+    }
+}
+
+static uint64_t count_lines(const char *p, size_t n)
+{
+    uint64_t lines = n && p[n - 1] != '\n';
+    for (size_t i = 0; i < n; i++)
+        lines += p[i] == '\n';
+    return lines;
+}
+
+/* Swap the buffers and write the filled one. The lock is held on entry and on return, but not during the write. */
+static void write_buffer(fc_logfile *log)
+{
+    char *block = log->filling;
+    size_t n = log->used, notice = 0, done = 0;
+    uint64_t reported = log->unreported;
+    log->filling = log->writing;
+    log->writing = block;
+    log->used = 0;
+    pthread_mutex_unlock(&log->lock);
+    if (reported)
+        notice = (size_t)snprintf(block + n, NOTICE_MAX,
+                                  "%sWARNING dropped %" PRIu64 " log lines of process %d: the output did not accept them\n",
+                                  n && block[n - 1] != '\n' ? "\n" : "", reported, (int)getpid());
+    int error = log->torn ? write_all(log, "\n", 1, &done) : 0;
+    if (!error) {
+        error = write_all(log, block, n + notice, &done);
+        log->torn = error && done && block[done - 1] != '\n';
+    }
+    uint64_t lost = done < n ? count_lines(block + done, n - done) : 0;
+    pthread_mutex_lock(&log->lock);
+    log->stats.last_errno = error;
+    if (error)
+        count_dropped(log, &log->stats.dropped_error, lost);
+    else
+        log->unreported -= reported;
+    log->pending = log->used || (log->unreported && !error);
+    pthread_cond_broadcast(&log->idle);
+}
+
+static void destroy(fc_logfile *log)
+{
+    pthread_cond_destroy(&log->ready);
+    pthread_cond_destroy(&log->idle);
+    pthread_mutex_destroy(&log->lock);
+    fc_logfile_discard(log);
+}
+
+static void *run_writer(void *arg)
+{
+    fc_logfile *log = arg;
+    pthread_mutex_lock(&log->lock);
+    for (;;) {
+        while (!log->pending && !log->closing)
+            pthread_cond_wait(&log->ready, &log->lock);
+        if (!log->pending)
+            break;
+        struct timespec until = after_ms(GATHER_MS);
+        while (log->path && log->used < log->size / 2 && !log->closing)
+            if (pthread_cond_timedwait(&log->ready, &log->lock, &until) == ETIMEDOUT)
+                break;
+        write_buffer(log);
+    }
+    bool detached = log->detached;
+    pthread_mutex_unlock(&log->lock);
+    if (detached)
+        destroy(log);
+    return NULL;
+}
+
+static int start_thread(fc_logfile *log)
+{
+    sigset_t all, old; /* Signals belong to the interpreter's thread. */
+    sigfillset(&all);
+    pthread_sigmask(SIG_SETMASK, &all, &old);
+    int error = pthread_create(&log->thread, NULL, run_writer, log);
+    pthread_sigmask(SIG_SETMASK, &old, NULL);
+    log->has_thread = !error;
+    return error;
+}
+
+static void wake_thread(fc_logfile *log)
+{
+    if (log->pending)
+        return;
+    log->progress_ns = fc_monotonic_ns();
+    log->pending = true;
+    pthread_cond_signal(&log->ready);
+}
+
+/* --- opening and closing --- */
+
+static mode_t file_type(int fd)
+{
+    struct stat st;
+    return fstat(fd, &st) == 0 ? st.st_mode & S_IFMT : 0;
+}
+
+/* Takes ownership of `fd`, which may be the -1 of a failed call. */
+static fc_logfile *create(int fd, size_t buffer_bytes)
+{
+    if (fd < 0)
+        return NULL;
+    fc_logfile *log = calloc(1, sizeof *log);
+    if (!log) {
+        close(fd);
+        return NULL;
+    }
+    log->fd = fd;
+    log->type = file_type(fd);
+    log->size = buffer_bytes;
+    log->filling = malloc(buffer_bytes + NOTICE_MAX);
+    log->writing = malloc(buffer_bytes + NOTICE_MAX);
+    if (!log->filling || !log->writing) {
+        fc_logfile_discard(log);
+        return NULL;
+    }
+    pthread_mutex_init(&log->lock, NULL);
+    pthread_condattr_t attr;
+    pthread_condattr_init(&attr);
+    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
+    pthread_cond_init(&log->ready, &attr);
+    pthread_cond_init(&log->idle, &attr);
+    pthread_condattr_destroy(&attr);
+    return log;
+}
 
 static int open_path(const char *path)
 {
@@ -38,147 +255,49 @@ static int open_path(const char *path)
     return open(path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0640);
 }
 
-/* Write all of it, or tell why not; *torn says whether something of it got through. */
-static int write_all(int fd, const char *p, size_t n, bool *torn)
-{
-    size_t done = 0;
-    while (done < n) {
-        ssize_t w = write(fd, p + done, n - done);
-        if (w < 0 && errno == EINTR)
-            continue;
-        if (w < 0) {
-            *torn = done > 0 && p[done - 1] != '\n';
-            return -errno;
-        }
-        done += (size_t)w;
-    }
-    return 0;
-}
-
-/* A pipe takes up to PIPE_BUF bytes as a whole (pipe(7)); more may have others' lines in between: another worker's, or
- * the server's own log. */
-static int write_lines(int fd, const char *p, size_t n, bool *torn)
-{
-    struct stat st;
-    bool pipe = fstat(fd, &st) == 0 && S_ISFIFO(st.st_mode);
-    int rc = 0;
-    while (rc == 0 && n > 0) {
-        size_t piece = n;
-        if (pipe && n > PIPE_BUF) {
-            const char *end = memrchr(p, '\n', PIPE_BUF);
-            if (!end)
-                end = memchr(p, '\n', n); /* one line that is longer */
-            piece = end ? (size_t)(end - p) + 1 : n;
-        }
-        rc = write_all(fd, p, piece, torn);
-        p += piece;
-        n -= piece;
-    }
-    return rc;
-}
-
-static void wait_for_lines(fc_logfile *log)
-{
-    while (!log->used && !log->closing)
-        pthread_cond_wait(&log->ready, &log->lock);
-    struct timespec until;
-    clock_gettime(CLOCK_MONOTONIC, &until);
-    until.tv_nsec += GATHER_MS * (long)FC_NS_PER_MS;
-    until.tv_sec += until.tv_nsec / (long)FC_NS_PER_S;
-    until.tv_nsec %= (long)FC_NS_PER_S;
-    while (log->used < log->size / 2 && !log->closing)
-        if (pthread_cond_timedwait(&log->ready, &log->lock, &until) == ETIMEDOUT)
-            break;
-}
-
-static void *writer(void *arg)
-{
-    fc_logfile *log = arg;
-    pthread_mutex_lock(&log->lock);
-    for (;;) {
-        wait_for_lines(log);
-        if (!log->used)
-            break;
-        char *block = log->filling;
-        size_t n = log->used;
-        uint64_t lines = log->lines_filling;
-        int fd = log->fd;
-        bool torn = log->torn;
-        log->filling = log->writing;
-        log->writing = block;
-        log->used = 0;
-        log->lines_filling = 0;
-        pthread_mutex_unlock(&log->lock);
-        int rc = torn ? write_all(fd, "\n", 1, &torn) : 0;
-        if (rc == 0) {
-            torn = false;
-            rc = write_lines(fd, block, n, &torn);
-        }
-        pthread_mutex_lock(&log->lock);
-        log->torn = torn;
-        log->stats.last_errno = -rc;
-        if (rc < 0)
-            log->stats.dropped_error += lines;
-    }
-    pthread_mutex_unlock(&log->lock);
-    return NULL;
-}
-
 fc_logfile *fc_logfile_open(const char *path, size_t buffer_bytes)
 {
-    fc_logfile *log = calloc(1, sizeof *log);
+    fc_logfile *log = create(open_path(path), buffer_bytes);
     if (!log)
         return NULL;
-    log->size = buffer_bytes;
     log->path = strdup(path);
-    log->filling = malloc(buffer_bytes);
-    log->writing = malloc(buffer_bytes);
-    log->fd = log->path ? open_path(path) : -1;
-    if (!log->filling || !log->writing || log->fd < 0)
-        goto fail;
-    pthread_mutex_init(&log->lock, NULL);
-    pthread_condattr_t attr;
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-    pthread_cond_init(&log->ready, &attr);
-    pthread_condattr_destroy(&attr);
-    /* Signals belong to the interpreter's thread. */
-    sigset_t all, old;
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &old);
-    int rc = pthread_create(&log->thread, NULL, writer, log);
-    pthread_sigmask(SIG_SETMASK, &old, NULL);
-    if (rc == 0)
+    int error = log->path ? start_thread(log) : ENOMEM;
+    if (!error)
         return log;
-    errno = rc;
-fail:;
-    int saved = errno;
-    if (log->fd >= 0)
-        close(log->fd);
-    free(log->filling);
-    free(log->writing);
-    free(log->path);
-    free(log);
-    errno = saved;
+    destroy(log);
+    errno = error;
     return NULL;
 }
 
-void fc_logfile_close(fc_logfile *log)
+/* Return a non-blocking open file description of our own for a pipe or terminal, or -1. This fails without /proc, or if
+ * another user owns the pipe. */
+static int reopen_nonblocking(int fd)
 {
-    if (!log)
-        return;
-    pthread_mutex_lock(&log->lock);
-    log->closing = true;
-    pthread_cond_signal(&log->ready);
-    pthread_mutex_unlock(&log->lock);
-    pthread_join(log->thread, NULL);
-    pthread_cond_destroy(&log->ready);
-    pthread_mutex_destroy(&log->lock);
-    close(log->fd);
-    free(log->filling);
-    free(log->writing);
-    free(log->path);
-    free(log);
+    unsigned number;
+    bool is_terminal = isatty(fd) && ioctl(fd, TIOCGPTN, &number) < 0; /* Opening a pty master creates a new one. */
+    if (!is_terminal && !S_ISFIFO(file_type(fd)))
+        return -1;
+    char path[32];
+    snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
+    return open(path, O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+}
+
+fc_logfile *fc_logfile_adopt(int fd, size_t buffer_bytes, uint64_t *dropped)
+{
+    int reopened = reopen_nonblocking(fd);
+    fc_logfile *log = create(reopened >= 0 ? reopened : fcntl(fd, F_DUPFD_CLOEXEC, 0), buffer_bytes);
+    if (log) {
+        log->dropped = dropped;
+        log->nonblocking = reopened >= 0 || S_ISSOCK(log->type) || (S_ISCHR(log->type) && !isatty(fd)); /* /dev/null */
+    }
+    return log;
+}
+
+void fc_logfile_leave_room(fc_logfile *log)
+{
+    if (S_ISFIFO(log->type) && fcntl(log->fd, F_GETPIPE_SZ) < SHARED_PIPE_BYTES)
+        fcntl(log->fd, F_SETPIPE_SZ, SHARED_PIPE_BYTES); /* If this is refused, the reserve is smaller. */
+    log->leave_room = true;
 }
 
 int fc_logfile_reopen(fc_logfile *log)
@@ -186,34 +305,147 @@ int fc_logfile_reopen(fc_logfile *log)
     int fd = open_path(log->path);
     if (fd < 0)
         return -errno;
-    pthread_mutex_lock(&log->lock);
     /* dup3 keeps the number: the thread may be inside write() with it, and finishes that write on the old file. */
     int rc = dup3(fd, log->fd, O_CLOEXEC) < 0 ? -errno : 0;
-    pthread_mutex_unlock(&log->lock);
+    log->type = file_type(log->fd);
     close(fd);
     return rc;
+}
+
+void fc_logfile_drain(const fc_logfile *log, uint64_t since_ns)
+{
+    while (log->pending) {
+        uint64_t progress = log->progress_ns, now = fc_monotonic_ns();
+        uint64_t waited_ms = (now - since_ns) / FC_NS_PER_MS;
+        if (waited_ms >= DRAIN_MAX_MS || (waited_ms >= DRAIN_MIN_MS && now - progress >= STALLED_MS * FC_NS_PER_MS))
+            return;
+        poll(NULL, 0, 1);
+    }
+}
+
+static void begin_closing(fc_logfile *log)
+{
+    pthread_mutex_lock(&log->lock);
+    log->closing = true;
+    pthread_cond_signal(&log->ready);
+    pthread_mutex_unlock(&log->lock);
+}
+
+void fc_logfile_close(fc_logfile *log)
+{
+    if (!log)
+        return;
+    begin_closing(log);
+    fc_logfile_drain(log, fc_monotonic_ns());
+    fc_logfile_release(log);
+}
+
+void fc_logfile_release(fc_logfile *log)
+{
+    if (!log)
+        return;
+    begin_closing(log);
+    pthread_mutex_lock(&log->lock);
+    bool detached = log->detached = log->has_thread && log->pending;
+    if (detached)
+        pthread_detach(log->thread);
+    pthread_mutex_unlock(&log->lock);
+    if (detached)
+        return;
+    if (log->has_thread)
+        pthread_join(log->thread, NULL);
+    destroy(log);
+}
+
+void fc_logfile_discard(fc_logfile *log)
+{
+    close(log->fd);
+    free(log->filling);
+    free(log->writing);
+    free(log->path);
+    free(log);
+}
+
+/* --- writing --- */
+
+static bool append(fc_logfile *log, const char *line, size_t n)
+{
+    if (n > log->size - log->used) {
+        count_dropped(log, &log->stats.dropped_full, 1);
+        return false;
+    }
+    memcpy(log->filling + log->used, line, n);
+    log->used += n;
+    log->stats.lines++;
+    return true;
 }
 
 bool fc_logfile_put(fc_logfile *log, const char *line, size_t n)
 {
     pthread_mutex_lock(&log->lock);
-    bool fits = n <= log->size - log->used;
-    if (fits) {
-        bool was_empty = log->used == 0;
-        bool was_low = log->used < log->size / 2;
-        memcpy(log->filling + log->used, line, n);
-        log->used += n;
-        log->lines_filling++;
-        log->stats.lines++;
-        /* The thread is woken when there is something at all, and when there is much: not for every line. */
-        if (was_empty || (was_low && log->used >= log->size / 2))
-            pthread_cond_signal(&log->ready);
-    } else {
-        log->stats.dropped_full++;
-    }
+    bool was_low = log->used < log->size / 2;
+    bool fits = append(log, line, n);
+    if (fits)
+        wake_thread(log);
+    if (was_low && log->used >= log->size / 2) /* This ends the thread's wait for more lines. */
+        pthread_cond_signal(&log->ready);
     pthread_mutex_unlock(&log->lock);
     return fits;
 }
+
+/* Write what the output accepts at once, and return its length. The thread retries after errors and reports them. */
+static size_t write_directly(fc_logfile *log, const char *text, size_t n)
+{
+    size_t done = 0;
+    while (done < n && has_room(log)) {
+        size_t piece = next_piece(log, text + done, n - done);
+        if (piece > log->size) /* After a partial write, the rest of the line must fit in the buffer. */
+            break;
+        ssize_t written = write_some(log, text + done, piece);
+        if (written <= 0)
+            break;
+        done += (size_t)written;
+    }
+    return done;
+}
+
+/* Give the thread time to write, so that a crash right after the call loses nothing. A slow output gets at most a tenth
+ * of the caller's time. */
+static void await_handoff(fc_logfile *log)
+{
+    uint64_t start = fc_monotonic_ns();
+    if (start < log->next_handoff_ns)
+        return;
+    struct timespec until = after_ms(HANDOFF_MS);
+    while (log->pending && pthread_cond_timedwait(&log->idle, &log->lock, &until) != ETIMEDOUT)
+        continue;
+    uint64_t waited = fc_monotonic_ns() - start;
+    if (waited > FC_NS_PER_MS)
+        log->next_handoff_ns = start + 10 * waited;
+}
+
+void fc_logfile_write(fc_logfile *log, const char *text, size_t n)
+{
+    pthread_mutex_lock(&log->lock);
+    bool was_idle = !log->pending;
+    size_t done = was_idle && log->nonblocking && !log->unreported ? write_directly(log, text, n) : 0;
+    if (done < n) {
+        while (done < n) {
+            const char *end = memchr(text + done, '\n', n - done);
+            size_t length = end ? (size_t)(end - text) + 1 - done : n - done;
+            append(log, text + done, length);
+            done += length;
+        }
+        wake_thread(log);
+        if (!log->has_thread)
+            start_thread(log); /* After a failure the lines stay buffered, and the next call tries again. */
+        if (was_idle && !log->nonblocking)
+            await_handoff(log);
+    }
+    pthread_mutex_unlock(&log->lock);
+}
+
+bool fc_logfile_is_idle(const fc_logfile *log) { return !log->pending; }
 
 fc_logfile_stats fc_logfile_get_stats(fc_logfile *log)
 {

@@ -39,6 +39,7 @@ cdef extern from "fc/event.h" nogil:
 
     bint fc_event_take(fc_event *event)
     void fc_fatal_set_fd(int fd)
+    void fc_fatal_set_writer(ssize_t (*writer)(int fd, const void *text, size_t n) noexcept nogil)
 
 
 cdef extern from "fc/raft.h" nogil:

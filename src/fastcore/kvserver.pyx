@@ -33,6 +33,7 @@ from fastcore.disk import Disk as open_disk
 
 cimport cython
 from fastcore.disk cimport Disk
+from fastcore.logstream cimport write_log
 from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
@@ -160,6 +161,9 @@ def set_fatal_log(int fd):
     The default is standard error. Python code cannot run at that point, because memory may be exhausted.
     """
     fc_fatal_set_fd(fd)
+
+
+fc_fatal_set_writer(write_log)
 
 
 @cython.final

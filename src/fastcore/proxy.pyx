@@ -22,6 +22,7 @@ from libc.stdint cimport INT32_MAX, UINT32_MAX, UINT64_MAX
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
+from fastcore.logstream cimport leaves_room
 from fastcore.metrics cimport Counter, Histogram, Metrics
 from fastcore.proxylimits cimport Limits, QuotaLine
 from fastcore.reactor cimport Reactor
@@ -622,8 +623,9 @@ cdef class Proxy:
         cdef fc_logfile *log = fc_logfile_open(encoded, buffer_bytes)
         if log is NULL:
             raise OSError(errno, os.strerror(errno), path)
-        if self.handle.log is not NULL:
-            fc_logfile_close(self.handle.log)
+        if leaves_room():
+            fc_logfile_leave_room(log)
+        fc_logfile_release(self.handle.log)
         self.handle.log = log
 
     def reopen_log(self):
@@ -634,7 +636,7 @@ cdef class Proxy:
                 raise OSError(-rc, os.strerror(-rc))
 
     def close_log(self):
-        """Write what is left and close it: no line is lost by stopping. Waits for the disk."""
+        """Write the buffered lines and close the log. Waits up to five seconds, or one if the output is stalled."""
         cdef fc_logfile *log = self.handle.log
         self.handle.log = NULL
         with nogil:

@@ -1,0 +1,174 @@
+#include "fc/logstream.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <sys/sysmacros.h>
+
+#include "fc/clock.h"
+#include "fc/logfile.h"
+
+/* Entries are reused but never freed, so that a signal handler can walk the list. */
+typedef struct output {
+    struct output *next;
+    fc_logfile *_Atomic log; /* NULL if the entry is unused. */
+    int fd;                  /* The descriptor that was last written to. */
+    dev_t device;
+    ino_t inode;
+} output;
+
+static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+static output *_Atomic outputs;
+static _Atomic int drains; /* No log may be freed while a drain is in progress. */
+static uint64_t *dropped_lines;
+static bool leave_room;
+static struct sigaction previous_abort;
+
+/* Unlike fstat, this does not contact the server of a network filesystem, which may be stalled. */
+static bool identify(int fd, dev_t *device, ino_t *inode)
+{
+    struct statx cached;
+    struct stat st;
+    if (statx(fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_INO, &cached) == 0) {
+        *device = makedev(cached.stx_dev_major, cached.stx_dev_minor);
+        *inode = cached.stx_ino;
+    } else if (fstat(fd, &st) == 0) { /* Old seccomp profiles forbid statx. */
+        *device = st.st_dev;
+        *inode = st.st_ino;
+    } else {
+        return false;
+    }
+    return true;
+}
+
+static void prune(void)
+{
+    for (output *o = outputs; o; o = o->next) {
+        fc_logfile *log = o->log;
+        dev_t device;
+        ino_t inode;
+        if (!log || !fc_logfile_is_idle(log) || (identify(o->fd, &device, &inode) && device == o->device && inode == o->inode))
+            continue;
+        o->log = NULL;
+        if (drains)
+            o->log = log;
+        else
+            fc_logfile_release(log);
+    }
+}
+
+static fc_logfile *find_log(int fd)
+{
+    dev_t device;
+    ino_t inode;
+    if (!identify(fd, &device, &inode))
+        return NULL;
+    output *o;
+    for (o = outputs; o; o = o->next) {
+        if (o->log && o->device == device && o->inode == inode) {
+            o->fd = fd;
+            return o->log;
+        }
+    }
+    prune();
+    for (o = outputs; o && o->log; o = o->next)
+        continue;
+    if (!o) {
+        if (!(o = calloc(1, sizeof *o)))
+            return NULL;
+        o->next = outputs;
+        outputs = o;
+    }
+    o->fd = fd;
+    o->device = device;
+    o->inode = inode;
+    o->log = fc_logfile_adopt(fd, FC_LOGSTREAM_BUFFER_BYTES, dropped_lines);
+    if (o->log && leave_room)
+        fc_logfile_leave_room(o->log);
+    return o->log;
+}
+
+static void lock_outputs(void) { pthread_mutex_lock(&lock); }
+
+static void unlock_outputs(void) { pthread_mutex_unlock(&lock); }
+
+static void reset_after_fork(void)
+{
+    for (output *o = outputs; o; o = o->next) {
+        if (o->log)
+            fc_logfile_discard(o->log);
+        o->log = NULL;
+    }
+    drains = 0;
+    unlock_outputs();
+}
+
+void fc_logstream_init(uint64_t *dropped)
+{
+    dropped_lines = dropped;
+    pthread_atfork(lock_outputs, unlock_outputs, reset_after_fork);
+    atexit(fc_logstream_drain);
+}
+
+static void on_abort(int number)
+{
+    int saved = errno;
+    fc_logstream_drain();
+    sigaction(number, &previous_abort, NULL);
+    previous_abort = (struct sigaction){.sa_handler = SIG_DFL}; /* That handler may in turn chain to this one. */
+    raise(number);
+    errno = saved;
+}
+
+void fc_logstream_catch_abort(void)
+{
+    struct sigaction replaced;
+    sigaction(SIGABRT, &(struct sigaction){.sa_handler = on_abort}, &replaced);
+    if (replaced.sa_handler != on_abort)
+        previous_abort = replaced;
+}
+
+void fc_logstream_leave_room(void)
+{
+    lock_outputs();
+    leave_room = true;
+    for (output *o = outputs; o; o = o->next)
+        if (o->log)
+            fc_logfile_leave_room(o->log);
+    unlock_outputs();
+}
+
+void fc_logstream_write(int fd, const char *text, size_t n)
+{
+    lock_outputs();
+    fc_logfile *log = find_log(fd);
+    if (log)
+        fc_logfile_write(log, text, n);
+    else
+        for (size_t i = 0; i < n; i++)
+            if (text[i] == '\n')
+                __atomic_fetch_add(dropped_lines, 1, __ATOMIC_RELAXED);
+    unlock_outputs();
+}
+
+void fc_logstream_prune(void)
+{
+    lock_outputs();
+    prune();
+    unlock_outputs();
+}
+
+void fc_logstream_drain(void)
+{
+    uint64_t start = fc_monotonic_ns();
+    drains++;
+    for (output *o = outputs; o; o = o->next) {
+        const fc_logfile *log = o->log;
+        if (log)
+            fc_logfile_drain(log, start);
+    }
+    drains--;
+}

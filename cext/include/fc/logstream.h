@@ -1,0 +1,30 @@
+/* fc/logstream.h - a replacement for write(2) on a process's log descriptors that never blocks.
+ *
+ * Each output gets one immediate log (fc/logfile.h), identified by its inode. Standard output and standard error on one
+ * pipe therefore keep their order, and a descriptor may be redirected or reopened at any time.
+ *
+ * The state is global. Only the module fastcore.logstream links this file; other modules call it through that module.
+ *
+ * Thread safety: all functions may be called from any thread. A forked child starts with empty buffers.
+ */
+#ifndef FC_LOGSTREAM_H
+#define FC_LOGSTREAM_H
+
+#include "fc/base.h"
+
+#define FC_LOGSTREAM_BUFFER_BYTES (2u << 20)
+
+/* Call this once, before the other functions. Buffers are then drained at exit. Dropped lines are added to `*dropped`. */
+void fc_logstream_init(uint64_t *dropped);
+/* Drain the buffers on SIGABRT, before the current handler runs. Call it again after replacing that handler. */
+void fc_logstream_catch_abort(void);
+/* Apply fc_logfile_leave_room to all current and future outputs. */
+void fc_logstream_leave_room(void);
+/* Write whole lines to `fd`. With n == 0, only acquire the descriptor and the buffers that later writes need. */
+void fc_logstream_write(int fd, const char *text, size_t n);
+/* Release the idle outputs whose descriptor has been closed or redirected. */
+void fc_logstream_prune(void);
+/* Apply fc_logfile_drain to all outputs. Async-signal-safe. */
+void fc_logstream_drain(void);
+
+#endif

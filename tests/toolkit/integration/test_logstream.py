@@ -1,0 +1,238 @@
+"""fastcore.logstream in a process of its own, because it changes the standard streams."""
+
+import contextlib
+import fcntl
+import os
+import re
+import signal
+import subprocess
+import sys
+import textwrap
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from fastcore.logstream import BUFFER_BYTES
+from tests.support.log_outputs import KINDS, StalledOutput
+from tests.support.waiting import SECONDS, eventually
+
+PRELUDE = """\
+import logging, os, resource, signal, sys
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+logging.basicConfig(format="%(message)s")
+from fastcore import logstream
+logstream.install()
+
+def lines(count, first=0):
+    for number in range(first, first + count):
+        (print, logging.error)[number % 2](f"{number:0999}")
+
+def pause():
+    open("paused", "w").close()
+    sys.stdin.readline()
+
+def dropped():
+    from fastcore.metrics import Metrics
+    logstream.publish_drops(metrics := Metrics())
+    return metrics.counter("fastcore_log_lines_dropped").value
+"""
+NOTICE = re.compile(r"WARNING dropped (\d+) log lines of process \d+: the output did not accept them")
+Start = Callable[..., "subprocess.Popen[bytes]"]
+
+
+@pytest.fixture
+def output(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[StalledOutput]:
+    with contextlib.closing(StalledOutput(getattr(request, "param", "pipe"), tmp_path)) as made:
+        yield made
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    with contextlib.ExitStack() as stack:
+
+        def start_program(code: str, output: Any, before: str = "") -> "subprocess.Popen[bytes]":
+            command = [sys.executable, "-c", f"{before}\n{PRELUDE}{textwrap.dedent(code)}"]
+            process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=output, stderr=output, cwd=tmp_path)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            if "pause()" in code:
+                eventually((tmp_path / "paused").exists, "the program has logged")
+            return process
+
+        yield start_program
+
+
+def numbered(count: int) -> list[str]:
+    return [f"{number:0999}" for number in range(count)]
+
+
+def check_drops_are_whole_lines_and_reported(start: Start, output: StalledOutput, before: str = "") -> None:
+    process = start("lines(6000); pause(); logstream.drain(); print(dropped())", output.fd, before)
+    eventually(output.is_full, "the output is full")
+    assert not fcntl.fcntl(output.fd, fcntl.F_GETFL) & os.O_NONBLOCK
+    output.resume()
+    output.wait_for(b"did not accept them\n")
+    process.communicate(timeout=SECONDS)
+    *lines, counted = output.finish()
+    kept = [line for line in lines if not NOTICE.fullmatch(line)]
+    assert kept == sorted(set(kept) & set(numbered(6000))) and 1000 * len(kept) >= BUFFER_BYTES - 1000
+    reported = sum(int(found[1]) for found in map(NOTICE.fullmatch, lines) if found)
+    assert reported == int(counted) == 6000 - len(kept) > 0
+
+
+@pytest.mark.parametrize("output", KINDS, indirect=True)
+def test_stalled_output_drops_whole_lines_and_reports_them(start: Start, output: StalledOutput) -> None:
+    check_drops_are_whole_lines_and_reported(start, output)
+
+
+@pytest.mark.full
+def test_stalled_output_does_not_block_with_monkey_patching(start: Start, output: StalledOutput) -> None:
+    check_drops_are_whole_lines_and_reported(start, output, "from gevent import monkey; monkey.patch_all()")
+
+
+@pytest.mark.full
+def test_pipe_that_cannot_be_reopened_does_not_block(start: Start, output: StalledOutput) -> None:
+    os.fchmod(output.fd, 0)
+    before = "import os; from fastcore import logstream; user = os.getuid()\n"
+    before += "os.seteuid(user or 65534); logstream.install(); os.seteuid(user)"  # Root would ignore the mode.
+    check_drops_are_whole_lines_and_reported(start, output, before)
+
+
+@pytest.mark.full
+def test_file_on_a_frozen_filesystem_does_not_block(start: Start, tmp_path: Path) -> None:
+    image, mounted = tmp_path / "image", tmp_path / "mounted"
+    mounted.mkdir()
+    image.touch()
+    os.truncate(image, 32 << 20)
+    script = f"mkfs.ext4 -q {image} && mount -o loop {image} {mounted}"
+    if subprocess.run(["sh", "-c", script], capture_output=True).returncode:
+        pytest.skip("mounting a loop device requires root")
+    try:
+        with (mounted / "log").open("wb") as file:
+            subprocess.run(["fsfreeze", "--freeze", mounted], check=True)
+            try:
+                process = start("lines(6000); assert dropped(); pause()", file)
+            finally:
+                subprocess.run(["fsfreeze", "--unfreeze", mounted], check=True)
+        eventually(lambda: NOTICE.search((mounted / "log").read_text()), "the drops are reported")
+        process.communicate(timeout=SECONDS)
+    finally:
+        subprocess.run(["umount", "--lazy", mounted], check=True)
+
+
+@pytest.mark.parametrize(
+    ("ending", "status"),
+    [
+        ("pass", 0),
+        pytest.param("sys.exit(3)", 3, marks=pytest.mark.full),
+        pytest.param("raise KeyError", 1, marks=pytest.mark.full),
+        pytest.param("logstream.drain(); os._exit(4)", 4, marks=pytest.mark.full),
+        ("os.abort()", -signal.SIGABRT),
+        pytest.param(
+            "import faulthandler; faulthandler.enable(open(os.devnull, 'w')); logstream.install(); os.abort()",
+            -signal.SIGABRT,
+            marks=pytest.mark.full,
+        ),
+    ],
+    ids=["return", "exit", "exception", "_exit", "abort", "faulthandler"],
+)
+def test_slow_reader_gets_a_whole_burst_before_the_end(
+    start: Start, output: StalledOutput, ending: str, status: int
+) -> None:
+    output.resume(pause=0.01)
+    assert start(f"lines(1000); {ending}", output.fd).wait(SECONDS) == status
+    assert output.finish()[:1000] == numbered(1000)
+
+
+@pytest.mark.parametrize("output", ["pipe", "socket"], indirect=True)
+def test_last_line_survives_sigkill(start: Start, output: StalledOutput) -> None:
+    start("lines(2); os.kill(os.getpid(), signal.SIGKILL)", output.fd).wait(SECONDS)
+    assert output.finish() == numbered(2)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("ending", ["pass", "os.abort()"], ids=["exit", "abort"])
+def test_process_ends_although_the_reader_stays_stalled(start: Start, output: StalledOutput, ending: str) -> None:
+    start(f"lines(1000); {ending}", output.fd).wait(SECONDS)
+    assert output.is_full()
+
+
+def test_closed_pipe_counts_drops_and_raises_nothing(start: Start) -> None:
+    read, write = os.pipe()
+    os.close(read)
+    process = start("lines(100); logstream.drain(); sys.exit(dropped())", write)
+    os.close(write)
+    assert process.wait(SECONDS) == 100
+
+
+def test_huge_line_is_dropped_without_being_buffered(start: Start, output: StalledOutput) -> None:
+    code = """
+        resident = lambda: int(open("/proc/self/statm").read().split()[1]) * resource.getpagesize()
+        before = resident()
+        for _ in range(64):
+            print("x" * 2**20, end="")
+        assert resident() - before < 32 * 2**20
+        print("\\nnext")
+    """
+    output.resume()
+    assert start(code, output.fd).wait(SECONDS) == 0
+    assert sorted(NOTICE.sub(r"\1", line) for line in output.finish()) == ["1", "next"]
+
+
+def test_forks_neither_repeat_nor_mix_lines(start: Start, output: StalledOutput) -> None:
+    code = """
+        lines(200)
+        print("unfinished", end="")
+        for first in (200, 400):
+            if not os.fork():
+                lines(200, first)
+                pause()
+                sys.exit()
+        print()
+        os.wait(), os.wait()
+    """
+    process = start(code, output.fd)
+    output.resume()
+    output.wait_for(numbered(600)[-1].encode())
+    process.communicate(timeout=SECONDS)
+    assert sorted(output.finish()) == [*numbered(600), "unfinished"]
+
+
+@pytest.mark.full
+def test_signal_handler_can_log_during_a_log_call(start: Start, output: StalledOutput) -> None:
+    code = """
+        signal.signal(signal.SIGALRM, lambda *_: sys.stdout.write("alarm\\n"))
+        signal.setitimer(signal.ITIMER_REAL, 0.0005, 0.0005)
+        for _ in range(50000):
+            sys.stdout.write("line\\n")
+        signal.setitimer(signal.ITIMER_REAL, 0)
+    """
+    output.resume()
+    assert start(code, output.fd).wait(SECONDS) == 0
+    lines = output.finish()
+    assert set(lines) == {"line", "alarm"} and lines.count("line") == 50000
+
+
+def test_files_can_be_redirected_and_rotated(start: Start, tmp_path: Path) -> None:
+    code = """
+        import logging.handlers
+        print("first")
+        os.dup2(os.open("second", os.O_WRONLY | os.O_CREAT), 1)
+        print("second")
+        logging.root.handlers = [logging.handlers.RotatingFileHandler("log", maxBytes=10, backupCount=1)]
+        for text in ("old line", "new line"):
+            logging.error(text)
+            logstream.drain()
+    """
+    with (tmp_path / "first").open("w") as file:
+        assert start(code, file).wait(SECONDS) == 0
+    contents = [(tmp_path / name).read_text() for name in ("first", "second", "log.1", "log")]
+    assert contents == ["first\n", "second\n", "old line\n", "new line\n"]
+
+
+@pytest.mark.full
+def test_importing_changes_no_stream() -> None:
+    code = "import sys; before = sys.stdout; import fastcore.logstream, fastcore.worker; assert sys.stdout is before"
+    subprocess.run([sys.executable, "-c", code], check=True)
