@@ -18,6 +18,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import ipaddress
+import logging
 import mmap
 import os
 import signal
@@ -34,10 +35,10 @@ import gevent
 import gevent.event
 from gunicorn import SERVER_SOFTWARE
 from gunicorn.config import Config
-from gunicorn.http.wsgi import base_environ
+from gunicorn.http.wsgi import WSGIErrorsWrapper, base_environ
 from gunicorn.workers.ggevent import GeventWorker
 
-from fastcore import stackchunks
+from fastcore import logstream, stackchunks
 from fastcore.descriptors import RejectionReporter, raise_file_limit
 from fastcore.metrics import SLOTS_MAX, Metrics
 from fastcore.reactor import Reactor
@@ -105,6 +106,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         its worker_class setting, the first time before it forks."""
         if hasattr(FastcoreWorker, "region"):
             return
+        logstream.install()
         cls.use_region(_inherited_region())
         _let_booting_workers_stop()
 
@@ -154,12 +156,14 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
     # --- in the worker ---
 
     def init_process(self) -> None:
+        logstream.install()  # before gunicorn drops privileges
         FastcoreWorker.metrics.claim()
         stackchunks.install()
         super().init_process()
 
     def init_signals(self) -> None:
         super().init_signals()
+        logstream.install()  # gunicorn has replaced the handler of SIGABRT.
         if FastcoreWorker._stopped_while_booting:
             sys.exit(0)
         # A signal writes to this pipe: the hub wakes up and handles it at once instead of at the next heartbeat.
@@ -231,6 +235,7 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
             self.server = wsgi_server(self, self.reactor)
             for listener in ours:
                 self.server.listen(listener, self.tls, admin=self.service is not None)
+        logstream.publish_drops(self.metrics)
         self._announce_start()
         self._serve_until_stopped(rejections)
         until = time.monotonic() + self.cfg.graceful_timeout
@@ -240,11 +245,13 @@ class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
         finally:
             if self.service is not None:
                 self.service.stop()
+            logstream.publish_drops(self.metrics)
 
     def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
         while self.alive:
             self.notify()
             rejections.report()
+            logstream.publish_drops(self.metrics)
             self._stopping.wait(1.0)
 
     def _announce_start(self) -> None:
@@ -312,6 +319,7 @@ def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[
 
     environ = base_environ(cfg)
     environ.update({"wsgi.multithread": True, "wsgi.file_wrapper": FileWrapper, "SERVER_SOFTWARE": SERVER_SOFTWARE})
+    environ["wsgi.errors"] = ErrorStream(cfg)
     before, after = request_hooks(worker)
     return WSGIServer(
         reactor,
@@ -346,6 +354,19 @@ def _client_timeout(variable: str) -> float:
         if (seconds := CLIENT_TIMEOUT_SECONDS if text is None else float(text)) >= 0:
             return seconds
     raise ValueError(f"{variable} must be a number of seconds, or 0 for no limit, not {text!r}")
+
+
+class ErrorStream(WSGIErrorsWrapper):  # type: ignore[misc]
+    """`wsgi.errors`. It looks up the error log's streams for each write, because USR1 closes and replaces them."""
+
+    def __init__(self, cfg: Config) -> None:
+        self._has_file = cfg.errorlog != "-"
+
+    @property
+    def streams(self) -> list[Any]:
+        handlers = logging.getLogger("gunicorn.error").handlers
+        streams = [getattr(handler, "stream", None) for handler in handlers]
+        return list(filter(None, streams if self._has_file else [sys.stderr, *streams[1:]]))
 
 
 class RequestView:
@@ -485,6 +506,7 @@ def _first_worker_of(cfg: Config) -> None:
         FastcoreWorker.region.set_inheritable(True)
         server.cfg.env_orig[REGION_FD] = str(FastcoreWorker.region.fd)
         pre_exec(server)
+        logstream.drain()
 
     cfg.set("child_exit", release)
     cfg.set("pre_exec", hand_over)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import gevent
 
+from fastcore import logstream
 from fastcore_services.exits import FAILED
 
 if TYPE_CHECKING:
@@ -80,6 +81,7 @@ def _exit_after_failure(name: str, error: BaseException) -> NoReturn:
     """
     try:
         log.critical("critical background task %s failed; process %d exits", name, os.getpid(), exc_info=error)
+        logstream.drain()
     finally:
         os._exit(FAILED)
 

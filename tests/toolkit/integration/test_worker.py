@@ -1,8 +1,10 @@
 """FastcoreWorker under a real gunicorn: the bytes it answers, compared with gunicorn's own gevent worker, and PEP 3333."""
 
+import contextlib
 import hashlib
 import re
 import resource
+import signal
 import subprocess
 import time
 from collections.abc import Iterator
@@ -10,9 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.toolkit.gunicorn_server import FASTCORE, Client, Gunicorn, body_of, chunks, request
 from tests.support.toolkit.wsgi_apps import FILE_BYTES
+from tests.support.waiting import eventually
 
 APP = "tests.support.toolkit.wsgi_apps:app"
 CHUNKED = "Transfer-Encoding: chunked"
@@ -403,6 +407,27 @@ def test_curl_agrees(ours: Gunicorn, tmp_path: Path) -> None:
 
 
 # --- settings ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.full
+def test_wsgi_errors_follow_a_rotated_error_log(tmp_path: Path) -> None:
+    log, address = tmp_path / "errors", ("127.0.0.1", free_ports(1)[0])
+    server = Gunicorn(APP, "--error-logfile", str(log), bind="{}:{}".format(*address))
+
+    def is_logged() -> bool:
+        with contextlib.suppress(ConnectionError), Client(address) as client:
+            client.get("/log_error")
+        return log.exists() and "written to wsgi.errors" in log.read_text().splitlines()
+
+    with server.process:
+        try:
+            eventually(is_logged, "the line is in the first file")
+            log.rename(tmp_path / "rotated")
+            server.process.send_signal(signal.SIGUSR1)
+            eventually(is_logged, "the line is in the new file")
+        finally:
+            server.process.terminate()
+            server.reader.join()
 
 
 def test_access_log_and_hooks_see_each_request(tmp_path: Path) -> None:

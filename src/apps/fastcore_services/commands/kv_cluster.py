@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from fastcore import logstream
 from fastcore_services import listening, supervisor
 from fastcore_services.commands.common import command
 from fastcore_services.commands.kv_files import PEERS_SECRET, create_cluster, free_ports, preparing, write_secret
@@ -44,6 +45,7 @@ def run(arguments: argparse.Namespace) -> int:
     except InvalidSettings as error:
         raise CommandError(str(error), CONFIG) from None
     listening.probe(address for node in nodes for address in node.addresses())
+    logstream.install()
     return supervisor.run(
         [
             Child(

@@ -4,6 +4,7 @@ import itertools
 import os
 from typing import Any
 
+from fastcore import logstream
 from fastcore_services import listening, masking
 from fastcore_services.exits import CONFIG, OK, CommandError
 from fastcore_services.gunicorn_app import ServiceApplication
@@ -29,6 +30,7 @@ def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags)
         raise file_error(error) from None
     except InvalidSettings as error:
         raise CommandError(str(error), CONFIG) from None
+    logstream.install()
     for warning in loaded.warnings:
         print(f"warning: {warning}", flush=True)
     application.run()

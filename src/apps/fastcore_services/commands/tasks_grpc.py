@@ -4,6 +4,7 @@ import argparse
 import os
 import sys
 
+from fastcore import logstream
 from fastcore_services import listening, masking
 from fastcore_services.commands.common import command, flags
 from fastcore_services.exits import CONFIG, OK, UNAVAILABLE, CommandError
@@ -53,6 +54,7 @@ def run(arguments: argparse.Namespace) -> int:
     listening.probe(settings.listen)
     from fastcore_services.tasks.rpc.server import serve
 
+    logstream.install()
     try:
         serve(settings)
     except OSError as error:

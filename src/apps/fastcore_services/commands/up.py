@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from fastcore import logstream
 from fastcore.descriptors import INHERITED_FILES_MAX, raise_file_limit
 from fastcore_services import listening, supervisor
 from fastcore_services.commands.common import add_service_flags, command, flags, refuse_database_directory
@@ -91,6 +92,7 @@ def run(arguments: argparse.Namespace) -> int:
         children.append(Child("the gateway", gateway, front, readyz=readyz))
         for child in children:
             child.pass_fds = [lock.fileno()]  # The services survive a SIGKILL of this process; so must the lock.
+        logstream.install()
         return supervisor.run(
             children,
             started=lambda: print(greeting(settings, places, files, with_demo), flush=True),

@@ -16,6 +16,7 @@ import gevent.event
 import gevent.lock
 from gevent import subprocess
 
+from fastcore import logstream
 from fastcore_services import masking
 from fastcore_services.gateway.compiled import PROTOCOL, Compiled, Flags, compile_text
 from fastcore_services.gateway.config import load_settings
@@ -114,7 +115,9 @@ def main() -> None:
     sys.path[:] = sys.argv[1:]
     masking.mask_logs()
     os.nice(NICE)
-    questions, answers = sys.stdin.buffer, sys.stdout.buffer
+    questions, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
+    os.dup2(2, 1)  # Standard output becomes a log stream, which may drop data.
+    logstream.install(helper=True)
     with contextlib.suppress(EOFError, KeyboardInterrupt):
         while True:
             pickle.dump(answer(*pickle.load(questions)), answers, PROTOCOL)  # noqa: S301 (our own worker's)

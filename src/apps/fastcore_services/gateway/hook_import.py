@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from fastcore import logstream
 from fastcore_services.helper_process import helper_command, helper_environment
 
 IMPORT_SECONDS = 20  # less than the 30 s that gunicorn gives a worker to start
@@ -90,6 +91,7 @@ def main() -> None:
     names, folder, sys.path[:] = json.load(sys.stdin)
     with os.fdopen(os.dup(1), "w") as results:
         os.dup2(2, 1)  # A module may print.
+        logstream.install(helper=True)
         for name in names:
             message = ""
             try:
@@ -97,6 +99,7 @@ def main() -> None:
             except ValueError as error:
                 message = str(error)
             print(json.dumps(message), file=results, flush=True)
+    logstream.drain()
     os._exit(0)  # A module may have started threads.
 
 

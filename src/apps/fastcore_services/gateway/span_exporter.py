@@ -21,7 +21,7 @@ from opentelemetry.sdk.trace.export import SpanExportResult
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
 
-from fastcore import __version__
+from fastcore import __version__, logstream
 from fastcore.shm import Region
 from fastcore.spans import Span, SpanQueue
 from fastcore_services import masking
@@ -110,6 +110,7 @@ def _line() -> bytes:
 def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # of a terminal: the workers tell us when it is over
     masking.mask_logs()
+    logstream.install(helper=True)
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s spans: %(message)s")
     if not (line := _line()):
         return  # the worker was stopped or killed before it said what to do

@@ -17,6 +17,7 @@ from gunicorn.app.base import BaseApplication
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
+from fastcore import logstream
 from fastcore_services.container_init import remove_stale_pid_file
 from fastcore_services.service_descriptor import ServiceDescriptor
 from fastcore_services.stock_gunicorn.master import reload_master
@@ -41,6 +42,9 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
     if application is not None:
         if application.cfg.worker_class is not GeventWorker:
             _refuse(f"{_usage(service)}, but the worker class is {application.cfg.worker_class_str!r}")
+        logstream.install()
+        if not application.cfg.preload_app:  # The master never runs our code, so its writes block on a full pipe.
+            logstream.leave_room()
         _replace_main_loop()
         if application.cfg.preload_app and (master := _find_caller(Arbiter)) is not None:
             master.reload = functools.partial(reload_master, master)

@@ -13,6 +13,7 @@ import traceback
 
 import msgspec
 
+from fastcore import logstream
 from fastcore.tasks.app import App
 from fastcore.tasks.client import Client
 from fastcore.tasks.context import runs
@@ -47,6 +48,7 @@ def main() -> None:
     of_all = order.pool == "threads"  # elsewhere jobs run in the main thread, and other stacks are no evidence
     faulthandler.enable(all_threads=of_all)
     faulthandler.register(SHOW_STACKS, all_threads=of_all)
+    logstream.install(helper=True)
     for told in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(told, _leave_it_to_the_supervisor)
     try:

@@ -10,6 +10,7 @@ from typing import Any
 
 import gevent
 
+from fastcore import logstream
 from fastcore.metrics import Metrics
 from fastcore.reactor import Reactor
 from fastcore.tasks.worker import evidence
@@ -71,6 +72,7 @@ class Health:
             for how, number in supervisor.endings.copy().items():
                 ended = self._metrics.counter(f"{PREFIX}_children_ended", "Children that ended, by how", how=how)
                 ended.inc(number - ended.value)
+            logstream.publish_drops(self._metrics)
             return self._metrics.exposition(accept)
 
 

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import Struct
 
+from fastcore.logstream import LineWriter
 from fastcore.tasks.address import Brokers
 from fastcore.tasks.outcome import Done, Failed, Released
 from fastcore.tasks.worker import evidence, messages
@@ -94,6 +95,8 @@ class Process:
         self.killed: Verdict | None = None
         self.keeper: Keeper | None = None
         self.tail = evidence.Tail()
+        self.log = LineWriter(sys.stderr)
+        """Receives its standard error. Each child has its own, so that incomplete lines do not mix."""
         self._cleanup, self._timeout = settings.cleanup, settings.timeout
         self._late: dict[int, int] = {}
         """By place: tokens of jobs that have been told that their time is over."""

@@ -7,7 +7,6 @@ import random
 import selectors
 import signal
 import ssl
-import sys
 import time
 from collections import Counter
 
@@ -154,11 +153,9 @@ class Supervisor:
         return message is not None
 
     def _pass_on(self, child: Process) -> bool:
-        """Its standard error. False: that was all."""
+        """Copy the child's standard error to ours. Return False at its end."""
         data = child.read_stderr()
-        with contextlib.suppress(OSError):  # nobody reads the log any more: that is no reason to end
-            sys.stderr.buffer.write(data)
-            sys.stderr.buffer.flush()
+        child.log.write(data)
         return bool(data)
 
     def _bury(self, child: Process) -> bool:
@@ -169,6 +166,7 @@ class Supervisor:
         for _ in range(LAST_WORDS):
             if not self._pass_on(child):
                 break
+        child.log.close()
         ending = child.account()
         self.counts = [sum(both) for both in zip(self.counts, ending.counts, strict=True)]
         team = self._team(child)

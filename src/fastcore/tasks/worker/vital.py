@@ -5,6 +5,8 @@ import threading
 import traceback
 from collections.abc import Callable
 
+from fastcore import logstream
+
 
 def vital(work: Callable[[], None], name: str) -> threading.Thread:
     """Not started yet. When `work` raises, the process ends, and its supervisor starts another: better than one that
@@ -15,6 +17,7 @@ def vital(work: Callable[[], None], name: str) -> threading.Thread:
             work()
         except BaseException:
             traceback.print_exc()
+            logstream.drain()
             os._exit(1)
 
     return threading.Thread(target=run, name=name, daemon=True)

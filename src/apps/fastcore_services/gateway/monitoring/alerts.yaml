@@ -156,3 +156,10 @@ groups:
         annotations:
           summary: Clients' HTTP/2 connections are cut off, more than one a second
           description: Somebody floods us, or a client breaks the protocol. Limit by address, or look at http2.control_burst.
+
+      - alert: GatewayLogLinesDropped
+        expr: increase(fastcore_log_lines_dropped_total[10m]) > 0 and on (instance) fastcore_build_info
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped log lines"
+          description: Its output is stalled, closed or too slow. Check the log collector, or the disk that holds the log file.

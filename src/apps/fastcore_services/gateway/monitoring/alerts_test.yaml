@@ -187,3 +187,15 @@ tests:
       - expr: ALERTS{alertname="GatewayHttp2Floods",alertstate="firing"}
         eval_time: 12m
         exp_samples: [{labels: 'ALERTS{alertname="GatewayHttp2Floods", alertstate="firing", instance="g", severity="ticket"}', value: 1}]
+  - name: GatewayLogLinesDropped
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_log_lines_dropped_total{instance="b"}', values: '0x10 50x20'}
+      - {series: 'fastcore_build_info{instance="b"}', values: '1x30'}
+      - {series: 'fastcore_log_lines_dropped_total{instance="c"}', values: '7x30'}
+      - {series: 'fastcore_build_info{instance="c"}', values: '1x30'}
+      - {series: 'fastcore_log_lines_dropped_total{instance="other-service"}', values: '0+5x30'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="GatewayLogLinesDropped",alertstate="firing"}
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="GatewayLogLinesDropped", alertstate="firing", instance="b", severity="ticket"}', value: 1}]

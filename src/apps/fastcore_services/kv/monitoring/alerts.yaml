@@ -128,3 +128,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot copy its keys, so its log grows"
           description: Its log says why. Most often the disk has no room for a second copy beside the first.
+
+      - alert: KvLogLinesDropped
+        expr: increase(fastcore_log_lines_dropped_total[10m]) > 0 and on (instance) fastcore_kv_clients
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped log lines"
+          description: Its output is stalled, closed or too slow. Check the log collector, or the disk that holds the log file.

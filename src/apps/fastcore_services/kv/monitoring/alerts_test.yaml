@@ -161,3 +161,15 @@ tests:
       - expr: ALERTS{alertname="KvClockSkew",alertstate="firing"}
         eval_time: 10m
         exp_samples: [{labels: 'ALERTS{alertname="KvClockSkew", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+  - name: KvLogLinesDropped
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_log_lines_dropped_total{instance="b"}', values: '0x10 50x20'}
+      - {series: 'fastcore_kv_clients{instance="b"}', values: '1x30'}
+      - {series: 'fastcore_log_lines_dropped_total{instance="c"}', values: '7x30'}
+      - {series: 'fastcore_kv_clients{instance="c"}', values: '1x30'}
+      - {series: 'fastcore_log_lines_dropped_total{instance="other-service"}', values: '0+5x30'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="KvLogLinesDropped",alertstate="firing"}
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="KvLogLinesDropped", alertstate="firing", instance="b", severity="ticket"}', value: 1}]

@@ -85,3 +85,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} clients read more slowly than they are sent to"
           description: The page of slow connections names them. If they are many, the network is full, or channels carry more than clients can use.
+
+      - alert: RealtimeLogLinesDropped
+        expr: increase(fastcore_log_lines_dropped_total[10m]) > 0 and on (instance) fastcore_realtime_clients
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped log lines"
+          description: Its output is stalled, closed or too slow. Check the log collector, or the disk that holds the log file.

@@ -108,3 +108,15 @@ tests:
       - expr: ALERTS{alertname="RealtimeSlowClients",alertstate="firing"}
         eval_time: 15m
         exp_samples: [{labels: 'ALERTS{alertname="RealtimeSlowClients", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+  - name: RealtimeLogLinesDropped
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_log_lines_dropped_total{instance="b"}', values: '0x10 50x20'}
+      - {series: 'fastcore_realtime_clients{instance="b"}', values: '1x30'}
+      - {series: 'fastcore_log_lines_dropped_total{instance="c"}', values: '7x30'}
+      - {series: 'fastcore_realtime_clients{instance="c"}', values: '1x30'}
+      - {series: 'fastcore_log_lines_dropped_total{instance="other-service"}', values: '0+5x30'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="RealtimeLogLinesDropped",alertstate="firing"}
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="RealtimeLogLinesDropped", alertstate="firing", instance="b", severity="ticket"}', value: 1}]

@@ -74,3 +74,10 @@ groups:
         annotations:
           summary: "Queue {{ $labels.queue }} has been paused for an hour, and {{ $value }} jobs wait in it"
           description: Was it forgotten? DELETE /queues/{{ $labels.queue }}/pause lets them run.
+
+      - alert: TasksLogLinesDropped
+        expr: increase(fastcore_log_lines_dropped_total[10m]) > 0 and on (instance) fastcore_tasks_workers
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped log lines"
+          description: Its output is stalled, closed or too slow. Check the log collector, or the disk that holds the log file.

@@ -95,3 +95,15 @@ tests:
       - expr: ALERTS{alertname="TasksPausedForLong",alertstate="firing"}
         eval_time: 70m
         exp_samples: [{labels: 'ALERTS{alertname="TasksPausedForLong", alertstate="firing", instance="b", queue="paused", severity="ticket"}', value: 1}]
+  - name: TasksLogLinesDropped
+    interval: 1m
+    input_series:
+      - {series: 'fastcore_log_lines_dropped_total{instance="b"}', values: '0x10 50x20'}
+      - {series: 'fastcore_tasks_workers{instance="b"}', values: '1x30'}
+      - {series: 'fastcore_log_lines_dropped_total{instance="c"}', values: '7x30'}
+      - {series: 'fastcore_tasks_workers{instance="c"}', values: '1x30'}
+      - {series: 'fastcore_log_lines_dropped_total{instance="other-service"}', values: '0+5x30'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="TasksLogLinesDropped",alertstate="firing"}
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="TasksLogLinesDropped", alertstate="firing", instance="b", severity="ticket"}', value: 1}]

@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 
+from fastcore import logstream
 from fastcore_services import masking
 from fastcore_services.tasks.rpc.server import Server
 from fastcore_services.tasks.rpc.server_config import ServerSettings
@@ -25,6 +26,7 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):  # sent to the whole group: the broker ends first, and then we do
         signal.signal(number, signal.SIG_IGN)
     masking.mask_logs()
+    logstream.install(helper=True)
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
     if not (line := sys.stdin.buffer.readline()).endswith(b"\n"):
         return  # the broker was stopped before it said what to do
