@@ -16,6 +16,7 @@ import mmap
 import os
 import sys
 
+from libc.errno cimport errno
 from libc.stdint cimport uint64_t
 from libc.string cimport memchr
 from posix.unistd cimport write
@@ -32,6 +33,10 @@ cdef extern from "fc/logstream.h" nogil:
 
 cdef extern from "<string.h>" nogil:
     void *memrchr(const void *text, int byte, size_t n)
+
+cdef extern from "<sys/mman.h>" nogil:
+    int memfd_create(const char *name, unsigned flags)  # Some builds of Python lack os.memfd_create.
+    unsigned MFD_CLOEXEC
 
 cdef extern from *:
     uint64_t __atomic_exchange_n(uint64_t *cell, uint64_t value, int order)
@@ -213,7 +218,9 @@ cdef map_counter(bint helper):
             with open(path, "r+b") as file:
                 memory = mmap.mmap(file.fileno(), sizeof(uint64_t))
     if memory is None:
-        fd = os.memfd_create(COUNTER_NAME)
+        fd = memfd_create(COUNTER_NAME.encode(), MFD_CLOEXEC)
+        if fd < 0:
+            raise OSError(errno, os.strerror(errno))
         os.ftruncate(fd, sizeof(uint64_t))
         memory = mmap.mmap(fd, sizeof(uint64_t))
         os.environ[COUNTER_VARIABLE] = f"/proc/{os.getpid()}/fd/{fd}"
