@@ -51,6 +51,11 @@ class WorkerProcess:
     def text(self) -> str:
         return "".join(self.log)
 
+    @property
+    def events(self) -> list[str]:
+        """The log without the line that states the limits at start-up."""
+        return [line for line in self.log if "worker limits:" not in line]
+
     def children(self) -> set[int]:
         return children(self.process.pid)
 

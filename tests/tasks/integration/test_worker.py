@@ -47,7 +47,7 @@ class TestPools:
         assert Counter(pool.lines()) == Counter(
             [f"quick {n}" for n in range(500)] + [f"quick_async {n}" for n in range(50)]
         )
-        assert not pool.text
+        assert not pool.events
 
     def test_tell_a_task_that_its_time_is_over(
         self, broker: BrokerProcess, pool: WorkerProcess, request: pytest.FixtureRequest

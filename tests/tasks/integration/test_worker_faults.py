@@ -104,7 +104,7 @@ class TestOneChild:
         worker.has("held")
         done(broker)
         assert worker.lines() == ["holds", "held"]
-        assert not worker.text, "its end was told in time"
+        assert not worker.events, "its end was told in time"
 
     def test_searches_in_c_until_its_time_is_over(self, broker: BrokerProcess, worker: WorkerProcess) -> None:
         job = jobs.search.enqueue()
