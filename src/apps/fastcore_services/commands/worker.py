@@ -156,7 +156,7 @@ def health_tls(arguments: argparse.Namespace) -> "Callable[[], ServerContext | N
     from fastcore_services.settings import load
     from fastcore_services.tls import control_context
 
-    loaded = load(Tls, VARIABLES, text=arguments.health_tls or "", file="--health-tls", flags=flags)
+    loaded = load(Tls, VARIABLES, text=arguments.health_tls or "{}", file="--health-tls", flags=flags)
     problems = loaded.problems or [loaded.problem(*finding) for finding in check_tls(loaded.settings, ())]
     if problems:
         raise CommandError("\n".join(map(str, problems)), CONFIG)
