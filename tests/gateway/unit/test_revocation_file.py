@@ -1,10 +1,13 @@
 """Revocations on disk: what comes back, what is over, and what a crash leaves."""
 
+import errno
 import logging
+import os
 from pathlib import Path
 
 import pytest
 
+from fastcore import durable
 from fastcore_services.gateway import revocation_file
 from fastcore_services.gateway.revocation_file import Line, RevocationFile
 from tests.support.forks import forked
@@ -64,3 +67,34 @@ def test_many_processes(path: Path) -> None:
     for _ in range(3):
         assert forked(add) == 0
     assert len(RevocationFile(str(path)).load(0)) == 150
+
+
+def test_revocations_are_loaded_when_the_file_cannot_be_compacted(
+    path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(path))
+
+    monkeypatch.setattr(revocation_file, "OVER_MAX", 0)
+    file = RevocationFile(str(path))
+    for number, until in enumerate((1, 1, 9)):
+        file.append(bytes([number]), 0, until)
+    monkeypatch.setattr(durable, "write", fail)
+    assert file.load(5) == [Line("02", 0, 9)]
+    assert "No space left on device" in caplog.text
+
+
+def test_revocations_are_loaded_when_the_lock_file_cannot_be_written(path: Path) -> None:
+    file, lock = RevocationFile(str(path)), path.with_name(".revoked.lock")
+    file.append(b"\x01", 10, 20)
+    lock.unlink()
+    lock.mkdir()
+    assert file.load(0) == [Line("01", 10, 20)]
+
+
+def test_a_line_that_is_not_text_spoils_no_other(path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    path.write_bytes(b"\0\xff\xfe")
+    file = RevocationFile(str(path))
+    file.append(b"\x01", 10, 20)
+    assert file.load(0) == [Line("01", 10, 20)]
+    assert f"{path}:1: no revocation" in caplog.text

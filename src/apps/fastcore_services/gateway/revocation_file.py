@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from fastcore import durable
+from fastcore_services.named_files import said
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -39,14 +40,24 @@ class RevocationFile:
             durable.append_line(self._path, json.dumps(asdict(Line(mark.hex(), at, until))).encode())
 
     def load(self, now: float) -> list[Line]:
-        """Those that are not over. A line that cannot be read is told in the log and left out; it stays in the file."""
-        with self._locked():
-            lines = self._path.read_text().splitlines() if self._path.exists() else []
-            found = list(self._readable(lines))
-            live = [line for line in found if line.until > now]
-            if len(found) == len(lines) and len(found) - len(live) > max(OVER_MAX, len(live)):
-                self._rewrite(live)
+        """Return the unexpired revocations, even if the disk is full or read-only.
+
+        An invalid line is logged and skipped, and stays in the file.
+        """
+        try:
+            with self._locked():
+                lines = self._read_lines()
+                found = list(self._readable(lines))
+                live = [line for line in found if line.until > now]
+                if len(found) == len(lines) and len(found) - len(live) > max(OVER_MAX, len(live)):
+                    self._rewrite(live)
+        except OSError as error:
+            live = [line for line in self._readable(self._read_lines()) if line.until > now]
+            log.error("auth.revocations: %s; new revocations may not be saved", said(error))
         return live
+
+    def _read_lines(self) -> list[str]:
+        return self._path.read_text(errors="replace").splitlines() if self._path.exists() else []
 
     def _readable(self, lines: list[str]) -> Iterator[Line]:
         for number, text in enumerate(lines, 1):
