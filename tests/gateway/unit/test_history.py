@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn
+from fastcore_services.gateway.compiler import answer
 from fastcore_services.gateway.config_live import at_start_only
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.history import History
@@ -64,6 +65,13 @@ def test_who_runs_what(history: History) -> None:
     assert history.running() == {}
 
 
+def test_a_worker_from_before_a_crash_is_not_confused_with_a_process_that_has_its_id(history: History) -> None:
+    history.runs(1)
+    (history.folder / f"running-{os.getpid()}").rename(history.folder / "running-1")
+    history.runs(2)
+    assert history.running() == {os.getpid(): 2}
+
+
 def test_a_folder_others_can_read_is_refused(tmp_path: Path) -> None:
     open_folder = tmp_path / "open"
     open_folder.mkdir(mode=0o755)
@@ -108,6 +116,11 @@ def test_equal_settings_are_equal_bytes_in_every_process() -> None:
         for seed in (1, 2, 3)
     }
     assert digests == {f"{compiled().digest}\n"}
+
+
+def test_a_start_without_config_file_is_described_by_a_gateway_that_has_one() -> None:
+    described = answer("describe", "", "g.yaml", None)
+    assert described and described == answer("describe", "", None, None)
 
 
 def test_the_same_in_other_words() -> None:

@@ -18,6 +18,7 @@ from gevent import subprocess
 
 from fastcore import logstream
 from fastcore_services import masking
+from fastcore_services.config_damage import is_empty
 from fastcore_services.gateway.compiled import PROTOCOL, Compiled, Flags, compile_text
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.privileged_settings import check_unprivileged
@@ -105,7 +106,8 @@ def answer(what: str, text: Any, file: str | None, flags: Flags | None) -> objec
             return None
         if what == "compile":
             return compile_text(text, file, flags)
-        return described(load_settings(file, text=text, flags=flags))
+        # The history has an empty text for a start without a config file.
+        return described(load_settings(file, text="{}" if is_empty(text) else text, flags=flags))
     except InvalidSettings as refused:
         return refused
 

@@ -2,7 +2,7 @@
 
     <folder>/index.json     their list, the last one in force; replaced whole, which is what workers watch for
     <folder>/12.settings    number 12, compiled
-    <folder>/running-4711   the number that worker 4711 runs
+    <folder>/running-4711   the number that worker 4711 runs, and when that worker started
     <folder>/draining       there while no more traffic is to come
     <folder>/seen           what tells the settings file as it was last read from a changed one
     <folder>/refusal        why the master refused the last reload
@@ -29,7 +29,7 @@ from typing import IO
 
 from fastcore import durable
 from fastcore_services.gateway.compiled import PROTOCOL, Compiled
-from fastcore_services.process_folder import is_alive, memory_directory, process_folder
+from fastcore_services.process_folder import is_alive, memory_directory, process_folder, start_ticks
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -172,22 +172,24 @@ class History:
 
     def runs(self, number: int) -> None:
         """This worker runs it now."""
-        self._write(f"{RUNNING}{os.getpid()}", str(number).encode())
+        self._write(f"{RUNNING}{os.getpid()}", f"{number} {start_ticks(os.getpid())}".encode())
 
     def stopped(self) -> None:
         """This worker runs no more."""
         (self.folder / f"{RUNNING}{os.getpid()}").unlink(missing_ok=True)
 
     def running(self) -> dict[int, int]:
-        """Number by worker, of those alive."""
+        """Return the configuration number of each live worker, by process ID."""
         found = {}
         for file in self.folder.glob(f"{RUNNING}*"):
             with contextlib.suppress(OSError, ValueError):
                 pid = int(file.name.removeprefix(RUNNING))
-                if is_alive(pid):
-                    found[pid] = int(file.read_bytes())
-                else:
+                if not is_alive(pid):
                     file.unlink()
+                    continue
+                number, started = map(int, file.read_bytes().split())
+                if started == start_ticks(pid):  # After a reboot or a container restart, another process has the ID.
+                    found[pid] = number
         return found
 
     # --- inside ---
