@@ -9,7 +9,9 @@ import pytest
 
 from fastcore import durable
 from fastcore_services.gateway import revocation_file
+from fastcore_services.gateway.compiled import compile_text
 from fastcore_services.gateway.revocation_file import Line, RevocationFile
+from fastcore_services.settings import InvalidSettings
 from tests.support.forks import forked
 
 
@@ -98,3 +100,11 @@ def test_a_line_that_is_not_text_spoils_no_other(path: Path, caplog: pytest.LogC
     file.append(b"\x01", 10, 20)
     assert file.load(0) == [Line("01", 10, 20)]
     assert f"{path}:1: no revocation" in caplog.text
+
+
+def test_settings_are_refused_if_the_file_exists_but_cannot_be_read(tmp_path: Path) -> None:
+    text = f"access_log: 'off'\nauth: {{revocations: {tmp_path}/revoked}}\n"
+    compile_text(text, None)
+    (tmp_path / "revoked").mkdir()  # Unlike missing permissions, this also stops root.
+    with pytest.raises(InvalidSettings, match=r"auth\.revocations: cannot read .*/revoked"):
+        compile_text(text, None)

@@ -65,12 +65,25 @@ def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Com
         raise InvalidSettings.of(loaded.problems)
     assert loaded.settings is not None
     _try_log(loaded.settings.access_log.path)
+    if loaded.settings.auth.revocations:
+        _check_revocations(loaded.settings.auth.revocations)
     general = pickle.dumps(loaded.settings.model_copy(update={"routes": ()}), PROTOCOL)
     routes = tuple(pickle.dumps(route, PROTOCOL) for route in loaded.settings.routes)
     digest = hashlib.sha256(general)
     for route in routes:
         digest.update(route)
     return Compiled(text, general, routes, digest.hexdigest(), tuple(loaded.warnings))
+
+
+def _check_revocations(path: str) -> None:
+    """Refuse a revocation file that exists but is unreadable. Without it, revoked credentials would be accepted."""
+    try:
+        with open(path, "rb") as file:  # noqa: PTH123  `Path` is a location in the settings here.
+            file.read(1)
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        raise InvalidSettings(f"auth.revocations: cannot read {path}: {error.strerror}") from None
 
 
 def _try_log(path: str) -> None:
