@@ -68,10 +68,33 @@ bool may_lead(const fc_raft *r)
            (latest->since > r->commit && r->eras_len > 1 && has_say(&latest[-1].members, r->o.id));
 }
 
+/* A recovering member's default patience follows from the timeouts that it knows, but the members that still have the
+ * entries it lost may wait much longer before they campaign. It therefore prompts them with a pre-vote request for an
+ * empty log, and ignores the responses. */
+static void prompt_election(fc_raft *r)
+{
+    const fc_raft_members *members = members_now(r);
+    for (uint32_t i = 0; i < members->len; i++)
+        if (members->all[i].id != r->o.id && has_say(members, members->all[i].id))
+            say(r, (fc_raft_message){.kind = FC_RAFT_PRE_VOTE, .to = members->all[i].id, .term = r->term + 1}, 0);
+}
+
+/* Campaign as soon as a member with the last leader's timeout would. */
+static void on_prompt(fc_raft *r)
+{
+    if (heeds_leader(r) || r->o.election_ms <= vote_delay(r))
+        return;
+    uint64_t at = r->time + fc_hash_next(&r->chance) % vote_delay(r);
+    if (at < r->election_at)
+        r->election_at = at;
+}
+
 /* forced: the leader himself wants it, so nobody has to be asked whether he would. */
 void campaign(fc_raft *r, bool forced)
 {
     set_election_time(r);
+    if (r->recovers && !r->o.patience_ms)
+        prompt_election(r);
     if (!may_lead(r) || r->recovers)
         return;
     r->leader = 0;
@@ -120,6 +143,8 @@ static bool is_as_new(const fc_raft *r, const fc_raft_message *m)
 void on_ask(fc_raft *r, const fc_raft_message *m)
 {
     bool supposed = m->kind == FC_RAFT_PRE_VOTE;
+    if (supposed && !m->index)
+        on_prompt(r);
     bool free_to = supposed ? m->term > r->term
                             : r->vote == m->from || (!r->vote && !r->leader) || FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_TWICE);
     /* heed_term checks the promise only for a later term, but any other message may have advanced the term already. */
