@@ -380,6 +380,23 @@ static bool append(fc_logfile *log, const char *line, size_t n)
     return true;
 }
 
+/* Drop the oldest buffered lines until `n` more bytes fit, because the newest lines explain a fatal error. The first line
+ * stays, since its beginning may already be in the output. */
+static void evict_oldest(fc_logfile *log, size_t n)
+{
+    if (n <= log->size - log->used)
+        return;
+    char *end = log->filling + log->used, *from = memchr(log->filling, '\n', log->used);
+    if (!from || n > log->size - (size_t)(++from - log->filling))
+        return;
+    size_t wanted = n + log->size / 16; /* Evict in batches, so that few calls move the buffer. */
+    char *newline = wanted < (size_t)(end - from) ? memchr(from + wanted, '\n', (size_t)(end - from) - wanted) : NULL;
+    char *to = newline ? newline + 1 : end;
+    count_dropped(log, &log->stats.dropped_full, count_lines(from, (size_t)(to - from)));
+    memmove(from, to, (size_t)(end - to));
+    log->used -= (size_t)(to - from);
+}
+
 bool fc_logfile_put(fc_logfile *log, const char *line, size_t n)
 {
     pthread_mutex_lock(&log->lock);
@@ -433,6 +450,7 @@ void fc_logfile_write(fc_logfile *log, const char *text, size_t n)
         while (done < n) {
             const char *end = memchr(text + done, '\n', n - done);
             size_t length = end ? (size_t)(end - text) + 1 - done : n - done;
+            evict_oldest(log, length);
             append(log, text + done, length);
             done += length;
         }
@@ -444,6 +462,8 @@ void fc_logfile_write(fc_logfile *log, const char *text, size_t n)
     }
     pthread_mutex_unlock(&log->lock);
 }
+
+bool fc_logfile_is_regular_file(const fc_logfile *log) { return S_ISREG(log->type); }
 
 bool fc_logfile_is_idle(const fc_logfile *log) { return !log->pending; }
 

@@ -154,6 +154,15 @@ void fc_logstream_write(int fd, const char *text, size_t n)
     unlock_outputs();
 }
 
+void fc_logstream_drain_file(int fd)
+{
+    lock_outputs();
+    const fc_logfile *log = find_log(fd);
+    if (log && fc_logfile_is_regular_file(log))
+        fc_logfile_drain(log, fc_monotonic_ns());
+    unlock_outputs();
+}
+
 void fc_logstream_prune(void)
 {
     lock_outputs();

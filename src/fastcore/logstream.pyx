@@ -4,9 +4,9 @@
     print("returns at once, even if nothing reads standard output")
 
 A line is written immediately if the output accepts it, and is otherwise buffered for a background thread. Each output
-has two buffers of BUFFER_BYTES. Lines that do not fit are dropped and counted, and one line reports their number when
-the output resumes. Exit and abort() wait for buffered lines for up to five seconds, or one second if the output is
-stalled. Importing this module changes nothing.
+has two buffers of BUFFER_BYTES. When they are full, the oldest lines are dropped and counted, and one line reports
+their number when the output resumes. Exit, `os._exit`, abort() and closing a regular log file wait for buffered lines
+for up to five seconds, or one second if the output is stalled. Importing this module changes nothing.
 """
 
 import contextlib
@@ -28,6 +28,7 @@ cdef extern from "fc/logstream.h" nogil:
     void fc_logstream_catch_abort()
     void fc_logstream_leave_room()
     void fc_logstream_write(int fd, const char *text, size_t n)
+    void fc_logstream_drain_file(int fd)
     void fc_logstream_prune()
     void fc_logstream_drain()
 
@@ -54,6 +55,7 @@ COUNTER_VARIABLE = "FASTCORE_LOG_DROP_COUNTER"
 cdef uint64_t *dropped = NULL  # In shared memory. NULL until `install`.
 cdef bint is_leaving_room = False
 cdef object open_blocking = None  # The original FileHandler._open.
+cdef object exit_at_once = None  # The original os._exit.
 
 
 def install(*, bint helper=False):
@@ -65,12 +67,13 @@ def install(*, bint helper=False):
     Args:
         helper: Add this process's drops to the count of the process that started it.
     """
-    global open_blocking
+    global open_blocking, exit_at_once
     replaced = {}
     if dropped is NULL:
         map_counter(helper)
         fc_logstream_init(dropped)
         open_blocking, logging.FileHandler._open = logging.FileHandler._open, _open_log_file
+        exit_at_once, os._exit = os._exit, _drain_and_exit  # The children of multiprocessing end this way.
         os.register_at_fork(after_in_child=_discard_partial_lines)
         for name in ("stdout", "stderr"):
             original = getattr(sys, f"__{name}__")
@@ -99,7 +102,7 @@ def leave_room():
 
 
 def drain():
-    """Wait for buffered lines as an exit does. Call it before `os._exit` or exec."""
+    """Wait for buffered lines as an exit does. Call it before exec."""
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(AttributeError, OSError, ValueError):
             stream.flush()
@@ -161,8 +164,11 @@ class LineWriter(io.BufferedIOBase):
             del partial[:]
 
     def close(self):
+        if self.closed:
+            return
         io.BufferedIOBase.close(self)
         if self._owns_file:
+            fc_logstream_drain_file(self._fd)
             self._file.close()
             fc_logstream_prune()
 
@@ -200,6 +206,11 @@ cdef wrap(file, bint owns_file):
 
 def _open_log_file(handler):
     return wrap(open_blocking(handler), True)
+
+
+def _drain_and_exit(status):
+    fc_logstream_drain()
+    exit_at_once(status)
 
 
 def _discard_partial_lines():

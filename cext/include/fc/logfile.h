@@ -4,7 +4,8 @@
  * counted. A failed write (ENOSPC, EPIPE) drops the rest of its buffer, and the next buffer is tried again.
  *
  * There are two kinds of log. A batched log (fc_logfile_open) collects lines for up to 100 ms; it suits access logs. An
- * immediate log (fc_logfile_adopt) buffers only while the output is not ready, so a crash normally loses nothing.
+ * immediate log (fc_logfile_adopt) buffers only while the output is not ready, so a crash normally loses nothing. When its
+ * buffer is full, it drops the oldest lines to make room.
  *
  * Invariants
  *  1. A line is written whole or not at all, unless a write fails in the middle of it. The next successful write then
@@ -44,6 +45,7 @@ bool fc_logfile_put(fc_logfile *log, const char *line, size_t n);
  * waits up to 10 ms for the thread, and not at all while the output is slow. */
 void fc_logfile_write(fc_logfile *log, const char *text, size_t n);
 fc_logfile_stats fc_logfile_get_stats(fc_logfile *log);
+bool fc_logfile_is_regular_file(const fc_logfile *log);
 /* Return whether nothing is left to write. */
 bool fc_logfile_is_idle(const fc_logfile *log);
 

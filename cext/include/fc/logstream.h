@@ -22,6 +22,8 @@ void fc_logstream_catch_abort(void);
 void fc_logstream_leave_room(void);
 /* Write whole lines to `fd`. With n == 0, only acquire the descriptor and the buffers that later writes need. */
 void fc_logstream_write(int fd, const char *text, size_t n);
+/* If `fd` is a regular file, apply fc_logfile_drain to it. Call this before closing a file that may be read next. */
+void fc_logstream_drain_file(int fd);
 /* Release the idle outputs whose descriptor has been closed or redirected. */
 void fc_logstream_prune(void);
 /* Apply fc_logfile_drain to all outputs. Async-signal-safe. */

@@ -77,7 +77,8 @@ def check_drops_are_whole_lines_and_reported(start: Start, output: StalledOutput
     process.communicate(timeout=SECONDS)
     *lines, counted = output.finish()
     kept = [line for line in lines if not NOTICE.fullmatch(line)]
-    assert kept == sorted(set(kept) & set(numbered(6000))) and 1000 * len(kept) >= BUFFER_BYTES - 1000
+    assert kept == sorted(set(kept) & set(numbered(6000))) and 1000 * len(kept) >= 0.9 * BUFFER_BYTES
+    assert kept[-100:] == numbered(6000)[-100:]
     reported = sum(int(found[1]) for found in map(NOTICE.fullmatch, lines) if found)
     assert reported == int(counted) == 6000 - len(kept) > 0
 
@@ -128,7 +129,7 @@ def test_file_on_a_frozen_filesystem_does_not_block(start: Start, tmp_path: Path
         ("pass", 0),
         pytest.param("sys.exit(3)", 3, marks=pytest.mark.full),
         pytest.param("raise KeyError", 1, marks=pytest.mark.full),
-        pytest.param("logstream.drain(); os._exit(4)", 4, marks=pytest.mark.full),
+        pytest.param("os._exit(4)", 4, marks=pytest.mark.full),
         ("os.abort()", -signal.SIGABRT),
         pytest.param(
             "import faulthandler; faulthandler.enable(open(os.devnull, 'w')); logstream.install(); os.abort()",
@@ -213,6 +214,19 @@ def test_signal_handler_can_log_during_a_log_call(start: Start, output: StalledO
     assert start(code, output.fd).wait(SECONDS) == 0
     lines = output.finish()
     assert set(lines) == {"line", "alarm"} and lines.count("line") == 50000
+
+
+def test_log_file_is_complete_once_closed(start: Start, output: StalledOutput) -> None:
+    code = """
+        line = "x" * 999 + "\\n"
+        for _ in range(50):
+            handler = logging.FileHandler("log", "w")
+            handler.stream.write(line * 1900)  # Slow enough that the next write does not wait for the thread.
+            handler.stream.write(line)
+            handler.close()
+            assert os.path.getsize("log") == 1901 * len(line)
+    """
+    assert start(code, output.fd).wait(SECONDS) == 0, output.finish()
 
 
 def test_files_can_be_redirected_and_rotated(start: Start, tmp_path: Path) -> None:
