@@ -63,10 +63,14 @@ def _supervise(command: int) -> int:
     while True:
         received = signal.sigwaitinfo(signal.valid_signals())
         if received.si_signo == signal.SIGCHLD:
-            while child := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG):
+            while child := os.waitid(os.P_ALL, 0, os.WEXITED | os.WSTOPPED | os.WNOHANG):
                 if child.si_pid != command:
                     continue
-                if _parent_of(successor) == 1:
+                if child.si_code == os.CLD_STOPPED:
+                    # Undo Ctrl-Z, unless the group is outside the container, where a shell can resume it.
+                    if child.si_status == signal.SIGTSTP and (group := os.getpgid(command)):
+                        _send(-group, signal.SIGCONT)
+                elif _parent_of(successor) == 1:
                     command, successor = successor, 0
                 elif child.si_code == os.CLD_EXITED:
                     _stop_remaining_processes()

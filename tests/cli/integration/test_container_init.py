@@ -26,6 +26,11 @@ while True:
     received = signal.sigwaitinfo(signal.valid_signals())
     print(signal.Signals(received.si_signo).name, "from", received.si_pid, flush=True)
 """
+WAIT = """
+import time
+while True:
+    time.sleep(0.01)
+"""
 STALL_IMPORTS = """
 import os, signal, sys, time
 signal.signal(signal.SIGWINCH, lambda *_: os.write(1, b"still running"))
@@ -85,6 +90,19 @@ def test_ctrl_c_arrives_once_and_the_terminal_is_readable(container: Container, 
         container.send_signal(signal.SIGCONT)
         wait_for_log(container, "SIGCONT from 1")
         assert container.log.count("SIGINT") == 1
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+
+
+def test_ctrl_z_does_not_leave_the_command_suspended(container: Container) -> None:
+    keyboard, terminal = os.openpty()
+    try:
+        script = f"signal.signal(signal.SIGCONT, lambda *_: os._exit(7)); print('ready', flush=True){WAIT}"
+        start_script(container, script, "setsid", "--ctty", stdin=terminal)
+        wait_for_log(container, "ready")
+        os.write(keyboard, b"\x1a")
+        assert container.wait() == 7
     finally:
         os.close(keyboard)
         os.close(terminal)
