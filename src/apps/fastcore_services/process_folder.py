@@ -79,6 +79,6 @@ def _lock(folder: Path, operation: int) -> int:
 def _temporary_directory() -> Path:
     with contextlib.suppress(FileNotFoundError):
         # tempfile's last resort is the working directory, which may hold a service's data.
-        if not (directory := Path(tempfile.gettempdir())).samefile("."):
+        if (directory := Path(tempfile.gettempdir())).resolve() != Path.cwd():
             return directory
     return memory_directory() or Path(tempfile.gettempdir())

@@ -1,0 +1,24 @@
+"""Temporary directories of service processes."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+PROGRAM = """
+import contextlib, os
+from fastcore_services.process_folder import process_folder
+os.chmod(".", 0)
+with contextlib.suppress(OSError):  # Root would ignore the mode.
+    os.seteuid(65534)
+process_folder("fastcore-test-").rmdir()
+"""
+
+
+@pytest.mark.full
+def test_working_directory_need_not_be_accessible(tmp_path: Path) -> None:
+    try:
+        subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, env={}, check=True)
+    finally:
+        tmp_path.chmod(0o700)
