@@ -226,6 +226,7 @@ cdef map_counter(bint helper):
     path = os.environ.get(COUNTER_VARIABLE, "")
     with contextlib.suppress(OSError):
         if helper and COUNTER_NAME in os.readlink(path):
+            # Not durable: the counter is in memory.
             with open(path, "r+b") as file:
                 memory = mmap.mmap(file.fileno(), sizeof(uint64_t))
     if memory is None:
