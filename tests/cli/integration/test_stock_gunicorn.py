@@ -459,7 +459,7 @@ def test_start_up_error_goes_to_the_error_log(tmp_path: Path) -> None:
 def test_http_api_off_loopback_requires_the_token(tmp_path: Path) -> None:
     """The service must refuse before it accepts anything, so binding every interface exposes nothing."""
     (port,) = free_ports(1)
-    output = refusal("tasks", tmp_path, "", "-b", f"0.0.0.0:{port}")
+    output = refusal("tasks", tmp_path, "{}", "-b", f"0.0.0.0:{port}")
     assert "--bind" in output and "control_token" in output
 
 
