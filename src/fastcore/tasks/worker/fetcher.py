@@ -24,6 +24,7 @@ log = logging.getLogger("fastcore.tasks.worker")
 
 FETCHED_MAX = 2000  # at a time: their places fit one write into a pipe
 WAIT = 10.0  # seconds that the broker may wait for a job
+RECOUNT_SECONDS = 0.1
 PAUSES = 0.05, 2.0  # before it is tried again: the first, and the longest
 
 _JOBS = msgspec.json.Decoder(list[Received])
@@ -112,7 +113,8 @@ class Fetcher:
         parked, running, free = self._hand.counts()
         busy = parked + running
         if busy >= self._hand.slots or not free:
-            self._wake.wait()
+            # The supervisor can take prefetched jobs back at any time, and cannot set an event in this process.
+            self._wake.wait(RECOUNT_SECONDS if parked else None)
             return 0
         room = min(self._hand.slots - busy + self._pace.ahead(), free, FETCHED_MAX)
         return room if self._left is None else min(room, self._left)

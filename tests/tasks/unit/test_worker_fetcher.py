@@ -1,0 +1,25 @@
+"""The fetcher of a worker process resumes after the supervisor has taken its prefetched jobs back."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from fastcore.tasks.worker import fetcher
+from fastcore.tasks.worker.ledger import PLACES
+from fastcore.tasks.worker.pace import Pace
+from tests.support.waiting import eventually
+
+
+def test_fetches_again_when_prefetched_jobs_are_released_without_a_wake_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fetcher, "Client", Mock())
+    hand = Mock(slots=1)
+    # The supervisor frees the two prefetched jobs, from another process, right after the fetcher has counted them.
+    hand.counts.side_effect = lambda: (2, 0, PLACES - 2) if hand.counts.call_count == 1 else (0, 0, PLACES)
+    subject = fetcher.Fetcher(Mock(), "w", {}, ("default",), hand, Pace(1), Mock(), None, Mock())
+    fetch = Mock(side_effect=lambda _: subject.stop())
+    monkeypatch.setattr(subject, "_fetch", fetch)
+    subject.start()
+    try:
+        eventually(lambda: fetch.called, "a fetch")
+    finally:
+        subject.stop()
