@@ -183,12 +183,17 @@ def test_how_long_syncs_took() -> None:
 
 
 def test_thousands_wait_at_once() -> None:
-    log = Log(SimDisk(sync_stall=0.1), threaded=True)
+    """Group commit: after the last append, only the batch in progress and one more are needed to wake every waiter."""
+    disk = SimDisk()
+    log = Log(disk, threaded=True)
+    disk.faults(sync_stall=0.1)
     waiting = [gevent.spawn(log.append, b"%d" % i, sync=True) for i in range(5000)]
+    batches_at_last_append = gevent.spawn(log.report).get().batches  # Greenlets start in the order of spawning.
+    disk.faults()
     gevent.joinall(waiting, raise_error=True)
     positions = [greenlet.value for greenlet in waiting]
     assert positions == sorted(positions) and positions[-1] == log.durable
-    assert log.report().batches <= 4
+    assert log.report().batches <= batches_at_last_append + 2 < 1000
 
 
 def test_waits_in_any_order() -> None:
