@@ -12,9 +12,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fastcore.shm import Region
+from fastcore_services.realtime.config import Realtime
 from fastcore_services.realtime.core.messages import ClientInfo, encode
 from fastcore_services.realtime.embedded import EmbeddedEngine, Presence, PresenceCounts, presence_counts
 from fastcore_services.realtime.engine import EngineFailed
+from fastcore_services.realtime.service import counts_bytes
 from tests.support.waiting import SECONDS
 
 SIZE = 1 << 16
@@ -75,6 +77,16 @@ def test_full_table_rejects_the_client_and_stays_consistent(presence_bytes: int)
         engine.leave("x", str(number))
     assert engine.presence_stats("x") == (0, 0)
     engine.stop()
+
+
+def test_counters_have_capacity_for_workers_that_a_reload_adds() -> None:
+    settings = Realtime.model_validate({"workers": 1, "memory": {"presence": SIZE}})
+    counts = PresenceCounts(Region(1 << 22), counts_bytes(settings))
+    clients = 8 * SIZE // 200  # Eight full presence tables.
+    for client in map(str, range(clients)):
+        counts.add("x", client, encode(ClientInfo(client, client)))
+    assert counts.get("x") == (clients, clients)
+    counts.close()
 
 
 def test_successor_removes_the_clients_of_every_dead_worker() -> None:

@@ -11,7 +11,6 @@ import gevent.event
 from gunicorn.arbiter import Arbiter
 
 from fastcore.channels import Channels
-from fastcore.cpus import available_cpus
 from fastcore.fanout import Fanout
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker, wsgi_server
@@ -36,14 +35,12 @@ log = logging.getLogger("fastcore.realtime")
 SKIPLIST_BYTES_MAX = 32 << 30
 
 
-def worker_count(settings: Realtime) -> int:
-    """Return the configured number of workers, or else one per CPU, up to WORKERS_MAX."""
-    return settings.workers or min(available_cpus().usable, WORKERS_MAX)
-
-
 def counts_bytes(settings: Realtime) -> int:
-    """Return the size of the presence counters, which need less space than the presence tables that they count."""
-    return min(worker_count(settings) * settings.memory.presence, SKIPLIST_BYTES_MAX)
+    """Return the size of the presence counters, which need less space than the presence tables that they count.
+
+    The counters outlive a reload that adds workers, so they are sized for the maximum. Unused pages cost no memory.
+    """
+    return min(WORKERS_MAX * settings.memory.presence, SKIPLIST_BYTES_MAX)
 
 
 class RealtimeService:

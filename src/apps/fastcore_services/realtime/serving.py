@@ -10,13 +10,18 @@ from fastcore.reactor import connection_limit, descriptor_share
 from fastcore_services.gunicorn_app import service_options
 from fastcore_services.plan import Plan, values_of
 from fastcore_services.realtime.config import WORKERS_MAX, Memory, Realtime, checked
-from fastcore_services.realtime.service import RealtimeApp, counts_bytes, worker_count
+from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 from fastcore_services.resource_limits import ResourceLimits
 from fastcore_services.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.shared_region import size_region
 
 WEBHOOK_SHARES = 2  # The shares that the gateway uses for its upstream connections.
 RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]
+
+
+def worker_count(settings: Realtime) -> int:
+    """Return the configured number of workers, or else one per CPU, up to WORKERS_MAX."""
+    return settings.workers or min(available_cpus().usable, WORKERS_MAX)
 
 
 def _clients_max() -> int:

@@ -30,7 +30,7 @@ FILL_MAX = 0.9  # Updating the counts allocates memory, so a removal needs free 
 
 
 class PresenceCounts:
-    """size: bytes of the table. It is ignored if the table exists, because a reload can change the worker count."""
+    """size: bytes of the table. A table that exists already, as after a reload, keeps its size."""
 
     def __init__(self, region: Region, size: int):
         existing = region.sections().get(SECTION)
