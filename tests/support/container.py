@@ -66,7 +66,7 @@ class Container:
         unshare = ["unshare", "--mount", *([] if IS_ROOT else ["--map-root-user"]), *(["--net"] * has_own_network)]
         probe = subprocess.run([*unshare, *NEW_PID_NAMESPACE, *AS_UNKNOWN_USER, "true"], capture_output=True, text=True)
         if probe.returncode != 0:
-            pytest.skip(f"needs user and PID namespaces: {probe.stderr.strip()}")
+            (pytest.fail if os.environ.get("CI") else pytest.skip)(f"needs user and PID namespaces: {probe.stderr}")
         self.directory, self.volume = directory, directory / "volume"
         self.volume.mkdir()
         (self.volume / "lost+found").mkdir(0o700 if IS_ROOT else 0)
