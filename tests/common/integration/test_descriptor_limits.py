@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import http.client
+import json
 import os
 import resource
 import socket
@@ -19,7 +20,10 @@ from tests.support.http1 import Wire
 from tests.support.kv.cluster import single_node_cluster
 from tests.support.limited_service import LimitedService, file_limit
 from tests.support.ports import free_ports
+from tests.support.postgres_server import PostgresServer
 from tests.support.processes import children
+from tests.support.realtime.process import OPEN
+from tests.support.redis_server import RedisServer
 from tests.support.tasks.broker_process import Peer
 from tests.support.upstream import ANSWER, RawUpstream
 from tests.support.waiting import SECONDS, eventually
@@ -287,6 +291,76 @@ def test_gateway_reloads_its_routes_at_the_connection_limit(stack: contextlib.Ex
         return client.read_response().status == 200
 
     eventually(has_new_route)
+
+
+def restart_during_flood(
+    stack: contextlib.ExitStack, service: LimitedService, server: RedisServer | PostgresServer, limit: int
+) -> None:
+    """Restart the service's database, and let new clients compete for the descriptors of its lost connections."""
+    server.stop()
+    assert flood(stack, service.port, limit).recv(100), "the rejection"
+    flood(stack, service.control, limit)
+    server.start()
+
+
+@full
+def test_gateway_reconnects_to_redis_at_the_connection_limit(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    server = stack.enter_context(contextlib.closing(RedisServer(tmp_path)))
+    upstream = stack.enter_context(contextlib.closing(RawUpstream().serve()))
+    settings = (
+        f"workers: 1\ntimeouts: {{header: 10m}}\nupstreams: {{a: {{targets: ['{upstream.address}']}}}}\n"
+        f"redis: {{url: '{server.url}', retry: 50ms}}\nrate_limits: {{k: {{rate: 1000, period: 1h, shared: true}}}}\n"
+        "routes: [{path: /, upstream: a, rate_limits: [k]}]\n"
+    )
+    gateway = start(stack, "gateway", tmp_path, settings, 128)
+    client = connect(stack, gateway.port)
+    restart_during_flood(stack, gateway, server, 128)
+    list_keys = server.client().keys
+
+    def is_counted_in_redis() -> bool:
+        client.send(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+        return client.read_response().status == 200 and bool(list_keys())
+
+    eventually(is_counted_in_redis)
+
+
+@full
+def test_realtime_reconnects_to_redis_at_the_connection_limit(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    server = stack.enter_context(contextlib.closing(RedisServer(tmp_path)))
+    realtime = start(stack, "realtime", tmp_path, f"workers: 1\nredis: '{server.url}'\n{OPEN}", 128)
+    url = f"ws://127.0.0.1:{realtime.port}/connection/websocket"
+    websocket = stack.enter_context(websockets.sync.client.connect(url, open_timeout=SECONDS))
+    websocket.send('{"id":1,"connect":{}}')
+    assert '"client"' in websocket.recv(SECONDS)
+    restart_during_flood(stack, realtime, server, 128)
+
+    def succeeds(**command: object) -> bool:
+        websocket.send(json.dumps({"id": 2, **command}))
+        return '"error"' not in next(text for text in iter(lambda: websocket.recv(SECONDS), "") if '"id":2' in text)
+
+    eventually(lambda: succeeds(subscribe={"channel": "news"}))
+    eventually(lambda: succeeds(publish={"channel": "news", "data": 1}))
+    eventually(realtime.ready)
+
+
+@full
+def test_broker_reconnects_to_postgresql_at_the_connection_limit(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    server = stack.enter_context(contextlib.closing(PostgresServer()))
+    settings = f"store: postgresql://tester@127.0.0.1:{server.port}/postgres\ntimeouts: {{hello: 10m}}\n"
+    broker = start(stack, "tasks", tmp_path, settings, 128)
+    client = stack.enter_context(Peer(broker.port, "worker"))
+    restart_during_flood(stack, broker, server, 128)
+
+    def is_stored() -> bool:
+        with contextlib.suppress(OSError):
+            client.push("job")
+            return True
+        return False
+
+    eventually(is_stored)
+    assert client.fetch("default")["jid"] == "job"
+    eventually(broker.ready)
+    assert os.strerror(errno.EMFILE) not in "".join(broker.log)
 
 
 @full
