@@ -1,6 +1,7 @@
 """Requests that wait for a verdict, and the end of what is remembered."""
 
 import contextlib
+import os
 import signal
 import threading
 import time
@@ -9,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_services.gateway.revocation_file import RevocationFile
+from fastcore_services.gateway.revocations import tag
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.issuers import DIGEST, KEY, Issuer, ask, bearer, made, revoke, settings, settled
@@ -226,3 +229,22 @@ def test_revocations_outlive_the_gateway(
     status, told = revoke(again, jti="7")
     assert (status, "not saved" in told["detail"]) == (500, True)
     assert ask(again, "/token", bearer(kept)).status == 401
+
+
+@pytest.mark.full
+def test_worker_accepts_no_credentials_until_it_can_read_the_revocations(
+    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
+) -> None:
+    """The master's check of the file does not cover a replacement worker, or one that runs as another user."""
+    file = tmp_path / "revoked"
+    gateway = start_gateway(settings(issuer, upstream, auth=f"revocations: {file}"), workers=1)
+    revoked, valid = bearer(made(jti="revoked")), bearer(made(jti="valid"))
+    RevocationFile(str(tmp_path / "saved")).append(tag("jti", "main", "revoked"), time.time(), time.time() + 600)
+    file.symlink_to(tmp_path)  # Unlike missing permissions, a directory also stops root.
+    os.kill(gateway.worker, signal.SIGKILL)
+    gateway.wait_log("auth.revocations: ")
+    assert [ask(gateway, "/token", each).status for each in (revoked, valid)] == [503, 503]
+    assert ask(gateway, "/open").status == 200 and gateway.get("/readyz")[0] == 503
+    (tmp_path / "saved").replace(file)
+    eventually(lambda: gateway.get("/readyz")[0] == 200, "ready")
+    assert [ask(gateway, "/token", each).status for each in (revoked, valid)] == [401, 200]

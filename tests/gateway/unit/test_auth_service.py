@@ -4,7 +4,9 @@ The engine's line is the test's: credentials go in by hand, and verdicts are rea
 """
 
 import hashlib
+import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -192,3 +194,25 @@ def test_tags_of_a_verdict_fit() -> None:
     assert len(tag("token", "p", b"x" * 10_000)) < 64
     with pytest.raises(Refused):
         subject_bytes("x" * 1000)
+
+
+def with_revocation_file(path: Path) -> AuthService:
+    return service(text=TEXT.replace("  memory: 1MB\n", f"  memory: 1MB\n  revocations: {path}\n"))[0]
+
+
+def test_second_revocation_of_a_subject_survives_a_restart(tmp_path: Path) -> None:
+    first = with_revocation_file(tmp_path / "revoked")
+    first.revoke(sub="alice", seconds=600)
+    issued = time.time()
+    first.revoke(sub="alice", seconds=6000)
+    restarted, mark = with_revocation_file(tmp_path / "revoked"), tag("sub", "p", "alice")
+    assert restarted.revocations.covers([], mark, issued)
+    assert restarted.revocations._table.find(mark).ttl > 600
+
+
+def test_second_revocation_does_not_shorten_the_first(tmp_path: Path) -> None:
+    first = with_revocation_file(tmp_path / "revoked")
+    first.revoke(sub="alice", seconds=6000)
+    first.revoke(sub="alice", seconds=600)
+    for each in (first, with_revocation_file(tmp_path / "revoked")):
+        assert each.revocations._table.find(tag("sub", "p", "alice")).ttl > 600

@@ -64,7 +64,7 @@ def test_what_is_over_goes_once_it_is_much(path: Path, monkeypatch: pytest.Monke
 def test_many_processes(path: Path) -> None:
     def add() -> None:
         for number in range(50):
-            RevocationFile(str(path)).append(bytes([number]), 0, 9)
+            RevocationFile(str(path)).append(b"%d:%d" % (os.getpid(), number), 0, 9)
 
     for _ in range(3):
         assert forked(add) == 0

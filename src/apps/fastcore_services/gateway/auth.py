@@ -50,6 +50,7 @@ REFUSED_SHARE = 4  # of `memory`
 TAG_SLOTS = 65_536
 TURN_SECONDS = 0.0005  # of judging, before other events of the worker have their turn
 REVOKED_SECONDS = 86_400.0  # where the time a token expires is not known
+RETRY_SECONDS = 1.0  # Between attempts to read the revocation file.
 LONGEST_SECONDS = 366 * 86_400.0
 FORMAT = 1  # of what the tables hold; part of every fingerprint
 
@@ -84,7 +85,7 @@ class AuthService:
         self.revocations = Revocations(_table(region, "gateway.auth.revoked", MEMORY, tag_slots=1, shards=1))
         self.verdicts = Verdicts(self.verified, self.refused, self.revocations)
         self._file = RevocationFile(settings.auth.revocations) if settings.auth.revocations else None
-        self._remember_revocations()
+        self._load_revocations()
         self._numbers = itertools.count()
         self._providers: dict[str, Known] = {}
         self._by_number: dict[int, Known] = {}
@@ -93,22 +94,24 @@ class AuthService:
         self.commit()
         self._fetching = 0
         self._line = gevent.event.Event()
-        self._greenlet: gevent.Greenlet[[], None] | None = None
+        self._greenlets: list[gevent.Greenlet[..., None]] = []
         self._beside: Bystander[Question, Verdict | None] | None = None
 
     def start(self, reactor: Reactor, proxy: Proxy) -> None:
         self.authenticator = Authenticator(reactor, self.verified, self.refused, self._line.set, pending=self._pending)
         proxy.use_auth(self.authenticator)
         self._beside = Bystander(self._verdict, self._heard)
-        self._greenlet = background.spawn_critical(self._run)
+        self._greenlets = [background.spawn_critical(self._run)]
+        if self.revocations.problem:
+            self._greenlets.append(background.spawn(self._retry_loading))
         self._started = True
         for known in self._providers.values():
             if known.remote:
                 known.remote.start()
 
     def stop(self) -> None:
-        if self._greenlet is not None:
-            self._greenlet.kill(block=False)
+        for greenlet in self._greenlets:
+            greenlet.kill(block=False)
         if self._beside is not None:
             self._beside.stop()
         for known in self._providers.values():
@@ -215,15 +218,18 @@ class AuthService:
                 in_thread(self._file.append, mark, now, now + seconds)
         return now + seconds
 
-    def _remember_revocations(self) -> None:
-        """Of an earlier start. Every worker reads them; what the table has already stays as it is."""
+    def _load_revocations(self) -> None:
+        """Add the saved revocations to the shared table. If they cannot be read, this worker accepts no credentials."""
         if self._file is None:
             return
         now = time.time()
         try:
             lines = in_thread(self._file.load, now)
         except OSError as error:
-            log.error("auth.revocations: %s; what was revoked earlier is not known", said(error))
+            problem = f"auth.revocations: {said(error)}; credentials are refused until the file can be read"
+            if problem != self.revocations.problem:
+                log.error("%s", problem)
+            self.revocations.problem = problem
             return
         for line in lines:
             mark = bytes.fromhex(line.mark)
@@ -232,7 +238,15 @@ class AuthService:
                     self.revocations.add(mark, line.until - now, line.at)
                 except Full:
                     log.error("auth.revocations: no room for all of them")
-                    return
+                    break
+                self.verified.invalidate_tag(mark)
+        self.revocations.problem = None
+
+    def _retry_loading(self) -> None:
+        while self.revocations.problem:
+            gevent.sleep(RETRY_SECONDS)
+            self._load_revocations()
+        log.info("auth.revocations: the file has been read; credentials are accepted again")
 
     def _time_left(self, token: bytes, now: float) -> float:
         """Until the token's own word for when it expires, which nobody has verified: within the bounds it only decides

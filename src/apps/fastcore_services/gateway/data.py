@@ -173,6 +173,8 @@ class DataPlane:
     def not_ready(self) -> list[str]:
         """Return why this worker should get no traffic. A failed upstream is no reason: other routes still work."""
         reasons = ["draining: this worker takes no new connections"] if self.proxy.draining else []
+        if self.auth is not None and self.auth.revocations.problem:
+            reasons.append(self.auth.revocations.problem)
         return reasons + self._pending_first_checks()
 
     def status(self) -> dict[str, Any]:

@@ -39,16 +39,25 @@ class Revocations:
     def __init__(self, table: SharedCache):
         """The table has one shard: with more, one could be full before the others."""
         self._table = table
+        self.problem: str | None = None
+        """Why this worker could not load the saved revocations. While it is set, the table may be incomplete."""
 
     def add(self, mark: bytes, seconds: float, now: float | None = None) -> None:
-        """Keep it for so long. now: wall clock; `covers` compares it with when a token was issued. Raises Full."""
+        """Revoke `mark` for `seconds`, or for longer if an earlier revocation says so. Raises Full.
+
+        Args:
+            now: The wall-clock time of the revocation, which `covers` compares with the time a token was issued.
+        """
         stats = self._table.stats()
         if stats.bytes + ROOM_LEFT > stats.capacity:
             self._table.expire()
             stats = self._table.stats()
             if stats.bytes + ROOM_LEFT > stats.capacity:
                 raise Full
-        self._table.set(mark, _ISSUED.pack(time.time() if now is None else now), ttl=seconds)
+        now = time.time() if now is None else now
+        if (earlier := self._table.find(mark)) is not None:
+            now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
+        self._table.set(mark, _ISSUED.pack(now), ttl=seconds)
 
     def covers(self, marks: Iterator[bytes] | list[bytes], subject: bytes, issued: float | None) -> bool:
         """Whether one of the marks is revoked, or the subject was after the token had been issued: who logs in again

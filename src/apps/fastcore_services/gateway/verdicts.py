@@ -71,6 +71,8 @@ class Verdicts:
             marks.append(tag("jti", name, found.jti))
         subject_mark = tag("sub", name, found.subject)
         stamp = self.verified.stamp([*marks, subject_mark, *([tag("key", name, found.key)] if found.key else [])])
+        if self.revocations.problem:
+            raise Refused("unavailable")
         if self.revocations.covers(marks, subject_mark, found.issued):
             raise Refused("revoked")
         packed = engine.pack_verdict(
