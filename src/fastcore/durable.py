@@ -177,7 +177,9 @@ def _copy_access_rights(source: Path, fd: int) -> None:
         try:
             if differs:
                 os.fchown(fd, *ids)
-        except PermissionError:
+        except OSError as error:
+            if error.errno not in (errno.EPERM, errno.EACCES, errno.EINVAL):  # EINVAL: outside this user namespace.
+                raise
             if matters:
                 reason = f"user {os.geteuid()} cannot preserve the owner and group {old.st_uid}:{old.st_gid}"
                 raise OSError(errno.EPERM, f"{reason}; make that user and its group the file's owner") from None

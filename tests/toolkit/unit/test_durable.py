@@ -169,6 +169,32 @@ def test_bind_mounted_file_is_refused_with_advice(tmp_path: Path) -> None:
     assert [file.read_bytes() for file in tmp_path.iterdir()] == [b"old"]
 
 
+@needs_root
+@pytest.mark.parametrize(
+    ("owner", "mode", "is_replaced"),
+    [
+        pytest.param((0, 1234), 0o644, True, id="group_without_extra_rights"),
+        pytest.param((0, 1234), 0o640, False, id="group"),
+        pytest.param((1234, 0), 0o664, False, id="owner"),
+    ],
+)
+def test_id_outside_the_user_namespace_is_dropped_only_if_it_grants_nothing(
+    tmp_path: Path, owner: tuple[int, int], mode: int, is_replaced: bool
+) -> None:
+    unshare = ["unshare", "--user", "--map-root-user"]
+    if subprocess.run([*unshare, "true"], capture_output=True).returncode != 0:
+        pytest.skip("needs user namespaces")
+    file = tmp_path / "file"
+    file.write_bytes(b"old")
+    os.chown(file, *owner)
+    file.chmod(mode)
+    script = "from fastcore import durable; durable.write('file', b'new')"
+    result = subprocess.run([*unshare, sys.executable, "-c", script], cwd=tmp_path, capture_output=True, text=True)
+    assert [each.read_bytes() for each in tmp_path.iterdir()] == [b"new" if is_replaced else b"old"], result.stderr
+    assert is_replaced or "cannot preserve the owner and group" in result.stderr
+    assert stat.S_IMODE(file.stat().st_mode) == mode
+
+
 def test_concurrent_writers_leave_one_complete_version(tmp_path: Path) -> None:
     versions = [bytes([number]) * 100_000 for number in range(16)]
     with ThreadPoolExecutor(4) as pool:
