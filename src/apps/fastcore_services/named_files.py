@@ -20,12 +20,12 @@ def read(file: str, *, allow_empty: bool = False) -> bytes:
 
 
 def find_problem(file: str) -> str | None:
-    """Return why `read` fails for a file that a library is going to open later, or None."""
+    """Return an error message if a file that a library is going to open later is unreadable or empty."""
     try:
-        read(file)
+        with Path(file).open("rb") as stream:
+            return f"{file}: {EMPTY_FILE}" if is_blank(stream.read(BYTES_MAX)) else None
     except (OSError, ValueError) as error:
         return said(error)
-    return None
 
 
 def said(error: OSError | ValueError) -> str:

@@ -16,6 +16,7 @@ from fastcore_services.config_damage import END_MARKER, find_damage
 from fastcore_services.exits import CONFIG, CommandError
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.config import checked
+from fastcore_services.named_files import BYTES_MAX
 from fastcore_services.units import Address
 from tests.support.ports import free_ports
 
@@ -124,3 +125,16 @@ def test_interrupted_kv_setup_is_completed_by_running_it_again(nodes: int) -> No
         if is_finished:
             break
     assert step > 8
+
+
+def test_leftover_of_an_interrupted_kv_init_does_not_replace_a_later_config_file() -> None:
+    Path("node").mkdir()
+    Path("node/.kv.yaml.staged").write_text("zone: stale\n")
+    Path("node/kv.yaml").write_text("zone: mine\n")
+    assert main(["kv", "init", "--dir", "node"]) == CONFIG
+    assert [file.read_text() for file in Path("node").iterdir()] == ["zone: mine\n"]
+
+
+def test_ca_bundle_may_be_larger_than_a_secret() -> None:
+    Path("bundle").write_bytes(b"# comment\n" * (BYTES_MAX // 5))
+    assert check("realtime", "tokens: {jwks_url: 'https://a/b', jwks_ca_file: bundle}") == 0

@@ -54,7 +54,10 @@ def _recover(directory: Path, configs: str, data: str) -> None:
     staged = list(directory.glob(f".{configs}{STAGED}"))
     if any(directory.glob(configs)):
         for file in staged:
-            durable.rename(file, directory / file.stem.removeprefix("."))
+            if (config := directory / file.stem.removeprefix(".")).exists():
+                durable.remove(file)
+            else:
+                durable.rename(file, config)
     elif staged:
         for file in directory.glob(f"{data}/{record.NAME}"):
             if not file.with_name(record.SERVER_ID_FILE).exists():  # No node has ever run here.
