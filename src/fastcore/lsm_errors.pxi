@@ -14,7 +14,7 @@ class CorruptionError(StoreError):
 
 class ReadOnlyError(StoreError):
     """A write or a sync has failed, and nobody knows what is on the disk: nothing is written any more, what is there can be
-    read. Close the store, see to the disk, open it anew: everything that was durable is there."""
+    read. Close the store, see to the disk, open it again: everything that was durable is there."""
 
 
 class DiskFullError(StoreError):
@@ -66,9 +66,9 @@ cdef dict KINDS = {
     FC_STORE_ECORRUPT: (CorruptionError, errno.EBADMSG, REPAIR_ADVICE),
     FC_STORE_EFORMAT: (FormatError, errno.EBADMSG, FORMAT_ADVICE),
     FC_STORE_ELOCKED: (LockedError, errno.EBUSY, "close it in the process that has it open"),
-    FC_STORE_ECLOSED: (ClosedError, errno.EBADF, "open it anew"),
+    FC_STORE_ECLOSED: (ClosedError, errno.EBADF, "open it again"),
     FC_STORE_EBUSY: (StoreError, errno.EAGAIN, "try again"),
-    FC_STORE_ECONFLICT: (ConflictError, errno.ECANCELED, "read the key again and decide anew"),
+    FC_STORE_ECONFLICT: (ConflictError, errno.ECANCELED, "read the key again and retry"),
     FC_STORE_ESIZE: (TooLargeError, errno.EMSGSIZE, "split it"),
     FC_STORE_ENOKEYSPACE: (KeyspaceError, errno.ENOENT, "it was dropped, or keyspace() was called with create=False"),
     FC_STORE_EMISSING: (MissingError, errno.ENOENT, "open it with create_if_missing=True to make one"),

@@ -70,10 +70,10 @@ cdef class Core:
         if self.s == NULL:
             raise ValueError("the store has not been opened")
         if self.generation != generation:
-            raise ForkedError(errno.EPERM, "the store was opened by the process this one was forked from; open it anew there or "
-                              "here, after it was closed", self.place)
+            raise ForkedError(errno.EPERM, "the store was opened before this process was forked; close it in the parent "
+                              "process and then open it again", self.place)
         if self.closed:
-            raise ClosedError(errno.EBADF, "the store is closed; open it anew", self.place)
+            raise ClosedError(errno.EBADF, "the store is closed; open it again", self.place)
         # The C threads read the time as well, and may hold what this thread will wait for: they never call Python.
         if self.clock is not None:
             word_store(&self.clock_ms, <uint64_t>(self.clock() * 1000))
@@ -82,7 +82,7 @@ cdef class Core:
     cdef object exception(self, int error):
         cdef fc_damage damage
         if self.closed and error == -errno.EBADF:  # Another thread closed the store during a read.
-            return ClosedError(errno.EBADF, "the store is closed; open it anew", self.place)
+            return ClosedError(errno.EBADF, "the store is closed; open it again", self.place)
         if error == FC_TABLE_ECORRUPT:   # as iterators answer it
             error = FC_STORE_ECORRUPT
         if error == FC_STORE_ECORRUPT and self.s != NULL and fc_store_damage(self.s, &damage):

@@ -62,7 +62,7 @@ torn_file, torn_offset: where torn_bytes were cut off, or None. full: the disk h
 
 class LogError(OSError):
     """What went wrong with a log: `errno`, `strerror`, and the place as `filename`. Once an append or a sync has failed the log
-    stays failed: nobody knows what is on the disk. Open it anew to find out."""
+    stays failed: nobody knows what is on the disk. Open it again to find out."""
 
 
 class CorruptionError(LogError):
@@ -143,8 +143,8 @@ cdef class Core:
         if self.w == NULL:
             raise ValueError("the log has not been opened")
         if self.generation != generation:
-            raise ForkedError(errno.EPERM, "the log was opened by the process this one was forked from; open it anew there or "
-                              "here, after it was closed", self.place)
+            raise ForkedError(errno.EPERM, "the log was opened before this process was forked; close it in the parent "
+                              "process and then open it again", self.place)
         if self.closed:
             raise ClosedError(errno.EBADF, "the log is closed", self.place)
         return self.w

@@ -236,7 +236,7 @@ def test_advice_for_missing_existing_locked_and_closed_store_works(tmp_path: Pat
         store.put(b"k", b"v")
         with pytest.raises(lsm.LockedError, match="close it in the process that has it open"):
             lsm.Store(tmp_path, **OPTIONS)
-    with pytest.raises(lsm.ClosedError, match="open it anew"):
+    with pytest.raises(lsm.ClosedError, match="open it again"):
         store.get(b"k")
     with pytest.raises(lsm.ExistsError, match="open it with error_if_exists=False"):
         lsm.Store(tmp_path, error_if_exists=True, **OPTIONS)
@@ -253,7 +253,7 @@ def test_forked_child_can_open_the_directory_after_the_parent_closed_it(module: 
         status = 1
         try:
             os.close(writer)
-            with pytest.raises(module.ForkedError, match="open it anew there or here, after it was closed"):
+            with pytest.raises(module.ForkedError, match="close it in the parent process and then open it again"):
                 inherited.sync()
             os.read(reader, 1)
             open_directory(tmp_path, segment_bytes=65536).close()
