@@ -11,7 +11,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from fastcore_services.exits import OK, UNAVAILABLE, CommandError
@@ -64,10 +64,10 @@ def run(
             return OK
         started()
         while True:
-            told = signal.sigtimedwait(watched, LOOK_SECONDS)
-            if told is not None and told.si_signo in STOPPING:
+            told = _wait_for_signal(watched, LOOK_SECONDS)
+            if told in STOPPING:
                 return OK
-            if told is not None and told.si_signo == signal.SIGUSR1:  # log rotation
+            if told == signal.SIGUSR1:  # log rotation
                 for child in children:
                     if child.process is not None:
                         child.process.send_signal(signal.SIGUSR1)
@@ -81,6 +81,13 @@ def run(
         for child in reversed(children):
             _stop(child, stop_seconds)
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def _wait_for_signal(signals: Collection[int], seconds: float) -> int | None:
+    """Return the signal that arrived, or None after `seconds`."""
+    received = signal.sigtimedwait(signals, seconds)
+    # CPython returns an uninitialized result if the time runs out during an interruption, such as Ctrl-Z.
+    return received.si_signo if received is not None and received.si_signo in signals else None
 
 
 def _start(child: Child, mask: Iterable[int]) -> None:
@@ -105,7 +112,7 @@ def _wait_until_up(child: Child, children: Sequence[Child], seconds: float) -> b
         _refuse_dead(children)
         if time.monotonic() > deadline:
             raise CommandError(f"{child.name} did not answer at {waiting[0]} within {seconds:g} s", UNAVAILABLE)
-        if signal.sigtimedwait(STOPPING, POLL_SECONDS):
+        if _wait_for_signal(STOPPING, POLL_SECONDS):
             return False
     _refuse_dead(children)
     return True
@@ -122,7 +129,7 @@ def _wait_until_ready(child: Child, children: Sequence[Child], warn_seconds: flo
         if time.monotonic() > warn_at:
             warn_at += warn_seconds
             print(f"still waiting for {child.name}; see /readyz at {child.readyz}", file=sys.stderr, flush=True)
-        if signal.sigtimedwait(STOPPING, POLL_SECONDS):
+        if _wait_for_signal(STOPPING, POLL_SECONDS):
             return False
     _refuse_dead(children)
     return True

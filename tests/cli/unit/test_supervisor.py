@@ -4,13 +4,14 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
 
 import pytest
 
 from fastcore_services.commands.up_files import Files
 from fastcore_services.exits import CommandError
-from fastcore_services.supervisor import Child, run
+from fastcore_services.supervisor import POLL_SECONDS, Child, run
 from fastcore_services.units import Address
 
 LISTENER = """
@@ -90,6 +91,25 @@ def test_started_is_called_only_after_readyz_stops_returning_503(tmp_path: Path)
     child = Child("slow", [sys.executable, "-c", SLOW_TO_BE_READY, str(path), str(log)], [address], readyz=address)
     run([child], started=lambda: signal.raise_signal(signal.SIGTERM), start_seconds=20, stop_seconds=10)
     assert log.read_text().split() == ["503", "503", "200"]
+
+
+def test_interrupted_wait_is_not_mistaken_for_a_stop_signal(tmp_path: Path) -> None:
+    """A slow signal handler has the same effect on the wait as Ctrl-Z followed by `fg`."""
+    interrupt = "import os, signal, time\nfor _ in range(3): os.kill(os.getppid(), signal.SIGUSR2); time.sleep(0.13)"
+    child = listener(tmp_path, "first")
+    child.command = [sys.executable, "-c", interrupt + LISTENER, *child.command[3:]]
+    marker = tmp_path / "started"
+
+    def started() -> None:
+        marker.touch()
+        signal.raise_signal(signal.SIGTERM)
+
+    previous = signal.signal(signal.SIGUSR2, lambda *_: time.sleep(2 * POLL_SECONDS))
+    try:
+        run([child], started=started, start_seconds=20, stop_seconds=10)
+    finally:
+        signal.signal(signal.SIGUSR2, previous)
+    assert marker.exists()
 
 
 def test_child_keeps_an_inherited_lock_after_the_parent_closes_it(tmp_path: Path) -> None:
