@@ -23,9 +23,12 @@
 #define RETRY_MS 64       /* The longest pause between attempts to write to a full output. */
 #define STALLED_MS 1000   /* An output that has accepted nothing for this long is stalled. */
 #define DRAIN_MIN_MS 100  /* Even a stalled output gets this long to resume. */
+#define DRAIN_SKIP_MS 4000 /* After this long, a drain skips to the last TAIL_BYTES of each buffer. */
 #define DRAIN_MAX_MS 5000
+#define TAIL_BYTES (8 * 1024)
 #define NOTICE_MAX 160    /* Space after each buffer for the line that reports drops. */
 #define SHARED_PIPE_BYTES (256 * 1024)
+#define SHARED_WRITE_MAX (16 * 1024) /* A longer write could take the room that is left for another process. */
 
 struct fc_logfile {
     pthread_t thread;
@@ -41,6 +44,7 @@ struct fc_logfile {
     bool has_thread, closing, detached;
     bool torn;                    /* A failed write stopped inside a line. Only the current writer uses it. */
     _Atomic bool pending;         /* The thread has work, and is the only writer until it clears this. */
+    _Atomic bool skip_to_tail;    /* A drain is running out of time. */
     _Atomic uint64_t progress_ns; /* When `pending` was set, or the output last accepted data. */
     uint64_t next_handoff_ns;
     uint64_t unreported, *dropped;
@@ -53,13 +57,32 @@ static struct timespec after_ms(uint64_t ms)
     return (struct timespec){.tv_sec = (time_t)(ns / FC_NS_PER_S), .tv_nsec = (long)(ns % FC_NS_PER_S)};
 }
 
+static void count_dropped(fc_logfile *log, uint64_t *counter, uint64_t lines)
+{
+    *counter += lines;
+    if (log->dropped) {
+        log->unreported += lines;
+        __atomic_fetch_add(log->dropped, lines, __ATOMIC_RELAXED);
+    }
+}
+
+static uint64_t count_lines(const char *p, size_t n)
+{
+    uint64_t lines = n && p[n - 1] != '\n';
+    for (size_t i = 0; i < n; i++)
+        lines += p[i] == '\n';
+    return lines;
+}
+
 /* --- output --- */
+
+static bool leaves_room(const fc_logfile *log) { return log->leave_room && (S_ISFIFO(log->type) || S_ISSOCK(log->type)); }
 
 /* Return false if the rest of the output's capacity is reserved. A socket polls as writable only while it is at most a
  * quarter full, and pipes get the same limit here. */
 static bool has_room(const fc_logfile *log)
 {
-    if (!log->leave_room || !(S_ISFIFO(log->type) || S_ISSOCK(log->type)))
+    if (!leaves_room(log))
         return true;
     struct pollfd output = {.fd = log->fd, .events = POLLOUT};
     if (poll(&output, 1, 0) == 0)
@@ -83,14 +106,32 @@ static size_t next_piece(const fc_logfile *log, const char *p, size_t n)
 
 static ssize_t write_some(const fc_logfile *log, const char *p, size_t n)
 {
+    if (n > SHARED_WRITE_MAX && leaves_room(log))
+        n = SHARED_WRITE_MAX;
     return S_ISSOCK(log->type) ? send(log->fd, p, n, MSG_DONTWAIT | MSG_NOSIGNAL) : write(log->fd, p, n);
 }
 
-/* Write everything, waiting as long as necessary. Returns 0 or an errno, and sets `*done` to the bytes written. */
+/* Count the whole lines before the last TAIL_BYTES as dropped, and return their length. */
+static size_t drop_before_tail(fc_logfile *log, const char *p, size_t n)
+{
+    const char *end = n > TAIL_BYTES ? memrchr(p, '\n', n - TAIL_BYTES) : NULL;
+    if (!end)
+        return 0;
+    size_t length = (size_t)(end - p) + 1;
+    uint64_t lines = count_lines(p, length);
+    pthread_mutex_lock(&log->lock);
+    count_dropped(log, &log->stats.dropped_full, lines);
+    pthread_mutex_unlock(&log->lock);
+    return length;
+}
+
+/* Write everything, waiting as long as necessary. Returns 0 or an errno, and sets `*done` to the bytes consumed. */
 static int write_all(fc_logfile *log, const char *p, size_t n, size_t *done)
 {
     int pause_ms = 1;
     for (*done = 0; *done < n;) {
+        if (log->skip_to_tail && *done && p[*done - 1] == '\n')
+            *done += drop_before_tail(log, p + *done, n - *done);
         if (!has_room(log)) {
             poll(NULL, 0, pause_ms);
             pause_ms = pause_ms < RETRY_MS ? 2 * pause_ms : RETRY_MS;
@@ -113,23 +154,6 @@ static int write_all(fc_logfile *log, const char *p, size_t n, size_t *done)
 }
 
 /* --- the thread --- */
-
-static void count_dropped(fc_logfile *log, uint64_t *counter, uint64_t lines)
-{
-    *counter += lines;
-    if (log->dropped) {
-        log->unreported += lines;
-        __atomic_fetch_add(log->dropped, lines, __ATOMIC_RELAXED);
-    }
-}
-
-static uint64_t count_lines(const char *p, size_t n)
-{
-    uint64_t lines = n && p[n - 1] != '\n';
-    for (size_t i = 0; i < n; i++)
-        lines += p[i] == '\n';
-    return lines;
-}
 
 /* Swap the buffers and write the filled one. The lock is held on entry and on return, but not during the write. */
 static void write_buffer(fc_logfile *log)
@@ -312,15 +336,18 @@ int fc_logfile_reopen(fc_logfile *log)
     return rc;
 }
 
-void fc_logfile_drain(const fc_logfile *log, uint64_t since_ns)
+void fc_logfile_drain(fc_logfile *log, uint64_t since_ns)
 {
     while (log->pending) {
         uint64_t progress = log->progress_ns, now = fc_monotonic_ns();
         uint64_t waited_ms = (now - since_ns) / FC_NS_PER_MS;
         if (waited_ms >= DRAIN_MAX_MS || (waited_ms >= DRAIN_MIN_MS && now - progress >= STALLED_MS * FC_NS_PER_MS))
-            return;
+            break;
+        if (waited_ms >= DRAIN_SKIP_MS)
+            log->skip_to_tail = true;
         poll(NULL, 0, 1);
     }
+    log->skip_to_tail = false;
 }
 
 static void begin_closing(fc_logfile *log)
@@ -455,8 +482,10 @@ void fc_logfile_write(fc_logfile *log, const char *text, size_t n)
             done += length;
         }
         wake_thread(log);
-        if (!log->has_thread)
-            start_thread(log); /* After a failure the lines stay buffered, and the next call tries again. */
+        /* The next call tries again to start the thread. Until then, the caller itself writes to a regular file, because
+         * these lines may explain the shortage of memory or processes. */
+        if (!log->has_thread && start_thread(log) != 0 && S_ISREG(log->type))
+            write_buffer(log);
         if (was_idle && !log->nonblocking)
             await_handoff(log);
     }

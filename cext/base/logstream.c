@@ -157,7 +157,7 @@ void fc_logstream_write(int fd, const char *text, size_t n)
 void fc_logstream_drain_file(int fd)
 {
     lock_outputs();
-    const fc_logfile *log = find_log(fd);
+    fc_logfile *log = find_log(fd);
     if (log && fc_logfile_is_regular_file(log))
         fc_logfile_drain(log, fc_monotonic_ns());
     unlock_outputs();
@@ -175,7 +175,7 @@ void fc_logstream_drain(void)
     uint64_t start = fc_monotonic_ns();
     drains++;
     for (output *o = outputs; o; o = o->next) {
-        const fc_logfile *log = o->log;
+        fc_logfile *log = o->log;
         if (log)
             fc_logfile_drain(log, start);
     }

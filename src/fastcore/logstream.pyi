@@ -5,9 +5,10 @@ from _typeshed import ReadableBuffer
 
 from fastcore.metrics import Metrics
 
-__all__ = ["BUFFER_BYTES", "LineWriter", "drain", "install", "leave_room", "publish_drops"]
+__all__ = ["BUFFER_BYTES", "HELPER_VARIABLE", "LineWriter", "drain", "install", "leave_room", "publish_drops"]
 
 BUFFER_BYTES: Final[int]
+HELPER_VARIABLE: Final[str]
 
 def install(*, helper: bool = False) -> None: ...
 def leave_room() -> None: ...

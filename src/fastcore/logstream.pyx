@@ -12,11 +12,13 @@ for up to five seconds, or one second if the output is stalled. Importing this m
 import contextlib
 import io
 import logging
+import logging.handlers
 import mmap
 import os
 import sys
+import time
 
-from libc.errno cimport errno
+from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport uint64_t
 from libc.string cimport memchr
 from posix.unistd cimport write
@@ -39,18 +41,34 @@ cdef extern from "<sys/mman.h>" nogil:
     int memfd_create(const char *name, unsigned flags)  # Some builds of Python lack os.memfd_create.
     unsigned MFD_CLOEXEC
 
+cdef extern from "<sys/socket.h>" nogil:
+    ssize_t c_send "send"(int fd, const void *data, size_t n, int flags)
+    int MSG_DONTWAIT, MSG_NOSIGNAL
+
+cdef extern from "<poll.h>" nogil:
+    struct pollfd:
+        int fd
+        short events
+    int poll(pollfd *fds, unsigned long count, int milliseconds)
+    short POLLOUT
+
 cdef extern from *:
+    uint64_t __atomic_fetch_add(uint64_t *cell, uint64_t value, int order)
     uint64_t __atomic_exchange_n(uint64_t *cell, uint64_t value, int order)
     int __ATOMIC_RELAXED
 
 cdef extern from "Python.h":
     void Py_IncRef(object)
 
-__all__ = ["BUFFER_BYTES", "LineWriter", "drain", "install", "leave_room", "publish_drops"]
+__all__ = ["BUFFER_BYTES", "HELPER_VARIABLE", "LineWriter", "drain", "install", "leave_room", "publish_drops"]
 
 BUFFER_BYTES = FC_LOGSTREAM_BUFFER_BYTES
 COUNTER_NAME = "fastcore-log-drops"
 COUNTER_VARIABLE = "FASTCORE_LOG_DROP_COUNTER"
+HELPER_VARIABLE = "FASTCORE_LOG_HELPER"  # Set this for a child process to imply `install(helper=True)`.
+LEAVE_ROOM_VARIABLE = "FASTCORE_LOG_LEAVE_ROOM"
+SYSLOG_WAIT_SECONDS = 0.02  # The longest wait for a syslog server.
+SYSLOG_WAIT_SHARE = 0.1  # The largest share of time that such waits may take.
 
 cdef uint64_t *dropped = NULL  # In shared memory. NULL until `install`.
 cdef bint is_leaving_room = False
@@ -59,19 +77,23 @@ cdef object exit_at_once = None  # The original os._exit.
 
 
 def install(*, bint helper=False):
-    """Make `sys.stdout`, `sys.stderr` and the stream and file handlers of `logging` non-blocking.
+    """Make `sys.stdout`, `sys.stderr` and the stream, file and syslog handlers of `logging` non-blocking.
 
     This also applies to future handlers and to forked children. Call it again after replacing the handler of SIGABRT.
     Do not call it in a command whose output is its result, because lines may be dropped.
 
     Args:
-        helper: Add this process's drops to the count of the process that started it.
+        helper: Add this process's drops to the count of the process that started it, and inherit its `leave_room`.
     """
     global open_blocking, exit_at_once
     replaced = {}
     if dropped is NULL:
+        helper = bool(os.environ.pop(HELPER_VARIABLE, "")) or helper
         map_counter(helper)
         fc_logstream_init(dropped)
+        if helper and os.environ.get(LEAVE_ROOM_VARIABLE):
+            leave_room()
+        logging.handlers.SysLogHandler.socket = property(_get_syslog_socket, _set_syslog_socket)
         open_blocking, logging.FileHandler._open = logging.FileHandler._open, _open_log_file
         exit_at_once, os._exit = os._exit, _drain_and_exit  # The children of multiprocessing end this way.
         os.register_at_fork(after_in_child=_discard_partial_lines)
@@ -90,14 +112,20 @@ def install(*, bint helper=False):
             elif isinstance(handler, logging.FileHandler) and type(stream) is io.TextIOWrapper and not stream.closed:
                 handler.stream = wrap(stream, True)
     fc_logstream_catch_abort()
-    for fd in (1, 2):  # Later, the process may lack the descriptors or the privileges to open these outputs.
+    # Later, the process may lack the descriptors or the privileges to open these outputs.
+    for fd in (1, 2):
         fc_logstream_write(fd, "", 0)
+    for reference in list(logging._handlerList):
+        writer = getattr(getattr(reference(), "__dict__", {}).get("stream"), "buffer", None)
+        if isinstance(writer, LineWriter) and not writer.closed:
+            fc_logstream_write(writer.fileno(), "", 0)
 
 
 def leave_room():
     """Never fill a pipe or socket completely, because a process that cannot call `install` also writes to it."""
     global is_leaving_room
     is_leaving_room = True
+    os.environ[LEAVE_ROOM_VARIABLE] = "1"
     fc_logstream_leave_room()
 
 
@@ -191,6 +219,69 @@ class LineWriter(io.BufferedIOBase):
         return os.fstat(self._fd).st_size
 
 
+class _SyslogSocket:
+    """Wraps the socket of a SysLogHandler, and drops the messages that do not fit in the kernel's buffer.
+
+    Errors still reach the handler, which reconnects.
+    """
+
+    def __init__(self, socket):
+        self._socket, self._pid = socket, os.getpid()
+        self._unsent = b""  # The end of a message that a stream socket accepted in part.
+        self._wait_budget, self._budget_time = SYSLOG_WAIT_SECONDS, time.monotonic()
+
+    def __getattr__(self, name):
+        return getattr(object.__getattribute__(self, "_socket"), name)
+
+    def send(self, message):
+        if self._pid != os.getpid():
+            self._pid, self._unsent = os.getpid(), b""
+        if self._unsent:
+            self._unsent = self._unsent[self._send_some(self._unsent):]
+        if not self._unsent and (sent := self._send_some(bytes(message))):
+            self._unsent = bytes(message[sent:])
+        else:
+            __atomic_fetch_add(dropped, 1, __ATOMIC_RELAXED)
+        return len(message)
+
+    sendall = send
+
+    def _send_some(self, bytes data):
+        """Return the number of bytes sent. This waits briefly, because a datagram queue may hold only ten messages."""
+        cdef pollfd output
+        cdef ssize_t sent
+        cdef Py_ssize_t done = 0
+        output.fd, output.events = self._socket.fileno(), POLLOUT
+        while done < len(data):
+            sent = c_send(output.fd, <const char *>data + done, len(data) - done, MSG_DONTWAIT | MSG_NOSIGNAL)
+            if sent >= 0:
+                done += sent
+                continue
+            error = errno
+            if error not in (EAGAIN, EINTR):
+                raise OSError(error, os.strerror(error))
+            now = time.monotonic()
+            budget = min(self._wait_budget + (now - self._budget_time) * SYSLOG_WAIT_SHARE, SYSLOG_WAIT_SECONDS)
+            if budget < 0.001:
+                break
+            poll(&output, 1, int(budget * 1000))
+            self._budget_time = time.monotonic()
+            self._wait_budget = budget - (self._budget_time - now)
+        return done
+
+
+def _get_syslog_socket(handler):
+    socket = handler.__dict__.get("socket")
+    # A subclass or an application may use another kind of socket, such as one with TLS.
+    if type(handler) is logging.handlers.SysLogHandler and type(socket).__name__ == "socket":
+        socket = handler.__dict__["socket"] = _SyslogSocket(socket)
+    return socket
+
+
+def _set_syslog_socket(handler, socket):
+    handler.__dict__["socket"] = socket
+
+
 cdef extend_line(bytearray line, const char *text, size_t n):
     """Append to an incomplete line. One that reaches the size of the buffer stops growing, and is later dropped."""
     line.extend(text[:min(n, FC_LOGSTREAM_BUFFER_BYTES - <size_t>len(line))])
@@ -205,7 +296,9 @@ cdef wrap(file, bint owns_file):
 
 
 def _open_log_file(handler):
-    return wrap(open_blocking(handler), True)
+    stream = wrap(open_blocking(handler), True)
+    fc_logstream_write(stream.fileno(), "", 0)  # As in `install`.
+    return stream
 
 
 def _drain_and_exit(status):

@@ -38,6 +38,14 @@ def flood(*_):
 
 signal.signal({int(FLOOD_SIGNAL)}, flood)
 """
+WATCH = """
+def handle(logger, record, original=logging.Logger.handle):
+    if {text!r} in record.getMessage():
+        open({marker!r}, "w").close()
+    original(logger, record)
+
+logging.Logger.handle = handle
+"""
 
 
 class StalledOutput:
@@ -78,8 +86,8 @@ class StalledOutput:
                 while own.write(b"\n" * size):
                     pass
 
-    def resume(self, pause: float = 0.0) -> None:
-        """Start reading into `data`, with `pause` seconds between reads."""
+    def resume(self, pause: float = 0.0, size: int = 65536) -> None:
+        """Start reading into `data`, with `pause` seconds between reads of `size` bytes."""
 
         def read() -> None:
             poll = select.poll()
@@ -87,7 +95,7 @@ class StalledOutput:
             while True:
                 is_last = self._stop.is_set()
                 if poll.poll(20):
-                    self.data += os.read(self._source, 65536)
+                    self.data += os.read(self._source, size)
                     self._stop.wait(pause)
                 elif is_last:
                     return
@@ -120,11 +128,18 @@ class Flooder:
     def __init__(self, directory: Path):
         site = directory / "site"
         site.mkdir()
-        (site / "sitecustomize.py").write_text(SITE_CUSTOMIZE)
+        self._module = site / "sitecustomize.py"
+        self._module.write_text(SITE_CUSTOMIZE)
         self._finished = site / "floods"
         self._finished.touch()
         paths = filter(None, [str(site), os.environ.get("PYTHONPATH")])
         self.environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
+
+    def watch(self, text: str) -> Path:
+        """Return a file that processes started from now on create just before they log a message containing `text`."""
+        marker = self._module.with_name("logged")
+        self._module.write_text(SITE_CUSTOMIZE + WATCH.format(text=text, marker=str(marker)))
+        return marker
 
     def flood(self, pid: int, times: int = 1) -> None:
         for _ in range(times):

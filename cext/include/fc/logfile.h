@@ -42,7 +42,7 @@ int fc_logfile_reopen(fc_logfile *log);
 /* Append one line, including its newline, to a batched log. Returns false if it was dropped. */
 bool fc_logfile_put(fc_logfile *log, const char *line, size_t n);
 /* Write any number of lines to an immediate log. If the output has no non-blocking mode, as with a regular file, this
- * waits up to 10 ms for the thread, and not at all while the output is slow. */
+ * waits up to 10 ms for the thread, and not at all while the output is slow. Calls must not overlap. */
 void fc_logfile_write(fc_logfile *log, const char *text, size_t n);
 fc_logfile_stats fc_logfile_get_stats(fc_logfile *log);
 bool fc_logfile_is_regular_file(const fc_logfile *log);
@@ -50,8 +50,8 @@ bool fc_logfile_is_regular_file(const fc_logfile *log);
 bool fc_logfile_is_idle(const fc_logfile *log);
 
 /* Wait until the log is idle, the output has accepted nothing for a second, or five seconds have passed since `since_ns`
- * (CLOCK_MONOTONIC). Async-signal-safe. */
-void fc_logfile_drain(const fc_logfile *log, uint64_t since_ns);
+ * (CLOCK_MONOTONIC). In the last second, older lines are dropped so that the newest arrive. Async-signal-safe. */
+void fc_logfile_drain(fc_logfile *log, uint64_t since_ns);
 /* Drain the log, then release it. */
 void fc_logfile_close(fc_logfile *log);
 /* Close the log without waiting. Its thread still writes the buffered lines if the process lives long enough. */

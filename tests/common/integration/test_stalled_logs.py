@@ -86,9 +86,9 @@ class Command:
         self.pid = self.process.pid
         eventually(self.is_ready, "ready", 3 * SECONDS)
 
-    def start_service(self, service: str, gunicorn_options: Sequence[str] | None = None) -> None:
+    def start_service(self, service: str, gunicorn_options: Sequence[str] | None = None, extra: str = "") -> None:
         file = self.directory / "settings.yaml"
-        settings = SETTINGS[service].format(closed=self.closed, data=self.directory / "data")
+        settings = SETTINGS[service].format(closed=self.closed, data=self.directory / "data") + extra
         file.write_text(f"listen: ['127.0.0.1:{self.port}']\ncontrol: '127.0.0.1:{self.control}'\n{settings}")
         if gunicorn_options is None:
             self.start([*FASTCORE, service, "-c", str(file)])
@@ -145,14 +145,13 @@ def use_data_plane(service: str, port: int) -> None:
 
 
 def test_gateway_serves_after_a_breaker_opens_while_the_pipe_is_full(command: Command) -> None:
+    logged = command.flooder.watch("breaker opened")
     command.start_service("gateway")
     command.output.fill()
     eventually(lambda: get(command.port, "/down")[0] == 503, "the breaker is open")
-    deadline = time.monotonic() + 1.5  # The gateway logs a breaker's state from a periodic check.
-    while time.monotonic() < deadline:
-        assert get(command.port, "/") == (200, "healthy")
-        assert get(command.control, "/livez")[0] == 200
-        time.sleep(0.05)
+    eventually(logged.exists, "the gateway logs the breaker's state")
+    assert get(command.port, "/") == (200, "healthy")
+    assert get(command.control, "/livez")[0] == 200
     command.output.resume()
     command.output.wait_for(b"breaker opened")
 
@@ -210,6 +209,35 @@ def test_master_replaces_a_worker_and_stops_while_its_output_is_stalled(
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("options", [None, ()], ids=["fastcore", "gunicorn"])
+def test_master_handles_a_timeout_and_a_reload_after_a_helper_floods_the_output(
+    command: Command, options: Sequence[str] | None
+) -> None:
+    command.start_service("gateway", options, f"tracing: {{export: 'http://127.0.0.1:{command.closed}/v1/traces'}}")
+    hung = command.worker()
+    (exporter,) = eventually(lambda: [pid for pid in children(hung) if "span_exporter" in command_line(pid)])
+    eventually(lambda: any("fastcore-log-drops" in name for name in open_files(exporter)), "the exporter has started")
+    command.flooder.flood(exporter, OVERFLOW)
+    eventually(command.dropped, "the exporter's drops are counted")
+
+    os.kill(hung, signal.SIGSTOP)
+    heartbeats = [link for link in Path(f"/proc/{hung}/fd").iterdir() if "wgunicorn" in str(link.resolve())]
+
+    def has_timed_out() -> bool:
+        with contextlib.suppress(OSError):
+            os.utime(heartbeats[0], (-3600, -3600))  # A short --timeout would also kill workers that start slowly.
+        return hung not in children(command.pid)
+
+    eventually(has_timed_out, "the master has killed the worker")
+    eventually(command.is_ready, "another worker serves")
+    replaced = command.worker()
+    os.kill(command.pid, signal.SIGHUP)
+    eventually(lambda: replaced not in children(command.pid), "the reload has replaced the worker", 3 * SECONDS)
+    use_data_plane("gateway", command.port)
+    command.stop()
+
+
+@pytest.mark.full
 def test_error_log_file_does_not_block_and_is_reopened_on_usr1(command: Command, tmp_path: Path) -> None:
     with contextlib.closing(StalledOutput("fifo", tmp_path)) as log:
         path = log.path
@@ -256,11 +284,13 @@ def test_task_worker_runs_jobs_that_log_while_nothing_reads(command: Command, tm
 
 
 @pytest.mark.full
-def test_up_starts_and_stops_with_a_full_pipe(command: Command) -> None:
+def test_up_starts_counts_its_drops_and_stops_with_a_full_pipe(command: Command) -> None:
     command.output.fill()
     addresses = ["--listen", f"127.0.0.1:{command.port}", "--control", f"127.0.0.1:{command.control}"]
     command.start([*FASTCORE, "up", *addresses])
-    command.flooder.flood(command.pid)
+    assert command.dropped() == 0
+    command.flooder.flood(command.pid, 2 * OVERFLOW)
+    eventually(command.dropped, "the gateway reports the drops")
     command.stop()
 
 

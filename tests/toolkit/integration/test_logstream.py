@@ -5,6 +5,7 @@ import fcntl
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import textwrap
@@ -16,6 +17,7 @@ import pytest
 
 from fastcore.logstream import BUFFER_BYTES
 from tests.support.log_outputs import KINDS, StalledOutput
+from tests.support.power import PowerDisk
 from tests.support.waiting import SECONDS, eventually
 
 PRELUDE = """\
@@ -103,24 +105,16 @@ def test_pipe_that_cannot_be_reopened_does_not_block(start: Start, output: Stall
 
 @pytest.mark.full
 def test_file_on_a_frozen_filesystem_does_not_block(start: Start, tmp_path: Path) -> None:
-    image, mounted = tmp_path / "image", tmp_path / "mounted"
-    mounted.mkdir()
-    image.touch()
-    os.truncate(image, 32 << 20)
-    script = f"mkfs.ext4 -q {image} && mount -o loop {image} {mounted}"
-    if subprocess.run(["sh", "-c", script], capture_output=True).returncode:
-        pytest.skip("mounting a loop device requires root")
-    try:
-        with (mounted / "log").open("wb") as file:
-            subprocess.run(["fsfreeze", "--freeze", mounted], check=True)
+    with PowerDisk(tmp_path) as disk:
+        log, mount_point = disk.path / "log", disk.path.parent
+        with log.open("wb") as file:
+            subprocess.run(["fsfreeze", "--freeze", mount_point], check=True)
             try:
                 process = start("lines(6000); assert dropped(); pause()", file)
             finally:
-                subprocess.run(["fsfreeze", "--unfreeze", mounted], check=True)
-        eventually(lambda: NOTICE.search((mounted / "log").read_text()), "the drops are reported")
-        process.communicate(timeout=SECONDS)
-    finally:
-        subprocess.run(["umount", "--lazy", mounted], check=True)
+                subprocess.run(["fsfreeze", "--unfreeze", mount_point], check=True)
+        with process:  # Closes its input, so that it exits before the disk is unmounted.
+            eventually(lambda: NOTICE.search(log.read_text()), "the drops are reported")
 
 
 @pytest.mark.parametrize(
@@ -145,6 +139,104 @@ def test_slow_reader_gets_a_whole_burst_before_the_end(
     output.resume(pause=0.01)
     assert start(f"lines(1000); {ending}", output.fd).wait(SECONDS) == status
     assert output.finish()[:1000] == numbered(1000)
+
+
+@pytest.mark.full
+def test_reader_that_is_too_slow_for_the_backlog_gets_the_last_lines(start: Start, output: StalledOutput) -> None:
+    output.resume(pause=0.02, size=4096)  # This reads at most half of the backlog before the process must exit.
+    assert start("lines(3500); sys.exit('fatal error')", output.fd).wait(SECONDS) == 1
+    lines = output.finish()
+    kept = [line for line in lines if not NOTICE.fullmatch(line)]
+    assert kept[-5:] == [*numbered(3500)[-4:], "fatal error"]
+    assert kept[:-1] == sorted(set(kept) & set(numbered(3500)))
+    assert sum(int(found[1]) for found in map(NOTICE.fullmatch, lines) if found) == 3501 - len(kept)
+
+
+@pytest.mark.parametrize("opened", ["before", "after"])
+def test_log_file_reports_that_descriptors_have_run_out(
+    start: Start, output: StalledOutput, tmp_path: Path, opened: str
+) -> None:
+    handler = "import logging; logging.root.addHandler(logging.FileHandler('log'))"
+    code = f"""
+        {handler if opened == "after" else "os.fork() and os._exit(os.wait()[1]); logstream.install()"}
+        resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))
+        logging.error("too many open files")
+    """
+    assert start(code, output.fd, handler if opened == "before" else "").wait(SECONDS) == 0, output.finish()
+    assert (tmp_path / "log").read_text() == "too many open files\n"
+
+
+def test_log_file_is_written_when_no_thread_can_be_started(start: Start, tmp_path: Path) -> None:
+    code = """
+        size = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
+        resource.setrlimit(resource.RLIMIT_AS, (size + 2**20,) * 2)  # Too little for the stack of a thread.
+        sys.exit("out of memory")
+    """
+    with (tmp_path / "log").open("w") as file:
+        assert start(code, file).wait(SECONDS) == 1
+    assert (tmp_path / "log").read_text() == "out of memory\n"
+
+
+@pytest.mark.parametrize("output", ["pipe", "socket"], indirect=True)
+def test_long_line_leaves_room_for_a_blocking_writer(start: Start, output: StalledOutput) -> None:
+    process = start("logstream.leave_room(); print('x' * 2**20); pause()", output.fd)
+    assert 0 < output.unread_bytes() <= 128 * 1024
+    output.resume()
+    output.wait_for(b"\n")
+    process.communicate(timeout=SECONDS)
+    assert output.finish() == ["x" * 2**20]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("before", ["", "from gevent import monkey; monkey.patch_all()"], ids=["plain", "gevent"])
+@pytest.mark.parametrize("transport", ["tcp", "unix-stream", "unix-datagram"])
+def test_stalled_syslog_server_gets_whole_messages_and_drops_are_counted(
+    start: Start, output: StalledOutput, tmp_path: Path, transport: str, before: str
+) -> None:
+    kind = socket.SOCK_DGRAM if transport == "unix-datagram" else socket.SOCK_STREAM
+    with socket.socket(socket.AF_INET if transport == "tcp" else socket.AF_UNIX, kind) as server:
+        server.settimeout(SECONDS)
+        server.bind(("127.0.0.1", 0) if transport == "tcp" else str(tmp_path / "syslog"))
+        if kind == socket.SOCK_STREAM:
+            server.listen()
+        code = f"""
+            import logging.handlers
+            logging.root.handlers = [logging.handlers.SysLogHandler({server.getsockname()!r}, socktype={int(kind)})]
+            for number in range(2000):
+                logging.error(f"{{number:09999}}")
+            print(dropped())
+            pause()
+            while True:
+                logging.error("last")
+                if not dropped():
+                    break
+        """
+        process = start(code, output.fd, before)
+        assert process.stdin is not None
+        process.stdin.close()
+        received = bytearray()
+        with server.accept()[0] if kind == socket.SOCK_STREAM else server.dup() as connection:
+            connection.settimeout(SECONDS)
+            while not received.endswith(b"last\0") and (data := connection.recv(1 << 20)):
+                received += data
+    assert process.wait(SECONDS) == 0
+    messages = received.decode().removesuffix("\0").split("\0")[:-1]
+    assert messages == sorted(set(messages) & {f"<11>{number:09999}" for number in range(2000)})
+    assert output.finish() == [str(2000 - len(messages))] and 0 < len(messages) < 2000
+
+
+def test_syslog_handler_reconnects_to_a_restarted_server(start: Start, output: StalledOutput) -> None:
+    code = """
+        import socket
+        for text in ("first", "second"):
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as server:
+                server.bind("syslog")
+                logging.error(text)
+                assert server.recv(100, socket.MSG_DONTWAIT) == f"<11>{text}\\0".encode()
+            os.unlink("syslog")
+    """
+    before = "import logging.handlers; logging.root.addHandler(logging.handlers.SysLogHandler('syslog'))"
+    assert start(code, output.fd, before).wait(SECONDS) == 0, output.finish()
 
 
 @pytest.mark.parametrize("output", ["pipe", "socket"], indirect=True)

@@ -52,6 +52,7 @@ def run(arguments: argparse.Namespace) -> int:
                 f"node {node.node}",
                 helper_command("fastcore_services.cli", "kv", "-c", str(file)),
                 node.addresses(),
+                {logstream.HELPER_VARIABLE: "1"} if node is nodes[0] else {},  # It reports our dropped log lines.
             )
             for node, file in zip(nodes, files, strict=True)
         ],

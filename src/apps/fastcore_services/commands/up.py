@@ -89,7 +89,8 @@ def run(arguments: argparse.Namespace) -> int:
         # With the user's own config, readiness can depend on upstreams that we do not start.
         # The readiness probe does not support TLS.
         readyz = settings.control if with_demo and settings.control_tls is None else None
-        children.append(Child("the gateway", gateway, front, readyz=readyz))
+        # This process has no metrics, so the gateway reports its dropped log lines.
+        children.append(Child("the gateway", gateway, front, {logstream.HELPER_VARIABLE: "1"}, readyz=readyz))
         for child in children:
             child.pass_fds = [lock.fileno()]  # The services survive a SIGKILL of this process; so must the lock.
         logstream.install()
