@@ -79,7 +79,8 @@ static void prompt_election(fc_raft *r)
             say(r, (fc_raft_message){.kind = FC_RAFT_PRE_VOTE, .to = members->all[i].id, .term = r->term + 1}, 0);
 }
 
-/* Campaign as soon as a member with the last leader's timeout would. */
+/* A member with an older log has no leader. Campaign as soon as a member with the last leader's timeout would, because
+ * the sender may have lost entries and could otherwise be elected by another member that lacks them. */
 static void on_prompt(fc_raft *r)
 {
     if (heeds_leader(r) || r->o.election_ms <= vote_delay(r))
@@ -143,7 +144,7 @@ static bool is_as_new(const fc_raft *r, const fc_raft_message *m)
 void on_ask(fc_raft *r, const fc_raft_message *m)
 {
     bool supposed = m->kind == FC_RAFT_PRE_VOTE;
-    if (supposed && !m->index)
+    if (supposed && !is_as_new(r, m))
         on_prompt(r);
     bool free_to = supposed ? m->term > r->term
                             : r->vote == m->from || (!r->vote && !r->leader) || FC_UNSAFE(FC_UNSAFE_RAFT_VOTES_TWICE);

@@ -252,7 +252,7 @@ struct link {
     bool caller; /* are we */
     handshake shake;
     fc_grow in;
-    uint64_t said_ms;
+    uint64_t said_ms, heard_ms;
 };
 
 int link_call(peer *p);

@@ -177,6 +177,7 @@ static void on_read(fc_conn *c)
             return;
         }
         l->in.len += (size_t)n;
+        l->heard_ms = now_of(l->h);
         l->h->stats.bytes_in += (uint64_t)n;
         if (l->stage == LINK_STANDS)
             fc_conn_deadline(c, now_of(l->h) + 3 * l->h->o.election_ms);

@@ -9,7 +9,9 @@
 
 #define FRAME_BYTES (256u << 10) /* of messages; then another begins */
 #define PAUSE_MS 20u             /* before the second attempt; twice as long before each next */
+#define PAUSE_MAX_MS 750u        /* A node that has lost power waits for its peers by its own timeout, not by theirs. */
 #define KEEPALIVE_MS 200u
+#define SILENT_MS (5 * KEEPALIVE_MS)
 #define OUT_KEPT (64u << 10)
 
 /* --- connecting --------------------------------------------------------------------------------------------------- */
@@ -25,12 +27,13 @@ static void call_later(peer *p)
         return;
     /* Those who lost the same node do not come back to it at the same moment. */
     uint64_t pause = p->pause_ms / 2 + fc_hash_next(&h->chance) % (p->pause_ms / 2 + 1);
+    uint32_t longest = h->o.election_ms < PAUSE_MAX_MS ? h->o.election_ms : PAUSE_MAX_MS;
     if (!calls_first(p))
-        pause += 2 * h->o.election_ms;
+        pause += 2 * longest;
     fc_loop_timer(h->loop, &p->retry, now_of(h) + pause);
     p->pause_ms = p->pause_ms ? p->pause_ms * 2 : PAUSE_MS;
-    if (p->pause_ms > h->o.election_ms)
-        p->pause_ms = h->o.election_ms;
+    if (p->pause_ms > longest)
+        p->pause_ms = longest;
 }
 
 static void on_retry(fc_timer *timer, void *ctx)
@@ -44,7 +47,11 @@ static void on_retry(fc_timer *timer, void *ctx)
     }
 }
 
-bool peer_has_better(const peer *p, const link_t *l) { return p->stands && l->caller != calls_first(p); }
+/* A silent connection is not better: the peer may have lost power, which closes nothing. */
+bool peer_has_better(const peer *p, const link_t *l)
+{
+    return p->stands && l->caller != calls_first(p) && now_of(p->h) < p->link->heard_ms + SILENT_MS;
+}
 
 /* If there is another connection he has begun anew, and we had not noticed that he was gone; or both have called. */
 void peer_stands(peer *p, link_t *l)

@@ -123,6 +123,50 @@ static void keepalives_do_not_depend_on_the_election_timeout(void)
     end();
 }
 
+/* After a power cut the old connection is silent, but not closed. */
+static void restarted_peer_replaces_its_silent_connection(void)
+{
+    fc_raft_host_options usual = host_options;
+    host_options.election_ms = 3600 * 1000;
+    begin(1, 1);
+    handshake shake;
+    char proof[PROOF];
+    struct sockaddr_in in = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    socklen_t size = sizeof in;
+    int listener = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0), old = -1;
+    CHECK(bind(listener, (struct sockaddr *)&in, size) == 0 && getsockname(listener, (struct sockaddr *)&in, &size) == 0);
+    fc_addr addr = nodes[1].addr;
+    addr.port = ntohs(in.sin_port);
+    CHECK(listen(listener, 1) == 0 && fc_raft_host_peer(nodes[1].h, 4, &addr) == 0);
+    AWAIT(old >= 0 || (old = accept(listener, NULL, NULL)) >= 0);
+    CHECK(hear(old, shake.caller, HELLO) && hello_write(shake.called, 4, 1, NO_CLUSTER) == 0);
+    CHECK(send(old, shake.called, HELLO, 0) == HELLO && hear(old, proof, PROOF));
+    CHECK(proof_write(&shake, host_options.secret, false, proof) && send(old, proof, PROOF, 0) == PROOF);
+    AWAIT(is_connected(1, 4));
+
+    run_for(1200);
+    int fd = pretend(host_options.secret, &shake);
+    CHECK(hear(fd, proof, PROOF));
+    close(fd);
+    close(old);
+    close(listener);
+    host_options = usual;
+    end();
+}
+
+/* Node 1 does not know node 2's address, so node 2 has to call after a delay. */
+static void reconnecting_does_not_wait_for_a_long_election_timeout(void)
+{
+    fc_raft_host_options usual = host_options;
+    host_options.election_ms = 3600 * 1000;
+    begin(2, 1);
+    AWAIT(is_connected(1, 2) && is_connected(2, 1));
+    fc_raft_host_drop_peer(nodes[1].h, 2);
+    AWAIT(is_connected(1, 2));
+    host_options = usual;
+    end();
+}
+
 static void strangers_learn_nothing(void)
 {
     begin(1, 1);
@@ -405,6 +449,8 @@ int main(void)
     node_of_another_cluster_is_refused();
     excluded_member_neither_votes_nor_leads();
     keepalives_do_not_depend_on_the_election_timeout();
+    restarted_peer_replaces_its_silent_connection();
+    reconnecting_does_not_wait_for_a_long_election_timeout();
     strangers_learn_nothing();
     garbage_ends_the_connection();
     nodes_talk_by_tls();

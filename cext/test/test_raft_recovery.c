@@ -49,7 +49,8 @@ static void pass_time(uint64_t ms)
     }
 }
 
-static void unflushed_entry_survives_the_leaders_power_loss(uint64_t seed)
+/* LACKS_ENTRY stays disconnected for `away_ms` after the old leader has restarted. */
+static void unflushed_entry_survives_the_leaders_power_loss(uint64_t seed, uint64_t away_ms)
 {
     fc_raft_state fresh = {.members = {MEMBERS, {{1, FC_RAFT_VOTER}, {2, FC_RAFT_VOTER}, {3, FC_RAFT_VOTER}}},
                            .promise_ms = SHORT_MS};
@@ -75,6 +76,7 @@ static void unflushed_entry_survives_the_leaders_power_loss(uint64_t seed)
         CHECK(fc_raft_load(members[OLD_LEADER], &entry) == 0);
     }
     fc_raft_free(old);
+    pass_time(away_ms);
     disconnected = 0;
     pass_time(3 * LONG_MS);
 
@@ -87,7 +89,9 @@ static void unflushed_entry_survives_the_leaders_power_loss(uint64_t seed)
 
 int main(void)
 {
-    for (uint64_t seed = 1; seed <= 50; seed++)
-        unflushed_entry_survives_the_leaders_power_loss(seed);
+    for (uint64_t seed = 1; seed <= 50; seed++) {
+        unflushed_entry_survives_the_leaders_power_loss(seed, 0);
+        unflushed_entry_survives_the_leaders_power_loss(seed, 20 * SHORT_MS); /* The old leader has stopped waiting. */
+    }
     return check_done("raft_recovery");
 }
