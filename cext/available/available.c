@@ -78,15 +78,16 @@ void fc_available_adjust(fc_available *a, const char *prefix, uint32_t r, uint32
 /* --- beginning ---------------------------------------------------------------------------------------------------- */
 
 /* Nodes call a space by what must be the same everywhere. */
-static uint32_t name_of(const available *a, const fc_available_space *s)
+static uint32_t name_of(const fc_hash_key *secret, const fc_available_space *s)
 {
     char text[FC_AVAILABLE_PREFIX + 2];
     int n = snprintf(text, sizeof text, "%c%c%s", (char)s->kind, (char)s->quorum.n, s->prefix);
-    return (uint32_t)fc_hash(&a->options.secret, text, (size_t)n);
+    return (uint32_t)fc_hash(secret, text, (size_t)n);
 }
 
 static int make_spaces(available *a)
 {
+    const fc_hash_key *alternate = &a->options.alternate_secret;
     a->spaces = calloc(a->options.spaces_count + 1, sizeof *a->spaces);
     a->commands = calloc(2ull * a->options.commands_max, sizeof *a->commands);
     if (!a->spaces || !a->commands)
@@ -94,7 +95,8 @@ static int make_spaces(available *a)
     for (uint32_t i = 0; i < a->options.spaces_count; i++) {
         space *s = &a->spaces[i];
         s->settings = &a->options.spaces[i];
-        s->name = name_of(a, s->settings);
+        s->name = name_of(&a->options.secret, s->settings);
+        s->alternate_name = alternate->k0 || alternate->k1 ? name_of(alternate, s->settings) : s->name;
         fc_grow_init(&s->swept, FC_KEY_MAX);
         for (uint32_t k = 0; k < PARTS; k++) {
             s->parts[k].of = s;

@@ -217,7 +217,7 @@ static bool may_ask(const part *p, uint64_t from) { return !p->holds || partner_
 void hear_compare(available *a, uint64_t from, fc_slice text)
 {
     uint64_t id = take_number(&text), numbers[FC_HASH_TREE_CHILDREN] = {0};
-    part *p = take_place(a, &text);
+    part *p = take_comparable_place(a, &text);
     uint64_t level = take_number(&text), which = take_number(&text);
     if (!p || !is_whole(&text) || level >= LEVELS || which >> (4 * level) || !may_ask(p, from))
         return;
@@ -256,7 +256,7 @@ static int put_keys(available *a, part *p, uint32_t leaf, fc_slice after)
 void hear_leaf(available *a, uint64_t from, fc_slice text)
 {
     uint64_t id = take_number(&text);
-    part *p = take_place(a, &text);
+    part *p = take_comparable_place(a, &text);
     uint64_t leaf = take_number(&text);
     fc_slice after = take_bytes(&text);
     if (!p || !is_whole(&text) || leaf >> (4 * LEVELS) || !may_ask(p, from))

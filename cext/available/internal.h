@@ -64,6 +64,7 @@ struct space {
     const fc_available_space *settings;
     uint32_t id;       /* in the store */
     uint32_t name;     /* among nodes: follows from its settings */
+    uint32_t alternate_name; /* The name on nodes that use the alternate secret. */
     bool refused;      /* fc_available_adjust */
     fc_grow swept;     /* the next entry to be looked at for whether it can be forgotten; empty: the first */
     part parts[PARTS];
@@ -162,6 +163,9 @@ void message_send(available *a, uint64_t to);
 uint64_t take_number(fc_slice *text);
 fc_slice take_bytes(fc_slice *text);
 part *take_place(available *a, fc_slice *text);
+/* Like take_place, but return NULL if the sender uses the alternate secret. Its trees have keys in other leaves, so a
+ * comparison would take them for deleted. */
+part *take_comparable_place(available *a, fc_slice *text);
 static inline bool is_whole(const fc_slice *text) { return text->p && text->n == 0; }
 /* fc_crdt_check with what is known here; counts what makes no sense. */
 bool is_believed(available *a, const part *p, fc_slice state);

@@ -61,10 +61,17 @@ part *take_place(available *a, fc_slice *text)
 {
     uint64_t name = take_number(text), number = take_number(text);
     for (uint32_t i = 0; text->p && number < PARTS && i < a->options.spaces_count; i++)
-        if (a->spaces[i].name == name)
+        if (a->spaces[i].name == name || a->spaces[i].alternate_name == name)
             return &a->spaces[i].parts[number];
     a->stats.misunderstood++;
     return NULL;
+}
+
+part *take_comparable_place(available *a, fc_slice *text)
+{
+    fc_slice front = *text;
+    part *p = take_place(a, text);
+    return p && p->of->name == take_number(&front) ? p : NULL;
 }
 
 bool is_believed(available *a, const part *p, fc_slice state)

@@ -101,6 +101,13 @@ static void on_send(void *owner, uint64_t to, fc_slice text)
         nodes_say(x->s, NODE_AVAILABLE, to, text);
 }
 
+static fc_hash_key derive_key(const char *secret)
+{
+    uint64_t hash[2];
+    fc_hash128(&(fc_hash_key){0}, secret, strlen(secret), hash);
+    return (fc_hash_key){hash[0], hash[1]};
+}
+
 int available_open(server *s, fc_kv_trouble *trouble)
 {
     const fc_kv_settings *o = &s->settings;
@@ -111,9 +118,9 @@ int available_open(server *s, fc_kv_trouble *trouble)
                                     .send = on_send};
     if (!o->spaces_count)
         return 0;
-    uint64_t secret[2];
-    fc_hash128(&(fc_hash_key){0}, o->secret, strlen(o->secret), secret);
-    options.secret = (fc_hash_key){secret[0], secret[1]};
+    options.secret = derive_key(o->secret);
+    if (o->alternate_secret[0])
+        options.alternate_secret = derive_key(o->alternate_secret);
     memcpy(options.spaces, o->spaces, sizeof options.spaces);
     available *x = s->available = calloc(1, sizeof *x);
     if (!x)

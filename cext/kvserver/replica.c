@@ -220,6 +220,7 @@ int replicas_open(server *s, fc_kv_trouble *trouble)
                                     .told = nodes_told,
                                     .owner = s};
     memcpy(options.secret, o->secret, sizeof options.secret - 1);
+    memcpy(options.alternate_secret, o->alternate_secret, sizeof options.alternate_secret - 1);
     /* What is gathered while the log takes nothing becomes one entry. */
     options.log.record_bytes_max = s->flight_bytes + o->request_bytes + ENTRY_EXTRA;
     options.log.buffer_bytes_max = 4 * options.log.record_bytes_max;

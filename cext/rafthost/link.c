@@ -84,7 +84,9 @@ static void on_proof(link_t *l, const char *proof)
 {
     host *h = l->h;
     uint64_t from, to;
-    if (!proof_holds(&l->shake, h->o.secret, !l->caller, proof)) {
+    const char *alternate = h->o.alternate_secret;
+    if (!proof_holds(&l->shake, h->o.secret, !l->caller, proof) &&
+        !(alternate[0] && proof_holds(&l->shake, alternate, !l->caller, proof))) {
         refuse(l, "it has a different peer secret");
         return;
     }

@@ -352,6 +352,33 @@ static void test_unanswered_comparisons_do_not_starve_the_others(void)
     end_world();
 }
 
+/* The nodes' trees have keys in different leaves, so comparing them would delete keys that are behind the horizon. */
+static void test_rolling_change_of_the_secret(void)
+{
+    const fc_hash_key old = settings.secret, new = {3, 4};
+    settings.alternate_secret = new;
+    begin_world(9, 3);
+    fill(0, 50);
+    CHECK(is(SAY(0, "SET", "R:kept", "x"), "+OK\r\n"));
+    run_for(10000);
+    uint64_t keys = keys_of(0);
+    settings.secret = new;
+    settings.alternate_secret = old;
+    for (uint32_t i = 0; i < 3; i++) {
+        stop(i, false);
+        start(i);
+        tell_nodes();
+        run_for(10000);
+        for (uint32_t k = 0; k < 3; k++) {
+            CHECK(keys_of(k) == keys && is(SAY(k, "GET", "R:kept"), "$1\r\nx\r\n"));
+            CHECK(is(SAY(k, "SET", "R:kept", "x"), "+OK\r\n"));
+        }
+    }
+    CHECK(ms_until_equal() < 5000);
+    end_world();
+    choose_settings();
+}
+
 /* What nodes say, with bytes that are not as they were: whatever comes of it, they go on. */
 static void test_nonsense(void)
 {
@@ -384,6 +411,7 @@ int main(void)
     test_only_replica_keeps_values_until_its_clock_has_been_checked();
     test_clock_that_is_far_ahead_accepts_a_slightly_later_client_time();
     test_unanswered_comparisons_do_not_starve_the_others();
+    test_rolling_change_of_the_secret();
     test_nonsense();
     return check_done("available");
 }

@@ -163,6 +163,7 @@ cdef extern from "fc/kvserver.h" nogil:
         uint32_t spaces_count
         uint64_t id
         char *secret
+        char *alternate_secret
         fc_securer *outgoing
         fc_securer *incoming
         uint32_t linger_ms, stall_ms, election_ms

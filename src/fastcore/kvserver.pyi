@@ -61,6 +61,7 @@ class Node:
         password: str | None = None,
         id: int = 0,
         secret: str | None = None,
+        alternate_secret: str | None = None,
         linger: float = 0.002,
         stall: float = 0.25,
         election: float = 0.75,

@@ -194,6 +194,7 @@ cdef class Node:
     id: of this node among several, from 1, for as long as its directory lives; 0: it stands alone. secret: that they
     share. outgoing, incoming: TLS under connections to other nodes and from them, a `fastcore.tls.ClientContext` and
     `ServerContext`; None: they speak plainly.
+    alternate_secret: also accepted from other nodes, so that the secret can be changed one node at a time.
     election: seconds without a word of a group's leader after which the others choose another.
     stall: seconds that a leader waits for its disk before it hands over.
     told: called with another node's id and what it said by `tell`.
@@ -215,7 +216,7 @@ cdef class Node:
                  uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), told=None,
                  double linger=0.002, double stall=0.25, available=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
-                 uint64_t[::1] progress=None):
+                 uint64_t[::1] progress=None, alternate_secret=None):
         cdef fc_kv_settings settings
         cdef fc_kv_trouble trouble
         cdef fc_disk *disk
@@ -249,6 +250,7 @@ cdef class Node:
         put_text(settings.host, host, FC_KV_HOST_MAX, "a host")
         put_text(settings.password, password, FC_KV_PASSWORD_MAX, "a password")
         put_text(settings.secret, secret, FC_KV_PASSWORD_MAX, "a secret")
+        put_text(settings.alternate_secret, alternate_secret, FC_KV_PASSWORD_MAX, "a secret")
         put_spaces(&settings, available)
         settings.id = id
         settings.outgoing = &outgoing.slot.securer if outgoing is not None else NULL

@@ -74,6 +74,8 @@ typedef struct fc_available_options {
     fc_available_space spaces[FC_AVAILABLE_SPACES];
     uint32_t spaces_count;
     fc_hash_key secret;      /* the same on all nodes; another one later costs the next start a rewrite */
+    /* Nodes whose `secret` is this one take part in reads and writes, but not in anti-entropy. Zeros: there is none. */
+    fc_hash_key alternate_secret;
     bool memory;             /* changes count when they are in memory, not on the disk */
     uint32_t answer_ms;      /* that others have to answer; 0: 2,000 */
     uint32_t compare_ms;     /* between two comparisons of a part with a node; 0: 5,000 */

@@ -114,6 +114,7 @@ typedef struct fc_kv_settings {
 
     uint64_t id;                     /* of this node among several, for as long as its folder lives; 0: alone */
     char secret[FC_KV_PASSWORD_MAX]; /* that they share */
+    char alternate_secret[FC_KV_PASSWORD_MAX]; /* Also accepted from other nodes, unless it is empty. */
     fc_securer *outgoing, *incoming; /* under connections to other nodes, and from them; NULL: nothing is */
     uint32_t linger_ms;              /* of the log (fc/wal.h) */
     uint32_t stall_ms;               /* a leader whose disk takes so long hands over (fc/raft_host.h) */

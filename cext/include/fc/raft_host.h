@@ -53,6 +53,7 @@ typedef struct fc_raft_group fc_raft_group;
 typedef struct fc_raft_host_options {
     uint64_t id;                     /* of this node: not 0, for as long as its disk lives */
     char secret[FC_RAFT_SECRET_MAX]; /* ends with a null byte; whoever has it is a node */
+    char alternate_secret[FC_RAFT_SECRET_MAX]; /* Unless it is empty, peers may prove this one instead. */
     uint32_t heartbeat_ms;           /* 0: 100 */
     uint32_t election_ms;            /* 0: 1000 */
     uint32_t stall_ms;       /* a leader who waits for his disk for so long hands over, if others do not; 0: 250 */

@@ -29,7 +29,7 @@ class Watched(Gossip):
         member = Membership(node, Profile("127.0.0.1", self.port), random.Random(node), seeds=places, options=QUICK)
         self.news = Event()
         self.outsiders = Queue()
-        super().__init__(sock, member, secret, self._tell, lambda datagram, _: self.outsiders.put(datagram))
+        super().__init__(sock, member, [secret], self._tell, lambda datagram, _: self.outsiders.put(datagram))
         self.start()
 
     def _tell(self, changed: Changed) -> None:
@@ -81,7 +81,7 @@ def test_strangers_are_not_heard(started):
 
 def test_a_secret_that_can_be_guessed():
     with bound("127.0.0.1", 0) as sock, pytest.raises(ValueError, match="at least 16 bytes"):
-        Gossip(sock, Membership(1, Profile("127.0.0.1", 1), random.Random(1)), b"short", print)
+        Gossip(sock, Membership(1, Profile("127.0.0.1", 1), random.Random(1)), [SECRET, b"short"], print)
 
 
 def test_names_that_nobody_knows(started, monkeypatch):

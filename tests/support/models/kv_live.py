@@ -47,7 +47,7 @@ class Live:
         agent = Agent(host, Node(known.node, "localhost", sock.getsockname()[1], f"{name}:6380"), known, None)
         places = [("127.0.0.1", seed) for seed in seeds]
         running = Running(
-            host, agent, folder, sock, SECRET, places, lambda: Figures(0, 0, 0), stall=10, restart=lambda: None
+            host, agent, folder, sock, [SECRET], places, lambda: Figures(0, 0, 0), stall=10, restart=lambda: None
         )
         running.host = host  # type: ignore[attr-defined]
         self.nodes[known.node] = self.world.running[known.node] = running

@@ -81,7 +81,7 @@ def part(settings: Kv, node: Node) -> Running:
         agent,
         Path(settings.data),
         transport.bound(settings.peer_listen.host, settings.peer_listen.port),
-        settings.peer_secret.get_secret_value().encode(),
+        [one.get_secret_value().encode() for one in (settings.peer_secret, settings.peer_secret_alternate) if one],
         [(address.host, address.port) for address in seeds],
         figures,
         settings.timeouts.stall / 1000,

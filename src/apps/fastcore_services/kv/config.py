@@ -27,6 +27,7 @@ SHARED_REQUEST_MAX = 32 << 20
 PEERS_MAX = 100
 SECRET_MIN = 16
 """Bytes. It is used on the network, where it can be tried without end."""
+PEER_SECRETS = ("peer_secret", "peer_secret_alternate")
 
 
 def _request(size: int) -> int:
@@ -175,6 +176,10 @@ class Kv(Section):
     """What nodes must know to be one, at least 16 bytes; required with `peers` and `join`."""
     peer_secret_file: str | None = None
     """File that holds it."""
+    peer_secret_alternate: Annotated[SecretStr, AfterValidator(_short)] | None = None
+    """A second secret that is accepted from other nodes, so that `peer_secret` can be changed one node at a time."""
+    peer_secret_alternate_file: str | None = None
+    """File that holds the alternate secret."""
     peer_tls: PeerTls | None = None
     """Mutual TLS between nodes; set it on all of them. It requires `ca_file`, whose CA should sign only for nodes."""
     announce: SocketAddress | None = None
@@ -237,8 +242,9 @@ def _findings_of_cluster(settings: Kv) -> Iterator[Finding]:
     yield from _findings_of_peers(settings)
     if settings.peer_secret is None and settings.peer_secret_file is None:
         yield ("peers" if settings.peers else "join",), "nodes know each other by peer_secret: there is none"
-    if settings.peer_secret is not None and len(settings.peer_secret.get_secret_value().encode()) < SECRET_MIN:
-        yield ("peer_secret",), f"at least {SECRET_MIN} bytes"
+    for name in PEER_SECRETS:
+        if (secret := getattr(settings, name)) is not None and len(secret.get_secret_value().encode()) < SECRET_MIN:
+            yield (name,), f"at least {SECRET_MIN} bytes"
     if settings.write == "memory":
         yield ("write",), "a cluster answers a write when most nodes that keep it have it on their disks: use `flushed`"
     if settings.limits.request > SHARED_REQUEST_MAX:
@@ -275,5 +281,5 @@ def _findings_of_peers(settings: Kv) -> Iterator[Finding]:
         yield ("peer_listen",), "other nodes must find this one: name its address here, or in peer_announce"
 
 
-_settings = ServiceSettings(Kv, PREFIX, _findings, ("control_token", "password", "peer_secret"))
+_settings = ServiceSettings(Kv, PREFIX, _findings, ("control_token", "password", *PEER_SECRETS))
 load_settings, checked = _settings.load, _settings.checked

@@ -24,7 +24,7 @@ def call(place: Address, secret: bytes) -> tuple[int, str]:
         for _ in range(ATTEMPTS):
             sock.send(seal(secret, Datagram("", Ping(0, 0, [], 0))))
             try:
-                answer = unseal(secret, sock.recv(65535))
+                answer = unseal([secret], sock.recv(65535))
             except TimeoutError:
                 continue
             if answer:

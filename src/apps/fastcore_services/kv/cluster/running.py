@@ -4,7 +4,7 @@ import contextlib
 import logging
 import random
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 import gevent
@@ -47,7 +47,7 @@ class Running:
         agent: Agent,
         folder: Path,
         gossip: socket.socket,
-        secret: bytes,
+        secrets: Sequence[bytes],
         seeds: Collection[Address],
         figures: Callable[[], Figures],
         stall: float,
@@ -56,7 +56,7 @@ class Running:
         self.agent = agent
         self._folder, self._figures, self._restart = folder, figures, restart
         self._seeds = set(seeds) - {(agent.me.host, agent.me.port)}
-        self._gossip = Gossip(gossip, self._create_member(), secret, on_outsider=self._on_outsider)
+        self._gossip = Gossip(gossip, self._create_member(), secrets, on_outsider=self._on_outsider)
         self._links = Links(host)
         self._host = host
         self._sharing: set[tuple[int, bool]] = set()

@@ -4,6 +4,7 @@ Authentication involves no timestamps, so it does not depend on the nodes' clock
 """
 
 import hmac
+from collections.abc import Iterable
 from typing import Annotated
 
 import msgspec
@@ -44,9 +45,9 @@ def seal(secret: bytes, datagram: Datagram) -> bytes:
     return mac(secret, body) + body
 
 
-def unseal(secret: bytes, packet: bytes) -> Datagram | None:
+def unseal(secrets: Iterable[bytes], packet: bytes) -> Datagram | None:
     """Return the datagram, or None if it is not authentic or malformed. Only authentic packets are parsed."""
-    if not hmac.compare_digest(packet[:MAC], mac(secret, packet[MAC:])):
+    if not any(hmac.compare_digest(packet[:MAC], mac(secret, packet[MAC:])) for secret in secrets):
         return None
     try:
         return _decode(packet[MAC:])

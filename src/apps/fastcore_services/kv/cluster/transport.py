@@ -5,7 +5,7 @@ believed while they are the latest, and answers have the number of a ping under 
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import gevent
 from gevent import socket
@@ -43,6 +43,7 @@ def bound(host: str, port: int) -> socket.socket:
 class Gossip:
     """Runs a member, in greenlets of its own.
 
+    secrets: The first one signs outgoing datagrams; all are accepted on incoming ones.
     changed: called with what is newly believed of a member; it must not wait. ValueError: the secret is too short.
     on_outsider: Called with each authentic datagram that has another cluster ID. `member` never sees those.
     """
@@ -51,11 +52,11 @@ class Gossip:
         self,
         sock: socket.socket,
         member: Membership,
-        secret: bytes,
+        secrets: Sequence[bytes],
         changed: Callable[[Changed], None] = lambda changed: None,
         on_outsider: Callable[[Datagram, Address], None] = lambda datagram, source: None,
     ):
-        if len(secret) < SECRET_MIN:
+        if any(len(secret) < SECRET_MIN for secret in secrets):
             raise ValueError(f"a secret of at least {SECRET_MIN} bytes")
         self.member, self.cluster_id = member, ""
         self._on_outsider = on_outsider
@@ -63,7 +64,7 @@ class Gossip:
         """Datagrams of another secret, or that cannot be read."""
         self.unsent = 0
         """Messages that the system did not take, or whose receiver's name is not known."""
-        self._socket, self._secret, self._changed = sock, secret, changed
+        self._socket, self._secrets, self._changed = sock, secrets, changed
         self._places: dict[str, tuple[str, float]] = {}
         self._lookups = Pool(LOOKUPS_MAX)
         self._greenlets: list[gevent.Greenlet[[], None]] = []
@@ -94,7 +95,7 @@ class Gossip:
             time_slice.yield_if_used_up()  # Under a flood, recvfrom never has to wait.
             began = time.monotonic()
             packet, source = self._socket.recvfrom(65535)
-            datagram = unseal(self._secret, packet)
+            datagram = unseal(self._secrets, packet)
             if datagram is None:
                 self.refused += 1
             elif datagram.cluster_id != self.cluster_id:
@@ -112,7 +113,7 @@ class Gossip:
 
     def send(self, to: Address, message: Message | Greeting) -> None:
         """Send a message without waiting. It may be lost."""
-        packet = seal(self._secret, Datagram(self.cluster_id, message))
+        packet = seal(self._secrets[0], Datagram(self.cluster_id, message))
         place, until = self._places.get(to[0], ("", 0.0))
         if time.monotonic() < until:
             self._put(packet, (place, to[1]))
