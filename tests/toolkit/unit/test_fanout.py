@@ -239,7 +239,8 @@ def test_compression(fanout: Fanout) -> None:
 
 
 def test_keeping_alive(fanout: Fanout) -> None:
-    silent, talking = (Far(fanout, Manner(ping=0.02, pong=0.03)), Far(fanout, Manner(ping=0.02, pong=5, text=b"{}")))
+    talking = Far(fanout, Manner(ping=0.02, pong=60, text=b"{}"))  # Connected first, so that it is pinged first.
+    silent = Far(fanout, Manner(ping=0.02, pong=0.03))
     until(lambda: silent.session.client.closing)
     assert silent.read() == [Ping(b""), Close(NO_PONG, "no pong")]
     assert talking.read() == [Text("{}")]

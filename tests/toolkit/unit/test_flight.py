@@ -167,8 +167,8 @@ flights, begun, go = Flights(), threading.Event(), threading.Event()
 thread = threading.Thread(target=flights.run, args=("a", lambda: (begun.set(), go.wait(10))))
 thread.start()
 begun.wait()
-print("ready", flush=True)
 try:
+    print("ready", flush=True)
     flights.run("a", int)
 except KeyboardInterrupt:
     print("interrupted", flights.waiting())

@@ -48,7 +48,7 @@ def test_nobody_else_waits_while_a_sync_stalls() -> None:
     store.close()
 
 
-def test_the_hub_goes_on_while_writers_wait_for_room() -> None:
+def test_the_hub_goes_on_while_writers_wait_for_room(request: pytest.FixtureRequest) -> None:
     """Every sync stalls: the log's, of segments and of tables. Writers fill what there is; flush() and close() wait too."""
     disk = SimDisk(1)
     store = Store(disk, threaded=True, **SMALL)
@@ -56,6 +56,8 @@ def test_the_hub_goes_on_while_writers_wait_for_room() -> None:
     store.flush()
     disk.faults(sync_stall=0.5)
     turns: list[float] = []
+    gc.disable()  # A long collection would look like a blocked hub.
+    request.addfinalizer(gc.enable)
 
     def tick() -> None:
         while True:
@@ -65,7 +67,7 @@ def test_the_hub_goes_on_while_writers_wait_for_room() -> None:
 
     def write() -> None:
         end = time.monotonic() + 1
-        while time.monotonic() < end:
+        while time.monotonic() < end or not store.stats().busy:
             store.put(b"key000001", b"x" * 1000, durability="memory")
 
     def start_segments() -> None:
@@ -86,10 +88,11 @@ def test_the_hub_goes_on_while_writers_wait_for_room() -> None:
         begin = time.monotonic()
         gevent.joinall([gevent.spawn(work) for work in works], raise_error=True)
         assert time.monotonic() - begin > 0.4
+        recorded = len(turns)
+        while len(turns) == recorded:  # Include the tick that was in progress.
+            gevent.sleep(0.001)
         assert max(turns) < 0.25, "half a stall would show"
-        assert len(turns) > 100 and statistics.median(turns) < 0.005
-        if works[0] is write:
-            assert store.stats().busy > 0
+        assert statistics.median_low(turns) < 0.005
     helper.kill()
 
 
@@ -323,15 +326,6 @@ def test_closing_while_others_wait() -> None:
 def test_long_calls_leave_the_hub_alone(tmp_path: Path) -> None:
     """Opening, flushing, compacting, checkpoints and closing are another thread's work."""
     disk = SimDisk(1)
-    ticks = 0
-
-    def tick() -> None:
-        nonlocal ticks
-        while True:
-            ticks += 1
-            gevent.sleep(0.001)
-
-    ticker = gevent.spawn(tick)
     store = Store(disk, threaded=True, **SMALL)
     fill(store, 500)
     disk.faults(sync_stall=0.05)
@@ -343,10 +337,9 @@ def test_long_calls_leave_the_hub_alone(tmp_path: Path) -> None:
         store.close,
     ):
         store.put(b"a", b"")
-        before = ticks
+        other = gevent.spawn(lambda: None)
         call()
-        assert ticks > before + 5, call
-    ticker.kill()
+        assert other.ready(), call
 
 
 def test_it_is_freed(tmp_path: Path) -> None:

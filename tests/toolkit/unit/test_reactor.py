@@ -371,8 +371,9 @@ def test_timers_fire_in_order_once_and_can_be_cancelled(host: Any) -> None:
     def story(stage: Stage) -> None:
         fired: list[Any] = []
         started = time.monotonic()
-        stage.reactor.call_later(0.03, fired.append, "late")
+        distant = stage.reactor.call_later(3600, fired.append, "distant")
         stage.reactor.call_later(0.01, fired.append, "soon")
+        stage.reactor.call_later(0.03, fired.append, "late")
         never = stage.reactor.call_later(0.02, fired.append, "never")
         assert never.active
         never.cancel()
@@ -380,6 +381,7 @@ def test_timers_fire_in_order_once_and_can_be_cancelled(host: Any) -> None:
         assert not never.active
         stage.host.until(lambda: "late" in fired)
         assert fired == ["soon", "late"]
+        distant.cancel()
         assert time.monotonic() - started >= 0.03
         failing = stage.reactor.call_later(0, lambda: 1 / 0)
         stage.host.until(lambda: stage.host.errors)

@@ -30,6 +30,7 @@ from fastcore.wal import (
 )
 from tests.support.forks import child
 from tests.support.threads import in_thread
+from tests.support.waiting import eventually
 
 SMALL = {"segment_bytes": 4096, "record_bytes_max": 1500, "buffer_bytes_max": 2048}
 
@@ -133,40 +134,31 @@ def test_an_iterator_that_truncation_overtakes() -> None:
 
 
 def test_a_thread_waits_and_others_run() -> None:
-    log = Log(SimDisk(sync_stall=0.2), threaded=True)
+    log = Log(SimDisk(sync_stall=0.02), threaded=True)
+    stop = threading.Event()
 
-    def work() -> int:
-        position = log.append(b"x")
-        log.wait(position)
-        return position
+    def write() -> None:
+        while not stop.is_set():
+            log.wait(log.append(b"x", sync=True), timeout=0)
 
-    turns = 0
-    done = []
-    thread = threading.Thread(target=lambda: done.append(work()))
+    thread = threading.Thread(target=write)
     thread.start()
-    while thread.is_alive():
-        turns += 1
-    assert done == [log.durable]
-    assert turns > 100, "the GIL was not released"
+    try:  # A record that is not durable is visible only while its writer waits without the GIL.
+        eventually(lambda: log.end > log.durable, "the GIL to be released")
+    finally:
+        stop.set()
+        thread.join()
     log.close()
 
 
 def test_only_the_calling_greenlet_waits() -> None:
-    log = Log(SimDisk(sync_stall=0.3), threaded=True)
-    ticks = []
-
-    def tick() -> None:
-        while True:
-            ticks.append(time.monotonic())
-            gevent.sleep(0.001)
-
-    ticker = gevent.spawn(tick)
-    gevent.sleep(0)
+    log = Log(SimDisk(sync_stall=0.03), threaded=True)
     begin = time.monotonic()
-    log.append(b"x", sync=True)
-    assert time.monotonic() - begin >= 0.25
-    ticker.kill()
-    assert len(ticks) > 30
+    writer = gevent.spawn(lambda: [log.append(b"x", sync=True) for _ in range(3)])
+    gevent.sleep(0)
+    assert not writer.ready(), "the writer blocked the hub"
+    assert writer.get()[-1] == log.durable
+    assert time.monotonic() - begin >= 0.09
 
 
 def test_how_long_syncs_took() -> None:
@@ -202,13 +194,17 @@ def test_waits_in_any_order() -> None:
 
     def wait(position: int) -> None:
         log.wait(position)
-        woken.append(position)
+        assert log.durable >= position
+        if all_started.ready():  # Otherwise the record was already durable, and this greenlet did not wait.
+            woken.append(position)
 
     first = log.append(b"first")
     gevent.sleep(0.01)  # its batch is under way
     second, third = log.append(b"second"), log.append(b"third")
-    gevent.joinall([gevent.spawn(wait, position) for position in (third, first, second, first)], raise_error=True)
-    assert woken == [first, first, second, third]
+    waiting = [gevent.spawn(wait, position) for position in (third, first, second, first)]
+    all_started = gevent.spawn(lambda: None)
+    gevent.joinall(waiting, raise_error=True)
+    assert woken == sorted(woken)
 
 
 def test_one_that_is_killed_leaves_the_others() -> None:
@@ -268,7 +264,8 @@ def test_a_callback_of_the_hub_cannot_wait() -> None:
 
     def callback() -> None:
         try:
-            log.append(b"x", sync=True)
+            for _ in range(10):  # An append does not wait if its record is already durable.
+                log.append(b"x", sync=True)
         except RuntimeError as error:
             got.append(error)
 
@@ -301,8 +298,8 @@ def test_ctrl_c_ends_a_wait() -> None:
             disk.faults(sync_stall=30)  # Opening the log syncs too, so the stall starts only now.
             position = log.append(b"x")
             signal.signal(signal.SIGALRM, signal.default_int_handler)
-            signal.setitimer(signal.ITIMER_REAL, 0.1)
             try:
+                signal.setitimer(signal.ITIMER_REAL, 0.1)
                 log.wait(position)
             except KeyboardInterrupt:
                 os._exit(0 if log.report().syncs == 0 else 3)  # The wait must end before the sync does.
@@ -342,9 +339,11 @@ def test_closing_makes_durable(tmp_path: Path) -> None:
 def test_closing_while_greenlets_and_threads_wait() -> None:
     log = Log(SimDisk(sync_stall=0.1), threaded=True)
     waiting = [gevent.spawn(log.append, b"x", sync=True) for _ in range(20)]
+    gevent.sleep(0)
+    end = log.end
     thread = threading.Thread(target=lambda: log.append(b"x", sync=True))
     thread.start()
-    gevent.sleep(0.02)
+    eventually(lambda: log.end > end, "the thread's append")
     log.close()
     gevent.joinall(waiting, timeout=5, raise_error=True)
     thread.join(5)
@@ -564,7 +563,7 @@ def test_those_who_waited_when_it_forked() -> None:
     """In the child they are told so, and they take no wake-up from the parent's."""
     log = Log(SimDisk(sync_stall=0.3), threaded=True)
     waiting = gevent.spawn(log.append, b"x", sync=True)
-    gevent.sleep(0.02)
+    gevent.sleep(0)  # The greenlet starts to wait, and cannot resume before the fork.
 
     def wait_on() -> None:
         gevent.reinit()
