@@ -52,7 +52,7 @@ def upload(path: str, method: str = "PUT") -> bytes:
 def begin_upload(client: Wire, path: str) -> None:
     """Send a request head, and return once the upstream is waiting for the body."""
     client.send(get(path, "Content-Length: 2", "Expect: 100-continue", method="PUT"))
-    assert client.read_head().status in (100, 504)  # On a busy machine, the route's deadline may come first.
+    assert client.read_head().status == 100
 
 
 def repeat_http1(gateway: Gateway, request: bytes, status: int) -> None:
@@ -177,6 +177,12 @@ CLIENT_FAULTS: list[Behaviour] = [
     slow_reader,
     resets,
 ]
+WAITING_FOR_THE_DEADLINE: list[Behaviour] = [
+    stalled_upload,
+    stalled_http2_upload,
+    upload_that_ends_just_before_the_deadline,
+    slow_reader,
+]
 UPSTREAM_FAULTS: list[Behaviour] = [
     wait_for_upstream_that_closes,
     wait_for_hanging_upstream,
@@ -208,12 +214,14 @@ def gateway(one_gateway: Callable[..., Gateway]) -> Iterator[Gateway]:
             kind: f"[{first.address}]\n    {kind}: {{failures: 1, open: 100ms, trial_timeout: 1h}}" for kind in BREAKERS
         },
     }
+    timed = [each.__name__ for each in (*WAITING_FOR_THE_DEADLINE, *UPSTREAM_FAULTS)]
     yield one_gateway(
-        "timeouts: {total: 600ms}\nupstreams:\n"
+        "upstreams:\n"
         + "".join(f"  {name}:\n    targets: {rest}\n" for name, rest in upstreams.items())
         + "routes:\n  - {path: /mirrored, upstream: plain, mirror: shadow}\n"
         + "".join(
-            f"  - {{path: /{name}, upstream: {name}{', timeouts: {total: 0}' if name in BREAKERS else ''}}}\n"
+            f"  - {{path: /untimed/{name}, upstream: {name}}}\n"
+            f"  - {{path: /{name}, upstream: {name}, timeouts: {{total: {'600ms' if name in timed else 0}}}}}\n"
             for name in upstreams
         )
     )
@@ -234,7 +242,7 @@ def test_client_fault_does_not_count_against_the_upstream(gateway: Gateway, misb
     assert state["breaker"] == "closed" and state["adaptive"]["limit"] >= 100
     assert [(target["breaker"], target["health"]) for target in state["targets"]] == [("closed", "up")] * 2
     assert metrics[f'upstream_denied_total{{upstream="{name}"}}'] == metrics["upstream_retries_total"] == 0
-    assert gateway.ask(get(f"/{name}/ok")).status == 200
+    assert gateway.ask(get(f"/untimed/{name}/ok")).status == 200
 
 
 @pytest.mark.parametrize("send", UPSTREAM_FAULTS, ids=lambda behaviour: behaviour.__name__)

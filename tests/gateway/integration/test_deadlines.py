@@ -1,6 +1,7 @@
 """Slow clients, slow targets, dead targets: who is waited for, how long, and who is asked instead.
 
-One gateway with short deadlines; each group of tests has upstreams of its own, so that none disturbs another's pool.
+Only tests that wait for a deadline use the gateway with short ones, so that no other test has to race against them.
+Each group of tests has upstreams of its own, so that none disturbs another's pool.
 """
 
 import collections
@@ -15,15 +16,18 @@ import pytest
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import EndOfStream, Wire, answer, get
 from tests.support.ports import free_ports
+from tests.support.processes import stopped_children
 from tests.support.upstream import ANSWER, RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
-HEADER, IDLE, BODY, WRITE, CONNECT, FIRST, BETWEEN, TOTAL = 0.4, 0.6, 0.4, 0.6, 0.4, 0.5, 0.5, 0.8
+HEADER, IDLE, BODY, WRITE, CONNECT, FIRST, BETWEEN, POOLED = 0.2, 0.3, 0.8, 0.3, 0.2, 0.2, 0.2, 0.2
+TOTAL = PAUSE = 0.8  # Like BODY, these must not expire when the test is descheduled for half a second.
+SHORT_TIMEOUTS = f"""
+timeouts: {{header: {HEADER}, idle: {IDLE}, body: {BODY}, write: {WRITE}, connect: {CONNECT}, first_byte: {FIRST},
+  between_bytes: {BETWEEN}, upstream_idle: {POOLED}}}"""
 
 SETTINGS = """
 access_log: "-"
-timeouts: {{header: 400ms, idle: 600ms, body: 400ms, write: 600ms, connect: 400ms, first_byte: 500ms, between_bytes: 500ms,
-  upstream_idle: 500ms}}
 upstreams:
   one: {{targets: ['{one}'], keepalive: 0}}
   pool: {{targets: ['{pool}']}}
@@ -37,19 +41,23 @@ upstreams:
   hashed: {{targets: ['{a}', '{b}', '{c}'], balance: consistent_hash, hash_on: 'header:X-User'}}
   least: {{targets: ['{left}', '{right}'], balance: least_connections, keepalive: 0}}
 routes:
-  - {{path: /one/total, upstream: one, timeouts: {{total: 800ms, first_byte: 5s, between_bytes: 5s}}}}
+  - {{path: /one/total, upstream: one, timeouts: {{total: {total}, first_byte: 1m, between_bytes: 1m}}}}
+  - {{path: /one/slow, upstream: one, timeouts: {{first_byte: {pause}, between_bytes: {pause}}}}}
+  - {{path: /one/deaf, upstream: one, timeouts: {{first_byte: 200ms, between_bytes: 200ms}}}}
+  - {{path: /one/mute, upstream: one}}
+  - {{path: /one/pause, upstream: one, timeouts: {{first_byte: 1m}}}}
   - {{path: /left-right/never, upstream: left-right, retries: false}}
-  - {{path: /one, upstream: one}}
-  - {{path: /pool, upstream: pool, timeouts: {{first_byte: 5s}}}}
+  - {{path: /one, upstream: one, timeouts: {{first_byte: 1m, between_bytes: 1m}}}}
+  - {{path: /pool, upstream: pool, timeouts: {{first_byte: 1m, between_bytes: 1m}}}}
   - {{path: /dead, upstream: dead}}
   - {{path: /hole, upstream: hole}}
-  - {{path: /some-dead, upstream: some-dead}}
-  - {{path: /some-hole, upstream: some-hole}}
+  - {{path: /some-dead, upstream: some-dead, timeouts: {{first_byte: 1m, between_bytes: 1m}}}}
+  - {{path: /some-hole, upstream: some-hole, timeouts: {{first_byte: 1m, between_bytes: 1m}}}}
   - {{path: /left-right, upstream: left-right}}
-  - {{path: /narrow, upstream: narrow, timeouts: {{first_byte: 5s}}}}
-  - {{path: /weighted, upstream: weighted}}
+  - {{path: /narrow, upstream: narrow, timeouts: {{first_byte: 1m, between_bytes: 1m}}}}
+  - {{path: /weighted, upstream: weighted, timeouts: {{first_byte: 1m, between_bytes: 1m}}}}
   - {{path: /hashed, upstream: hashed}}
-  - {{path: /least, upstream: least, timeouts: {{first_byte: 5s}}}}
+  - {{path: /least, upstream: least}}
 """
 
 POST = "POST {} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n"
@@ -91,9 +99,34 @@ def full_backlog(targets: dict[str, RawUpstream]) -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def gateway(one_gateway: Callable[..., Gateway], targets: dict[str, RawUpstream], full_backlog: None) -> Gateway:
+def settings(targets: dict[str, RawUpstream], full_backlog: None) -> str:
     addresses = {name: upstream.address for name, upstream in targets.items()}
-    return one_gateway(SETTINGS.format(dead=free_ports(1)[0], **addresses))
+    return SETTINGS.format(dead=free_ports(1)[0], total=TOTAL, pause=PAUSE, **addresses)
+
+
+@pytest.fixture(scope="module")
+def gateway(one_gateway: Callable[..., Gateway], settings: str) -> Gateway:
+    return one_gateway("timeouts: {connect: 1m}" + settings)
+
+
+@pytest.fixture(scope="module")
+def hasty(one_gateway: Callable[..., Gateway], settings: str) -> Gateway:
+    return one_gateway(SHORT_TIMEOUTS + settings)
+
+
+def connect_and_send(gateway: Gateway, data: bytes, receive_buffer: int = 0) -> Wire:
+    """Open a connection whose first bytes arrive before the gateway can start its header timeout."""
+    with stopped_children(gateway.process.pid):
+        client = gateway.connect(receive_buffer=receive_buffer)
+        client.send(data)
+    return client
+
+
+def trickle(wire: Wire) -> None:
+    """Send 20 bytes in one second, which is longer than BODY and PAUSE."""
+    for _ in range(20):
+        time.sleep(0.05)
+        wire.send(b"x")
 
 
 @pytest.fixture
@@ -115,24 +148,21 @@ def taking(at_least: float, at_most: float = 3.0) -> Iterator[None]:
 # --- clients ---
 
 
-def test_silent_client_is_closed_without_a_word(gateway: Gateway) -> None:
-    with taking(HEADER), gateway.connect() as client:
+def test_silent_client_is_closed_without_a_word(hasty: Gateway) -> None:
+    with taking(HEADER), hasty.connect() as client:
         assert client.ended()
 
 
-def test_idle_client_is_closed(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
-    with taking(IDLE):
-        client.send(get("/weighted"))
+def test_idle_client_is_closed(hasty: Gateway) -> None:
+    with taking(IDLE), connect_and_send(hasty, get("/weighted")) as client:
         client.read_response()
         assert client.ended()
 
 
 @pytest.mark.parametrize("drip", [False, True])
-def test_slow_header(gateway: Gateway, drip: bool) -> None:
-    gateway.access.clear()
-    with taking(HEADER), gateway.connect() as client:
+def test_slow_header(hasty: Gateway, drip: bool) -> None:
+    with taking(HEADER), connect_and_send(hasty, b"GET /one HTTP/1.1\r\nX: ") as client:
         stop = threading.Event()
-        client.send(b"GET /one HTTP/1.1\r\nX: ")
 
         def feed() -> None:
             with contextlib.suppress(OSError):
@@ -145,21 +175,21 @@ def test_slow_header(gateway: Gateway, drip: bool) -> None:
         stop.set()
         feeder.join(SECONDS)
     assert (got.status, got["connection"]) == (408, "close")
-    assert gateway.next_access()["error"] == "header_timeout"
+    while hasty.next_access().get("error") != "header_timeout":  # Skip the lines of earlier tests.
+        pass
 
 
 @pytest.mark.parametrize(
     "head", [post("/one/b", 100), b"POST /one/b HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab"]
 )
-def test_body_that_stops(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream], head: bytes) -> None:
-    with taking(BODY):
-        client.send(head)
+def test_body_that_stops(hasty: Gateway, targets: dict[str, RawUpstream], head: bytes) -> None:
+    with taking(BODY), connect_and_send(hasty, head) as client:
         got = client.read_response()
     with targets["one"].accept() as target:
         assert got.status == 408
         with pytest.raises(EndOfStream):
             target.read_request()
-    line = gateway.access_of("/one/b")
+    line = hasty.access_of("/one/b")
     assert (line["status"], line["error"]) == (408, "body_timeout")
 
 
@@ -191,68 +221,60 @@ def test_client_that_half_closes_behind_its_request_is_answered(client: Wire, ta
 
 
 def test_client_that_resets_ends_the_exchange(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
-    client.send(get("/one/total/reset"))
+    client.send(get("/one/reset"))
     with targets["one"].accept() as target:
         target.read_head()
         client.reset()
         assert target.ended()
-    line = gateway.access_of("/one/total/reset")
+    line = gateway.access_of("/one/reset")
     assert (line["status"], line["error"]) == (499, "client_closed")
 
 
-def test_client_that_never_reads(gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
-    gateway.access.clear()
+def test_client_that_never_reads(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
     long = answer(b"x" * 100_000_000)  # before the gateway waits for it
-    with gateway.connect(receive_buffer=4096) as client:
-        client.send(get("/one/unread"))
+    with connect_and_send(hasty, get("/one/unread"), receive_buffer=4096):
         target = targets["one"].accept()
         target.read_head()
         with taking(WRITE), contextlib.suppress(OSError):
             target.send(long)
         target.close()
-        line = gateway.access_of("/one/unread")
+        line = hasty.access_of("/one/unread")
         assert (line["status"], line["error"]) == (200, "write_timeout")
 
 
 # --- targets ---
 
 
-def test_first_byte(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
-    with taking(FIRST):
-        client.send(get("/one/mute"))
-        with targets["one"].accept() as target:
-            got = client.read_response()
-            assert target.read_request().start == "GET /one/mute HTTP/1.1"
-            assert target.ended()
+def test_first_byte(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
+    with taking(FIRST), connect_and_send(hasty, get("/one/mute")) as client, targets["one"].accept() as target:
+        got = client.read_response()
+        assert target.read_request().start == "GET /one/mute HTTP/1.1"
+        assert target.ended()
     assert got.status == 504
     assert got.problem["type"].endswith("answer-timeout")
     assert got["connection"] is None, "it is not the client's fault"
-    assert gateway.access_of("/one/mute")["error"] == "first_byte_timeout"
+    assert hasty.access_of("/one/mute")["error"] == "first_byte_timeout"
 
 
-def test_between_bytes(client: Wire, gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
-    client.send(get("/one/pause"))
-    with targets["one"].accept() as target:
+def test_between_bytes(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
+    with connect_and_send(hasty, get("/one/pause")) as client, targets["one"].accept() as target:
         target.read_request()
         with taking(BETWEEN):
             target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
             assert client.was_reset()
         assert target.ended()
     assert client.received.endswith(b"half")
-    line = gateway.access_of("/one/pause")
+    line = hasty.access_of("/one/pause")
     assert (line["status"], line["error"]) == (200, "answer_cut")
 
 
 def test_between_bytes_counts_pauses_only(client: Wire, targets: dict[str, RawUpstream]) -> None:
-    client.send(get("/one"))
-    pause = threading.Event()
+    client.send(get("/one/slow"))
     with targets["one"].accept() as target:
         target.read_request()
-        target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n")
-        for _ in range(6):
-            pause.wait(BETWEEN / 3)
-            target.send(b"x")
-        assert client.read_response().body == b"xxxxxx"
+        target.send(b"HTTP/1.1 200 OK\r\nContent-Length: 20\r\n\r\n")
+        trickle(target)
+        assert client.read_response().body == b"x" * 20
 
 
 @pytest.mark.parametrize("begun", [False, True])
@@ -276,7 +298,7 @@ def test_target_that_never_reads(client: Wire, gateway: Gateway, targets: dict[s
 
     def send() -> None:
         with contextlib.suppress(OSError):
-            for _ in range(size // 100_000):  # Allocating the whole body first can take longer than the body timeout.
+            for _ in range(size // 100_000):
                 client.send(b"x" * 100_000)
 
     sender = threading.Thread(target=send)
@@ -289,26 +311,21 @@ def test_target_that_never_reads(client: Wire, gateway: Gateway, targets: dict[s
     assert gateway.access_of("/one/deaf")["error"] == "send_timeout"
 
 
-def test_slow_upload_is_no_fault_of_the_target(client: Wire, targets: dict[str, RawUpstream]) -> None:
+def test_slow_upload_is_no_fault_of_the_target(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
     """Longer than first_byte and between_bytes, with a piece before the body's own deadline each time."""
-    client.send(post("/one", 8))
-    pause = threading.Event()
-    with targets["one"].accept() as target:
-        for _ in range(8):
-            pause.wait(BODY / 2)
-            client.send(b"x")
-        assert target.read_request().body == b"x" * 8
+    with connect_and_send(hasty, post("/one/slow", 20)) as client, targets["one"].accept() as target:
+        trickle(client)
+        assert target.read_request().body == b"x" * 20
         target.send(ANSWER)
         assert client.read_response().body == b"ok"
 
 
-def test_connect_timeout(client: Wire, gateway: Gateway) -> None:
-    with taking(CONNECT):
-        client.send(get("/hole"))
+def test_connect_timeout(hasty: Gateway) -> None:
+    with taking(CONNECT), connect_and_send(hasty, get("/hole")) as client:
         got = client.read_response()
     assert got.status == 504
     assert got.problem["type"].endswith("connect-timeout")
-    line = gateway.access_of("/hole")
+    line = hasty.access_of("/hole")
     assert line["error"] == "connect_timeout"
     assert line["upstream"].startswith("hole/127.0.0.1:")
 
@@ -327,20 +344,15 @@ def test_all_targets_down(client: Wire, gateway: Gateway) -> None:
 
 
 @pytest.mark.parametrize("path", ["/some-dead", "/some-hole"])
-def test_connect_failure_goes_on_to_the_next_target(
-    gateway: Gateway, targets: dict[str, RawUpstream], path: str
-) -> None:
+def test_connect_failure_goes_on_to_the_next_target(hasty: Gateway, targets: dict[str, RawUpstream], path: str) -> None:
     """Also for POST: nothing of it has been sent anywhere."""
-    gateway.access.clear()
     tries = []
     for _ in range(2):
-        with gateway.connect() as client:
-            client.send(post(path, 4) + b"body")
-            with targets["live"].accept() as target:
-                assert target.read_request().body == b"body"
-                target.send(ANSWER)
-                assert client.read_response().status == 200
-        tries.append(gateway.access_of(path).get("tries", 1))
+        with connect_and_send(hasty, post(path, 4) + b"body") as client, targets["live"].accept() as target:
+            assert target.read_request().body == b"body"
+            target.send(ANSWER)
+            assert client.read_response().status == 200
+        tries.append(hasty.access_of(path).get("tries", 1))
     assert sorted(tries) == [1, 2]
 
 
@@ -395,9 +407,12 @@ def test_stale_connection_is_an_error_where_repeating_is_not_safe(
     assert targets["pool"].nobody_came()
 
 
-def test_pooled_connection_is_closed_when_idle(client: Wire, targets: dict[str, RawUpstream]) -> None:
-    with taking(0.5):
-        assert pooled(client, targets["pool"]).ended()
+def test_pooled_connection_is_closed_when_idle(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
+    with taking(POOLED), connect_and_send(hasty, get("/pool")) as client, targets["pool"].accept() as target:
+        target.read_request()
+        target.send(ANSWER)
+        assert client.read_response().body == b"ok"
+        assert target.ended()
 
 
 def test_pooled_connection_closed_by_the_target_is_noticed(
@@ -489,14 +504,21 @@ def test_waiting_line(gateway: Gateway, targets: dict[str, RawUpstream]) -> None
         target.send(ANSWER)
         assert first.read_response().status == 200
         assert target.read_request().target == "/narrow/2", "the same connection serves who waited"
-        with taking(CONNECT):  # and who waits too long is told so
-            third.send(get("/narrow/4"))
-            assert third.read_response().status == 504
-        assert gateway.access_of("/narrow/4")["error"] == "connect_timeout"
         target.send(answer(b"ok", "Connection: close"))
         assert second.read_response().status == 200
         assert targets["narrow"].nobody_came()
         assert target.ended()
+
+
+def test_wait_for_a_connection_times_out(hasty: Gateway, targets: dict[str, RawUpstream]) -> None:
+    with connect_and_send(hasty, get("/narrow/1")) as first, targets["narrow"].accept() as target:
+        target.read_request()
+        with taking(CONNECT), connect_and_send(hasty, get("/narrow/2")) as second:
+            assert second.read_response().status == 504
+        assert hasty.access_of("/narrow/2")["error"] == "connect_timeout"
+        target.send(answer(b"ok", "Connection: close"))
+        assert first.read_response().status == 200
+        assert targets["narrow"].nobody_came()
 
 
 def test_who_waits_may_leave(gateway: Gateway, targets: dict[str, RawUpstream]) -> None:
