@@ -131,7 +131,7 @@ def test_each_job_is_sent_and_reported_once(client: Client, broker: Broker, n: i
 
 
 def test_time_ends_a_run(client: Client, broker: Broker) -> None:
-    put = client.load(at(broker), "push", c=2, s=0.2)
+    put = client.load(at(broker), "push", c=2, s=0.8)
     assert 0.1 < put["seconds"] < 10
     assert 0 < put["jobs"] <= len(broker.pushed)
 
@@ -147,13 +147,13 @@ def test_deliveries_are_timed_from_when_they_are_due(client: Client, broker: Bro
 def test_a_job_before_its_time_is_a_failure(client: Client, broker: Broker) -> None:
     broker.early = True
     with pytest.raises(RuntimeError, match="before its time"):
-        client.load(at(broker), "deliver", r=100, s=0.1, d=300)
+        client.load(at(broker), "deliver", r=100, s=0.1, d=10_000)
 
 
 def test_what_is_refused_is_no_figure(client: Client, broker: Broker) -> None:
     broker.refuses = True
     with pytest.raises(RuntimeError, match="-ERR not today"):
-        client.load(at(broker), "push", j=3, s=0.1)
+        client.load(at(broker), "push", j=3, s=20)
 
 
 def test_a_run_knows_its_costs(client: Client, broker: Broker) -> None:

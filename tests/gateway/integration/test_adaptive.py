@@ -106,8 +106,10 @@ def test_every_end_frees_a_place(gateway: Gateway, held: Held, end: str) -> None
         if end == "tunnel":
             wire.send(get("/high", "Connection: Upgrade", "Upgrade: websocket"))
             assert wire.read_response().status == 101
+        elif end == "timeout":
+            wire.send(get("/short"))
         else:
-            wire.send(get("/short" if end == "timeout" else "/high"))
+            wire.send(get("/high"))
             eventually(lambda: held.inside == 1)
         if end == "client":
             wire.reset()  # a FIN alone would be a client that has asked and goes on reading

@@ -147,7 +147,7 @@ def test_stopping_ends_parked_requests(hanging: Gateway) -> None:
 
 def test_a_token_expires_while_it_is_remembered(gateway: Gateway) -> None:
     before = settled(gateway)
-    expires = int(time.time()) + 2
+    expires = int(time.time() + 2.5)
     credential = bearer(made(exp=expires))
     seen = []
     sent = time.time()

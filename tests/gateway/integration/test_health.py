@@ -304,7 +304,9 @@ def test_slow_target_of_three(start_gateway: Start, targets: Any) -> None:
 
 def test_check_takes_a_target_out_before_a_client_sees_it(start_gateway: Start, targets: Any) -> None:
     good, bad = made = targets(2)
-    gateway = start_gateway(settings(made, CHECKS), workers=2)
+    # The timeout must not exceed the interval, and must outlast a pause of this process, which runs the targets.
+    checks = f"health_check: {{path: {CHECK_PATH}, interval: 700ms, timeout: 700ms, healthy: 1, unhealthy: 2}}"
+    gateway = start_gateway(settings(made, checks), workers=2)
     assert all(target_of(view, bad)["check"] == "healthy" for view in views(gateway).values()), "ready means looked at"
     bad.check, bad.status = "503 No", "500 No"
     everywhere(gateway, lambda view: target_of(view, bad)["check"] == "unhealthy", "both workers know")

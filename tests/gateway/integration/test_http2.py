@@ -1,5 +1,6 @@
 """HTTP/2 from clients: what they ask for and get, through a gateway with one worker and targets that speak HTTP/1.1."""
 
+import contextlib
 import hashlib
 import os
 import re
@@ -29,6 +30,7 @@ from tests.support.gateway.http2_frames import (
 )
 from tests.support.gateway.process import ASAN, Gateway
 from tests.support.http1 import Wire, answer, get
+from tests.support.processes import stopped_children
 from tests.support.upstream import RawUpstream
 from tests.support.waiting import SECONDS, eventually
 
@@ -422,25 +424,37 @@ def test_deadlines(start_gateway: Callable[..., Gateway], make_upstream: Any) ->
     upstream = make_upstream()
     timeouts = "timeouts: {header: 200ms, idle: 300ms, body: 200ms, write: 300ms}\n"
     gateway = start_gateway(f'access_log: "-"\n{timeouts}{ROUTES % upstream.address}')
-    with Client(gateway.connect()) as client:  # a head that never ends
-        client.answer(client.ask(request(method="TRACE")))
+
+    # The worker is stopped while each client connects and sends, so that no other deadline can expire in between.
+    with stopped_children(gateway.process.pid):  # a head that never ends
+        client = Client(gateway.connect())
+        client.ask(request(method="TRACE"))
         client.send(HEADERS, 0x1, client.new_stream(), client.block(request()))
-        assert client.farewell().code == 0xB
-        assert client.ended()
+    with client:  # Read raw bytes, because a SETTINGS acknowledgement inside the head would be a protocol error.
+        received = client.wire.read_rest()
+        assert re.search(rb"\x07\0{5}\0{3}[\x01\x03]\0{3}\x0b", received), "GOAWAY with ENHANCE_YOUR_CALM"
     with gateway.connect() as wire:  # a preface that never ends
         wire.send(PREFACE[:10])
         assert wire.ended()
-    with Client(gateway.connect()) as client:  # nothing to do; pings do not count
-        client.answer(client.ask(request(method="TRACE")))
-        client.send(0x6, 0, 0, bytes(8))
+    with stopped_children(gateway.process.pid):  # nothing to do; pings do not count
+        client = Client(gateway.connect())
+        stream = client.ask(request(method="TRACE"))
+    with client:
+        client.answer(stream)
+        with contextlib.suppress(ConnectionError):
+            client.send(0x6, 0, 0, bytes(8))
         assert client.farewell().code == NO_ERROR
         assert client.ended()
-    with Client(gateway.connect()) as client:  # a body that does not come
+    with stopped_children(gateway.process.pid):  # a body that does not come
+        client = Client(gateway.connect())
         stream = client.ask(request("/body", method="POST"), ends=False)
+    with client:
         assert client.answer(stream).status == 408
         upstream.accept().read_head()
-    with Client(gateway.connect(), opens=False, settings={INITIAL_WINDOW_SIZE: 10}) as client:  # an answer nobody takes
+    with stopped_children(gateway.process.pid):  # an answer nobody takes
+        client = Client(gateway.connect(), opens=False, settings={INITIAL_WINDOW_SIZE: 10})
         stream = client.ask(request("/stuck"))
+    with client:
         target = upstream.accept()
         target.read_request()
         target.send(answer(b"x" * 1000))

@@ -17,7 +17,8 @@ from tests.support.waiting import SECONDS, eventually
 
 def test_one_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     kv = KvProcess(tmp_path, "password: secret\nlimits: {memory: 10MB}\nwrite: memory\n")  # whatever the disk is like
-    command = ["kv", "bench", "--port", str(kv.port), "--clients", "8", "--keys", "100", "--seconds", "0.5"]
+    command = ["kv", "bench", "--port", str(kv.port), "--clients", "8", "--keys", "100"]
+    command += ["--warmup", "0.05", "--seconds", "0.95"]  # Longer than a pause of the process.
     password = tmp_path / "password"
     password.write_text("secret\n")
     try:

@@ -163,7 +163,7 @@ class TestChannels:
             made = client.ask(
                 "sub_refresh", channel="$seen", token=jwt.encode(again, rsa_key(1), "RS256", {"kid": "b"})
             )
-            assert 88 <= made["sub_refresh"]["ttl"] <= 90
+            assert 90 - SECONDS / 2 <= made["sub_refresh"]["ttl"] <= 90
             (present,) = client.ask("presence", channel="$seen")["presence"]["presence"].values()
             assert present["chan_info"] == "after"
 

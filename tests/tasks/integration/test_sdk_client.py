@@ -342,7 +342,7 @@ def test_a_broker_that_says_nothing(serve: Callable[..., Broker]) -> None:
         while wire.line():
             pass
 
-    with Client(serve(silent).url, timeout=0.2) as client, pytest.raises(Unavailable, match="no answer within"):
+    with Client(serve(silent).url, timeout=0.8) as client, pytest.raises(Unavailable, match="no answer within"):
         client.call("PUSH")
 
 
@@ -363,7 +363,7 @@ def test_something_else_listens(serve: Callable[..., Broker]) -> None:
         wire.sock.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
         wire.line()
 
-    with Client(serve(http).url, timeout=0.2) as client, pytest.raises(Unavailable, match="Protocol error"):
+    with Client(serve(http).url, timeout=0.8) as client, pytest.raises(Unavailable, match="Protocol error"):
         client.call("PUSH")
 
 

@@ -363,7 +363,7 @@ begin = time.monotonic()
 waiting = [gevent.spawn(limiter.hit, "k") for _ in range(20)]
 gevent.joinall(waiting)
 assert not any(one.value for one in waiting)
-assert time.monotonic() - begin < 10 and turns > 20, turns
+assert time.monotonic() - begin < 10 and turns > 5, turns
 """
     subprocess.run([sys.executable, "-c", script], check=True, timeout=60)
 

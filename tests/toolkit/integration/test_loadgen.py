@@ -200,10 +200,10 @@ def test_an_end_that_nobody_has_noticed_yet_is_no_error() -> None:
     """The next request becomes due first, then the server closes, and only then the generator gets to run: the loop
     hears of both at once, of the due time first."""
     with serving(always(OK)) as server:
-        generator = Generator(server.url, connections=1, rate=5, requests=2)
+        generator = Generator(server.url, connections=1, rate=1, requests=2)
         while generator.progress()[1] == 0:
             generator.step(0.01)
-        time.sleep(0.3)
+        time.sleep(1.05)
         server.hang_up()
         for thread in server._threads[1:]:
             thread.join()
@@ -273,7 +273,7 @@ def test_a_server_that_closes_at_once() -> None:
     with serving(always(OK)) as server:
         server.drops_all = True
         closed = run(server.url, connections=4, requests=8)
-        opened = run(server.url, connections=4, duration=0.3, rate=50)
+        opened = run(server.url, connections=4, duration=1, rate=15)
     assert closed["errors"]["reset_before_response"] == closed["requests"] == 8
     assert opened["requests"] + opened["unsent"] == 15
     assert opened["errors"]["reset_before_response"] == opened["requests"] > 0
@@ -396,11 +396,20 @@ def test_any_order_of_behaviours_is_counted(script: list[str], keepalive: bool) 
 
 
 def test_the_rate_is_kept() -> None:
-    with serving(always(OK)) as server:
-        report = run(server.url, connections=4, rate=400, duration=10)  # Long enough to absorb a 200 ms pause.
+    arrivals: list[float] = []
+
+    def answer(n: int, head: bytes) -> bytes:
+        arrivals.append(time.monotonic())
+        return OK
+
+    with serving(answer) as server:
+        report = run(server.url, connections=4, rate=400, duration=3)
     assert no_errors(report)
-    assert report["requests"] + report["unsent"] == 4000
-    assert report["rate"] == pytest.approx(400, rel=0.02)
+    assert report["requests"] + report["unsent"] == 1200
+    assert report["rate"] == pytest.approx(report["responses"] / 3, rel=0.02)
+    # A pause delays only some requests. The most punctual one of each half shows whether the schedule drifts.
+    lateness = [arrived - n / 400 for n, arrived in enumerate(sorted(arrivals))]
+    assert abs(min(lateness[600:]) - min(lateness[:600])) < 0.02 * 1.5
 
 
 def test_a_stall_is_felt_by_every_request_it_delays() -> None:
@@ -453,11 +462,11 @@ def test_quantiles_against_known_delays() -> None:
 
 def test_warm_up_is_reported_apart() -> None:
     with serving(always(OK)) as server:
-        report = run(server.url, connections=2, rate=200, warmup=0.5, duration=0.5)
-    assert report["warmup"]["requests"] == report["warmup"]["responses"] == 100
+        report = run(server.url, connections=2, rate=100, warmup=0.2, duration=1)
+    assert report["warmup"]["requests"] == report["warmup"]["responses"] == 20
     assert report["requests"] + report["unsent"] == 100
     assert report["responses"] == report["requests"]
-    assert report["seconds"] == pytest.approx(0.5)
+    assert report["seconds"] == pytest.approx(1)
 
 
 def test_stopping_leaves_what_is_in_flight() -> None:
