@@ -361,13 +361,13 @@ static void test_no_wake_is_lost(void)
     uint64_t until = fc_monotonic_ns() + (uint64_t)((soak ? atof(soak) : 0.3) * 1e9), sleeps = 0;
     char scrap[2];
     bool is_woken = true;
-    for (; is_woken && fc_monotonic_ns() < until; sleeps++) {
+    for (; is_woken && (fc_monotonic_ns() < until || sleeps <= 100); sleeps++) {
         struct pollfd p = {.fd = reader.fd, .events = POLLIN};
         fc_channels_awake(&reader);
         __atomic_store_n(seen, fc_channels_written(&reader), __ATOMIC_RELEASE);
         is_woken = poll(&p, 1, 5000) == 1 && recv(reader.fd, scrap, sizeof scrap, MSG_DONTWAIT) == 1;
     }
-    CHECK(is_woken && sleeps > 100);
+    CHECK(is_woken);
     step_kill(child);
     munmap(seen, 4096);
     fc_channels_leave(&reader);

@@ -155,11 +155,11 @@ static void one_deadline_moved_lazily(fc_loop *loop)
         fc_loop_run(loop, 1000, BUDGET);
     CHECK(fc_loop_now_ms(loop) >= now + 60);
     now = fc_loop_now_ms(loop);
-    fc_conn_deadline(&p.conn, now + 500);
+    fc_conn_deadline(&p.conn, now + 20000);
     fc_conn_deadline(&p.conn, now + 10); /* sooner */
     while (p.timeouts == 1)
         fc_loop_run(loop, 1000, BUDGET);
-    CHECK(fc_loop_now_ms(loop) < now + 400);
+    CHECK(fc_loop_now_ms(loop) < now + 10000);
     fc_conn_deadline(&p.conn, fc_loop_now_ms(loop) + 10);
     fc_conn_deadline(&p.conn, 0);
     fc_loop_run(loop, 30, BUDGET);

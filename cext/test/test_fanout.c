@@ -2,6 +2,7 @@
 #include <malloc.h>
 
 #include "fanout_test.h"
+#include "stall_free_clock.h"
 
 static process x;
 static uint32_t messages, overtaken, gaps, heard, texts;

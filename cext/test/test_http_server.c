@@ -9,6 +9,7 @@
 
 #include "check.h"
 #include "fc/http_server.h"
+#include "stall_free_clock.h"
 
 #define BUDGET (5 * FC_NS_PER_MS)
 #define BIG 10000

@@ -10,7 +10,7 @@
 #include "check.h"
 #include "fc/loop.h"
 
-#define BUDGET (10 * FC_NS_PER_MS)
+#define BUDGET (10 * FC_NS_PER_S) /* Never exhausted, even if the process is descheduled. */
 
 typedef struct watcher {
     fc_io io;
@@ -123,14 +123,12 @@ static void tasks_run_once_and_may_queue_themselves(void)
 }
 
 static unsigned timer_calls;
-static uint64_t timer_seen_ms;
 
 static void on_timer(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     timer_calls++;
-    timer_seen_ms = fc_loop_now_ms(loop);
-    CHECK(timer_seen_ms >= timer->at);
+    CHECK(fc_loop_now_ms(loop) >= timer->at);
 }
 
 static void timers_make_the_descriptor_readable(void)
@@ -139,17 +137,16 @@ static void timers_make_the_descriptor_readable(void)
     int outer = epoll_create1(EPOLL_CLOEXEC);
     struct epoll_event ev = {.events = EPOLLIN};
     CHECK(epoll_ctl(outer, EPOLL_CTL_ADD, fc_loop_fd(loop), &ev) == 0);
-    fc_timer late = {.fn = on_timer}, soon = {.fn = on_timer};
+    fc_timer distant = {.fn = on_timer}, late = {.fn = on_timer}, soon = {.fn = on_timer};
     uint64_t start = fc_loop_now_ms(loop);
-    fc_loop_timer(loop, &late, start + 60);
-    fc_loop_timer(loop, &soon, start + 20); /* nearer than what the kernel timer was set to */
+    fc_loop_timer(loop, &distant, start + 3600 * 1000);
     CHECK(epoll_wait(outer, &ev, 1, 0) == 0);
-    while (timer_calls == 0 && epoll_wait(outer, &ev, 1, 5000) == 1)
-        fc_loop_run(loop, 0, BUDGET);
-    CHECK(timer_calls == 1 && timer_seen_ms < start + 60);
-    while (timer_calls == 1 && epoll_wait(outer, &ev, 1, 5000) == 1)
+    fc_loop_timer(loop, &soon, start + 20); /* nearer than what the kernel timer was set to */
+    fc_loop_timer(loop, &late, start + 60); /* The kernel timer must be set again after `soon`. */
+    while (timer_calls < 2 && epoll_wait(outer, &ev, 1, 5000) != 0)
         fc_loop_run(loop, 0, BUDGET);
     CHECK(timer_calls == 2);
+    fc_loop_timer_cancel(loop, &distant);
     fc_loop_timer(loop, &soon, fc_loop_now_ms(loop) + 5);
     fc_loop_timer_cancel(loop, &soon);
     CHECK(fc_loop_run(loop, 30, BUDGET) <= 1 && timer_calls == 2); /* the kernel timer may still fire, for nobody */

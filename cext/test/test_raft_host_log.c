@@ -46,12 +46,15 @@ static void nothing_is_cut_too_early(void)
     fc_disk_sim_set(nodes[1].disk, &(fc_disk_sim_options){.seed = 1, .sync_stall_ms = 400});
     fc_wal_report before, after;
     fc_wal_get_report(j->wal, &before);
+    fc_wal_pos old_end = j->end;
     for (int i = 0; i < 3; i++) {
         j->cut_at_ms = 0;
         run_for(50);
     }
     fc_wal_get_report(j->wal, &after);
-    CHECK(fc_wal_durable(j->wal) < j->end && after.first == before.first); /* it is on its way */
+    CHECK(j->end > old_end);
+    /* The sync is still in progress, unless this thread was descheduled. Truncation must wait for it. */
+    CHECK(after.first == before.first || fc_wal_durable(j->wal) > old_end);
     stop(1, true);
     start(1);
     AWAIT(have_all(1, 40) && have_all(2, 1));

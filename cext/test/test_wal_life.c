@@ -346,7 +346,13 @@ static void test_stop_while_others_wait(void)
         CHECK(append(w, 10, false, &waiters[i].pos) == 0);
         pthread_create(&threads[i], NULL, wait_for, &waiters[i]);
     }
-    CHECK(fc_wal_wait_for(w, waiters[WAITERS - 1].pos, 1) == -ETIMEDOUT);
+    fc_wal_pos pos = 0;
+    int error = 0;
+    for (int i = 0; i < 20 && error == 0; i++) { /* Until a sync is in progress; the earlier ones may have finished. */
+        CHECK(append(w, 10, false, &pos) == 0);
+        error = fc_wal_wait_for(w, pos, 1);
+    }
+    CHECK(error == -ETIMEDOUT);
     pthread_t other;
     pthread_create(&other, NULL, stop_too, w);
     CHECK(fc_wal_stop(w) == 0);
@@ -357,7 +363,6 @@ static void test_stop_while_others_wait(void)
         pthread_join(threads[i], NULL);
         CHECK(waiters[i].answer == 0);
     }
-    fc_wal_pos pos = waiters[WAITERS - 1].pos;
     CHECK(append(w, 10, true, &pos) == FC_WAL_ECLOSED);
     CHECK(fc_wal_wait(w, pos) == 0 && fc_wal_wait(w, pos + 1) == -EINVAL);
     CHECK(fc_wal_stop(w) == 0);
