@@ -16,6 +16,7 @@ from tests.support.realtime.npm_clients import NpmClients
 from tests.support.realtime.process import ALLOWED, OPEN, RealtimeProcess
 from tests.support.waiting import SECONDS, eventually
 
+BRIEF = 1.6  # `exp` is rounded down to a whole second, so such a token is valid for at least 0.6 seconds.
 FUNCTIONS = ("greet", "refuse", "complain", "hang", "answer_nonsense")
 SETTINGS = f"""{OPEN}{TOKENS}\
 compress: 1
@@ -93,8 +94,8 @@ class TestNpm:
             refused(code, client.call, "rpc", name, {})
 
     def test_tokens_are_asked_for_again_before_they_are_over(self, backend: RealtimeProcess, npm: NpmClients) -> None:
-        lives = itertools.chain([-5, 1, 1], itertools.repeat(600))  # the first one has expired, and is said to have
-        channel_lives = itertools.chain([1], itertools.repeat(600))
+        lives = itertools.chain([-5, BRIEF, BRIEF], itertools.repeat(600))  # the first one has expired
+        channel_lives = itertools.chain([BRIEF], itertools.repeat(600))
         asked: list[str] = []
 
         def for_client(context: Any) -> str:
@@ -262,12 +263,12 @@ class TestPython:
     def test_it_does_everything(self, backend: RealtimeProcess) -> None:
         async def everything() -> None:
             client_told, told = Told(), Told()
-            lives = itertools.chain([1], itertools.repeat(600))
+            lives = itertools.chain([BRIEF], itertools.repeat(600))
             refreshed = asyncio.Event()
 
             async def get_token() -> str:
                 seconds = next(lives)
-                if seconds > 1:
+                if seconds > BRIEF:
                     refreshed.set()
                 return signed(seconds, sub="eve", subs={"kept:python": {}})
 

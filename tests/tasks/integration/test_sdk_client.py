@@ -236,7 +236,9 @@ first = gevent.spawn(impatient)      # reads for all when it is interrupted
 gevent.sleep(0)
 behind = [gevent.spawn(lambda n=n: heard.append(client.call("ECHO", b"%d" % n))) for n in range(3, 6)]
 second = gevent.spawn(impatient)     # waits behind others
-gevent.joinall([first, second, *others, *behind], timeout=20)
+gevent.joinall([first, second], timeout=20)
+assert client.call("ECHO", b"release") == b"ECHO release"
+gevent.joinall([*others, *behind], timeout=20)
 assert (first.value, second.value) == ("timeout", "timeout")
 assert sorted(heard) == [b"ECHO %d" % n for n in range(6)], heard
 assert client.call("ECHO", b"last") == b"ECHO last"
@@ -252,10 +254,12 @@ def test_a_caller_that_gives_up_does_not_disturb_others(serve: Callable[..., Bro
     def slow(wire: Wire) -> None:
         connections.append(wire)
         wire.greet()
+        replies = b""
         while line := wire.line():
-            if line.startswith(b"SLOW"):
-                time.sleep(0.2)  # longer than the client is willing to wait
-            wire.sock.sendall(b"$%d\r\n%b\r\n" % (len(line), line))
+            replies += b"$%d\r\n%b\r\n" % (len(line), line)
+            if b"SLOW" not in replies or line == b"ECHO release":  # Hold the replies until the callers have given up.
+                wire.sock.sendall(replies)
+                replies = b""
 
     assert program(INTERRUPTED, serve(slow).url) == "ok"
     assert len(connections) == 1
