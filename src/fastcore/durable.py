@@ -6,11 +6,15 @@ until the disk has finished, so call them from a thread in a program that runs a
 
 import contextlib
 import errno
+import io
 import os
 import stat
 from collections.abc import Iterator
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
 
 __all__ = ["append_line", "create", "make_directory", "remove", "rename", "replacing", "sync", "write"]
 
@@ -74,7 +78,8 @@ def replacing(path: StrPath, mode: int = 0o600) -> Iterator[BinaryIO]:
         mode: The permissions of a file that does not exist yet, before the umask is applied.
 
     Raises:
-        OSError: The file is unchanged, unless only the final sync of its directory failed.
+        OSError: The file is unchanged, unless only the final sync of its directory failed. Errors about the new
+            file name `path`. Other exceptions in the block are passed on unchanged.
     """
     target = _follow_links(path)
     exists = target.exists()
@@ -82,16 +87,18 @@ def replacing(path: StrPath, mode: int = 0o600) -> Iterator[BinaryIO]:
         raise OSError(errno.EINVAL, "only a regular file can be replaced", str(target))
     with _temporary_file(target, 0o600 if exists else mode) as (temporary, file):
         if exists:
-            _copy_access_rights(target, file.fileno())
+            with _naming(target, temporary):
+                _copy_access_rights(target, file.fileno())
         yield file
-        file.flush()
-        os.fsync(file.fileno())
-        try:
-            temporary.replace(target)
-        except OSError as error:
-            if error.errno == errno.EBUSY:  # Overwriting it in place would not be atomic.
-                error.strerror = "a file that is a mount point cannot be replaced; mount its directory instead"
-            raise
+        with _naming(target, temporary):
+            file.flush()
+            os.fsync(file.fileno())
+            try:
+                temporary.replace(target)
+            except OSError as error:
+                if error.errno == errno.EBUSY:  # Overwriting it in place would not be atomic.
+                    error.strerror = "a file that is a mount point cannot be replaced; mount its directory instead"
+                raise
     sync(target.parent)
 
 
@@ -99,7 +106,7 @@ def create(path: StrPath, data: bytes, mode: int = 0o600) -> None:
     """Atomically create a file unless it exists. An existing file is kept and synced."""
     target = _follow_links(path)
     if not target.exists():
-        with _temporary_file(target, mode) as (temporary, file):
+        with _temporary_file(target, mode) as (temporary, file), _naming(target, temporary):
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
@@ -150,16 +157,36 @@ def _follow_links(path: StrPath) -> Path:
 
 
 @contextlib.contextmanager
-def _temporary_file(target: Path, mode: int) -> Iterator[tuple[Path, BinaryIO]]:
-    """Provide a hidden file beside `target`, and remove it afterwards. Errors about it name `target` instead."""
-    temporary = target.with_name(f".{target.name[:50]}.{os.urandom(6).hex()}.tmp")
+def _naming(target: Path, temporary: Path) -> Iterator[None]:
+    """Make errors about the temporary file name `target` instead."""
     try:
-        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-            yield temporary, file
+        yield
     except OSError as error:
         if error.errno is None or (isinstance(error.filename, str) and error.filename != str(temporary)):
             raise
         raise OSError(error.errno, error.strerror, str(target)) from None
+
+
+class _NewFile(io.FileIO):
+    """A temporary file whose write errors name its target."""
+
+    def __init__(self, target: Path, temporary: Path, mode: int):
+        self._paths = target, temporary
+        with _naming(target, temporary):
+            super().__init__(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "w")
+
+    def write(self, data: "ReadableBuffer", /) -> int:
+        with _naming(*self._paths):
+            return super().write(data)
+
+
+@contextlib.contextmanager
+def _temporary_file(target: Path, mode: int) -> Iterator[tuple[Path, BinaryIO]]:
+    """Provide a hidden file beside `target`, and remove it afterwards."""
+    temporary = target.with_name(f".{target.name[:50]}.{os.urandom(6).hex()}.tmp")
+    try:
+        with io.BufferedWriter(_NewFile(target, temporary, mode)) as file:
+            yield temporary, file
     finally:
         with contextlib.suppress(OSError):
             temporary.unlink()

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import resource
 import stat
 import struct
 import subprocess
@@ -74,6 +75,25 @@ def test_target_of_a_symlink_is_replaced(tmp_path: Path, synced: list[Path]) -> 
         durable.write(tmp_path / "link", data)
         assert (tmp_path / "link").is_symlink() and (tmp_path / "real/file").read_bytes() == data
         assert synced[-1] == tmp_path / "real"
+
+
+@pytest.mark.parametrize("number", [errno.ECONNRESET, errno.EIO], ids=errno.errorcode.get)
+def test_error_of_the_data_source_does_not_name_the_target(tmp_path: Path, number: int) -> None:
+    error = OSError(number, os.strerror(number))
+    with pytest.raises(OSError) as raised, durable.replacing(tmp_path / "file"):
+        raise error
+    assert raised.value is error and error.filename is None and not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("size", [100, 1 << 20], ids=["buffered", "unbuffered"])
+def test_write_error_names_the_target(tmp_path: Path, size: int) -> None:
+    def write_beyond_the_limit() -> None:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (10, 10))
+        with pytest.raises(OSError) as raised:
+            durable.write(tmp_path / "file", bytes(size))
+        assert (raised.value.errno, raised.value.filename) == (errno.EFBIG, str(tmp_path / "file"))
+
+    assert forked(write_beyond_the_limit) == 0 and not list(tmp_path.iterdir())
 
 
 def test_special_file_is_not_replaced(tmp_path: Path) -> None:
