@@ -1,6 +1,7 @@
 """Requests that wait for a verdict, and the end of what is remembered."""
 
 import contextlib
+import json
 import os
 import signal
 import threading
@@ -248,3 +249,16 @@ def test_worker_accepts_no_credentials_until_it_can_read_the_revocations(
     (tmp_path / "saved").replace(file)
     eventually(lambda: gateway.get("/readyz")[0] == 200, "ready")
     assert [ask(gateway, "/token", each).status for each in (revoked, valid)] == [401, 200]
+
+
+@pytest.mark.full
+def test_more_saved_revocations_than_the_table_holds_are_enforced(
+    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
+) -> None:
+    file, times = tmp_path / "revoked", {"at": time.time(), "until": time.time() + 3600}
+    marks = [tag("jti", "main", str(number)).hex() for number in range(10_000)]
+    file.write_text("".join(json.dumps({"mark": mark, **times}) + "\n" for mark in marks))
+    gateway = start_gateway(settings(issuer, upstream, auth=f"revocations: {file}"), workers=2)
+    assert {ask(gateway, "/token", bearer(made(jti=str(number)))).status for number in range(0, 10_000, 250)} == {401}
+    assert ask(gateway, "/token", bearer(made(jti="valid"))).status == 200
+    assert revoke(gateway, jti="valid")[0] == 507

@@ -4,21 +4,25 @@ The engine's line is the test's: credentials go in by hand, and verdicts are rea
 """
 
 import hashlib
+import json
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import gevent
 import pytest
 
 from fastcore.metrics import Metrics
 from fastcore.proxy import REASONS
 from fastcore.shm import Region
+from fastcore_services.gateway import auth
 from fastcore_services.gateway.auth import AuthService
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.judges import KeysNeeded, subject_bytes
-from fastcore_services.gateway.revocations import tag
+from fastcore_services.gateway.revocations import tag, token_tag
 from fastcore_services.tokens.jws import Refused
+from tests.support.gateway.locked_table import LockedTable
 
 DIGEST = hashlib.sha256(b"key").hexdigest()
 TEXT = f"""
@@ -196,8 +200,19 @@ def test_tags_of_a_verdict_fit() -> None:
         subject_bytes("x" * 1000)
 
 
-def with_revocation_file(path: Path) -> AuthService:
-    return service(text=TEXT.replace("  memory: 1MB\n", f"  memory: 1MB\n  revocations: {path}\n"))[0]
+def with_revocation_file(path: Path, region: Region | None = None, text: str = TEXT) -> AuthService:
+    return service(region, text.replace("  memory: 1MB\n", f"  memory: 1MB\n  revocations: {path}\n"))[0]
+
+
+def save(path: Path, marks: list[bytes]) -> None:
+    now = time.time()
+    path.write_text("".join(json.dumps({"mark": mark.hex(), "at": now, "until": now + 600}) + "\n" for mark in marks))
+
+
+def verdict_on_key(worker: AuthService) -> str:
+    worker.authenticator = line = Line()  # type: ignore[assignment]
+    worker._judge(0, KEY, b"key")
+    return reason(line.settled[0][1])
 
 
 def test_second_revocation_of_a_subject_survives_a_restart(tmp_path: Path) -> None:
@@ -205,7 +220,7 @@ def test_second_revocation_of_a_subject_survives_a_restart(tmp_path: Path) -> No
     first.revoke(sub="alice", seconds=600)
     issued = time.time()
     first.revoke(sub="alice", seconds=6000)
-    restarted, mark = with_revocation_file(tmp_path / "revoked"), tag("sub", "p", "alice")
+    restarted, mark = with_revocation_file(tmp_path / "revoked"), tag("sub", "", "alice")
     assert restarted.revocations.covers([], mark, issued)
     assert restarted.revocations._table.find(mark).ttl > 600
 
@@ -215,4 +230,50 @@ def test_second_revocation_does_not_shorten_the_first(tmp_path: Path) -> None:
     first.revoke(sub="alice", seconds=6000)
     first.revoke(sub="alice", seconds=600)
     for each in (first, with_revocation_file(tmp_path / "revoked")):
-        assert each.revocations._table.find(tag("sub", "p", "alice")).ttl > 600
+        assert each.revocations._table.find(tag("sub", "", "alice")).ttl > 600
+
+
+@pytest.mark.parametrize("mark", [token_tag(b"key"), tag("sub", "p", "alice")], ids=["token", "sub"])
+def test_saved_revocations_that_do_not_fit_the_table_are_enforced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mark: bytes
+) -> None:
+    monkeypatch.setattr(auth, "MEMORY", 1 << 16)
+    save(tmp_path / "revoked", [*(tag("jti", "p", str(number)) for number in range(300)), mark])
+    region = Region()
+    assert verdict_on_key(service(region)[0]) == "ok"
+    for _ in range(2):
+        worker = with_revocation_file(tmp_path / "revoked", region)
+        assert worker.verified.get(KEY) is None and verdict_on_key(worker) == "revoked"
+
+
+def test_saved_revocation_is_enforced_although_the_table_has_an_older_one(tmp_path: Path) -> None:
+    region, mark = Region(), tag("sub", "p", "alice")
+    service(region)[0].revocations.add(mark, 600, now=1000.0)
+    save(tmp_path / "revoked", [mark])
+    assert with_revocation_file(tmp_path / "revoked", region).revocations.covers([], mark, 2000.0)
+
+
+def test_revocation_waits_for_the_lock_of_the_table() -> None:
+    worker, _ = service()
+    worker.revocations._table = table = LockedTable(worker.revocations._table)  # type: ignore[assignment]
+    gevent.spawn(table.unlock)
+    worker.revoke(token="key")
+    assert verdict_on_key(worker) == "revoked"
+
+
+def test_revocation_for_all_providers_survives_renaming_a_provider(tmp_path: Path) -> None:
+    with_revocation_file(tmp_path / "revoked").revoke(sub="alice")
+    renamed = TEXT.replace("    p:", "    q:").replace("providers: p", "providers: q")
+    assert verdict_on_key(with_revocation_file(tmp_path / "revoked", text=renamed)) == "revoked"
+
+
+def test_revocation_for_one_provider_does_not_affect_another() -> None:
+    region = Region()
+    service(region, TEXT.replace("    p:", "    q:").replace("providers: p", "providers: q"))[0].revoke(
+        sub="alice", provider="q"
+    )
+    assert verdict_on_key(service(region)[0]) == "ok"
+
+
+def test_credentials_are_refused_if_the_directory_of_the_revocation_file_is_missing(tmp_path: Path) -> None:
+    assert verdict_on_key(with_revocation_file(tmp_path / "unmounted/revoked")) == "unavailable"

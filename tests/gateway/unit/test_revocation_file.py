@@ -1,9 +1,12 @@
 """Revocations on disk: what comes back, what is over, and what a crash leaves."""
 
 import errno
+import fcntl
 import logging
 import os
+import threading
 from pathlib import Path
+from typing import Any, BinaryIO
 
 import pytest
 
@@ -12,7 +15,6 @@ from fastcore_services.gateway import revocation_file
 from fastcore_services.gateway.compiled import compile_text
 from fastcore_services.gateway.revocation_file import Line, RevocationFile
 from fastcore_services.settings import InvalidSettings
-from tests.support.forks import forked
 
 
 @pytest.fixture
@@ -61,14 +63,44 @@ def test_what_is_over_goes_once_it_is_much(path: Path, monkeypatch: pytest.Monke
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_many_processes(path: Path) -> None:
-    def add() -> None:
-        for number in range(50):
-            RevocationFile(str(path)).append(b"%d:%d" % (os.getpid(), number), 0, 9)
+def test_append_during_compaction_is_kept(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file, write, flock = RevocationFile(str(path)), durable.write, fcntl.flock
+    has_waited_or_finished = threading.Event()
 
-    for _ in range(3):
-        assert forked(add) == 0
-    assert len(RevocationFile(str(path)).load(0)) == 150
+    def observed_flock(lock: BinaryIO, operation: int) -> None:
+        try:
+            flock(lock, operation | fcntl.LOCK_NB)
+        except BlockingIOError:
+            has_waited_or_finished.set()
+            flock(lock, operation)
+
+    def append() -> None:
+        file.append(b"\x02", 0, 9)
+        has_waited_or_finished.set()
+
+    def write_after_append(*arguments: Any) -> None:
+        appender.start()
+        assert has_waited_or_finished.wait(60)
+        write(*arguments)
+
+    appender = threading.Thread(target=append)  # Like a process, it opens the lock file itself.
+    file.append(b"\x01", 0, 1)
+    monkeypatch.setattr(revocation_file, "OVER_MAX", 0)
+    monkeypatch.setattr(fcntl, "flock", observed_flock)
+    monkeypatch.setattr(durable, "write", write_after_append)
+    assert file.load(5) == []
+    appender.join()
+    assert file.load(0) == [Line("02", 0, 9)]
+
+
+def test_torn_line_does_not_prevent_compaction(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(revocation_file, "OVER_MAX", 0)
+    path.write_bytes(b"torn\xff")
+    file = RevocationFile(str(path))
+    for number, until in enumerate((1, 1, 9)):
+        file.append(bytes([number]), 0, until)
+    file.load(5)
+    assert file.load(0) == [Line("02", 0, 9)] and path.read_bytes().startswith(b"torn\xff\n")
 
 
 def test_revocations_are_loaded_when_the_file_cannot_be_compacted(
@@ -108,3 +140,13 @@ def test_settings_are_refused_if_the_file_exists_but_cannot_be_read(tmp_path: Pa
     (tmp_path / "revoked").mkdir()  # Unlike missing permissions, this also stops root.
     with pytest.raises(InvalidSettings, match=r"auth\.revocations: cannot read .*/revoked"):
         compile_text(text, None)
+
+
+@pytest.mark.parametrize("name", ["unmounted/revoked", "link"])
+def test_settings_are_refused_until_the_directory_exists(tmp_path: Path, name: str) -> None:
+    (tmp_path / "link").symlink_to("unmounted/revoked")
+    text = f"access_log: 'off'\nauth: {{revocations: {tmp_path / name}}}\n"
+    with pytest.raises(InvalidSettings, match=r"auth\.revocations: cannot read .*/unmounted: No such"):
+        compile_text(text, None)
+    (tmp_path / "unmounted").mkdir()
+    compile_text(text, None)

@@ -3,7 +3,9 @@
 import pytest
 
 from fastcore.sharedcache import SharedCache
+from fastcore_services.gateway import revocations
 from fastcore_services.gateway.revocations import Full, Revocations, tag, token_tag
+from tests.support.gateway.locked_table import LockedTable
 from tests.support.tokens import b64, private, token
 
 
@@ -66,3 +68,23 @@ def test_room_of_what_has_expired_is_used_again() -> None:
     for number in range(1000):
         revoked.add(tag("jti", "p", str(number)), 1e-6)
     assert len(revoked) < 256
+
+
+def test_revocation_can_be_extended_while_the_table_is_full() -> None:
+    revoked = made()
+    with pytest.raises(Full):
+        for number in range(1000):
+            revoked.add(b"%d" % number, 60, now=1000.0)
+    revoked.add(b"0", 60, now=2000.0)
+    assert revoked.covers([], b"0", 1500.0)
+
+
+def test_locked_table_is_an_error_and_keeps_the_earlier_revocation(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(revocations, "LOCK_SECONDS", 0.0)
+    revoked = made()
+    revoked.add(b"earlier", 60)
+    revoked._table = LockedTable(revoked._table)  # type: ignore[assignment]
+    for mark in (b"earlier", b"new"):
+        with pytest.raises(revocations.Busy):
+            revoked.add(mark, 60)
+    assert revoked.covers([b"earlier"], b"", None)

@@ -32,7 +32,7 @@ from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.introspection import Introspector
 from fastcore_services.gateway.judges import Judge, Keys, KeysNeeded, StaticKeys, judge_for
 from fastcore_services.gateway.revocation_file import RevocationFile
-from fastcore_services.gateway.revocations import MEMORY, Full, Revocations, tag, token_tag
+from fastcore_services.gateway.revocations import ALL_PROVIDERS, MEMORY, Revocations, tag, token_tag
 from fastcore_services.gateway.turns import Turns
 from fastcore_services.gateway.verdicts import Verdict, Verdicts
 from fastcore_services.named_files import said
@@ -52,7 +52,7 @@ TURN_SECONDS = 0.0005  # of judging, before other events of the worker have thei
 REVOKED_SECONDS = 86_400.0  # where the time a token expires is not known
 RETRY_SECONDS = 1.0  # Between attempts to read the revocation file.
 LONGEST_SECONDS = 366 * 86_400.0
-FORMAT = 1  # of what the tables hold; part of every fingerprint
+FORMAT = 2  # of what the tables hold; part of every fingerprint
 
 
 @dataclass(slots=True)
@@ -197,49 +197,42 @@ class AuthService:
     def revoke(
         self, *, token: str = "", jti: str = "", sub: str = "", provider: str = "", seconds: float | None = None
     ) -> float:
-        """Not accepted from now on, in all workers; returns until when that is kept (seconds since 1970). Exactly one
-        of token, jti, sub. Raises Full, KeyError for a provider there is none of, and OSError when it is in force but
-        could not be saved."""
+        """Revoke exactly one of `token`, `jti` and `sub` in all workers. Return the Unix time when that expires.
+
+        Raises:
+            KeyError: The provider does not exist.
+            Full, Busy: Nothing was revoked.
+            OSError: The revocation is enforced but could not be saved.
+        """
         now = time.time()
-        names = [provider] if provider else list(self._providers)
         if provider and provider not in self._providers:
             raise KeyError(provider)
         if token:
-            marks = [token_tag(token.encode())]
+            mark = token_tag(token.encode())
             seconds = seconds or self._time_left(token.encode(), now)
         else:
-            marks = [tag("jti" if jti else "sub", name, jti or sub) for name in names]
+            mark = tag("jti" if jti else "sub", provider or ALL_PROVIDERS, jti or sub)
         seconds = min(seconds or REVOKED_SECONDS, LONGEST_SECONDS)
-        for mark in marks:
-            self.revocations.add(mark, seconds, now)
-            self.verified.invalidate_tag(mark)
+        self.revocations.add(mark, seconds, now)
+        self.verified.invalidate_tag(mark)
         if self._file is not None:
-            for mark in marks:
-                in_thread(self._file.append, mark, now, now + seconds)
+            in_thread(self._file.append, mark, now, now + seconds)
         return now + seconds
 
     def _load_revocations(self) -> None:
-        """Add the saved revocations to the shared table. If they cannot be read, this worker accepts no credentials."""
+        """Enforce the saved revocations. If they cannot be read, this worker accepts no credentials."""
         if self._file is None:
             return
-        now = time.time()
         try:
-            lines = in_thread(self._file.load, now)
+            lines = in_thread(self._file.load, time.time())
         except OSError as error:
             problem = f"auth.revocations: {said(error)}; credentials are refused until the file can be read"
             if problem != self.revocations.problem:
                 log.error("%s", problem)
             self.revocations.problem = problem
             return
-        for line in lines:
-            mark = bytes.fromhex(line.mark)
-            if not self.revocations.has(mark):
-                try:
-                    self.revocations.add(mark, line.until - now, line.at)
-                except Full:
-                    log.error("auth.revocations: no room for all of them")
-                    break
-                self.verified.invalidate_tag(mark)
+        for mark in self.revocations.restore(lines):
+            self.verified.invalidate_tag(mark)
         self.revocations.problem = None
 
     def _retry_loading(self) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_model import Gateway, Route
+from fastcore_services.gateway.revocation_file import RevocationFile
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.yaml_source import Path
 
@@ -76,14 +77,11 @@ def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Com
 
 
 def _check_revocations(path: str) -> None:
-    """Refuse a revocation file that exists but is unreadable. Without it, revoked credentials would be accepted."""
+    """Refuse an unreadable revocation file or a missing directory. Revoked credentials would be accepted otherwise."""
     try:
-        with open(path, "rb") as file:  # noqa: PTH123  `Path` is a location in the settings here.
-            file.read(1)
-    except FileNotFoundError:
-        pass
+        RevocationFile(path).check()
     except OSError as error:
-        raise InvalidSettings(f"auth.revocations: cannot read {path}: {error.strerror}") from None
+        raise InvalidSettings(f"auth.revocations: cannot read {error.filename or path}: {error.strerror}") from None
 
 
 def _try_log(path: str) -> None:

@@ -6,7 +6,7 @@ from typing import Any, Protocol
 import falcon
 
 from fastcore_services.audit import details
-from fastcore_services.gateway.revocations import Full
+from fastcore_services.gateway.revocations import Busy, Full
 from fastcore_services.openapi import Endpoint
 from fastcore_services.units import parse_duration
 
@@ -32,7 +32,7 @@ class Revoker(Protocol):
 
     def revoke(self, what: dict[str, str], seconds: float | None) -> float | None:
         """what: one of token, jti, sub, and maybe provider. Until when it is kept, in seconds since 1970; None when no
-        provider is configured. Raises KeyError for an unknown provider, Full without room."""
+        provider is configured. Raises KeyError for an unknown provider, and Full or Busy if nothing was revoked."""
         ...
 
 
@@ -76,6 +76,8 @@ class AuthViews:
             raise falcon.HTTPBadRequest(description="no auth provider has this name") from None
         except Full:
             raise falcon.HTTPError(507, description="no room for a further revocation before others expire") from None
+        except Busy:
+            raise falcon.HTTPServiceUnavailable(description="not revoked: a worker is stalled; try again") from None
         except OSError as error:
             raise falcon.HTTPInternalServerError(
                 description=f"revoked until the next start, and not saved: {error.filename}: {error.strerror}"

@@ -37,7 +37,7 @@ class RevocationFile:
     def append(self, mark: bytes, at: float, until: float) -> None:
         """Append a revocation and sync it to disk."""
         with self._locked():
-            durable.append_line(self._path, json.dumps(asdict(Line(mark.hex(), at, until))).encode())
+            durable.append_line(self._path, _encode(Line(mark.hex(), at, until)))
 
     def load(self, now: float) -> list[Line]:
         """Return the unexpired revocations, one per mark, even if the disk is full or read-only.
@@ -47,42 +47,55 @@ class RevocationFile:
         try:
             with self._locked():
                 lines = self._read_lines()
-                found = list(self._readable(lines))
-                live = _unexpired(found, now)
-                if len(found) == len(lines) and len(found) - len(live) > max(OVER_MAX, len(live)):
-                    self._rewrite(live)
+                valid = dict(self._readable(lines))
+                live = _unexpired(valid.values(), now)
+                if len(valid) - len(live) > max(OVER_MAX, len(live)):
+                    invalid = [text for number, text in enumerate(lines, 1) if number not in valid]
+                    durable.write(self._path, b"".join(text + b"\n" for text in [*invalid, *map(_encode, live)]))
         except OSError as error:
-            live = _unexpired(self._readable(self._read_lines()), now)
+            live = _unexpired((line for _, line in self._readable(self._read_lines())), now)
             log.error("auth.revocations: %s; new revocations may not be saved", said(error))
         return live
 
-    def _read_lines(self) -> list[str]:
-        try:
-            return self._path.read_text(errors="replace").splitlines()
-        except FileNotFoundError:
-            return []
+    def check(self) -> None:
+        """Raise OSError if `load` could not read the file."""
+        self._read(1)
 
-    def _readable(self, lines: list[str]) -> Iterator[Line]:
+    def _read(self, size: int = -1) -> bytes:
+        try:
+            with self._path.open("rb") as file:
+                return file.read(size)
+        except FileNotFoundError:
+            target = self._path.resolve() if self._path.is_symlink() else self._path
+            target.parent.stat()  # A missing directory can be a volume that is not mounted.
+            return b""
+
+    def _read_lines(self) -> list[bytes]:
+        return self._read().splitlines()
+
+    def _readable(self, lines: list[bytes]) -> Iterator[tuple[int, Line]]:
+        """Yield the valid lines with their numbers, and log the others."""
         for number, text in enumerate(lines, 1):
             try:
-                line = Line(**json.loads(text))
+                line = Line(**json.loads(text.decode()))
                 bytes.fromhex(line.mark)
                 line.until - line.at
             except (ValueError, TypeError) as error:
                 log.error("%s:%d: no revocation: %s", self._path, number, error)
             else:
-                yield line
-
-    def _rewrite(self, lines: list[Line]) -> None:
-        durable.write(self._path, "".join(json.dumps(asdict(line)) + "\n" for line in lines).encode())
+                yield number, line
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        """Held on a file beside, because this one may be replaced."""
+        """Lock a separate file, because compaction replaces the revocation file."""
         # Not durable: a lock file.
         with self._path.with_name(f".{self._path.name}.lock").open("wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
+
+
+def _encode(line: Line) -> bytes:
+    return json.dumps(asdict(line)).encode()
 
 
 def _unexpired(lines: Iterable[Line], now: float) -> list[Line]:

@@ -1,25 +1,38 @@
-"""Credentials that are not accepted any more though they would be: in shared memory, for all workers, until their end.
+"""Revoked credentials, in a table that all workers share.
 
-A table of its own: strangers can fill the table of verdicts and push entries out, and here nothing may go before its
-time. So it never evicts; when it is full, a further revocation is refused and says so.
+The table is separate from the cache of verdicts, because clients can fill that cache and cause evictions. This table
+never evicts: when it is full, further revocations are refused.
 """
 
 import hashlib
+import logging
 import struct
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable
+
+import gevent
 
 from fastcore.sharedcache import SharedCache
+from fastcore_services.gateway.revocation_file import Line
+
+log = logging.getLogger("fastcore.gateway")
 
 MEMORY = 2 << 20  # 8,000 revocations
 ENTRY_BYTES = 256
 ROOM_LEFT = 4 * ENTRY_BYTES  # workers that add at the same time
+LOCK_SECONDS = 5.0  # How long to wait for a worker that was descheduled while it held the table's lock.
+POLL_SECONDS = 0.01
+ALL_PROVIDERS = ""  # In place of a provider's name in `tag`.
 
 _ISSUED = struct.Struct("<d")
 
 
 class Full(Exception):
     """No room for a further revocation before others expire."""
+
+
+class Busy(Exception):
+    """Another worker did not release the table's lock in time."""
 
 
 def tag(kind: str, provider: str, value: str | bytes) -> bytes:
@@ -32,43 +45,75 @@ def token_tag(credential: bytes) -> bytes:
     """The same for all providers: who revokes a token wants it gone. Of a JWT what is signed: from an ECDSA signature
     anybody can make another that is valid as well."""
     signed, _, _ = credential.rpartition(b".")
-    return tag("token", "", signed if credential.count(b".") == 2 else credential)
+    return tag("token", ALL_PROVIDERS, signed if credential.count(b".") == 2 else credential)
 
 
 class Revocations:
     def __init__(self, table: SharedCache):
         """The table has one shard: with more, one could be full before the others."""
         self._table = table
+        self._saved: dict[bytes, Line] = {}
         self.problem: str | None = None
         """Why this worker could not load the saved revocations. While it is set, the table may be incomplete."""
 
     def add(self, mark: bytes, seconds: float, now: float | None = None) -> None:
-        """Revoke `mark` for `seconds`, or for longer if an earlier revocation says so. Raises Full.
+        """Revoke `mark` for `seconds`, or for longer if an earlier revocation says so. Raises Full or Busy.
 
         Args:
             now: The wall-clock time of the revocation, which `covers` compares with the time a token was issued.
         """
+        now = time.time() if now is None else now
+        deadline = time.monotonic() + LOCK_SECONDS
+        while True:
+            if (earlier := self._table.find(mark)) is None:
+                self._require_room()
+                is_stored = self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
+            else:
+                now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
+                # `touch` goes first because a `set` that cannot get the lock removes the earlier entry.
+                is_stored = self._table.touch(mark, seconds) and self._table.set(mark, _ISSUED.pack(now), ttl=seconds)
+            if is_stored:
+                return
+            if time.monotonic() >= deadline:
+                raise Busy
+            gevent.sleep(POLL_SECONDS)
+
+    def restore(self, lines: Iterable[Line]) -> list[bytes]:
+        """Enforce saved revocations in this worker, even if they do not fit the table. Return the new marks."""
+        saved = {bytes.fromhex(line.mark): line for line in lines}
+        new = [mark for mark, line in saved.items() if not self.covers([], mark, line.at)]
+        self._saved = saved
+        try:
+            for mark in new:
+                if (seconds := saved[mark].until - time.time()) > 0:
+                    self.add(mark, seconds, saved[mark].at)
+        except Full:
+            log.warning("auth.revocations: all %d are enforced, but new ones are refused until some expire", len(saved))
+        except Busy:
+            pass  # Every worker reads the file itself.
+        return new
+
+    def covers(self, marks: Iterable[bytes], subject: bytes, issued: float | None) -> bool:
+        """Return whether one of the marks is revoked, or the subject was revoked after the token had been issued."""
+        if any(self._revoked_at(mark) is not None for mark in marks):
+            return True
+        revoked_at = self._revoked_at(subject)
+        return revoked_at is not None and (issued is None or issued <= revoked_at)
+
+    def _revoked_at(self, mark: bytes) -> float | None:
+        times: list[float] = []
+        if (value := self._table.get(mark)) is not None:
+            times += _ISSUED.unpack(value)
+        if (line := self._saved.get(mark)) is not None and line.until > time.time():
+            times.append(line.at)
+        return max(times, default=None)
+
+    def _require_room(self) -> None:
         stats = self._table.stats()
         if stats.bytes + ROOM_LEFT > stats.capacity:
             self._table.expire()
-            stats = self._table.stats()
-            if stats.bytes + ROOM_LEFT > stats.capacity:
+            if self._table.stats().bytes + ROOM_LEFT > stats.capacity:
                 raise Full
-        now = time.time() if now is None else now
-        if (earlier := self._table.find(mark)) is not None:
-            now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
-        self._table.set(mark, _ISSUED.pack(now), ttl=seconds)
-
-    def covers(self, marks: Iterator[bytes] | list[bytes], subject: bytes, issued: float | None) -> bool:
-        """Whether one of the marks is revoked, or the subject was after the token had been issued: who logs in again
-        after that is welcome."""
-        if any(self._table.get(mark) is not None for mark in marks):
-            return True
-        since = self._table.get(subject)
-        return since is not None and (issued is None or issued <= _ISSUED.unpack(since)[0])
-
-    def has(self, mark: bytes) -> bool:
-        return self._table.get(mark) is not None
 
     def __len__(self) -> int:
         return len(self._table)

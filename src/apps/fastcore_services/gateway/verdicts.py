@@ -12,7 +12,7 @@ from fastcore import proxy as engine
 from fastcore.sharedcache import SharedCache
 from fastcore_services.gateway.config_auth import Provider
 from fastcore_services.gateway.judges import Judge, Judgement, KeysNeeded, header_lines, subject_bytes
-from fastcore_services.gateway.revocations import Revocations, tag, token_tag
+from fastcore_services.gateway.revocations import ALL_PROVIDERS, Revocations, tag, token_tag
 from fastcore_services.tokens.jws import Refused
 
 
@@ -68,12 +68,12 @@ class Verdicts:
         fields = header_lines(provider.headers, found.claims)
         marks = [token_tag(presented)]
         if found.jti is not None:
-            marks.append(tag("jti", name, found.jti))
-        subject_mark = tag("sub", name, found.subject)
-        stamp = self.verified.stamp([*marks, subject_mark, *([tag("key", name, found.key)] if found.key else [])])
+            marks += [tag("jti", each, found.jti) for each in (name, ALL_PROVIDERS)]
+        subject_marks = [tag("sub", each, found.subject) for each in (name, ALL_PROVIDERS)]
+        stamp = self.verified.stamp([*marks, *subject_marks, *([tag("key", name, found.key)] if found.key else [])])
         if self.revocations.problem:
             raise Refused("unavailable")
-        if self.revocations.covers(marks, subject_mark, found.issued):
+        if any(self.revocations.covers(marks, each, found.issued) for each in subject_marks):
             raise Refused("revoked")
         packed = engine.pack_verdict(
             "ok",
