@@ -409,7 +409,8 @@ def test_the_rate_is_kept() -> None:
     assert report["rate"] == pytest.approx(report["responses"] / 3, rel=0.02)
     # A pause delays only some requests. The most punctual one of each half shows whether the schedule drifts.
     lateness = [arrived - n / 400 for n, arrived in enumerate(sorted(arrivals))]
-    assert abs(min(lateness[600:]) - min(lateness[:600])) < 0.02 * 1.5
+    half = len(lateness) // 2
+    assert abs(min(lateness[half:]) - min(lateness[:half])) < 0.02 * 1.5
 
 
 def test_a_stall_is_felt_by_every_request_it_delays() -> None:
