@@ -2,7 +2,6 @@
 
 import os
 import signal
-import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -158,20 +157,24 @@ def test_a_worker_comes_back_to_a_broker_that_was_started_anew(
 
 
 @pytest.mark.full
-def test_the_next_broker_takes_away_what_a_killed_one_has_left(tmp_path: Path) -> None:
+def test_socket_directory_can_have_a_long_path_and_is_removed_after_a_kill(
+    tmp_path: Path, connect: Callable[..., Client]
+) -> None:
     [port] = free_ports(1)
-    with tempfile.TemporaryDirectory() as folder:  # the path of a socket has to be short
-        broker = BrokerProcess(tmp_path / "jobs", f"grpc: 127.0.0.1:{port}\n", {"TMPDIR": folder})
-        try:
-            [left] = Path(folder).glob("fastcore-tasks-*")
-            broker.kill()
-            assert left.exists()
-            broker.start()
-            [there] = Path(folder).glob("fastcore-tasks-*")
-            assert there != left
-        finally:
-            broker.stop()
-        assert not there.exists()
+    (directory := tmp_path / ("long" * 30)).mkdir()
+    broker = BrokerProcess(tmp_path / "jobs", f"grpc: 127.0.0.1:{port}\n", {"TMPDIR": str(directory)})
+    try:
+        [left] = directory.glob("fastcore-tasks-*")
+        broker.kill()
+        assert left.exists()
+        broker.start()
+        [current] = directory.glob("fastcore-tasks-*")
+        assert current != left
+        client = connect(port)
+        eventually(lambda: not client.is_refused("Queue/Enqueue", job={"job_type": "t"}))
+    finally:
+        broker.stop()
+    assert not current.exists()
 
 
 @pytest.mark.full

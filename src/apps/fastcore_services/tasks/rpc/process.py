@@ -7,6 +7,7 @@ reconnect.
 
 import json
 import logging
+import os
 import shutil
 import socket
 from typing import Any
@@ -38,12 +39,15 @@ class GrpcProcess:
         """control: A server for the control plane that has no listener yet."""
         self._settings, self._metrics = settings, metrics
         self._folder = process_folder("fastcore-tasks-")
+        # TMPDIR can be longer than the 107 bytes of a socket's path, so both processes go through a descriptor.
+        self._folder_fd = os.open(self._folder, os.O_PATH)
+        short_path = f"/proc/self/fd/{self._folder_fd}"
         self.socket = socket.socket(socket.AF_UNIX)
         """Where the broker is to listen as well."""
-        self.socket.bind(f"{self._folder}/broker")
+        self.socket.bind(f"{short_path}/broker")
         self.socket.listen(BACKLOG)
         self._control, self._control_socket = control, socket.socket(socket.AF_UNIX)
-        self._control_socket.bind(f"{self._folder}/http")
+        self._control_socket.bind(f"{short_path}/http")
         self._control_socket.listen(BACKLOG)
         control.listen(self._control_socket, admin=True)
         self._process: Any = None
@@ -55,6 +59,7 @@ class GrpcProcess:
         self._control.stop()
         self._control_socket.close()
         self.socket.close()
+        os.close(self._folder_fd)
         shutil.rmtree(self._folder, ignore_errors=True)
         if self._process is not None:
             self._process.stdin.close()
@@ -78,7 +83,7 @@ class GrpcProcess:
         """One server, from its start to its end."""
         command = helper_command("fastcore_services.tasks.rpc")
         self._process = subprocess.Popen(
-            command, env=helper_environment(), stdin=subprocess.PIPE, stderr=subprocess.PIPE
+            command, env=helper_environment(), stdin=subprocess.PIPE, stderr=subprocess.PIPE, pass_fds=[self._folder_fd]
         )
         told = server_settings(self._settings, self.socket.getsockname(), self._control_socket.getsockname())
         self._process.stdin.write(json.dumps(told).encode() + b"\n")
