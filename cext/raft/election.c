@@ -86,6 +86,9 @@ static void on_prompt(fc_raft *r)
     if (heeds_leader(r) || r->o.election_ms <= vote_delay(r))
         return;
     uint64_t at = r->time + fc_hash_next(&r->chance) % vote_delay(r);
+    /* A candidate waits longer after each failed election, or it would never collect votes from slow disks. */
+    if (r->role == FC_RAFT_CANDIDATE)
+        at += (r->term - log_term(&r->log, log_last(&r->log)) - 1) * vote_delay(r);
     if (at < r->election_at)
         r->election_at = at;
 }
