@@ -42,9 +42,9 @@ class ServiceSettings(Generic[Model]):
         name = file or ("<text>" if text else "")
         loaded = load(self._model, self._prefix, text=text, file=name, environ=environment, flags=flags)
         if settings := loaded.settings:
-            for path, message in (*self._check_secrets(settings), *self._findings(settings, environment)):
-                loaded.problems.append(loaded.problem(path, message))
             loaded.settings = self._with_secrets(loaded, settings)
+            for path, message in (*self._check_secrets(settings), *self._findings(loaded.settings, environment)):
+                loaded.problems.append(loaded.problem(path, message))
         if loaded.problems:
             loaded.settings = None
         return loaded

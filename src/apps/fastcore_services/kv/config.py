@@ -27,6 +27,7 @@ SHARED_REQUEST_MAX = 32 << 20
 PEERS_MAX = 100
 SECRET_MIN = 16
 """Bytes. It is used on the network, where it can be tried without end."""
+SECRET_MAX = 511
 PEER_SECRETS = ("peer_secret", "peer_secret_alternate")
 
 
@@ -40,12 +41,6 @@ def _segment(size: int) -> int:
     if not 1 << 20 <= size <= 1 << 30:
         raise ValueError("write 1MB to 1GB")
     return size
-
-
-def _short(secret: SecretStr) -> SecretStr:
-    if len(secret.get_secret_value().encode()) > 511:
-        raise ValueError("at most 511 bytes")
-    return secret
 
 
 class Timeouts(Section):
@@ -145,7 +140,7 @@ class Kv(Section):
     lost.
     `memory`, only for a node that stands alone: at once, without a log; a crash loses what came after the last copy.
     Connections may choose by `CONSISTENCY WRITE`."""
-    password: Annotated[SecretStr, AfterValidator(_short)] | None = None
+    password: SecretStr | None = None
     """What clients must know; required when `listen` is reachable from other machines."""
     password_file: str | None = None
     """File that holds the password."""
@@ -172,11 +167,11 @@ class Kv(Section):
     """Address for the other nodes: TCP, and UDP for what they say of each other."""
     peer_announce: SocketAddress | None = None
     """Where other nodes find this one. By itself what `peers` has for it; with `join`, `peer_listen`."""
-    peer_secret: Annotated[SecretStr, AfterValidator(_short)] | None = None
+    peer_secret: SecretStr | None = None
     """What nodes must know to be one, at least 16 bytes; required with `peers` and `join`."""
     peer_secret_file: str | None = None
     """File that holds it."""
-    peer_secret_alternate: Annotated[SecretStr, AfterValidator(_short)] | None = None
+    peer_secret_alternate: SecretStr | None = None
     """A second secret that is accepted from other nodes, so that `peer_secret` can be changed one node at a time."""
     peer_secret_alternate_file: str | None = None
     """File that holds the alternate secret."""
@@ -227,6 +222,7 @@ def _findings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
             if not address.is_loopback:
                 message = f"{address} can be reached from other machines, so clients need password or password_file"
                 yield ("listen", number), message
+    yield from _check_secret_lengths(settings)
     yield from check_tls(settings.tls, ("tls",))
     yield from check_control_tls(settings.control_tls, settings.control)
     if settings.peer_tls is not None:
@@ -238,13 +234,22 @@ def _findings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
         yield ("data",), f"{settings.data} is no directory"
 
 
+def _check_secret_lengths(settings: Kv) -> Iterator[Finding]:
+    for name in ("password", *PEER_SECRETS):
+        if (secret := getattr(settings, name)) is None:
+            continue
+        path = (f"{name}_file" if getattr(settings, f"{name}_file") else name,)
+        length = len(secret.get_secret_value().encode())
+        if length > SECRET_MAX:
+            yield path, f"the secret must be at most {SECRET_MAX} bytes long, but has {length}"
+        elif length < SECRET_MIN and name in PEER_SECRETS and settings.is_clustered:
+            yield path, f"the secret must be at least {SECRET_MIN} bytes long, but has {length}"
+
+
 def _findings_of_cluster(settings: Kv) -> Iterator[Finding]:
     yield from _findings_of_peers(settings)
     if settings.peer_secret is None and settings.peer_secret_file is None:
         yield ("peers" if settings.peers else "join",), "nodes know each other by peer_secret: there is none"
-    for name in PEER_SECRETS:
-        if (secret := getattr(settings, name)) is not None and len(secret.get_secret_value().encode()) < SECRET_MIN:
-            yield (name,), f"at least {SECRET_MIN} bytes"
     if settings.write == "memory":
         yield ("write",), "a cluster answers a write when most nodes that keep it have it on their disks: use `flushed`"
     if settings.limits.request > SHARED_REQUEST_MAX:

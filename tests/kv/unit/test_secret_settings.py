@@ -1,0 +1,28 @@
+"""A secret has the same length limits whether it is written in the settings or in a file of its own."""
+
+from pathlib import Path
+
+import pytest
+
+from fastcore_services.kv.config import load_settings
+
+
+@pytest.mark.parametrize("suffix", ["", "_file"])
+@pytest.mark.parametrize(
+    ("name", "length", "message"),
+    [
+        ("peer_secret", 15, "must be at least 16 bytes long, but has 15"),
+        ("peer_secret_alternate", 15, "must be at least 16 bytes long, but has 15"),
+        ("peer_secret", 512, "must be at most 511 bytes long, but has 512"),
+        ("password", 512, "must be at most 511 bytes long, but has 512"),
+        ("peer_secret", 16, None),
+        ("password", 511, None),
+    ],
+)
+def test_length_is_checked(tmp_path: Path, name: str, suffix: str, length: int, message: str | None) -> None:
+    (file := tmp_path / "secret").write_text(secret := "s" * length)
+    text = f"node: 1\npeers: ['1=h:1']\n{name}{suffix}: {file if suffix else secret}\n"
+    if name != "peer_secret":
+        text += "peer_secret: a secret of all nodes\n"
+    problems = [str(problem) for problem in load_settings(text=text, environ={}).problems]
+    assert problems == ([f"<text>:3:1: {name}{suffix}: the secret {message}"] if message else [])
