@@ -211,7 +211,7 @@ def test_gateway_history_revocations_and_rotated_audit_log_survive(
     gateway.post("/tokens/revoke", {"provider": "login", "sub": "mallory"})
     cut_power(disk, gateway)
     assert json.loads(audit.read_text())["path"] == "/tokens/revoke"
-    assert json.loads((disk.path / "revoked").read_text())["mark"]
+    assert json.loads((disk.path / "revoked").read_text().splitlines()[0])["mark"]
     gateway.start()
     assert gateway.status() == 401
     gateway.post("/config/rollback", {"number": 1})

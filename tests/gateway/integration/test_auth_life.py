@@ -262,3 +262,28 @@ def test_more_saved_revocations_than_the_table_holds_are_enforced(
     assert {ask(gateway, "/token", bearer(made(jti=str(number)))).status for number in range(0, 10_000, 250)} == {401}
     assert ask(gateway, "/token", bearer(made(jti="valid"))).status == 200
     assert revoke(gateway, jti="valid")[0] == 507
+
+
+@pytest.mark.full
+def test_revocation_survives_a_restart_after_a_reload_sets_the_file(
+    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
+) -> None:
+    gateway = start_gateway(settings(issuer, upstream), workers=1)
+    assert revoke(gateway, jti="revoked")[0] == 200
+    text = settings(issuer, upstream, auth=f"revocations: {tmp_path / 'revoked'}")
+    gateway.write(text)
+    gateway.process.send_signal(signal.SIGHUP)
+    eventually(lambda: RevocationFile(str(tmp_path / "revoked")).load(time.time()), "the revocation is saved")
+    gateway.stop()
+    restarted = start_gateway(text, workers=1)
+    assert [ask(restarted, "/token", bearer(made(jti=each))).status for each in ("revoked", "valid")] == [401, 200]
+
+
+@pytest.mark.full
+def test_revocation_file_can_be_in_a_directory_that_the_gateway_creates(
+    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
+) -> None:
+    file = tmp_path / "state/revoked"
+    text = settings(issuer, upstream, auth=f"revocations: {file}")
+    gateway = start_gateway(f"{text}\nreload: {{directory: {tmp_path / 'state/history'}}}\n", workers=1)
+    assert revoke(gateway, jti="revoked")[0] == 200 and file.exists()

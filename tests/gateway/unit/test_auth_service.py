@@ -20,7 +20,7 @@ from fastcore_services.gateway import auth
 from fastcore_services.gateway.auth import AuthService
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.judges import KeysNeeded, subject_bytes
-from fastcore_services.gateway.revocations import tag, token_tag
+from fastcore_services.gateway.revocations import Full, tag, token_tag
 from fastcore_services.tokens.jws import Refused
 from tests.support.gateway.locked_table import LockedTable
 
@@ -277,3 +277,30 @@ def test_revocation_for_one_provider_does_not_affect_another() -> None:
 
 def test_credentials_are_refused_if_the_directory_of_the_revocation_file_is_missing(tmp_path: Path) -> None:
     assert verdict_on_key(with_revocation_file(tmp_path / "unmounted/revoked")) == "unavailable"
+
+
+@pytest.mark.parametrize("had_file", [False, True], ids=["set", "changed"])
+def test_earlier_revocations_are_copied_once_to_a_new_file(tmp_path: Path, had_file: bool) -> None:
+    region, file = Region(), tmp_path / "new"
+    first = with_revocation_file(tmp_path / "old", region) if had_file else service(region)[0]
+    first.revoke(sub="alice", seconds=600)
+    until = first.revoke(sub="alice", seconds=6000)
+    issued_later = time.time()
+    for _ in range(2):
+        with_revocation_file(file, region)
+    assert [json.loads(line)["until"] for line in file.read_text().splitlines()] == [pytest.approx(until, abs=60)]
+    restarted = with_revocation_file(file)
+    assert verdict_on_key(restarted) == "revoked"
+    assert not restarted.revocations.covers([], tag("sub", "", "alice"), issued_later)
+
+
+def test_every_revocation_of_a_full_table_is_copied_to_a_new_file(tmp_path: Path) -> None:
+    region, count = Region(), 0
+    first, _ = service(region)
+    with pytest.raises(Full):
+        while True:
+            first.revoke(jti=str(count))
+            count += 1
+    with_revocation_file(tmp_path / "new", region)
+    saved = {json.loads(line)["mark"] for line in (tmp_path / "new").read_text().splitlines()}
+    assert count >= 8000 and saved == {tag("jti", "", str(number)).hex() for number in range(count)}

@@ -10,7 +10,8 @@ from tests.support.tokens import b64, private, token
 
 
 def made(capacity: int = 1 << 16) -> Revocations:
-    return Revocations(SharedCache(capacity=capacity, shards=1, tag_slots=1))
+    index = SharedCache(capacity=revocations.INDEX_MEMORY, shards=1, tag_slots=1)
+    return Revocations(SharedCache(capacity=capacity, shards=1, tag_slots=1), index)
 
 
 def test_marks_are_of_one_kind_and_provider() -> None:

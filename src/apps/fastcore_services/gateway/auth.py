@@ -32,7 +32,7 @@ from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.introspection import Introspector
 from fastcore_services.gateway.judges import Judge, Keys, KeysNeeded, StaticKeys, judge_for
 from fastcore_services.gateway.revocation_file import RevocationFile
-from fastcore_services.gateway.revocations import ALL_PROVIDERS, MEMORY, Revocations, tag, token_tag
+from fastcore_services.gateway.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
 from fastcore_services.gateway.turns import Turns
 from fastcore_services.gateway.verdicts import Verdict, Verdicts
 from fastcore_services.named_files import said
@@ -82,7 +82,10 @@ class AuthService:
         memory = settings.auth.memory
         self.verified = _table(region, "gateway.auth.verified", memory)
         self.refused = _table(region, "gateway.auth.refused", max(memory // REFUSED_SHARE, 1 << 18), tag_slots=1)
-        self.revocations = Revocations(_table(region, "gateway.auth.revoked", MEMORY, tag_slots=1, shards=1))
+        self.revocations = Revocations(
+            _table(region, "gateway.auth.revoked", MEMORY, tag_slots=1, shards=1),
+            _table(region, "gateway.auth.revoked.index", INDEX_MEMORY, tag_slots=1, shards=1),
+        )
         self.verdicts = Verdicts(self.verified, self.refused, self.revocations)
         self._file = RevocationFile(settings.auth.revocations) if settings.auth.revocations else None
         self._load_revocations()
@@ -224,7 +227,7 @@ class AuthService:
         if self._file is None:
             return
         try:
-            lines = in_thread(self._file.load, time.time())
+            lines = in_thread(self._file.load, time.time(), self.revocations.in_table())
         except OSError as error:
             problem = f"auth.revocations: {said(error)}; credentials are refused until the file can be read"
             if problem != self.revocations.problem:

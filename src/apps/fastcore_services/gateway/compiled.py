@@ -10,6 +10,7 @@ import os
 import pickle
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from pathlib import Path as FilePath
 from typing import Any
 
 from fastcore_services.gateway.config import load_settings
@@ -67,7 +68,7 @@ def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Com
     assert loaded.settings is not None
     _try_log(loaded.settings.access_log.path)
     if loaded.settings.auth.revocations:
-        _check_revocations(loaded.settings.auth.revocations)
+        _check_revocations(loaded.settings.auth.revocations, loaded.settings.reload.directory)
     general = pickle.dumps(loaded.settings.model_copy(update={"routes": ()}), PROTOCOL)
     routes = tuple(pickle.dumps(route, PROTOCOL) for route in loaded.settings.routes)
     digest = hashlib.sha256(general)
@@ -76,11 +77,14 @@ def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Com
     return Compiled(text, general, routes, digest.hexdigest(), tuple(loaded.warnings))
 
 
-def _check_revocations(path: str) -> None:
+def _check_revocations(path: str, history: str | None) -> None:
     """Refuse an unreadable revocation file or a missing directory. Revoked credentials would be accepted otherwise."""
     try:
         RevocationFile(path).check()
     except OSError as error:
+        is_missing = isinstance(error, FileNotFoundError)
+        if is_missing and history and FilePath(history).resolve().is_relative_to(FilePath(error.filename).resolve()):
+            return  # The gateway creates `reload.directory` and its parents before any worker starts.
         raise InvalidSettings(f"auth.revocations: cannot read {error.filename or path}: {error.strerror}") from None
 
 

@@ -19,6 +19,7 @@ from fastcore_services.named_files import said
 log = logging.getLogger("fastcore.gateway")
 
 OVER_MAX = 1000  # lines whose time is over that may stand in the file
+EXPIRY_SLACK_SECONDS = 1.0  # The shared table uses another clock, so its expiry times differ slightly.
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,10 +40,13 @@ class RevocationFile:
         with self._locked():
             durable.append_line(self._path, _encode(Line(mark.hex(), at, until)))
 
-    def load(self, now: float) -> list[Line]:
+    def load(self, now: float, enforced: Iterable[Line] = ()) -> list[Line]:
         """Return the unexpired revocations, one per mark, even if the disk is full or read-only.
 
         An invalid line is logged and skipped, and stays in the file.
+
+        Args:
+            enforced: Revocations to append if the file lacks them, as it does when a reload has changed its path.
         """
         try:
             with self._locked():
@@ -52,6 +56,8 @@ class RevocationFile:
                 if len(valid) - len(live) > max(OVER_MAX, len(live)):
                     invalid = [text for number, text in enumerate(lines, 1) if number not in valid]
                     durable.write(self._path, b"".join(text + b"\n" for text in [*invalid, *map(_encode, live)]))
+                if missing := _not_covered(enforced, live):
+                    durable.append_line(self._path, b"\n".join(map(_encode, missing)))
         except OSError as error:
             live = _unexpired((line for _, line in self._readable(self._read_lines())), now)
             log.error("auth.revocations: %s; new revocations may not be saved", said(error))
@@ -96,6 +102,15 @@ class RevocationFile:
 
 def _encode(line: Line) -> bytes:
     return json.dumps(asdict(line)).encode()
+
+
+def _not_covered(lines: Iterable[Line], saved: list[Line]) -> list[Line]:
+    by_mark = {line.mark: line for line in saved}
+    return [
+        line
+        for line in lines
+        if (old := by_mark.get(line.mark)) is None or old.at < line.at or old.until + EXPIRY_SLACK_SECONDS < line.until
+    ]
 
 
 def _unexpired(lines: Iterable[Line], now: float) -> list[Line]:

@@ -8,6 +8,7 @@ import hashlib
 import logging
 import struct
 import time
+import zlib
 from collections.abc import Iterable
 
 import gevent
@@ -20,6 +21,8 @@ log = logging.getLogger("fastcore.gateway")
 MEMORY = 2 << 20  # 8,000 revocations
 ENTRY_BYTES = 256
 ROOM_LEFT = 4 * ENTRY_BYTES  # workers that add at the same time
+INDEX_SLOTS = 16_000  # About twice as many as revocations, so that a free one is found quickly.
+INDEX_MEMORY = 2 * MEMORY  # Holds all slots, so the index never evicts.
 LOCK_SECONDS = 5.0  # How long to wait for a worker that was descheduled while it held the table's lock.
 POLL_SECONDS = 0.01
 ALL_PROVIDERS = ""  # In place of a provider's name in `tag`.
@@ -49,9 +52,13 @@ def token_tag(credential: bytes) -> bytes:
 
 
 class Revocations:
-    def __init__(self, table: SharedCache):
-        """The table has one shard: with more, one could be full before the others."""
-        self._table = table
+    def __init__(self, table: SharedCache, index: SharedCache):
+        """Both caches must have one shard: with more, one could be full before the others.
+
+        Args:
+            index: Holds the table's marks in numbered slots, because a SharedCache cannot list its keys.
+        """
+        self._table, self._index = table, index
         self._saved: dict[bytes, Line] = {}
         self.problem: str | None = None
         """Why this worker could not load the saved revocations. While it is set, the table may be incomplete."""
@@ -67,16 +74,31 @@ class Revocations:
         while True:
             if (earlier := self._table.find(mark)) is None:
                 self._require_room()
-                is_stored = self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
+                is_stored = self._add_to_index(mark, seconds) and self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
             else:
                 now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
                 # `touch` goes first because a `set` that cannot get the lock removes the earlier entry.
-                is_stored = self._table.touch(mark, seconds) and self._table.set(mark, _ISSUED.pack(now), ttl=seconds)
+                is_stored = (
+                    self._add_to_index(mark, seconds)
+                    and self._table.touch(mark, seconds)
+                    and self._table.set(mark, _ISSUED.pack(now), ttl=seconds)
+                )
             if is_stored:
                 return
             if time.monotonic() >= deadline:
                 raise Busy
             gevent.sleep(POLL_SECONDS)
+
+    def in_table(self) -> list[Line]:
+        """Return the unexpired revocations in the shared table."""
+        if not len(self._table):
+            return []
+        marks = set(self._index.get_many(b"%d" % slot for slot in range(INDEX_SLOTS)).values())
+        return [
+            Line(mark.hex(), _ISSUED.unpack(entry.value)[0], time.time() + (entry.ttl or 0.0))
+            for mark in marks
+            if (entry := self._table.find(mark)) is not None
+        ]
 
     def restore(self, lines: Iterable[Line]) -> list[bytes]:
         """Enforce saved revocations in this worker, even if they do not fit the table. Return the new marks."""
@@ -107,6 +129,17 @@ class Revocations:
         if (line := self._saved.get(mark)) is not None and line.until > time.time():
             times.append(line.at)
         return max(times, default=None)
+
+    def _add_to_index(self, mark: bytes, seconds: float) -> bool:
+        """Return False if another worker holds the lock or took the slot first."""
+        first = zlib.crc32(mark)
+        for number in range(first, first + INDEX_SLOTS):
+            slot = b"%d" % (number % INDEX_SLOTS)
+            if (occupant := self._index.get(slot)) is None:
+                return self._index.add(slot, mark, ttl=seconds)
+            if occupant == mark:
+                return self._index.touch(slot, seconds)
+        raise Full
 
     def _require_room(self) -> None:
         stats = self._table.stats()
