@@ -85,9 +85,13 @@ def run(
 
 def _wait_for_signal(signals: Collection[int], seconds: float) -> int | None:
     """Return the signal that arrived, or None after `seconds`."""
-    received = signal.sigtimedwait(signals, seconds)
-    # CPython returns an uninitialized result if the time runs out during an interruption, such as Ctrl-Z.
-    return received.si_signo if received is not None and received.si_signo in signals else None
+    deadline = time.monotonic() + seconds
+    # With a timeout, CPython returns an uninitialized result if it expires during an interruption, such as Ctrl-Z.
+    while (received := signal.sigtimedwait(signals, 0)) is None:
+        if time.monotonic() >= deadline:
+            return None
+        time.sleep(POLL_SECONDS)
+    return received.si_signo
 
 
 def _start(child: Child, mask: Iterable[int]) -> None:
