@@ -257,10 +257,10 @@ def test_kv_data_and_backups_are_private(stack: contextlib.ExitStack, tmp_path: 
     stack.enter_context(redis.Redis(port=kv.port, password="CANARY-1")).set("key", "value")
     assert kv.admin("GET", "/slow")[0] == 401
     (password := tmp_path / "password").write_text("CANARY-1")
-    backup = ["backup", tmp_path / "backup", "--port", kv.port, "--password-file", password]
-    for arguments in (["status", "-c", kv.file], backup):
-        done = fastcore("kv", *arguments)
-        assert done.returncode == 0, done.stderr
+    # A node is ready once its keys are available, which can be before the metadata group has a leader.
+    eventually(lambda: fastcore("kv", "status", "-c", kv.file).returncode == 0, "a healthy cluster")
+    done = fastcore("kv", "backup", tmp_path / "backup", "--port", kv.port, "--password-file", password)
+    assert done.returncode == 0, done.stderr
     assert_no_canary(kv.admin("GET", "/config")[1] + "".join(kv.log))
     assert_private(tmp_path / "data")
     assert_private(tmp_path / "backup")
