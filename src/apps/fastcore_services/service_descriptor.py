@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic, Literal
 
+from fastcore_services.named_files import syncing_reads
 from fastcore_services.plan import Plan
 from fastcore_services.resource_limits import require_file_limit
 from fastcore_services.service_settings import Flags, Model
 from fastcore_services.settings import Loaded
-from fastcore_services.settings_file import sync_settings
 from fastcore_services.units import Address
 
 
@@ -49,8 +49,7 @@ class ServiceDescriptor(Generic[Model]):
         return f"FASTCORE_{self.name.upper()}_CONFIG"
 
     def plan(self, launch: Launch) -> Plan:
-        """Raise the limit on open files, sync the config file and call `make_plan`."""
+        """Raise the limit on open files, call `make_plan` and sync the files that it has read."""
         require_file_limit(self.name)
-        if launch.file:
-            sync_settings(launch.file)
-        return self.make_plan(launch)
+        with syncing_reads():
+            return self.make_plan(launch)

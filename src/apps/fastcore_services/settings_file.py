@@ -1,15 +1,12 @@
 """The files a service's settings are in: the file itself, and the one with the control plane's token."""
 
-import contextlib
 import errno
-import os
-from pathlib import Path
 from typing import Any
 
 from pydantic import SecretStr
 
-from fastcore import durable
 from fastcore_services.config_damage import EMPTY_FILE
+from fastcore_services.named_files import BYTES_MAX, read_prefix
 from fastcore_services.settings import Loaded
 from fastcore_services.yaml_source import Bounds
 
@@ -28,34 +25,19 @@ class FileError(Exception):
 def read_settings(file: str) -> str:
     """The text of a settings file. Raises FileError."""
     try:
-        with Path(file).open("rb") as stream:
-            # One byte over the bound is enough for the parser to say that the file is too large.
-            return stream.read(Bounds().file_bytes + 1).decode("utf-8")
+        # One byte over the bound is enough for the parser to say that the file is too large.
+        return read_prefix(file, Bounds().file_bytes + 1).decode("utf-8")
     except UnicodeDecodeError as error:
         raise FileError(file, OSError(errno.EILSEQ, f"not UTF-8 at byte {error.start}")) from None
     except OSError as error:
         raise FileError(file, error) from None
 
 
-def sync_settings(file: str) -> None:
-    """Sync a config file that is about to be applied, so that a power cut cannot bring back its previous version.
-
-    Editors and deployment tools rarely do this. Errors are ignored, because the file can be on read-only media.
-    """
-    with contextlib.suppress(OSError):
-        target = Path(os.path.realpath(file))
-        if target.is_file():
-            for path in dict.fromkeys((target, target.parent, Path(file).absolute().parent)):
-                if os.access(path, os.R_OK):
-                    durable.sync(path)
-
-
 def read_token(loaded: Loaded[Any], file: str, setting: str = "control_token_file") -> SecretStr | None:
     """What stands in the file that `setting` names, read once, so that nothing later needs it or its permissions. None:
     it cannot be used, which is among the problems then."""
     try:
-        with Path(file).open() as stream:
-            token = stream.read(LONGEST_TOKEN + 1).strip()
+        token = read_prefix(file, BYTES_MAX).decode().strip()
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "not text"
         loaded.problems.append(loaded.problem((setting,), f"{file}: {reason}"))

@@ -12,7 +12,7 @@ from fastcore.shm import Region
 from fastcore.tls import ServerContext
 from fastcore_services import background
 from fastcore_services.config_tls import Tls
-from fastcore_services.named_files import place_of, said
+from fastcore_services.named_files import place_of, said, syncing_reads
 from fastcore_services.threads import in_thread
 
 log = logging.getLogger("fastcore")
@@ -56,6 +56,7 @@ class TlsWatcher:
     def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
         """Do nothing. Subclasses override this to learn the arguments of each new context."""
 
+    @syncing_reads()
     def _read(self, settings: Tls) -> dict[str, Any]:
         secret = self._secret if settings.session_tickets else None
         return {**settings.context_settings(), "alpn": self._protocols, "ticket_secret": secret}

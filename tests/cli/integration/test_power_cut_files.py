@@ -201,6 +201,42 @@ def test_unsynced_edit_survives_once_the_gateway_has_applied_it(disk: PowerDisk,
 
 
 @ONLY_XFS
+@pytest.mark.parametrize("when", ["start", "put"])
+def test_unsynced_key_survives_once_the_gateway_has_loaded_it(
+    disk: PowerDisk, cleanup: contextlib.ExitStack, when: str
+) -> None:
+    gateway = start_gateway(disk, cleanup)
+    (disk.path / "secret").write_text(key := "the replacement for a key that leaked")
+    if when == "put":
+        gateway.protect_route()
+    else:
+        gateway.kill()
+        gateway.start()
+    cut_power(disk, gateway)
+    assert (disk.path / "secret").read_text() == key
+
+
+@ONLY_XFS
+def test_switched_directory_link_survives_once_a_service_has_followed_it(
+    disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    for name in ("releases/old", "releases/new", "links"):
+        (disk.path / name).mkdir(parents=True)
+    gateway = Gateway(tmp_path, "")
+    (disk.path / "releases/new/gateway.yaml").write_text(gateway.open_route)
+    (current := disk.path / "links/current").symlink_to("../releases/old")
+    gateway.file.unlink()
+    gateway.file.symlink_to(current / "gateway.yaml")
+    disk.sync()
+    current.unlink()
+    current.symlink_to("../releases/new")
+    gateway.start()
+    cleanup.callback(gateway.kill)
+    cut_power(disk, gateway)
+    assert current.readlink().name == "new"
+
+
+@ONLY_XFS
 def test_gateway_history_revocations_and_rotated_audit_log_survive(
     disk: PowerDisk, cleanup: contextlib.ExitStack
 ) -> None:

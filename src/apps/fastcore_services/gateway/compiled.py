@@ -16,6 +16,7 @@ from typing import Any
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_model import Gateway, Route
 from fastcore_services.gateway.revocation_file import RevocationFile
+from fastcore_services.named_files import syncing_reads
 from fastcore_services.settings import InvalidSettings
 from fastcore_services.yaml_source import Path
 
@@ -59,6 +60,7 @@ class Compiled:
         return self.general_settings().model_copy(update={"routes": tuple(routes)}), by_bytes
 
 
+@syncing_reads()
 def compile_text(text: str, file: str | None, flags: Flags | None = None) -> Compiled:
     """The settings in `text`, under the flags and this process's environment. file: what errors call it. Raises
     InvalidSettings, also where they cannot be followed on this machine."""

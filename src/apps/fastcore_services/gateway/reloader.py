@@ -35,10 +35,10 @@ from fastcore_services.gateway.data import PREFIX, DataPlane
 from fastcore_services.gateway.history import Entry, NeedsReloadError, Overtaken
 from fastcore_services.gateway.origin import Origin
 from fastcore_services.gateway.turns import Turns
-from fastcore_services.named_files import place_of
+from fastcore_services.named_files import place_of, sync_files
 from fastcore_services.plan import values_of, verify_unchanged
 from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError, read_settings, sync_settings
+from fastcore_services.settings_file import FileError, read_settings
 from fastcore_services.threads import in_thread
 
 log = logging.getLogger("fastcore.gateway")
@@ -317,7 +317,7 @@ class Reloader:
             if is_empty(text):  # An editor may have truncated the file; its next write triggers another reload.
                 log.error("settings refused, the running ones stay:\n%s: %s", file, EMPTY_CONFIG)
                 return
-            in_thread(sync_settings, str(file))
+            in_thread(sync_files, [str(file)])
             compiled = self._compiler.compile(text)
             if self._history.seen() == place:  # A HUP has made the master read the same file in the meantime.
                 return

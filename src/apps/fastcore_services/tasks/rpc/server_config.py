@@ -9,7 +9,7 @@ from pydantic import Field, SecretStr
 from fastcore.tasks.address import read_address
 from fastcore_services.config_base import Finding, Listed
 from fastcore_services.config_tls import ClientTlsOrTrue, check_client_tls
-from fastcore_services.named_files import said
+from fastcore_services.named_files import said, syncing_reads
 from fastcore_services.settings import InvalidSettings, load
 from fastcore_services.settings_file import read_settings, read_token
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
@@ -45,6 +45,7 @@ class ServerSettings(Grpc):
         return self.broker.get_secret_value() if self.broker else None
 
 
+@syncing_reads()
 def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]]) -> ServerSettings:
     """Raises InvalidSettings with every problem on a line of its own, or FileError."""
     text = read_settings(file) if file else ""

@@ -6,7 +6,7 @@ import grpc
 
 from fastcore.tls import ServerContext
 from fastcore_services.config_tls import Tls
-from fastcore_services.named_files import place_of, said
+from fastcore_services.named_files import place_of, said, syncing_reads
 
 log = logging.getLogger("fastcore.tasks.grpc")
 
@@ -18,6 +18,7 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
         OSError, ValueError: The files cannot be used.
     """
 
+    @syncing_reads()
     def read() -> "grpc.ServerCertificateConfiguration":
         arguments = tls.context_settings()
         ServerContext(**arguments)  # Rejects a half-finished renewal, such as a new certificate with the old key.
