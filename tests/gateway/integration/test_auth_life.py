@@ -287,3 +287,24 @@ def test_revocation_file_can_be_in_a_directory_that_the_gateway_creates(
     text = settings(issuer, upstream, auth=f"revocations: {file}")
     gateway = start_gateway(f"{text}\nreload: {{directory: {tmp_path / 'state/history'}}}\n", workers=1)
     assert revoke(gateway, jti="revoked")[0] == 200 and file.exists()
+
+
+@pytest.mark.full
+def test_revocations_are_copied_to_a_new_file_while_no_provider_is_configured(
+    start_gateway: Callable[..., Gateway], tmp_path: Path
+) -> None:
+    RevocationFile(str(tmp_path / "old")).append(tag("sub", "", "mallory"), time.time(), time.time() + 600)
+    gateway = start_gateway(f"auth: {{revocations: {tmp_path}/old}}\n", workers=1)
+    gateway.write(f"auth: {{revocations: {tmp_path}/new}}\n")
+    eventually(lambda: RevocationFile(str(tmp_path / "new")).load(time.time()), "the revocation is saved")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("watch", [True, False], ids=["watcher", "hup"])
+def test_reload_to_an_unwritable_revocation_file_is_refused(start_gateway: Callable[..., Gateway], watch: bool) -> None:
+    text = f"reload: {{watch: {json.dumps(watch)}}}\n"
+    gateway = start_gateway(text, workers=1)
+    gateway.write(text + "auth: {revocations: /proc/revoked}\n")  # Not even root can create a file there.
+    if not watch:
+        gateway.process.send_signal(signal.SIGHUP)
+    gateway.wait_log("auth.revocations: cannot write /proc/revoked")

@@ -90,6 +90,15 @@ def _check_revocations(path: str, history: str | None) -> None:
         raise InvalidSettings(f"auth.revocations: cannot read {error.filename or path}: {error.strerror}") from None
 
 
+def verify_revocations_move(old: Gateway, new: Gateway) -> None:
+    """Raise InvalidSettings if a reload names a new revocation file that cannot take the earlier revocations."""
+    if (path := new.auth.revocations) and path != old.auth.revocations:
+        try:
+            RevocationFile(path).check_writable()
+        except OSError as error:
+            raise InvalidSettings(f"auth.revocations: cannot write {path}: {error.strerror}") from None
+
+
 def _try_log(path: str) -> None:
     """An access log that cannot be opened is a refused start or reload; found by a worker, it would end the service."""
     if path in ("off", "-"):

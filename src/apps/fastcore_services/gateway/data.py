@@ -252,7 +252,7 @@ class DataPlane:
         limits = self._limits.followed(settings)
         if limits.shared:
             self._keep_quotas(settings)
-        if settings.auth.providers or self.auth:
+        if settings.auth.providers or settings.auth.revocations or self.auth:
             self._follow_auth(settings)
         members = self._upstreams.prepare(settings, turn)
         try:

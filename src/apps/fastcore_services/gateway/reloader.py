@@ -27,7 +27,7 @@ from fastcore.shm import RegionError
 from fastcore_services import background, listening
 from fastcore_services.config_damage import EMPTY_CONFIG, is_empty
 from fastcore_services.exits import CommandError
-from fastcore_services.gateway.compiled import Compiled
+from fastcore_services.gateway.compiled import Compiled, verify_revocations_move
 from fastcore_services.gateway.compiler import Compiler
 from fastcore_services.gateway.config_live import RESTART_ONLY, at_start_only
 from fastcore_services.gateway.config_model import Route
@@ -191,6 +191,7 @@ class Reloader:
         needs = at_start_only(old, new)
         if needs:
             verify_unchanged(values_of(old, RESTART_ONLY), values_of(new, RESTART_ONLY))
+            in_thread(verify_revocations_move, old, new)
             if not has_file:
                 raise NeedsReloadError(
                     f"new workers are needed for {', '.join(needs)}, and they read the settings file"

@@ -8,8 +8,9 @@ when most have expired, the file is replaced with a compacted copy.
 import fcntl
 import json
 import logging
+import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -66,6 +67,14 @@ class RevocationFile:
     def check(self) -> None:
         """Raise OSError if `load` could not read the file."""
         self._read(1)
+
+    def check_writable(self) -> None:
+        """Raise OSError if `append` would fail. This leaves no file behind, which might belong to the wrong user."""
+        with suppress(FileNotFoundError):
+            self._path.open("r+b").close()  # Not durable: nothing is written.
+        # Not durable: a probe for permissions and free space.
+        with tempfile.TemporaryFile(dir=self._path.parent, buffering=0) as probe:
+            probe.write(b"\n")
 
     def _read(self, size: int = -1) -> bytes:
         try:

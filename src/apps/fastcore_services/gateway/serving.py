@@ -8,7 +8,7 @@ from typing import Any
 
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit
-from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn
+from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn, verify_revocations_move
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_live import RESTART_ONLY
 from fastcore_services.gateway.config_model import Gateway
@@ -76,6 +76,9 @@ def plan(launch: Launch) -> Plan:
         if entry is None:
             entry = history.activate(compiled, source="start")
             history.drain(False)  # An earlier gateway with the same directory may have left the marker.
+        else:
+            with contextlib.suppress(KeyError):  # Another release wrote the entry.
+                verify_revocations_move(history.load(entry.number).general_settings(), settings)
     return Plan(
         gunicorn_options(settings, workers),
         functools.partial(GatewayApp, Origin(file, flags, history, entry, compiled, settings, known)),
