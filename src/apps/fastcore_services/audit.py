@@ -9,17 +9,24 @@ Requests that were refused stand there as well, with the status they got. What e
 
 import json
 import logging
-from collections.abc import Callable, Collection
+import os
+from collections.abc import Collection
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import falcon
+import gevent
+import gevent.lock
+import gevent.pool
 
 from fastcore import durable
+from fastcore_services.threads import in_thread
 
 log = logging.getLogger("fastcore.audit")
 
 READING = ("GET", "HEAD", "OPTIONS")
+WAIT_SECONDS = 5.0  # How long a response waits for its entry to be synced.
 
 
 def details(req: falcon.Request) -> dict[str, Any]:
@@ -31,21 +38,19 @@ def details(req: falcon.Request) -> dict[str, Any]:
 
 
 class AuditTrail:
-    """Falcon middleware, the outermost: it sees what others refuse.
+    """Falcon middleware that records changes. It must be the outermost, so that it also sees refused requests.
 
-    path: `-` for the log, `off`, or a file that is appended to; opened for each line, so that it may be rotated at any
-    time. in_thread: runs a function that may wait for a disk. but: templates of paths by which a service is used, not
-    run: what comes there is not told. A line that cannot be written is told in the log, loudly: the change has been
-    made by then.
+    An entry that cannot be written in time is logged as an error instead, because the change has already been made.
+
+    Args:
+        path: `-` for the process log, `off`, or a file. The file is opened for each entry, so it can be rotated.
+        but: The URI templates of data requests, which are not recorded.
     """
 
-    def __init__(
-        self,
-        path: str,
-        in_thread: Callable[..., Any] = lambda function, *args: function(*args),
-        but: Collection[str] = (),
-    ):
-        self._path, self._in_thread, self._but = path, in_thread, but
+    def __init__(self, path: str, but: Collection[str] = ()):
+        self._path, self._but = path, but
+        self._writing = gevent.lock.Semaphore()  # A hung disk must not occupy the whole thread pool.
+        self._overdue = gevent.pool.Group()
 
     def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
         if req.method in READING or self._path == "off" or req.uri_template in self._but:
@@ -61,8 +66,35 @@ class AuditTrail:
         line = json.dumps(entry, default=str)
         if self._path == "-":
             log.info("%s", line)
-            return
+        elif problem := self._write_with_deadline(line):
+            log.error("audit_log: %s: %s; the entry is logged here instead: %s", self._path, problem, line)
+
+    def _write_with_deadline(self, line: str) -> str | None:
+        """Return the reason if the line was not written. No write starts while another is overdue."""
+        if not self._overdue:
+            writer = gevent.spawn(self._write, line)
+            writer.join(WAIT_SECONDS)
+            if writer.ready():
+                return writer.get()
+            self._overdue.add(writer)
+        return f"a write has taken more than {WAIT_SECONDS:g} seconds"
+
+    def _write(self, line: str) -> str | None:
         try:
-            self._in_thread(durable.append_line, self._path, line.encode())
+            with self._writing:
+                in_thread(_append, Path(self._path), line.encode())
         except OSError as error:
-            log.error("%s: %s; this change is told here only: %s", self._path, error.strerror, line)
+            return error.strerror or str(error)
+        return None
+
+
+def _append(path: Path, line: bytes) -> None:
+    if path.is_file() or not path.exists():
+        durable.append_line(path, line)
+        return
+    fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)  # Not durable: a pipe or a device.
+    try:
+        if os.write(fd, line + b"\n") <= len(line):
+            raise OSError("the pipe is full")
+    finally:
+        os.close(fd)

@@ -82,7 +82,7 @@ def test_a_log_that_is_rotated_or_cannot_be_written(gateway: Gateway, audit: Pat
     audit.unlink()
     audit.mkdir()
     assert asked(gateway, "/drain", {"on": False}) == 200
-    gateway.wait_log("this change is told here only")
+    gateway.wait_log("the entry is logged here instead")
 
 
 def test_without_a_file_it_is_told_in_the_log(start_gateway: Callable[..., Gateway]) -> None:

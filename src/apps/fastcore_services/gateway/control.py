@@ -20,7 +20,6 @@ from fastcore_services.gateway.control_auth import AuthViews, Revoker
 from fastcore_services.gateway.control_cache import CacheViews, Store
 from fastcore_services.gateway.control_config import Configuration, ConfigViews
 from fastcore_services.openapi import Endpoint
-from fastcore_services.threads import in_thread
 
 RESET = {
     "type": "object",
@@ -90,7 +89,7 @@ def create_app(service: Service, configuration: Configuration) -> "falcon.App[An
         "fastcore gateway: control plane",
         Plane(service, configuration),
         _Control(service, configuration).endpoints,
-        outer=[AuditTrail(service.settings.audit_log, in_thread)],
+        outer=[AuditTrail(service.settings.audit_log)],
     )
 
 

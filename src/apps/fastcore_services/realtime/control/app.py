@@ -13,7 +13,6 @@ from fastcore_services.realtime.control.channels import ChannelViews
 from fastcore_services.realtime.control.clients import ClientViews
 from fastcore_services.realtime.figures import CHARTED
 from fastcore_services.statistics import statistics
-from fastcore_services.threads import in_thread
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.service import RealtimeService
@@ -38,7 +37,7 @@ def create_app(service: "RealtimeService") -> "falcon.App[Any, Any]":
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=_data_plane_auth(service.settings),
-        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, in_thread)],
+        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log)],
     )
 
 

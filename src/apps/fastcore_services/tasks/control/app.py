@@ -19,7 +19,6 @@ from fastcore_services.tasks.control.queues import QueueViews
 from fastcore_services.tasks.control.schedules import ScheduleViews
 from fastcore_services.tasks.control.statistics import StatisticsViews
 from fastcore_services.tasks.control.workers import WorkerViews
-from fastcore_services.threads import in_thread
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.service import TaskService
@@ -47,7 +46,7 @@ def create_app(service: "TaskService") -> "falcon.App[Any, Any]":
         [idempotency.protect(endpoint) for endpoint in endpoints],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=data_plane_auth(service.settings.password, service.settings.tls),
-        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, in_thread, but=PRODUCERS)],
+        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, but=PRODUCERS)],
     )
     app.resp_options.media_handlers[falcon.MEDIA_JSON] = falcon.media.JSONHandler(dumps=_serialize)
     return app
