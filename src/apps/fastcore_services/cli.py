@@ -4,6 +4,7 @@ import argparse
 import importlib
 import importlib.util
 import logging
+import os
 import signal
 import sys
 from collections.abc import Sequence
@@ -75,10 +76,22 @@ def _is_caused_by_partial_build(error: ImportError) -> bool:
     return (error.name or "").startswith("fastcore") and not importlib.util.find_spec("fastcore.reactor")
 
 
+def _open_missing_standard_streams() -> None:
+    """Open /dev/null for each closed standard stream, or log lines would go to the next file or socket opened."""
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            # Not durable: the null device. It gets the lowest free descriptor, which is the missing one.
+            stream = os.fdopen(os.open(os.devnull, os.O_RDWR), mode, errors="backslashreplace", closefd=False)
+            os.set_inheritable(stream.fileno(), True)
+            setattr(sys, name, stream)
+            setattr(sys, f"__{name}__", stream)
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command and return its exit status. Without `argv`, this is the entry point of the process."""
     if argv is None:
         run_under_init()
+        _open_missing_standard_streams()
         discard_signal(signal.SIGUSR1)  # Log rotation must not kill a command that is starting or has no log file.
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
     words = sys.argv[1:] if argv is None else argv

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from fastcore_services.exits import OK, UNAVAILABLE, CommandError
 from fastcore_services.units import Address
 
-STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP)
 POLL_SECONDS = 0.05
 LOOK_SECONDS = 1.0  # between looks at the children, should a death have been told to nobody
 

@@ -267,6 +267,28 @@ def test_the_settings_up_writes_are_valid(tmp_path: Path, tasks: Address | None)
     assert ("/tasks/jobs" in Path(file).read_text()) == (tasks is not None)
 
 
+def test_up_regenerates_the_gateway_config_only_if_it_is_unmodified(tmp_path: Path) -> None:
+    files, places = Files(tmp_path), up.Places()
+    files.gateway(places.demo, places.realtime, None)
+    file = Path(files.gateway(places.demo, places.realtime, places.tasks_control))
+    assert "/tasks/jobs" in file.read_text()
+    file.write_text("routes: []\n")
+    files.gateway(places.demo, places.realtime, places.tasks_control)
+    with pytest.raises(CommandError, match=r"gateway\.yaml has been modified"):
+        files.gateway(places.demo, places.realtime, None)
+    assert file.read_text() == "routes: []\n"
+    file.unlink()
+    files.gateway(places.demo, places.realtime, None)
+    assert "upstream: demo" in file.read_text()
+
+
+def test_closed_standard_descriptors_are_opened_on_the_null_device() -> None:
+    script = "import os, sys; from fastcore_services.cli import main; main(); sys.stdout.flush(); "
+    script += "print(*(os.readlink(f'/proc/self/fd/{fd}') for fd in (0, 1)), file=sys.stderr)"
+    command = ["sh", "-c", '"$@" <&- >&-', "sh", sys.executable, "-c", script, "check"]
+    assert subprocess.run(command, capture_output=True, text=True).stderr.endswith("/dev/null /dev/null\n")
+
+
 def test_secrets_that_up_makes_outlive_it(tmp_path: Path) -> None:
     secrets = []
     for _ in range(2):

@@ -17,11 +17,10 @@ from fastcore_services.units import Address
 LISTENER = """
 import os, signal, socket, sys, time
 path, log = sys.argv[1:]
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 server = socket.socket(socket.AF_UNIX); server.bind(path); server.listen()
-def stop(*_):
-    open(log, "a").write(os.path.basename(path) + "\\n"); sys.exit(0)
-signal.signal(signal.SIGTERM, stop)
-while True: signal.pause()
+signal.sigwait([signal.SIGTERM])
+with open(log, "a") as file: print(os.path.basename(path), file=file)
 """
 SLOW_TO_BE_READY = """
 import signal, socket, sys
@@ -44,9 +43,10 @@ def listener(folder: Path, name: str) -> Child:
     return Child(name, [sys.executable, "-c", LISTENER, str(path), str(folder / "log")], [Address("", 0, str(path))])
 
 
-def test_a_signal_stops_all_in_reverse(tmp_path: Path) -> None:
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGQUIT], ids=["term", "quit"])
+def test_a_signal_stops_all_in_reverse(tmp_path: Path, number: int) -> None:
     children = [listener(tmp_path, "first"), listener(tmp_path, "second")]
-    status = run(children, started=lambda: signal.raise_signal(signal.SIGTERM), start_seconds=20, stop_seconds=10)
+    status = run(children, started=lambda: signal.raise_signal(number), start_seconds=20, stop_seconds=10)
     assert status == 0
     assert (tmp_path / "log").read_text() == "second\nfirst\n"
     assert all(child.process.returncode == 0 for child in children)

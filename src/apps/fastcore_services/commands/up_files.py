@@ -114,11 +114,15 @@ class Files:
 
     def _write(self, service: str, settings: str) -> str:
         path = self.folder / f"{service}.yaml"
-        again = f"fastcore {'up' if service == 'gateway' else service} -c COPY"
-        comment = f"Written by `fastcore up` at each start; copy it to change it, and run `{again}`."
+        is_gateway = service == "gateway"
+        advice = "unless it has been modified" if is_gateway else f"so edit a copy and run `fastcore {service} -c COPY`"
+        text = with_end_marker(f"# Written by `fastcore up` at each start, {advice}.\n{settings}").encode()
         try:
             durable.make_directory(self.folder, 0o777)
-            durable.write(path, with_end_marker(f"# {comment}\n{settings}").encode(), 0o666)
+            if is_gateway:
+                _write_unless_modified(path, text)
+            else:
+                durable.write(path, text, 0o666)
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
         return str(path)
@@ -132,3 +136,19 @@ class Files:
                 raise CommandError(f"{path}: the file is empty; restore it, or delete it to get a new secret", CONFIG)
         except OSError as error:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
+
+
+def _write_unless_modified(path: Path, text: bytes) -> None:
+    """Write a generated file, but keep changes from an editor or `PUT /config`, which may have protected a route."""
+    original = path.with_name(f".{path.name}.generated")
+    if not (path.exists() and original.exists()) or path.read_bytes() == original.read_bytes():
+        durable.remove(original)  # After a crash between the two writes, the file must not appear modified.
+        durable.write(path, text, 0o666)
+        durable.write(original, text, 0o666)
+    elif original.read_bytes() != text:
+        raise CommandError(
+            f"{path} has been modified, and it was generated for other addresses than this start would use. "
+            f"Use the earlier --listen and free the services' ports, run `fastcore up -c {path}`, "
+            "or delete the file to discard the changes",
+            CONFIG,
+        )
