@@ -72,10 +72,11 @@ class AuditTrail:
     def _write_with_deadline(self, line: str) -> str | None:
         """Return the reason if the line was not written. No write starts while another is overdue."""
         if not self._overdue:
-            writer = gevent.spawn(self._write, line)
+            writer: gevent.Greenlet[..., Any] = gevent.spawn(self._write, line)
             writer.join(WAIT_SECONDS)
             if writer.ready():
-                return writer.get()
+                problem: str | None = writer.get()
+                return problem
             self._overdue.add(writer)
         return f"a write has taken more than {WAIT_SECONDS:g} seconds"
 

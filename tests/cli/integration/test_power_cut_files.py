@@ -206,6 +206,7 @@ def test_unsynced_key_survives_once_the_gateway_has_loaded_it(
     disk: PowerDisk, cleanup: contextlib.ExitStack, when: str
 ) -> None:
     gateway = start_gateway(disk, cleanup)
+    (disk.path / "secret").unlink()  # XFS flushes a file that is truncated and rewritten.
     (disk.path / "secret").write_text(key := "the replacement for a key that leaked")
     if when == "put":
         gateway.protect_route()
@@ -227,6 +228,7 @@ def test_switched_directory_link_survives_once_a_service_has_followed_it(
     (current := disk.path / "links/current").symlink_to("../releases/old")
     gateway.file.unlink()
     gateway.file.symlink_to(current / "gateway.yaml")
+    os.utime(disk.path / "releases/new/gateway.yaml", (2**31 - 1, 0))  # Syncing a new atime would commit the journal.
     disk.sync()
     current.unlink()
     current.symlink_to("../releases/new")

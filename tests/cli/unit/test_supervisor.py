@@ -130,7 +130,7 @@ def test_child_keeps_an_inherited_lock_after_the_parent_closes_it(tmp_path: Path
 
 def test_signals_are_as_before_afterwards(tmp_path: Path) -> None:
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [])
-    test_a_signal_stops_all_in_reverse(tmp_path)
+    test_a_signal_stops_all_in_reverse(tmp_path, signal.SIGTERM)
     assert signal.pthread_sigmask(signal.SIG_BLOCK, []) == before
     assert threading.active_count() == 1
     assert subprocess.run(["true"], check=False).returncode == 0
