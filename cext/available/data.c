@@ -5,7 +5,8 @@
  * the part plus MORTAL: so they are found without reading all others.
  *
  * The keyspace "default" has what is known of each space and part: its kind under the prefix, and under the prefix and
- * the part's number what part_write says. CLOCK_KEY holds a time that the node's clock has reached. */
+ * the part's number what part_write says. The prefix followed by QUORUM_SUFFIX holds the n and w of the last start.
+ * CLOCK_KEY holds a time that the node's clock has reached. */
 #include <stdio.h>
 
 #include "fc/varint.h"
@@ -16,6 +17,7 @@
 #define SWEEP_MS 100u
 #define SWEEP_KEYS 128u
 #define CLOCK_KEY ((fc_slice){"\0clock", 6}) /* No prefix starts with a NUL byte. */
+#define QUORUM_SUFFIX "\xff"                 /* Neither a partition number nor valid UTF-8. */
 #define FOR_EVER (UINT64_MAX / FC_HLC_MS)
 
 /* --- places ------------------------------------------------------------------------------------------------------- */
@@ -323,10 +325,36 @@ static int load_parts(available *a, space *of)
     return 0;
 }
 
+/* Record n and w. If n has changed or w has grown, a new read quorum may miss the replicas that acknowledged an earlier
+ * write, so every partition must join again. Older versions left no record; their settings count as unchanged. */
+static int record_quorum(available *a, space *of)
+{
+    char name[FC_AVAILABLE_PREFIX + 1];
+    const fc_slice key = {name, (size_t)snprintf(name, sizeof name, "%s" QUORUM_SUFFIX, of->settings->prefix)};
+    const char n = (char)of->settings->quorum.n, w = (char)of->settings->quorum.w;
+    fc_grow old;
+    fc_grow_init(&old, 16);
+    int found = read_entry(a, 0, key, &old);
+    bool same = old.len == 2 && old.p[0] == n && old.p[1] == w;
+    bool rejoin = old.len == 2 && (old.p[0] != n || old.p[1] < w);
+    fc_grow_reset(&old, 0);
+    if (found < 0 || same)
+        return same ? 0 : found;
+    fc_batch b = {0};
+    for (uint32_t i = 0; rejoin && i < PARTS; i++) {
+        of->parts[i].joined = false;
+        part_write(&b, &of->parts[i]);
+    }
+    fc_batch_put(&b, 0, key, (fc_slice){(char[]){n, w}, 2}, 0);
+    return write_batch(a, &b);
+}
+
 static int load(available *a, space *of)
 {
     fc_scan *scan;
     int error = load_parts(a, of);
+    if (!error)
+        error = record_quorum(a, of);
     if (!error)
         error = fc_scan_open(a->store, of->id, &(fc_scan_options){0}, &scan);
     if (error)

@@ -138,7 +138,7 @@ static void assign(available *a, part *p)
         p->holds = false;
         return;
     }
-    if (p->holds && !held)
+    if (p->holds && !(held && p->joined))
         p->joined = a->nodes_count == 1;
     choose_partners(a, p, held != p->holds);
     data_save_part(a, p);

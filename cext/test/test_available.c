@@ -379,6 +379,69 @@ static void test_rolling_change_of_the_secret(void)
     choose_settings();
 }
 
+static void restart(uint32_t node)
+{
+    stop(node, false);
+    start(node);
+    tell_nodes();
+}
+
+/* Node 0 misses writes under the old quorums, and cannot reach the other replicas when it has the new ones. */
+static void check_no_stale_reads_after_change(fc_quorum old, fc_quorum new)
+{
+    settings.spaces[3].quorum = old;
+    begin_world(12, 3);
+    cut((uint32_t[NODES]){1, 0, 0});
+    fill(1, 50);
+    settings.spaces[3].quorum = new;
+    for (uint32_t i = 0; i < 4; i++)
+        restart(i % 3); /* Node 0 restarts twice, and must remember that it is behind. */
+    uint32_t refused = 0;
+    for (int i = 0; i < 50; i++) {
+        char key[32];
+        snprintf(key, sizeof key, "c:%d", i);
+        refused += SAY(0, "GET", key)[0] == '-';
+    }
+    CHECK(refused == 50);
+    heal();
+    CHECK(ms_until_equal() < 10000 && all_are(0, 50, "$1\r\n1\r\n"));
+    end_world();
+    choose_settings();
+}
+
+static void test_reads_are_not_stale_after_a_quorum_change(void)
+{
+    check_no_stale_reads_after_change((fc_quorum){3, 2, 2}, (fc_quorum){2, 1, 2});
+    check_no_stale_reads_after_change((fc_quorum){3, 2, 2}, (fc_quorum){1, 1, 1});
+    check_no_stale_reads_after_change((fc_quorum){3, 2, 2}, (fc_quorum){3, 1, 3});
+}
+
+static void test_isolated_node_serves_after_an_upgrade_or_with_lower_quorums(void)
+{
+    begin_world(13, 3);
+    cut((uint32_t[NODES]){1, 0, 0});
+    fc_batch b = {0};
+    fc_batch_delete(&b, 0, text_of("c:\xff")); /* Older versions do not record n and w. */
+    CHECK(fc_store_write(nodes[0].a->store, &b, 0, &(fc_write_result){0}) == 0);
+    fc_batch_free(&b);
+    settings.spaces[4].quorum = (fc_quorum){3, 1, 1};
+    restart(0);
+    CHECK(is(SAY(0, "INCR", "c:a"), ":1\r\n") && is(SAY(0, "SET", "R:a", "x"), "+OK\r\n"));
+    end_world();
+    choose_settings();
+}
+
+static void test_standalone_node_serves_after_n_changes(void)
+{
+    begin_world(14, 1);
+    fill(0, 1);
+    settings.spaces[3].quorum.n = 2;
+    restart(0);
+    CHECK(all_are(0, 1, "$1\r\n1\r\n"));
+    end_world();
+    choose_settings();
+}
+
 /* What nodes say, with bytes that are not as they were: whatever comes of it, they go on. */
 static void test_nonsense(void)
 {
@@ -412,6 +475,9 @@ int main(void)
     test_clock_that_is_far_ahead_accepts_a_slightly_later_client_time();
     test_unanswered_comparisons_do_not_starve_the_others();
     test_rolling_change_of_the_secret();
+    test_reads_are_not_stale_after_a_quorum_change();
+    test_isolated_node_serves_after_an_upgrade_or_with_lower_quorums();
+    test_standalone_node_serves_after_n_changes();
     test_nonsense();
     return check_done("available");
 }

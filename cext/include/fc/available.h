@@ -21,7 +21,8 @@
  *
  * When a part gets other nodes, those who had it offer it to those who have it now, and drop it when all have taken
  * it. A new one answers when he has compared with all others: until then he sends commands on to them. So the first
- * nodes of all have to meet once before they take commands.
+ * nodes of all have to meet once before they take commands. A node that starts with a different n or a larger w joins
+ * again in the same way.
  *
  * Invariants
  *  1. Each start is a new actor (fc/crdt.h, invariant 3), and commands wait for ahead_ms after it. A node can

@@ -78,7 +78,7 @@ def test_node_that_lacks_a_prefix_refuses_its_keys_until_it_is_corrected(cluster
     wait_for_reply(one, "kept", "GET", "a:x")
 
 
-def test_rolling_change_of_a_prefix_is_served_by_the_majority_and_keeps_its_keys(cluster: KvCluster) -> None:
+def test_rolling_change_of_n_pauses_the_prefix_and_keeps_its_keys(cluster: KvCluster) -> None:
     one, two, three = cluster.nodes.values()
     changed = ORIGINAL.replace("n: 3", "n: 2")
     assert send(one, "SET", "a:x", "kept") == "True"
@@ -90,7 +90,7 @@ def test_rolling_change_of_a_prefix_is_served_by_the_majority_and_keeps_its_keys
     eventually(lambda: main(["kv", "status", "-c", str(one.file)]) == 0, "the rolling restart may proceed", 60)
     restart(two, changed)
     wait_for_reply(three, "{kind: register, n: 3} on node 3", "GET", "a:x")
-    wait_for_reply(one, "kept", "GET", "a:x")
+    wait_for_reply(one, "No node that has this key", "GET", "a:x")
     restart(three, changed)
     for node in one, two, three:
         wait_for_reply(node, "kept", "GET", "a:x")

@@ -2,7 +2,8 @@
 
 Nodes that disagree on whether a prefix is leaderless, or on its kind or `n`, would keep its keys in different places. A
 node therefore serves a prefix only if most nodes define it in the same way. During a rolling change, the old definition
-is served until the new one has the majority. Nodes that differ only in `r` and `w` all use the largest values.
+is served while it has the majority, and the new one once all nodes have it and have synchronized their replicas.
+Nodes that differ only in `r` and `w` all use the largest values.
 """
 
 from collections.abc import Iterator
