@@ -367,23 +367,50 @@ static int load(available *a, space *of)
     return error;
 }
 
-/* Is the kind what it was? */
-static int check_kind(available *a, const fc_available_space *settings, fc_available_trouble *trouble)
+/* Return 1 if the space has keys or tombstones, 0 if it is empty, or an error. */
+static int has_entries(available *a, const space *of)
 {
+    fc_scan *scan;
+    int error = fc_scan_open(a->store, of->id, &(fc_scan_options){0}, &scan);
+    if (error)
+        return error;
+    fc_view *v = fc_scan_view(scan);
+    fc_view_first(v);
+    int result = v->valid ? 1 : v->error;
+    fc_scan_close(scan);
+    return result;
+}
+
+/* Record the kind. Only an empty space may change it, and then starts as a new replica.
+ * REQUIRES: the partitions are not loaded yet, so that writing them resets their records. */
+static int record_kind(available *a, const space *of, fc_available_trouble *trouble)
+{
+    static const char *const NAMES[] = {[FC_CRDT_REGISTER] = "register", [FC_CRDT_SIBLINGS] = "siblings",
+                                        [FC_CRDT_SET] = "set", [FC_CRDT_COUNTER] = "counter"};
+    const fc_available_space *settings = of->settings;
     fc_slice key = {settings->prefix, strlen(settings->prefix)};
     fc_grow was;
     fc_grow_init(&was, 16);
     int found = read_entry(a, 0, key, &was);
-    bool same = found == 0 || (was.len == 1 && was.p[0] == (char)settings->kind);
+    uint8_t old = was.len == 1 ? (uint8_t)was.p[0] : 0;
     fc_grow_reset(&was, 0);
-    if (found == 1 && !same) {
+    if (found < 0 || old == settings->kind)
+        return found < 0 ? found : 0;
+    if (found && (old < FC_CRDT_REGISTER || old > FC_CRDT_COUNTER))
+        return FC_STORE_EFORMAT;
+    int used = found ? has_entries(a, of) : 0;
+    if (used < 0)
+        return used;
+    if (used) {
         snprintf(trouble->text, sizeof trouble->text,
-                 "keys that begin with '%s' were of another kind before: their kind cannot change", settings->prefix);
+                 "`available`: prefix '%s' has kind %s, but this node stores keys of kind %s under it: "
+                 "restore `kind: %s` and use another prefix for the new kind",
+                 settings->prefix, NAMES[settings->kind], NAMES[old], NAMES[old]);
         return -EINVAL;
     }
-    if (found)
-        return found < 0 ? found : 0;
     fc_batch b = {0};
+    for (uint32_t i = 0; found && i < PARTS; i++)
+        part_write(&b, &of->parts[i]);
     fc_batch_put(&b, 0, key, (fc_slice){&(char){(char)settings->kind}, 1}, 0);
     return write_batch(a, &b);
 }
@@ -404,10 +431,10 @@ int data_open(available *a, fc_available_trouble *trouble)
     int error = load_clock(a);
     for (uint32_t i = 0; i < a->options.spaces_count && !error; i++) {
         space *of = &a->spaces[i];
-        error = check_kind(a, of->settings, trouble);
+        error = fc_store_keyspace(a->store, (fc_slice){of->settings->prefix, strlen(of->settings->prefix)}, NULL,
+                                  true, &of->id);
         if (!error)
-            error = fc_store_keyspace(a->store, (fc_slice){of->settings->prefix, strlen(of->settings->prefix)}, NULL,
-                                      true, &of->id);
+            error = record_kind(a, of, trouble);
         if (!error)
             error = load(a, of);
     }

@@ -106,7 +106,7 @@ static void test_options(void)
     o.spaces_count = 1;
     CHECK(fc_available_open(disk, &o, &trouble, &a) == 0 && fc_available_close(a) == 0);
     o.spaces[0].kind = FC_CRDT_COUNTER;
-    CHECK(fc_available_open(disk, &o, &trouble, &a) == -EINVAL && strstr(trouble.text, "kind cannot change"));
+    CHECK(fc_available_open(disk, &o, &trouble, &a) == 0 && fc_available_close(a) == 0);
     fc_disk_close(disk);
 }
 
@@ -442,6 +442,33 @@ static void test_standalone_node_serves_after_n_changes(void)
     choose_settings();
 }
 
+static void test_kind_can_change_only_on_a_node_without_keys(void)
+{
+    begin_world(15, 3);
+    stop(0, false);
+    settings.spaces[3].kind = FC_CRDT_SET;
+    start(0);
+    choose_settings();
+    tell_nodes();
+    CHECK(nodes[0].a && fc_available_stats_of(nodes[0].a).joining == PARTS);
+    fill(1, 50);
+    if (nodes[0].a)
+        stop(0, false);
+    start(0);
+    tell_nodes();
+    CHECK(all_are(0, 50, "$1\r\n1\r\n") && ms_until_equal() < 10000);
+
+    fc_available_trouble trouble;
+    fc_available_options o = nodes[0].a->options;
+    o.spaces[3].kind = FC_CRDT_SET;
+    stop(0, false);
+    CHECK(fc_available_open(nodes[0].disk, &o, &trouble, &nodes[0].a) == -EINVAL);
+    CHECK(strstr(trouble.text, "'c:' has kind set, but this node stores keys of kind counter"));
+    start(0);
+    CHECK(keys_of(0) == 50);
+    end_world();
+}
+
 /* What nodes say, with bytes that are not as they were: whatever comes of it, they go on. */
 static void test_nonsense(void)
 {
@@ -478,6 +505,7 @@ int main(void)
     test_reads_are_not_stale_after_a_quorum_change();
     test_isolated_node_serves_after_an_upgrade_or_with_lower_quorums();
     test_standalone_node_serves_after_n_changes();
+    test_kind_can_change_only_on_a_node_without_keys();
     test_nonsense();
     return check_done("available");
 }

@@ -59,7 +59,7 @@ typedef struct fc_available fc_available;
 /* The same on all nodes: those that differ do not understand each other. */
 typedef struct fc_available_space {
     char prefix[FC_AVAILABLE_PREFIX]; /* of its keys; ends with a null byte; none begins with another */
-    fc_crdt_kind kind;                /* for as long as the folder lives */
+    fc_crdt_kind kind;                /* can change only while the node has no keys of the space */
     fc_quorum quorum;                 /* of fewer nodes than n: all of them */
     uint32_t siblings_max;            /* 0: 16 */
 } fc_available_space;
