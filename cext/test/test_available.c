@@ -469,6 +469,19 @@ static void test_kind_can_change_only_on_a_node_without_keys(void)
     end_world();
 }
 
+static void test_error_during_a_change_of_n_names_the_setting(void)
+{
+    begin_world(16, 3);
+    settings.spaces[3].quorum.n = 2;
+    restart(0);
+    restart(1);
+    fc_available_adjust(nodes[2].a, "c:", 0, 0, true);
+    for (uint32_t i = 0; i < 2; i++)
+        CHECK(strstr(SAY(i, "GET", "c:a"), "the same `available` setting"));
+    end_world();
+    choose_settings();
+}
+
 /* What nodes say, with bytes that are not as they were: whatever comes of it, they go on. */
 static void test_nonsense(void)
 {
@@ -506,6 +519,7 @@ int main(void)
     test_isolated_node_serves_after_an_upgrade_or_with_lower_quorums();
     test_standalone_node_serves_after_n_changes();
     test_kind_can_change_only_on_a_node_without_keys();
+    test_error_during_a_change_of_n_names_the_setting();
     test_nonsense();
     return check_done("available");
 }

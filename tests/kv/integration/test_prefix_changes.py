@@ -90,7 +90,7 @@ def test_rolling_change_of_n_pauses_the_prefix_and_keeps_its_keys(cluster: KvClu
     eventually(lambda: main(["kv", "status", "-c", str(one.file)]) == 0, "the rolling restart may proceed", 60)
     restart(two, changed)
     wait_for_reply(three, "{kind: register, n: 3} on node 3", "GET", "a:x")
-    wait_for_reply(one, "No node that has this key", "GET", "a:x")
+    wait_for_reply(one, "the same `available` setting", "GET", "a:x")
     restart(three, changed)
     for node in one, two, three:
         wait_for_reply(node, "kept", "GET", "a:x")
