@@ -625,6 +625,7 @@ int fc_http_conn_start_over(fc_http_server *server, fc_http_conn *session, fc_h2
     begin(c, server, &session->peer);
     c->secure = session->secure;
     c->stream = true;
+    c->extra_stream = fc_h2_streams(session->h2) > 1;
     server->stats.streams++;
     c->state = FC_HTTP_HEAD;
     return 0;

@@ -14,6 +14,7 @@
 #define SHARES 16
 #define SHARE_MAX 1024
 #define STARTUP_FILES 32 /* A worker has about this many open files before the first client connects. */
+#define NEW_CLIENT_SHARES 2 /* Extra upstream connections leave these for clients that connect later. */
 #define UPSTREAM_RESERVE_MAX (4 * SHARE_MAX)
 
 /* Not cached, because an operator can change the limit of a running process with prlimit(1). */
@@ -42,6 +43,14 @@ uint32_t fc_fd_clients_max(bool proxied)
     if (proxied)
         clients -= clients / 2 < UPSTREAM_RESERVE_MAX ? clients / 2 : UPSTREAM_RESERVE_MAX;
     return clients > 1 ? (uint32_t)clients : 1;
+}
+
+uint32_t fc_fd_extra_max(uint32_t clients)
+{
+    int limit = fd_limit(), share = share_of(limit);
+    int64_t extra = limit - (FC_FD_CLIENT + NEW_CLIENT_SHARES) * share - STARTUP_FILES;
+    extra -= clients + (clients < UPSTREAM_RESERVE_MAX ? clients : UPSTREAM_RESERVE_MAX);
+    return (uint32_t)(extra > share ? extra : share);
 }
 
 void fc_fd_pool_add(fc_loop *loop, fc_fd_pool *pool)

@@ -67,6 +67,7 @@ void exchange_acquire(fc_exchange *ex, bool fresh)
         fc_http_pause(ex->req); /* nowhere to put it yet */
     ex->lease.header_list_size = exchange_header_list_size(ex);
     ex->lease.may_have_trailers = ex->request_chunked && !ex->grpc;
+    ex->lease.extra_among = ex->req->conn->extra_stream ? (uint32_t)ex->req->server->stats.open : 0;
     fc_upstream_acquire(ex->route->upstream, &ex->lease, &exchange_lease_ops, ex->hash, fresh);
 }
 

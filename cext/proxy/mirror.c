@@ -375,6 +375,7 @@ void exchange_mirror(fc_exchange *ex, const fc_mirror *spec)
     m->needs_host = ex->route->host_mode == FC_HOST_UPSTREAM;
     m->chunked = ex->request_chunked;
     m->lease.header_list_size = exchange_header_list_size(ex);
+    m->lease.extra_among = (uint32_t)proxy->server.stats.open;
     m->whole = ex->request_done;
     bool stored = !ex->has_body || exchange_hook_put_body(ex, &m->pending) == 0;
     m->method = ex->req->head.method_id;

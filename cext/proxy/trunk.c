@@ -181,8 +181,7 @@ static int connect_trunk(fc_endpoint *e, fc_trunk **made)
     return 0;
 }
 
-/* Return whether the request could cause a connection error, which would end the requests of other clients too. */
-static bool needs_own_connection(const fc_endpoint *e, const fc_lease *lease)
+bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease)
 {
     bool alone = lease->may_have_trailers || lease->header_list_size > SHARED_HEADER_LIST_MAX;
     for (const fc_trunk *t = e->trunks; t && !alone; t = t->next)
@@ -192,7 +191,7 @@ static bool needs_own_connection(const fc_endpoint *e, const fc_lease *lease)
 
 int fc_trunk_open(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops)
 {
-    bool alone = needs_own_connection(e, lease);
+    bool alone = fc_lease_needs_own_connection(e, lease);
     fc_trunk *t = e->trunks;
     while (t && (!fc_h2_has_room(t->h2) || (alone && fc_h2_streams(t->h2))))
         t = t->next;

@@ -93,6 +93,8 @@ static void lease_taken(fc_lease *lease, fc_upconn *c)
     lease->attempts++;
     memcpy(lease->label, e->spec.label, sizeof lease->label - 1);
     lease->started_ns = c->conn.loop->now_ns;
+    e->upstream->extra_leases += lease->is_extra;
+    c->conn.loop->extra_leases += lease->is_extra;
     e->in_use++;
     e->requests++;
     if (e->index >= 0)
@@ -108,6 +110,8 @@ static void lease_let_go(fc_upconn *c, uint64_t latency_ns, bool failed)
         latency_ns = now - c->lease->started_ns;
     else if (!latency_ns && e->index >= 0) /* There is no sample, so repeat the current estimate. */
         latency_ns = (uint64_t)fc_balancer_latency_ns(e->upstream->balancer, (uint32_t)e->index, now);
+    e->upstream->extra_leases -= c->lease->is_extra;
+    c->conn.loop->extra_leases -= c->lease->is_extra;
     c->lease->conn = NULL;
     c->lease = NULL;
     e->in_use--;
@@ -206,7 +210,47 @@ static fc_lease_failure failure_of(const fc_lease *lease, fc_choice choice, bool
     return choice == FC_CHOICE_BROKEN ? FC_LEASE_OPEN : choice == FC_CHOICE_SICK ? FC_LEASE_SICK : FC_LEASE_NO_ENDPOINT;
 }
 
-/* Give the lease a connection, or tell why there is none. False when it has to wait. timed_out: how its last connect
+static void wait_remove(fc_lease *lease)
+{
+    fc_lease_queue *q = lease->queue;
+    *lease->link = lease->next;
+    if (lease->next)
+        lease->next->link = lease->link;
+    else
+        q->end = lease->link;
+    lease->link = NULL;
+    q->len--;
+}
+
+static void wait_insert(fc_lease_queue *q, fc_lease *lease, fc_lease **at)
+{
+    lease->queue = q;
+    lease->next = *at;
+    lease->link = at;
+    *at = lease;
+    if (lease->next)
+        lease->next->link = &lease->next;
+    else
+        q->end = &lease->next;
+    q->len++;
+}
+
+/* Every upstream may have one extra lease, so that a stalled upstream cannot stop the streams of the others. */
+static bool extra_fits(const fc_upstream *u, const fc_lease *lease)
+{
+    return !u->extra_leases || u->loop->extra_leases < fc_fd_extra_max(lease->extra_among);
+}
+
+static void defer(fc_upstream *u, fc_lease *lease)
+{
+    u->loop->stats.fd_shortages++;
+    lease->since_ms = fc_loop_now_ms(u->loop);
+    wait_insert(&u->deferred, lease, u->deferred.end);
+    if (u->deferred.len == 1)
+        fc_loop_timer(u->loop, &u->deferred_timer, lease->since_ms + DESCRIPTOR_RETRY_MS);
+}
+
+/* Give the lease a connection, defer it, or fail it. False when it has to wait. timed_out: how its last connect
  * failed, if one did. */
 static bool try_lease(fc_upstream *u, fc_lease *lease, bool fresh, bool timed_out)
 {
@@ -220,6 +264,11 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool fresh, bool timed_ou
             return true;
         }
         fc_endpoint *e = u->endpoints[fc_balancer_pick(u->balancer, u->loop->now_ns, lease->hash, from)];
+        lease->is_extra = lease->extra_among && (!u->settings.h2 || fc_lease_needs_own_connection(e, lease));
+        if (lease->is_extra && !extra_fits(u, lease)) {
+            defer(u, lease);
+            return true;
+        }
         if (u->health && !fc_lease_ask_endpoint(lease, e))
             continue; /* another worker took the last trial: its word says so now */
         if (e->idle && !fresh) {
@@ -257,59 +306,35 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool fresh, bool timed_ou
     }
 }
 
-static void wait_remove(fc_lease *lease)
-{
-    fc_upstream *u = lease->upstream;
-    *lease->link = lease->next;
-    if (lease->next)
-        lease->next->link = lease->link;
-    else
-        u->waiting_end = lease->link;
-    lease->link = NULL;
-    u->waiting_len--;
-}
-
-static void wait_insert(fc_upstream *u, fc_lease *lease, fc_lease **at)
-{
-    lease->next = *at;
-    lease->link = at;
-    *at = lease;
-    if (lease->next)
-        lease->next->link = &lease->next;
-    else
-        u->waiting_end = &lease->next;
-    u->waiting_len++;
-}
-
 /* REQUIRES: a lease is waiting. */
 static void arm_waiting_timer(fc_upstream *u)
 {
-    uint64_t timeout = u->waiting->since_ms + u->settings.connect_timeout_ms;
+    uint64_t timeout = u->waiting.first->since_ms + u->settings.connect_timeout_ms;
     fc_loop_timer(u->loop, &u->waiting_timer, u->out_of_descriptors ? fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS : timeout);
 }
 
 /* pending_max does not apply to a wait for descriptors. The limits on clients and their streams bound that queue. */
 static void wait_in_line(fc_upstream *u, fc_lease *lease)
 {
-    if (u->waiting_len >= u->settings.pending_max && !u->out_of_descriptors) {
+    if (u->waiting.len >= u->settings.pending_max && !u->out_of_descriptors) {
         u->rejected++;
         fail(lease, FC_LEASE_BUSY);
         return;
     }
     lease->since_ms = fc_loop_now_ms(u->loop);
-    wait_insert(u, lease, u->waiting_end);
-    if (u->waiting_len == 1)
+    wait_insert(&u->waiting, lease, u->waiting.end);
+    if (u->waiting.len == 1)
         arm_waiting_timer(u);
 }
 
 static void serve_waiting(fc_upstream *u)
 {
     u->out_of_descriptors = false;
-    while (u->waiting) {
-        fc_lease *lease = u->waiting;
+    while (u->waiting.first) {
+        fc_lease *lease = u->waiting.first;
         wait_remove(lease);
         if (!try_lease(u, lease, false, false)) {
-            wait_insert(u, lease, &u->waiting);
+            wait_insert(&u->waiting, lease, &u->waiting.first);
             arm_waiting_timer(u);
             return;
         }
@@ -322,16 +347,39 @@ static void on_waiting_timer(fc_timer *timer, void *ctx)
     uint64_t now = fc_loop_now_ms(ctx);
     if (u->out_of_descriptors)
         serve_waiting(u);
-    while (u->waiting && u->waiting->since_ms + u->settings.connect_timeout_ms <= now) {
-        fc_lease *lease = u->waiting;
+    while (u->waiting.first && u->waiting.first->since_ms + u->settings.connect_timeout_ms <= now) {
+        fc_lease *lease = u->waiting.first;
         wait_remove(lease);
         u->timed_out++;
         fail(lease, u->out_of_descriptors ? FC_LEASE_BUSY : FC_LEASE_TIMEOUT);
     }
-    if (u->waiting)
+    if (u->waiting.first)
         arm_waiting_timer(u);
     else
         u->out_of_descriptors = false;
+}
+
+static void serve_deferred(fc_upstream *u)
+{
+    for (fc_lease *lease; (lease = u->deferred.first) && extra_fits(u, lease);) {
+        wait_remove(lease);
+        if (u->waiting.first || !try_lease(u, lease, false, false))
+            wait_in_line(u, lease);
+    }
+}
+
+static void on_deferred_timer(fc_timer *timer, void *ctx)
+{
+    fc_upstream *u = FC_CONTAINER_OF(timer, fc_upstream, deferred_timer);
+    uint64_t now = fc_loop_now_ms(ctx);
+    serve_deferred(u);
+    for (fc_lease *lease; (lease = u->deferred.first) && lease->since_ms + u->settings.connect_timeout_ms <= now;) {
+        wait_remove(lease);
+        u->timed_out++;
+        fail(lease, FC_LEASE_BUSY);
+    }
+    if (u->deferred.first)
+        fc_loop_timer(u->loop, timer, now + DESCRIPTOR_RETRY_MS);
 }
 
 void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *ops, uint64_t hash, bool fresh)
@@ -347,7 +395,7 @@ void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *op
         return;
     }
     /* First come, first served: nobody overtakes the waiting line. */
-    if (u->waiting || !try_lease(u, lease, fresh, false))
+    if (u->waiting.first || !try_lease(u, lease, fresh, false))
         wait_in_line(u, lease);
 }
 
@@ -367,8 +415,9 @@ void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool 
         idle_push(c);
     else
         drop(c);
-    if (u->waiting)
+    if (u->waiting.first)
         serve_waiting(u);
+    serve_deferred(u);
 }
 
 void fc_lease_cancel(fc_lease *lease)
@@ -504,8 +553,10 @@ fc_upstream *fc_upstream_new(fc_loop *loop, const char *name, const fc_upstream_
     u->loop = loop;
     u->settings = *settings;
     u->name = strdup(name);
-    u->waiting_end = &u->waiting;
+    u->waiting.end = &u->waiting.first;
     u->waiting_timer.fn = on_waiting_timer;
+    u->deferred.end = &u->deferred.first;
+    u->deferred_timer.fn = on_deferred_timer;
     u->seed = seed;
     u->fd_pool.close_one = close_one_idle;
     fc_fd_pool_add(loop, &u->fd_pool);
@@ -533,6 +584,7 @@ void fc_upstream_free(fc_upstream *u)
     for (uint32_t i = 0; i < u->endpoints_len; i++)
         retire(u->endpoints[i]);
     fc_loop_timer_cancel(u->loop, &u->waiting_timer);
+    fc_loop_timer_cancel(u->loop, &u->deferred_timer);
     fc_fd_pool_remove(&u->fd_pool);
     fc_balancer_free(u->balancer);
     free(u->endpoints);

@@ -15,6 +15,8 @@ int fc_endpoint_secure(fc_endpoint *e, fc_conn *c);
 /* Make c a stream of a session with the endpoint; a new one where none has room. c->established: it can be used at once.
  * 0 or -errno. */
 int fc_trunk_open(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops);
+/* Return whether the request could cause a connection error, which would end the requests of other clients too. */
+bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease);
 /* The endpoint is gone: sessions end with their last stream. */
 void fc_trunks_retire(fc_endpoint *e);
 

@@ -67,7 +67,9 @@ cdef extern from "fc/upstream.h" nogil:
         fc_adaptive *adaptive
         uint64_t shed
         fc_endpoint **endpoints
-        uint32_t endpoints_len, waiting_len
+        uint32_t endpoints_len
+        uint32_t waiting_len "waiting.len"
+        uint32_t deferred_len "deferred.len"
         uint64_t rejected, timed_out
         fc_upstream_health *health
     fc_upstream_settings fc_upstream_settings_default()

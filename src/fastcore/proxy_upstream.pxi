@@ -176,4 +176,4 @@ cdef class Upstream:
     @property
     def waiting(self):
         """Requests that wait for a connection now."""
-        return self.handle.waiting_len
+        return self.handle.waiting_len + self.handle.deferred_len

@@ -27,6 +27,9 @@ uint32_t fc_fd_share(void);
  * its upstream connection, up to a total of four full-size shares. */
 uint32_t fc_fd_clients_max(bool proxied);
 
+/* Return how many upstream connections a proxy with this many `clients` may use beyond one for each; at least one share. */
+uint32_t fc_fd_extra_max(uint32_t clients);
+
 /* Return whether the next descriptor that the process opens may be used in this way. */
 bool fc_fd_available(fc_loop *loop, fc_fd_use use);
 

@@ -153,6 +153,7 @@ struct fc_http_conn {
     bool idle_extended;   /* the idle period has been restarted from the time the last response left */
     bool secure;          /* the client's bytes came over TLS */
     bool stream;          /* of a session: one request, and no more */
+    bool extra_stream;    /* The session already had an open stream when this one began. */
     bool owes_header;     /* a session: the rest of a header block */
     fc_h2 *h2;            /* FC_HTTP_SESSION */
     fc_addr peer;

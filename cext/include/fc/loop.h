@@ -62,7 +62,7 @@ typedef struct fc_loop_stats {
     uint64_t rejected;      /* connections closed because of a connection or descriptor limit (fc/accept.h) */
     uint64_t accept_errors; /* failed calls of accept(2) */
     int accept_errno;       /* the error of the last one */
-    uint64_t fd_shortages;  /* Times that fc_fd_available returned false. */
+    uint64_t fd_shortages;  /* Times that no descriptor was available for an upstream connection. */
 } fc_loop_stats;
 
 /* An owner of idle descriptors, which it gives up when they are needed elsewhere; see fc/accept.h. */
@@ -85,6 +85,7 @@ struct fc_loop {
     pthread_mutex_t jobs_lock;
     fc_job *jobs, **jobs_end;
     fc_fd_pool *fd_pools;
+    uint32_t extra_leases; /* Upstream connections in use that count against fc_fd_extra_max. */
     fc_loop_stats stats;
 };
 

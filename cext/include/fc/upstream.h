@@ -88,6 +88,11 @@ typedef struct fc_upstream_health {
     uint64_t denied;   /* retries the budget did not allow */
 } fc_upstream_health;
 
+typedef struct fc_lease_queue {
+    fc_lease *first, **end;
+    uint32_t len;
+} fc_lease_queue;
+
 struct fc_upstream {
     fc_loop *loop;
     fc_upstream_settings settings;
@@ -96,9 +101,10 @@ struct fc_upstream {
     uint32_t endpoints_len;
     fc_balancer *balancer; /* of these endpoints; NULL while there are none */
     uint64_t seed;
-    fc_lease *waiting, **waiting_end;
-    uint32_t waiting_len;
-    fc_timer waiting_timer;
+    fc_lease_queue waiting;
+    fc_lease_queue deferred; /* Extra leases beyond fc_fd_extra_max. They must not hold up those in `waiting`. */
+    fc_timer waiting_timer, deferred_timer;
+    uint32_t extra_leases;   /* This upstream's part of the loop's count. */
     bool out_of_descriptors; /* The first waiting lease waits for a file descriptor. */
     fc_fd_pool fd_pool;
     uint64_t rejected, timed_out;
@@ -133,6 +139,7 @@ struct fc_lease {
     fc_upstream *upstream;
     fc_upconn *conn;     /* NULL while waiting */
     fc_lease *next, **link; /* in the waiting line; link is NULL elsewhere */
+    fc_lease_queue *queue;  /* Valid while link is set. */
     uint64_t asked_ms;   /* when it was asked for */
     uint64_t since_ms;   /* waiting since */
     uint64_t hash;       /* for consistent hashing */
@@ -140,6 +147,8 @@ struct fc_lease {
     uint64_t started_ns; /* Since when the attempt has been waiting for the endpoint; 0 while it is not. */
     uint32_t attempts;   /* connections taken or tried so far */
     uint32_t header_list_size; /* Set by the caller: of its request, estimated as in RFC 9113 6.5.2. */
+    uint32_t extra_among;      /* Set by the caller: 0 for the one lease reserved per client, else the number of clients. */
+    bool is_extra;             /* Its connection counts in extra_leases. */
     bool may_have_trailers;    /* Set by the caller. nginx treats HTTP/2 request trailers as a connection error. */
     uint8_t trials;      /* places of half-open breakers it holds */
     bool told;           /* what this try came to is known already */

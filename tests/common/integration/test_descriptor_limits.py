@@ -7,6 +7,7 @@ import json
 import os
 import resource
 import socket
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -16,6 +17,7 @@ import redis
 import websockets.sync.client
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from tests.support.gateway import http2_frames
 from tests.support.http1 import Wire
 from tests.support.kv.cluster import single_node_cluster
 from tests.support.limited_service import LimitedService, file_limit
@@ -25,7 +27,7 @@ from tests.support.processes import children
 from tests.support.realtime.process import OPEN
 from tests.support.redis_server import RedisServer
 from tests.support.tasks.broker_process import Peer
-from tests.support.upstream import ANSWER, RawUpstream
+from tests.support.upstream import ANSWER, RawUpstream, answer_forever
 from tests.support.waiting import SECONDS, eventually
 
 full = pytest.mark.full
@@ -173,6 +175,47 @@ def test_every_admitted_gateway_client_gets_an_upstream_connection(stack: contex
             wire.send(ANSWER)
         assert {client.read_response().status for client in admitted} == {200}
     assert len(admitted) == gateway.connection_limit()
+
+
+def open_streams(stack: contextlib.ExitStack, port: int, path: str) -> list[tuple[http2_frames.Client, int]]:
+    """Send 300 requests over three HTTP/2 connections, and wait until the gateway has read them."""
+    streams = []
+    for client in [http2_frames.Client(connect(stack, port)) for _ in range(3)]:
+        streams += [(client, client.ask(http2_frames.request(path))) for _ in range(100)]
+        assert client.get("/no-route").status == 404
+    return streams
+
+
+def test_http2_streams_leave_upstream_connections_for_other_clients(
+    stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    released = threading.Event()
+
+    def respond(wire: Wire) -> None:
+        wire.read_request()
+        if b"/slow" in wire.received:
+            released.wait()
+        wire.send(ANSWER)
+        answer_forever(wire)
+
+    slow, healthy = RawUpstream().serve(respond), RawUpstream()
+    gateway = start_gateway(stack, tmp_path, 256, slow, healthy)
+    stack.callback(released.set)
+    clients = [connect(stack, gateway.port) for _ in range(50)]
+    streams = open_streams(stack, gateway.port, "/0/slow")
+    for client in clients:
+        client.send(b"GET /1 HTTP/1.1\r\nHost: a\r\n\r\n")
+    newcomer = http2_frames.Client(connect(stack, gateway.port))
+    assert newcomer.get("/0").status == 200, "a client's only request overtakes the waiting streams"
+    streams += [(newcomer, newcomer.ask(http2_frames.request("/1"))) for _ in range(2)]
+    for wire in [healthy.accept() for _ in range(len(clients) + 2)]:
+        wire.read_request()
+        wire.send(ANSWER)
+    assert {client.read_response().status for client in clients} == {200}
+    streams[200][0].wire.close()  # Cancels requests while they wait.
+    del streams[200:300]
+    released.set()
+    assert {client.answer(stream).status for client, stream in streams} == {200}
 
 
 @full
