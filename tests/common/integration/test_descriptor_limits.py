@@ -218,6 +218,27 @@ def test_http2_streams_leave_upstream_connections_for_other_clients(
     assert {client.answer(stream).status for client, stream in streams} == {200}
 
 
+def test_hooks_that_open_connections_do_not_exhaust_descriptors(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    upstream = stack.enter_context(contextlib.closing(RawUpstream().serve()))
+    backend = stack.enter_context(contextlib.closing(RawUpstream()))
+    (tmp_path / "lookup.py").write_text(
+        "import socket\ndef call(request):\n    with socket.socket() as backend:\n"
+        f"        backend.connect(('127.0.0.1', {backend.port}))\n        backend.recv(1)\n"
+    )
+    settings = (
+        f"workers: 1\ntimeouts: {{header: 10m, connect: 1m}}\nhooks: {{folder: {tmp_path}}}\n"
+        f"upstreams: {{a: {{targets: ['{upstream.address}']}}}}\nroutes:\n- {{path: /plain, upstream: a}}\n"
+        "- {path: /hook, upstream: a, hooks: {on_request: 'lookup:call', timeout: 10m}}\n"
+    )
+    gateway = start(stack, "gateway", tmp_path, settings, 256)
+    streams = open_streams(stack, gateway.port, "/hook")
+    assert gateway.ready()
+    assert http2_frames.Client(connect(stack, gateway.port)).get("/plain").status == 200
+    for _ in streams:
+        backend.accept().close()
+    assert {client.answer(stream).status for client, stream in streams} == {200}
+
+
 @full
 def test_requests_wait_for_a_descriptor_without_opening_the_breaker(
     stack: contextlib.ExitStack, tmp_path: Path

@@ -8,8 +8,10 @@ from typing import Any
 
 import gevent
 import gevent.event
+import gevent.lock
 
 from fastcore import proxy as engine
+from fastcore.descriptors import raise_file_limit
 from fastcore.hooks import Answer, Request, Response
 from fastcore.metrics import Metrics
 from fastcore.proxy import HookCall, Proxy, RouteHooks
@@ -56,6 +58,8 @@ class HookRunner:
             why: metrics.counter(f"{prefix}_hook_failures", "Calls of functions that failed", reason=why)
             for why in ("raised", "timeout")
         }
+        # Any call may open a socket, so the limit on open files bounds the running calls. The others stay queued.
+        self._permits = gevent.lock.Semaphore(raise_file_limit() // 8)
         self._line = gevent.event.Event()
         self._hooks = engine.Hooks(reactor, self._line.set, waiting=settings.waiting)
         proxy.use_hooks(self._hooks)
@@ -108,13 +112,17 @@ class HookRunner:
         while True:
             self._line.wait()
             self._line.clear()
-            while (call := self._hooks.take()) is not None:
+            while self._permits.wait() and (call := self._hooks.take()) is not None:
+                self._permits.acquire()
                 gevent.spawn(self._call, call)
 
     def _call(self, call: HookCall) -> None:
         function = self._functions[call.function]
-        if not self._try(function, call) and (function.fallback is None or not self._try(function.fallback, call)):
-            call.fail()
+        try:
+            if not self._try(function, call) and (function.fallback is None or not self._try(function.fallback, call)):
+                call.fail()
+        finally:
+            self._permits.release()
 
     def _try(self, function: Function, call: HookCall) -> bool:
         """Run `function` and complete the call. Log a failure and return False instead."""
