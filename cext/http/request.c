@@ -17,7 +17,8 @@ static bool may_skip(const fc_http_req *req)
 bool fc_http_may_keep(const fc_http_req *req)
 {
     const fc_http_conn *c = req->conn;
-    uint32_t max = c->server->settings.requests_max;
+    /* The reserved admin descriptors must become free again for health checks. */
+    uint32_t max = c->server->borrows && !c->borrowed ? 1 : c->server->settings.requests_max;
     return req->head.keep_alive && !c->close_after && !c->stream && !c->server->draining && !c->eof && (!max || c->requests < max) &&
            may_skip(req);
 }

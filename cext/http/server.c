@@ -12,6 +12,8 @@
 #define ACCEPT_BATCH 16
 /* Out of descriptors or memory: wait this long before accepting again. The kernel's queue holds the clients meanwhile. */
 #define ACCEPT_BACKOFF_MS 100
+/* An admin server stops borrowing at this many connections, which bounds its memory and the search in evict_one. */
+#define BORROW_MAX 4096
 
 static const char REJECTION[] = "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nRetry-After: 1\r\n"
                                 "Content-Type: text/plain\r\nContent-Length: 21\r\n\r\ntoo many connections\n";
@@ -77,12 +79,13 @@ static void on_retry(fc_timer *timer, void *ctx)
 }
 
 /* Close the oldest connection that has no request in progress, as nginx does when it runs out of connections. Without
- * one, close the newest whose request waits for the client, so that established transfers survive a flood. */
-static bool evict_one(fc_http_server *server)
+ * one, close the newest whose request waits for the client, so that established transfers survive a flood. Only
+ * connections whose `borrowed` flag matches are considered. */
+static bool evict_one(fc_http_server *server, bool borrowed)
 {
     fc_http_conn *idle = NULL, *waiting = NULL;
     for (fc_http_conn *c = server->conns; c; c = c->next) { /* The newest comes first. */
-        if (c->conn.dead)
+        if (c->conn.dead || c->borrowed != borrowed)
             continue;
         bool sending = c->conn.out.len > 0;
         if (c->state == FC_HTTP_HEAD || (!sending && (!c->req || c->req->ended)))
@@ -95,6 +98,30 @@ static bool evict_one(fc_http_server *server)
     fc_http_conn_kill(idle ? idle : waiting, FC_HTTP_SHUTDOWN);
     server->loop->stats.rejected++;
     return true;
+}
+
+static uint32_t count_open(const fc_http_server *server, bool borrowed)
+{
+    uint32_t count = 0;
+    for (const fc_http_conn *c = server->conns; c; c = c->next)
+        count += !c->conn.dead && c->borrowed == borrowed;
+    return count;
+}
+
+static bool return_borrowed(fc_fd_pool *pool)
+{
+    fc_http_server *server = FC_CONTAINER_OF(pool, fc_http_server, fd_pool);
+    return count_open(server, true) + count_open(server, false) > fc_fd_share() && evict_one(server, true);
+}
+
+/* Find a descriptor for a new admin connection, evicting another one if necessary. Returns false if there is none. */
+static bool admit_admin(fc_http_server *server, bool *borrowed)
+{
+    *borrowed = server->borrows && server->stats.open < BORROW_MAX && fc_fd_is_free(server->loop, FC_FD_CLIENT);
+    if (*borrowed || count_open(server, false) < fc_fd_share() || evict_one(server, false))
+        return true;
+    *borrowed = true;
+    return evict_one(server, true);
 }
 
 static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
@@ -110,7 +137,8 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
             listener_watch(l, false); /* fc_http_server_left turns it on again */
             return;
         }
-        bool full = server->admin ? server->stats.open >= fc_fd_share() && !evict_one(server) : server->stats.open >= clients_max;
+        bool borrowed = false;
+        bool full = server->admin ? !admit_admin(server, &borrowed) : server->stats.open >= clients_max;
         fc_addr peer;
         int fd = fc_accept(loop, io->fd, server->admin ? FC_FD_ADMIN : FC_FD_CLIENT, rejection, &peer);
         if (fd == -ECONNABORTED)
@@ -128,6 +156,8 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
         server->stats.accepted++;
         if (full || fc_http_conn_start(server, fd, &peer, l->securer) < 0)
             fc_reject(loop, fd, rejection);
+        else
+            server->conns->borrowed = borrowed; /* The newest comes first. */
     }
 }
 
@@ -154,6 +184,10 @@ int fc_http_server_listen(fc_http_server *server, int fd, fc_securer *securer)
     }
     l->next = server->listeners;
     server->listeners = l;
+    if (server->borrows && !server->fd_pool.link) {
+        server->fd_pool.close_one = return_borrowed;
+        fc_fd_pool_add(server->loop, &server->fd_pool);
+    }
     return 0;
 }
 
@@ -165,6 +199,7 @@ static void free_listener(fc_loop *loop, fc_task *task)
 
 static void stop_listening(fc_http_server *server)
 {
+    fc_fd_pool_remove(&server->fd_pool);
     while (server->listeners) {
         fc_http_listener *l = server->listeners;
         server->listeners = l->next;

@@ -103,6 +103,14 @@ bool fc_fd_available(fc_loop *loop, fc_fd_use use)
     return next >= 0;
 }
 
+bool fc_fd_is_free(fc_loop *loop, fc_fd_use use)
+{
+    int next = fcntl(loop->wake_fd, F_DUPFD_CLOEXEC, 0);
+    if (next >= 0)
+        close(next);
+    return next >= 0 && !is_reserved(next, use);
+}
+
 void fc_reject(fc_loop *loop, int fd, const char *rejection)
 {
     if (rejection) {

@@ -187,7 +187,7 @@ cdef extern from "fc/http_server.h" nogil:
         void *app
         fc_http_settings settings
         fc_http_stats stats
-        bint draining, admin
+        bint draining, admin, borrows
         int accept_errno
         void (*drained)(fc_http_server *server) noexcept
         void (*stalled)(fc_http_server *server, const fc_addr *peer) noexcept

@@ -172,11 +172,12 @@ cdef class WSGIServer:
         s.out_low = out_low
         self.settings = s
 
-    def listen(self, sock, Context tls=None, *, bint admin=False):
+    def listen(self, sock, Context tls=None, *, bint admin=False, bint borrow=True):
         """Accept from a listening socket, which is made non-blocking and must stay open until `drain` or `stop`.
 
         tls: A fastcore.tls.ServerContext, if clients must use TLS.
         admin: The listener serves health checks. It has file descriptors of its own, which other clients cannot use up.
+        borrow: An admin listener also uses free client descriptors, until the reactor needs them for other connections.
         """
         cdef Listener l = Listener.__new__(Listener)
         sock.setblocking(False)
@@ -197,6 +198,7 @@ cdef class WSGIServer:
         fc_http_server_init(&l.http, self.reactor.loop, &OPS, <void *>l, &self.settings)
         l.http.drained = on_drained
         l.http.admin = admin
+        l.http.borrows = admin and borrow
         l.http.stalled = on_stalled
         cdef int rc = fc_http_server_listen(&l.http, sock.fileno(), &tls.slot.securer if tls is not None else NULL)
         if rc < 0:

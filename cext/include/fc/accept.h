@@ -9,7 +9,7 @@
  *   |                             | the users to the right   | connections, and storage | and helper processes    |
  *
  * An admin or peer listener must also keep at most one share of unauthenticated connections, so that it cannot take the
- * place of clients or upstream connections.
+ * place of clients or upstream connections. It may borrow more if it returns them on demand, as an fc_fd_pool.
  */
 #ifndef FC_ACCEPT_H
 #define FC_ACCEPT_H
@@ -32,6 +32,9 @@ uint32_t fc_fd_extra_max(uint32_t clients);
 
 /* Return whether the next descriptor that the process opens may be used in this way. */
 bool fc_fd_available(fc_loop *loop, fc_fd_use use);
+
+/* Like fc_fd_available, but never closes a pooled descriptor or counts a shortage. */
+bool fc_fd_is_free(fc_loop *loop, fc_fd_use use);
 
 /* Let fc_fd_available and fc_accept close the pool's idle descriptors instead of failing. */
 void fc_fd_pool_add(fc_loop *loop, fc_fd_pool *pool);

@@ -105,6 +105,8 @@ struct fc_http_server {
     /* Serves health checks: uses the admin descriptors (fc/accept.h) instead of connections_max, and evicts an idle
      * or stalled connection to admit a new one. */
     bool admin;
+    bool borrows; /* An admin server that uses free client descriptors first, and returns them through fd_pool. */
+    fc_fd_pool fd_pool;
     bool proxies; /* Its clients need upstream connections, so fewer fit into the limit on open files. */
     int accept_errno; /* last reason why accepting failed (EMFILE ...), for health; 0 when it works */
     /* Called when the last connection has gone while draining. */
@@ -154,6 +156,7 @@ struct fc_http_conn {
     bool secure;          /* the client's bytes came over TLS */
     bool stream;          /* of a session: one request, and no more */
     bool extra_stream;    /* The session already had an open stream when this one began. */
+    bool borrowed;        /* An admin connection that holds a client descriptor. */
     bool owes_header;     /* a session: the rest of a header block */
     fc_h2 *h2;            /* FC_HTTP_SESSION */
     fc_addr peer;

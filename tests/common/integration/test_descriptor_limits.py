@@ -465,12 +465,27 @@ def test_realtime_stays_healthy_while_all_its_ports_are_flooded(
     assert_healthy_and_reporting(server, limit)
 
 
+@pytest.mark.parametrize("name", ["tasks", "gateway", *(pytest.param(name, marks=full) for name in ("realtime", "kv"))])
+def test_control_port_borrows_free_client_descriptors_and_returns_them(
+    stack: contextlib.ExitStack, tmp_path: Path, name: str
+) -> None:
+    service, connect_client = start_with_client(stack, name, tmp_path, 256, 256, False)
+    borrowers = [connect(stack, service.control) for _ in range(40)]  # One share is 16.
+    flood(stack, service.control, 256)
+    assert service.get("/livez")
+    for wire in borrowers:
+        wire.send(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert {wire.read_response().status for wire in borrowers} == {200}
+    connect_client()()
+
+
 def test_requests_with_withheld_bodies_do_not_block_health_checks(stack: contextlib.ExitStack, tmp_path: Path) -> None:
     broker = start(stack, "tasks", tmp_path, f"data: {tmp_path}/data\n", 256)
+    assert flood(stack, broker.port, 256).recv(100), "the rejection"
     head = "POST {} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\n{}\r\n"
     # The first request is refused without reading its body. The handler of the second waits for the body.
     for request in (head.format("/livez", ""), head.format("/jobs", "Expect: 100-continue\r\n")):
-        for _ in range(20):
+        for _ in range(100):
             client = stack.enter_context(socket.create_connection(("127.0.0.1", broker.control), SECONDS))
             client.sendall(request.encode())
             assert client.recv(100).startswith((b"HTTP/1.1 405", b"HTTP/1.1 100"))

@@ -110,7 +110,7 @@ def serve(supervisor: Supervisor, host: str, port: int, tls: Callable[[], Server
             reactor = Reactor()
             reactor.start()
             server = WSGIServer(reactor, _application(Health(supervisor)), environ={}, connections_max=CONNECTIONS_MAX)
-            server.listen(listener, tls(), admin=True)
+            server.listen(listener, tls(), admin=True, borrow=False)  # Starting a process cannot reclaim descriptors.
         except Exception as error:
             started.set_exception(error)
             return
