@@ -26,7 +26,7 @@ def require_file_limit(service: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ResourceLimits:
-    """What a service has chosen for one version of its settings."""
+    """The worker count and connection limit derived from one version of a service's settings."""
 
     service: str
     cpus: Cpus
