@@ -102,7 +102,7 @@ def test_operators_quiet_a_child_or_replace_it(broker: BrokerProcess, start: Sta
     broker.post(f"/workers/{wid}/terminate", {})
     worker.has("quick 2")
     assert len(set(worker.processes())) == 2
-    worker.says("has ended: the broker told it to go")
+    worker.says("has ended: the broker requested its termination")
 
 
 def test_children_are_replaced_while_the_health_port_is_flooded(broker: BrokerProcess, start: Start) -> None:

@@ -49,8 +49,8 @@ def main() -> None:
     faulthandler.enable(all_threads=of_all)
     faulthandler.register(SHOW_STACKS, all_threads=of_all)
     logstream.install(helper=True)
-    for told in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(told, _leave_it_to_the_supervisor)
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, _leave_it_to_the_supervisor)
     try:
         app = App.load(order.app)
         broker = select_brokers(app, os.environ.get(messages.BROKER_VARIABLE))

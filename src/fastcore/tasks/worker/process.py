@@ -91,7 +91,7 @@ class Process:
         """It may fetch."""
         self.leaving = ""
         """Why it is to go; another takes its place."""
-        self.told_to_stop = False
+        self.stop_requested = False
         self.killed: Verdict | None = None
         self.keeper: Keeper | None = None
         self.tail = evidence.Tail()
@@ -177,8 +177,8 @@ class Process:
 
     def stop(self) -> None:
         """It ends when the jobs it has begun have ended."""
-        if not self.told_to_stop:
-            self.told_to_stop = True
+        if not self.stop_requested:
+            self.stop_requested = True
             if self.works:
                 messages.send(self.control, Stop())
             else:

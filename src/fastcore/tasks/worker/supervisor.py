@@ -68,7 +68,7 @@ class Supervisor:
         """It is stopping; then what still runs is killed."""
         self._status = 0
         self._keepers: list[Keeper] = []
-        """Those of children that have ended, too, until they have told all."""
+        """Includes those of exited children, until their last reports are sent."""
         self._tls = ssl.create_default_context(cafile=settings.ca)
         if settings.certificate is not None:
             self._tls.load_cert_chain(settings.certificate)
@@ -78,7 +78,7 @@ class Supervisor:
         self._troubles: set[str] = set()
 
     def run(self) -> int:
-        """Until it is told to stop. Returns an exit status."""
+        """Supervise the children until shutdown, and return the exit status."""
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, lambda number, _: self._signals.append(number))
         while self._kill_at is None or self.children:
@@ -149,7 +149,7 @@ class Supervisor:
             team.queues, team.failures = message.queues, 0
             self._keepers.append(child.introduce(team.brokers))
         elif isinstance(message, Last):
-            child.leaving, child.told_to_stop = f"it has had {self.settings.max_jobs} jobs", True
+            child.leaving, child.stop_requested = f"it has had {self.settings.max_jobs} jobs", True
         return message is not None
 
     def _pass_on(self, child: Process) -> bool:
@@ -172,7 +172,7 @@ class Supervisor:
         team = self._team(child)
         if child.keeper is None and child.killed is None:
             self._not_loaded(team, ending)
-        elif child.told_to_stop and ending.status == 0:
+        elif child.stop_requested and ending.status == 0:
             self.endings["Asked"] += 1
             log.info("child %d has ended: %s", child.pid, child.leaving or STOPPED.why)
         elif ending.verdict is STOPPED:
@@ -204,7 +204,7 @@ class Supervisor:
             idle_first = sorted(staying, key=lambda child: child.ledger.count(FREE), reverse=True)
             for child in idle_first[: len(staying) - team.size]:
                 child.leaving = "fewer are needed"
-        going = [child for child in mine if child.leaving and not child.told_to_stop]
+        going = [child for child in mine if child.leaving and not child.stop_requested]
         team.working = sum(child.works for child in staying if not child.leaving)
         for child in going[: max(0, team.working + len(going) - team.size)]:
             child.stop()
@@ -252,8 +252,8 @@ class Supervisor:
     def _judge(self, child: Process, keeper: Keeper, now: float) -> None:
         """Whether it is still of use."""
         if keeper.state == "terminate" and not child.leaving:
-            child.leaving = "the broker told it to go"
-        if child.told_to_stop and child.ledger.count(FREE) == PLACES and child.idle_seconds(now) > LINGER:
+            child.leaving = "the broker requested its termination"
+        if child.stop_requested and child.ledger.count(FREE) == PLACES and child.idle_seconds(now) > LINGER:
             child.kill(Verdict("Lingered", "it had nothing left to do and did not end", blames=False))
         elif child.is_stuck(now) and keeper.is_heard(now):
             child.kill(Verdict("Stuck", "it ran no job and asked for none, though the broker was there", blames=False))
