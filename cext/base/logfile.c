@@ -28,7 +28,7 @@
 #define TAIL_BYTES (8 * 1024)
 #define NOTICE_MAX 160    /* Space after each buffer for the line that reports drops. */
 #define SHARED_PIPE_BYTES (256 * 1024)
-#define SHARED_WRITE_MAX (16 * 1024) /* A longer write could take the room that is left for another process. */
+#define SHARED_WRITE_MAX (16 * 1024) /* A longer write could use the capacity reserved for another process. */
 
 struct fc_logfile {
     pthread_t thread;
@@ -38,7 +38,7 @@ struct fc_logfile {
     int fd;
     _Atomic mode_t type;
     bool nonblocking; /* write_some never waits. */
-    _Atomic bool leave_room;
+    _Atomic bool reserve_capacity;
     char *filling, *writing;
     size_t used, size;
     bool has_thread, closing, detached;
@@ -76,13 +76,16 @@ static uint64_t count_lines(const char *p, size_t n)
 
 /* --- output --- */
 
-static bool leaves_room(const fc_logfile *log) { return log->leave_room && (S_ISFIFO(log->type) || S_ISSOCK(log->type)); }
+static bool reserves_capacity(const fc_logfile *log)
+{
+    return log->reserve_capacity && (S_ISFIFO(log->type) || S_ISSOCK(log->type));
+}
 
 /* Return false if the rest of the output's capacity is reserved. A socket polls as writable only while it is at most a
  * quarter full, and pipes get the same limit here. */
-static bool has_room(const fc_logfile *log)
+static bool has_capacity(const fc_logfile *log)
 {
-    if (!leaves_room(log))
+    if (!reserves_capacity(log))
         return true;
     struct pollfd output = {.fd = log->fd, .events = POLLOUT};
     if (poll(&output, 1, 0) == 0)
@@ -106,7 +109,7 @@ static size_t next_piece(const fc_logfile *log, const char *p, size_t n)
 
 static ssize_t write_some(const fc_logfile *log, const char *p, size_t n)
 {
-    if (n > SHARED_WRITE_MAX && leaves_room(log))
+    if (n > SHARED_WRITE_MAX && reserves_capacity(log))
         n = SHARED_WRITE_MAX;
     return S_ISSOCK(log->type) ? send(log->fd, p, n, MSG_DONTWAIT | MSG_NOSIGNAL) : write(log->fd, p, n);
 }
@@ -132,7 +135,7 @@ static int write_all(fc_logfile *log, const char *p, size_t n, size_t *done)
     for (*done = 0; *done < n;) {
         if (log->skip_to_tail && *done && p[*done - 1] == '\n')
             *done += drop_before_tail(log, p + *done, n - *done);
-        if (!has_room(log)) {
+        if (!has_capacity(log)) {
             poll(NULL, 0, pause_ms);
             pause_ms = pause_ms < RETRY_MS ? 2 * pause_ms : RETRY_MS;
             continue;
@@ -317,11 +320,11 @@ fc_logfile *fc_logfile_adopt(int fd, size_t buffer_bytes, uint64_t *dropped)
     return log;
 }
 
-void fc_logfile_leave_room(fc_logfile *log)
+void fc_logfile_reserve_capacity(fc_logfile *log)
 {
     if (S_ISFIFO(log->type) && fcntl(log->fd, F_GETPIPE_SZ) < SHARED_PIPE_BYTES)
         fcntl(log->fd, F_SETPIPE_SZ, SHARED_PIPE_BYTES); /* If this is refused, the reserve is smaller. */
-    log->leave_room = true;
+    log->reserve_capacity = true;
 }
 
 int fc_logfile_reopen(fc_logfile *log)
@@ -441,7 +444,7 @@ bool fc_logfile_put(fc_logfile *log, const char *line, size_t n)
 static size_t write_directly(fc_logfile *log, const char *text, size_t n)
 {
     size_t done = 0;
-    while (done < n && has_room(log)) {
+    while (done < n && has_capacity(log)) {
         size_t piece = next_piece(log, text + done, n - done);
         if (piece > log->size) /* After a partial write, the rest of the line must fit in the buffer. */
             break;

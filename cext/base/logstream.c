@@ -24,7 +24,7 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static output *_Atomic outputs;
 static _Atomic int drains; /* No log may be freed while a drain is in progress. */
 static uint64_t *dropped_lines;
-static bool leave_room;
+static bool reserve_capacity;
 static struct sigaction previous_abort;
 
 /* Unlike fstat, this does not contact the server of a network filesystem, which may be stalled. */
@@ -86,8 +86,8 @@ static fc_logfile *find_log(int fd)
     o->device = device;
     o->inode = inode;
     o->log = fc_logfile_adopt(fd, FC_LOGSTREAM_BUFFER_BYTES, dropped_lines);
-    if (o->log && leave_room)
-        fc_logfile_leave_room(o->log);
+    if (o->log && reserve_capacity)
+        fc_logfile_reserve_capacity(o->log);
     return o->log;
 }
 
@@ -131,13 +131,13 @@ void fc_logstream_catch_abort(void)
         previous_abort = replaced;
 }
 
-void fc_logstream_leave_room(void)
+void fc_logstream_reserve_capacity(void)
 {
     lock_outputs();
-    leave_room = true;
+    reserve_capacity = true;
     for (output *o = outputs; o; o = o->next)
         if (o->log)
-            fc_logfile_leave_room(o->log);
+            fc_logfile_reserve_capacity(o->log);
     unlock_outputs();
 }
 

@@ -1,2 +1,2 @@
 cdef ssize_t write_log(int fd, const void *text, size_t n) noexcept nogil
-cdef bint leaves_room() noexcept
+cdef bint reserves_capacity() noexcept

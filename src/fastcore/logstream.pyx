@@ -28,7 +28,7 @@ cdef extern from "fc/logstream.h" nogil:
     const size_t FC_LOGSTREAM_BUFFER_BYTES
     void fc_logstream_init(uint64_t *dropped)
     void fc_logstream_catch_abort()
-    void fc_logstream_leave_room()
+    void fc_logstream_reserve_capacity()
     void fc_logstream_write(int fd, const char *text, size_t n)
     void fc_logstream_drain_file(int fd)
     void fc_logstream_prune()
@@ -60,18 +60,18 @@ cdef extern from *:
 cdef extern from "Python.h":
     void Py_IncRef(object)
 
-__all__ = ["BUFFER_BYTES", "HELPER_VARIABLE", "LineWriter", "drain", "install", "leave_room", "publish_drops"]
+__all__ = ["BUFFER_BYTES", "HELPER_VARIABLE", "LineWriter", "drain", "install", "publish_drops", "reserve_capacity"]
 
 BUFFER_BYTES = FC_LOGSTREAM_BUFFER_BYTES
 COUNTER_NAME = "fastcore-log-drops"
 COUNTER_VARIABLE = "FASTCORE_LOG_DROP_COUNTER"
 HELPER_VARIABLE = "FASTCORE_LOG_HELPER"  # Set this for a child process to imply `install(helper=True)`.
-LEAVE_ROOM_VARIABLE = "FASTCORE_LOG_LEAVE_ROOM"
+RESERVE_CAPACITY_VARIABLE = "FASTCORE_LOG_RESERVE_CAPACITY"
 SYSLOG_WAIT_SECONDS = 0.02  # The longest wait for a syslog server.
 SYSLOG_WAIT_SHARE = 0.1  # The largest share of time that such waits may take.
 
 cdef uint64_t *dropped = NULL  # In shared memory. NULL until `install`.
-cdef bint is_leaving_room = False
+cdef bint is_reserving_capacity = False
 cdef object open_blocking = None  # The original FileHandler._open.
 cdef object exit_at_once = None  # The original os._exit.
 
@@ -83,7 +83,7 @@ def install(*, bint helper=False):
     Do not call it in a command whose output is its result, because lines may be dropped.
 
     Args:
-        helper: Add this process's drops to the count of the process that started it, and inherit its `leave_room`.
+        helper: Add this process's drops to the count of its parent, and inherit its `reserve_capacity`.
     """
     global open_blocking, exit_at_once
     replaced = {}
@@ -91,8 +91,8 @@ def install(*, bint helper=False):
         helper = bool(os.environ.pop(HELPER_VARIABLE, "")) or helper
         map_counter(helper)
         fc_logstream_init(dropped)
-        if helper and os.environ.get(LEAVE_ROOM_VARIABLE):
-            leave_room()
+        if helper and os.environ.get(RESERVE_CAPACITY_VARIABLE):
+            reserve_capacity()
         logging.handlers.SysLogHandler.socket = property(_get_syslog_socket, _set_syslog_socket)
         open_blocking, logging.FileHandler._open = logging.FileHandler._open, _open_log_file
         exit_at_once, os._exit = os._exit, _drain_and_exit  # The children of multiprocessing end this way.
@@ -121,12 +121,12 @@ def install(*, bint helper=False):
             fc_logstream_write(writer.fileno(), "", 0)
 
 
-def leave_room():
+def reserve_capacity():
     """Never fill a pipe or socket completely, because a process that cannot call `install` also writes to it."""
-    global is_leaving_room
-    is_leaving_room = True
-    os.environ[LEAVE_ROOM_VARIABLE] = "1"
-    fc_logstream_leave_room()
+    global is_reserving_capacity
+    is_reserving_capacity = True
+    os.environ[RESERVE_CAPACITY_VARIABLE] = "1"
+    fc_logstream_reserve_capacity()
 
 
 def drain():
@@ -342,5 +342,5 @@ cdef ssize_t write_log(int fd, const void *text, size_t n) noexcept nogil:
     return n
 
 
-cdef bint leaves_room() noexcept:
-    return is_leaving_room
+cdef bint reserves_capacity() noexcept:
+    return is_reserving_capacity

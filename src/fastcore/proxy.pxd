@@ -116,7 +116,7 @@ cdef extern from "fc/logfile.h" nogil:
     fc_logfile *fc_logfile_open(const char *path, size_t buffer_bytes)
     void fc_logfile_close(fc_logfile *log) nogil
     void fc_logfile_release(fc_logfile *log)
-    void fc_logfile_leave_room(fc_logfile *log)
+    void fc_logfile_reserve_capacity(fc_logfile *log)
     int fc_logfile_reopen(fc_logfile *log)
     fc_logfile_stats fc_logfile_get_stats(fc_logfile *log)
 

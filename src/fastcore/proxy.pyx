@@ -22,7 +22,7 @@ from libc.stdint cimport INT32_MAX, UINT32_MAX, UINT64_MAX
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
 
-from fastcore.logstream cimport leaves_room
+from fastcore.logstream cimport reserves_capacity
 from fastcore.metrics cimport Counter, Histogram, Metrics
 from fastcore.proxylimits cimport Limits, QuotaLine
 from fastcore.reactor cimport Reactor
@@ -623,8 +623,8 @@ cdef class Proxy:
         cdef fc_logfile *log = fc_logfile_open(encoded, buffer_bytes)
         if log is NULL:
             raise OSError(errno, os.strerror(errno), path)
-        if leaves_room():
-            fc_logfile_leave_room(log)
+        if reserves_capacity():
+            fc_logfile_reserve_capacity(log)
         fc_logfile_release(self.handle.log)
         self.handle.log = log
 

@@ -5,7 +5,7 @@
  *
  * There are two kinds of log. A batched log (fc_logfile_open) collects lines for up to 100 ms; it suits access logs. An
  * immediate log (fc_logfile_adopt) buffers only while the output is not ready, so a crash normally loses nothing. When its
- * buffer is full, it drops the oldest lines to make room.
+ * buffer is full, it drops the oldest lines.
  *
  * Invariants
  *  1. A line is written whole or not at all, unless a write fails in the middle of it. The next successful write then
@@ -35,7 +35,7 @@ fc_logfile *fc_logfile_open(const char *path, size_t buffer_bytes);
  * `*dropped`, and reported in the log once the output accepts data again. Returns NULL with errno set. */
 fc_logfile *fc_logfile_adopt(int fd, size_t buffer_bytes, uint64_t *dropped);
 /* Never fill a pipe or socket completely, so that a process that shares it and uses blocking writes can continue. */
-void fc_logfile_leave_room(fc_logfile *log);
+void fc_logfile_reserve_capacity(fc_logfile *log);
 /* Open the path of a batched log again, after rotation. Returns 0 or -errno; on failure the old file stays in use. */
 int fc_logfile_reopen(fc_logfile *log);
 

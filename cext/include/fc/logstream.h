@@ -18,8 +18,8 @@
 void fc_logstream_init(uint64_t *dropped);
 /* Drain the buffers on SIGABRT, before the current handler runs. Call it again after replacing that handler. */
 void fc_logstream_catch_abort(void);
-/* Apply fc_logfile_leave_room to all current and future outputs. */
-void fc_logstream_leave_room(void);
+/* Apply fc_logfile_reserve_capacity to all current and future outputs. */
+void fc_logstream_reserve_capacity(void);
 /* Write whole lines to `fd`. With n == 0, only acquire the descriptor and the buffers that later writes need. */
 void fc_logstream_write(int fd, const char *text, size_t n);
 /* If `fd` is a regular file, apply fc_logfile_drain to it. Call this before closing a file that may be read next. */

@@ -178,8 +178,8 @@ def test_log_file_is_written_when_no_thread_can_be_started(start: Start, tmp_pat
 
 
 @pytest.mark.parametrize("output", ["pipe", "socket"], indirect=True)
-def test_long_line_leaves_room_for_a_blocking_writer(start: Start, output: StalledOutput) -> None:
-    process = start("logstream.leave_room(); print('x' * 2**20); pause()", output.fd)
+def test_long_line_reserves_capacity_for_a_blocking_writer(start: Start, output: StalledOutput) -> None:
+    process = start("logstream.reserve_capacity(); print('x' * 2**20); pause()", output.fd)
     assert 0 < output.unread_bytes() <= 128 * 1024
     output.resume()
     output.wait_for(b"\n")

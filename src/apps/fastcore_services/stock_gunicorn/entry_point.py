@@ -44,7 +44,7 @@ def entry_point(service: ServiceDescriptor[Any]) -> EntryPoint:
             _refuse(f"{_usage(service)}, but the worker class is {application.cfg.worker_class_str!r}")
         logstream.install()
         if not application.cfg.preload_app:  # The master never runs our code, so its writes block on a full pipe.
-            logstream.leave_room()
+            logstream.reserve_capacity()
         _replace_main_loop()
         if application.cfg.preload_app and (master := _find_caller(Arbiter)) is not None:
             master.reload = functools.partial(reload_master, master)
