@@ -279,7 +279,10 @@ static int open_path(const char *path)
 {
     if (strcmp(path, "-") == 0)
         return fcntl(STDOUT_FILENO, F_DUPFD_CLOEXEC, 0);
-    return open(path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0640);
+    int flags = O_APPEND | O_CREAT | O_NONBLOCK | O_CLOEXEC;
+    int fd = open(path, O_WRONLY | flags, 0640);
+    /* A FIFO without a reader can still be opened with O_RDWR (fifo(7)). It then behaves like a stalled output. */
+    return fd < 0 && errno == ENXIO ? open(path, O_RDWR | flags, 0640) : fd;
 }
 
 fc_logfile *fc_logfile_open(const char *path, size_t buffer_bytes)

@@ -15,6 +15,7 @@ import logging
 import logging.handlers
 import mmap
 import os
+import stat
 import sys
 import time
 
@@ -296,8 +297,12 @@ cdef wrap(file, bint owns_file):
 
 
 def _open_log_file(handler):
-    stream = wrap(open_blocking(handler), True)
-    fc_logstream_write(stream.fileno(), "", 0)  # As in `install`.
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):
+            if stat.S_ISFIFO(os.stat(handler.baseFilename).st_mode):  # Without a reader, opening it would block.
+                stack.callback(os.close, os.open(handler.baseFilename, os.O_RDONLY | os.O_NONBLOCK))
+        stream = wrap(open_blocking(handler), True)
+        fc_logstream_write(stream.fileno(), "", 0)  # As in `install`.
     return stream
 
 

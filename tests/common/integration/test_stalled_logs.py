@@ -5,6 +5,7 @@ import http.client
 import os
 import re
 import resource
+import select
 import signal
 import socket
 import subprocess
@@ -17,6 +18,7 @@ import pytest
 import redis
 from websockets.sync.client import connect
 
+from fastcore_services.gateway.compiled import compile_text
 from tests.support.log_outputs import Flooder, StalledOutput
 from tests.support.ports import free_ports
 from tests.support.processes import children, command_line, kill_tree
@@ -311,3 +313,29 @@ def test_kv_fatal_error_follows_the_buffered_lines_and_never_hangs(command: Comm
     if resumes:
         command.output.wait_for(b"CRITICAL out of memory")
         assert b"flood x" not in command.output.data.partition(b"CRITICAL")[2]
+
+
+def test_gateway_opens_and_reopens_a_fifo_access_log_without_a_reader(command: Command, tmp_path: Path) -> None:
+    os.mkfifo(path := tmp_path / "access")
+    (tmp_path / "gateway.yaml").write_text(
+        f"listen: ['127.0.0.1:{command.port}']\ncontrol: '127.0.0.1:{command.control}'\n"
+        f"workers: 1\naccess_log: {path}\nroutes: [{{path: /, respond: healthy}}]"
+    )
+    command.start([*FASTCORE, "gateway", "-c", str(tmp_path / "gateway.yaml")])
+    worker = command.worker()
+    path.rename(tmp_path / "rotated")
+    os.mkfifo(path)
+    os.kill(worker, signal.SIGUSR1)
+    eventually(lambda: str(path) in open_files(worker), "the worker has reopened its log")
+    assert get(command.port, "/logged") == (200, "healthy")
+    with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
+        assert b"/logged" in eventually(reader.read, "a late reader receives the line")
+
+
+def test_gateway_config_check_does_not_send_eof_to_a_fifo_reader(tmp_path: Path) -> None:
+    os.mkfifo(path := tmp_path / "access")
+    with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
+        compile_text(f"access_log: {path}\nroutes: [{{path: /, respond: healthy}}]", None)
+        poll = select.poll()
+        poll.register(reader, select.POLLIN)
+        assert not poll.poll(0)

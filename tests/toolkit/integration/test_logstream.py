@@ -342,3 +342,14 @@ def test_files_can_be_redirected_and_rotated(start: Start, tmp_path: Path) -> No
 def test_importing_changes_no_stream() -> None:
     code = "import sys; before = sys.stdout; import fastcore.logstream, fastcore.worker; assert sys.stdout is before"
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_file_handler_opens_a_fifo_without_a_reader(start: Start, output: StalledOutput) -> None:
+    code = """
+        os.mkfifo("log")
+        logging.root.handlers = [logging.FileHandler("log")]
+        reader = open("log")
+        logging.error("line")
+        assert reader.readline() == "line\\n"
+    """
+    assert start(code, output.fd).wait(SECONDS) == 0, output.finish()
