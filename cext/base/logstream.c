@@ -163,6 +163,15 @@ void fc_logstream_drain_file(int fd)
     unlock_outputs();
 }
 
+bool fc_logstream_is_idle(int fd)
+{
+    lock_outputs();
+    fc_logfile *log = find_log(fd);
+    bool is_idle = !log || fc_logfile_is_idle(log);
+    unlock_outputs();
+    return is_idle;
+}
+
 void fc_logstream_prune(void)
 {
     lock_outputs();

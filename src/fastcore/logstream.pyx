@@ -32,6 +32,7 @@ cdef extern from "fc/logstream.h" nogil:
     void fc_logstream_reserve_capacity()
     void fc_logstream_write(int fd, const char *text, size_t n)
     void fc_logstream_drain_file(int fd)
+    bint fc_logstream_is_idle(int fd)
     void fc_logstream_prune()
     void fc_logstream_drain()
 
@@ -163,12 +164,17 @@ class LineWriter(io.BufferedIOBase):
         self._file, self._owns_file, self._partial = file, owns_file, bytearray()
         self._fd = file.fileno()
         self.name = getattr(file, "name", self._fd)
+        self._buffer = getattr(file, "buffer", file)
+        self.mode = getattr(self._buffer, "mode", "wb")
+        self.raw = getattr(self._buffer, "raw", self._buffer)
+        self._size = 0  # The size of the file once the buffered lines are written.
 
     def write(self, data):
         if self.closed:
             raise ValueError("write to closed file")
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))
         cdef bytearray partial = self._partial
+        self._size += len(text)
         cdef const char *first = text
         cdef const char *stop = first + len(text)
         cdef const char *newline = <const char *>memchr(first, 10, stop - first)
@@ -214,10 +220,28 @@ class LineWriter(io.BufferedIOBase):
         return self._owns_file and self._file.seekable()
 
     def seek(self, offset, whence=os.SEEK_SET):
-        """Return the size of the file, which RotatingFileHandler needs. The position cannot be changed."""
+        """Wait for buffered lines, then change the position.
+
+        `tell` and a seek to the end only return the size, including buffered lines. They must not wait, because
+        RotatingFileHandler calls them for every record.
+        """
         if offset or whence == os.SEEK_SET:
-            raise io.UnsupportedOperation("a log stream can only seek to its end")
-        return os.fstat(self._fd).st_size
+            self._drain()
+            return self.raw.seek(offset, whence)
+        if dropped is NULL or fc_logstream_is_idle(self._fd):
+            self._size = 0  # The file may have been truncated.
+        self._size = max(self._size, os.fstat(self._fd).st_size)
+        return self._size
+
+    def truncate(self, size=None):
+        self._drain()
+        self._size = self.raw.truncate(size)
+        return self._size
+
+    def _drain(self):
+        self.flush()
+        if dropped is not NULL:
+            fc_logstream_drain_file(self._fd)
 
 
 class _SyslogSocket:
@@ -301,8 +325,10 @@ def _open_log_file(handler):
         with contextlib.suppress(OSError):
             if stat.S_ISFIFO(os.stat(handler.baseFilename).st_mode):  # Without a reader, opening it would block.
                 stack.callback(os.close, os.open(handler.baseFilename, os.O_RDONLY | os.O_NONBLOCK))
-        stream = wrap(open_blocking(handler), True)
-        fc_logstream_write(stream.fileno(), "", 0)  # As in `install`.
+        stream = open_blocking(handler)
+        if isinstance(stream, io.TextIOWrapper):  # Dropping lines would corrupt a binary format.
+            stream = wrap(stream, True)
+            fc_logstream_write(stream.fileno(), "", 0)  # As in `install`.
     return stream
 
 

@@ -24,6 +24,8 @@ void fc_logstream_reserve_capacity(void);
 void fc_logstream_write(int fd, const char *text, size_t n);
 /* If `fd` is a regular file, apply fc_logfile_drain to it. Call this before closing a file that may be read next. */
 void fc_logstream_drain_file(int fd);
+/* Return whether nothing is left to write to `fd`. */
+bool fc_logstream_is_idle(int fd);
 /* Release the idle outputs whose descriptor has been closed or redirected. */
 void fc_logstream_prune(void);
 /* Apply fc_logfile_drain to all outputs. Async-signal-safe. */

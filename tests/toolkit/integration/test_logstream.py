@@ -353,3 +353,33 @@ def test_file_handler_opens_a_fifo_without_a_reader(start: Start, output: Stalle
         assert reader.readline() == "line\\n"
     """
     assert start(code, output.fd).wait(SECONDS) == 0, output.finish()
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "s = logging.FileHandler('log', 'ab').stream; s.write(b'new'); s.close()",
+        "s = logging.FileHandler('log').stream; print('older', file=s); s.truncate(0); s.write('new')",
+        "s = logging.FileHandler('log', 'w').stream; print('older', file=s); s.seek(0); s.truncate(); s.write('new')",
+        "assert sys.stdout.buffer.mode == 'wb'; sys.stdout.buffer.raw.write(b'new')",
+    ],
+    ids=["binary", "truncate", "rewind", "raw"],
+)
+def test_streams_support_the_standard_file_interface(start: Start, tmp_path: Path, code: str) -> None:
+    with (tmp_path / "log").open("a") as file:
+        status = start(code, file).wait(SECONDS)
+    assert (status, (tmp_path / "log").read_text()) == (0, "new")
+
+
+def test_rotation_counts_buffered_lines(start: Start, output: StalledOutput, tmp_path: Path) -> None:
+    code = """
+        handler = logging.handlers.RotatingFileHandler("log", maxBytes=2_000_001, backupCount=10)
+        logging.root.handlers = [handler]
+        for _ in range(5):
+            logging.error("x" * 1_989_999)  # Slow enough that the next writes do not wait for the thread.
+            for _ in range(100):
+                logging.error("x" * 99)
+            assert handler.shouldRollover(logging.makeLogRecord({"msg": "x"}))
+    """
+    assert start(code, output.fd).wait(SECONDS) == 0, output.finish()
+    assert [file.stat().st_size for file in tmp_path.glob("log*")] == [2_000_000] * 5
