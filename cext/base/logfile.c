@@ -33,7 +33,7 @@
 struct fc_logfile {
     pthread_t thread;
     pthread_mutex_t lock;
-    pthread_cond_t ready, idle;
+    pthread_cond_t ready, idle; /* `idle` is also signalled when the buffers are swapped. */
     char *path; /* NULL for an immediate log. */
     int fd;
     _Atomic mode_t type;
@@ -46,6 +46,7 @@ struct fc_logfile {
     _Atomic bool pending;         /* The thread has work, and is the only writer until it clears this. */
     _Atomic bool skip_to_tail;    /* A drain is running out of time. */
     _Atomic uint64_t progress_ns; /* When `pending` was set, or the output last accepted data. */
+    uint64_t busy_since_ns;       /* When the thread was woken, or last swapped the buffers. */
     uint64_t next_handoff_ns;
     uint64_t unreported, *dropped;
     fc_logfile_stats stats;
@@ -167,6 +168,8 @@ static void write_buffer(fc_logfile *log)
     log->filling = log->writing;
     log->writing = block;
     log->used = 0;
+    log->busy_since_ns = fc_monotonic_ns();
+    pthread_cond_broadcast(&log->idle);
     pthread_mutex_unlock(&log->lock);
     if (reported)
         notice = (size_t)snprintf(block + n, NOTICE_MAX,
@@ -233,7 +236,7 @@ static void wake_thread(fc_logfile *log)
 {
     if (log->pending)
         return;
-    log->progress_ns = fc_monotonic_ns();
+    log->progress_ns = log->busy_since_ns = fc_monotonic_ns();
     log->pending = true;
     pthread_cond_signal(&log->ready);
 }
@@ -474,23 +477,39 @@ static void await_handoff(fc_logfile *log)
         log->next_handoff_ns = start + 10 * waited;
 }
 
-void fc_logfile_write(fc_logfile *log, const char *text, size_t n)
+/* Wait until `n` more bytes fit. The deadline belongs to the thread's current buffer and not to this call, so a slow or
+ * stalled output delays only a caller that fills a whole buffer within `wait_ms`. */
+static void await_capacity(fc_logfile *log, size_t n, uint32_t wait_ms)
+{
+    while (n > log->size - log->used && n <= log->size && log->has_thread) {
+        uint64_t busy_ms = (fc_monotonic_ns() - log->busy_since_ns) / FC_NS_PER_MS;
+        if (busy_ms >= wait_ms)
+            return;
+        struct timespec until = after_ms(wait_ms - busy_ms);
+        pthread_cond_timedwait(&log->idle, &log->lock, &until);
+    }
+}
+
+void fc_logfile_write(fc_logfile *log, const char *text, size_t n, uint32_t burst_wait_ms)
 {
     pthread_mutex_lock(&log->lock);
     bool was_idle = !log->pending;
     size_t done = was_idle && log->nonblocking && !log->unreported ? write_directly(log, text, n) : 0;
     if (done < n) {
+        if (!log->has_thread)
+            start_thread(log);
         while (done < n) {
             const char *end = memchr(text + done, '\n', n - done);
             size_t length = end ? (size_t)(end - text) + 1 - done : n - done;
+            await_capacity(log, length, burst_wait_ms);
             evict_oldest(log, length);
             append(log, text + done, length);
+            wake_thread(log);
             done += length;
         }
-        wake_thread(log);
         /* The next call tries again to start the thread. Until then, the caller itself writes to a regular file, because
          * these lines may explain the shortage of memory or processes. */
-        if (!log->has_thread && start_thread(log) != 0 && S_ISREG(log->type))
+        if (!log->has_thread && S_ISREG(log->type))
             write_buffer(log);
         if (was_idle && !log->nonblocking)
             await_handoff(log);

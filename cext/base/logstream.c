@@ -25,6 +25,7 @@ static output *_Atomic outputs;
 static _Atomic int drains; /* No log may be freed while a drain is in progress. */
 static uint64_t *dropped_lines;
 static bool reserve_capacity;
+static _Atomic uint32_t burst_wait_ms = 100;
 static struct sigaction previous_abort;
 
 /* Unlike fstat, this does not contact the server of a network filesystem, which may be stalled. */
@@ -141,12 +142,14 @@ void fc_logstream_reserve_capacity(void)
     unlock_outputs();
 }
 
+void fc_logstream_set_burst_wait(uint32_t ms) { burst_wait_ms = ms; }
+
 void fc_logstream_write(int fd, const char *text, size_t n)
 {
     lock_outputs();
     fc_logfile *log = find_log(fd);
     if (log)
-        fc_logfile_write(log, text, n);
+        fc_logfile_write(log, text, n, burst_wait_ms);
     else
         for (size_t i = 0; i < n; i++)
             if (text[i] == '\n')

@@ -20,7 +20,7 @@ import sys
 import time
 
 from libc.errno cimport EAGAIN, EINTR, errno
-from libc.stdint cimport uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memchr
 from posix.unistd cimport write
 
@@ -30,6 +30,7 @@ cdef extern from "fc/logstream.h" nogil:
     void fc_logstream_init(uint64_t *dropped)
     void fc_logstream_catch_abort()
     void fc_logstream_reserve_capacity()
+    void fc_logstream_set_burst_wait(uint32_t ms)
     void fc_logstream_write(int fd, const char *text, size_t n)
     void fc_logstream_drain_file(int fd)
     bint fc_logstream_is_idle(int fd)
@@ -78,7 +79,7 @@ cdef object open_blocking = None  # The original FileHandler._open.
 cdef object exit_at_once = None  # The original os._exit.
 
 
-def install(*, bint helper=False):
+def install(*, bint helper=False, burst_wait=None):
     """Make `sys.stdout`, `sys.stderr` and the stream, file and syslog handlers of `logging` non-blocking.
 
     This also applies to future handlers and to forked children. Call it again after replacing the handler of SIGABRT.
@@ -86,8 +87,12 @@ def install(*, bint helper=False):
 
     Args:
         helper: Add this process's drops to the count of its parent, and inherit its `reserve_capacity`.
+        burst_wait: If the output accepts a whole buffer within this many seconds, a faster writer waits for it and
+            loses no lines. None keeps the current value, which is initially 0.1.
     """
     global open_blocking, exit_at_once
+    if burst_wait is not None:
+        fc_logstream_set_burst_wait(int(burst_wait * 1000))
     replaced = {}
     if dropped is NULL:
         helper = bool(os.environ.pop(HELPER_VARIABLE, "")) or helper

@@ -42,8 +42,9 @@ int fc_logfile_reopen(fc_logfile *log);
 /* Append one line, including its newline, to a batched log. Returns false if it was dropped. */
 bool fc_logfile_put(fc_logfile *log, const char *line, size_t n);
 /* Write any number of lines to an immediate log. If the output has no non-blocking mode, as with a regular file, this
- * waits up to 10 ms for the thread, and not at all while the output is slow. Calls must not overlap. */
-void fc_logfile_write(fc_logfile *log, const char *text, size_t n);
+ * waits up to 10 ms for the thread, and not at all while the output is slow. If both buffers are full, it waits until
+ * the thread has spent `burst_wait_ms` on its buffer, and then drops lines. Calls must not overlap. */
+void fc_logfile_write(fc_logfile *log, const char *text, size_t n, uint32_t burst_wait_ms);
 fc_logfile_stats fc_logfile_get_stats(fc_logfile *log);
 bool fc_logfile_is_regular_file(const fc_logfile *log);
 /* Return whether nothing is left to write. */

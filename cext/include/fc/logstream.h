@@ -20,6 +20,8 @@ void fc_logstream_init(uint64_t *dropped);
 void fc_logstream_catch_abort(void);
 /* Apply fc_logfile_reserve_capacity to all current and future outputs. */
 void fc_logstream_reserve_capacity(void);
+/* Set the `burst_wait_ms` of fc_logfile_write for all outputs. The default is 100. */
+void fc_logstream_set_burst_wait(uint32_t ms);
 /* Write whole lines to `fd`. With n == 0, only acquire the descriptor and the buffers that later writes need. */
 void fc_logstream_write(int fd, const char *text, size_t n);
 /* If `fd` is a regular file, apply fc_logfile_drain to it. Call this before closing a file that may be read next. */

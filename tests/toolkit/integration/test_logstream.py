@@ -383,3 +383,17 @@ def test_rotation_counts_buffered_lines(start: Start, output: StalledOutput, tmp
     """
     assert start(code, output.fd).wait(SECONDS) == 0, output.finish()
     assert [file.stat().st_size for file in tmp_path.glob("log*")] == [2_000_000] * 5
+
+
+@pytest.mark.parametrize("kind", ["pipe", "file"])
+def test_write_larger_than_the_buffers_reaches_a_healthy_output(start: Start, tmp_path: Path, kind: str) -> None:
+    code = """
+        logstream.install(burst_wait=60)  # The result must not depend on the machine's load.
+        print("\\n".join(f"{number:0999}" for number in range(7000)))
+        pause()
+    """
+    with contextlib.closing(StalledOutput("pipe", tmp_path)) as pipe, (tmp_path / "log").open("w") as file:
+        pipe.resume()
+        start(code, pipe.fd if kind == "pipe" else file)
+        expected = "".join(f"{line}\n" for line in numbered(7000)).encode()
+        eventually(lambda: expected in (pipe.data, (tmp_path / "log").read_bytes()), "all lines have arrived")
