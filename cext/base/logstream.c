@@ -29,7 +29,7 @@ static _Atomic uint32_t burst_wait_ms = 100;
 static struct sigaction previous_abort;
 
 /* Unlike fstat, this does not contact the server of a network filesystem, which may be stalled. */
-static bool identify(int fd, dev_t *device, ino_t *inode)
+bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode)
 {
     struct statx cached;
     struct stat st;
@@ -51,7 +51,8 @@ static void prune(void)
         fc_logfile *log = o->log;
         dev_t device;
         ino_t inode;
-        if (!log || !fc_logfile_is_idle(log) || (identify(o->fd, &device, &inode) && device == o->device && inode == o->inode))
+        if (!log || !fc_logfile_is_idle(log) ||
+            (fc_logstream_identify(o->fd, &device, &inode) && device == o->device && inode == o->inode))
             continue;
         o->log = NULL;
         if (drains)
@@ -65,7 +66,7 @@ static fc_logfile *find_log(int fd)
 {
     dev_t device;
     ino_t inode;
-    if (!identify(fd, &device, &inode))
+    if (!fc_logstream_identify(fd, &device, &inode))
         return NULL;
     output *o;
     for (o = outputs; o; o = o->next) {

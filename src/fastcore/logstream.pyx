@@ -22,6 +22,7 @@ import time
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memchr
+from posix.types cimport dev_t, ino_t
 from posix.unistd cimport write
 
 
@@ -33,6 +34,7 @@ cdef extern from "fc/logstream.h" nogil:
     void fc_logstream_set_burst_wait(uint32_t ms)
     void fc_logstream_write(int fd, const char *text, size_t n)
     void fc_logstream_drain_file(int fd)
+    bint fc_logstream_identify(int fd, dev_t *device, ino_t *inode)
     bint fc_logstream_is_idle(int fd)
     void fc_logstream_prune()
     void fc_logstream_drain()
@@ -79,7 +81,7 @@ cdef object open_blocking = None  # The original FileHandler._open.
 cdef object exit_at_once = None  # The original os._exit.
 
 
-def install(*, bint helper=False, burst_wait=None):
+def install(*, bint helper=False, bint supervised=False, burst_wait=None):
     """Make `sys.stdout`, `sys.stderr` and the stream, file and syslog handlers of `logging` non-blocking.
 
     This also applies to future handlers and to forked children. Call it again after replacing the handler of SIGABRT.
@@ -87,6 +89,8 @@ def install(*, bint helper=False, burst_wait=None):
 
     Args:
         helper: Add this process's drops to the count of its parent, and inherit its `reserve_capacity`.
+        supervised: This process runs jobs, and its parent always reads its standard error. That stream then stays
+            blocking. So is standard output while its descriptor is redirected, so that a job can capture it.
         burst_wait: If the output accepts a whole buffer within this many seconds, a faster writer waits for it and
             loses no lines. None keeps the current value, which is initially 0.1.
     """
@@ -104,10 +108,12 @@ def install(*, bint helper=False, burst_wait=None):
         open_blocking, logging.FileHandler._open = logging.FileHandler._open, _open_log_file
         exit_at_once, os._exit = os._exit, _drain_and_exit  # The children of multiprocessing end this way.
         os.register_at_fork(after_in_child=_discard_partial_lines)
-        for name in ("stdout", "stderr"):
+        for name in ["stdout"] if supervised else ["stdout", "stderr"]:
             original = getattr(sys, f"__{name}__")
             if original is not None and not original.closed:
                 replaced[id(original)] = stream = wrap(original, False)
+                if supervised:
+                    stream.buffer._only_output = identify(stream.fileno())
                 setattr(sys, f"__{name}__", stream)
                 if getattr(sys, name) is original:
                     setattr(sys, name, stream)
@@ -120,7 +126,7 @@ def install(*, bint helper=False, burst_wait=None):
                 handler.stream = wrap(stream, True)
     fc_logstream_catch_abort()
     # Later, the process may lack the descriptors or the privileges to open these outputs.
-    for fd in (1, 2):
+    for fd in [1] if supervised else [1, 2]:
         fc_logstream_write(fd, "", 0)
     for reference in list(logging._handlerList):
         writer = getattr(getattr(reference(), "__dict__", {}).get("stream"), "buffer", None)
@@ -173,12 +179,17 @@ class LineWriter(io.BufferedIOBase):
         self.mode = getattr(self._buffer, "mode", "wb")
         self.raw = getattr(self._buffer, "raw", self._buffer)
         self._size = 0  # The size of the file once the buffered lines are written.
+        self._only_output = None  # If set, writes to any other output are ordinary blocking writes.
 
     def write(self, data):
         if self.closed:
             raise ValueError("write to closed file")
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))
         cdef bytearray partial = self._partial
+        if self._is_redirected():
+            self._buffer.write(text)
+            self._buffer.flush()
+            return len(text)
         self._size += len(text)
         cdef const char *first = text
         cdef const char *stop = first + len(text)
@@ -199,6 +210,8 @@ class LineWriter(io.BufferedIOBase):
 
     def flush(self):
         cdef bytearray partial = self._partial
+        if partial and self._is_redirected():
+            return  # The incomplete line belongs to the original output.
         if 0 < <size_t>len(partial) < FC_LOGSTREAM_BUFFER_BYTES:
             write_log(self._fd, <char *>partial, len(partial))
             del partial[:]
@@ -242,6 +255,9 @@ class LineWriter(io.BufferedIOBase):
         self._drain()
         self._size = self.raw.truncate(size)
         return self._size
+
+    def _is_redirected(self):
+        return self._only_output is not None and self._only_output != identify(self._fd)
 
     def _drain(self):
         self.flush()
@@ -310,6 +326,13 @@ def _get_syslog_socket(handler):
 
 def _set_syslog_socket(handler, socket):
     handler.__dict__["socket"] = socket
+
+
+cdef tuple identify(int fd):
+    cdef dev_t device = 0
+    cdef ino_t inode = 0
+    fc_logstream_identify(fd, &device, &inode)
+    return device, inode
 
 
 cdef extend_line(bytearray line, const char *text, size_t n):

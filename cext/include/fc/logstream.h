@@ -10,6 +10,8 @@
 #ifndef FC_LOGSTREAM_H
 #define FC_LOGSTREAM_H
 
+#include <sys/types.h>
+
 #include "fc/base.h"
 
 #define FC_LOGSTREAM_BUFFER_BYTES (2u << 20)
@@ -26,6 +28,8 @@ void fc_logstream_set_burst_wait(uint32_t ms);
 void fc_logstream_write(int fd, const char *text, size_t n);
 /* If `fd` is a regular file, apply fc_logfile_drain to it. Call this before closing a file that may be read next. */
 void fc_logstream_drain_file(int fd);
+/* Get the identity of the output that `fd` refers to. Returns false if the descriptor is closed. */
+bool fc_logstream_identify(int fd, dev_t *device, ino_t *inode);
 /* Return whether nothing is left to write to `fd`. */
 bool fc_logstream_is_idle(int fd);
 /* Release the idle outputs whose descriptor has been closed or redirected. */

@@ -48,7 +48,8 @@ def main() -> None:
     of_all = order.pool == "threads"  # elsewhere jobs run in the main thread, and other stacks are no evidence
     faulthandler.enable(all_threads=of_all)
     faulthandler.register(SHOW_STACKS, all_threads=of_all)
-    logstream.install(helper=True)
+    has_event_loop = order.pool in ("greenlets", "asyncio")
+    logstream.install(helper=True, supervised=True, burst_wait=None if has_event_loop else messages.LOG_BURST_WAIT)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, _leave_it_to_the_supervisor)
     try:

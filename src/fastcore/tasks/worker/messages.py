@@ -15,6 +15,7 @@ SHOW_STACKS = signal.SIGRTMIN + 6
 """A child writes the stacks of all its threads to standard error: without the interpreter, which may be what hangs."""
 BROKER_VARIABLE = "FASTCORE_WORKER_BROKER"
 """Overrides the App's brokers. It is not part of the Order, because URLs contain passwords and arguments are public."""
+LOG_BURST_WAIT = 0.5  # Seconds, for processes without an event loop. Well below the shortest heartbeat timeout.
 NOT_LOADED = 78
 """Exit status of a child whose App cannot be imported: EX_CONFIG."""
 

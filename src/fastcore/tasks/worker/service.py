@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from fastcore import logstream
 from fastcore.cpus import available_cpus
 from fastcore.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
+from fastcore.tasks.worker import messages
 from fastcore.tasks.worker.scaler import Scaler
 from fastcore.tasks.worker.settings import Settings
 from fastcore.tasks.worker.supervisor import Supervisor
@@ -51,7 +52,7 @@ def serve(settings: Settings, health_tls: "Callable[[], ServerContext | None]" =
         OSError: The health address cannot be bound, a certificate file cannot be read, or the limit on open files is
             too low.
     """
-    logstream.install()
+    logstream.install(burst_wait=messages.LOG_BURST_WAIT)
     supervisor = Supervisor(settings, children_max=_fit_limits(settings))
     if settings.health is not None:
         from fastcore.tasks.worker import health  # Loads gevent and the HTTP server.
