@@ -82,3 +82,7 @@ def test_burst_on_standard_error_loses_no_lines(run_job: RunJob) -> None:
     output = run_job("print(('#' * 999 + '\\n') * 7000 + 'last line', file=sys.stderr)")
     output.wait_for(b"last line\n")
     assert output.data.count(b"#") == 999 * 7000
+
+
+def test_flushed_incomplete_line_is_forwarded(run_job: RunJob) -> None:
+    run_job("print('\\rprogress 10%', end='', file=sys.stderr, flush=True)").wait_for(b"\rprogress 10%")

@@ -97,6 +97,8 @@ class Process:
         self.tail = evidence.Tail()
         self.log = LineWriter(sys.stderr)
         """Receives its standard error. Each child has its own, so that incomplete lines do not mix."""
+        self.flush_at: float | None = None
+        """When to write the incomplete line in `log`, if there is one."""
         self._cleanup, self._timeout = settings.cleanup, settings.timeout
         self._late: dict[int, int] = {}
         """By place: tokens of jobs that have been told that their time is over."""

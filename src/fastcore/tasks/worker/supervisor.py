@@ -27,6 +27,7 @@ CARE_SECONDS = 1.0  # between looks at memory and at the broker
 LINGER = 10.0  # for a child to end that has nothing left to do
 PAUSES = 1.0, 30.0  # before a child is started whose predecessor could not load the App
 LAST_WORDS = 100  # pieces of a dead child's standard error: what it has started may go on writing there
+PARTIAL_LINE_SECONDS = 0.1  # How long an incomplete line, such as a progress bar, waits for its newline.
 FAREWELL = 5.0  # in which the last reports must reach the broker
 
 
@@ -132,10 +133,15 @@ class Supervisor:
 
     def _listen(self) -> None:
         is_busy = any(child.is_busy for child in self.children)
+        now = time.monotonic()  # Taken before reading, so that a delay in this process does not split a line.
         for key, _ in self._selector.select(BUSY_TICK if is_busy else CALM_TICK):
             child, react = key.data
             if child in self.children and not react(child):  # it may have been buried in this very turn
                 self._selector.unregister(key.fileobj)
+        for child in self.children:
+            if child.flush_at is not None and child.flush_at <= now:
+                child.flush_at = None
+                child.log.flush()
 
     def _hear(self, child: Process) -> bool:
         """False: that was all."""
@@ -156,6 +162,8 @@ class Supervisor:
         """Copy the child's standard error to ours. Return False at its end."""
         data = child.read_stderr()
         child.log.write(data)
+        if child.flush_at is None or b"\n" in data:
+            child.flush_at = None if data.endswith(b"\n") else time.monotonic() + PARTIAL_LINE_SECONDS
         return bool(data)
 
     def _bury(self, child: Process) -> bool:
