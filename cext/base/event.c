@@ -41,7 +41,7 @@ bool fc_event_take(fc_event *event)
         *event = queue[first];
         first = --count ? (first + 1) % FC_EVENT_QUEUE_MAX : 0; /* Restarting at 0 leaves most pages untouched. */
     } else if (dropped) {
-        *event = (fc_event){.level = FC_EVENT_WARNING, .group = FC_EVENT_NO_GROUP};
+        *event = (fc_event){.level = FC_EVENT_WARNING, .group = FC_EVENT_NO_GROUP, .dropped = dropped};
         snprintf(event->text, sizeof event->text, "dropped %" PRIu64 " log events because the queue was full", dropped);
         dropped = 0;
     }

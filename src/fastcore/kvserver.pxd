@@ -35,6 +35,7 @@ cdef extern from "fc/event.h" nogil:
     ctypedef struct fc_event:
         int level
         int64_t group
+        uint64_t dropped
         const char *text
 
     bint fc_event_take(fc_event *event)

@@ -33,7 +33,7 @@ from fastcore.disk import Disk as open_disk
 
 cimport cython
 from fastcore.disk cimport Disk
-from fastcore.logstream cimport write_log
+from fastcore.logstream cimport count_drops, write_log
 from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
@@ -150,6 +150,7 @@ def take_events():
     cdef fc_event event
     events = []
     while len(events) <= FC_EVENT_QUEUE_MAX and fc_event_take(&event):
+        count_drops(event.dropped)
         group = None if event.group == FC_EVENT_NO_GROUP else event.group
         events.append((event.level, group, event.text.decode(errors="replace")))
     return events

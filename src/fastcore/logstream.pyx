@@ -287,7 +287,7 @@ class _SyslogSocket:
         if not self._unsent and (sent := self._send_some(bytes(message))):
             self._unsent = bytes(message[sent:])
         else:
-            __atomic_fetch_add(dropped, 1, __ATOMIC_RELAXED)
+            count_drops(1)
         return len(message)
 
     sendall = send
@@ -399,6 +399,12 @@ cdef ssize_t write_log(int fd, const void *text, size_t n) noexcept nogil:
         return write(fd, text, n)
     fc_logstream_write(fd, <const char *>text, n)
     return n
+
+
+cdef void count_drops(size_t lines) noexcept:
+    """Add to the count that `publish_drops` reports."""
+    if dropped is not NULL:
+        __atomic_fetch_add(dropped, lines, __ATOMIC_RELAXED)
 
 
 cdef bint reserves_capacity() noexcept:

@@ -34,7 +34,8 @@ typedef enum fc_event_level {
 
 typedef struct fc_event {
     fc_event_level level;
-    int64_t group; /* The Raft group, or FC_EVENT_NO_GROUP. */
+    int64_t group;    /* The Raft group, or FC_EVENT_NO_GROUP. */
+    uint64_t dropped; /* The number of dropped events that this warning reports; otherwise 0. */
     char text[FC_EVENT_TEXT_MAX];
 } fc_event;
 
