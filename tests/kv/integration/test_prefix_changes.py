@@ -78,6 +78,14 @@ def test_node_that_lacks_a_prefix_refuses_its_keys_until_it_is_corrected(cluster
     wait_for_reply(one, "kept", "GET", "a:x")
 
 
+def test_backup_is_refused_while_nodes_list_different_prefixes(cluster: KvCluster, tmp_path: Path, capsys: Any) -> None:
+    one, two, _ = cluster.nodes.values()
+    restart(one, "available: []\n")
+    eventually(lambda: main(["kv", "status", "-c", str(two.file)]) == 0, "all nodes are up", 60)
+    assert main(["kv", "backup", str(tmp_path / "backup"), "--port", str(two.port)]) != 0
+    assert "`available` must be the same on all nodes" in capsys.readouterr().err
+
+
 def test_rolling_change_of_n_pauses_the_prefix_and_keeps_its_keys(cluster: KvCluster) -> None:
     one, two, three = cluster.nodes.values()
     changed = ORIGINAL.replace("n: 3", "n: 2")

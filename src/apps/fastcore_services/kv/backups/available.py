@@ -29,13 +29,27 @@ READS = {"register": ("GET", "PTTL"), "siblings": ("SIBLINGS",), "set": ("SMEMBE
 
 
 def kinds(store: Store) -> dict[str, str]:
-    """By prefix."""
+    """Return the kind of each prefix. Raises OSError if the reachable nodes disagree, because keys could be missed."""
     try:
-        return {prefix.decode(): kind.decode() for prefix, kind in store.ask(0, "BACKUP", "SPACES")}
+        expected = _decode_kinds(store.ask(0, "BACKUP", "SPACES"))
     except ReplyError as error:
         if "unknown command" in str(error):  # a Redis
             return {}
         raise
+    for place in store.nodes():
+        try:
+            found = _decode_kinds(store.at(place).ask("BACKUP", "SPACES"))
+        except (OSError, ReplyError):
+            store.lose(place)
+            continue
+        if found != expected:
+            difference = f"{place[0]}:{place[1]} lists {found}, but another node lists {expected}"
+            raise OSError(errno.EINVAL, f"`available` must be the same on all nodes: {difference}")
+    return expected
+
+
+def _decode_kinds(reply: list[list[bytes]]) -> dict[str, str]:
+    return {prefix.decode(): kind.decode() for prefix, kind in reply}
 
 
 # --- which there are ---
