@@ -10,6 +10,7 @@ Requests that were refused stand there as well, with the status they got. What e
 import json
 import logging
 import os
+import select
 from collections.abc import Collection
 from datetime import UTC, datetime
 from pathlib import Path
@@ -93,9 +94,11 @@ def _append(path: Path, line: bytes) -> None:
     if path.is_file() or not path.exists():
         durable.append_line(path, line)
         return
+    if len(line) >= select.PIPE_BUF:  # A partial write would corrupt the next entry.
+        raise OSError("the entry is too long for an atomic write")
     fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)  # Not durable: a pipe or a device.
     try:
         if os.write(fd, line + b"\n") <= len(line):
-            raise OSError("the pipe is full")
+            raise OSError("the device accepted only a part of the entry")
     finally:
         os.close(fd)

@@ -25,6 +25,8 @@ def test_entries_go_to_a_pipe_until_it_is_full_and_then_to_the_log(caplog: pytes
         client = audited_client(f"/proc/self/fd/{write_end}")
         client.simulate_post("/first")
         assert json.loads(reader.read())["path"] == "/first" and not caplog.records
+        client.simulate_post("/long" * 1000)  # A pipe could accept only a part of this entry.
+        assert reader.read() is None and "/long" * 1000 in caplog.text
         while writer.write(bytes(4096)):
             pass
         client.simulate_post("/second")
