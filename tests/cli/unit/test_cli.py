@@ -282,6 +282,19 @@ def test_up_regenerates_the_gateway_config_only_if_it_is_unmodified(tmp_path: Pa
     assert "upstream: demo" in file.read_text()
 
 
+def test_up_refuses_a_modified_config_that_exposes_the_task_routes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(up.listening, "probe", lambda _: None)
+    monkeypatch.setattr(up, "raise_file_limit", lambda _: None)
+    monkeypatch.setattr(up.logstream, "install", lambda: pytest.fail("the services would start"))
+    places = up.Places()
+    file = Path(Files(tmp_path).gateway(places.demo, places.realtime, places.tasks_control))
+    file.write_text(file.read_text() + "listen: ['0.0.0.0:8080']\n")
+    assert main(["up", "--var", str(tmp_path)]) == 78
+    assert "has been modified" in capsys.readouterr().err
+
+
 def test_closed_standard_descriptors_are_opened_on_the_null_device() -> None:
     script = "import os, sys; from fastcore_services.cli import main; main(); sys.stdout.flush(); "
     script += "print(*(os.readlink(f'/proc/self/fd/{fd}') for fd in (0, 1)), file=sys.stderr)"

@@ -65,10 +65,16 @@ def run(arguments: argparse.Namespace) -> int:
             CONFIG,
         )
     config = arguments.config or os.environ.get(CONFIG_VARIABLE)
-    settings = _load_settings(config, arguments)
+    files = Files(Path(arguments.var))
+    try:
+        settings = checked(config or files.find_modified_gateway(), flags(arguments)).settings
+    except FileError as error:
+        raise file_error(error) from None
+    except InvalidSettings as error:
+        raise CommandError(str(error), CONFIG) from None
+    assert settings is not None
     raise_file_limit(INHERITED_FILES_MAX)
     refuse_database_directory(Path(arguments.var))
-    files = Files(Path(arguments.var))
     with files.lock() as lock:
         front = (*settings.listen, settings.control)
         listening.probe(front)
@@ -78,8 +84,6 @@ def run(arguments: argparse.Namespace) -> int:
         if config is None:
             tasks = places.tasks_control if is_private(settings) else None
             config = files.gateway(places.demo, places.realtime, tasks)
-            settings = _load_settings(config, arguments)  # The file may have been modified.
-            front = (*settings.listen, settings.control)
             children += _demo(places, files)
         gateway = _fastcore("gateway", "-c", config, *_passed_on(arguments))
         # With the user's own config, readiness can depend on upstreams that we do not start.
@@ -96,17 +100,6 @@ def run(arguments: argparse.Namespace) -> int:
             start_seconds=START_SECONDS,
             stop_seconds=settings.timeouts.drain / 1000 + 5,
         )
-
-
-def _load_settings(config: str | None, arguments: argparse.Namespace) -> Gateway:
-    try:
-        settings = checked(config, flags(arguments)).settings
-    except FileError as error:
-        raise file_error(error) from None
-    except InvalidSettings as error:
-        raise CommandError(str(error), CONFIG) from None
-    assert settings is not None
-    return settings
 
 
 def _services(places: Places, files: Files) -> list[Child]:

@@ -11,6 +11,7 @@ from fastcore_services.config_damage import is_blank, with_end_marker
 from fastcore_services.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 from fastcore_services.units import Address
 
+ORIGINAL_SUFFIX = ".generated"  # The unmodified text of a generated file.
 TASK_ROUTES = """\
   # Jobs are taken and shown here. What operators do with the queue is done at its own address.
   - {name: enqueue, exact: /tasks/jobs, methods: [POST], upstream: tasks, rewrite: {strip_prefix: /tasks}}
@@ -76,6 +77,11 @@ class Files:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
         return file
 
+    def find_modified_gateway(self) -> str | None:
+        """Return the gateway's config file if it has been modified since it was generated."""
+        path = self.folder / "gateway.yaml"
+        return str(path) if _is_modified(path) else None
+
     def gateway(self, demo: Address, realtime: Address, tasks: Address | None) -> str:
         """tasks: where the task queue takes jobs by HTTP, if the gateway is to do so as well."""
         return self._write(
@@ -138,17 +144,26 @@ class Files:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
 
 
+def _is_modified(path: Path) -> bool:
+    try:
+        return path.read_bytes() != path.with_suffix(ORIGINAL_SUFFIX).read_bytes()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    except OSError as error:
+        raise CommandError(f"{error.filename}: {error.strerror}", NO_PERMISSION) from None
+
+
 def _write_unless_modified(path: Path, text: bytes) -> None:
     """Write a generated file, but keep changes from an editor or `PUT /config`, which may have protected a route."""
-    original = path.with_name(f".{path.name}.generated")
-    if not (path.exists() and original.exists()) or path.read_bytes() == original.read_bytes():
+    original = path.with_suffix(ORIGINAL_SUFFIX)
+    if not _is_modified(path):
         durable.remove(original)  # After a crash between the two writes, the file must not appear modified.
         durable.write(path, text, 0o666)
         durable.write(original, text, 0o666)
     elif original.read_bytes() != text:
         raise CommandError(
             f"{path} has been modified, and it was generated for other addresses than this start would use. "
-            f"Use the earlier --listen and free the services' ports, run `fastcore up -c {path}`, "
-            "or delete the file to discard the changes",
+            "Move it away to get a new one, or review its upstreams and its /tasks routes, which must not be public, "
+            f"and run `fastcore up -c {path}`",
             CONFIG,
         )
