@@ -218,6 +218,18 @@ def test_unsynced_key_survives_once_the_gateway_has_loaded_it(
 
 
 @ONLY_XFS
+def test_copied_revocation_file_survives_once_the_gateway_has_loaded_it(
+    disk: PowerDisk, cleanup: contextlib.ExitStack
+) -> None:
+    gateway = Gateway(disk.path, "")
+    (disk.path / "revoked").write_text(line := '{"mark": "00", "at": 0, "until": 1}\n')
+    gateway.start()
+    cleanup.callback(gateway.kill)
+    cut_power(disk, gateway)
+    assert (disk.path / "revoked").read_text() == line
+
+
+@ONLY_XFS
 def test_switched_directory_link_survives_once_a_service_has_followed_it(
     disk: PowerDisk, cleanup: contextlib.ExitStack, tmp_path: Path
 ) -> None:

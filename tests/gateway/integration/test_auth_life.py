@@ -291,20 +291,26 @@ def test_revocation_file_can_be_in_a_directory_that_the_gateway_creates(
 
 @pytest.mark.full
 def test_revocations_are_copied_to_a_new_file_while_no_provider_is_configured(
-    start_gateway: Callable[..., Gateway], tmp_path: Path
+    start_gateway: Callable[..., Gateway], issuer: Issuer, upstream: RawUpstream, tmp_path: Path
 ) -> None:
-    RevocationFile(str(tmp_path / "old")).append(tag("sub", "", "mallory"), time.time(), time.time() + 600)
-    gateway = start_gateway(f"auth: {{revocations: {tmp_path}/old}}\n", workers=1)
+    gateway = start_gateway(settings(issuer, upstream), workers=1)
+    assert revoke(gateway, jti="revoked")[0] == 200
     gateway.write(f"auth: {{revocations: {tmp_path}/new}}\n")
+    gateway.process.send_signal(signal.SIGHUP)
     eventually(lambda: RevocationFile(str(tmp_path / "new")).load(time.time()), "the revocation is saved")
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("watch", [True, False], ids=["watcher", "hup"])
-def test_reload_to_an_unwritable_revocation_file_is_refused(start_gateway: Callable[..., Gateway], watch: bool) -> None:
+@pytest.mark.parametrize("had_file", [True, False], ids=["moved", "unwritable"])
+def test_reload_that_could_lose_revocations_is_refused(
+    start_gateway: Callable[..., Gateway], tmp_path: Path, watch: bool, had_file: bool
+) -> None:
     text = f"reload: {{watch: {json.dumps(watch)}}}\n"
-    gateway = start_gateway(text, workers=1)
-    gateway.write(text + "auth: {revocations: /proc/revoked}\n")  # Not even root can create a file there.
+    gateway = start_gateway(text + (f"auth: {{revocations: {tmp_path}/old}}\n" if had_file else ""), workers=1)
+    if not had_file:
+        (tmp_path / "new").symlink_to("/proc/revoked")  # Not even root can create a file there.
+    gateway.write(text + f"auth: {{revocations: {tmp_path}/new}}\n")
     if not watch:
         gateway.process.send_signal(signal.SIGHUP)
-    gateway.wait_log("auth.revocations: cannot write /proc/revoked")
+    gateway.wait_log("auth.revocations: a reload cannot move" if had_file else "auth.revocations: cannot write")

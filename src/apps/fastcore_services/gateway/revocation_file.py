@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from fastcore import durable
-from fastcore_services.named_files import said
+from fastcore_services.named_files import read_prefix, said
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -35,6 +35,7 @@ class RevocationFile:
 
     def __init__(self, path: str):
         self._path = Path(path)
+        self._lock_path = self._path.parent / f".{self._path.name}.lock"
 
     def append(self, mark: bytes, at: float, until: float) -> None:
         """Append a revocation and sync it to disk."""
@@ -47,7 +48,7 @@ class RevocationFile:
         An invalid line is logged and skipped, and stays in the file.
 
         Args:
-            enforced: Revocations to append if the file lacks them, as it does when a reload has changed its path.
+            enforced: Revocations to append if the file lacks them, as it does when a reload has just set its path.
         """
         try:
             with self._locked():
@@ -70,16 +71,16 @@ class RevocationFile:
 
     def check_writable(self) -> None:
         """Raise OSError if `append` would fail. This leaves no file behind, which might belong to the wrong user."""
-        with suppress(FileNotFoundError):
-            self._path.open("r+b").close()  # Not durable: nothing is written.
-        # Not durable: a probe for permissions and free space.
-        with tempfile.TemporaryFile(dir=self._path.parent, buffering=0) as probe:
-            probe.write(b"\n")
+        for path in self._path, self._lock_path:
+            with suppress(FileNotFoundError):
+                path.open("r+b").close()  # Not durable: nothing is written.
+            # Not durable: a probe for permissions and free space.
+            with tempfile.TemporaryFile(dir=path.resolve().parent, buffering=0) as probe:
+                probe.write(b"\n")
 
     def _read(self, size: int = -1) -> bytes:
         try:
-            with self._path.open("rb") as file:
-                return file.read(size)
+            return read_prefix(str(self._path), size)
         except FileNotFoundError:
             target = self._path.resolve() if self._path.is_symlink() else self._path
             target.parent.stat()  # A missing directory can be a volume that is not mounted.
@@ -104,7 +105,7 @@ class RevocationFile:
     def _locked(self) -> Iterator[None]:
         """Lock a separate file, because compaction replaces the revocation file."""
         # Not durable: a lock file.
-        with self._path.with_name(f".{self._path.name}.lock").open("wb") as lock:
+        with self._lock_path.open("wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield
 
