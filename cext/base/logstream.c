@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <sys/sysmacros.h>
+#include <unistd.h>
 
 #include "fc/clock.h"
 #include "fc/logfile.h"
@@ -16,6 +17,7 @@ typedef struct output {
     struct output *next;
     fc_logfile *_Atomic log; /* NULL if the entry is unused. */
     int fd;                  /* The descriptor that was last written to. */
+    int offset_key;
     dev_t device;
     ino_t inode;
 } output;
@@ -62,6 +64,15 @@ static void prune(void)
     }
 }
 
+/* Descriptors of one regular file have equal keys if they write at the same position. Standard output and standard error
+ * are assumed to share their offset (2>&1), because containers usually forbid kcmp(2). */
+static int offset_key(int fd)
+{
+    if (fcntl(fd, F_GETFL) & O_APPEND)
+        return -1;
+    return fd == STDERR_FILENO ? STDOUT_FILENO : fd;
+}
+
 static fc_logfile *find_log(int fd)
 {
     dev_t device;
@@ -70,7 +81,8 @@ static fc_logfile *find_log(int fd)
         return NULL;
     output *o;
     for (o = outputs; o; o = o->next) {
-        if (o->log && o->device == device && o->inode == inode) {
+        if (o->log && o->device == device && o->inode == inode &&
+            (!fc_logfile_is_regular_file(o->log) || o->offset_key == offset_key(fd))) {
             o->fd = fd;
             return o->log;
         }
@@ -85,6 +97,7 @@ static fc_logfile *find_log(int fd)
         outputs = o;
     }
     o->fd = fd;
+    o->offset_key = offset_key(fd);
     o->device = device;
     o->inode = inode;
     o->log = fc_logfile_adopt(fd, FC_LOGSTREAM_BUFFER_BYTES, dropped_lines);

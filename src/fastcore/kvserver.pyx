@@ -22,6 +22,7 @@ Who keeps what is the affair of `fastcore_services.kv.cluster`, which has a docu
 
 import errno
 import os
+import sys
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
@@ -165,6 +166,8 @@ def set_fatal_log(int fd):
 
 
 fc_fatal_set_writer(write_log)
+if sys.__stderr__ is None:  # Descriptor 2 belongs to an unrelated file or socket.
+    fc_fatal_set_fd(-1)
 
 
 @cython.final

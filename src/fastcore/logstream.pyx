@@ -89,8 +89,8 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
 
     Args:
         helper: Add this process's drops to the count of its parent, and inherit its `reserve_capacity`.
-        supervised: This process runs jobs, and its parent always reads its standard error. That stream then stays
-            blocking. So is standard output while its descriptor is redirected, so that a job can capture it.
+        supervised: This process runs jobs, and its parent always reads its standard error. Both standard streams
+            then block unless they refer to the original standard output, so that a job can capture them.
         burst_wait: If the output accepts a whole buffer within this many seconds, a faster writer waits for it and
             loses no lines. None keeps the current value, which is initially 0.1.
     """
@@ -108,12 +108,14 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
         open_blocking, logging.FileHandler._open = logging.FileHandler._open, _open_log_file
         exit_at_once, os._exit = os._exit, _drain_and_exit  # The children of multiprocessing end this way.
         os.register_at_fork(after_in_child=_discard_partial_lines)
-        for name in ["stdout"] if supervised else ["stdout", "stderr"]:
+        for name in ("stdout", "stderr"):
             original = getattr(sys, f"__{name}__")
             if original is not None and not original.closed:
                 replaced[id(original)] = stream = wrap(original, False)
                 if supervised:
-                    stream.buffer._only_output = identify(stream.fileno())
+                    stream.buffer._only_output = identify(1)
+                    if name == "stderr":  # Blocking writes must also be whole lines.
+                        stream.reconfigure(line_buffering=True, write_through=original.write_through)
                 setattr(sys, f"__{name}__", stream)
                 if getattr(sys, name) is original:
                     setattr(sys, name, stream)
@@ -126,11 +128,14 @@ def install(*, bint helper=False, bint supervised=False, burst_wait=None):
                 handler.stream = wrap(stream, True)
     fc_logstream_catch_abort()
     # Later, the process may lack the descriptors or the privileges to open these outputs.
-    for fd in [1] if supervised else [1, 2]:
-        fc_logstream_write(fd, "", 0)
+    # The descriptor of a stream that was closed at startup belongs to an unrelated file or socket.
+    if sys.__stdout__ is not None:
+        fc_logstream_write(1, "", 0)
+    if sys.__stderr__ is not None and not supervised:
+        fc_logstream_write(2, "", 0)
     for reference in list(logging._handlerList):
         writer = getattr(getattr(reference(), "__dict__", {}).get("stream"), "buffer", None)
-        if isinstance(writer, LineWriter) and not writer.closed:
+        if isinstance(writer, LineWriter) and not writer.closed and not writer._is_redirected():
             fc_logstream_write(writer.fileno(), "", 0)
 
 
@@ -175,11 +180,12 @@ class LineWriter(io.BufferedIOBase):
         self._file, self._owns_file, self._partial = file, owns_file, bytearray()
         self._fd = file.fileno()
         self.name = getattr(file, "name", self._fd)
-        self._buffer = getattr(file, "buffer", file)
-        self.mode = getattr(self._buffer, "mode", "wb")
-        self.raw = getattr(self._buffer, "raw", self._buffer)
+        buffer = getattr(file, "buffer", file)
+        self.mode = getattr(buffer, "mode", "wb")
+        self.raw = getattr(buffer, "raw", buffer)
         self._size = 0  # The size of the file once the buffered lines are written.
         self._only_output = None  # If set, writes to any other output are ordinary blocking writes.
+        self._blocking = None  # The stream for those writes. Its lock keeps long lines of different threads apart.
 
     def write(self, data):
         if self.closed:
@@ -187,8 +193,7 @@ class LineWriter(io.BufferedIOBase):
         cdef bytes text = data if type(data) is bytes else bytes(memoryview(data))
         cdef bytearray partial = self._partial
         if self._is_redirected():
-            self._buffer.write(text)
-            self._buffer.flush()
+            self._write_blocking(text)
             return len(text)
         self._size += len(text)
         cdef const char *first = text
@@ -255,6 +260,16 @@ class LineWriter(io.BufferedIOBase):
         self._drain()
         self._size = self.raw.truncate(size)
         return self._size
+
+    def _write_blocking(self, text):
+        stream = self._blocking = self._blocking or io.BufferedWriter(io.FileIO(self._fd, "w", closefd=False))
+        try:
+            stream.write(text)
+            stream.flush()
+        except OSError:
+            self._blocking = None
+            stream.raw.close()  # Discard the unwritten bytes, or the next output would receive them.
+            raise
 
     def _is_redirected(self):
         return self._only_output is not None and self._only_output != identify(self._fd)

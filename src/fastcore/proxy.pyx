@@ -11,6 +11,7 @@ requests stays in C (cext/proxy). The gateway is this engine with a configuratio
 """
 
 import os
+import sys
 from dataclasses import dataclass
 
 cimport cython
@@ -618,7 +619,9 @@ cdef class Proxy:
     # --- access log ---
 
     def open_log(self, path, buffer_bytes=1 << 20):
-        """Write the access log there ("-": standard output). OSError when it cannot be opened."""
+        """Write the access log to `path`; "-" is standard output. Raises OSError if it cannot be opened."""
+        if path in ("-", "/dev/stdout"):  # A socket cannot be opened by its path.
+            path = os.devnull if sys.__stdout__ is None else "-"
         cdef bytes encoded = os.fsencode(path)
         cdef fc_logfile *log = fc_logfile_open(encoded, buffer_bytes)
         if log is NULL:

@@ -1,7 +1,8 @@
 /* fc/logstream.h - a replacement for write(2) on a process's log descriptors that never blocks.
  *
  * Each output gets one immediate log (fc/logfile.h), identified by its inode. Standard output and standard error on one
- * pipe therefore keep their order, and a descriptor may be redirected or reopened at any time.
+ * pipe therefore keep their order, and a descriptor may be redirected or reopened at any time. A regular file gets one log
+ * for all descriptors that append, and one for each other offset.
  *
  * The state is global. Only the module fastcore.logstream links this file; other modules call it through that module.
  *

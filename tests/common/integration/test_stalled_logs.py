@@ -75,11 +75,12 @@ class Command:
         self.port, self.control, self.closed = free_ports(3)
         self.output = StalledOutput(kind, directory)
         self.flooder = Flooder(directory)
+        self.prefix: list[str] = []
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, command: Sequence[str], **environment: str) -> None:
         self.process = subprocess.Popen(
-            command,
+            [*self.prefix, *command],
             env={**self.flooder.environment, **environment},
             cwd=self.directory,
             stdout=self.output.fd,
@@ -339,3 +340,39 @@ def test_gateway_config_check_does_not_send_eof_to_a_fifo_reader(tmp_path: Path)
         poll = select.poll()
         poll.register(reader, select.POLLIN)
         assert not poll.poll(0)
+
+
+@pytest.mark.parametrize("command", ["socket"], indirect=True)
+def test_gateway_logs_to_dev_stdout_when_it_is_a_socket(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(SETTINGS, "gateway", SETTINGS["gateway"].replace("'-'", "/dev/stdout"))
+    command.start_service("gateway")
+    command.output.resume()
+    assert get(command.port, "/logged") == (200, "healthy")
+    command.output.wait_for(b"/logged")
+
+
+@pytest.mark.parametrize("options", [[], ["--preload"]], ids=["plain", "preload"])
+def test_stock_gunicorn_discards_the_access_log_when_stdout_is_closed(command: Command, options: list[str]) -> None:
+    command.prefix = ["sh", "-c", 'exec "$@" </dev/null >&-', "sh"]
+    command.start_service("gateway", options)
+    assert get(command.port, "/") == (200, "healthy")
+    assert os.devnull in open_files(command.worker())[3:]
+
+
+def test_kv_fatal_error_is_discarded_when_stderr_is_closed(command: Command) -> None:
+    command.prefix = ["sh", "-c", 'exec "$@" </dev/null 2>&-', "sh"]
+    command.start_service("kv", ["--preload"])
+    worker = command.worker()
+    size = int(Path(f"/proc/{worker}/statm").read_text().split()[0]) * resource.getpagesize()
+    resource.prlimit(worker, resource.RLIMIT_CORE, (0, 0))
+    resource.prlimit(worker, resource.RLIMIT_AS, (size + (40 << 20),) * 2)
+    with socket.create_connection(("127.0.0.1", command.port), SECONDS) as client:
+        client.sendall(b"SETRANGE key 60000000 x\r\n")
+        assert client.recv(100) == b""
+    assert Path(f"/proc/{command.pid}/fd/2").stat().st_size == 8  # It is the drop counter.
+
+
+def test_hook_may_print_during_the_import_check_when_stderr_is_closed(tmp_path: Path) -> None:
+    (tmp_path / "noisy.py").write_text("print('imported'); hook = print")
+    code = "import fastcore_services.gateway.hook_import as h; assert not h.find_import_errors(['noisy:hook'], '.')"
+    subprocess.run(["sh", "-c", 'exec "$@" 2>&-', "sh", sys.executable, "-c", code], cwd=tmp_path, check=True)

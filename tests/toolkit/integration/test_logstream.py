@@ -41,6 +41,13 @@ def dropped():
     return metrics.counter("fastcore_log_lines_dropped").value
 """
 NOTICE = re.compile(r"WARNING dropped (\d+) log lines of process \d+: the output did not accept them")
+SUPERVISED = """\
+import os
+from fastcore import logstream
+supervisor, pipe = os.pipe()
+os.dup2(pipe, 2)
+logstream.install(supervised=True)
+"""
 Start = Callable[..., "subprocess.Popen[bytes]"]
 
 
@@ -380,9 +387,12 @@ def test_rotation_counts_buffered_lines(start: Start, output: StalledOutput, tmp
             for _ in range(100):
                 logging.error("x" * 99)
             assert handler.shouldRollover(logging.makeLogRecord({"msg": "x"}))
+        pause()  # An exit would not wait for a stalled disk.
     """
-    assert start(code, output.fd).wait(SECONDS) == 0, output.finish()
-    assert [file.stat().st_size for file in tmp_path.glob("log*")] == [2_000_000] * 5
+    start(code, output.fd)
+    eventually(
+        lambda: [file.stat().st_size for file in tmp_path.glob("log*")] == [2_000_000] * 5, "five files are full"
+    )
 
 
 @pytest.mark.parametrize("kind", ["pipe", "file"])
@@ -397,3 +407,61 @@ def test_write_larger_than_the_buffers_reaches_a_healthy_output(start: Start, tm
         start(code, pipe.fd if kind == "pipe" else file)
         expected = "".join(f"{line}\n" for line in numbered(7000)).encode()
         eventually(lambda: expected in (pipe.data, (tmp_path / "log").read_bytes()), "all lines have arrived")
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"), [("w", "a", "external\nb\n"), ("w", "w", "b\nternal\n"), ("a", "w", "b\nternal\n")]
+)
+def test_handlers_of_one_file_keep_their_own_offset_and_mode(
+    start: Start, output: StalledOutput, tmp_path: Path, first: str, second: str, expected: str
+) -> None:
+    code = f"""
+        first, second = logging.FileHandler("log", {first!r}), logging.FileHandler("log", {second!r})
+        first.stream.seek(4)
+        os.system("echo external >>log")
+        print("b", file=second.stream)
+        pause()
+    """
+    start(code, output.fd)
+    eventually(lambda: "b" in (tmp_path / "log").read_text(), "the line is written")
+    assert (tmp_path / "log").read_text() == expected
+
+
+def test_supervised_stderr_does_not_block_when_redirected_to_stdout(start: Start, output: StalledOutput) -> None:
+    output.fill()
+    start("os.dup2(1, 2); logging.error('hello'); pause()", output.fd, SUPERVISED)
+    output.resume()
+    output.wait_for(b"hello\n")
+
+
+def test_failed_redirected_write_does_not_reach_the_next_capture(
+    start: Start, output: StalledOutput, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    code = """
+        read, write = os.pipe()
+        os.dup2(write, 1)
+        os.close(read)
+        try:
+            print("old")
+        except BrokenPipeError:
+            os.dup2(os.open("capture", os.O_WRONLY | os.O_CREAT), 1)
+            print("new")
+    """
+    assert start(code, output.fd, SUPERVISED).wait(SECONDS) == 0
+    assert (tmp_path / "capture").read_text() == "new\n"
+
+
+@pytest.mark.parametrize("fd", [1, 2])
+def test_socket_on_the_descriptor_of_a_closed_stream_is_not_adopted(fd: int) -> None:
+    code = f"""
+        import socket
+        from fastcore import logstream
+        ours, peer = socket.socketpair()
+        assert ours.fileno() == {fd}
+        logstream.install()
+        ours.close()
+        assert peer.recv(1, socket.MSG_DONTWAIT) == b""
+    """
+    command = ["sh", "-c", f'exec "$@" {fd}>&-', "sh", sys.executable, "-c", textwrap.dedent(code)]
+    subprocess.run(command, stdin=subprocess.DEVNULL, check=True, timeout=SECONDS)

@@ -106,7 +106,7 @@ def verify_revocations_move(old: Gateway, new: Gateway) -> None:
 
 def _try_log(path: str) -> None:
     """An access log that cannot be opened is a refused start or reload; found by a worker, it would end the service."""
-    if path in ("off", "-"):
+    if path in ("off", "-", "/dev/stdout"):
         return
     try:
         if FilePath(path).is_fifo() and os.access(path, os.R_OK | os.W_OK):

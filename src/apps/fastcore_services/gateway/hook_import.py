@@ -69,6 +69,7 @@ def _run_helper(request: bytes) -> tuple[bytes, str]:
             helper_command(__name__),
             stdin=subprocess.PIPE,
             stdout=output,
+            stderr=subprocess.DEVNULL if sys.__stderr__ is None else None,
             env=helper_environment(),
             start_new_session=True,
         )

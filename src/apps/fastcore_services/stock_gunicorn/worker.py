@@ -1,6 +1,7 @@
 """Turns a running stock gevent worker into a `FastcoreWorker` that serves one of our services."""
 
 import contextlib
+import fcntl
 import logging
 import os
 import socket
@@ -53,6 +54,7 @@ class StockWorker(FastcoreWorker):
         logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
         # gunicorn and the user's hooks hold references to this object, so it changes class instead of being replaced.
         worker.__class__ = cls
+        worker.sockets = [_vacate_standard_descriptor(listener) for listener in worker.sockets]
         worker.prepare()
         worker.init_signals()
         worker._serve(service, reloads, workers)
@@ -323,6 +325,17 @@ class StockWorker(FastcoreWorker):
                 if int(process_stat(pid)[1]) == self.ppid and pid != os.getpid() and is_alive(pid):
                     found[pid] = start_ticks(pid)
         return found
+
+
+def _vacate_standard_descriptor(listener: socket.socket) -> socket.socket:
+    """Move a listener off descriptors 0 to 2, which gevent makes blocking whenever it starts a subprocess."""
+    if listener.fileno() > 2:
+        return listener
+    moved = socket.socket(fileno=fcntl.fcntl(listener, fcntl.F_DUPFD_CLOEXEC, 3))
+    # Not durable: the null device.
+    with Path(os.devnull).open("r+b") as null:
+        os.dup2(null.fileno(), listener.detach())
+    return moved
 
 
 def _inherit_from_previous_master(state: SharedState) -> None:
