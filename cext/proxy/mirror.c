@@ -152,8 +152,10 @@ static void on_ready(fc_lease *lease)
 
 static void on_failed(fc_lease *lease, fc_lease_failure why)
 {
-    (void)why;
-    fail(of(lease));
+    if (why == FC_LEASE_BUSY)
+        drop(of(lease));
+    else
+        fail(of(lease));
 }
 
 void exchange_mirror_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
@@ -376,6 +378,7 @@ void exchange_mirror(fc_exchange *ex, const fc_mirror *spec)
     m->chunked = ex->request_chunked;
     m->lease.header_list_size = exchange_header_list_size(ex);
     m->lease.extra_among = (uint32_t)proxy->server.stats.open;
+    m->lease.is_mirror = true;
     m->whole = ex->request_done;
     bool stored = !ex->has_body || exchange_hook_put_body(ex, &m->pending) == 0;
     m->method = ex->req->head.method_id;

@@ -93,7 +93,8 @@ static void lease_taken(fc_lease *lease, fc_upconn *c)
     lease->attempts++;
     memcpy(lease->label, e->spec.label, sizeof lease->label - 1);
     lease->started_ns = c->conn.loop->now_ns;
-    e->upstream->extra_leases += lease->is_extra;
+    if (lease->is_extra && e->upstream->extra_leases++ == 0)
+        c->conn.loop->extra_upstreams++;
     c->conn.loop->extra_leases += lease->is_extra;
     e->in_use++;
     e->requests++;
@@ -110,7 +111,8 @@ static void lease_let_go(fc_upconn *c, uint64_t latency_ns, bool failed)
         latency_ns = now - c->lease->started_ns;
     else if (!latency_ns && e->index >= 0) /* There is no sample, so repeat the current estimate. */
         latency_ns = (uint64_t)fc_balancer_latency_ns(e->upstream->balancer, (uint32_t)e->index, now);
-    e->upstream->extra_leases -= c->lease->is_extra;
+    if (c->lease->is_extra && --e->upstream->extra_leases == 0)
+        c->conn.loop->extra_upstreams--;
     c->conn.loop->extra_leases -= c->lease->is_extra;
     c->lease->conn = NULL;
     c->lease = NULL;
@@ -235,24 +237,36 @@ static void wait_insert(fc_lease_queue *q, fc_lease *lease, fc_lease **at)
     q->len++;
 }
 
-/* Every upstream may have one extra lease, so that a stalled upstream cannot stop the streams of the others. */
+/* Keep the queue ordered by deadline, because a lease that comes from the other queue has already waited. */
+static void wait_insert_sorted(fc_lease_queue *q, fc_lease *lease)
+{
+    fc_lease **at = q->end;
+    while (at != &q->first && FC_CONTAINER_OF(at, fc_lease, next)->since_ms > lease->since_ms)
+        at = FC_CONTAINER_OF(at, fc_lease, next)->link;
+    wait_insert(q, lease, at);
+}
+
+/* Mirrors leave half of the budget to streams. Even if a stalled upstream has filled the budget, each of n active
+ * upstreams may use 1/n of a share, so the excess grows only logarithmically with the number of stalled upstreams. */
 static bool extra_fits(const fc_upstream *u, const fc_lease *lease)
 {
-    return !u->extra_leases || u->loop->extra_leases < fc_fd_extra_max(lease->extra_among);
+    uint32_t budget = fc_fd_extra_max(lease->extra_among);
+    if (lease->is_mirror)
+        return u->loop->extra_leases < budget / 2;
+    return u->loop->extra_leases < budget || (uint64_t)u->extra_leases * u->loop->extra_upstreams < fc_fd_share();
 }
 
 static void defer(fc_upstream *u, fc_lease *lease)
 {
     u->loop->stats.fd_shortages++;
-    lease->since_ms = fc_loop_now_ms(u->loop);
-    wait_insert(&u->deferred, lease, u->deferred.end);
+    wait_insert_sorted(&u->deferred, lease);
     if (u->deferred.len == 1)
-        fc_loop_timer(u->loop, &u->deferred_timer, lease->since_ms + DESCRIPTOR_RETRY_MS);
+        fc_loop_timer(u->loop, &u->deferred_timer, fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS);
 }
 
 /* Give the lease a connection, defer it, or fail it. False when it has to wait. timed_out: how its last connect
  * failed, if one did. */
-static bool try_lease(fc_upstream *u, fc_lease *lease, bool fresh, bool timed_out)
+static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
 {
     for (;;) {
         uint64_t from[FC_BALANCE_WORDS_MAX];
@@ -266,12 +280,15 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool fresh, bool timed_ou
         fc_endpoint *e = u->endpoints[fc_balancer_pick(u->balancer, u->loop->now_ns, lease->hash, from)];
         lease->is_extra = lease->extra_among && (!u->settings.h2 || fc_lease_needs_own_connection(e, lease));
         if (lease->is_extra && !extra_fits(u, lease)) {
-            defer(u, lease);
+            if (lease->is_mirror)
+                fail(lease, FC_LEASE_BUSY);
+            else
+                defer(u, lease);
             return true;
         }
         if (u->health && !fc_lease_ask_endpoint(lease, e))
             continue; /* another worker took the last trial: its word says so now */
-        if (e->idle && !fresh) {
+        if (e->idle && !lease->fresh) {
             fc_upconn *c = e->idle;
             idle_remove(c);
             e->reuses++;
@@ -321,9 +338,8 @@ static void wait_in_line(fc_upstream *u, fc_lease *lease)
         fail(lease, FC_LEASE_BUSY);
         return;
     }
-    lease->since_ms = fc_loop_now_ms(u->loop);
-    wait_insert(&u->waiting, lease, u->waiting.end);
-    if (u->waiting.len == 1)
+    wait_insert_sorted(&u->waiting, lease);
+    if (u->waiting.first == lease)
         arm_waiting_timer(u);
 }
 
@@ -333,7 +349,7 @@ static void serve_waiting(fc_upstream *u)
     while (u->waiting.first) {
         fc_lease *lease = u->waiting.first;
         wait_remove(lease);
-        if (!try_lease(u, lease, false, false)) {
+        if (!try_lease(u, lease, false)) {
             wait_insert(&u->waiting, lease, &u->waiting.first);
             arm_waiting_timer(u);
             return;
@@ -363,7 +379,7 @@ static void serve_deferred(fc_upstream *u)
 {
     for (fc_lease *lease; (lease = u->deferred.first) && extra_fits(u, lease);) {
         wait_remove(lease);
-        if (u->waiting.first || !try_lease(u, lease, false, false))
+        if (u->waiting.first || !try_lease(u, lease, false))
             wait_in_line(u, lease);
     }
 }
@@ -389,13 +405,14 @@ void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *op
     lease->conn = NULL;
     lease->link = NULL;
     lease->hash = hash;
-    lease->asked_ms = fc_loop_now_ms(u->loop);
+    lease->fresh = fresh;
+    lease->since_ms = lease->asked_ms = fc_loop_now_ms(u->loop);
     if (u->health && !fc_lease_ask_upstream(lease)) {
         lease->ops->failed(lease, FC_LEASE_OPEN);
         return;
     }
     /* First come, first served: nobody overtakes the waiting line. */
-    if (u->waiting.first || !try_lease(u, lease, fresh, false))
+    if (u->waiting.first || !try_lease(u, lease, false))
         wait_in_line(u, lease);
 }
 
@@ -460,11 +477,13 @@ static void connect_failed(fc_upconn *c, bool timed_out)
     fc_lease_avoid(lease, true);
     lease_let_go(c, 0, true);
     drop(c);
+    lease->fresh = false;
+    lease->since_ms = fc_loop_now_ms(u->loop);
     uint64_t spent_ms = fc_loop_now_ms(u->loop) - lease->asked_ms;
     bool patient = !timed_out || spent_ms < (uint64_t)CONNECT_ROUNDS * u->settings.connect_timeout_ms;
     if (!patient)
         fail(lease, FC_LEASE_TIMEOUT);
-    else if (!try_lease(u, lease, false, timed_out))
+    else if (!try_lease(u, lease, timed_out))
         wait_in_line(u, lease);
     serve_waiting(u); /* the place of the connection that failed is free */
 }

@@ -82,7 +82,8 @@ class RejectionReporter:
             )
         if shortages:
             self._log.warning(
-                "requests are waiting for upstream connections, because the limit of %d open files is reached (%s)",
+                "requests are waiting for upstream connections, because their part of the limit of %d open files is "
+                "in use (%s)",
                 resource.getrlimit(resource.RLIMIT_NOFILE)[0],
                 HOW_TO_RAISE,
             )

@@ -77,6 +77,11 @@ cdef class HookCall:
         return self.waiting().function
 
     @property
+    def cancelled(self):
+        """Whether the request has ended, so that the result would be discarded."""
+        return self.waiting().owner is NULL
+
+    @property
     def response(self):
         """Is it an answer? Otherwise a request."""
         return bool(self.waiting().response)

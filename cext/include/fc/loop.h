@@ -86,6 +86,7 @@ struct fc_loop {
     fc_job *jobs, **jobs_end;
     fc_fd_pool *fd_pools;
     uint32_t extra_leases; /* Upstream connections in use that count against fc_fd_extra_max. */
+    uint32_t extra_upstreams; /* Upstreams that have at least one of them. */
     fc_loop_stats stats;
 };
 

@@ -148,6 +148,8 @@ struct fc_lease {
     uint32_t attempts;   /* connections taken or tried so far */
     uint32_t header_list_size; /* Set by the caller: of its request, estimated as in RFC 9113 6.5.2. */
     uint32_t extra_among;      /* Set by the caller: 0 for the one lease reserved per client, else the number of clients. */
+    bool is_mirror;            /* Set by the caller: the lease fails with FC_LEASE_BUSY instead of being deferred. */
+    bool fresh;                /* It must not reuse an idle connection. */
     bool is_extra;             /* Its connection counts in extra_leases. */
     bool may_have_trailers;    /* Set by the caller. nginx treats HTTP/2 request trailers as a connection error. */
     uint8_t trials;      /* places of half-open breakers it holds */

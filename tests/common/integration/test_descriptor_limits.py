@@ -218,6 +218,53 @@ def test_http2_streams_leave_upstream_connections_for_other_clients(
     assert {client.answer(stream).status for client, stream in streams} == {200}
 
 
+def test_stalled_upstream_leaves_extra_connections_for_other_upstreams(
+    stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    healthy = RawUpstream()
+    gateway = start_gateway(stack, tmp_path, 256, RawUpstream(), healthy)
+    open_streams(stack, gateway.port, "/0")
+    client = http2_frames.Client(connect(stack, gateway.port))
+    for _ in range(9):  # The client's reserved connection and half a share.
+        client.ask(http2_frames.request("/1"))
+        healthy.accept().read_request()
+    gateway.wait_log("their part of the limit of 256 open files is in use")
+
+
+def test_mirrors_are_dropped_before_they_delay_streams(stack: contextlib.ExitStack, tmp_path: Path) -> None:
+    primary, stalled, healthy = (stack.enter_context(contextlib.closing(RawUpstream())) for _ in range(3))
+    settings = (
+        f"workers: 1\ntimeouts: {{connect: 1m}}\nupstreams:\n  a: {{targets: ['{primary.serve().address}']}}\n"
+        f"  b: {{targets: ['{stalled.address}']}}\n  c: {{targets: ['{healthy.address}']}}\n"
+        "routes: [{path: /mirrored, upstream: a, mirror: {upstream: b}}, {path: /, upstream: c}]\n"
+    )
+    client = http2_frames.Client(connect(stack, start(stack, "gateway", tmp_path, settings, 256).port))
+    assert {client.get("/mirrored").status for _ in range(150)} == {200}
+    for _ in range(60):  # The budget is 126 connections.
+        client.ask(http2_frames.request("/"))
+        healthy.accept().read_request()
+
+
+@pytest.mark.parametrize(("path", "status"), [("/other", 200), ("/json", 200), ("/short-timeout", 500)])
+def test_stalled_hook_delays_only_its_own_calls_until_their_timeout(
+    stack: contextlib.ExitStack, tmp_path: Path, path: str, status: int
+) -> None:
+    upstream = stack.enter_context(contextlib.closing(RawUpstream().serve()))
+    (tmp_path / "calls.py").write_text(
+        "import gevent\ndef stall(request): gevent.sleep(600)\ndef skip(request): pass\n"
+    )
+    settings = (
+        f"workers: 1\nhooks: {{folder: {tmp_path}}}\nupstreams: {{a: {{targets: ['{upstream.address}']}}}}\nroutes:\n"
+        "- {path: /stall, upstream: a, hooks: {on_request: 'calls:stall', timeout: 10m}}\n"
+        "- {path: /short-timeout, upstream: a, hooks: {on_request: 'calls:stall', timeout: 10ms}}\n"
+        "- {path: /other, upstream: a, hooks: {on_request: 'calls:skip', timeout: 10m}}\n"
+        "- {path: /json, upstream: a, request_json: {remove: [/a]}}\n"
+    )
+    gateway = start(stack, "gateway", tmp_path, settings, 256)
+    open_streams(stack, gateway.port, "/stall")
+    assert http2_frames.Client(connect(stack, gateway.port)).get(path).status == status
+
+
 def test_hooks_that_open_connections_do_not_exhaust_descriptors(stack: contextlib.ExitStack, tmp_path: Path) -> None:
     upstream = stack.enter_context(contextlib.closing(RawUpstream().serve()))
     backend = stack.enter_context(contextlib.closing(RawUpstream()))
@@ -238,6 +285,19 @@ def test_hooks_that_open_connections_do_not_exhaust_descriptors(stack: contextli
         backend.accept().close()
     assert {client.answer(stream).status for client, stream in streams} == {200}
 
+    # Queued calls of disconnected clients do not run.
+    cancelled = open_streams(stack, gateway.port, "/hook")
+    running = [backend.accept() for _ in range(256 // 8)]
+    for client, _ in (streams + cancelled)[::100]:
+        client.wire.close()
+    eventually(lambda: gateway.get("/status")["workers"][0]["connections"] == 1)
+    for wire in running:
+        wire.close()
+    last = connect(stack, gateway.port)
+    last.send(b"GET /hook HTTP/1.1\r\nHost: a\r\n\r\n")
+    backend.accept().close()
+    assert last.read_response().status == 200
+
 
 @full
 def test_requests_wait_for_a_descriptor_without_opening_the_breaker(
@@ -250,7 +310,7 @@ def test_requests_wait_for_a_descriptor_without_opening_the_breaker(
     with no_free_descriptors(gateway.worker):
         for client in clients:
             client.send(b"GET /0 HTTP/1.1\r\nHost: a\r\n\r\n")
-        gateway.wait_log("requests are waiting for upstream connections, because the limit of 3 open files is reached")
+        gateway.wait_log("waiting for upstream connections, because their part of the limit of 3 open files is in use")
     assert {client.read_response().status for client in clients} == {200}
     assert "breaker opened" not in "".join(gateway.log)
 

@@ -2,6 +2,7 @@
 
 import logging
 import traceback
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -58,8 +59,9 @@ class HookRunner:
             why: metrics.counter(f"{prefix}_hook_failures", "Calls of functions that failed", reason=why)
             for why in ("raised", "timeout")
         }
-        # Any call may open a socket, so the limit on open files bounds the running calls. The others stay queued.
-        self._permits = gevent.lock.Semaphore(raise_file_limit() // 8)
+        # Any call may open a socket, so the limit on open files bounds the running calls of each hook.
+        permits = raise_file_limit() // 8
+        self._permits: dict[str, gevent.lock.Semaphore] = defaultdict(lambda: gevent.lock.Semaphore(permits))
         self._line = gevent.event.Event()
         self._hooks = engine.Hooks(reactor, self._line.set, waiting=settings.waiting)
         proxy.use_hooks(self._hooks)
@@ -112,17 +114,13 @@ class HookRunner:
         while True:
             self._line.wait()
             self._line.clear()
-            while self._permits.wait() and (call := self._hooks.take()) is not None:
-                self._permits.acquire()
+            while (call := self._hooks.take()) is not None:
                 gevent.spawn(self._call, call)
 
     def _call(self, call: HookCall) -> None:
         function = self._functions[call.function]
-        try:
-            if not self._try(function, call) and (function.fallback is None or not self._try(function.fallback, call)):
-                call.fail()
-        finally:
-            self._permits.release()
+        if not self._try(function, call) and (function.fallback is None or not self._try(function.fallback, call)):
+            call.fail()
 
     def _try(self, function: Function, call: HookCall) -> bool:
         """Run `function` and complete the call. Log a failure and return False instead."""
@@ -143,8 +141,14 @@ class HookRunner:
         make = Response if call.response else Request
         message = make(call.head, call.body, client=call.client, user=call.subject.decode("latin-1") or None)
         for name, step in function.steps:
-            with gevent.Timeout(None if name in JSON_STEPS else function.seconds, TooLong):
+            if name in JSON_STEPS:
                 returned = step(message)
+            else:
+                with gevent.Timeout(function.seconds, TooLong), self._permits[name]:
+                    if call.cancelled:
+                        call.fail()
+                        return
+                    returned = step(message)
             if isinstance(returned, Answer) and not call.response:
                 call.answer(returned.text(), returned.body)
                 return
