@@ -117,7 +117,7 @@ def test_store_backup_and_restore_survive(disk: PowerDisk, tmp_path: Path) -> No
 
 @ONLY_XFS
 def test_secrets_and_settings_of_up_survive(disk: PowerDisk) -> None:
-    """Only the files are written here, because `fastcore up` itself competes for the default ports."""
+    """Only the files are written here, because the syncs of the services would commit the whole journal."""
     script = """
 import sys, pathlib
 from fastcore_services.commands.up_files import Files

@@ -21,6 +21,7 @@ from tests.support import node
 from tests.support.browser import Browser
 from tests.support.ports import free_ports
 from tests.support.realtime.process import Client
+from tests.support.up_command import up_command
 from tests.support.waiting import SECONDS, eventually
 
 DONE = "Ctrl-C stops everything."
@@ -31,16 +32,7 @@ class Up:
         front, control = free_ports(2)
         self.front, self.folder = f"http://127.0.0.1:{front}", folder
         self.process = subprocess.Popen(
-            [
-                sys.executable,
-                "-m",
-                "fastcore_services.cli",
-                "up",
-                "--listen",
-                self.front[7:],
-                "--control",
-                f"127.0.0.1:{control}",
-            ],
+            up_command(front, control),
             cwd=folder,
             env={
                 **os.environ,

@@ -24,6 +24,7 @@ from tests.support.ports import free_ports
 from tests.support.processes import children, command_line, kill_tree
 from tests.support.stock_gunicorn import gunicorn_command
 from tests.support.tasks.broker_process import Peer
+from tests.support.up_command import up_command
 from tests.support.waiting import SECONDS, eventually
 
 FASTCORE = [sys.executable, "-m", "fastcore_services.cli"]
@@ -289,8 +290,7 @@ def test_task_worker_runs_jobs_that_log_while_nothing_reads(command: Command, tm
 @pytest.mark.full
 def test_up_starts_counts_its_drops_and_stops_with_a_full_pipe(command: Command) -> None:
     command.output.fill()
-    addresses = ["--listen", f"127.0.0.1:{command.port}", "--control", f"127.0.0.1:{command.control}"]
-    command.start([*FASTCORE, "up", *addresses])
+    command.start(up_command(command.port, command.control))
     assert command.dropped() == 0
     command.flooder.flood(command.pid, 2 * OVERFLOW)
     eventually(command.dropped, "the gateway reports the drops")

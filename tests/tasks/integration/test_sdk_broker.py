@@ -344,7 +344,7 @@ def test_no_broker_is_said_soon(tmp_path: Path) -> None:
 
 
 def test_a_transaction_takes_its_jobs_along() -> None:
-    app = App()
+    app = App("tcp://127.0.0.1:1")  # No broker: one at the default address would be asked for its schema.
     mail = app.task(name="mail", priority=7)(lambda to: None)
 
     async def in_a_loop(dsn: str) -> str:
