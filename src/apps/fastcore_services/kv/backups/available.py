@@ -25,6 +25,8 @@ MEMBERS = 10_000
 """Of a set, in one command."""
 WRITERS = 32
 """Connections of a restore: each waits for a sync with every command, and together they share it."""
+PROBE_SECONDS = 5.0
+"""How long an unresponsive node may delay the comparison of prefixes."""
 READS = {"register": ("GET", "PTTL"), "siblings": ("SIBLINGS",), "set": ("SMEMBERS",), "counter": ("GET",)}
 
 
@@ -38,9 +40,9 @@ def kinds(store: Store) -> dict[str, str]:
         raise
     for place in store.nodes():
         try:
-            found = _decode_kinds(store.at(place).ask("BACKUP", "SPACES"))
+            with contextlib.closing(store.connect(place, PROBE_SECONDS)) as node:
+                found = _decode_kinds(node.ask("BACKUP", "SPACES"))
         except (OSError, ReplyError):
-            store.lose(place)
             continue
         if found != expected:
             difference = f"{place[0]}:{place[1]} lists {found}, but another node lists {expected}"

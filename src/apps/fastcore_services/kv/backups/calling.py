@@ -21,8 +21,8 @@ Place = tuple[str, int]
 class Connection:
     """Raises OSError when it breaks, and ReplyError for errors."""
 
-    def __init__(self, place: Place, password: str, tls: ssl.SSLContext | None):
-        plain = socket.create_connection(place, SECONDS)
+    def __init__(self, place: Place, password: str, tls: ssl.SSLContext | None, timeout: float | None = None):
+        plain = socket.create_connection(place, timeout or SECONDS)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = tls.wrap_socket(plain, server_hostname=place[0]) if tls else plain
         self._reader = Reader(notEnoughData=self)
@@ -98,9 +98,9 @@ class Store:
         named = [line.split()[1].partition("@")[0].rpartition(":") for line in lines]
         return [(host, int(port)) for host, _, port in named if host] if len(named) > 1 else [self._first]
 
-    def connect(self, place: Place) -> Connection:
-        """One of the caller's own."""
-        return Connection(place, self._password, self._tls)
+    def connect(self, place: Place, timeout: float | None = None) -> Connection:
+        """Open a connection that the caller must close. `timeout` is in seconds, and SECONDS by default."""
+        return Connection(place, self._password, self._tls, timeout)
 
     def at(self, place: Place) -> Connection:
         if place not in self._open:
