@@ -93,7 +93,8 @@ def _check_revocations(path: str, history: str | None) -> None:
 def verify_revocations_move(old: Gateway, new: Gateway) -> None:
     """Raise InvalidSettings if a reload moves the revocation file, or sets one that is not writable."""
     if (path := new.auth.revocations) and path != old.auth.revocations:
-        if old.auth.revocations:  # The old workers would go on saving revocations in the old file.
+        # The old workers would go on saving revocations in the old file.
+        if old.auth.revocations and os.path.realpath(old.auth.revocations) != os.path.realpath(path):
             raise InvalidSettings(
                 f"auth.revocations: a reload cannot move the file; stop the gateway, copy {old.auth.revocations} "
                 f"to {path}, and start it again"
