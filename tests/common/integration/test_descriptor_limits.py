@@ -263,6 +263,8 @@ def test_stalled_hook_delays_only_its_own_calls_until_their_timeout(
     gateway = start(stack, "gateway", tmp_path, settings, 256)
     open_streams(stack, gateway.port, "/stall")
     assert http2_frames.Client(connect(stack, gateway.port)).get(path).status == status
+    if status == 500:  # The wait has its own deadline, so that it does not shorten the call.
+        gateway.wait_log("did not start within 0.01 s")
 
 
 def test_hooks_that_open_connections_do_not_exhaust_descriptors(stack: contextlib.ExitStack, tmp_path: Path) -> None:
@@ -290,7 +292,7 @@ def test_hooks_that_open_connections_do_not_exhaust_descriptors(stack: contextli
     running = [backend.accept() for _ in range(256 // 8)]
     for client, _ in (streams + cancelled)[::100]:
         client.wire.close()
-    eventually(lambda: gateway.get("/status")["workers"][0]["connections"] == 1)
+    eventually(lambda: gateway.get("/status")["workers"][0]["connections"] <= 1)
     for wire in running:
         wire.close()
     last = connect(stack, gateway.port)

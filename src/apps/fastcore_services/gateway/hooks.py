@@ -37,6 +37,10 @@ class TooLong(Exception):
     """A call took longer than it may."""
 
 
+class QueueTimeoutError(Exception):
+    """A call did not start in time, because too many other calls of its hook were running."""
+
+
 @dataclass(frozen=True)
 class Function:
     name: str
@@ -127,6 +131,9 @@ class HookRunner:
         try:
             self._settle(function, call)
             return True
+        except QueueTimeoutError:
+            self._failures["timeout"].inc()
+            log.warning("%s did not start within %g s: too many calls are running", function.name, function.seconds)
         except TooLong:
             self._failures["timeout"].inc()
             log.warning("%s took longer than %g s", function.name, function.seconds)
@@ -144,11 +151,17 @@ class HookRunner:
             if name in JSON_STEPS:
                 returned = step(message)
             else:
-                with gevent.Timeout(function.seconds, TooLong), self._permits[name]:
+                # With one deadline for the wait and the call, an overload would leave no call enough time to finish.
+                if not self._permits[name].acquire(timeout=function.seconds):
+                    raise QueueTimeoutError
+                try:
                     if call.cancelled:
                         call.fail()
                         return
-                    returned = step(message)
+                    with gevent.Timeout(function.seconds, TooLong):
+                        returned = step(message)
+                finally:
+                    self._permits[name].release()
             if isinstance(returned, Answer) and not call.response:
                 call.answer(returned.text(), returned.body)
                 return
