@@ -18,8 +18,7 @@ def backend(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealtimeProces
 
 
 def test_what_the_backend_publishes_reaches_clients_of_all_workers(backend: RealtimeProcess) -> None:
-    clients = [backend.connect() for _ in range(16)]
-    assert len({client.hello["node"] for client in clients}) == 2
+    clients = backend.connect_to_each_worker(4)
     for client in clients:
         client.subscribe("news")
     position = backend.api("publish", channel="news", data={"text": "hi"})
@@ -45,13 +44,12 @@ def test_who_comes_back_gets_all_that_he_missed_and_nothing_twice(backend: Realt
 
 def test_history_and_presence_outlive_a_worker(backend: RealtimeProcess) -> None:
     backend.api("publish", channel="life", data="before")
-    clients = [backend.connect() for _ in range(8)]
+    clients = backend.connect_to_each_worker(4)
     for client in clients:
         client.subscribe("life")
     assert backend.api("presence_stats", channel="life") == {"num_clients": 8, "num_users": 1}
     victim = min(backend.workers())
     os.kill(victim, signal.SIGKILL)
     eventually(lambda: len(backend.workers() - {victim}) == 2, "another worker")
-    left = eventually(lambda: (n := backend.api("presence_stats", channel="life")["num_clients"]) < 8 and n, "fewer")
-    assert 0 < left < 8
+    eventually(lambda: backend.api("presence_stats", channel="life")["num_clients"] == 4, "its clients are removed")
     assert [one["data"] for one in backend.api("history", channel="life", limit=-1)["publications"]] == ["before"]

@@ -13,7 +13,7 @@ from websockets.sync.client import connect
 from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.service_process import ServiceProcess
-from tests.support.waiting import SECONDS
+from tests.support.waiting import SECONDS, eventually
 
 KEY = "key-of-the-backend"
 ALLOWED = ", ".join(
@@ -82,6 +82,21 @@ class RealtimeProcess(ServiceProcess):
 
     def connect(self, **request: Any) -> "Client":
         return Client(self.url, request)
+
+    def connect_to_each_worker(self, count: int) -> list["Client"]:
+        """Return `count` clients per worker. On a busy machine, one worker can accept many connections in a row."""
+        clients: list[Client] = []
+
+        def connect_one() -> bool:
+            client = self.connect()
+            if sum(other.hello["node"] == client.hello["node"] for other in clients) < count:
+                clients.append(client)
+            else:
+                client.close()
+            return len(clients) == count * self.expected
+
+        eventually(connect_one, "every worker has accepted its clients")
+        return clients
 
 
 class Client:
