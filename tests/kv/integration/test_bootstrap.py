@@ -224,6 +224,7 @@ def test_wiped_first_node_acknowledges_nothing_and_rejoins(tmp_path: Path, monke
             os.killpg(node.process.pid, signal.SIGCONT)
         eventually(lambda: 1 not in node_ids(others[0]), "the former node has been removed", 90)
         eventually(lambda: first.ready() and local_keys(first) == {"key"}, "the node has its replicas back")
+        eventually(lambda: 1 not in node_ids(first), "the node has applied the removal too")
         assert len(node_ids(first)) == 3
     finally:
         for node in nodes:
