@@ -167,7 +167,7 @@ def test_kv_status_uses_https(pki: Pki) -> None:
         return subprocess.run(command, capture_output=True, text=True, timeout=SECONDS)
 
     try:
-        eventually(lambda: status("-c", node.file).returncode == 0, "a healthy cluster")
+        eventually(lambda: str(node.port) in status("-c", node.file).stdout, "the node has advertised its address")
         control = ("--control", f"127.0.0.1:{node.control}")
         for options in (("-c", node.file), (*control, "--ca", pki.ca_file, "--cert", pki.pem)):
             assert str(node.port) in (result := status(*options)).stdout, result.stderr
