@@ -259,6 +259,7 @@ def test_kv_data_and_backups_are_private(stack: contextlib.ExitStack, tmp_path: 
     (password := tmp_path / "password").write_text("CANARY-1")
     # A node is ready once its keys are available, which can be before the metadata group has a leader.
     eventually(lambda: fastcore("kv", "status", "-c", kv.file).returncode == 0, "a healthy cluster")
+    eventually(lambda: str(kv.port) in fastcore("kv", "status", "-c", kv.file).stdout, "the advertised address")
     done = fastcore("kv", "backup", tmp_path / "backup", "--port", kv.port, "--password-file", password)
     assert done.returncode == 0, done.stderr
     assert_no_canary(kv.admin("GET", "/config")[1] + "".join(kv.log))
