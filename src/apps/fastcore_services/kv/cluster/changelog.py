@@ -35,14 +35,17 @@ def describe_liveness(down_before: Collection[int], down: Collection[int], clust
             yield INFO, None, f"node {node} is up"
 
 
-def describe_skew(skewed: set[int], offsets: Mapping[int, float]) -> Iterator[Event]:
-    """Yield an event for each node whose clock became skewed or recovered, and update `skewed`."""
+def describe_skew(skewed: dict[int, float], offsets: Mapping[int, float]) -> Iterator[Event]:
+    """Yield an event for each node whose clock became skewed, reversed its skew or recovered.
+
+    `skewed` maps each skewed node to the offset that was last logged, in seconds. This function updates it.
+    """
     for node, offset in offsets.items():
-        if node not in skewed and abs(offset) > SKEW_MAX:
-            skewed.add(node)
+        if abs(offset) > SKEW_MAX and (node not in skewed or (skewed[node] > 0) != (offset > 0)):
+            skewed[node] = offset
             yield WARNING, None, f"clock skew: the clock of node {node} is {describe_offset(offset)}"
         elif node in skewed and abs(offset) < SKEW_MAX / 2:
-            skewed.remove(node)
+            del skewed[node]
             yield INFO, None, f"the clock of node {node} is synchronized again"
 
 

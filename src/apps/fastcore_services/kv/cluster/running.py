@@ -66,7 +66,7 @@ class Running:
         self._left = False
         self._started = time.monotonic()
         self._down: set[int] = set()
-        self._skewed: set[int] = set()
+        self._skewed: dict[int, float] = {}
         self._logged_trouble = ""
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 

@@ -1,0 +1,13 @@
+"""The log reports each change in the state of a node's clock once."""
+
+from fastcore_services.kv.cluster.changelog import describe_skew
+
+
+def test_skew_is_logged_when_it_starts_reverses_and_ends() -> None:
+    skewed: dict[int, float] = {}
+    offsets = (0, 600, 601, -600, -601, 0, 0)
+    assert [text for offset in offsets for _, _, text in describe_skew(skewed, {2: offset})] == [
+        "clock skew: the clock of node 2 is 600.0 s ahead of the cluster's median",
+        "clock skew: the clock of node 2 is 600.0 s behind the cluster's median",
+        "the clock of node 2 is synchronized again",
+    ]
