@@ -22,7 +22,7 @@ static shard *shard_of_log(kv_log *log) { return FC_CONTAINER_OF(log, shard, rep
 bool replica_is_electing(const shard *sh)
 {
     const server *s = sh->s;
-    return !sh->error && !s->stats.error &&
+    return sh->replica.group && !sh->error && !s->stats.error &&
            fc_loop_now_ms(s->loop) < sh->replica.since_ms + PATIENCE * s->settings.election_ms;
 }
 
@@ -268,8 +268,7 @@ void replica_end(shard *sh)
 void replica_drop(shard *sh)
 {
     server *s = sh->s;
-    if (sh->replica.group)
-        fc_raft_host_forget(s->host, RAFT_NUMBER(sh));
+    fc_raft_host_forget(s->host, RAFT_NUMBER(sh)); /* After a restart, the log can have a group that is not open. */
     sh->error = -ENOENT; /* whatever is on its way finds nobody */
     if (sh->replica.leads)
         wait_leadership_lost(sh);

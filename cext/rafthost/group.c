@@ -309,8 +309,10 @@ void fc_raft_host_forget(host *h, uint64_t number)
         directory_remove(&h->images, number);
         image_free(i);
     }
-    if ((g || i) && !h->stats.error)
+    if ((g || i) && !h->stats.error) {
         journal_forget(h, number);
+        journal_sync(h);
+    }
 }
 
 /* --- what clients want -------------------------------------------------------------------------------------------- */

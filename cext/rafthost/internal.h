@@ -122,6 +122,8 @@ void journal_save(group *g);
 /* The end of a turn: what was written in it goes to the disk. */
 void journal_release(host *h);
 void journal_forget(host *h, uint64_t number);
+/* Block until the appended records are durable, but for no longer than `stall_ms`. */
+void journal_sync(host *h);
 void journal_tick(host *h);
 /* From time to time, when the groups have had their turn. */
 void journal_cut(host *h);

@@ -10,6 +10,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
+#include "fc/clock.h"
 #include "fc/varint.h"
 #include "internal.h"
 
@@ -162,6 +163,15 @@ void journal_forget(host *h, uint64_t number)
     char text[FC_VARINT64_MAX];
     write_record(h, RECORD_FORGET, (fc_slice){text, (size_t)(fc_put_varint(text, number) - text)}, false);
     host_turn(h);
+}
+
+void journal_sync(host *h)
+{
+    journal *j = &h->journal;
+    if (j->held)
+        fc_wal_release(j->wal);
+    j->held = false;
+    fc_wal_wait_for(j->wal, j->end, (uint64_t)h->o.stall_ms * FC_NS_PER_MS); /* The next tick reports a failed log. */
 }
 
 void journal_abandon(group *g)

@@ -186,6 +186,8 @@ uint64_t fc_raft_host_next_group(const fc_raft_host *h, uint64_t after);
 /* number: not 0. 0, -ENOMEM, -EEXIST, or -EINVAL: the log begins behind the copy. */
 int fc_raft_group_open(fc_raft_host *h, uint64_t number, const fc_raft_group_options *options, fc_raft_group **out);
 /* The group, open or not, is not here any more, and the log forgets it. Reads end, and copies that others get.
+ * The call waits up to `stall_ms` for the disk, because the owner deletes the snapshot next and the group's records are
+ * unusable without it. If the log still has the group after a crash, the owner must repeat the call.
  * REQUIRES: this node has no say in it: if it had one later, it would not know whom it has voted for. */
 void fc_raft_host_forget(fc_raft_host *h, uint64_t number);
 

@@ -150,6 +150,8 @@ def test_gap_between_a_snapshot_and_the_log_is_repaired(start: Start) -> None:
     node.wait_for_line(
         "group 1: the log does not continue from the snapshot; stop the node and run `fastcore kv repair`"
     )
+    with node.client(socket_timeout=10) as client, pytest.raises(redis.ResponseError):
+        client.get("later")  # The node must not hold the request for a group that it cannot open.
     node.stop()
     damage.fail_second_replay(node.data, b"kept")
     repaired = kv_command("repair", "-c", node.file)

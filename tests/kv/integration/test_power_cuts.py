@@ -12,6 +12,7 @@ from random import Random
 
 import pytest
 
+from fastcore_services.kv.cluster.copies import LOG_GAP
 from tests.support.endurance import seeds
 from tests.support.kv.power_cluster import PowerCluster, PowerNode, Writer
 from tests.support.power import FILE_SYSTEMS, Load
@@ -59,6 +60,7 @@ def test_cluster_keeps_acknowledged_writes_when_all_nodes_lose_power(tmp_path: P
             cluster.wait_until_ready()
             for writer in writers:
                 writer.verify()
+            assert not [line for node in cluster.nodes for line in node.log if LOG_GAP in line]
             if cut >= CLUSTER_CUTS and (cluster.replacements or steps["drain"]):
                 break
             assert cut < CLUSTER_CUTS + 20, f"the membership change makes no progress: {steps}"
