@@ -139,7 +139,7 @@ def find_system_headers(source: Path) -> frozenset[str]:
     text = source.read_text()
     found = set(re.findall(r"^#include <([^/>]+)", text, re.MULTILINE))
     for name in re.findall(r'^#include "(.+?)"', text, re.MULTILINE):
-        if (private := source.parent / name).exists():
+        if (private := Path("cext", name) if "/" in name else source.parent / name).exists():
             found |= find_system_headers(private.resolve())
     return frozenset(found)
 
@@ -354,7 +354,7 @@ if EXTENSIONS:
             extra_link_args=LDFLAGS,
         )
     )
-C_LIBRARY = {"sources": C_SOURCES, "include_dirs": ["cext/include"], "cflags": [*CFLAGS, "-fPIC"]}
+C_LIBRARY = {"sources": C_SOURCES, "include_dirs": ["cext/include", "cext"], "cflags": [*CFLAGS, "-fPIC"]}
 
 if __name__ == "__main__":
     setup(

@@ -2,7 +2,7 @@
 #
 #   make -j2 check VARIANT=gcc|clang|asan|cover   build and run the programs in test/; asan also replays the fuzz corpus
 #   make -j2 check VARIANT=tsan                   run the tests that use threads under ThreadSanitizer
-#   make -j2 check VARIANT=unsafe                 verify that the simulations detect each omitted safety step (fc/unsafe.h)
+#   make -j2 check VARIANT=unsafe                 verify that the simulations detect each omitted safety step (fc/base/unsafe.h)
 #   make -j2 check-unit VARIANT=release           run the quick tests against the library that `make build` produced
 #   make run-test_wal VARIANT=asan                build and run one test; run-replay_wal replays one fuzz corpus
 #   make fuzzers; make fuzz FUZZ_SECONDS=60       run the libFuzzer targets in fuzz/; new inputs are kept in build/fuzz
@@ -37,20 +37,21 @@ FLAGS_cover := -O0 --coverage
 FLAGS_unsafe := -O2 -DFC_TEST_UNSAFE
 FLAGS_fuzz := -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-recover=all
 
-COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -Itest -Wall -Wextra -Werror $(FLAGS_$(VARIANT))
+COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Werror $(FLAGS_$(VARIANT))
 LIBS := -lpthread -lm -lz -lssl -lcrypto -lnghttp2 -lbrotlienc -lbrotlidec -llua5.1
 
 SOURCES := $(shell find . -name '*.c' -not -path './test/*' -not -path './fuzz/*' | sort)
 OBJECTS := $(SOURCES:./%.c=$(OUT)/%.o)
-UNSAFE_SOURCES := $(wildcard test/test_unsafe_*.c)
-TEST_SOURCES := $(filter-out $(UNSAFE_SOURCES),$(wildcard test/test_*.c))
+UNSAFE_SOURCES := $(shell find test -name 'test_unsafe_*.c' | sort)
+TEST_SOURCES := $(filter-out $(UNSAFE_SOURCES),$(shell find test -name 'test_*.c' | sort))
 ifeq ($(VARIANT),unsafe)
 TEST_SOURCES := $(UNSAFE_SOURCES)
 endif
 ifeq ($(VARIANT),tsan)
 TEST_SOURCES := $(if $(TEST_SOURCES),$(shell grep -lE '<(pthread|threads)\.h>' $(TEST_SOURCES)))
 endif
-TESTS := $(TEST_SOURCES:test/%.c=%)
+# A test program is named after its file, so the file names must be unique across the directories of test/.
+TESTS := $(basename $(notdir $(TEST_SOURCES)))
 # These simulate clusters, crashes or concurrent processes, and take seconds each. check-unit leaves them out.
 SIMULATIONS := test_available_world test_crdt_replicas test_fanout_model test_kvserver_cluster test_raft_host% \
     test_raft_world test_sharedcache_many test_store_crash test_store_kill test_store_repair
@@ -91,11 +92,13 @@ $(OUT)/libfastcore.a: $(OBJECTS)
 	@ar rcs $@ $^
 endif
 
-$(OUT)/test_%: $(OUT)/test/test_%.o $(OUT)/libfastcore.a
+test_object = $(patsubst %.c,$(OUT)/%.o,$(filter %/$(1).c,$(TEST_SOURCES)))
+.SECONDEXPANSION:
+$(TESTS:%=$(OUT)/%): $$(call test_object,$$(@F)) $(OUT)/libfastcore.a
 	@$(COMPILE) $^ $(LIBS) -o $@
 
 # The command fuzzer in tests/kv/integration runs this server.
-$(OUT)/kv_node: $(OUT)/test/kv_node.o $(OUT)/libfastcore.a
+$(OUT)/kv_node: $(OUT)/test/kv/kv_node.o $(OUT)/libfastcore.a
 	@$(COMPILE) $^ $(LIBS) -o $@
 
 $(OUT)/replay_%: $(OUT)/fuzz/fuzz_%.o $(OUT)/fuzz/replay.o $(OUT)/libfastcore.a
@@ -125,4 +128,4 @@ cover-report:
 	        | awk -v file="cext/$$source" '/^File/ { mine = index($$0, "\047'"$$source"'\047") } /^Lines executed/ && mine { sub("Lines executed:", ""); printf "%-40s %s\n", file, $$0; mine = 0 }'; \
 	done
 
--include $(wildcard $(OUT)/*/*.d $(OUT)/*/*/*.d)
+-include $(wildcard $(OUT)/*/*.d $(OUT)/*/*/*.d $(OUT)/*/*/*/*.d)

@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/clock.h"
-#include "fc/http1.h"
+#include "fc/base/clock.h"
+#include "fc/proto/http1.h"
 #ifdef WITH_PICO
 #include "picohttpparser.h"
 #endif

@@ -9,8 +9,8 @@
 #include <string.h>
 #include <time.h>
 
-#include "fc/jobindex.h"
-#include "fc/wheel.h"
+#include "fc/ds/jobindex.h"
+#include "fc/ds/wheel.h"
 
 #define QUEUES 4
 

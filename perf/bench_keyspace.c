@@ -9,8 +9,8 @@
 #include <string.h>
 #include <time.h>
 
-#include "fc/hash.h"
-#include "fc/keyspace.h"
+#include "fc/base/hash.h"
+#include "fc/kv/keyspace.h"
 
 #define TOGETHER 16u
 

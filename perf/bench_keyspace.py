@@ -11,7 +11,7 @@ from statistics import median
 
 from perf import cprogram, microbench
 
-SOURCES = ("kv/*.c", "base/*.c", "ds/wheel.c", "ds/skiplist*.c", "shm/pidlock.c", "proto/resp*.c")
+SOURCES = ("kv/keyspace/*.c", "base/*.c", "ds/wheel.c", "ds/skiplist*.c", "shm/pidlock.c", "proto/resp*.c")
 ROWS = {
     "add": "SET of a new key, ns",
     "get": "GET, ns",

@@ -4,8 +4,8 @@
 #include <string.h>
 #include <sys/mman.h>
 
-#include "fc/clock.h"
-#include "fc/limiter.h"
+#include "fc/base/clock.h"
+#include "fc/shm/limiter.h"
 
 enum { KEYS = 1000, LOOPS = 1000, RUNS = 9 };
 

@@ -1,11 +1,11 @@
-/* What the C entry points of fc/resp.h cost: `name ns` lines, the best of five runs, for bench_resp.py.
+/* What the C entry points of fc/proto/resp.h cost: `name ns` lines, the best of five runs, for bench_resp.py.
  * usage: bench_resp [thousands] */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
-#include "fc/resp.h"
+#include "fc/proto/resp.h"
 
 #define RUNS 5
 #define TOKENS 64

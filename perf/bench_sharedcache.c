@@ -5,8 +5,8 @@
 #include <string.h>
 #include <sys/mman.h>
 
-#include "fc/cache.h"
-#include "fc/clock.h"
+#include "fc/shm/cache.h"
+#include "fc/base/clock.h"
 
 enum { KEYS = 10000, RUNS = 5 };
 

@@ -6,7 +6,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "fc/skiplist.h"
+#include "fc/ds/skiplist.h"
 
 static uint64_t now_ns(void)
 {

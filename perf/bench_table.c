@@ -8,7 +8,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "fc/merge.h"
+#include "fc/storage/merge.h"
 
 #define RUNS 3
 #define VALUE 100

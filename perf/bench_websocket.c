@@ -4,7 +4,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "fc/ws_reader.h"
+#include "fc/proto/ws_reader.h"
 
 #define ROUNDS 9
 #define SIZE 65536

@@ -28,7 +28,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "fc/hist.h"
+#include "fc/base/hist.h"
 
 #define CHANNELS_MAX 10000
 #define AT_ONCE 512       /* that connect, but in a storm */

@@ -4,7 +4,7 @@
 #ifndef TASKS_DIALECTS_H
 #define TASKS_DIALECTS_H
 
-#include "fc/base.h"
+#include "fc/base/base.h"
 
 #define JOB_BYTES_MAX 256 /* as a request has it */
 

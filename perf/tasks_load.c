@@ -22,7 +22,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "fc/hist.h"
+#include "fc/base/hist.h"
 #include "tasks_dialects.h"
 
 #define CONNECTIONS_MAX 10000

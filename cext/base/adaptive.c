@@ -1,4 +1,4 @@
-#include "fc/adaptive.h"
+#include "fc/base/adaptive.h"
 
 #include <math.h>
 

@@ -1,4 +1,4 @@
-#include "fc/addr.h"
+#include "fc/base/addr.h"
 
 #include <arpa/inet.h>
 #include <netinet/in.h>

@@ -1,4 +1,4 @@
-#include "fc/arena.h"
+#include "fc/base/arena.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-#include "fc/buf.h"
+#include "fc/base/buf.h"
 
 #include <stdlib.h>
 #include <sys/mman.h>

@@ -1,5 +1,5 @@
-/* The CPUs and the memory that this process may use; see fc/cgroup.h. */
-#include "fc/cgroup.h"
+/* The CPUs and the memory that this process may use; see fc/base/cgroup.h. */
+#include "fc/base/cgroup.h"
 
 #include <limits.h>
 #include <sched.h>

@@ -1,4 +1,4 @@
-#include "fc/crc16.h"
+#include "fc/base/crc16.h"
 
 #include <string.h>
 

@@ -1,6 +1,6 @@
-#include "fc/crc32c.h"
+#include "fc/base/crc32c.h"
 
-#include "fc/bytes.h"
+#include "fc/base/bytes.h"
 
 #if defined(__x86_64__)
 #include <immintrin.h>

@@ -1,9 +1,9 @@
-#include "fc/date.h"
+#include "fc/base/date.h"
 
 #include <string.h>
 #include <time.h>
 
-#include "fc/clock.h"
+#include "fc/base/clock.h"
 
 static void two(char *at, int v)
 {

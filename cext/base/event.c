@@ -1,4 +1,4 @@
-#include "fc/event.h"
+#include "fc/base/event.h"
 
 #include <inttypes.h>
 #include <pthread.h>

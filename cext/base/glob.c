@@ -1,4 +1,4 @@
-#include "fc/glob.h"
+#include "fc/base/glob.h"
 
 static uint8_t folded(char c, bool any_case) { return (uint8_t)(any_case && c >= 'A' && c <= 'Z' ? c + 32 : c); }
 

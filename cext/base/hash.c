@@ -1,6 +1,6 @@
-#include "fc/hash.h"
+#include "fc/base/hash.h"
 
-#include "fc/bytes.h"
+#include "fc/base/bytes.h"
 
 static inline uint64_t rotl(uint64_t x, unsigned by)
 {

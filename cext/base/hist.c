@@ -1,4 +1,4 @@
-#include "fc/hist.h"
+#include "fc/base/hist.h"
 
 #include <math.h>
 

@@ -1,4 +1,4 @@
-#include "fc/logfile.h"
+#include "fc/base/logfile.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -16,7 +16,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "fc/clock.h"
+#include "fc/base/clock.h"
 
 #define GATHER_MS 100     /* Long enough for large writes under load, and short enough for tail -f. */
 #define HANDOFF_MS 10     /* The longest that fc_logfile_write waits for the thread. */

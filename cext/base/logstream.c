@@ -1,4 +1,4 @@
-#include "fc/logstream.h"
+#include "fc/base/logstream.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -9,8 +9,8 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
-#include "fc/clock.h"
-#include "fc/logfile.h"
+#include "fc/base/clock.h"
+#include "fc/base/logfile.h"
 
 /* Entries are reused but never freed, so that a signal handler can walk the list. */
 typedef struct output {

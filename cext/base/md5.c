@@ -1,4 +1,4 @@
-#include "fc/md5.h"
+#include "fc/base/md5.h"
 
 #include <string.h>
 

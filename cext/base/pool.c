@@ -1,4 +1,4 @@
-#include "fc/pool.h"
+#include "fc/base/pool.h"
 
 #include <errno.h>
 #include <pthread.h>

@@ -10,7 +10,7 @@
 #ifndef FC_IDTABLE_H
 #define FC_IDTABLE_H
 
-#include "fc/base.h"
+#include "fc/base/base.h"
 
 #define IDTABLE_PARTS_BITS 10
 #define IDTABLE_PARTS (1u << IDTABLE_PARTS_BITS)

@@ -1,4 +1,4 @@
-#include "fc/jobindex.h"
+#include "fc/ds/jobindex.h"
 
 #include <stdlib.h>
 

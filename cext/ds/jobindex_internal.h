@@ -10,9 +10,9 @@
 
 #include <string.h>
 
-#include "fc/bytes.h"
-#include "fc/jobindex.h"
-#include "fc/skiplist.h"
+#include "fc/base/bytes.h"
+#include "fc/ds/jobindex.h"
+#include "fc/ds/skiplist.h"
 #include "idtable.h"
 
 #define JOB_PREFIX 10u

@@ -1,4 +1,4 @@
-#include "fc/jump.h"
+#include "fc/ds/jump.h"
 
 #include <string.h>
 

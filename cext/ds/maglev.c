@@ -1,4 +1,4 @@
-#include "fc/maglev.h"
+#include "fc/ds/maglev.h"
 
 #include <stdlib.h>
 

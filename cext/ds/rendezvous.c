@@ -1,4 +1,4 @@
-#include "fc/rendezvous.h"
+#include "fc/ds/rendezvous.h"
 
 /* Scores of unequal weights cost a logarithm. But -ln(u) >= 1 - u, so weight / (1 - u) is at least the score: a node that
  * does not win by that does not win, and after a few nodes hardly any logarithm is left. */

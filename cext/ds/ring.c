@@ -1,10 +1,10 @@
-#include "fc/ring.h"
+#include "fc/ds/ring.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/md5.h"
+#include "fc/base/md5.h"
 
 #define KETAMA_DIGESTS 40u /* of a node of average weight, four points each */
 

@@ -1,4 +1,4 @@
-/* skiplist_layout.h - what lies where in the memory of a skip list (see fc/skiplist.h).
+/* skiplist_layout.h - what lies where in the memory of a skip list (see fc/ds/skiplist.h).
  *
  *     0      head: 128 bytes of state, then free lists by size
  *     after  blocks and entries as they come, up to `top`; beyond, untouched memory
@@ -12,9 +12,9 @@
 
 #include <string.h>
 
-#include "fc/bytes.h"
-#include "fc/pidlock.h"
-#include "fc/skiplist.h"
+#include "fc/base/bytes.h"
+#include "fc/shm/pidlock.h"
+#include "fc/ds/skiplist.h"
 
 #define SKIP_MAGIC 0x31746c7069636600ull /* "\0fcplt1": stored last, so a half-made list has none */
 #define SKIP_VERSION 1u

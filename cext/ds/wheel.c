@@ -1,4 +1,4 @@
-#include "fc/wheel.h"
+#include "fc/ds/wheel.h"
 
 #include <string.h>
 

@@ -3,7 +3,7 @@
 #ifndef FC_FANOUT_INTERNAL_H
 #define FC_FANOUT_INTERNAL_H
 
-#include "fc/fanout.h"
+#include "fc/net/fanout.h"
 
 #define TURN_RECORDS 64u   /* bits of a word */
 #define TURN_BYTES 65536u  /* read ahead, but for a longer frame */

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/auth.h"
+#include "fc/proxy/auth.h"
 
 #define FIELDS 64
 

@@ -4,8 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/channels.h"
-#include "fc/websocket.h"
+#include "fc/shm/channels.h"
+#include "fc/proto/websocket.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

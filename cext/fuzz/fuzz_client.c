@@ -1,8 +1,8 @@
 /* What a WebSocket client can send to the fan-out. Byte 0: permessage-deflate or not, and the dice for the sizes of the
  * pieces and for what the application does meanwhile: answers, pauses, closes. Messages are those of the stream, in
  * order, however it was cut; nothing crashes, and nothing is left behind. */
-#include "../test/fanout_test.h"
-#include "fc/hash.h"
+#include "test/fanout/fanout_test.h"
+#include "fc/base/hash.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/crdt.h"
+#include "fc/kv/crdt.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

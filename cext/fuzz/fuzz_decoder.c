@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/decoder.h"
+#include "fc/proto/decoder.h"
 
 #define MADE_MAX (1u << 18)
 

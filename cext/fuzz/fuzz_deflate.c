@@ -1,9 +1,9 @@
 /* What is compressed comes back, however it is cut; and no input makes more than it may: the same error, and no byte
- * over the bound, in pieces and whole (with the largest window: see invariant 2 of fc/deflate.h). */
+ * over the bound, in pieces and whole (with the largest window: see invariant 2 of fc/proto/deflate.h). */
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/deflate.h"
+#include "fc/proto/deflate.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

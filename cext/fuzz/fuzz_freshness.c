@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/freshness.h"
+#include "fc/proxy/freshness.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

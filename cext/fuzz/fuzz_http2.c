@@ -7,7 +7,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "fc/http_server.h"
+#include "fc/net/http_server.h"
 
 #define BUDGET (5 * FC_NS_PER_MS)
 #define PARKED_MAX 64

@@ -1,7 +1,7 @@
 /* Any sequence of calls does to the job index what it does to the model, an array searched from end to end. */
 #include <stdlib.h>
 
-#include "jobindex_model.h"
+#include "test/ds/jobindex_model.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/jobtext.h"
-#include "fc/json.h"
+#include "fc/proto/jobtext.h"
+#include "fc/proto/json.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

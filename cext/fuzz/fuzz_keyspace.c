@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/keyspace.h"
+#include "fc/kv/keyspace.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -8,8 +8,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "fc/disk_sim.h"
-#include "fc/kvserver.h"
+#include "fc/storage/disk_sim.h"
+#include "fc/kv/kvserver.h"
 
 static fc_loop *loop;
 static struct sockaddr_in at[3];

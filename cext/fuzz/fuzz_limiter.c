@@ -4,7 +4,7 @@
 #include <string.h>
 #include <sys/mman.h>
 
-#include "fc/limiter.h"
+#include "fc/shm/limiter.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

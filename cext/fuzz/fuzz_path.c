@@ -1,6 +1,6 @@
-/* Input: one byte of flags, then a path. What fc/path.h promises of any result is checked. */
-#include "fc/path.h"
-#include "fc/path_variant.h"
+/* Input: one byte of flags, then a path. What fc/proxy/path.h promises of any result is checked. */
+#include "fc/proxy/path.h"
+#include "fc/proxy/path_variant.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -9,8 +9,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "../rafthost/internal.h"
-#include "fc/disk_sim.h"
+#include "raft/host/internal.h"
+#include "fc/storage/disk_sim.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -1,6 +1,6 @@
 /* Input: mode and sizes, a program in a compact form that the loader has a chance to accept (or raw, by the first bit),
  * then a text. Whatever the loader accepts must run within its bound of steps and give sound positions. */
-#include "fc/regex.h"
+#include "fc/proxy/regex.h"
 
 #include <stdlib.h>
 #include <string.h>

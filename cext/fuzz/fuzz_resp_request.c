@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/resp.h"
+#include "fc/proto/resp.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

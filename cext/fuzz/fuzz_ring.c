@@ -3,9 +3,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/crc16.h"
-#include "fc/crc32c.h"
-#include "fc/ring.h"
+#include "fc/base/crc16.h"
+#include "fc/base/crc32c.h"
+#include "fc/ds/ring.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -1,8 +1,8 @@
 /* Input: lines. "E /a", "P /a", "T /a/{x}" and "R" add a rule (exact, prefix, template, a fixed regex), each followed by
  * space-separated extras: "h=HOST", "m=MASK" digits, "k=VALUE" a header k, "q=VALUE" a query k. The line "?" builds; every
  * line after it is "HOST PATH QUERY" and is asked. Answers must point into what they are about. */
-#include "fc/regex.h"
-#include "fc/router.h"
+#include "fc/proxy/regex.h"
+#include "fc/proxy/router.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cache_audit.h"
+#include "test/shm/cache_audit.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -231,7 +231,7 @@ static void operate(world *w, uint8_t op, uint8_t a, uint8_t b)
     }
 }
 
-/* Tags that share a slot share their fate (fc/cache.h), which the table knows nothing of. */
+/* Tags that share a slot share their fate (fc/shm/cache.h), which the table knows nothing of. */
 static bool tags_collide(const fc_cache *c)
 {
     fc_cache_stamp stamp;

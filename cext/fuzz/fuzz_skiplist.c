@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/skiplist.h"
+#include "fc/ds/skiplist.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

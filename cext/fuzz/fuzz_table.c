@@ -6,9 +6,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../lsm/table_format.h"
-#include "fc/table_salvage.h"
-#include "fc/disk_sim.h"
+#include "storage/lsm/table_format.h"
+#include "fc/storage/table_salvage.h"
+#include "fc/storage/disk_sim.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

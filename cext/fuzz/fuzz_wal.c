@@ -10,10 +10,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../wal/wal_format.h"
-#include "fc/disk_sim.h"
-#include "fc/wal.h"
-#include "fc/wal_scan.h"
+#include "storage/wal/wal_format.h"
+#include "fc/storage/disk_sim.h"
+#include "fc/storage/wal.h"
+#include "fc/storage/wal_scan.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -1,6 +1,6 @@
 /* Messages, control frames, the error and its place do not depend on how a stream is cut, nor on whether it is read as
  * messages or as pieces, with and without permessage-deflate. */
-#include "../test/ws_log.h"
+#include "test/proto/ws_log.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

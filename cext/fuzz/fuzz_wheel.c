@@ -1,7 +1,7 @@
 /* Any sequence of set, add, cancel and pop does to the wheel what it does to a list searched from end to end. */
 #include <stdlib.h>
 
-#include "fc/wheel.h"
+#include "fc/ds/wheel.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/http1.h"
+#include "fc/proto/http1.h"
 
 #define FIELDS 20
 #define REQUIRE(cond)                                                                                                  \

@@ -5,10 +5,10 @@
 
 #include <nghttp2/nghttp2.h>
 
-#include "fc/chunked.h"
-#include "fc/h2.h"
-#include "fc/http1.h"
-#include "fc/text.h"
+#include "fc/proto/chunked.h"
+#include "fc/net/h2.h"
+#include "fc/proto/http1.h"
+#include "fc/base/text.h"
 
 /* Decoded bytes of one message that are ready to be framed; more stay in their owner's queue, where watermarks count them. */
 #define H2_READY_BYTES (64u * 1024u)

@@ -3,7 +3,7 @@
 #ifndef FC_HTTP_CONN_INTERNAL_H
 #define FC_HTTP_CONN_INTERNAL_H
 
-#include "fc/http_server.h"
+#include "fc/net/http_server.h"
 
 /* A refused client's bytes are swallowed up to this many while we wait for it to read the answer. */
 #define FC_HTTP_LINGER_BYTES (256u * 1024u)

@@ -1,4 +1,4 @@
-/* One client connection: from bytes to requests, one at a time. The picture of the states is in fc/http_server.h. */
+/* One client connection: from bytes to requests, one at a time. The picture of the states is in fc/net/http_server.h. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>

@@ -5,7 +5,7 @@
 #include <sys/epoll.h>
 
 #include "conn_internal.h"
-#include "fc/accept.h"
+#include "fc/net/accept.h"
 
 /* Connections accepted per event: enough to empty a burst quickly, few enough to spread it over the workers that were
  * woken with us. */

@@ -1,5 +1,5 @@
-/* Accepting connections without using up the process's file descriptors; see fc/accept.h. */
-#include "fc/accept.h"
+/* Accepting connections without using up the process's file descriptors; see fc/net/accept.h. */
+#include "fc/net/accept.h"
 
 #include <errno.h>
 #include <fcntl.h>

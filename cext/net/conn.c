@@ -1,4 +1,4 @@
-#include "fc/conn.h"
+#include "fc/net/conn.h"
 
 #include <errno.h>
 #include <linux/sockios.h>

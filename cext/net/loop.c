@@ -1,4 +1,4 @@
-#include "fc/loop.h"
+#include "fc/net/loop.h"
 
 #include <errno.h>
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-#include "fc/outq.h"
+#include "fc/net/outq.h"
 
 #include <errno.h>
 #include <fcntl.h>

@@ -8,7 +8,7 @@
 #include <sys/epoll.h>
 #include <sys/socket.h>
 
-#include "fc/hash.h"
+#include "fc/base/hash.h"
 #include "tls_internal.h"
 
 /* What one record holds; TLS has none longer (RFC 8446 5.1). */

@@ -4,7 +4,7 @@
 
 #include <openssl/ssl.h>
 
-#include "fc/tls.h"
+#include "fc/net/tls.h"
 
 #define SESSIONS 64u /* kept by clients to be resumed; a power of two */
 #define NAME_MAX_TLS 255u

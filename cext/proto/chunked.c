@@ -1,4 +1,4 @@
-#include "fc/chunked.h"
+#include "fc/proto/chunked.h"
 
 /* 16 hex digits hold 64 bits; the 64th is refused so that sizes stay positive in signed arithmetic elsewhere. Leading
  * zeros count, or a chunk line could be of any length. */

@@ -1,4 +1,4 @@
-#include "fc/decoder.h"
+#include "fc/proto/decoder.h"
 
 #include <brotli/decode.h>
 #include <errno.h>

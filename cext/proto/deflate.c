@@ -1,4 +1,4 @@
-#include "fc/deflate.h"
+#include "fc/proto/deflate.h"
 
 #include <zlib.h>
 

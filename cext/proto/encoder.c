@@ -1,4 +1,4 @@
-#include "fc/encoder.h"
+#include "fc/proto/encoder.h"
 
 #include <brotli/encode.h>
 #include <stdlib.h>

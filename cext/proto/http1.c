@@ -1,5 +1,5 @@
 /* Message heads: start line, field lines, verdict. Special fields are in http1_rules.c, targets in http1_target.c. */
-#include "fc/http1.h"
+#include "fc/proto/http1.h"
 
 #include <string.h>
 

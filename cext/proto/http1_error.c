@@ -1,5 +1,5 @@
 /* What each refusal is called and how a server answers it. */
-#include "fc/http1.h"
+#include "fc/proto/http1.h"
 
 static const struct {
     const char *text;

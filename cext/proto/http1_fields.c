@@ -1,5 +1,5 @@
 /* The names the data plane treats in some special way, and nothing else about them. */
-#include "fc/http1.h"
+#include "fc/proto/http1.h"
 
 #include <string.h>
 

@@ -6,7 +6,7 @@
 #ifndef FC_HTTP1_RULES_H
 #define FC_HTTP1_RULES_H
 
-#include "fc/http1.h"
+#include "fc/proto/http1.h"
 
 #define FC_FIELD_BIT(id) (1u << (id))
 #define FC_RULES_RESPONSE                                                                                              \

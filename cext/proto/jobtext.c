@@ -1,9 +1,9 @@
-#include "fc/jobtext.h"
+#include "fc/proto/jobtext.h"
 
 #include <string.h>
 
-#include "fc/bytes.h"
-#include "fc/json.h"
+#include "fc/base/bytes.h"
+#include "fc/proto/json.h"
 
 /* As in fastcore_services/tasks/core/job.py. */
 #define PRIORITY 128

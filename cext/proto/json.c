@@ -1,4 +1,4 @@
-#include "fc/json.h"
+#include "fc/proto/json.h"
 
 #include <string.h>
 

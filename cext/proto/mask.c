@@ -1,4 +1,4 @@
-#include "fc/mask.h"
+#include "fc/proto/mask.h"
 
 #include <string.h>
 

@@ -5,7 +5,7 @@
 #include <stdbool.h>
 #include <string.h>
 
-#include "fc/base.h"
+#include "fc/base/base.h"
 
 /* Nonzero where `word` differs from `name`, a word of lower-case letters, digits and '-'. Only bytes that are letters in
  * `name` (those with 0x40 set) are folded, so that no control byte passes for a '-'. */

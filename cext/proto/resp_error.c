@@ -1,4 +1,4 @@
-#include "fc/resp.h"
+#include "fc/proto/resp.h"
 
 static const char *const TEXTS[FC_RESP_ERROR_COUNT] = {
     [FC_RESP_OK] = "no error",

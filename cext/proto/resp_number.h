@@ -1,10 +1,10 @@
-/* resp_number.h - the numbers of fc/resp.h, read from bytes. Private to cext/proto. */
+/* resp_number.h - the numbers of fc/proto/resp.h, read from bytes. Private to cext/proto. */
 #ifndef FC_RESP_NUMBER_H
 #define FC_RESP_NUMBER_H
 
 #include <string.h>
 
-#include "fc/resp.h"
+#include "fc/proto/resp.h"
 
 typedef enum fc_resp_step { FC_STEP_ERROR = -1, FC_STEP_MORE = 0, FC_STEP_OK = 1 } fc_resp_step;
 

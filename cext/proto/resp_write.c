@@ -1,7 +1,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/resp.h"
+#include "fc/proto/resp.h"
 
 /* A first growth that holds most replies. */
 #define ROOM_MIN 512u

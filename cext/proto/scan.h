@@ -21,7 +21,7 @@
 
 #include <stdbool.h>
 
-#include "fc/base.h"
+#include "fc/base/base.h"
 
 typedef enum fc_scan_level { FC_SCAN_PLAIN, FC_SCAN_SSE42, FC_SCAN_AVX2, FC_SCAN_AVX512 } fc_scan_level;
 

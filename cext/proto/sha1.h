@@ -3,7 +3,7 @@
 #ifndef FC_SHA1_H
 #define FC_SHA1_H
 
-#include "fc/base.h"
+#include "fc/base/base.h"
 
 #define FC_SHA1_SIZE 20
 #define FC_SHA1_INPUT_MAX 119 /* two blocks less the padding: the handshake hashes 60 bytes */

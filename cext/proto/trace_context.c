@@ -1,5 +1,5 @@
-/* The W3C Trace Context field; the form is in fc/trace.h. */
-#include "fc/trace.h"
+/* The W3C Trace Context field; the form is in fc/proto/trace.h. */
+#include "fc/proto/trace.h"
 
 #include <string.h>
 

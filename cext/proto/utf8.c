@@ -1,4 +1,4 @@
-#include "fc/utf8.h"
+#include "fc/proto/utf8.h"
 
 #include <string.h>
 

@@ -1,4 +1,4 @@
-#include "fc/websocket.h"
+#include "fc/proto/websocket.h"
 
 #include <string.h>
 

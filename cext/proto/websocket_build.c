@@ -2,7 +2,7 @@
 #include <string.h>
 #include <sys/random.h>
 
-#include "fc/websocket.h"
+#include "fc/proto/websocket.h"
 
 size_t fc_ws_head_write(char *out, uint8_t byte0, uint64_t n, const uint32_t *mask)
 {

@@ -3,7 +3,7 @@
 #ifndef FC_WS_EXTENSION_H
 #define FC_WS_EXTENSION_H
 
-#include "fc/ws_handshake.h"
+#include "fc/proto/ws_handshake.h"
 
 /* Comma-separated lists (RFC 9110 5.6.1): the next element's first token, or false at the end. Empty elements are
  * passed over. `*bad` is set where there should have been a token. */

@@ -1,8 +1,8 @@
-#include "fc/ws_handshake.h"
+#include "fc/proto/ws_handshake.h"
 
 #include <string.h>
 
-#include "fc/http1.h"
+#include "fc/proto/http1.h"
 #include "names.h"
 #include "sha1.h"
 #include "ws_extension.h"

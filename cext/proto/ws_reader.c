@@ -1,4 +1,4 @@
-#include "fc/ws_reader.h"
+#include "fc/proto/ws_reader.h"
 
 /* Unmasked at a time on its way into the inflater: stays in the first-level cache. A multiple of four, so that the key
  * need not turn. */

@@ -3,7 +3,7 @@
 #include <time.h>
 
 #include "exchange.h"
-#include "fc/query.h"
+#include "fc/proxy/query.h"
 
 /* Path and query are cut to TARGET_MAX each, and an escaped byte takes six: every line fits. */
 #define LINE_BYTES (24u * 1024u)

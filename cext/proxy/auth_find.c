@@ -3,9 +3,9 @@
 #include <string.h>
 #include <strings.h>
 
-#include "fc/auth.h"
-#include "fc/header_name.h"
-#include "fc/query.h"
+#include "fc/proxy/auth.h"
+#include "fc/proxy/header_name.h"
+#include "fc/proxy/query.h"
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 

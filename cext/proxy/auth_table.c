@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/auth.h"
-#include "fc/clock.h"
+#include "fc/proxy/auth.h"
+#include "fc/base/clock.h"
 
 struct fc_auth_pending {
     unsigned char key[FC_AUTH_KEY_BYTES];

@@ -1,10 +1,10 @@
-#include "fc/balance.h"
+#include "fc/proxy/balance.h"
 
 #include <math.h>
 #include <stdlib.h>
 
-#include "fc/hash.h"
-#include "fc/rendezvous.h"
+#include "fc/base/hash.h"
+#include "fc/ds/rendezvous.h"
 
 typedef struct target {
     uint32_t weight;

@@ -1,4 +1,4 @@
-#include "fc/breaker.h"
+#include "fc/proxy/breaker.h"
 
 #define COUNT_BITS 10u
 #define COUNT_MAX ((1u << COUNT_BITS) - 1)

@@ -1,6 +1,6 @@
 /* cached.h - answers kept in shared memory, for the files cached*.c of this folder and their callers.
  *
- * One entry of the cache (fc/cache.h) for each answer: its metadata is a cached_head and the answer's head as text, its value
+ * One entry of the cache (fc/shm/cache.h) for each answer: its metadata is a cached_head and the answer's head as text, its value
  * the body. An answer that varies has a record under the primary key that names the fields, and the answers lie under keys
  * that the fields' values go into. Every entry carries tags: of its URL, of the folders it lies in, and those its origin gave
  * it, so that all variants of a URL, a folder or a tag go out of sight by one store each.
@@ -22,9 +22,9 @@
 #ifndef FC_PROXY_CACHED_H
 #define FC_PROXY_CACHED_H
 
-#include "fc/cache.h"
-#include "fc/freshness.h"
-#include "fc/proxy.h"
+#include "fc/shm/cache.h"
+#include "fc/proxy/freshness.h"
+#include "fc/proxy/proxy.h"
 
 #define CACHED_KEY_BYTES 16u
 #define CACHED_URL_MAX 8192u   /* Longer URLs are not cached. */

@@ -7,8 +7,8 @@
 
 #include "exchange.h"
 #include "cached.h"
-#include "fc/path.h"
-#include "fc/utf8.h"
+#include "fc/proxy/path.h"
+#include "fc/proto/utf8.h"
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 

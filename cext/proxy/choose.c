@@ -1,7 +1,7 @@
 /* Which endpoints a request may go to now: untried ones with room, by how well they are. */
 #include <string.h>
 
-#include "fc/hash.h"
+#include "fc/base/hash.h"
 #include "upstream_internal.h"
 
 /* Best first; a worse one is looked at only if no untried endpoint is better. */

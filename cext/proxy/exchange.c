@@ -1,4 +1,4 @@
-/* One request from its head to its last byte: where it goes, how it may end. The states are drawn in fc/proxy.h; what is
+/* One request from its head to its last byte: where it goes, how it may end. The states are drawn in fc/proxy/proxy.h; what is
  * sent to the upstream is in forward.c, what comes back in relay.c. */
 #include "exchange.h"
 

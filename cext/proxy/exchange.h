@@ -2,12 +2,12 @@
 #ifndef FC_PROXY_EXCHANGE_H
 #define FC_PROXY_EXCHANGE_H
 
-#include "fc/auth.h"
-#include "fc/header_name.h"
-#include "fc/path_variant.h"
-#include "fc/proxy.h"
-#include "fc/query.h"
-#include "fc/text.h"
+#include "fc/proxy/auth.h"
+#include "fc/proxy/header_name.h"
+#include "fc/proxy/path_variant.h"
+#include "fc/proxy/proxy.h"
+#include "fc/proxy/query.h"
+#include "fc/base/text.h"
 
 /* An X-Request-Id of a trusted proxy is taken up to this length; UUIDs and ULIDs are shorter. */
 #define FC_REQUEST_ID_MAX 64
@@ -207,7 +207,7 @@ static inline void problem_finish(fc_exchange *ex, fc_buf *buf, fc_text *out, ui
     problem_finish_with(ex, buf, out, status, (fc_slice){NULL, 0});
 }
 
-/* --- edit.c: what the route changes (fc/edit.h) --------------------------------------------------------------------- */
+/* --- edit.c: what the route changes (fc/proxy/edit.h) --------------------------------------------------------------------- */
 
 typedef enum fc_fate { FC_FATE_KEEP, FC_FATE_DROP, FC_FATE_RENAME } fc_fate;
 
@@ -262,7 +262,7 @@ bool exchange_admit(fc_exchange *ex);
 /* The place is free. REQUIRES ex->admitted_ns. */
 void exchange_admit_end(fc_exchange *ex);
 
-/* --- hook.c: functions of the operator's own (fc/hook.h) ------------------------------------------------------------- */
+/* --- hook.c: functions of the operator's own (fc/proxy/hook.h) ------------------------------------------------------------- */
 
 /* REQUIRES: the route has one for requests, and the head has been built. What follows is exchange_hooked_request. */
 void exchange_hook_request(fc_exchange *ex);
@@ -360,7 +360,7 @@ static inline void exchange_answer_fields(const fc_exchange *ex, uint64_t seen, 
         exchange_put_edits(out, ex, route->reply_edits, seen, NULL);
 }
 
-/* --- limit.c: the route's limits (fc/limit.h) -------------------------------------------------------------------- */
+/* --- limit.c: the route's limits (fc/proxy/limit.h) -------------------------------------------------------------------- */
 
 /* Those that need no user, or those that do. False: the request was refused and answered, or waits until that is known;
  * then exchange_enter or exchange_admitted is called. REQUIRES: the route has some. */

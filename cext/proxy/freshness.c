@@ -1,4 +1,4 @@
-#include "fc/freshness.h"
+#include "fc/proxy/freshness.h"
 
 #include <string.h>
 #include <strings.h>

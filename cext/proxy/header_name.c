@@ -1,4 +1,4 @@
-#include "fc/header_name.h"
+#include "fc/proxy/header_name.h"
 
 #include <string.h>
 #include <strings.h>

@@ -1,9 +1,9 @@
-#include "fc/health.h"
+#include "fc/proxy/health.h"
 
 #include <string.h>
 
-#include "fc/pidlock.h"
-#include "fc/region.h"
+#include "fc/shm/pidlock.h"
+#include "fc/shm/region.h"
 
 #define MAGIC 0x31687461656866ull /* stored last: zero means not prepared */
 

@@ -1,4 +1,4 @@
-#include "fc/hook.h"
+#include "fc/proxy/hook.h"
 
 static void drop(fc_hook_call *call)
 {

@@ -1,5 +1,5 @@
 /* Limits of a route on a request: who is counted, what is charged, what is given back, and who must wait to know it. The
- * rules are in fc/limit.h. */
+ * rules are in fc/proxy/limit.h. */
 #include "exchange.h"
 
 /* Only this many decoded bytes of a query or cookie value are part of the key. */

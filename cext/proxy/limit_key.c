@@ -1,6 +1,6 @@
 /* A limit's keys and its texts: pure. */
-#include "fc/clock.h"
-#include "fc/limit.h"
+#include "fc/base/clock.h"
+#include "fc/proxy/limit.h"
 
 /* --- keys -------------------------------------------------------------------------------------------------------- */
 

@@ -1,4 +1,4 @@
-#include "fc/outlier.h"
+#include "fc/proxy/outlier.h"
 
 #define TIMES_MAX 255u
 

@@ -1,4 +1,4 @@
-#include "fc/path.h"
+#include "fc/proxy/path.h"
 
 #include <stdbool.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-#include "fc/path_variant.h"
+#include "fc/proxy/path_variant.h"
 
 #include <string.h>
 

@@ -2,7 +2,7 @@
 #ifndef FC_PERCENT_H
 #define FC_PERCENT_H
 
-#include "fc/base.h"
+#include "fc/base/base.h"
 
 static inline int percent_hex_digit(char c)
 {

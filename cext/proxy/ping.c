@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/accept.h"
-#include "fc/text.h"
+#include "fc/net/accept.h"
+#include "fc/base/text.h"
 #include "upstream_internal.h"
 
 typedef struct fc_ping {

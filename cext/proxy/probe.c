@@ -1,4 +1,4 @@
-#include "fc/probe.h"
+#include "fc/proxy/probe.h"
 
 static uint64_t make(fc_probe_state state, uint32_t run, uint64_t since)
 {

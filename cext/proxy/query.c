@@ -1,4 +1,4 @@
-#include "fc/query.h"
+#include "fc/proxy/query.h"
 
 #include <string.h>
 

@@ -1,4 +1,4 @@
-#include "fc/quota_line.h"
+#include "fc/proxy/quota_line.h"
 
 static void drop(fc_quota_wait *wait)
 {

@@ -1,4 +1,4 @@
-#include "fc/regex.h"
+#include "fc/proxy/regex.h"
 
 #include <stdbool.h>
 #include <stdlib.h>

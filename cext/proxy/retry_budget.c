@@ -1,4 +1,4 @@
-#include "fc/retry_budget.h"
+#include "fc/proxy/retry_budget.h"
 
 #define WHOLE 1000u /* thousandths in one retry */
 #define TOKENS_MASK ((1ull << 22) - 1)

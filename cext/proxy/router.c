@@ -1,8 +1,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/header_name.h"
-#include "fc/query.h"
+#include "fc/proxy/header_name.h"
+#include "fc/proxy/query.h"
 #include "router_build.h"
 
 /* Bound on the work of checking one request, in bytes of path over all variants. A lookup costs about as much as decoding

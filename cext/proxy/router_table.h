@@ -8,10 +8,10 @@
 
 #include <string.h>
 
-#include "fc/arena.h"
-#include "fc/path_variant.h"
-#include "fc/regex.h"
-#include "fc/router.h"
+#include "fc/base/arena.h"
+#include "fc/proxy/path_variant.h"
+#include "fc/proxy/regex.h"
+#include "fc/proxy/router.h"
 
 #define NONE UINT32_MAX
 #define HOST_MAX 255u /* RFC 1035 2.3.4; a longer one only matches rules for any host */

@@ -4,7 +4,7 @@
 
 #include <stdbool.h>
 
-#include "fc/base.h"
+#include "fc/base/base.h"
 
 typedef enum sf_type { SF_INTEGER, SF_BOOLEAN, SF_OTHER } sf_type;
 

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/accept.h"
+#include "fc/net/accept.h"
 #include "upstream_internal.h"
 
 /* nginx advertises no header limit, but closes the connection when a header exceeds this size. */

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 
 #include "exchange.h"
-#include "fc/decoder.h"
+#include "fc/proto/decoder.h"
 
 /* Blocks made before others get their turn: a quarter of a megabyte. */
 #define BLOCKS_PER_TURN 16

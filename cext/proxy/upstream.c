@@ -2,8 +2,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/accept.h"
-#include "fc/hash.h"
+#include "fc/net/accept.h"
+#include "fc/base/hash.h"
 #include "upstream_internal.h"
 
 /* Endpoints that refuse cost nothing and are all tried; of those that do not answer at all, this many. */

@@ -1,9 +1,9 @@
-/* An upstream's part in fc/health.h: what becomes of its tries goes into the cells that all workers share. */
+/* An upstream's part in fc/proxy/health.h: what becomes of its tries goes into the cells that all workers share. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/hash.h"
+#include "fc/base/hash.h"
 #include "upstream_internal.h"
 
 /* Which places of a half-open breaker a lease holds. */

@@ -2,7 +2,7 @@
 #ifndef FC_UPSTREAM_INTERNAL_H
 #define FC_UPSTREAM_INTERNAL_H
 
-#include "fc/upstream.h"
+#include "fc/proxy/upstream.h"
 
 /* --- upstream.c ---------------------------------------------------------------------------------------------------- */
 

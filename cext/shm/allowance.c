@@ -1,4 +1,4 @@
-#include "fc/allowance.h"
+#include "fc/shm/allowance.h"
 
 #define LOW ((1ull << FC_ALLOWANCE_BITS) - 1)
 #define REFUSED (1ull << (FC_ALLOWANCE_BITS - 1))

@@ -1,12 +1,12 @@
-/* cache_internal.h - layout of the shared cache and the few steps its files share (fc/cache.h is the manual). */
+/* cache_internal.h - layout of the shared cache and the few steps its files share (fc/shm/cache.h is the manual). */
 #ifndef FC_CACHE_INTERNAL_H
 #define FC_CACHE_INTERNAL_H
 
 #include <string.h>
 
-#include "fc/cache.h"
-#include "fc/pidlock.h"
-#include "fc/region.h"
+#include "fc/shm/cache.h"
+#include "fc/shm/pidlock.h"
+#include "fc/shm/region.h"
 
 #define CACHE_WAYS 8    /* index words on a cache line */
 #define CACHE_FREE_TAGS 16 /* Tags of an entry that do not count against item_max. */

@@ -5,7 +5,7 @@
 #include <unistd.h>
 
 #include "cache_internal.h"
-#include "fc/clock.h"
+#include "fc/base/clock.h"
 
 #define SPINS 128 /* looks before the scheduler is asked: holders are done in about a microsecond */
 #define LOOKS 16  /* turns of the scheduler between two questions whether the owner lives, which cost 10 us */

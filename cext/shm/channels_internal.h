@@ -2,9 +2,9 @@
 #ifndef FC_CHANNELS_INTERNAL_H
 #define FC_CHANNELS_INTERNAL_H
 
-#include "fc/channels.h"
-#include "fc/pidlock.h"
-#include "fc/region.h"
+#include "fc/shm/channels.h"
+#include "fc/shm/pidlock.h"
+#include "fc/shm/region.h"
 
 #define CHANNELS_NOBODY UINT32_MAX
 #define CHANNELS_MS_MAX ((1ull << 48) - 1) /* Almost 9,000 years. */

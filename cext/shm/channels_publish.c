@@ -3,8 +3,8 @@
 #include <string.h>
 
 #include "channels_internal.h"
-#include "fc/clock.h"
-#include "fc/websocket.h"
+#include "fc/base/clock.h"
+#include "fc/proto/websocket.h"
 
 #define DIGITS_MAX 20u
 

@@ -1,7 +1,7 @@
-#include "fc/concurrency.h"
+#include "fc/shm/concurrency.h"
 
-#include "fc/pidlock.h"
-#include "fc/region.h"
+#include "fc/shm/pidlock.h"
+#include "fc/shm/region.h"
 
 #define MAGIC 0x31636e6f636366ull /* stored last: zero means not prepared */
 

@@ -1,7 +1,7 @@
-#include "fc/inflight.h"
+#include "fc/shm/inflight.h"
 
-#include "fc/pidlock.h"
-#include "fc/region.h"
+#include "fc/shm/pidlock.h"
+#include "fc/shm/region.h"
 
 #define MAGIC 0x317468676c666366ull /* stored last: zero means not prepared */
 #define PID_BITS 24u

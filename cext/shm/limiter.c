@@ -1,7 +1,7 @@
-#include "fc/limiter.h"
+#include "fc/shm/limiter.h"
 
-#include "fc/pidlock.h"
-#include "fc/region.h"
+#include "fc/shm/pidlock.h"
+#include "fc/shm/region.h"
 #include "pair.h"
 
 #define MAGIC 0x3172696d696c6366ull /* "fclimir1": stored last, so zeros mean not prepared */

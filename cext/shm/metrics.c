@@ -1,10 +1,10 @@
-#include "fc/metrics.h"
+#include "fc/shm/metrics.h"
 
 #include <string.h>
 #include <unistd.h>
 
-#include "fc/pidlock.h"
-#include "fc/region.h"
+#include "fc/shm/pidlock.h"
+#include "fc/shm/region.h"
 
 #define MAGIC 0x316972746d6366ffull
 #define CLEANING 0x80000000u /* in a slot's pid: that process is freeing it for a dead one */

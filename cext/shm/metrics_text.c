@@ -2,7 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "fc/metrics.h"
+#include "fc/shm/metrics.h"
 
 #define NUMBER_MAX 24 /* 20 digits, sign, point; le values are shorter */
 #define MAX_BUCKETS (65 * 64)

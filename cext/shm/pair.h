@@ -7,7 +7,7 @@
 #ifndef FC_SHM_PAIR_H
 #define FC_SHM_PAIR_H
 
-#include "fc/base.h"
+#include "fc/base/base.h"
 
 typedef struct fc_pair {
     _Alignas(16) uint64_t first;

@@ -1,4 +1,4 @@
-#include "fc/pidlock.h"
+#include "fc/shm/pidlock.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -8,7 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "fc/clock.h"
+#include "fc/base/clock.h"
 
 bool fc_pid_alive(uint32_t pid)
 {

@@ -1,9 +1,9 @@
-/* A queue of records between processes; the algorithm and what a kill can do to it are in fc/records.h. */
-#include "fc/records.h"
+/* A queue of records between processes; the algorithm and what a kill can do to it are in fc/shm/records.h. */
+#include "fc/shm/records.h"
 
 #include <string.h>
 
-#include "fc/pidlock.h"
+#include "fc/shm/pidlock.h"
 
 #define MAGIC 0x52434446u /* "FDCR" */
 

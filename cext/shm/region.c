@@ -1,4 +1,4 @@
-#include "fc/region.h"
+#include "fc/shm/region.h"
 
 #include <fcntl.h>
 #include <string.h>
@@ -6,7 +6,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "fc/pidlock.h"
+#include "fc/shm/pidlock.h"
 
 #define MAGIC 0x316e676572636600ull /* "\0fcregn1": stored last, so a half-made region has none */
 #define MAX_ALIGN (2ull << 20)

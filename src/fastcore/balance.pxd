@@ -3,7 +3,7 @@ from libc.stdint cimport uint32_t, uint64_t
 from fastcore.hashing cimport fc_hash, fc_hash_key, key_of
 
 
-cdef extern from "fc/balance.h" nogil:
+cdef extern from "fc/proxy/balance.h" nogil:
     enum:
         FC_BALANCE_TARGETS_MAX
         FC_BALANCE_WEIGHT_MAX

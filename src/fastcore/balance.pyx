@@ -1,4 +1,4 @@
-"""Picking a target for a request (cext/include/fc/balance.h, which describes the policies)."""
+"""Picking a target for a request (cext/include/fc/proxy/balance.h, which describes the policies)."""
 
 cimport cython
 from libc.stdlib cimport calloc, free

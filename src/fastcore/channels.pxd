@@ -1,4 +1,4 @@
-# Channels that processes share, for other compiled modules: call fc/channels.h with `&channels.c`.
+# Channels that processes share, for other compiled modules: call fc/shm/channels.h with `&channels.c`.
 cimport cython
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 
@@ -6,7 +6,7 @@ from fastcore.sharedcache cimport SharedCache, fc_cache, fc_slice
 from fastcore.shm cimport Region
 
 
-cdef extern from "fc/grow.h" nogil:
+cdef extern from "fc/base/grow.h" nogil:
     ctypedef struct fc_grow:
         char *p
         size_t len
@@ -16,7 +16,7 @@ cdef extern from "fc/grow.h" nogil:
     void fc_grow_reset(fc_grow *g, size_t keep)
 
 
-cdef extern from "fc/channels.h" nogil:
+cdef extern from "fc/shm/channels.h" nogil:
     enum:
         FC_CHANNELS_ESIZE
         FC_CHANNELS_EVERSION
@@ -83,7 +83,7 @@ cdef class Channels:
     cdef bint pinned
 
 
-# Raise what an error of fc/channels.h means.
+# Raise what an error of fc/shm/channels.h means.
 cdef int fail(int error, str subject) except -1
 # The bytes of a channel's name, which stay while the object returned does.
 cdef bytes name_of(object channel, fc_slice *s)

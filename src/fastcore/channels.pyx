@@ -1,4 +1,4 @@
-"""Publish and subscribe between the processes of a machine (cext/include/fc/channels.h says how).
+"""Publish and subscribe between the processes of a machine (cext/include/fc/shm/channels.h says how).
 
     channels = Channels(region, history=SharedCache(region, section="history"))
     where = channels.publish("news", b'{"data":1,"offset":', b"}", history=100, ttl=60)

@@ -2,7 +2,7 @@
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
@@ -11,7 +11,7 @@ cdef extern from "fc/base.h" nogil:
         uint32_t off, len
 
 
-cdef extern from "fc/buf.h" nogil:
+cdef extern from "fc/base/buf.h" nogil:
     ctypedef struct fc_bufpool:
         pass
 
@@ -27,7 +27,7 @@ cdef extern from "fc/buf.h" nogil:
     size_t fc_bufpool_in_use(const fc_bufpool *pool)
 
 
-cdef extern from "fc/grow.h" nogil:
+cdef extern from "fc/base/grow.h" nogil:
     ctypedef struct fc_grow:
         char *p
         size_t len
@@ -36,7 +36,7 @@ cdef extern from "fc/grow.h" nogil:
     void fc_grow_reset(fc_grow *g, size_t keep)
 
 
-cdef extern from "fc/wheel.h" nogil:
+cdef extern from "fc/ds/wheel.h" nogil:
     ctypedef struct fc_timer:
         uint64_t at
         void (*fn)(fc_timer *timer, void *ctx) noexcept
@@ -44,7 +44,7 @@ cdef extern from "fc/wheel.h" nogil:
     bint fc_timer_armed(const fc_timer *t)
 
 
-cdef extern from "fc/loop.h" nogil:
+cdef extern from "fc/net/loop.h" nogil:
     ctypedef struct fc_loop_stats:
         uint64_t wakeups, batches, events, timers, budget_exhausted, rejected, accept_errors, fd_shortages
         int accept_errno
@@ -72,13 +72,13 @@ cdef extern from "fc/loop.h" nogil:
     void fc_loop_timer_cancel(fc_loop *loop, fc_timer *t)
 
 
-cdef extern from "fc/outq.h" nogil:
+cdef extern from "fc/net/outq.h" nogil:
     ctypedef struct fc_outq:
         size_t bytes
         uint32_t len
 
 
-cdef extern from "fc/conn.h" nogil:
+cdef extern from "fc/net/conn.h" nogil:
     ctypedef struct fc_conn:
         fc_io io
         fc_loop *loop
@@ -114,7 +114,7 @@ cdef extern from "fc/conn.h" nogil:
     void fc_conn_deadline(fc_conn *c, uint64_t at_ms)
 
 
-cdef extern from "fc/addr.h" nogil:
+cdef extern from "fc/base/addr.h" nogil:
     int FC_ADDR_TEXT_MAX
 
     ctypedef struct fc_addr:
@@ -125,7 +125,7 @@ cdef extern from "fc/addr.h" nogil:
     size_t fc_addr_text(const fc_addr *a, char *out)
 
 
-cdef extern from "fc/date.h" nogil:
+cdef extern from "fc/base/date.h" nogil:
     int FC_DATE_LEN
 
     ctypedef struct fc_date:
@@ -134,7 +134,7 @@ cdef extern from "fc/date.h" nogil:
     const char *fc_date_now(fc_date *cache)
 
 
-cdef extern from "fc/http1.h" nogil:
+cdef extern from "fc/proto/http1.h" nogil:
     int FC_BODY_NONE, FC_BODY_LENGTH, FC_BODY_CHUNKED
     int FC_METHOD_OTHER, FC_METHOD_GET, FC_METHOD_HEAD, FC_METHOD_CONNECT, FC_METHOD_COUNT
     int FC_HTTP1_LENIENT_BARE_LF, FC_HTTP1_LENIENT_OBS_FOLD
@@ -157,7 +157,7 @@ cdef extern from "fc/http1.h" nogil:
     const char *fc_http_method_name(int method)
 
 
-cdef extern from "fc/http_server.h" nogil:
+cdef extern from "fc/net/http_server.h" nogil:
     ctypedef enum fc_http_failure:
         FC_HTTP_CLIENT_GONE, FC_HTTP_BODY_MALFORMED, FC_HTTP_BODY_TOO_LARGE, FC_HTTP_BODY_TIMEOUT
         FC_HTTP_WRITE_TIMEOUT, FC_HTTP_SHUTDOWN, FC_HTTP_NO_MEMORY

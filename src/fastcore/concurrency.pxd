@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from fastcore.shm cimport Region
 
 
-cdef extern from "fc/concurrency.h" nogil:
+cdef extern from "fc/shm/concurrency.h" nogil:
     enum:
         FC_CONCURRENCY_ESIZE
         FC_CONCURRENCY_EVERSION
@@ -22,7 +22,7 @@ cdef extern from "fc/concurrency.h" nogil:
     uint32_t fc_concurrency_reclaim(const fc_concurrency *c, uint32_t pid)
 
 
-cdef extern from "fc/adaptive.h" nogil:
+cdef extern from "fc/base/adaptive.h" nogil:
     ctypedef struct fc_adaptive_options:
         uint32_t initial
         uint32_t minimum

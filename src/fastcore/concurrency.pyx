@@ -1,6 +1,6 @@
 """Limits on how many at once: a fixed number, over processes if need be, and one found out from latency.
 
-The rules are in cext/include/fc/concurrency.h and fc/adaptive.h. Nothing here waits: a refusal is an answer.
+The rules are in cext/include/fc/shm/concurrency.h and fc/base/adaptive.h. Nothing here waits: a refusal is an answer.
 """
 
 import os
@@ -12,7 +12,7 @@ from fastcore.shm import RegionError
 
 __all__ = ["PLACES", "AdaptiveLimiter", "ConcurrencyLimiter", "LimitExceeded"]
 
-cdef extern from "fc/clock.h" nogil:
+cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
 # Places of a section unless the limit is higher: room to raise the limit later; 4 KB.
@@ -198,7 +198,7 @@ cdef class AdaptiveLimiter:
     Ask `acquire()` before a request and report with `release(latency)` after it; latency in seconds. Averages are over
     windows of at least `window` seconds and `window_samples` requests. A latency up to `tolerance` times the baseline
     is not yet queueing. The baseline is the average of the last `baseline_windows` windows or, with `probe` (seconds
-    between probes; 0: none), what was measured while only `minimum` were let in. cext/include/fc/adaptive.h has the
+    between probes; 0: none), what was measured while only `minimum` were let in. cext/include/fc/base/adaptive.h has the
     formula.
 
     Pure when `now` (seconds) is given to each call; without, the monotonic clock is read. Raises ValueError for options

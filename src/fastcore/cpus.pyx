@@ -6,7 +6,7 @@ from collections import namedtuple
 from libc.stdint cimport uint32_t
 
 
-cdef extern from "fc/cgroup.h" nogil:
+cdef extern from "fc/base/cgroup.h" nogil:
     ctypedef struct fc_cpus:
         uint32_t count, affinity
     fc_cpus fc_available_cpus(const char *root)

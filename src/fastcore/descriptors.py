@@ -1,6 +1,6 @@
 """The limit on open files, and reports of the connections that a worker had to reject.
 
-The reactor reserves the highest descriptors for storage, logs, admin ports, peers and upstreams; see fc/accept.h.
+The reactor reserves the highest descriptors for storage, logs, admin ports, peers and upstreams; see fc/net/accept.h.
 """
 
 import contextlib

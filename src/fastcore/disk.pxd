@@ -1,10 +1,10 @@
-# The storage engine's disks for other compiled modules: `disk.handle()` is the C interface (fc/disk.h), good while the disk
+# The storage engine's disks for other compiled modules: `disk.handle()` is the C interface (fc/storage/disk.h), good while the disk
 # is pinned. Closing a disk takes effect when the last pin is gone.
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 
-cdef extern from "fc/disk.h" nogil:
+cdef extern from "fc/storage/disk.h" nogil:
     enum:
         FC_DISK_NAME_MAX
         FC_DISK_SHORT
@@ -35,7 +35,7 @@ cdef extern from "fc/disk.h" nogil:
     void fc_file_close(fc_file *f)
 
 
-cdef extern from "fc/disk_sim.h" nogil:
+cdef extern from "fc/storage/disk_sim.h" nogil:
     ctypedef struct fc_disk_sim_options:
         uint64_t seed
         uint64_t capacity

@@ -18,7 +18,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 
 cimport cython
 
-cdef extern from "fc/disk_posix.h" nogil:
+cdef extern from "fc/storage/disk_posix.h" nogil:
     void fc_disk_close_descriptors(fc_disk *d)
 
 __all__ = ["Disk", "File", "SimDisk", "SimStats"]

@@ -9,7 +9,7 @@ from fastcore.sharedcache cimport fc_slice
 from fastcore.wshandshake cimport fc_deflate_params
 
 
-cdef extern from "fc/fanout.h" nogil:
+cdef extern from "fc/net/fanout.h" nogil:
     ctypedef struct fc_fanout:
         pass
 

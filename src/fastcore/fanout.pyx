@@ -1,4 +1,4 @@
-"""The WebSocket clients of one process and the channels they subscribe to (cext/include/fc/fanout.h says how).
+"""The WebSocket clients of one process and the channels they subscribe to (cext/include/fc/net/fanout.h says how).
 
     fanout = Fanout(reactor, Channels(region))
 

@@ -7,31 +7,31 @@ from libc.stddef cimport size_t
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
 
 
-cdef extern from "fc/hash.h" nogil:
+cdef extern from "fc/base/hash.h" nogil:
     ctypedef struct fc_hash_key:
         uint64_t k0
         uint64_t k1
     uint64_t fc_hash(const fc_hash_key *key, const void *p, size_t n)
 
 
-cdef extern from "fc/crc32c.h" nogil:
+cdef extern from "fc/base/crc32c.h" nogil:
     uint32_t fc_crc32c(uint32_t crc, const void *p, size_t n)
     uint32_t fc_crc32c_mask(uint32_t crc)
     uint32_t fc_crc32c_unmask(uint32_t masked)
 
 
-cdef extern from "fc/crc16.h" nogil:
+cdef extern from "fc/base/crc16.h" nogil:
     uint16_t fc_crc16(uint16_t crc, const void *p, size_t n)
     uint32_t fc_crc16_slot(const char *key, size_t n)
 
 
-cdef extern from "fc/bounded.h" nogil:
+cdef extern from "fc/ds/bounded.h" nogil:
     ctypedef struct fc_bounded:
         double factor
         double weights
@@ -44,7 +44,7 @@ cdef extern from "fc/bounded.h" nogil:
     void fc_bounded_give_back(fc_bounded *b, uint32_t i)
 
 
-cdef extern from "fc/rendezvous.h" nogil:
+cdef extern from "fc/ds/rendezvous.h" nogil:
     ctypedef struct fc_rendezvous_nodes:
         const uint64_t *id
         const double *weight
@@ -57,7 +57,7 @@ cdef extern from "fc/rendezvous.h" nogil:
                                   fc_rendezvous_pick *out, uint32_t most)
 
 
-cdef extern from "fc/maglev.h" nogil:
+cdef extern from "fc/ds/maglev.h" nogil:
     enum:
         FC_MAGLEV_NONE
         FC_MAGLEV_SLOTS
@@ -70,12 +70,12 @@ cdef extern from "fc/maglev.h" nogil:
     uint32_t fc_maglev_slot(uint64_t key_hash, uint32_t size)
 
 
-cdef extern from "fc/jump.h" nogil:
+cdef extern from "fc/ds/jump.h" nogil:
     uint32_t fc_jump(uint64_t key, uint32_t buckets)
     uint32_t fc_jump_n(uint64_t key, uint32_t buckets, uint32_t *out, uint32_t most)
 
 
-cdef extern from "fc/ring.h" nogil:
+cdef extern from "fc/ds/ring.h" nogil:
     enum:
         FC_RING_NODES_MAX
         FC_RING_POINTS_MAX

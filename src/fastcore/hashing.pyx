@@ -1,4 +1,4 @@
-"""Hashing: which node has a key, which slot, is this what was written (cext/include/fc/ring.h, maglev.h, crc32c.h).
+"""Hashing: which node has a key, which slot, is this what was written (cext/include/fc/ds/ring.h, maglev.h, crc32c.h).
 
 Keys and names of nodes are str or bytes; a str counts as its UTF-8 bytes, so "a" and b"a" are the same. Answers depend
 on bytes alone: the same on every machine, in every process, and in every version of this package.
@@ -109,7 +109,7 @@ def crc32c(data, uint32_t value=0):
 
 
 def crc32c_mask(uint32_t value):
-    """What to store beside the bytes instead of their checksum, as LevelDB does: see cext/include/fc/crc32c.h."""
+    """What to store beside the bytes instead of their checksum, as LevelDB does: see cext/include/fc/base/crc32c.h."""
     return fc_crc32c_mask(value)
 
 

@@ -47,7 +47,7 @@ _PUNCTUATION = re.compile(r"[^a-z0-9]+")
 def fold_header_name(name: str) -> str:
     """Return the form in which request header names are compared: `X_User` and `X.User` both give `x-user`.
 
-    CGI and WSGI servers cannot tell such names apart. This is the rule of cext/include/fc/header_name.h.
+    CGI and WSGI servers cannot tell such names apart. This is the rule of cext/include/fc/proxy/header_name.h.
     """
     return _PUNCTUATION.sub("-", name.lower()).strip("-")
 

@@ -2,7 +2,7 @@
 cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
@@ -10,7 +10,7 @@ cdef extern from "fc/base.h" nogil:
         uint32_t off
         uint32_t len
 
-cdef extern from "fc/http1.h" nogil:
+cdef extern from "fc/proto/http1.h" nogil:
     const uint32_t FC_HTTP1_LENIENT_BARE_LF
     const uint32_t FC_HTTP1_LENIENT_OBS_FOLD
     const uint32_t FC_HTTP1_LENIENT_SPACE_BEFORE_COLON
@@ -99,7 +99,7 @@ cdef extern from "fc/http1.h" nogil:
                                 fc_http1_head *head)
     bint fc_http_list_has(const char *value, size_t len, const char *token, size_t token_len)
 
-cdef extern from "fc/chunked.h" nogil:
+cdef extern from "fc/proto/chunked.h" nogil:
     ctypedef struct fc_chunked:
         uint64_t left
         uint32_t ext_bytes

@@ -4,7 +4,7 @@ Two ways in. `feed(data)` follows a connection: heads, bodies, pipelining. `pars
 keeps nothing, which is the fastest way from bytes to a method and a path. Either way a head is parsed once in C, and a
 header becomes Python objects only when it is asked for.
 
-The rules are those of cext/include/fc/http1.h: what two implementations could read differently is an error, and each
+The rules are those of cext/include/fc/proto/http1.h: what two implementations could read differently is an error, and each
 leniency is a keyword that is off by default.
 """
 
@@ -631,7 +631,7 @@ cdef class RequestParser(Parser):
     """The server's side of connections: requests in.
 
     Limits are in bytes, `max_fields` in fields; what is over them is answered 431 (target: 414). The `allow_*`
-    leniencies are explained in fc/http1.h.
+    leniencies are explained in fc/proto/http1.h.
     """
 
     def __init__(self, *, max_head_bytes=32768, max_target_bytes=8192, max_fields=100, max_chunk_ext_bytes=256,

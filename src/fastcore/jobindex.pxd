@@ -2,7 +2,7 @@ from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 
-cdef extern from "fc/jobindex.h" nogil:
+cdef extern from "fc/ds/jobindex.h" nogil:
     enum:
         FC_JOB_NAME_MAX
         FC_JOB_KEY_MAX
@@ -90,7 +90,7 @@ cdef enum:
 
 
 cdef class JobIndex:
-    """For who cimports it: the functions of fc/jobindex.h as methods, so that nothing has to be linked. Errors come back as
+    """For who cimports it: the functions of fc/ds/jobindex.h as methods, so that nothing has to be linked. Errors come back as
     the negative numbers above; nothing is raised."""
 
     cdef fc_jobindex *index  # owned by this object

@@ -1,4 +1,4 @@
-"""The jobs of a task queue that wait: by id, and in the order in which they are to be run (cext/include/fc/jobindex.h)."""
+"""The jobs of a task queue that wait: by id, and in the order in which they are to be run (cext/include/fc/ds/jobindex.h)."""
 
 import os
 from collections import namedtuple

@@ -1,9 +1,9 @@
-# Keys and values as Redis knows them (fc/keyspace.h), for other compiled modules.
+# Keys and values as Redis knows them (fc/kv/keyspace.h), for other compiled modules.
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 
-cdef extern from "fc/keyspace.h" nogil:
+cdef extern from "fc/kv/keyspace.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n

@@ -1,4 +1,4 @@
-"""Keys and values as Redis knows them, in this process: what a node of the key-value store keeps (fc/keyspace.h).
+"""Keys and values as Redis knows them, in this process: what a node of the key-value store keeps (fc/kv/keyspace.h).
 
 There is no server, no log and no lock here. Commands go in as words, replies come out as the protocol has them.
 """

@@ -25,7 +25,7 @@ from fastcore.kvserver cimport fc_slice
 __all__ = ["Copy"]
 
 
-cdef extern from "fc/grow.h" nogil:
+cdef extern from "fc/base/grow.h" nogil:
     ctypedef struct fc_grow:
         char *p
         size_t len
@@ -33,13 +33,13 @@ cdef extern from "fc/grow.h" nogil:
     bint fc_grow_add(fc_grow *g, const char *p, size_t n)
 
 
-cdef extern from "fc/crc16.h" nogil:
+cdef extern from "fc/base/crc16.h" nogil:
     enum:
         FC_CRC16_SLOTS
     uint32_t fc_crc16_slot(const char *key, size_t n)
 
 
-cdef extern from "fc/kvserver.h" nogil:
+cdef extern from "fc/kv/kvserver.h" nogil:
     ctypedef struct fc_kv_copy:
         pass
     ctypedef void (*fc_keyspace_command_fn)(void *owner, fc_slice key, uint32_t argc, fc_slice args) noexcept

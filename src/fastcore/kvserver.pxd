@@ -1,4 +1,4 @@
-# The key-value store's server (fc/kvserver.h) for other compiled modules.
+# The key-value store's server (fc/kv/kvserver.h) for other compiled modules.
 from libc.stdint cimport int8_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.cnet cimport fc_loop, fc_securer
@@ -8,7 +8,7 @@ from fastcore.tls cimport Context
 from fastcore.wal cimport fc_wal_report
 
 
-cdef extern from "fc/addr.h" nogil:
+cdef extern from "fc/base/addr.h" nogil:
     ctypedef struct fc_addr:
         uint16_t port
         uint8_t is_ip
@@ -16,18 +16,18 @@ cdef extern from "fc/addr.h" nogil:
     bint fc_addr_parse(const char *p, size_t n, fc_addr *out)
 
 
-cdef extern from "fc/keyspace.h" nogil:
+cdef extern from "fc/kv/keyspace.h" nogil:
     ctypedef struct fc_keyspace_stats:
         uint64_t keys, expires, bytes, hits, misses, expired
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
 
 
-cdef extern from "fc/event.h" nogil:
+cdef extern from "fc/base/event.h" nogil:
     enum:
         FC_EVENT_NO_GROUP
         FC_EVENT_QUEUE_MAX
@@ -43,7 +43,7 @@ cdef extern from "fc/event.h" nogil:
     void fc_fatal_set_writer(ssize_t (*writer)(int fd, const void *text, size_t n) noexcept nogil)
 
 
-cdef extern from "fc/raft.h" nogil:
+cdef extern from "fc/raft/raft.h" nogil:
     enum:
         FC_RAFT_ENOTLEADER
         FC_RAFT_EMEMBERS
@@ -61,7 +61,7 @@ cdef extern from "fc/raft.h" nogil:
         fc_raft_member *all
 
 
-cdef extern from "fc/crdt.h" nogil:
+cdef extern from "fc/kv/crdt.h" nogil:
     ctypedef enum fc_crdt_kind:
         FC_CRDT_REGISTER
         FC_CRDT_SIBLINGS
@@ -69,12 +69,12 @@ cdef extern from "fc/crdt.h" nogil:
         FC_CRDT_COUNTER
 
 
-cdef extern from "fc/quorum.h" nogil:
+cdef extern from "fc/kv/quorum.h" nogil:
     ctypedef struct fc_quorum:
         uint8_t n, r, w
 
 
-cdef extern from "fc/available.h" nogil:
+cdef extern from "fc/kv/available.h" nogil:
     enum:
         FC_AVAILABLE_SPACES
         FC_AVAILABLE_PREFIX
@@ -96,7 +96,7 @@ cdef extern from "fc/available.h" nogil:
         int error
 
 
-cdef extern from "fc/kvserver.h" nogil:
+cdef extern from "fc/kv/kvserver.h" nogil:
     enum:
         FC_KV_PASSWORD_MAX
         FC_KV_GROUPS_MAX

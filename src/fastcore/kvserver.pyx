@@ -39,7 +39,7 @@ from fastcore.reactor cimport Reactor
 from fastcore.tls cimport Context
 from fastcore.wal cimport FC_HIST_FIRST, FC_WAL_ELOCKED, FC_WAL_SYNC_CELLS, FC_WAL_SYNC_US, fc_hist_floor, fc_wal_report
 
-cdef extern from "fc/store.h":
+cdef extern from "fc/storage/store.h":
     enum:
         FC_DISK_SHORT
         FC_STORE_ECORRUPT

@@ -6,7 +6,7 @@ from libc.stdint cimport SIZE_MAX, UINT64_MAX
 from fastcore.wal cimport FC_WAL_EFORMAT, fc_wal_strerror
 
 
-cdef extern from "fc/wal_scan.h" nogil:
+cdef extern from "fc/storage/wal_scan.h" nogil:
     ctypedef struct fc_wal_scan:
         pass
     ctypedef struct scanned_record "fc_wal_record":
@@ -25,7 +25,7 @@ cdef extern from "fc/wal_scan.h" nogil:
     int fc_wal_begin_at(fc_disk *disk, uint64_t position, uint32_t salt)
 
 
-cdef extern from "fc/raft_host.h" nogil:
+cdef extern from "fc/raft/raft_host.h" nogil:
     enum:
         FC_RAFT_DATA
         FC_RAFT_QUICK
@@ -47,7 +47,7 @@ cdef extern from "fc/raft_host.h" nogil:
     fc_raft_entry fc_raft_journal_entry(const fc_raft_journal *j, uint64_t number, uint64_t index)
 
 
-cdef extern from "fc/kv_replay.h" nogil:
+cdef extern from "fc/kv/kv_replay.h" nogil:
     ctypedef struct fc_kv_replay:
         pass
     ctypedef struct fc_kv_snapshot_report:
@@ -63,11 +63,11 @@ cdef extern from "fc/kv_replay.h" nogil:
     int fc_kv_replay_save(fc_kv_replay *r, fc_disk *disk, uint64_t position, uint64_t voter)
 
 
-cdef extern from "fc/hlc.h":
+cdef extern from "fc/kv/hlc.h":
     const uint64_t FC_HLC_MS
 
 
-cdef extern from "fc/crdt.h" nogil:
+cdef extern from "fc/kv/crdt.h" nogil:
     enum:
         FC_CRDT_ENOMEM
     ctypedef struct crdt_buffer "fc_grow":
@@ -90,7 +90,7 @@ cdef fc_slice checked_state(bytes state) except *:
 
 
 def crdt_merge(bytes first not None, uint64_t first_horizon, bytes second not None, uint64_t second_horizon):
-    """Merge two replicas' states of a leaderless key; see fc/crdt.h. An empty state means that the key is absent.
+    """Merge two replicas' states of a leaderless key; see fc/kv/crdt.h. An empty state means that the key is absent.
 
     Raises:
         ValueError: A state is malformed, or they have different kinds.

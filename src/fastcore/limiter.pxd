@@ -6,14 +6,14 @@ from libc.stdint cimport uint32_t, uint64_t
 from fastcore.shm cimport Region
 
 
-cdef extern from "fc/hash.h" nogil:
+cdef extern from "fc/base/hash.h" nogil:
     ctypedef struct fc_hash_key:
         uint64_t k0
         uint64_t k1
     uint64_t fc_hash(const fc_hash_key *key, const void *p, size_t n)
 
 
-cdef extern from "fc/gcra.h" nogil:
+cdef extern from "fc/shm/gcra.h" nogil:
     uint64_t FC_GCRA_TIME_MAX
     uint64_t FC_GCRA_NEVER
     ctypedef struct fc_gcra:
@@ -34,7 +34,7 @@ cdef extern from "fc/gcra.h" nogil:
     void fc_gcra_peek(const fc_gcra *q, uint64_t tat, uint64_t now_ns, uint64_t cost, fc_gcra_answer *a)
 
 
-cdef extern from "fc/limiter.h" nogil:
+cdef extern from "fc/shm/limiter.h" nogil:
     enum:
         FC_LIMITER_ESIZE
         FC_LIMITER_EVERSION

@@ -1,6 +1,6 @@
 """Rate limits by GCRA, one 64-bit word for each key, exact over all processes when the table lies in a shared region.
 
-The rules and what they promise are in cext/include/fc/gcra.h (the decision) and fc/limiter.h (the table); this is their
+The rules and what they promise are in cext/include/fc/shm/gcra.h (the decision) and fc/shm/limiter.h (the table); this is their
 face: keys of Python, seconds, and answers that are made lazily.
 """
 
@@ -33,7 +33,7 @@ __all__ = [
     "RateLimits",
 ]
 
-cdef extern from "fc/clock.h" nogil:
+cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
 cdef extern from "<sys/mman.h>" nogil:

@@ -1,4 +1,4 @@
-"""Load on one URL from C, every request accounted for (cext/loadgen; fc/loadgen.h says what counts as which failure).
+"""Load on one URL from C, every request accounted for (cext/loadgen; fc/loadgen/loadgen.h says what counts as which failure).
 
     report = run("http://127.0.0.1:8080/", connections=64, duration=10, rate=20_000)
     report["rate"], report["latency_us"]["p99"], report["errors"]
@@ -31,7 +31,7 @@ cdef extern from "<sys/socket.h>" nogil:
     int getpeername(int fd, sockaddr *addr, socklen_t *len)
 
 
-cdef extern from "fc/hist.h" nogil:
+cdef extern from "fc/base/hist.h" nogil:
     ctypedef struct fc_hist_layout:
         pass
     enum:
@@ -40,7 +40,7 @@ cdef extern from "fc/hist.h" nogil:
     uint64_t fc_hist_quantile(fc_hist_layout l, const uint64_t *cells, double q)
 
 
-cdef extern from "fc/http1.h" nogil:
+cdef extern from "fc/proto/http1.h" nogil:
     ctypedef enum fc_http1_error:
         FC_HTTP1_BAD_EXPECT
     ctypedef enum fc_http_method:
@@ -49,7 +49,7 @@ cdef extern from "fc/http1.h" nogil:
     fc_http_method fc_http_method_id(const char *name, size_t len)
 
 
-cdef extern from "fc/loadgen.h" nogil:
+cdef extern from "fc/loadgen/loadgen.h" nogil:
     fc_hist_layout FC_LOAD_LATENCY
     enum:
         FC_LOAD_PIPELINE_MAX

@@ -26,7 +26,7 @@ from posix.types cimport dev_t, ino_t
 from posix.unistd cimport write
 
 
-cdef extern from "fc/logstream.h" nogil:
+cdef extern from "fc/base/logstream.h" nogil:
     const size_t FC_LOGSTREAM_BUFFER_BYTES
     void fc_logstream_init(uint64_t *dropped)
     void fc_logstream_catch_abort()

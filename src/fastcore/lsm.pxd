@@ -1,4 +1,4 @@
-# The store for other compiled modules: `store.core.use()` is the C interface (fc/store.h), `store.waits` how greenlets and
+# The store for other compiled modules: `store.core.use()` is the C interface (fc/storage/store.h), `store.waits` how greenlets and
 # threads wait for it.
 from libc.stddef cimport size_t
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -8,7 +8,7 @@ from fastcore.memtable cimport fc_key_type, fc_view
 from fastcore.wal cimport Log, fc_slice, fc_wal, fc_wal_options, fc_wal_pos, fc_wal_report
 
 
-cdef extern from "fc/pool.h" nogil:
+cdef extern from "fc/base/pool.h" nogil:
     ctypedef struct fc_pool:
         pass
     ctypedef struct fc_pool_station:
@@ -24,14 +24,14 @@ cdef extern from "fc/pool.h" nogil:
     void fc_pool_leave(fc_pool *p)
 
 
-cdef extern from "fc/codec.h" nogil:
+cdef extern from "fc/storage/codec.h" nogil:
     ctypedef enum fc_codec:
         FC_CODEC_NONE
         FC_CODEC_LZ4
         FC_CODEC_ZSTD
 
 
-cdef extern from "fc/table.h" nogil:
+cdef extern from "fc/storage/table.h" nogil:
     enum:
         FC_TABLE_ECORRUPT
     ctypedef struct fc_damage:
@@ -40,12 +40,12 @@ cdef extern from "fc/table.h" nogil:
         const char *what
 
 
-cdef extern from "fc/block_cache.h" nogil:
+cdef extern from "fc/storage/block_cache.h" nogil:
     ctypedef struct fc_block_cache_stats:
         uint64_t bytes, blocks, hits, misses, inserted, evicted, returned
 
 
-cdef extern from "fc/store.h" nogil:
+cdef extern from "fc/storage/store.h" nogil:
     enum:
         FC_STORE_ECORRUPT
         FC_STORE_EFORMAT
@@ -166,7 +166,7 @@ cdef extern from "fc/store.h" nogil:
 
 
 # Called with the GIL, and calls back with it.
-cdef extern from "fc/store.h":
+cdef extern from "fc/storage/store.h":
     void fc_store_keyspaces(fc_store *s, void (*fn)(void *ctx, uint32_t id, fc_slice name) noexcept, void *ctx)
 
 

@@ -1,6 +1,6 @@
 # The store as a whole: opening, keyspaces, checkpoints, closing.
 
-cdef extern from "fc/codec.h" nogil:
+cdef extern from "fc/storage/codec.h" nogil:
     ctypedef struct fc_codecs:
         pass
     void fc_codecs_open(fc_codecs *c)
@@ -150,7 +150,7 @@ cdef class Store(Writer):
             if self.own_disk:
                 core.disk.close()
             if error == -errno.EINVAL:
-                raise ValueError("the options do not fit each other or their bounds, see fc/store.h; segment_bytes is 4 KiB to "
+                raise ValueError("the options do not fit each other or their bounds, see fc/storage/store.h; segment_bytes is 4 KiB to "
                                  "1 GiB and a multiple of 8")
             if error == FC_STORE_ECORRUPT and damage.name[0] != 0:
                 raise damage_error(&damage, core.place)
@@ -182,7 +182,7 @@ cdef class Store(Writer):
         keyspace_options(&o, options)
         error = off_the_hub(core.threaded, lambda: find_keyspace(core, encoded, &o if options else NULL, create, &id))
         if error == -errno.EINVAL:
-            raise ValueError("the options do not fit each other or their bounds, see fc/store.h")
+            raise ValueError("the options do not fit each other or their bounds, see fc/storage/store.h")
         if error == FC_STORE_ENOKEYSPACE:
             raise KeyspaceError(errno.ENOENT, f"there is no keyspace {name!r}; there are {', '.join(self.keyspaces())}", core.place)
         if error < 0:

@@ -11,7 +11,7 @@ cdef extern from "<unistd.h>" nogil:
     ssize_t read_fd "read"(int fd, void *buf, size_t n)
     int close_fd "close"(int fd)
 
-cdef extern from "fc/clock.h" nogil:
+cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
     uint64_t fc_wall_ns()
 

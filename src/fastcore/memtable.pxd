@@ -5,12 +5,12 @@ from libc.stdint cimport uint32_t, uint64_t
 from fastcore.wal cimport fc_slice
 
 
-cdef extern from "fc/hash.h" nogil:
+cdef extern from "fc/base/hash.h" nogil:
     ctypedef struct fc_hash_key:
         uint64_t k0, k1
 
 
-cdef extern from "fc/ikey.h" nogil:
+cdef extern from "fc/storage/ikey.h" nogil:
     enum:
         FC_KEY_MAX
         FC_VALUE_MAX
@@ -22,7 +22,7 @@ cdef extern from "fc/ikey.h" nogil:
     const uint64_t FC_SEQ_MAX
 
 
-cdef extern from "fc/iter.h" nogil:
+cdef extern from "fc/storage/iter.h" nogil:
     enum:
         FC_EWOULDREAD
         FC_FOUND
@@ -37,7 +37,7 @@ cdef extern from "fc/iter.h" nogil:
         uint64_t tag, expires_ms
 
 
-cdef extern from "fc/memtable.h" nogil:
+cdef extern from "fc/storage/memtable.h" nogil:
     enum:
         FC_MEMTABLE_EFULL
         FC_MEMTABLE_ESIZE
@@ -57,7 +57,7 @@ cdef extern from "fc/memtable.h" nogil:
     void fc_memtable_get_stats(const fc_memtable *m, fc_memtable_stats *out)
 
 
-cdef extern from "fc/merge.h" nogil:
+cdef extern from "fc/storage/merge.h" nogil:
     enum:
         FC_VIEW_ESKIPPED
     ctypedef struct fc_source:

@@ -9,13 +9,13 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from fastcore.shm cimport Region
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
 
 
-cdef extern from "fc/hist.h" nogil:
+cdef extern from "fc/base/hist.h" nogil:
     ctypedef struct fc_hist_layout:
         uint8_t sub
         uint8_t min_log2
@@ -30,7 +30,7 @@ cdef extern from "fc/hist.h" nogil:
     uint64_t fc_hist_quantile(fc_hist_layout l, const uint64_t *cells, double q)
 
 
-cdef extern from "fc/metrics.h" nogil:
+cdef extern from "fc/shm/metrics.h" nogil:
     enum:
         FC_METRICS_ALIGN
         FC_METRICS_ESIZE

@@ -5,7 +5,7 @@ from libc.stdint cimport uint32_t
 from libc.stdlib cimport free, malloc
 
 
-cdef extern from "fc/path.h" nogil:
+cdef extern from "fc/proxy/path.h" nogil:
     enum:
         FC_PATH_MERGE_SLASHES
         FC_PATH_REFUSE_ENCODED_SLASH

@@ -1,13 +1,13 @@
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
 
 
-cdef extern from "fc/regex.h" nogil:
+cdef extern from "fc/proxy/regex.h" nogil:
     enum:
         FC_REGEX_MAGIC
         FC_REGEX_GROUPS_MAX

@@ -18,13 +18,13 @@ cdef extern from "<sys/socket.h>" nogil:
         uint16_t ss_family
 
 
-cdef extern from "fc/addr.h" nogil:
+cdef extern from "fc/base/addr.h" nogil:
     ctypedef struct fc_net:
         uint8_t bits
     bint fc_net_parse(const char *p, size_t n, fc_net *out)
 
 
-cdef extern from "fc/balance.h" nogil:
+cdef extern from "fc/proxy/balance.h" nogil:
     ctypedef enum fc_balance_policy:
         FC_BALANCE_ROUND_ROBIN
         FC_BALANCE_LEAST_CONN
@@ -32,7 +32,7 @@ cdef extern from "fc/balance.h" nogil:
         FC_BALANCE_HASH
 
 
-cdef extern from "fc/upstream.h" nogil:
+cdef extern from "fc/proxy/upstream.h" nogil:
     ctypedef struct fc_h2_settings:
         uint32_t streams_max, stream_window, connection_window, head_bytes_max, control_burst, control_rate
     ctypedef struct fc_upstream_settings:
@@ -81,7 +81,7 @@ cdef extern from "fc/upstream.h" nogil:
     void fc_upstream_touch(fc_upstream *u)
 
 
-cdef extern from "fc/http_server.h" nogil:
+cdef extern from "fc/net/http_server.h" nogil:
     ctypedef struct fc_http1_limits:
         uint32_t flags, head_bytes_max, target_bytes_max
     ctypedef struct fc_http_settings:
@@ -107,7 +107,7 @@ cdef extern from "fc/http_server.h" nogil:
     void fc_http_server_drain(fc_http_server *server)
 
 
-cdef extern from "fc/logfile.h" nogil:
+cdef extern from "fc/base/logfile.h" nogil:
     ctypedef struct fc_logfile:
         pass
     ctypedef struct fc_logfile_stats:
@@ -121,7 +121,7 @@ cdef extern from "fc/logfile.h" nogil:
     fc_logfile_stats fc_logfile_get_stats(fc_logfile *log)
 
 
-cdef extern from "fc/auth.h" nogil:
+cdef extern from "fc/proxy/auth.h" nogil:
     enum:
         FC_AUTH_KEY_BYTES
     size_t FC_AUTH_VERDICT_MAX
@@ -154,7 +154,7 @@ cdef extern from "fc/auth.h" nogil:
     bint fc_auth_settle(fc_auth *auth, const unsigned char *key, const void *verdict, size_t n)
 
 
-cdef extern from "fc/edit.h" nogil:
+cdef extern from "fc/proxy/edit.h" nogil:
     enum:
         FC_EDITS_MAX
         FC_FIXED_BODY_MAX
@@ -216,7 +216,7 @@ cdef extern from "fc/edit.h" nogil:
         fc_value location
 
 
-cdef extern from "fc/freshness.h" nogil:
+cdef extern from "fc/proxy/freshness.h" nogil:
     ctypedef struct fc_cache_policy:
         uint64_t route_id[2]
         uint32_t default_ttl_s, heuristic_max_s, ttl_max_s, while_revalidate_s, if_error_s, keep_s
@@ -225,7 +225,7 @@ cdef extern from "fc/freshness.h" nogil:
         uint64_t item_max
 
 
-cdef extern from "fc/proxy.h" nogil:
+cdef extern from "fc/proxy/proxy.h" nogil:
     ctypedef struct fc_route_auth:
         const fc_auth_provider **providers
         uint32_t providers_len

@@ -1,4 +1,4 @@
-# The response cache's settings of a route (fc/freshness.h), as Python has them. Seconds.
+# The response cache's settings of a route (fc/proxy/freshness.h), as Python has them. Seconds.
 
 @dataclass(frozen=True)
 class CachePolicy:

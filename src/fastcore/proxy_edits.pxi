@@ -1,4 +1,4 @@
-# What a route changes in heads, and answers without an upstream (fc/edit.h): descriptions in Python, and their C side.
+# What a route changes in heads, and answers without an upstream (fc/proxy/edit.h): descriptions in Python, and their C side.
 
 VALUE_PARTS = {
     "literal": FC_VALUE_LITERAL, "param": FC_VALUE_PARAM, "client.ip": FC_VALUE_CLIENT_IP,

@@ -1,4 +1,4 @@
-# Where requests go: endpoints by address, and upstreams, which are sets of them (fc/upstream.h).
+# Where requests go: endpoints by address, and upstreams, which are sets of them (fc/proxy/upstream.h).
 
 @dataclass(frozen=True)
 class Endpoint:
@@ -26,7 +26,7 @@ class Endpoint:
 
 @dataclass(frozen=True)
 class Adaptive:
-    """An upstream takes as many requests at once as its latency shows it can bear (cext/include/fc/adaptive.h), in each
+    """An upstream takes as many requests at once as its latency shows it can bear (cext/include/fc/base/adaptive.h), in each
     process by itself. tolerance: how many times slower than at its best is not yet overload. window, probe: seconds; a
     probe finds anew what its best is, by few requests for a window; 0: never."""
 

@@ -12,13 +12,13 @@ from fastcore.reactor cimport Reactor
 from fastcore.shm cimport Region
 
 
-cdef extern from "fc/addr.h" nogil:
+cdef extern from "fc/base/addr.h" nogil:
     ctypedef struct fc_addr:
         uint8_t ip[16]
     bint fc_addr_parse(const char *p, size_t n, fc_addr *out)
 
 
-cdef extern from "fc/inflight.h" nogil:
+cdef extern from "fc/shm/inflight.h" nogil:
     enum:
         FC_INFLIGHT_WAYS
         FC_INFLIGHT_BUCKETS
@@ -32,19 +32,19 @@ cdef extern from "fc/inflight.h" nogil:
     uint32_t fc_inflight_reclaim(const fc_inflight *f)
 
 
-cdef extern from "fc/limiter.h" nogil:
+cdef extern from "fc/shm/limiter.h" nogil:
     enum:
         FC_LIMITER_VERSION
 
 
-cdef extern from "fc/allowance.h" nogil:
+cdef extern from "fc/shm/allowance.h" nogil:
     enum:
         FC_ALLOWANCE_UNITS_MAX
     bint fc_allowance_grant(fc_limiter *l, uint64_t key, uint64_t now_ns, uint64_t units, uint64_t until_ns)
     void fc_allowance_refuse(fc_limiter *l, uint64_t key, uint64_t now_ns, uint64_t until_ns)
 
 
-cdef extern from "fc/quota_line.h" nogil:
+cdef extern from "fc/proxy/quota_line.h" nogil:
     ctypedef struct fc_grow:
         char *p
         size_t len
@@ -73,7 +73,7 @@ cdef extern from "fc/quota_line.h" nogil:
     void fc_quota_settle(fc_quota_wait *wait)
 
 
-cdef extern from "fc/limit.h" nogil:
+cdef extern from "fc/proxy/limit.h" nogil:
     enum:
         FC_LIMITS_MAX
         FC_LIMIT_PARTS_MAX

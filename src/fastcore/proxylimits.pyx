@@ -3,7 +3,7 @@
     limits = Limits(region, [Limit("per_ip", rate=100, period=60, burst=20, by=("ip",))])
     proxy.set_routes(router, [Route(name="all", upstream=hello, limits=("per_ip",))], limits)
 
-What counts as what, and what a refused request costs, is in cext/include/fc/limit.h. A limit that did not change keeps its
+What counts as what, and what a refused request costs, is in cext/include/fc/proxy/limit.h. A limit that did not change keeps its
 state when it is made anew over the same region (a reload); one whose quota or keys changed starts with nothing used.
 """
 
@@ -46,7 +46,7 @@ __all__ = [
     "Question", "QuotaLine",
 ]
 
-cdef extern from "fc/clock.h" nogil:
+cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
 # Live keys there is room for: 32 bytes each, of which untouched pages cost nothing.

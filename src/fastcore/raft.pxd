@@ -1,4 +1,4 @@
-# One member of a replicated log, for other compiled modules: `member.r` is the fc_raft of cext/include/fc/raft.h.
+# One member of a replicated log, for other compiled modules: `member.r` is the fc_raft of cext/include/fc/raft/raft.h.
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
@@ -7,7 +7,7 @@ cimport cython
 from fastcore.hashing cimport fc_slice
 
 
-cdef extern from "fc/grow.h" nogil:
+cdef extern from "fc/base/grow.h" nogil:
     ctypedef struct fc_grow:
         char *p
         size_t len
@@ -15,7 +15,7 @@ cdef extern from "fc/grow.h" nogil:
     void fc_grow_reset(fc_grow *g, size_t keep)
 
 
-cdef extern from "fc/raft.h" nogil:
+cdef extern from "fc/raft/raft.h" nogil:
     enum:
         FC_RAFT_MEMBERS
         FC_RAFT_VOTER

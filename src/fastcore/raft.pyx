@@ -1,4 +1,4 @@
-"""Raft without sockets, files or clocks: one member of a group that keeps the same log (see cext/include/fc/raft.h).
+"""Raft without sockets, files or clocks: one member of a group that keeps the same log (see cext/include/fc/raft/raft.h).
 
     member = Member(1, members={1: VOTER, 2: VOTER, 3: VOTER}, now=time.monotonic())
 

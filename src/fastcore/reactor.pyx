@@ -30,7 +30,7 @@ __all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "Transport", 
 cdef extern from "<sys/epoll.h>" nogil:
     uint32_t EPOLLIN
 
-cdef extern from "fc/accept.h" nogil:
+cdef extern from "fc/net/accept.h" nogil:
     ctypedef enum fc_fd_use:
         FC_FD_CLIENT
     uint32_t fc_fd_share()

@@ -157,7 +157,7 @@ class _Writer:
         self.sets: dict[frozenset[int], int] = {}
 
     def program(self, literal: bytes, names: list[str]) -> bytes:
-        """The block of bytes that fc/regex.h describes."""
+        """The block of bytes that fc/proxy/regex.h describes."""
         named = b"".join(bytes([len(name)]) + name.encode("ascii") for name in names)
         header = (pikevm.MAGIC, len(self.insts), len(self.sets), len(names), len(literal), len(named))
         sets = (sum(1 << byte for byte in chosen).to_bytes(32, "little") for chosen in self.sets)

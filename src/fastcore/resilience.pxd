@@ -2,13 +2,13 @@
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 
-cdef extern from "fc/status_set.h" nogil:
+cdef extern from "fc/proxy/status_set.h" nogil:
     ctypedef struct fc_status_set:
         pass
     void fc_status_add(fc_status_set *set, uint32_t status)
 
 
-cdef extern from "fc/health.h" nogil:
+cdef extern from "fc/proxy/health.h" nogil:
     enum:
         FC_HEALTH_ESIZE
         FC_HEALTH_EVERSION
@@ -53,7 +53,7 @@ cdef extern from "fc/health.h" nogil:
     void fc_health_resign(fc_health_cell *cell, uint32_t pid)
 
 
-cdef extern from "fc/upstream.h" nogil:
+cdef extern from "fc/proxy/upstream.h" nogil:
     ctypedef struct fc_upstream_health:
         fc_health_settings settings
         fc_health_cell *cell

@@ -3,7 +3,7 @@ from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
@@ -12,7 +12,7 @@ cdef extern from "fc/base.h" nogil:
         uint32_t len
 
 
-cdef extern from "fc/resp.h" nogil:
+cdef extern from "fc/proto/resp.h" nogil:
     ctypedef enum fc_resp_error:
         FC_RESP_OK
         FC_RESP_NO_MEMORY

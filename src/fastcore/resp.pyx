@@ -1,7 +1,7 @@
 """The Redis serialization protocol, versions 2 and 3, for clients and servers, without sockets.
 
 Clients: `Reader` (a drop-in for hiredis.Reader) and `pack`, `pack_many`. Servers: `RequestReader` and `encode`. The
-rules and their sources are those of cext/include/fc/resp.h; `fastcore.resp_redis` plugs both client halves into
+rules and their sources are those of cext/include/fc/proto/resp.h; `fastcore.resp_redis` plugs both client halves into
 redis-py.
 """
 

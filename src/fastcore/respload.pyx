@@ -1,4 +1,4 @@
-"""Load from C on a server that speaks RESP, or on a cluster (cext/respload; fc/respload.h says what counts as what).
+"""Load from C on a server that speaks RESP, or on a cluster (cext/loadgen/resp; fc/loadgen/respload.h says what counts as what).
 
     report = run("127.0.0.1", 6379, clients=64, reads=0.9, duration=10)
     report["rate"], report["reads"]["latency_us"]["p99"], report["errors"]
@@ -26,13 +26,13 @@ cdef extern from "<sys/socket.h>" nogil:
     int getpeername(int fd, sockaddr *addr, socklen_t *len)
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
 
 
-cdef extern from "fc/hist.h" nogil:
+cdef extern from "fc/base/hist.h" nogil:
     ctypedef struct fc_hist_layout:
         pass
     enum:
@@ -40,7 +40,7 @@ cdef extern from "fc/hist.h" nogil:
     uint64_t fc_hist_quantile(fc_hist_layout l, const uint64_t *cells, double q)
 
 
-cdef extern from "fc/respload.h" nogil:
+cdef extern from "fc/loadgen/respload.h" nogil:
     fc_hist_layout FC_RESPLOAD_LATENCY
     enum:
         FC_RESPLOAD_PIPELINE_MAX

@@ -5,14 +5,14 @@ from fastcore.hashing cimport fc_hash_key
 from fastcore.pikevm cimport fc_slice
 
 
-cdef extern from "fc/path.h" nogil:
+cdef extern from "fc/proxy/path.h" nogil:
     ctypedef enum fc_path_result:
         FC_PATH_SAME
         FC_PATH_TOO_LONG
     const char *fc_path_error_text(fc_path_result result)
 
 
-cdef extern from "fc/http1.h" nogil:
+cdef extern from "fc/proto/http1.h" nogil:
     ctypedef enum fc_http_method:
         FC_METHOD_OTHER
         FC_METHOD_GET
@@ -35,7 +35,7 @@ cdef extern from "fc/http1.h" nogil:
         uint32_t id
 
 
-cdef extern from "fc/router.h" nogil:
+cdef extern from "fc/proxy/router.h" nogil:
     enum:
         FC_ROUTER_PARAMS_MAX
         FC_ROUTER_METHODS_MAX

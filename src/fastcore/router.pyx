@@ -1,4 +1,4 @@
-"""The gateway's route table (cext/include/fc/router.h, which states the rules of precedence)."""
+"""The gateway's route table (cext/include/fc/proxy/router.h, which states the rules of precedence)."""
 
 import os
 import re

@@ -1,28 +1,28 @@
 # The shared cache for other compiled modules. `fetch` and `store` are what Python's get and set stand on; for more (find
-# with freshness, reading in pieces, streams) call fc/cache.h with `&cache.c`.
+# with freshness, reading in pieces, streams) call fc/shm/cache.h with `&cache.c`.
 cimport cython
 from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.shm cimport Region
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
 
 
-cdef extern from "fc/clock.h" nogil:
+cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
 
-cdef extern from "fc/hash.h" nogil:
+cdef extern from "fc/base/hash.h" nogil:
     ctypedef struct fc_hash_key:
         uint64_t k0
         uint64_t k1
 
 
-cdef extern from "fc/cache.h" nogil:
+cdef extern from "fc/shm/cache.h" nogil:
     enum:
         FC_CACHE_ALIGN
         FC_CACHE_TAGS_MAX

@@ -1,4 +1,4 @@
-"""A cache of bytes that all worker processes share (cext/include/fc/cache.h says how, docs/toolkit/sharedcache.md what for)."""
+"""A cache of bytes that all worker processes share (cext/include/fc/shm/cache.h says how, docs/toolkit/sharedcache.md what for)."""
 
 import os
 from collections import namedtuple

@@ -3,7 +3,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 
-cdef extern from "fc/region.h" nogil:
+cdef extern from "fc/shm/region.h" nogil:
     enum:
         FC_REGION_ESYS
         FC_REGION_EMAGIC

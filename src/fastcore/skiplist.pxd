@@ -7,13 +7,13 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from fastcore.shm cimport Region
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
 
 
-cdef extern from "fc/skiplist.h" nogil:
+cdef extern from "fc/ds/skiplist.h" nogil:
     enum:
         FC_SKIPLIST_MIN_BYTES
         FC_SKIPLIST_EFULL

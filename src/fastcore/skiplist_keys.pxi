@@ -21,7 +21,7 @@ cdef extern from "Python.h":
     const char *PyUnicode_AsUTF8AndSize(object text, Py_ssize_t *size) except NULL
 
 
-cdef extern from "fc/bytes.h":
+cdef extern from "fc/base/bytes.h":
     uint64_t fc_be64(uint64_t word) nogil
 
 

@@ -4,7 +4,7 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from fastcore.shm cimport Region
 
 
-cdef extern from "fc/records.h" nogil:
+cdef extern from "fc/shm/records.h" nogil:
     enum:
         FC_RECORDS_SLOTS_MAX
         FC_RECORDS_EVERSION
@@ -17,7 +17,7 @@ cdef extern from "fc/records.h" nogil:
     uint32_t fc_records_take(fc_records *q, void *out, uint32_t max, uint64_t now_ns)
 
 
-cdef extern from "fc/trace.h" nogil:
+cdef extern from "fc/proto/trace.h" nogil:
     ctypedef struct fc_trace_span:
         uint8_t trace[16]
         uint64_t span, parent, client, start_ns, end_ns, asked_ns, answered_ns, sent_bytes
@@ -35,7 +35,7 @@ cdef extern from "fc/trace.h" nogil:
         char path[130]
 
 
-cdef extern from "fc/clock.h" nogil:
+cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
 

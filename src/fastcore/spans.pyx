@@ -4,7 +4,7 @@
     for span in queue.take():
         ...
 
-Many processes fill it, one empties it; nobody waits for anybody (cext/include/fc/records.h). When it is full, spans are
+Many processes fill it, one empties it; nobody waits for anybody (cext/include/fc/shm/records.h). When it is full, spans are
 dropped and counted where they are made.
 """
 

@@ -29,14 +29,14 @@ from fastcore.wal cimport FC_WAL_EFORMAT, fc_slice, off_the_hub
 
 __all__ = ["CheckReport", "Loss", "Problem", "RepairReport", "repair", "verify"]
 
-cdef extern from "fc/clock.h" nogil:
+cdef extern from "fc/base/clock.h" nogil:
     uint64_t fc_monotonic_ns()
 
-cdef extern from "fc/table.h" nogil:
+cdef extern from "fc/storage/table.h" nogil:
     enum:
         FC_TABLE_ECODEC
 
-cdef extern from "fc/store_check.h" nogil:
+cdef extern from "fc/storage/store_check.h" nogil:
     enum:
         FC_PROBLEM_DAMAGE
         FC_PROBLEM_MISSING

@@ -2,7 +2,7 @@ from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint64_t
 
 
-cdef extern from "fc/wheel.h" nogil:
+cdef extern from "fc/ds/wheel.h" nogil:
     ctypedef struct fc_timer:
         fc_timer *next
         uint64_t at
@@ -19,7 +19,7 @@ cdef extern from "fc/wheel.h" nogil:
     bint fc_timer_armed(const fc_timer *t)
 
 
-cdef extern from "fc/wheel.h":  # calls back into code that holds the GIL
+cdef extern from "fc/ds/wheel.h":  # calls back into code that holds the GIL
     int fc_wheel_each(const fc_wheel *w, int (*fn)(fc_timer *timer, void *ctx) noexcept, void *ctx)
 
 

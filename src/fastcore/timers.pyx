@@ -1,4 +1,4 @@
-"""Deadlines by the million: a hierarchical timer wheel that is told what time it is (cext/include/fc/wheel.h)."""
+"""Deadlines by the million: a hierarchical timer wheel that is told what time it is (cext/include/fc/ds/wheel.h)."""
 
 cimport cython
 from cpython.object cimport PyObject, PyTypeObject, inquiry, traverseproc

@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from fastcore.cnet cimport fc_securer
 
 
-cdef extern from "fc/tls.h" nogil:
+cdef extern from "fc/net/tls.h" nogil:
     enum:
         FC_TLS_WHY_MAX
         FC_TLS_SECRET_BYTES

@@ -1,20 +1,20 @@
 # The write-ahead log for other compiled modules:
 #     log.put(slice, type, urgent, &position)     # like append, from C memory
 #     log.wait_for(position, None)                # waits as wait() does: a greenlet through its hub, a thread on a condition
-# A Station is how the greenlets of one hub wait for one log; fc_wal_watch (fc/wal.h) is underneath.
+# A Station is how the greenlets of one hub wait for one log; fc_wal_watch (fc/storage/wal.h) is underneath.
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from fastcore.disk cimport Disk, fc_disk
 
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
 
 
-cdef extern from "fc/hist.h" nogil:
+cdef extern from "fc/base/hist.h" nogil:
     ctypedef struct fc_hist_layout:
         pass
     enum:
@@ -22,7 +22,7 @@ cdef extern from "fc/hist.h" nogil:
     uint64_t fc_hist_floor(fc_hist_layout l, uint32_t i)
 
 
-cdef extern from "fc/wal.h" nogil:
+cdef extern from "fc/storage/wal.h" nogil:
     const fc_hist_layout FC_WAL_SYNC_US
     enum:
         FC_WAL_SYNC_CELLS

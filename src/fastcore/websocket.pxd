@@ -8,21 +8,21 @@ from libc.stdint cimport int8_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.wshandshake cimport Deflate as Negotiated, fc_deflate_params
 
-cdef extern from "fc/mask.h" nogil:
+cdef extern from "fc/proto/mask.h" nogil:
     ctypedef enum fc_mask_level:
         FC_MASK_PLAIN
     fc_mask_level fc_mask_best()
     void fc_mask(char *dst, const char *src, size_t n, uint32_t key, fc_mask_level level)
     uint32_t fc_mask_turn(uint32_t key, uint64_t n)
 
-cdef extern from "fc/utf8.h" nogil:
+cdef extern from "fc/proto/utf8.h" nogil:
     ctypedef uint8_t fc_utf8
     bint fc_utf8_complete(fc_utf8 state)
     size_t fc_utf8_check(fc_utf8 *state, const char *p, size_t n)
     size_t fc_utf8_ascii(const char *p, size_t n)
     size_t fc_utf8_cut(const char *p, size_t n)
 
-cdef extern from "fc/grow.h" nogil:
+cdef extern from "fc/base/grow.h" nogil:
     ctypedef struct fc_grow:
         char *p
         size_t len
@@ -33,7 +33,7 @@ cdef extern from "fc/grow.h" nogil:
     bint fc_grow_add(fc_grow *g, const char *p, size_t n)
     void fc_grow_reset(fc_grow *g, size_t keep)
 
-cdef extern from "fc/deflate.h" nogil:
+cdef extern from "fc/proto/deflate.h" nogil:
     ctypedef enum fc_deflate_answer:
         FC_DEFLATE_OK
         FC_DEFLATE_NOMEM
@@ -50,7 +50,7 @@ cdef extern from "fc/deflate.h" nogil:
     fc_deflate_answer fc_deflater_run(fc_deflater *z, const char *p, size_t n, bint last, fc_grow *out)
     void fc_deflater_forget(fc_deflater *z)
 
-cdef extern from "fc/websocket.h" nogil:
+cdef extern from "fc/proto/websocket.h" nogil:
     enum:
         FC_WS_FIN
         FC_WS_RSV1
@@ -114,7 +114,7 @@ cdef extern from "fc/websocket.h" nogil:
         uint32_t left
     int fc_ws_key_next(fc_ws_keys *keys, uint32_t *key)
 
-cdef extern from "fc/ws_reader.h" nogil:
+cdef extern from "fc/proto/ws_reader.h" nogil:
     ctypedef struct fc_ws_reader:
         fc_ws_parser parser
         fc_grow text

@@ -2,7 +2,7 @@
 
 `FrameParser.feed` follows one direction of a connection, `Encoder` makes the other, `build_frame` makes a single frame.
 `server_handshake` and `client_handshake` open a connection, and say what both go on with. The rules are those of
-cext/include/fc/websocket.h: every one of the two RFCs that can be seen in the bytes.
+cext/include/fc/proto/websocket.h: every one of the two RFCs that can be seen in the bytes.
 
 What came from the peer and broke a rule is a RemoteProtocolError with the close code to send; what this side may not
 send is a LocalProtocolError.

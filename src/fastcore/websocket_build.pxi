@@ -161,7 +161,7 @@ cdef class Encoder:
 
     role: the side that sends: "server" or "client" (whose frames are masked, each with a new random key).
     deflate: what was negotiated; messages under compress_min_bytes are sent as they are, since zlib seldom makes them
-    smaller. level 0-9 and mem_level 1-9 are zlib's (memory: see cext/include/fc/deflate.h). keep_memory: do not give
+    smaller. level 0-9 and mem_level 1-9 are zlib's (memory: see cext/include/fc/proto/deflate.h). keep_memory: do not give
     zlib's memory back between messages when there is no context takeover.
 
     Whatever raises leaves the encoder as it was, except MemoryError, which closes it: what the peer's window holds is

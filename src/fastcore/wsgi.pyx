@@ -1,6 +1,6 @@
 """WSGI applications (PEP 3333) on the C HTTP/1.1 server, one greenlet per request.
 
-The connection, its framing, deadlines and queues are C (fc/http_server.h). A complete head becomes an environ and a fresh
+The connection, its framing, deadlines and queues are C (fc/net/http_server.h). A complete head becomes an environ and a fresh
 greenlet that calls the application; the greenlet waits only where the client is slower than the application: for body
 bytes it wants, and for room in the output queue. There is no greenlet per connection.
 
@@ -84,7 +84,7 @@ cdef class WSGIServer:
     environ: keys every request's environ starts from; `wsgi.errors` must be among them.
     server_name: value of the Server field.
 
-    Limits, all settings (see fc/http_server.h): limit_request_line, limit_request_field_size (bytes; 0: only the head's
+    Limits, all settings (see fc/net/http_server.h): limit_request_line, limit_request_field_size (bytes; 0: only the head's
     own limit of 64 KB), limit_request_fields, connections_max; keepalive, header_timeout, body_timeout, write_timeout,
     drain_idle (seconds; keepalive 0 closes after each answer); out_high, out_low (bytes queued for one client before the
     application waits, and goes on); body_bytes_max (bytes, 0: none).
@@ -271,7 +271,7 @@ cdef class WSGIServer:
 
 
 cdef uint32_t FIELDS_MAX = 2000     # what one 64 KB block has room for, beside the request itself
-cdef uint32_t HEAD_MAX = 65000      # a head fits one block (fc/http_server.h)
+cdef uint32_t HEAD_MAX = 65000      # a head fits one block (fc/net/http_server.h)
 
 
 cdef uint32_t milliseconds(double seconds) noexcept:

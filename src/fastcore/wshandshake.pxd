@@ -1,20 +1,20 @@
-# The opening handshake of WebSocket for other compiled modules (cext/include/fc/ws_handshake.h).
+# The opening handshake of WebSocket for other compiled modules (cext/include/fc/proto/ws_handshake.h).
 from libc.stddef cimport size_t
 from libc.stdint cimport uint8_t, uint16_t
 
-cdef extern from "fc/base.h" nogil:
+cdef extern from "fc/base/base.h" nogil:
     ctypedef struct fc_slice:
         const char *p
         size_t n
 
-cdef extern from "fc/deflate.h" nogil:
+cdef extern from "fc/proto/deflate.h" nogil:
     ctypedef struct fc_deflate_params:
         bint server_no_context_takeover
         bint client_no_context_takeover
         uint8_t server_max_window_bits
         uint8_t client_max_window_bits
 
-cdef extern from "fc/ws_handshake.h" nogil:
+cdef extern from "fc/proto/ws_handshake.h" nogil:
     enum:
         FC_WS_KEY_SIZE
         FC_WS_ACCEPT_SIZE

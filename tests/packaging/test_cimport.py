@@ -38,10 +38,10 @@ def installed(built: Path, tmp_path_factory: pytest.TempPathFactory) -> Installa
 def test_the_headers_are_where_get_include_says(installed) -> None:
     folder = installed.run("-c", "import fastcore; print(fastcore.get_include())").strip()
     assert Path(folder) == installed.site / "fastcore/include"
-    wanted = {header.name: header.read_text() for header in ROOT.glob("cext/include/fc/*.h")}
-    assert {header.name: header.read_text() for header in Path(folder, "fc").glob("*.h")} == wanted
+    wanted = {header.name: header.read_text() for header in ROOT.glob("cext/include/fc/*/*.h")}
+    assert {header.name: header.read_text() for header in Path(folder, "fc").glob("*/*.h")} == wanted
     here = Path(fastcore.get_include(), "fc")
-    assert {header.name: header.read_text() for header in here.glob("*.h")} == wanted, "in the source tree too"
+    assert {header.name: header.read_text() for header in here.glob("*/*.h")} == wanted, "in the source tree too"
 
 
 def test_every_pxd_cimports(installed, tmp_path: Path) -> None:

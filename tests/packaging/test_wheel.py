@@ -41,7 +41,7 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
         "fastcore_services/demo/page/frame.html",
         "fastcore_services/cli.py",
     } <= names
-    assert {f"fastcore/include/fc/{header.name}" for header in ROOT.glob("cext/include/fc/*.h")} <= names
+    assert {f"fastcore/include/fc/{header.parent.name}/{header.name}" for header in ROOT.glob("cext/include/fc/*/*.h")} <= names
     assert {f"fastcore/{pxd.name}" for pxd in ROOT.glob("src/fastcore/*.pxd")} <= names
     assert any(name.endswith("/LICENSE") for name in names)
     for pyx in ROOT.glob("src/fastcore/*.pyx"):

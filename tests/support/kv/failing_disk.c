@@ -1,5 +1,5 @@
-/* Preloaded into a node: as long as the file that FASTCORE_FAILING_DISK names is there, writes and syncs fail, or wait if
- * it says so ("stalls"). */
+/* Preloaded into a node: as long as the file that FASTCORE_FAILING_DISK names is there, writes and syncs fail, or wait
+ * if it says so ("stalls"). */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -18,7 +18,7 @@ END = b"end of the pipeline"
 
 
 def build_node() -> None:
-    """Build cext/test/kv_node.c. `make test` has already done so."""
+    """Build cext/test/kv/kv_node.c. `make test` has already done so."""
     jobs = f"-j{len(os.sched_getaffinity(0))}"
     command = ["make", "-s", jobs, "-C", str(ROOT / "cext"), "VARIANT=asan", f"../{PROGRAM}"]
     subprocess.run(command, check=True, env={**os.environ, "MAKEFLAGS": ""})

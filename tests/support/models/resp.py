@@ -1,7 +1,7 @@
 """RESP2 and RESP3 as simply as they can be written: one function over a complete string, recursive, nothing
 incremental.
 
-`replies` reads what a client reads, `requests` what a server reads. Both are as strict as cext/include/fc/resp.h
+`replies` reads what a client reads, `requests` what a server reads. Both are as strict as cext/include/fc/proto/resp.h
 promises and say where a mistake is noticed only by raising `Bad`.
 """
 

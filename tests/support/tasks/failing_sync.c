@@ -15,12 +15,6 @@ static int sync_by(long call, int fd)
     return (int)syscall(call, fd);
 }
 
-int fsync(int fd)
-{
-    return sync_by(SYS_fsync, fd);
-}
+int fsync(int fd) { return sync_by(SYS_fsync, fd); }
 
-int fdatasync(int fd)
-{
-    return sync_by(SYS_fdatasync, fd);
-}
+int fdatasync(int fd) { return sync_by(SYS_fdatasync, fd); }

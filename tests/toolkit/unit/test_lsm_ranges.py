@@ -29,7 +29,7 @@ def test_delete_range(store: Store) -> None:
     store.delete_range(b"key000100", b"key000200")
     store.delete_range(b"key000300", b"key000300")
     store.delete_range(b"key000400", b"key000300")
-    store.delete_range(end=b"")  # nothing comes before the empty key, whatever fc/store.h means by an empty end
+    store.delete_range(end=b"")  # nothing comes before the empty key, whatever fc/storage/store.h means by an empty end
     store.compact_range(stop=b"")
     assert store.approximate_size(stop=b"") == store.approximate_size(b"b", b"a") == 0
     with store.write_batch() as batch:

@@ -1,4 +1,4 @@
-"""The queue of spans from Python; what the C side promises is in cext/test/test_records.c, what comes out of a gateway in
+"""The queue of spans from Python; what the C side promises is in cext/test/shm/test_records.c, what comes out of a gateway in
 tests/gateway/integration/test_tracing.py."""
 
 import pytest

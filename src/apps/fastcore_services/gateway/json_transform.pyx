@@ -24,7 +24,7 @@ cdef extern from "Python.h":
     uint32_t Py_UNICODE_TOUPPER(uint32_t character) nogil
 
 
-cdef extern from "fc/arena.h" nogil:
+cdef extern from "fc/base/arena.h" nogil:
     ctypedef struct fc_arena:
         pass
 

@@ -1,6 +1,6 @@
 """Limits on requests in one worker: made from the settings over the region of all workers, and the view of them.
 
-Deciding is the engine's (cext/include/fc/limit.h). A reload makes them anew over the same table, so a limit that did
+Deciding is the engine's (cext/include/fc/proxy/limit.h). A reload makes them anew over the same table, so a limit that did
 not change keeps what its keys have used, and so does an upgrade, whose master inherits the region.
 """
 

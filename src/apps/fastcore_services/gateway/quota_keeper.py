@@ -2,7 +2,7 @@
 
 A key that is asked for again before its allowance is over gets twice as many units beyond those that requests wait for;
 one that lasts gets half. So a busy key costs a question a lease, and a quiet one takes from Redis what it uses. While
-Redis is gone nobody waits: each limit's policy decides (cext/include/fc/limit.h), and one greenlet tries.
+Redis is gone nobody waits: each limit's policy decides (cext/include/fc/proxy/limit.h), and one greenlet tries.
 """
 
 import hashlib

@@ -1,6 +1,6 @@
 """The script by which Redis counts limits that machines share: one key a call, many units at once.
 
-It is a GCRA (cext/include/fc/gcra.h) in Redis's own time. The state of a key is "seconds:nanoseconds", the time at
+It is a GCRA (cext/include/fc/shm/gcra.h) in Redis's own time. The state of a key is "seconds:nanoseconds", the time at
 which nothing is used any more, and expires then. Times are pairs, as in fastcore.limiter_redis: Lua has only doubles.
 An "r" behind them says that somebody has reset the key: what machines remember of before does not count then.
 

@@ -1,4 +1,4 @@
-"""Forwards the C server's log events (fc/event.h) to `logging`, merging events that many groups report at once."""
+"""Forwards the C server's log events (fc/base/event.h) to `logging`, merging events that many groups report at once."""
 
 import contextlib
 import logging

@@ -12,7 +12,7 @@ from fastcore_services.yaml_source import Path
 
 Access = Literal["none", "read", "write"]
 DAY = 24 * 3600 * 1000  # milliseconds
-FRAME_OF_RING = 8  # a message with its head fits into this part of memory.ring (fc/channels.h)
+FRAME_OF_RING = 8  # a message with its head fits into this part of memory.ring (fc/shm/channels.h)
 HEAD_BYTES = 1024  # more than that is
 
 

@@ -2,7 +2,7 @@
 
 No node has the one true copy of them. So all are asked which there are, and each is read as a client would read it.
 What is kept are the commands that make it anew: its own history would be older than what another cluster has
-forgotten, which there means deleted (fc/horizon.h).
+forgotten, which there means deleted (fc/kv/horizon.h).
 """
 
 import contextlib

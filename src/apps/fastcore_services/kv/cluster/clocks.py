@@ -11,7 +11,7 @@ from statistics import median_low
 from fastcore_services.kv.cluster.messages import Word
 
 SKEW_MAX = 0.5
-"""Seconds of skew that are not reported. Leaderless keys tolerate the same amount (fc/hlc.h)."""
+"""Seconds of skew that are not reported. Leaderless keys tolerate the same amount (fc/kv/hlc.h)."""
 
 
 class Clocks:

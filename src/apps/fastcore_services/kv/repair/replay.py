@@ -167,7 +167,7 @@ def _has_script(payload: bytes) -> bool:
 
 
 def _decode(payload: bytes) -> Iterator[list[bytes]]:
-    """Yield the commands of an entry in the format of cext/kvserver/batch.c, as far as it is well-formed."""
+    """Yield the commands of an entry in the format of cext/kv/server/batch.c, as far as it is well-formed."""
     offset = ENTRY_HEADER
 
     def read_number() -> int:

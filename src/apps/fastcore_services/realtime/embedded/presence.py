@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from fastcore.shm import Region
 from fastcore.skiplist import SharedSkipList
 
-PLACES = 64  # as many processes may follow the channels (fc/channels.h)
+PLACES = 64  # as many processes may follow the channels (fc/shm/channels.h)
 
 
 class Presence:

@@ -7,7 +7,7 @@ import re
 from itertools import accumulate
 
 NESTING_MAX = 513
-"""Levels of arrays and objects: a job's own object, and the 512 that fc/json.h allows in one of its members."""
+"""Levels of arrays and objects: a job's own object, and the 512 that fc/proto/json.h allows in one of its members."""
 TOO_DEEP = f"JSON must not be nested more than {NESTING_MAX} levels deep"
 
 _ESCAPE = re.compile(rb"\\.", re.DOTALL)

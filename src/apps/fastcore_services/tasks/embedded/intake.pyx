@@ -1,6 +1,6 @@
 """Plain jobs on their way from a producer's text into the store and the index, without an object of Python's for each.
 
-Nearly all jobs are plain (fc/jobtext.h says which). A thousand in one PUSHB cost a third of what they cost by way of
+Nearly all jobs are plain (fc/proto/jobtext.h says which). A thousand in one PUSHB cost a third of what they cost by way of
 `core.job.read_job` and `Turn`, which take all others, and say what is wrong with a text.
 """
 
@@ -29,12 +29,12 @@ from fastcore.lsm cimport (
 from fastcore.wal cimport fc_slice
 
 
-cdef extern from "fc/json.h" nogil:
+cdef extern from "fc/proto/json.h" nogil:
     const char *fc_json_blanks(const char *p, const char *end)
     const char *fc_json_value(const char *p, const char *end, fc_slice *value)
 
 
-cdef extern from "fc/jobtext.h" nogil:
+cdef extern from "fc/proto/jobtext.h" nogil:
     ctypedef struct fc_jobtext:
         fc_slice jid, jobtype, queue, before, behind, custom
         uint8_t priority

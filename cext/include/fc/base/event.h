@@ -1,0 +1,58 @@
+/* fc/base/event.h - log events from C code.
+ *
+ * Events wait in a bounded queue until the host program takes them and logs them (fastcore.kvserver.take_events), so
+ * reporting one never performs I/O and never needs the GIL. Report state changes, not individual requests.
+ *
+ *     fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "lost the connection to node %" PRIu64, id);
+ *     fc_event_log(FC_EVENT_INFO, sh->number, "installed a snapshot (index %" PRIu64 ")", index);
+ *
+ * Put details that differ between groups in trailing parentheses. The reader merges events that are otherwise equal into
+ * one line.
+ *
+ * The queue is global, because allocation failures have no context to report through. Each extension module has its own.
+ *
+ * Thread safety: all functions may be called from any thread.
+ */
+#ifndef FC_BASE_EVENT_H
+#define FC_BASE_EVENT_H
+
+#include <sys/types.h>
+
+#include "fc/base/base.h"
+
+#define FC_EVENT_NO_GROUP (-1)
+#define FC_EVENT_TEXT_MAX 320u
+#define FC_EVENT_QUEUE_MAX 4096u
+
+/* The values are the levels of Python's logging module. */
+typedef enum fc_event_level {
+    FC_EVENT_INFO = 20,
+    FC_EVENT_WARNING = 30,
+    FC_EVENT_ERROR = 40,
+    FC_EVENT_CRITICAL = 50,
+} fc_event_level;
+
+typedef struct fc_event {
+    fc_event_level level;
+    int64_t group;    /* The Raft group, or FC_EVENT_NO_GROUP. */
+    uint64_t dropped; /* The number of dropped events that this warning reports; otherwise 0. */
+    char text[FC_EVENT_TEXT_MAX];
+} fc_event;
+
+/* Queue an event; longer text is truncated. If the queue is full, the event is dropped and counted. The last part of the
+ * queue is reserved for errors. */
+void fc_event_log(fc_event_level level, int64_t group, const char *format, ...)
+    __attribute__((cold, format(printf, 3, 4)));
+/* Move the oldest event to `event`, or return false if there is none. Dropped events are reported by a final warning. */
+bool fc_event_take(fc_event *event);
+
+/* Write the queued events and this message directly to the log's file descriptor, then abort. Allocates no memory. */
+void fc_fatal(const char *format, ...) __attribute__((cold, noreturn, format(printf, 1, 2)));
+/* Call fc_fatal for a failed allocation of `bytes`; 0 if the size is unknown. */
+void fc_out_of_memory(size_t bytes) __attribute__((cold, noreturn));
+/* Set the file descriptor that fc_fatal writes to. The default is standard error. */
+void fc_fatal_set_fd(int fd);
+/* Set the function that fc_fatal writes with. The default is write(2), which blocks while the reader is stalled. */
+void fc_fatal_set_writer(ssize_t (*writer)(int fd, const void *text, size_t n));
+
+#endif

@@ -1,0 +1,40 @@
+/* fc/kv/kv_replay.h - rebuilds the keys of one group from a snapshot and log entries, without a running server.
+ *
+ * `fastcore kv repair` uses it. Entries are applied by the same code as in a server, so one that crashes a server
+ * crashes the caller too. Only fc_kv_replay_save writes to a disk.
+ *
+ * Thread safety: one owner.
+ */
+#ifndef FC_KV_KV_REPLAY_H
+#define FC_KV_KV_REPLAY_H
+
+#include "fc/kv/kvserver.h"
+
+typedef struct fc_kv_replay fc_kv_replay;
+
+typedef struct fc_kv_snapshot_report {
+    uint64_t applied, keys, term; /* From the header. They may be wrong if damaged_at is 0 and lost_bytes is not. */
+    uint64_t damaged_at;          /* Offset of the first damaged block. The header belongs to the block at 0. */
+    uint64_t lost_bytes;          /* 0: the snapshot is intact. */
+} fc_kv_snapshot_report;
+
+typedef struct fc_kv_replay_status {
+    uint64_t applied, keys; /* Write commands so far, and keys. */
+    uint64_t watch_failures; /* Transactions that were not applied because a watched key had another version. */
+} fc_kv_replay_status;
+
+/* Starts without keys. NULL: out of memory. */
+fc_kv_replay *fc_kv_replay_new(uint32_t group);
+void fc_kv_replay_free(fc_kv_replay *r);
+/* Loads a snapshot, or the intact blocks of a damaged one. 0 or -errno. */
+int fc_kv_replay_load(fc_kv_replay *r, fc_disk *disk, const char *name, fc_kv_snapshot_report *report);
+/* 0, or -1 if the entry is malformed or has an unknown command. Part of it may have been applied then. */
+int fc_kv_replay_apply(fc_kv_replay *r, fc_slice entry);
+fc_kv_replay_status fc_kv_replay_status_of(const fc_kv_replay *r);
+/* The cluster metadata, if this is group 0. p is NULL if there is none. */
+fc_slice fc_kv_replay_metadata(fc_kv_replay *r);
+/* Writes a snapshot at a log position. Unless `voter` is 0, it is for a Raft group with only that node, and `position`
+ * is its index. 0 or -errno. */
+int fc_kv_replay_save(fc_kv_replay *r, fc_disk *disk, uint64_t position, uint64_t voter);
+
+#endif

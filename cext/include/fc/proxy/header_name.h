@@ -1,0 +1,27 @@
+/* fc/proxy/header_name.h - request header names as upstreams read them.
+ *
+ * CGI and WSGI servers turn a name into a variable (RFC 3875 4.1.18): X-User and X_User, and with PHP or lighttpd also
+ * X.User, all become HTTP_X_USER. A rule that sets or removes a request header must therefore apply to all of these
+ * spellings. Folding ignores letter case and punctuation at either end, and treats any other run of punctuation as one '-'.
+ *
+ * Thread and process safety: pure functions.
+ */
+#ifndef FC_PROXY_HEADER_NAME_H
+#define FC_PROXY_HEADER_NAME_H
+
+#include <stdbool.h>
+
+#include "fc/base/base.h"
+
+/* Return whether two names are equal after folding. */
+bool fc_header_name_same(fc_slice a, fc_slice b);
+/* Write the folded name, truncated to `cap` bytes, and return its length. */
+size_t fc_header_name_fold(fc_slice name, char *out, size_t cap);
+/* Return whether the name consists of letters, digits and '-' only, which is what nginx forwards by default. */
+bool fc_header_name_is_plain(fc_slice name);
+/* Return whether frameworks may take the request's method from this header, as from X-HTTP-Method-Override. */
+bool fc_header_name_overrides_method(fc_slice name);
+/* Return whether the name suggests a credential, as X-API-Key and Private-Token do. */
+bool fc_header_name_suggests_credential(fc_slice name);
+
+#endif

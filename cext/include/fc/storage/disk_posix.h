@@ -1,0 +1,15 @@
+/* fc/storage/disk_posix.h - operations that only the real disk (fc_disk_open) has. */
+#ifndef FC_STORAGE_DISK_POSIX_H
+#define FC_STORAGE_DISK_POSIX_H
+
+#include "fc/storage/disk.h"
+
+/* Close the descriptors of the directory and of all its open files, so that the volume can be unmounted. Nothing is freed:
+ * the disk and its files must still be closed, and all their other operations fail with -EBADF. Does nothing to a disk of
+ * another kind.
+ *
+ * Other threads may still open, list, read and remove files; the call waits for those operations. REQUIRES: no thread is
+ * in any other operation. */
+void fc_disk_close_descriptors(fc_disk *d);
+
+#endif

@@ -1,0 +1,96 @@
+/* What is the same for every kind of value. */
+#include "fc/kv/hlc.h"
+#include "fc/base/varint.h"
+#include "internal.h"
+
+static const crdt_ops *const OPS[] = {
+    [FC_CRDT_REGISTER] = &register_ops,
+    [FC_CRDT_SIBLINGS] = &members_ops,
+    [FC_CRDT_SET] = &members_ops,
+    [FC_CRDT_COUNTER] = &counter_ops,
+};
+
+static const crdt_ops *ops_of(fc_slice state) { return OPS[(uint8_t)state.p[0]]; }
+
+bool get_number(fc_slice *s, uint64_t *v)
+{
+    if (s->n == 0)
+        return false;
+    const char *end = s->p + s->n, *p = fc_get_varint(s->p, end, v);
+    if (p == NULL || (p - s->p > 1 && p[-1] == 0))
+        return false;
+    *s = (fc_slice){p, (size_t)(end - p)};
+    return true;
+}
+
+bool get_bytes(fc_slice *s, uint64_t n, fc_slice *bytes)
+{
+    if (n > s->n)
+        return false;
+    *bytes = (fc_slice){s->p, n};
+    *s = (fc_slice){s->p + n, s->n - n};
+    return true;
+}
+
+bool put_kind(fc_grow *out, fc_crdt_kind kind) { return fc_grow_add(out, &(char){(char)kind}, 1); }
+
+bool put_number(fc_grow *out, uint64_t v)
+{
+    char text[FC_VARINT64_MAX];
+    return fc_grow_add(out, text, (size_t)(fc_put_varint(text, v) - text));
+}
+
+int compare_bytes(fc_slice a, fc_slice b)
+{
+    size_t n = a.n < b.n ? a.n : b.n;
+    int order = n ? memcmp(a.p, b.p, n) : 0;
+    return order ? order : a.n < b.n ? -1 : a.n > b.n;
+}
+
+int fc_crdt_check(fc_slice state, fc_crdt_kind kind, uint64_t latest)
+{
+    if (state.n < 2 || state.p[0] < FC_CRDT_REGISTER || state.p[0] > FC_CRDT_COUNTER)
+        return FC_CRDT_EFORMAT;
+    if (state.p[0] != (char)kind)
+        return FC_CRDT_EKIND;
+    return ops_of(state)->check(body_of(state), latest);
+}
+
+int fc_crdt_merge(fc_crdt_side a, fc_crdt_side b, fc_grow *out)
+{
+    if (a.state.n == 0 && b.state.n == 0)
+        return 0;
+    if (a.state.n && b.state.n && a.state.p[0] != b.state.p[0])
+        return FC_CRDT_EKIND;
+    fc_slice one = a.state.n ? a.state : b.state;
+    size_t begin = out->len;
+    if (put_kind(out, (fc_crdt_kind)one.p[0]) &&
+        ops_of(one)->merge(body_of(a.state), a.horizon, body_of(b.state), b.horizon, out))
+        return 0;
+    out->len = begin;
+    return FC_CRDT_ENOMEM;
+}
+
+bool fc_crdt_exists(fc_slice state, uint64_t now_ms)
+{
+    return state.n && ops_of(state)->over(body_of(state)) > now_ms * FC_HLC_MS;
+}
+
+bool fc_crdt_forgettable(fc_slice state, uint64_t horizon)
+{
+    if (state.n == 0)
+        return false;
+    const crdt_ops *ops = ops_of(state);
+    return ops->over(body_of(state)) <= horizon && ops->latest(body_of(state)) <= horizon;
+}
+
+uint64_t fc_crdt_latest(fc_slice state) { return state.n ? ops_of(state)->latest(body_of(state)) : 0; }
+
+int fc_crdt_delete(fc_slice mine, fc_crdt_kind kind, fc_stamp stamp, fc_grow *delta)
+{
+    size_t begin = delta->len;
+    if (put_kind(delta, kind) && OPS[kind]->delete(body_of(mine), stamp, delta))
+        return 0;
+    delta->len = begin;
+    return FC_CRDT_ENOMEM;
+}

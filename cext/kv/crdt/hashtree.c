@@ -1,0 +1,77 @@
+#include "fc/kv/hashtree.h"
+
+#include <stdlib.h>
+
+struct fc_hash_tree {
+    fc_hash_key secret;
+    uint32_t levels;
+    uint64_t *level[FC_HASH_TREE_LEVELS + 1]; /* into nodes */
+    uint64_t nodes[];
+};
+
+/* 16 to the power of it. */
+static uint32_t width(uint32_t level) { return 1u << (4 * level); }
+
+fc_hash_tree *fc_hash_tree_new(uint32_t levels, fc_hash_key secret)
+{
+    size_t count = 0;
+    for (uint32_t l = 0; l <= levels; l++)
+        count += width(l);
+    fc_hash_tree *t = calloc(1, sizeof *t + count * sizeof *t->nodes);
+    if (t == NULL)
+        return NULL;
+    t->secret = secret;
+    t->levels = levels;
+    t->level[0] = t->nodes;
+    for (uint32_t l = 1; l <= levels; l++)
+        t->level[l] = t->level[l - 1] + width(l - 1);
+    return t;
+}
+
+void fc_hash_tree_free(fc_hash_tree *t) { free(t); }
+
+/* 0: not there. */
+static uint64_t number_of(const fc_hash_tree *t, uint64_t key, fc_slice state)
+{
+    const fc_hash_key of_key = {t->secret.k0 ^ key, t->secret.k1};
+    return state.n ? fc_hash(&of_key, state.p, state.n) : 0;
+}
+
+void fc_hash_tree_change(fc_hash_tree *t, fc_slice key, fc_slice before, fc_slice after)
+{
+    uint64_t hash = fc_hash(&t->secret, key.p, key.n), change = number_of(t, hash, before) ^ number_of(t, hash, after);
+    uint32_t node = (uint32_t)hash & (width(t->levels) - 1);
+    for (uint32_t l = t->levels;; l--, node /= FC_HASH_TREE_CHILDREN) {
+        t->level[l][node] ^= change;
+        if (l == 0)
+            return;
+    }
+}
+
+uint64_t fc_hash_tree_root(const fc_hash_tree *t) { return t->nodes[0]; }
+
+bool fc_hash_tree_children(const fc_hash_tree *t, uint32_t level, uint32_t node,
+                           uint64_t numbers[FC_HASH_TREE_CHILDREN])
+{
+    if (level >= t->levels || node >= width(level))
+        return false;
+    for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
+        numbers[i] = t->level[level + 1][node * FC_HASH_TREE_CHILDREN + i];
+    return true;
+}
+
+uint32_t fc_hash_tree_compare(const fc_hash_tree *t, uint32_t level, uint32_t node,
+                              const uint64_t theirs[FC_HASH_TREE_CHILDREN])
+{
+    uint64_t ours[FC_HASH_TREE_CHILDREN];
+    uint32_t differ = 0;
+    if (fc_hash_tree_children(t, level, node, ours))
+        for (uint32_t i = 0; i < FC_HASH_TREE_CHILDREN; i++)
+            differ |= (uint32_t)(ours[i] != theirs[i]) << i;
+    return differ;
+}
+
+uint32_t fc_hash_tree_leaf(const fc_hash_tree *t, fc_slice key)
+{
+    return (uint32_t)fc_hash(&t->secret, key.p, key.n) & (width(t->levels) - 1);
+}

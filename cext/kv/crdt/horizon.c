@@ -1,0 +1,50 @@
+#include "fc/kv/horizon.h"
+
+void fc_horizon_begin(fc_horizon *h, uint64_t saved) { *h = (fc_horizon){.horizon = saved}; }
+
+static fc_horizon_peer *find(fc_horizon *h, uint64_t id)
+{
+    for (uint32_t i = 0; i < h->len; i++)
+        if (h->peers[i].id == id)
+            return &h->peers[i];
+    return NULL;
+}
+
+bool fc_horizon_set_peers(fc_horizon *h, const uint64_t *ids, uint32_t n)
+{
+    if (n > FC_HORIZON_PEERS)
+        return false;
+    fc_horizon next = {.horizon = h->horizon, .len = n};
+    for (uint32_t i = 0; i < n; i++) {
+        const fc_horizon_peer *old = find(h, ids[i]);
+        next.peers[i] = old ? *old : (fc_horizon_peer){.id = ids[i]};
+    }
+    *h = next;
+    return true;
+}
+
+void fc_horizon_compared(fc_horizon *h, uint64_t id, uint64_t time, uint64_t low)
+{
+    fc_horizon_peer *p = find(h, id);
+    if (p && time > p->known)
+        p->known = time;
+    if (p && low > p->low)
+        p->low = low;
+}
+
+uint64_t fc_horizon_low(const fc_horizon *h, uint64_t time)
+{
+    for (uint32_t i = 0; i < h->len; i++)
+        time = h->peers[i].known < time ? h->peers[i].known : time;
+    return time;
+}
+
+uint64_t fc_horizon_of(fc_horizon *h, uint64_t time)
+{
+    uint64_t horizon = fc_horizon_low(h, time);
+    for (uint32_t i = 0; i < h->len; i++)
+        horizon = h->peers[i].low < horizon ? h->peers[i].low : horizon;
+    if (horizon > h->horizon)
+        h->horizon = horizon;
+    return h->horizon;
+}

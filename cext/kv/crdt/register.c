@@ -1,0 +1,106 @@
+/* Registers: time, actor, until when, and the value. The latest change stays. A deletion by the horizon has the stamp
+ * of what it deletes, and stays too. */
+#include "fc/kv/hlc.h"
+#include "internal.h"
+
+#define UNTIL_MAX (UINT64_MAX / FC_HLC_MS)
+#define DELETED 1u /* until then: no value lives for the first millisecond of 1970 only */
+
+typedef struct content {
+    uint64_t time, actor;
+    uint64_t until_ms; /* 0: for ever */
+    fc_slice value;
+} content;
+
+static bool read_content(fc_slice body, content *c)
+{
+    bool sound = get_number(&body, &c->time) && get_number(&body, &c->actor) && get_number(&body, &c->until_ms);
+    c->value = body;
+    return sound;
+}
+
+static bool write_content(content c, fc_grow *out)
+{
+    return put_number(out, c.time) && put_number(out, c.actor) && put_number(out, c.until_ms) &&
+           fc_grow_add(out, c.value.p, c.value.n);
+}
+
+static int check(fc_slice body, uint64_t latest)
+{
+    content c;
+    if (!read_content(body, &c) || !c.time || !c.actor || c.until_ms > UNTIL_MAX ||
+        (c.until_ms == DELETED && c.value.n))
+        return FC_CRDT_EFORMAT;
+    return c.time > latest ? FC_CRDT_EFUTURE : 0;
+}
+
+static int compare(const content *a, const content *b)
+{
+    if (a->time != b->time)
+        return a->time < b->time ? -1 : 1;
+    if (a->actor != b->actor)
+        return a->actor < b->actor ? -1 : 1;
+    if (a->until_ms != b->until_ms)
+        return b->until_ms == DELETED || (a->until_ms != DELETED && a->until_ms < b->until_ms) ? -1 : 1;
+    return compare_bytes(a->value, b->value);
+}
+
+/* What is newer than what a side has, and not newer than its horizon, it had and forgot. NULL: it has nothing. */
+static content seen_by(content c, const content *other, uint64_t horizon)
+{
+    if (c.time <= horizon && (!other || other->time < c.time))
+        return (content){c.time, c.actor, DELETED, {0}};
+    return c;
+}
+
+static bool merge(fc_slice a, uint64_t a_horizon, fc_slice b, uint64_t b_horizon, fc_grow *out)
+{
+    content x, y;
+    bool has_x = read_content(a, &x), has_y = read_content(b, &y);
+    if (!has_x || (has_y && compare(&x, &y) < 0))
+        return write_content(seen_by(y, has_x ? &x : NULL, a_horizon), out);
+    return write_content(seen_by(x, has_y ? &y : NULL, b_horizon), out);
+}
+
+static uint64_t over(fc_slice body)
+{
+    content c;
+    if (!read_content(body, &c) || c.until_ms == DELETED)
+        return 0;
+    return c.until_ms ? c.until_ms * FC_HLC_MS : UINT64_MAX;
+}
+
+static uint64_t latest(fc_slice body)
+{
+    content c;
+    read_content(body, &c);
+    return c.time;
+}
+
+static bool delete(fc_slice body, fc_stamp stamp, fc_grow *delta)
+{
+    (void)body;
+    return write_content((content){stamp.time, stamp.actor, DELETED, {0}}, delta);
+}
+
+const crdt_ops register_ops = {check, merge, over, latest, delete};
+
+int fc_register_write(fc_stamp stamp, fc_slice value, uint64_t until_ms, fc_grow *delta)
+{
+    size_t begin = delta->len;
+    const content c = {stamp.time, stamp.actor, until_ms < UNTIL_MAX ? until_ms : 0, value};
+    if (put_kind(delta, FC_CRDT_REGISTER) && write_content(c, delta))
+        return 0;
+    delta->len = begin;
+    return FC_CRDT_ENOMEM;
+}
+
+bool fc_register_read(fc_slice state, uint64_t now_ms, fc_slice *value, uint64_t *until_ms)
+{
+    content c;
+    if (!fc_crdt_exists(state, now_ms) || !read_content(body_of(state), &c))
+        return false;
+    *value = c.value;
+    *until_ms = c.until_ms;
+    return true;
+}

@@ -1,0 +1,180 @@
+/* A checksum of all keys at one moment, computed in steps while commands continue.
+ *
+ * It uses the snapshot walk of copy.c, but hashes a key instead of writing it. The result is the sum of one hash per
+ * key, so the order of the table does not matter. A key's hash covers its name, type, expiry time and items, but not
+ * their encoding. Keys that have expired are left out, whether or not their memory has been freed. */
+#include <stdlib.h>
+
+#include "copy.h"
+#include "dict.h"
+#include "fc/base/crc32c.h"
+#include "fc/base/event.h"
+
+#define LONG_TEXT 4096u /* CRC32C is several times faster than SipHash, and a string is hashed in one step. */
+#define KEY_COST 64u    /* Bytes charged to a step for each bucket and key. */
+
+static uint64_t combine(uint64_t state, uint64_t value) { return fc_hash_mix(fc_hash_mix(state + 1) ^ value); }
+
+static uint64_t hash_text(fc_slice text)
+{
+    return text.n > LONG_TEXT ? combine(text.n, fc_crc32c(0, text.p, text.n))
+                              : fc_hash(&(fc_hash_key){0}, text.p, text.n);
+}
+
+/* --- collections, as collection_ops.write serializes them --------------------------------------------------------- */
+
+static void add_item(value_checksum *v, kv_type type, fc_slice text)
+{
+    uint64_t hash = hash_text(text);
+    if (type == KV_LIST || type == KV_STREAM)
+        v->sum = combine(v->sum, hash);
+    else if (type == KV_SET)
+        v->sum += hash;
+    else if (v->items++ % 2 == 0) /* a field or a score; the next item completes the pair */
+        v->first = hash;
+    else
+        v->sum += combine(v->first, hash);
+}
+
+static const char *add_pack(value_checksum *v, kv_type type, const char *p, const char *end)
+{
+    pack *items = pack_read(&p, end);
+    if (items == NULL)
+        fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
+    for (uint32_t at = items->begin; at < items->end;) {
+        fc_slice text = pack_get(items, at, &at);
+        if (type == KV_ZSET) {
+            add_item(v, type, (fc_slice){text.p, sizeof(double)});
+            text = (fc_slice){text.p + sizeof(double), text.n - sizeof(double)};
+        }
+        add_item(v, type, text);
+    }
+    free(items);
+    return p;
+}
+
+static const char *add_member(value_checksum *v, kv_type type, const char *p, const char *end)
+{
+    fc_slice text;
+    if (type == KV_ZSET) {
+        add_item(v, type, (fc_slice){p, sizeof(double)});
+        p += sizeof(double);
+    }
+    if ((p = read_text(p, end, &text)) == NULL)
+        fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
+    add_item(v, type, text);
+    return p;
+}
+
+/* Adds a serialized value, or the next part of a large one. Parts end between items. */
+static void add_serialized(value_checksum *v, kv_type type, const fc_grow *bytes)
+{
+    const char *p = bytes->p, *end = p + bytes->len;
+    bool packed = type == KV_LIST || type == KV_STREAM;
+    if (!packed && !v->started) {
+        uint32_t members = 0;
+        p = fc_get_varint32(p, end, &members);
+        packed = members == 0;
+    }
+    v->started = true;
+    while (p < end)
+        p = packed ? add_pack(v, type, p, end) : add_member(v, type, p, end);
+}
+
+/* --- keys --------------------------------------------------------------------------------------------------------- */
+
+static void add_key(fc_keyspace *k, const entry *e)
+{
+    keyspace_checksum *c = &k->copy.checksum;
+    c->work += KEY_COST + e->key_n;
+    if (is_over(e, c->now_ms))
+        return;
+    value_checksum v = {.key = combine(combine(hash_text(entry_key(e)), e->type), entry_expires(e))};
+    if (e->type == KV_STRING) {
+        v.sum = hash_text(string_of(e));
+        c->work += string_of(e).n;
+    } else if (ops_of(e->type)->bytes(e->value) > PICTURE_MIN) {
+        if (!take_picture(k, e))
+            fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
+        k->copy.pictures[k->copy.picture_n - 1].checksum = v;
+        return;
+    } else {
+        c->scratch.len = 0;
+        if (ops_of(e->type)->write(e->value, &c->scratch) < 0)
+            fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
+        add_serialized(&v, e->type, &c->scratch);
+        c->work += c->scratch.len;
+    }
+    c->sum += combine(v.key, v.sum);
+}
+
+static fc_slice hash_of(const entry *e) { return (fc_slice){(const char *)&e->hash, sizeof e->hash}; }
+
+/* A key can be announced repeatedly, and keeps its version if the command then changes nothing. It must count once. */
+void checksum_before_change(fc_keyspace *k, const entry *e)
+{
+    if (dict_put(k->copy.checksum.counted, hash_of(e), (fc_slice){0}))
+        add_key(k, e);
+}
+
+static void add_bucket(fc_keyspace *k)
+{
+    keyspace_checksum *c = &k->copy.checksum;
+    uint64_t next;
+    c->work += KEY_COST;
+    for (const bucket *b = bucket_at_position(k->copy.from, k->copy.at, &next); b != NULL; b = b->next)
+        for (uint32_t i = 0; i < b->used; i++)
+            if (is_due(k, b->slot[i]) && !dict_find(c->counted, hash_of(b->slot[i]), NULL))
+                add_key(k, b->slot[i]);
+    k->copy.at = next;
+    k->copy.walked = next == 0;
+}
+
+static void add_part(fc_keyspace *k, size_t bytes)
+{
+    keyspace_checksum *c = &k->copy.checksum;
+    picture *p = &k->copy.pictures[0];
+    c->scratch.len = 0;
+    int more = ops_of(p->type)->picture_write(p->value, bytes, &c->scratch);
+    if (more < 0)
+        fc_fatal("cannot compute a replica checksum: a value in memory is corrupt; aborting");
+    add_serialized(&p->checksum, p->type, &c->scratch);
+    c->work += c->scratch.len;
+    if (!more) {
+        c->sum += combine(p->checksum.key, p->checksum.sum);
+        end_first_picture(k);
+    }
+}
+
+/* --- the interface ------------------------------------------------------------------------------------------------ */
+
+int fc_keyspace_checksum_begin(fc_keyspace *k, uint64_t now_ms)
+{
+    if (fc_keyspace_copy_begin(k) < 0)
+        return -1;
+    k->copy.checksum = (keyspace_checksum){.counted = dict_new(false, &k->key), .now_ms = time_of(k, now_ms)};
+    fc_grow_init(&k->copy.checksum.scratch, SIZE_MAX);
+    return 0;
+}
+
+bool fc_keyspace_checksum_next(fc_keyspace *k, size_t bytes, uint64_t *checksum)
+{
+    keyspace_checksum *c = &k->copy.checksum;
+    for (c->work = 0; k->copy.picture_n > 0 || !k->copy.walked;) {
+        if (c->work >= bytes)
+            return true;
+        if (k->copy.picture_n > 0)
+            add_part(k, bytes);
+        else
+            add_bucket(k);
+    }
+    *checksum = c->sum;
+    return false;
+}
+
+void checksum_end(fc_keyspace *k)
+{
+    free_collection(k, KV_SET, k->copy.checksum.counted);
+    fc_grow_reset(&k->copy.checksum.scratch, 0);
+    k->copy.checksum.counted = NULL;
+}

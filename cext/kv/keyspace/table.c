@@ -1,0 +1,235 @@
+#include "fc/base/event.h"
+#include "table.h"
+
+#include <stdlib.h>
+#include <sys/mman.h>
+
+#include "internal.h"
+
+#define LOAD_MIN 1u
+#define MAP_MIN (1u << 18) /* bytes of a segment that the kernel gives, zeroed page by page as they are used */
+
+/* --- segments ----------------------------------------------------------------------------------------------------- */
+
+static bucket *take_segment(uint32_t i)
+{
+    size_t n = sizeof(bucket) << i;
+    void *p;
+    if (n >= MAP_MIN) {
+        p = mmap(NULL, n, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+        if (p == MAP_FAILED)
+            fc_out_of_memory(n);
+        madvise(p, n, MADV_HUGEPAGE); /* with small ones each lookup waits for page tables, too */
+        return p;
+    }
+    p = aligned_alloc(sizeof(bucket), n);
+    if (p == NULL)
+        fc_out_of_memory(n);
+    return memset(p, 0, n);
+}
+
+static void give_segment(bucket *p, uint32_t i)
+{
+    size_t n = sizeof(bucket) << i;
+    if (n >= MAP_MIN)
+        munmap(p, n);
+    else
+        free(p);
+}
+
+/* --- buckets ------------------------------------------------------------------------------------------------------ */
+
+static inline uint32_t segment_of(uint64_t i) { return 63u - (uint32_t)__builtin_clzll(i + 1); }
+
+static inline bucket *bucket_at(const table *t, uint64_t i)
+{
+    uint32_t s = segment_of(i);
+    return t->segment[s] + (i + 1 - (UINT64_C(1) << s));
+}
+
+/* The lowest bits of a hash that say which bucket it belongs to: one more for buckets that have split. */
+static inline uint64_t mask_of(const table *t, uint64_t hash)
+{
+    uint64_t half = UINT64_C(1) << (63 - __builtin_clzll(t->buckets)), mask = half - 1;
+    return (hash & mask) < t->buckets - half ? mask + half : mask;
+}
+
+static inline bucket *home_of(const table *t, uint64_t hash) { return bucket_at(t, hash & mask_of(t, hash)); }
+
+static inline uint8_t tag_of(uint64_t hash) { return (uint8_t)(hash >> 56); }
+
+static void append(bucket *b, entry *e)
+{
+    while (b->used == BUCKET_SLOTS) {
+        if (b->next == NULL)
+            b->next = memset(take_memory(sizeof *b), 0, sizeof *b);
+        b = b->next;
+    }
+    b->slot[b->used] = e;
+    b->tag[b->used++] = tag_of(e->hash);
+}
+
+/* Empties a bucket and puts what it had where it belongs now. */
+static void spread(table *t, bucket *full)
+{
+    bucket old = *full;
+    memset(full, 0, sizeof *full);
+    for (bucket *b = &old; b != NULL;) {
+        for (uint32_t i = 0; i < b->used; i++)
+            __builtin_prefetch(b->slot[i]);
+        for (uint32_t i = 0; i < b->used; i++)
+            append(home_of(t, b->slot[i]->hash), b->slot[i]);
+        bucket *next = b->next;
+        if (b != &old)
+            free(b);
+        b = next;
+    }
+}
+
+/* Splits come in order: what the next one looks at is on its way while some more keys are added. */
+static void fetch_next_split(const table *t)
+{
+    uint64_t i = t->buckets, half = UINT64_C(1) << (63 - __builtin_clzll(i));
+    const bucket *b = bucket_at(t, i - half);
+    for (uint32_t j = 0; j < b->used; j++)
+        __builtin_prefetch(b->slot[j]);
+}
+
+static uint64_t add_bucket(table *t)
+{
+    uint32_t s = segment_of(t->buckets);
+    if (t->segment[s] == NULL)
+        t->segment[s] = take_segment(s);
+    return t->buckets++;
+}
+
+static void grow(table *t)
+{
+    uint64_t i = add_bucket(t), half = UINT64_C(1) << (63 - __builtin_clzll(i));
+    spread(t, bucket_at(t, i - half));
+    fetch_next_split(t);
+}
+
+void table_expect(table *t, uint64_t keys)
+{
+    while (t->buckets * LOAD_MAX < keys)
+        add_bucket(t);
+}
+
+static void shrink(table *t)
+{
+    uint64_t i = --t->buckets;
+    spread(t, bucket_at(t, i));
+    uint32_t s = segment_of(i);
+    if (i + 1 == UINT64_C(1) << s) {
+        give_segment(t->segment[s], s);
+        t->segment[s] = NULL;
+    }
+}
+
+void table_init(table *t, uint64_t now_ms)
+{
+    memset(t, 0, offsetof(table, wheel));
+    fc_wheel_init(&t->wheel, now_ms);
+    t->next = NULL;
+    t->buckets = 1;
+    t->segment[0] = take_segment(0);
+}
+
+bucket *bucket_at_position(const table *t, uint64_t position, uint64_t *next)
+{
+    uint64_t hash = reversed(position), mask = mask_of(t, hash);
+    *next = reversed(hash | ~mask) + 1; /* all places that begin with these bits are the bucket's */
+    return bucket_at(t, hash & mask);
+}
+
+/* --- keys --------------------------------------------------------------------------------------------------------- */
+
+static inline bool is_key(const entry *e, uint64_t hash, fc_slice key)
+{
+    return e->hash == hash && e->key_n == key.n && memcmp(e->bytes, key.p, key.n) == 0;
+}
+
+entry *table_find(const table *t, uint64_t hash, fc_slice key)
+{
+    uint64_t wanted = tag_of(hash) * 0x0101010101010101ull;
+    for (const bucket *b = home_of(t, hash); b != NULL; b = b->next) {
+        uint64_t tags;
+        memcpy(&tags, b->tag, sizeof tags);
+        /* A byte that is 0 after this is the tag; those behind it may seem so too, and are looked at in vain. */
+        uint64_t x = tags ^ wanted, hits = (x - 0x0101010101010101ull) & ~x & 0x8080808080808080ull;
+        for (hits &= (UINT64_C(1) << (8 * b->used)) - 1; hits; hits &= hits - 1) {
+            entry *e = b->slot[__builtin_ctzll(hits) / 8];
+            if (is_key(e, hash, key))
+                return e;
+        }
+    }
+    return NULL;
+}
+
+void table_fetch(const table *t, const uint64_t *hashes, uint32_t n)
+{
+    for (uint32_t i = 0; i < n; i++)
+        __builtin_prefetch(home_of(t, hashes[i]));
+    for (uint32_t i = 0; i < n; i++) {
+        const bucket *b = home_of(t, hashes[i]);
+        for (uint32_t j = 0; j < b->used; j++)
+            if (b->tag[j] == tag_of(hashes[i]))
+                __builtin_prefetch(b->slot[j]);
+    }
+}
+
+entry **table_slot(const table *t, const entry *e)
+{
+    for (bucket *b = home_of(t, e->hash);; b = b->next)
+        for (uint32_t i = 0; i < b->used; i++)
+            if (b->slot[i] == e)
+                return &b->slot[i];
+}
+
+void table_remove(table *t, const entry *e)
+{
+    bucket *b = home_of(t, e->hash), *before = NULL, *has = NULL;
+    uint32_t at = 0;
+    for (;; before = b, b = b->next) {
+        for (uint32_t i = 0; has == NULL && i < b->used; i++)
+            if (b->slot[i] == e)
+                has = b, at = i;
+        if (b->next == NULL)
+            break;
+    }
+    uint32_t last = --b->used; /* fills the gap */
+    has->slot[at] = b->slot[last];
+    has->tag[at] = b->tag[last];
+    if (last == 0 && before != NULL) {
+        before->next = NULL;
+        free(b);
+    }
+    t->keys--;
+    if (t->keys < t->buckets * LOAD_MIN && t->buckets > 1)
+        shrink(t);
+}
+
+void table_add(table *t, entry *e)
+{
+    append(home_of(t, e->hash), e);
+    t->keys++;
+    if (t->keys > t->buckets * LOAD_MAX)
+        grow(t);
+}
+
+/* --- taking apart ------------------------------------------------------------------------------------------------- */
+
+bucket *table_last(const table *t) { return bucket_at(t, t->buckets - 1); }
+
+void table_drop_last(table *t)
+{
+    uint64_t i = --t->buckets;
+    uint32_t s = segment_of(i);
+    for (bucket *b = bucket_at(t, i)->next, *next; b != NULL; b = next) {
+        next = b->next;
+        free(b);
+    }
+    if (i + 1 == UINT64_C(1) << s)
+        give_segment(t->segment[s], s);
+}

@@ -1,0 +1,152 @@
+/* Trials: commands whose changes are rolled back. undo.h describes the method. */
+#include "undo.h"
+
+#include <stdlib.h>
+
+#include "entry.h"
+#include "fc/base/event.h"
+
+#define KEPT_BYTES 65536u /* of the log, between trials */
+
+/* Collections have no pointer to their keyspace. Each hook below sets this before a collection can change. */
+static _Thread_local trial *current;
+
+void undo_add(undo_record record, size_t retained)
+{
+    if (!fc_grow_add(&current->log, (const char *)&record, sizeof record))
+        fc_out_of_memory(sizeof record);
+    current->retained += sizeof record + retained;
+}
+
+/* --- keys --------------------------------------------------------------------------------------------------------- */
+
+static void remove_live_entry(fc_keyspace *k, const entry *saved)
+{
+    entry *live = table_find(&k->t, saved->hash, entry_key(saved));
+    if (live != NULL)
+        remove_entry(k, live);
+}
+
+static void undo_creation(const undo_record *r)
+{
+    remove_live_entry(r->target, r->old);
+    free(r->old);
+}
+
+static void undo_change(const undo_record *r)
+{
+    fc_keyspace *k = r->target;
+    entry *e = r->old;
+    remove_live_entry(k, e);
+    table_add(&k->t, e);
+    if (k->order.on)
+        order_add(k, e);
+    if (e->flags & EXPIRES)
+        fc_wheel_add(&k->t.wheel, entry_timer(e), r->number);
+}
+
+void trial_entry_added(fc_keyspace *k, entry *e)
+{
+    size_t size = offsetof(entry, bytes) + e->key_n;
+    current = &k->trial;
+    current->changes++;
+    undo_add((undo_record){undo_creation, k, memcpy(take_memory(size), e, size), 0}, size);
+    e->flags |= SAVED;
+}
+
+void trial_before_change(fc_keyspace *k, entry *e)
+{
+    current = &k->trial;
+    current->changes++;
+    if (e->flags & SAVED)
+        return;
+    bool near = e->type == KV_STRING && !(e->flags & FAR);
+    size_t head = entry_head(e), size = offsetof(entry, bytes) + e->key_n + (near ? e->near.room : 0);
+    char *saved = memset(take_memory(head + size), 0, head);
+    undo_add((undo_record){undo_change, k, memcpy(saved + head, e, size), entry_expires(e)}, head + size);
+    e->flags |= near ? SAVED : SAVED | BORROWED;
+}
+
+/* --- long strings ------------------------------------------------------------------------------------------------- */
+
+static void undo_bytes(const undo_record *r)
+{
+    memcpy(r->target, r->old, r->number);
+    free(r->old);
+}
+
+static void save_bytes(void *p, size_t n) { undo_add((undo_record){undo_bytes, p, memcpy(take_memory(n), p, n), n}, n); }
+
+void trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n)
+{
+    trial_before_change(k, e);
+    if (!(e->flags & BORROWED))
+        return;
+    far_string *far = e->far;
+    if (offset + n > far->room) { /* It is about to be reallocated, so continue with a copy. */
+        e->far = memcpy(take_memory(sizeof *far + far->n), far, sizeof *far + far->n);
+        e->far->room = far->n;
+        e->flags &= (uint8_t)~BORROWED;
+        return;
+    }
+    save_bytes(&far->n, sizeof far->n);
+    if (offset < far->n && n > 0)
+        save_bytes(far->p + offset, n < far->n - offset ? n : far->n - offset);
+}
+
+/* --- FLUSHALL ----------------------------------------------------------------------------------------------------- */
+
+/* The table is empty, because later records have been undone. */
+static void undo_flush(const undo_record *r)
+{
+    fc_keyspace *k = r->target;
+    while (k->t.buckets > 0)
+        table_drop_last(&k->t);
+    k->t = *(table *)r->old;
+    free(r->old);
+    fc_wheel_rewind(&k->t.wheel, k->trial.now_ms);
+    order_end(k);
+}
+
+void trial_table_flushed(fc_keyspace *k, table *old)
+{
+    current = &k->trial;
+    current->changes++;
+    undo_add((undo_record){undo_flush, k, old, 0}, sizeof *old + old->bytes);
+}
+
+/* --- the interface ------------------------------------------------------------------------------------------------ */
+
+void fc_keyspace_trial_begin(fc_keyspace *k)
+{
+    k->trial = (trial){.on = true,
+                       .log = k->trial.log,
+                       .now_ms = k->now_ms,
+                       .index = k->index,
+                       .table_bytes = k->t.bytes,
+                       .stats = fc_keyspace_stats_of(k)};
+}
+
+fc_trial_stats fc_keyspace_trial_stats(const fc_keyspace *k)
+{
+    const trial *t = &k->trial;
+    return (fc_trial_stats){.changes = t->changes, .bytes = (int64_t)(k->t.bytes + t->retained - t->table_bytes)};
+}
+
+void fc_keyspace_trial_rollback(fc_keyspace *k)
+{
+    trial *t = &k->trial;
+    if (!t->on)
+        return;
+    fc_wheel_rewind(&k->t.wheel, t->now_ms); /* Removing expired keys advances it. */
+    for (const undo_record *r = (void *)t->log.p; t->log.len > 0;) {
+        t->log.len -= sizeof *r;
+        r[t->log.len / sizeof *r].undo(&r[t->log.len / sizeof *r]);
+    }
+    fc_grow_reset(&t->log, KEPT_BYTES);
+    t->on = false;
+    k->now_ms = t->now_ms;
+    k->index = t->index;
+    k->t.bytes = t->table_bytes;
+    k->stats.expired = t->stats.expired;
+}

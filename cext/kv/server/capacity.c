@@ -1,0 +1,123 @@
+/* Limits on the memory and work of writes.
+ *
+ * Checking limits.memory when a command arrives is not enough, because a pipeline arrives before any of it runs. The
+ * leader therefore records its limits in the log entry, and every replica enforces them as it applies each command.
+ *
+ * An entry is applied without a pause, so a pipeline of expensive commands is spread over many entries. A transaction
+ * cannot be split, and is rejected if it is far too expensive. */
+#include <stdio.h>
+#include <sys/resource.h>
+#include <unistd.h>
+
+#include "fc/base/cgroup.h"
+#include "internal.h"
+
+#define TRANSACTION_SLACK (64u << 20)
+#define SHARE_SHIFT_MAX 7u
+#define ENTRY_COST_MAX (128ull << 20) /* Costs are in bytes that commands scan or allocate. */
+#define TRANSACTION_COST_MAX (32ull << 30)
+
+static uint64_t smaller(uint64_t a, uint64_t b) { return a < b ? a : b; }
+
+static uint64_t mapped_pages(void)
+{
+    unsigned long long pages;
+    FILE *f = fopen("/proc/self/statm", "re");
+    bool found = f && fscanf(f, "%llu", &pages) == 1;
+    if (f)
+        fclose(f);
+    return found ? pages : 0;
+}
+
+static uint64_t resource_limit(int resource, uint64_t used)
+{
+    struct rlimit limit;
+    if (getrlimit(resource, &limit) < 0 || limit.rlim_cur == RLIM_INFINITY)
+        return UINT64_MAX;
+    return limit.rlim_cur - smaller(used, limit.rlim_cur / 2);
+}
+
+uint64_t memory_capacity(void)
+{
+    uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE), mapped = mapped_pages() * page;
+    uint64_t bytes = smaller((uint64_t)sysconf(_SC_PHYS_PAGES) * page, fc_cgroup_memory_limit(""));
+    bytes = smaller(bytes, smaller(resource_limit(RLIMIT_AS, mapped), resource_limit(RLIMIT_DATA, mapped)));
+    return bytes / 4 * 3; /* The rest is for buffers, snapshots and the allocator. */
+}
+
+/* An entry may use half of the free capacity. Its share halves again for each other shard with entries in flight,
+ * because their growth is not known yet. Limits are at least 1, since 0 means none. */
+fc_memory_limits shard_memory_limits(const shard *sh)
+{
+    const server *s = sh->s;
+    uint64_t own = fc_keyspace_stats_of(sh->keyspace).bytes, others = 0, busy = 0;
+    if (s->host && sh->number == 0) /* A full node must still be able to change the cluster metadata. */
+        return (fc_memory_limits){0, 0};
+    FOR_SHARDS(s, other)
+        if (other != sh) {
+            others += fc_keyspace_stats_of(other->keyspace).bytes;
+            busy += shard_is_busy(other);
+        }
+    uint64_t limit = smaller(s->settings.memory_bytes ? s->settings.memory_bytes : UINT64_MAX, s->memory_capacity);
+    uint64_t unused = s->memory_capacity - smaller(s->memory_capacity, own + others);
+    return (fc_memory_limits){.soft = limit > others ? limit - others : 1,
+                              .hard = 1 + own + (unused >> smaller(1 + busy, SHARE_SHIFT_MAX))};
+}
+
+fc_memory_limits transaction_memory_limits(fc_memory_limits limits)
+{
+    return (fc_memory_limits){limits.soft ? limits.soft + TRANSACTION_SLACK : 0, limits.hard};
+}
+
+/* --- work --------------------------------------------------------------------------------------------------------- */
+
+/* `pending` is the size of the requests that may enlarge the command's keys before it runs. */
+static uint64_t cost_of(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t pending)
+{
+    if (command == &once_command) {
+        command = command_find(args[ONCE_INNER]);
+        args += ONCE_INNER;
+        argc -= ONCE_INNER;
+    }
+    return command->flags & FC_COMMAND_COSTLY ? pending + fc_keyspace_cost(sh->keyspace, command, args, argc) : 0;
+}
+
+bool admit_cost(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+{
+    uint64_t cost = cost_of(sh, command, args, argc, sh->s->waiting_bytes);
+    if (!shard_is_busy(sh))
+        sh->admitted_cost = 0;
+    if (cost && sh->admitted_cost > ENTRY_COST_MAX)
+        return false;
+    sh->admitted_cost += cost;
+    return true;
+}
+
+static bool has_costly_command(const batch *commands)
+{
+    for (uint32_t i = 0; i < commands->count; i++)
+        if (may_be_costly(commands->items[i].command))
+            return true;
+    return false;
+}
+
+bool is_transaction_too_costly(shard *sh, const batch *commands)
+{
+    if (FC_LIKELY(!has_costly_command(commands)))
+        return false;
+    uint64_t total = 0, largest = 0;
+    uint32_t written[1024] = {0}; /* bytes of the transaction's earlier writes, by a hash of their first key */
+    for (uint32_t i = 0, argc; i < commands->count; i++) {
+        const item *it = &commands->items[i];
+        const fc_slice *args = it->logged ? batch_args(sh->s, commands, it, &argc) : NULL;
+        if (!args || argc < 2)
+            continue;
+        uint32_t *bytes = &written[fc_hash(&sh->s->hash_key, args[1].p, args[1].n) % FC_ARRAY_LEN(written)];
+        uint64_t cost = cost_of(sh, it->command, args, argc, *bytes);
+        if (!may_be_costly(it->command))
+            *bytes += (uint32_t)(args[argc - 1].p + args[argc - 1].n - (args[1].p + args[1].n));
+        largest = cost > largest ? cost : largest;
+        total += cost;
+    }
+    return total - largest > TRANSACTION_COST_MAX;
+}

@@ -1,0 +1,111 @@
+/* The time that a node goes by.
+ *
+ * A leader whose clock is a day ahead would expire a day's worth of keys. Nodes therefore exchange their clocks, and a
+ * node that is far from the median uses the median. With an even number of clocks the earlier of the middle two counts,
+ * because a key that expires late can be repaired and one that expires early cannot. */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "fc/base/event.h"
+#include "internal.h"
+
+#define TOLERANCE_MS 5000      /* Smaller differences are ignored: a stalled node receives its peers' clocks late. */
+#define JUMP_SHOWN_MS 3600000u /* how long a jump stays in the stats */
+#define CONFIRM_AFTER_MS 500u
+#define CONFIRM_WITHIN_MS 250
+
+static int64_t wall_ms(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_MS); }
+static int64_t monotonic_ms(void) { return (int64_t)(fc_monotonic_ns() / FC_NS_PER_MS); }
+
+uint64_t server_clock_us(const server *s)
+{
+    int64_t own = (int64_t)(fc_wall_ns() / FC_NS_PER_US), base_ms = s->clock.cluster_base_ms;
+    int64_t cluster = base_ms ? base_ms * 1000 + (int64_t)(fc_monotonic_ns() / FC_NS_PER_US) : own;
+    return (uint64_t)(llabs(own - cluster) > TOLERANCE_MS * 1000 ? cluster : own);
+}
+
+uint64_t server_clock(server *s)
+{
+    node_clock *c = &s->clock;
+    if (c->read_ns != s->loop->now_ns) {
+        c->read_ns = s->loop->now_ns;
+        c->now_ms = server_clock_us(s) / 1000;
+    }
+    return c->now_ms;
+}
+
+static int ascending(const void *a, const void *b)
+{
+    int64_t x = *(const int64_t *)a, y = *(const int64_t *)b;
+    return (x > y) - (x < y);
+}
+
+static int64_t median_base(const server *s, int64_t own_base_ms)
+{
+    int64_t bases[NODES_KNOWN + 1] = {own_base_ms};
+    size_t n = 1;
+    for (uint32_t i = 0; s->host && i < NODES_KNOWN; i++)
+        if (s->known[i].clock.sampled_ms)
+            bases[n++] = s->known[i].clock.base_ms;
+    qsort(bases, n, sizeof *bases, ascending);
+    return n > 1 ? bases[(n - 1) / 2] : 0;
+}
+
+void clock_report_jump(server *s, int64_t jump_ms)
+{
+    uint64_t now_ms = fc_loop_now_ms(s->loop);
+    /* One jump is noticed by the tick and by each shard. */
+    bool repeated = now_ms < s->clock.jumped_ms + TOLERANCE_MS && llabs(jump_ms - s->stats.clock_jump_ms) <= TOLERANCE_MS;
+    if (llabs(jump_ms) <= TOLERANCE_MS || repeated)
+        return;
+    s->clock.jumped_ms = now_ms;
+    s->stats.clock_jumps++;
+    s->stats.clock_jump_ms = jump_ms;
+    fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "the clock jumped %s by %lld s, which can make existing keys expire %s",
+                 jump_ms < 0 ? "back" : "forward", llabs(jump_ms) / 1000, jump_ms < 0 ? "late" : "early");
+}
+
+static void report_error(server *s, int64_t error_ms)
+{
+    if (error_ms && !s->stats.clock_error_ms)
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                     "the system clock is %lld s %s the other nodes; using the cluster's time until it is corrected",
+                     llabs(error_ms) / 1000, error_ms < 0 ? "behind" : "ahead of");
+    else if (!error_ms && s->stats.clock_error_ms)
+        fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP, "the system clock agrees with the other nodes again");
+    s->stats.clock_error_ms = error_ms;
+}
+
+void clock_tick(server *s)
+{
+    node_clock *c = &s->clock;
+    int64_t before = monotonic_ms(), own = wall_ms() - before;
+    if (monotonic_ms() - before > CONFIRM_WITHIN_MS) /* The process was paused between the readings. */
+        return;
+    c->cluster_base_ms = median_base(s, own);
+    int64_t error_ms = c->cluster_base_ms && llabs(own - c->cluster_base_ms) > TOLERANCE_MS ? own - c->cluster_base_ms : 0;
+    if (c->base_ms)
+        clock_report_jump(s, own - error_ms - c->base_ms);
+    c->base_ms = own - error_ms;
+    report_error(s, error_ms);
+    if (fc_loop_now_ms(s->loop) > c->jumped_ms + JUMP_SHOWN_MS)
+        s->stats.clock_jump_ms = 0;
+}
+
+/* A delayed message makes the sender's clock look behind, so an earlier base counts only once a later message confirms it. */
+void clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms)
+{
+    int64_t now_ms = monotonic_ms(), base_ms = (int64_t)wall_ms - now_ms;
+    bool first = !peer->sampled_ms;
+    bool confirmed = (uint64_t)now_ms >= peer->sampled_ms + CONFIRM_AFTER_MS &&
+                     llabs(base_ms - peer->sample_ms) <= CONFIRM_WITHIN_MS;
+    if (first || confirmed || base_ms > peer->base_ms)
+        peer->base_ms = base_ms;
+    peer->sample_ms = base_ms;
+    peer->sampled_ms = (uint64_t)now_ms;
+    if (first) {
+        s->clock.base_ms = 0; /* Adopting the cluster's time is no jump. */
+        s->clock.read_ns = 0;
+        clock_tick(s);
+    }
+}

@@ -1,0 +1,82 @@
+/* Earlier versions logged the text of scripts, which cannot be applied any more. This finds such an entry before the log
+ * is opened, because opening it changes the directory. Old clusters are refused as a whole, for lack of a cluster ID. */
+#include <errno.h>
+#include <stdio.h>
+
+#include "fc/storage/wal_scan.h"
+#include "internal.h"
+
+/* Returns the end of the length-prefixed text at `p`, or NULL. */
+static const char *read_text(const char *p, const char *end, fc_slice *text)
+{
+    uint32_t n;
+    if (!p || !(p = fc_get_varint32(p, end, &n)) || n > (size_t)(end - p))
+        return NULL;
+    *text = (fc_slice){p, n};
+    return p + n;
+}
+
+static const char *skip_transaction_header(const char *p, const char *end)
+{
+    uint32_t count = 0;
+    fc_slice key;
+    for (p = fc_get_varint32(p, end, &count); p && count > 0; count--) {
+        p = read_text(p, end, &key);
+        p = p && end - p >= 8 ? p + 8 : NULL;
+    }
+    return p ? fc_get_varint32(p, end, &count) : NULL;
+}
+
+static int find_script(void *ctx, const fc_wal_record *record)
+{
+    (void)ctx;
+    if (record->type != KV_RECORD || record->payload.n < ENTRY_HEAD)
+        return 0;
+    const char *p = record->payload.p + ENTRY_HEAD, *end = record->payload.p + record->payload.n;
+    for (uint32_t argc; p && p < end && (p = fc_get_varint32(p, end, &argc));) {
+        fc_slice first[ONCE_INNER + 1] = {{"", 0}, {"", 0}, {"", 0}, {"", 0}}, later;
+        if (argc == 0)
+            p = skip_transaction_header(p, end);
+        for (uint32_t i = 0; p && i < (argc & ~ENTRY_WAITED); i++)
+            p = read_text(p, end, i <= ONCE_INNER ? &first[i] : &later);
+        if (p && needs_interpreter(command_find(first[0]), first))
+            return -EILSEQ;
+    }
+    return 0;
+}
+
+static int note_snapshot(void *ctx, const char *name)
+{
+    uint64_t *position = ctx;
+    copy_id id;
+    if (copies_read_name(name, &id) && id.position > *position)
+        *position = id.position;
+    return 0;
+}
+
+/* Opening the log reports it. */
+static void ignore_damage(void *ctx, const char *name, uint64_t offset, const char *what)
+{
+    (void)ctx, (void)name, (void)offset, (void)what;
+}
+
+int old_log_check(fc_disk *disk, fc_kv_trouble *trouble)
+{
+    fc_wal_scan *scan;
+    uint64_t snapshot = 0;
+    bool is_old = data_dir_has(disk, "node") && !data_dir_has(disk, "wal.state");
+    if (!is_old || fc_disk_list(disk, "", note_snapshot, &snapshot) != 0 || fc_wal_scan_open(disk, &scan) != 0)
+        return 0;
+    int result;
+    while ((result = fc_wal_scan_step(scan, ignore_damage, NULL)) == 1)
+        ;
+    for (size_t i = 0; result == 0 && i < fc_wal_scan_get_report(scan)->segments; i++)
+        result = fc_wal_scan_records(scan, i, snapshot, find_script, NULL);
+    fc_wal_scan_close(scan);
+    if (result != -EILSEQ)
+        return 0;
+    snprintf(trouble->text, sizeof trouble->text,
+             "the write-ahead log has an older format that contains Lua scripts. Start the version that wrote it, "
+             "disconnect all applications, send SAVE, and stop it. This version can then open the directory");
+    return result;
+}

@@ -1,0 +1,74 @@
+/* Who has a say, and what a majority is. */
+#include "fc/base/varint.h"
+#include "fc/base/unsafe.h"
+#include "internal.h"
+
+int member_of(const fc_raft_members *m, uint64_t id)
+{
+    for (uint32_t i = 0; i < m->len; i++)
+        if (m->all[i].id == id)
+            return (int)i;
+    return -1;
+}
+
+bool has_say(const fc_raft_members *m, uint64_t id)
+{
+    int at = member_of(m, id);
+    return at >= 0 && (m->all[at].role & (FC_RAFT_VOTER | FC_RAFT_OLD_VOTER)) != 0;
+}
+
+/* Of the voters with this role; of no voters, everything. */
+static uint64_t agreed_in(const fc_raft_members *m, const uint64_t *value, uint8_t role)
+{
+    uint64_t sorted[FC_RAFT_MEMBERS];
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < m->len; i++) {
+        if (!(m->all[i].role & role) && !FC_UNSAFE(FC_UNSAFE_RAFT_LEARNERS_COUNT))
+            continue;
+        uint32_t at = n++;
+        for (; at > 0 && sorted[at - 1] < value[i]; at--)
+            sorted[at] = sorted[at - 1];
+        sorted[at] = value[i];
+    }
+    return n ? sorted[n / 2] : UINT64_MAX;
+}
+
+uint64_t agreed(const fc_raft_members *m, const uint64_t *value)
+{
+    uint64_t of_new = agreed_in(m, value, FC_RAFT_VOTER);
+    if (!is_joint(m) || FC_UNSAFE(FC_UNSAFE_RAFT_ONE_MAJORITY))
+        return of_new;
+    uint64_t of_old = agreed_in(m, value, FC_RAFT_OLD_VOTER);
+    return of_new < of_old ? of_new : of_old;
+}
+
+int fc_raft_members_write(const fc_raft_members *m, char *p, size_t room)
+{
+    if (room < 1 + m->len * (1 + FC_VARINT64_MAX))
+        return -1;
+    char *at = fc_put_varint(p, m->len);
+    for (uint32_t i = 0; i < m->len; i++) {
+        *at++ = (char)m->all[i].role;
+        at = fc_put_varint(at, m->all[i].id);
+    }
+    return (int)(at - p);
+}
+
+int fc_raft_members_read(fc_raft_members *m, const char *p, size_t n)
+{
+    const char *end = p + n;
+    uint32_t len;
+    if (!(p = fc_get_varint32(p, end, &len)) || len > FC_RAFT_MEMBERS)
+        return FC_RAFT_EFORMAT;
+    m->len = 0;
+    for (; m->len < len; m->len++) {
+        fc_raft_member *one = &m->all[m->len];
+        if (p == end)
+            return FC_RAFT_EFORMAT;
+        one->role = (uint8_t)*p++;
+        if (!(p = fc_get_varint(p, end, &one->id)) || !one->id || !one->role || one->role > 7 ||
+            member_of(m, one->id) >= 0)
+            return FC_RAFT_EFORMAT;
+    }
+    return p == end ? 0 : FC_RAFT_EFORMAT;
+}

@@ -1,0 +1,78 @@
+/* Messages as bytes: kind and flags, then numbers of variable length, then entries. */
+#include "fc/base/varint.h"
+#include "internal.h"
+
+enum { KIND = 31, REFUSED = 32, FORCED = 64, UNFLUSHED = 128 };
+
+#define HEAD_MAX (1 + 10 * FC_VARINT64_MAX)
+#define ENTRY_HEAD_MAX (1 + FC_VARINT64_MAX + FC_VARINT32_MAX)
+
+int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *out)
+{
+    if (!fc_grow_room(out, HEAD_MAX))
+        return FC_RAFT_ENOMEM;
+    char *begin = out->p + out->len, *p = begin;
+    *p++ = (char)(m->kind | (m->refused ? REFUSED : 0) | (m->forced ? FORCED : 0) |
+                  (m->unflushed ? UNFLUSHED : 0));
+    const uint64_t numbers[] = {m->to, m->from, m->term, m->index, m->log_term, m->hint, m->commit, m->round, m->count};
+    for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++)
+        p = fc_put_varint(p, numbers[i]);
+    out->len += (size_t)(p - begin);
+    for (uint32_t i = 1; i <= m->count; i++) {
+        const fc_raft_entry *e = log_at(&r->log, m->index + i);
+        if (!fc_grow_room(out, ENTRY_HEAD_MAX + e->n))
+            return FC_RAFT_ENOMEM;
+        begin = p = out->p + out->len;
+        *p++ = (char)e->kind;
+        p = fc_put_varint(p, e->term);
+        p = fc_put_varint(p, e->n);
+        out->len += (size_t)(p - begin);
+        fc_grow_add(out, e->p, e->n);
+    }
+    return 0;
+}
+
+const char *next_entry(const char *p, const char *end, fc_raft_entry *e)
+{
+    if (p == end)
+        return NULL;
+    e->kind = (uint8_t)*p++;
+    if (e->kind > FC_RAFT_QUICK || !(p = fc_get_varint(p, end, &e->term)) ||
+        !(p = fc_get_varint32(p, end, &e->n)) || e->n > (size_t)(end - p))
+        return NULL;
+    e->p = p;
+    return p + e->n;
+}
+
+int fc_raft_message_read(fc_raft_message *m, const char *p, size_t n)
+{
+    const char *end = p + n;
+    *m = (fc_raft_message){0};
+    if (n == 0)
+        return FC_RAFT_EFORMAT;
+    m->kind = (uint8_t)*p & KIND;
+    m->refused = (*p & REFUSED) != 0;
+    m->forced = (*p & FORCED) != 0;
+    m->unflushed = (*p & UNFLUSHED) != 0;
+    if (m->kind == 0 || m->kind > FC_RAFT_FORGET)
+        return FC_RAFT_EFORMAT;
+    p++;
+    uint64_t *const numbers[] = {&m->to, &m->from, &m->term, &m->index, &m->log_term, &m->hint, &m->commit, &m->round};
+    for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++)
+        if (!(p = fc_get_varint(p, end, numbers[i])))
+            return FC_RAFT_EFORMAT;
+    if (!(p = fc_get_varint32(p, end, &m->count)) || !m->from || (m->count && m->kind != FC_RAFT_APPEND) ||
+        m->index + m->count < m->index)
+        return FC_RAFT_EFORMAT;
+    m->entries = (fc_slice){p, (size_t)(end - p)};
+    uint64_t term = m->log_term;
+    for (uint32_t i = 0; i < m->count; i++) {
+        fc_raft_entry e;
+        fc_raft_members members;
+        if (!(p = next_entry(p, end, &e)) || e.term < term || e.term > m->term ||
+            (e.kind == FC_RAFT_MEMBERSHIP && fc_raft_members_read(&members, e.p, e.n) < 0))
+            return FC_RAFT_EFORMAT;
+        term = e.term;
+    }
+    return p == end ? 0 : FC_RAFT_EFORMAT;
+}

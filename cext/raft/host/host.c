@@ -1,0 +1,326 @@
+/* A host's life, its turn, and the time. */
+#include <errno.h>
+#include <fcntl.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/random.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "fc/net/accept.h"
+#include "fc/base/hash.h"
+#include "internal.h"
+
+#define ACCEPT_BATCH 16
+#define ACCEPT_BACKOFF_MS 100 /* out of descriptors: the kernel's queue holds the others meanwhile */
+#define STRANGERS_MAX 64u     /* connections that have not said yet who they are */
+#define TEXT_KEPT (1u << 20)
+#define ENTRY_ROOM 1024u      /* of a record, for what is around an entry */
+
+/* --- the turn ----------------------------------------------------------------------------------------------------- */
+
+void host_turn(host *h)
+{
+    if (!h->stopped)
+        fc_loop_later(h->loop, &h->turn);
+}
+
+static void forget_peers(host *h)
+{
+    for (uint32_t i = 0; i < h->peers.len; i++) {
+        peer *p = h->peers.all[i];
+        if (p->dropped && !p->link) {
+            directory_remove(&h->peers, p->id);
+            peer_free(p);
+            i--;
+        }
+    }
+}
+
+static void end_turn(host *h)
+{
+    group *g = h->busy;
+    h->busy = NULL;
+    h->busy_end = &h->busy;
+    while (g) {
+        group *next = g->next_busy;
+        g->busy = false;
+        if (g->closed)
+            group_free(g);
+        else
+            group_turn(g);
+        g = next;
+    }
+    journal_cut(h);
+    journal_release(h);
+    for (uint32_t i = 0; i < h->peers.len; i++)
+        peer_flush(h->peers.all[i]);
+    forget_peers(h);
+}
+
+static void on_turn(fc_loop *loop, fc_task *task)
+{
+    (void)loop;
+    host *h = FC_CONTAINER_OF(task, host, turn);
+    if (!h->stopped)
+        end_turn(h);
+}
+
+static void on_tick(fc_timer *timer, void *ctx)
+{
+    (void)ctx;
+    host *h = FC_CONTAINER_OF(timer, host, tick);
+    uint64_t now = now_of(h);
+    for (uint32_t i = 0; i < h->groups.len; i++) {
+        group *g = h->groups.all[i];
+        if (!g->silent) {
+            fc_raft_tick(g->r, now);
+            group_busy(g);
+        }
+    }
+    journal_tick(h);
+    health_tick(h);
+    for (uint32_t i = 0; i < h->peers.len; i++)
+        peer_tick(h->peers.all[i]);
+    fc_grow_reset(&h->text, TEXT_KEPT);
+    fc_loop_timer(h->loop, &h->tick, now + tick_ms(h));
+}
+
+/* --- connections that come ---------------------------------------------------------------------------------------- */
+
+static void on_retry(fc_timer *timer, void *ctx)
+{
+    fc_loop_rewatch(ctx, &FC_CONTAINER_OF(timer, listener, retry)->io, EPOLLIN);
+}
+
+static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
+{
+    (void)events;
+    listener *l = FC_CONTAINER_OF(io, listener, io);
+    host *h = l->h;
+    for (int i = 0; i < ACCEPT_BATCH; i++) {
+        fc_addr peer;
+        int fd = fc_accept(loop, io->fd, FC_FD_PEER, NULL, &peer);
+        if (fd == -ECONNABORTED)
+            continue;
+        if (fd < 0) {
+            if (fd != -EAGAIN) {
+                fc_loop_rewatch(loop, io, 0);
+                fc_loop_timer(loop, &l->retry, now_of(h) + ACCEPT_BACKOFF_MS);
+            }
+            return;
+        }
+        if (h->strangers >= STRANGERS_MAX || h->strangers >= fc_fd_share()) {
+            link_make_room(h);
+            loop->stats.rejected++;
+        }
+        if (link_accept(h, fd) < 0) {
+            h->stats.refused++;
+            close(fd);
+        }
+    }
+}
+
+int fc_raft_host_listen(host *h, int fd)
+{
+    listener *l = calloc(1, sizeof *l);
+    if (!l)
+        return -ENOMEM;
+    *l = (listener){.next = h->listeners, .io = {.fn = on_accept, .fd = fd}, .h = h, .retry.fn = on_retry};
+    int error = fc_loop_watch(h->loop, &l->io, EPOLLIN);
+    if (error < 0) {
+        free(l);
+        return error;
+    }
+    h->listeners = l;
+    return 0;
+}
+
+static void free_listener(fc_loop *loop, fc_task *task)
+{
+    (void)loop;
+    free(FC_CONTAINER_OF(task, listener, gone));
+}
+
+static void close_listeners(host *h)
+{
+    while (h->listeners) {
+        listener *l = h->listeners;
+        h->listeners = l->next;
+        fc_loop_timer_cancel(h->loop, &l->retry);
+        fc_loop_unwatch(h->loop, &l->io);
+        l->gone.fn = free_listener;
+        fc_loop_later(h->loop, &l->gone);
+    }
+}
+
+/* Another one each time the machine starts. 0: nobody knows, so that nothing counts before it is flushed. */
+static uint64_t boot_of_machine(void)
+{
+    char text[36];
+    int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
+    ssize_t n = fd < 0 ? 0 : read(fd, text, sizeof text);
+    if (fd >= 0)
+        close(fd);
+    return n == sizeof text ? fc_hash(&(fc_hash_key){0}, text, sizeof text) | 2 : 0;
+}
+
+/* --- life --------------------------------------------------------------------------------------------------------- */
+
+static void set_defaults(fc_raft_host_options *o)
+{
+    o->heartbeat_ms = o->heartbeat_ms ? o->heartbeat_ms : 100;
+    o->election_ms = o->election_ms ? o->election_ms : 1000;
+    o->stall_ms = o->stall_ms ? o->stall_ms : 250;
+    o->boot = o->boot ? o->boot : boot_of_machine();
+    o->peers_max = o->peers_max ? o->peers_max : 128;
+    o->queue_bytes = o->queue_bytes ? o->queue_bytes : 32u << 20;
+    o->kept_bytes = o->kept_bytes ? o->kept_bytes : 1u << 20;
+    o->copy_bytes_max = o->copy_bytes_max ? o->copy_bytes_max : 128u << 20;
+    if (!o->log.segment_bytes)
+        o->log = FC_WAL_OPTIONS;
+}
+
+int fc_raft_host_open(fc_disk *disk, const fc_raft_host_options *options, host **out)
+{
+    if (!options->id || !options->secret[0])
+        return -EINVAL;
+    host *h = calloc(1, sizeof *h);
+    if (!h)
+        return -ENOMEM;
+    h->o = *options;
+    set_defaults(&h->o);
+    h->disk = disk;
+    h->busy_end = &h->busy;
+    fc_grow_init(&h->text, FRAME_MAX - ENTRY_ROOM);
+    h->journal.entry_max = h->o.log.record_bytes_max - ENTRY_ROOM;
+    int error = fc_wal_open(disk, &h->o.log, &h->journal.wal);
+    if (error == 0)
+        error = journal_recover(h);
+    if (error == 0 && getrandom(&h->chance, sizeof h->chance, 0) != sizeof h->chance)
+        error = -EIO;
+    if (error < 0) {
+        fc_raft_host_free(h);
+        return error;
+    }
+    *out = h;
+    return 0;
+}
+
+int fc_raft_host_start(host *h, fc_loop *loop)
+{
+    h->loop = loop;
+    h->turn.fn = on_turn;
+    h->tick.fn = on_tick;
+    int error = journal_start(h);
+    if (error < 0) {
+        h->loop = NULL;
+        return error;
+    }
+    fc_loop_timer(loop, &h->tick, now_of(h) + tick_ms(h));
+    return 0;
+}
+
+void fc_raft_host_set_cluster_id(host *h, const char id[FC_RAFT_CLUSTER_ID])
+{
+    if (!memcmp(h->cluster_id, id, sizeof h->cluster_id))
+        return;
+    memcpy(h->cluster_id, id, sizeof h->cluster_id);
+    while (h->links)
+        link_close(h->links);
+}
+
+void fc_raft_host_retire(host *h)
+{
+    for (uint32_t i = 0; i < h->groups.len; i++) {
+        group *g = h->groups.all[i];
+        uint64_t heir = group_heir(g, 0);
+        if (!g->silent && heir && fc_raft_transfer(g->r, heir) == 0)
+            group_busy(g);
+    }
+}
+
+uint32_t fc_raft_host_leads(const host *h)
+{
+    uint32_t leads = 0;
+    for (uint32_t i = 0; i < h->groups.len; i++) {
+        const group *g = h->groups.all[i];
+        leads += !g->silent && fc_raft_status_of(g->r).role == FC_RAFT_LEADS;
+    }
+    return leads;
+}
+
+int fc_raft_host_stop(host *h)
+{
+    if (!h->loop || h->stopped)
+        return h->stats.error;
+    for (uint32_t i = 0; i < h->groups.len; i++) {
+        group *g = h->groups.all[i];
+        fc_raft_settle(g->r);
+        group_busy(g);
+    }
+    end_turn(h);
+    h->stopped = true;
+    close_listeners(h);
+    fc_loop_timer_cancel(h->loop, &h->tick);
+    while (h->links)
+        link_close(h->links);
+    for (uint32_t i = 0; i < h->peers.len; i++)
+        fc_loop_timer_cancel(h->loop, &((peer *)h->peers.all[i])->retry);
+    journal_stop(h);
+    for (uint32_t i = 0; i < h->groups.len; i++)
+        group_finish(h->groups.all[i]);
+    return h->stats.error;
+}
+
+void fc_raft_host_free(host *h)
+{
+    while (h->groups.len)
+        group_close(h->groups.all[0]);
+    while (h->busy) {
+        group *g = h->busy;
+        h->busy = g->next_busy;
+        group_free(g);
+    }
+    for (uint32_t i = 0; i < h->peers.len; i++)
+        peer_free(h->peers.all[i]);
+    for (uint32_t i = 0; i < h->images.len; i++)
+        image_free(h->images.all[i]);
+    free(h->groups.all);
+    free(h->peers.all);
+    free(h->images.all);
+    free(h->text.p);
+    if (h->journal.wal)
+        fc_wal_close(h->journal.wal);
+    free(h);
+}
+
+/* --- looking ------------------------------------------------------------------------------------------------------ */
+
+fc_raft_host_stats fc_raft_host_stats_of(const host *h)
+{
+    fc_raft_host_stats s = h->stats;
+    fc_wal_report log;
+    fc_wal_get_report(h->journal.wal, &log);
+    s.groups = h->groups.len;
+    s.leads = fc_raft_host_leads(h);
+    s.peers = h->peers.len;
+    s.log_bytes = log.end - log.first;
+    s.syncs = log.syncs;
+    s.sync_ns = log.sync_ns_total;
+    s.full = h->full;
+    return s;
+}
+
+void fc_raft_host_log_report(const host *h, fc_wal_report *out) { fc_wal_get_report(h->journal.wal, out); }
+
+uint64_t fc_raft_host_next_group(const host *h, uint64_t after)
+{
+    const group *open = directory_after(&h->groups, after);
+    const image *known = directory_after(&h->images, after);
+    uint64_t number = open ? open->number : 0;
+    return known && (!number || known->number < number) ? known->number : number;
+}

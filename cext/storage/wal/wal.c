@@ -1,0 +1,457 @@
+/* Appending, and the threads that write and tidy. */
+#include "fc/storage/wal.h"
+
+#include <errno.h>
+#include <sched.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/resource.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include "fc/base/clock.h"
+#include "fc/base/hash.h"
+#include "fc/base/unsafe.h"
+#include "wal_internal.h"
+
+#define LOG_SLICE_NS 100000u /* the shortest there is */
+#define LINGER_BYTES 65536u  /* worth a sync, whoever may still come */
+#define INLINE_WRITE_BYTES (1u << 20) /* The most that fc_wal_write writes itself, with the lock held. */
+#define FULL_DISK_RETRY_NS FC_NS_PER_S
+
+/* --- the gathering buffer ------------------------------------------------------------------------------------------- */
+
+static int buffer_reserve(wal_buffer *b, size_t n)
+{
+    if (b->n + n > b->room) {
+        size_t room = b->room ? b->room : 65536;
+        while (room < b->n + n)
+            room *= 2;
+        char *data = realloc(b->data, room);
+        if (data == NULL)
+            return -ENOMEM;
+        b->data = data;
+        b->room = room;
+    }
+    if (b->pieces_len + 2 > b->pieces_room) { /* an end mark, and a record in the next segment */
+        size_t room = b->pieces_room ? 2 * b->pieces_room : 8;
+        wal_piece *pieces = realloc(b->pieces, room * sizeof *pieces);
+        if (pieces == NULL)
+            return -ENOMEM;
+        b->pieces = pieces;
+        b->pieces_room = room;
+    }
+    return 0;
+}
+
+/* Where the next record's bytes go, which are reserved: `bytes` of them, zeroed behind the payload. */
+static char *place(fc_wal *w, uint64_t bytes)
+{
+    wal_buffer *b = w->gathering;
+    if (b->n == 0)
+        b->lazy = true;
+    if (b->pieces_len == 0 || b->pieces[b->pieces_len - 1].e.base != w->e.base)
+        b->pieces[b->pieces_len++] = (wal_piece){w->next, w->e, b->n, 0};
+    char *p = b->data + b->n;
+    memset(p + bytes - WAL_ALIGN, 0, WAL_ALIGN);
+    b->pieces[b->pieces_len - 1].n += bytes;
+    b->n += bytes;
+    return p;
+}
+
+static void place_record(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t length)
+{
+    uint64_t bytes = wal_record_bytes(length);
+    char *record = place(w, bytes), *p = record + WAL_RECORD;
+    for (size_t i = 0; i < n; i++) {
+        if (pieces[i].n)
+            memcpy(p, pieces[i].p, pieces[i].n);
+        p += pieces[i].n;
+    }
+    wal_seal(record, w->e.salt, w->next, (wal_head){length, (uint32_t)(w->next - w->batch), type});
+    w->next += bytes;
+    w->gathering->end = w->next;
+}
+
+/* In this order: the thread has short slices, so on the same core it runs at once, and would find the lock taken. */
+static void unlock_and_wake(fc_wal *w, bool has_work)
+{
+    bool wakes = has_work && !w->writing && w->gathering->n >= w->awaited;
+    pthread_mutex_unlock(&w->lock);
+    if (wakes)
+        pthread_cond_signal(&w->work);
+}
+
+int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uint32_t how, fc_wal_pos *pos)
+{
+    bool urgent = how & FC_WAL_URGENT;
+    uint64_t length = 0;
+    for (size_t i = 0; i < n; i++)
+        length += pieces[i].n;
+    if (type == 0 || type == WAL_END)
+        return -EINVAL;
+    if (length > (how & FC_WAL_OVERSIZE ? WAL_SEGMENT_MAX / 2 : w->options.record_bytes_max))
+        return FC_WAL_ELARGE;
+    uint64_t bytes = wal_record_bytes(length);
+
+    pthread_mutex_lock(&w->lock);
+    wal_buffer *b = w->gathering;
+    bool roll = w->next - w->e.base + bytes + WAL_RECORD > w->e.size; /* room for an end mark is always left */
+    int error = w->error ? w->error : w->closing ? FC_WAL_ECLOSED : w->tight && !urgent ? -ENOSPC : 0;
+    if (error == 0 && b->n > 0 && b->n + bytes > w->options.buffer_bytes_max)
+        error = FC_WAL_EFULL;
+    if (error == 0)
+        error = buffer_reserve(b, bytes + 2 * WAL_RECORD); /* with an end mark and the terminator */
+    if (error == 0 && roll)
+        error = wal_segment_claim(w, urgent);
+    if (error == 0) {
+        if (roll) {
+            place_record(w, WAL_END, NULL, 0, 0);
+            uint64_t needed = WAL_HEADER + bytes + WAL_RECORD, usual = w->options.segment_bytes;
+            w->e = (wal_extent){w->e.base + w->e.size, needed > usual ? needed : usual, (uint32_t)fc_hash_next(&w->salts)};
+            w->next = w->e.base + WAL_HEADER;
+        }
+        place_record(w, type, pieces, n, (uint32_t)length);
+        b->appends++;
+        b->lazy = b->lazy && how & (FC_WAL_LAZY | FC_WAL_CALLER_WRITES);
+        w->report.appends++;
+        w->report.bytes += length;
+        *pos = w->next;
+    } else if (error == -ENOSPC) {
+        pthread_cond_signal(&w->chores); /* there may be room again */
+    }
+    unlock_and_wake(w, error == 0 && !w->holds && !(how & FC_WAL_CALLER_WRITES));
+    return error;
+}
+
+/* --- holding back ------------------------------------------------------------------------------------------------------ */
+
+/* What is held has time, unless somebody waits for it; so has what is lazy, once it is written. */
+static bool has_work(const fc_wal *w)
+{
+    bool waits = w->wanted > w->durable || w->closing;
+    return (w->gathering->n > 0 && (w->holds == 0 || waits || w->write_wanted > w->written)) ||
+           (w->unsynced && (waits || fc_monotonic_ns() >= w->sync_at_ns));
+}
+
+void fc_wal_hold(fc_wal *w)
+{
+    pthread_mutex_lock(&w->lock);
+    w->holds++;
+    pthread_mutex_unlock(&w->lock);
+}
+
+void fc_wal_release(fc_wal *w)
+{
+    pthread_mutex_lock(&w->lock);
+    if (w->holds > 0)
+        w->holds--;
+    unlock_and_wake(w, has_work(w));
+}
+
+void wal_want(fc_wal *w, fc_wal_pos pos)
+{
+    if (pos > w->wanted)
+        w->wanted = pos;
+    /* The log thread may not have been woken for what has gathered: see FC_WAL_CALLER_WRITES. */
+    if (w->holds || w->unsynced || (w->gathering->n > 0 && w->gathering->lazy))
+        pthread_cond_signal(&w->work);
+}
+
+/* --- the threads ------------------------------------------------------------------------------------------------------ */
+
+void wal_progress(fc_wal *w)
+{
+    pthread_cond_broadcast(&w->progress);
+    for (fc_wal_watch *watch = w->watches; watch != NULL; watch = watch->next) {
+        const uint64_t one = 1;
+        bool wants = watch->wanted != FC_WAL_NOTHING || watch->written_wanted != FC_WAL_NOTHING;
+        bool has = watch->wanted <= w->durable || watch->written_wanted <= w->written || w->error || w->stopped;
+        if (!wants || !has)
+            continue;
+        watch->wanted = watch->written_wanted = FC_WAL_NOTHING;
+        ssize_t put = write(watch->event_fd, &one, sizeof one); /* a full counter is as good as a new one */
+        (void)put;
+    }
+}
+
+void wal_fail(fc_wal *w, int error)
+{
+    if (w->error == 0)
+        w->error = w->report.error = error;
+    wal_progress(w);
+}
+
+static void tell(fc_wal *w, fc_wal_pos durable, int error)
+{
+    if (w->options.on_durable != NULL)
+        w->options.on_durable(w->options.ctx, durable, error);
+}
+
+/* The last piece is followed by zeros, in the space that every segment keeps for an end mark. */
+static int write_piece(fc_file *file, const wal_buffer *b, size_t i)
+{
+    const wal_piece *piece = &b->pieces[i];
+    size_t terminator = i + 1 == b->pieces_len ? WAL_RECORD : 0;
+    memset(b->data + b->n, 0, WAL_RECORD);
+    return fc_file_write(file, b->data + piece->at, piece->n + terminator, piece->begin - piece->e.base);
+}
+
+static int write_buffer(fc_wal *w, const wal_buffer *b)
+{
+    for (size_t i = 0; i < b->pieces_len; i++) {
+        fc_file *file;
+        int error = wal_segment_get(w, b->pieces[i].e, &file);
+        if (error == 0)
+            error = write_piece(file, b, i);
+        if (error < 0)
+            return error;
+    }
+    return 0;
+}
+
+static int sync_segment(fc_wal *w, wal_extent e)
+{
+    fc_file *file;
+    int error = wal_segment_get(w, e, &file);
+    uint64_t began = fc_monotonic_ns();
+    if (error == 0 && !FC_UNSAFE(FC_UNSAFE_LOG_NOT_SYNCED))
+        error = fc_file_sync(file);
+    if (error < 0)
+        return error;
+    uint64_t took = fc_monotonic_ns() - began;
+    pthread_mutex_lock(&w->lock);
+    w->report.syncs++;
+    w->report.sync_ns_total += took;
+    fc_hist_record(FC_WAL_SYNC_US, w->report.sync_us, (took + 999) / 1000);
+    if (took > w->report.sync_ns_max)
+        w->report.sync_ns_max = took;
+    pthread_mutex_unlock(&w->lock);
+    return 0;
+}
+
+/* unsynced: where earlier writes are that wait for it, or NULL. */
+static int sync_batch(fc_wal *w, const wal_buffer *b, const wal_extent *unsynced)
+{
+    int error = 0;
+    if (unsynced && (b->pieces_len == 0 || b->pieces[0].e.base != unsynced->base))
+        error = sync_segment(w, *unsynced);
+    for (size_t i = 0; i < b->pieces_len && error == 0; i++)
+        error = sync_segment(w, b->pieces[i].e);
+    if (error == 0 && b->pieces_len > 1) /* Nothing in a new segment is acknowledged until its loss would be noticed. */
+        error = wal_record_state(w, 0, b->end);
+    return error;
+}
+
+static void mark_unsynced(fc_wal *w, wal_extent e)
+{
+    if (w->unsynced)
+        return;
+    w->unsynced = true;
+    w->unsynced_e = e;
+    w->sync_at_ns = fc_monotonic_ns() + w->options.lazy_ms * FC_NS_PER_MS;
+}
+
+bool wal_write_inline(fc_wal *w)
+{
+    wal_buffer *b = w->gathering;
+    const wal_segment *last = &w->segments[w->segments_len - 1];
+    if ((w->writing && !w->syncing) || b->pieces_len != 1 || b->n > INLINE_WRITE_BYTES || last->file == NULL ||
+        last->e.base != b->pieces[0].e.base)
+        return false;
+    int error = write_piece(last->file, b, 0);
+    if (error < 0) {
+        wal_fail(w, error);
+        return true;
+    }
+    bool urgent_sync = !b->lazy || !w->options.threaded; /* fc_wal_step must not depend on the clock. */
+    if (!w->unsynced || urgent_sync)
+        pthread_cond_signal(&w->work);
+    mark_unsynced(w, last->e);
+    if (urgent_sync)
+        w->sync_at_ns = 0;
+    __atomic_store_n(&w->written, b->end, __ATOMIC_RELEASE);
+    b->n = b->pieces_len = b->appends = 0;
+    wal_progress(w);
+    return true;
+}
+
+/* The buffer is written. Let fc_wal_write continue while it is synced. */
+static void begin_overlap(fc_wal *w, fc_wal_pos written)
+{
+    pthread_mutex_lock(&w->lock);
+    w->syncing = true;
+    __atomic_store_n(&w->written, written, __ATOMIC_RELEASE);
+    wal_progress(w);
+    pthread_mutex_unlock(&w->lock);
+}
+
+/* Lazy writes stay unsynced while they are in one segment. */
+static bool may_be_lazy(const fc_wal *w, const wal_buffer *b)
+{
+    return b->n > 0 && b->lazy && b->pieces_len == 1 && w->wanted <= w->durable && !w->closing &&
+           (!w->unsynced || (b->pieces[0].e.base == w->unsynced_e.base && fc_monotonic_ns() < w->sync_at_ns));
+}
+
+int wal_commit(fc_wal *w)
+{
+    wal_buffer *b = w->gathering;
+    bool lazy = may_be_lazy(w, b), unsynced = w->unsynced, overlaps = w->overlaps;
+    wal_extent unsynced_e = w->unsynced_e;
+    fc_wal_pos written = b->n > 0 ? b->end : w->written, durable = lazy ? w->durable : written;
+    w->gathering = &w->buffers[b == &w->buffers[0]];
+    w->writing = true;
+    w->unsynced = unsynced && lazy;
+    if (!lazy && !overlaps)
+        w->batch = w->next;
+    pthread_mutex_unlock(&w->lock);
+    int error = write_buffer(w, b);
+    if (error == 0 && !lazy && overlaps)
+        begin_overlap(w, written);
+    if (error == 0 && !lazy)
+        error = sync_batch(w, b, unsynced ? &unsynced_e : NULL);
+    pthread_mutex_lock(&w->lock);
+    w->writing = w->syncing = false;
+    if (lazy)
+        mark_unsynced(w, b->pieces[0].e);
+    b->n = b->pieces_len = b->appends = 0;
+    if (b->room > w->options.buffer_bytes_max / 4) { /* a burst's memory is not kept */
+        free(b->data);
+        b->data = NULL;
+        b->room = 0;
+    }
+    if (error == 0) {
+        w->report.batches += !lazy;
+        if (!lazy && overlaps)
+            w->batch = durable;
+        if (written > w->written)
+            __atomic_store_n(&w->written, written, __ATOMIC_RELEASE);
+        __atomic_store_n(&w->durable, durable, __ATOMIC_RELEASE);
+        wal_segments_passed(w);
+        wal_progress(w);
+    } else {
+        wal_fail(w, error);
+        durable = w->durable;
+    }
+    if (wal_has_chore(w))
+        pthread_cond_signal(&w->chores);
+    pthread_mutex_unlock(&w->lock);
+    if (!lazy || error)
+        tell(w, durable, error);
+    pthread_mutex_lock(&w->lock);
+    return error;
+}
+
+/* Woken by the disk, the thread has little to do and many wait for it: with a short slice it need not wait for others' to
+ * end (EEVDF, Linux 6.12; 4 ms at 250 ticks a second). A hint: older kernels ignore it, and anybody may give it. */
+static void ask_for_short_slices(void)
+{
+    struct {
+        uint32_t size, policy;
+        uint64_t flags;
+        int32_t nice;
+        uint32_t priority;
+        uint64_t runtime, deadline, period;
+    } hint = {.size = sizeof hint, .policy = SCHED_OTHER, .runtime = LOG_SLICE_NS}; /* not in every libc's headers */
+    hint.nice = getpriority(PRIO_PROCESS, (id_t)gettid());
+    if (sched_getscheduler(0) == SCHED_OTHER)
+        syscall(SYS_sched_setattr, 0, &hint, 0);
+}
+
+/* False: that time has come. */
+static bool wait_until(fc_wal *w, pthread_cond_t *condition, uint64_t ns)
+{
+    struct timespec until = {(time_t)(ns / FC_NS_PER_S), (long)(ns % FC_NS_PER_S)};
+    return pthread_cond_timedwait(condition, &w->lock, &until) == 0;
+}
+
+static void wait_for_work(fc_wal *w)
+{
+    if (w->unsynced)
+        wait_until(w, &w->work, w->sync_at_ns);
+    else
+        pthread_cond_wait(&w->work, &w->lock);
+}
+
+/* Those whom a sync has just answered come back a moment after the next has begun, and so wait for two. They are known
+ * by their bytes, roughly: a record may be one of many writers. */
+static void linger(fc_wal *w, size_t answered, uint64_t sync_ns)
+{
+    uint64_t most = w->options.linger_ms * FC_NS_PER_MS;
+    uint64_t until_ns = fc_monotonic_ns() + (sync_ns < most ? sync_ns : most);
+    size_t all = w->gathering->n + answered - answered / 8;
+    w->awaited = all < LINGER_BYTES ? all : LINGER_BYTES;
+    while (w->gathering->n < w->awaited && !w->closing && wait_until(w, &w->work, until_ns))
+        ;
+    w->awaited = 0;
+}
+
+static void commit_and_linger(fc_wal *w)
+{
+    uint64_t began = fc_monotonic_ns(), records = w->gathering->appends;
+    size_t bytes = w->gathering->n;
+    if (wal_commit(w) == 0 && w->options.linger_ms && !w->unsynced && records + w->gathering->appends > 1)
+        linger(w, bytes, fc_monotonic_ns() - began);
+}
+
+void *wal_log_thread(void *ctx)
+{
+    fc_wal *w = ctx;
+    ask_for_short_slices();
+    pthread_mutex_lock(&w->lock);
+    while (w->error == 0) {
+        if (has_work(w))
+            commit_and_linger(w);
+        else if (w->closing)
+            break;
+        else
+            wait_for_work(w);
+    }
+    pthread_mutex_unlock(&w->lock);
+    return NULL;
+}
+
+/* Zero-filling and removing are slow and nobody waits for them. */
+void *wal_chore_thread(void *ctx)
+{
+    fc_wal *w = ctx;
+    pthread_mutex_lock(&w->lock);
+    while (!w->closing) {
+        bool more = w->error == 0 && wal_has_chore(w);
+        if (more) {
+            pthread_mutex_unlock(&w->lock);
+            more = wal_chore(w) > 0;
+            pthread_mutex_lock(&w->lock);
+        }
+        if (more || w->closing)
+            continue;
+        if (w->full || w->tight) /* Notice free space even if nothing is appended. */
+            wait_until(w, &w->chores, fc_monotonic_ns() + FULL_DISK_RETRY_NS);
+        else
+            pthread_cond_wait(&w->chores, &w->lock);
+    }
+    pthread_mutex_unlock(&w->lock);
+    return NULL;
+}
+
+int fc_wal_step(fc_wal *w)
+{
+    pthread_mutex_lock(&w->lock);
+    int did = w->error;
+    if (did == 0 && !w->writing && has_work(w))
+        did = (did = wal_commit(w)) < 0 ? did : 1;
+    bool chore = did == 0 && wal_has_chore(w);
+    pthread_mutex_unlock(&w->lock);
+    if (chore)
+        did = wal_chore(w) > 0;
+    return did;
+}
+
+void fc_wal_truncate_before(fc_wal *w, fc_wal_pos pos)
+{
+    pthread_mutex_lock(&w->lock);
+    if (pos > w->truncate_before)
+        w->truncate_before = pos;
+    pthread_cond_signal(&w->chores);
+    pthread_mutex_unlock(&w->lock);
+}

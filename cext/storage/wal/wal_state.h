@@ -1,0 +1,46 @@
+/* wal_state.h - the state file, which records what the log must contain. Private to cext/storage/wal.
+ *
+ * Segments alone cannot show that the oldest or newest of them was deleted, or that a damaged last record had been synced.
+ *
+ * The file holds two identical slots in separate sectors. They are overwritten in place, which needs no free space, and one
+ * after the other with a sync each, so that one is always valid. A stale slot is safe: it only requires less of the log's
+ * end, and segments are removed only after both slots allow it.
+ */
+#ifndef FC_STORAGE_WAL_WAL_STATE_H
+#define FC_STORAGE_WAL_WAL_STATE_H
+
+#include "wal_format.h"
+
+#define WAL_STATE "wal.state"
+#define WAL_ALL_SEGMENTS "*.wal"
+#define WAL_SPARE "spare.tmp"
+#define WAL_BALLAST "ballast.tmp"
+
+#define WAL_MISSING_LOG "the write-ahead log is missing"
+#define WAL_MISSING_SEGMENT "a segment of the write-ahead log is missing"
+#define WAL_SHORT_SEGMENT "a segment is shorter than its header says"
+#define WAL_DAMAGED_HEADER "the header of a segment is damaged"
+#define WAL_DAMAGED_RECORD "a record that had been synced to disk is damaged"
+#define WAL_DAMAGED_STATE "the state file of the write-ahead log is damaged"
+
+typedef struct wal_state {
+    uint64_t first;  /* Base of the oldest segment that must exist. */
+    uint64_t synced; /* The log was synced up to this position, so it cannot end before it. */
+    bool tight;      /* The ballast has been used. */
+} wal_state;
+
+typedef struct wal_state_file {
+    wal_state state;
+    bool present;       /* False for a new log, and for one that was written before state files existed. */
+    bool log_existed;   /* The directory has files that are only created after a log's first segment. */
+    unsigned read_slot; /* Known to be valid, so it is overwritten last. */
+    fc_file *file;
+} wal_state_file;
+
+/* Read the state file, if there is one. Returns 0, FC_WAL_ECORRUPT or a disk error. */
+int wal_state_read(fc_disk *disk, wal_state_file *out);
+/* Write and sync `state`. Creates or replaces the file unless f->present. Leaves it open until wal_state_close. */
+int wal_state_write(fc_disk *disk, wal_state_file *f, wal_state state);
+void wal_state_close(wal_state_file *f);
+
+#endif

@@ -1,0 +1,25 @@
+/* kv_names.h - names for tests of collections: of many lengths, and the same for the same number. */
+#ifndef FC_TEST_KV_KV_NAMES_H
+#define FC_TEST_KV_KV_NAMES_H
+
+#include <stdio.h>
+
+#include "fc/base/hash.h"
+
+static uint64_t chance = 1;
+
+static inline uint32_t draw(uint32_t n) { return (uint32_t)(fc_hash_next(&chance) % n); }
+
+/* The number in decimal, and one in eight has up to `tail` bytes behind it. */
+static inline fc_slice text_of(uint32_t number, uint32_t tail, char *space)
+{
+    int n = sprintf(space, "%u", number);
+    if (tail && number % 8 == 7)
+        for (uint32_t more = (uint32_t)fc_hash_mix(number) % tail; more > 0; more--)
+            space[n++] = 'x';
+    return (fc_slice){space, (size_t)n};
+}
+
+static inline bool same(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
+
+#endif

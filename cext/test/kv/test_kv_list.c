@@ -1,0 +1,131 @@
+/* A list against an array: pushes, insertions anywhere, removals, cuts; items from a byte to more than a pack. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/keyspace/internal.h"
+#include "kv/keyspace/list.h"
+#include "test/support/check.h"
+#include "kv_names.h"
+#include "kv_picture.h"
+
+#define ITEMS 20000u
+#define TAIL 6000u
+
+static uint32_t model[ITEMS], count;
+
+static void put(uint32_t at, uint32_t number)
+{
+    memmove(model + at + 1, model + at, (count++ - at) * sizeof *model);
+    model[at] = number;
+}
+
+static void compare(const list *l, uint32_t tail)
+{
+    char space[TAIL + 20];
+    CHECK(l->count == count);
+    if (count == 0)
+        return;
+    list_place up = list_seek(l, 0), down = list_seek(l, count);
+    for (uint32_t i = 0; i < count; i++) {
+        CHECK(same(list_get(l, up), text_of(model[i], tail, space)));
+        up = list_after(l, up);
+        down = list_before(l, down);
+        CHECK(same(list_get(l, down), text_of(model[count - 1 - i], tail, space)));
+    }
+}
+
+static list *reread(list *l)
+{
+    fc_grow out;
+    fc_grow_init(&out, 1u << 30);
+    CHECK(list_ops.write(l, &out) == 0);
+    list *again = list_ops.read(out.p, out.len, NULL);
+    CHECK(again && list_ops.bytes(again) == list_ops.bytes(l));
+    CHECK(list_ops.read(out.p, out.len - 1, NULL) == NULL);
+    free(out.p);
+    while (!list_ops.free(l, 2))
+        ;
+    return again;
+}
+
+static void step(list *l, uint32_t tail)
+{
+    char space[TAIL + 20];
+    uint32_t number = draw(1000);
+    fc_slice text = text_of(number, tail, space);
+    uint32_t at = count ? draw(count) : 0;
+    switch (count == 0 || count > ITEMS - 2 ? 0 : draw(9)) {
+    case 0:
+    case 1:
+        list_push(l, true, text);
+        put(count, number);
+        break;
+    case 2:
+        list_push(l, false, text);
+        put(0, number);
+        break;
+    case 3:
+    case 4: /* several at one place: what LINSERT before the same pivot does */
+        for (uint32_t i = draw(4); i > 0 && count < ITEMS - 2; i--) {
+            list_insert(l, list_seek(l, at), text);
+            put(at, number);
+        }
+        break;
+    case 5:
+        list_set(l, list_seek(l, at), text);
+        model[at] = number;
+        break;
+    case 6: {
+        list_place next = list_remove(l, list_seek(l, at));
+        memmove(model + at, model + at + 1, (--count - at) * sizeof *model);
+        CHECK(at == count || same(list_get(l, next), text_of(model[at], tail, space)));
+        break;
+    }
+    default: {
+        bool back = draw(2);
+        list_drop_end(l, back);
+        count--;
+        if (!back)
+            memmove(model, model + 1, count * sizeof *model);
+    }
+    }
+}
+
+static void against_model(uint32_t tail, uint32_t steps)
+{
+    list *l = list_new();
+    kv_picture picture = {0};
+    count = 0;
+    for (uint32_t i = 0; i < steps; i++) {
+        step(l, tail);
+        if (!picture.on && draw(20) == 0 && count > 0)
+            picture_begin(&picture, &list_ops, l);
+        picture_go_on(&picture, &list_ops, l, draw(1000));
+        if (draw(steps / 50) == 0 && count > 1) {
+            uint32_t from = draw(1 + count / 8), to = count - draw(1 + count / 8);
+            if (from < to) {
+                list_trim(l, from, to);
+                count = to - from;
+                memmove(model, model + from, count * sizeof *model);
+            }
+            compare(l, tail);
+            list *copy = list_ops.clone(l);
+            compare(copy, tail);
+            list_ops.free(copy, UINT32_MAX);
+            picture_go_on(&picture, &list_ops, l, SIZE_MAX);
+            l = reread(l);
+        }
+    }
+    compare(l, tail);
+    picture_go_on(&picture, &list_ops, l, SIZE_MAX);
+    while (!list_ops.free(l, 1))
+        ;
+}
+
+int main(void)
+{
+    against_model(0, 100000);
+    against_model(100, 50000);
+    against_model(TAIL, 20000);
+    return check_done("kv_list");
+}

@@ -1,0 +1,140 @@
+/* A sorted set against a sorted array: scores, ranks, edges of ranges, walks both ways, ranges removed. */
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/keyspace/internal.h"
+#include "kv/keyspace/zset.h"
+#include "test/support/check.h"
+#include "kv_names.h"
+#include "kv_picture.h"
+
+#define NAMES 3000u
+
+static const fc_hash_key key = {1, 2};
+
+typedef struct scored {
+    char name[16];
+    double score;
+} scored;
+static scored model[NAMES];
+static uint32_t count;
+
+static bool below(const scored *m, const edge *e)
+{
+    if (e->by == THE_END)
+        return true;
+    int name = e->by == BY_SCORE ? 0 : strncmp(m->name, e->name.p, e->name.n);
+    if (name == 0 && e->by != BY_SCORE)
+        name = strlen(m->name) > e->name.n;
+    int score = e->by == BY_NAME ? 0 : (m->score > e->score) - (m->score < e->score);
+    int order = score ? score : name;
+    return order < 0 || (order == 0 && e->after);
+}
+
+static uint32_t rank_in_model(const edge *e)
+{
+    uint32_t rank = 0;
+    while (rank < count && below(&model[rank], e))
+        rank++;
+    return rank;
+}
+
+static bool forget(fc_slice name)
+{
+    for (uint32_t i = 0; i < count; i++)
+        if (same((fc_slice){model[i].name, strlen(model[i].name)}, name)) {
+            memmove(model + i, model + i + 1, (--count - i) * sizeof *model);
+            return true;
+        }
+    return false;
+}
+
+static void compare(const zset *z)
+{
+    zset_item item;
+    CHECK(zset_count(z) == count);
+    uint32_t from = count ? draw(count) : 0, i = from;
+    for (zset_walk w = zset_from(z, from, false); zset_next(&w, &item); i++)
+        CHECK(item.score == model[i].score && same(item.name, (fc_slice){model[i].name, strlen(model[i].name)}));
+    CHECK(i == count);
+    i = from + 1;
+    for (zset_walk w = zset_from(z, from, true); zset_next(&w, &item); i--) {
+        const scored *m = &model[i - 1];
+        CHECK(item.score == m->score && same(item.name, (fc_slice){m->name, strlen(m->name)}));
+    }
+    CHECK(i == 0 || count == 0);
+}
+
+static zset *reread(zset *z)
+{
+    fc_grow out;
+    fc_grow_init(&out, 1u << 28);
+    CHECK(zset_ops.write(z, &out) == 0);
+    zset *again = zset_ops.read(out.p, out.len, &key);
+    CHECK(again && zset_ops.bytes(again) == zset_ops.bytes(z));
+    CHECK(zset_ops.read(out.p, out.len - 1, &key) == NULL);
+    for (uint32_t i = 0; i < count; i++)
+        CHECK(same(zset_member(again, i).name, zset_member(z, i).name));
+    free(out.p);
+    while (!zset_ops.free(z, 100))
+        ;
+    return again;
+}
+
+static void against_model(uint32_t names, uint32_t scores, uint32_t steps)
+{
+    char space[16];
+    zset *z = zset_new(&key);
+    kv_picture picture = {0};
+    count = 0;
+    for (uint32_t step = 0; step < steps; step++) {
+        bool shrinking = step / (2 * names) % 2;
+        fc_slice name = text_of(draw(names), 0, space);
+        double score = draw(scores) / 2.0 - 5;
+        if (draw(4) == 0 ? !shrinking : shrinking) {
+            CHECK(zset_remove(z, name) == forget(name));
+        } else {
+            forget(name);
+            zset_put(z, name, score);
+            uint32_t rank = rank_in_model(&(edge){.by = BY_BOTH, .score = score, .name = name});
+            memmove(model + rank + 1, model + rank, (count++ - rank) * sizeof *model);
+            model[rank].score = score;
+            sprintf(model[rank].name, "%.*s", (int)name.n, name.p);
+            double found;
+            CHECK(zset_find(z, name, &found) && found == score);
+        }
+        name = text_of(draw(names), 0, space);
+        edge e = {.by = draw(4), .after = draw(2), .score = draw(scores) / 2.0 - 5, .name = name};
+        if (e.by != BY_NAME || scores == 1)
+            CHECK(zset_below(z, &e) == rank_in_model(&e));
+        if (!picture.on && z->pack == NULL && count > 0)
+            picture_begin(&picture, &zset_ops, z);
+        picture_go_on(&picture, &zset_ops, z, draw(100));
+        if (draw(steps / 50) == 0 && count > 0) {
+            uint32_t from = draw(count), to = from + draw(1 + (count - from) / 4);
+            zset_remove_ranks(z, from, to);
+            memmove(model + from, model + to, (count - to) * sizeof *model);
+            count -= to - from;
+            compare(z);
+            zset *copy = zset_ops.clone(z);
+            compare(copy);
+            zset_ops.free(copy, UINT32_MAX);
+            picture_go_on(&picture, &zset_ops, z, SIZE_MAX);
+            z = count ? reread(z) : z;
+        }
+    }
+    compare(z);
+    picture_go_on(&picture, &zset_ops, z, SIZE_MAX);
+    while (!zset_ops.free(z, 7))
+        ;
+}
+
+int main(void)
+{
+    against_model(60, 20, 20000);
+    against_model(60, 1, 20000);
+    against_model(NAMES, 1, 20000);
+    against_model(NAMES, 100, 30000);
+    return check_done("kv_zset");
+}

@@ -1,0 +1,84 @@
+#include "fc/proto/jobtext.h"
+
+#include <string.h>
+
+#include "test/support/check.h"
+
+static const char *read_text(const char *text, fc_jobtext *job)
+{
+    return fc_jobtext_read(text, text + strlen(text), job);
+}
+
+static bool is(fc_slice slice, const char *text)
+{
+    return slice.n == strlen(text) && memcmp(slice.p, text, slice.n) == 0;
+}
+
+static void test_plain(void)
+{
+    fc_jobtext job;
+    const char *text = "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[1]} ,";
+    CHECK(read_text(text, &job) == text + strlen(text) - 2);
+    CHECK(is(job.jid, "a") && is(job.jobtype, "t") && is(job.queue, "default"));
+    CHECK(is(job.before, "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[1]") && job.behind.n == 0 && job.custom.n == 0);
+    CHECK(job.priority == 128 && job.retry == 25 && job.reserve_seconds == 1800);
+
+    text = "{ \"custom\" : { \"mine\":[1] , \"priority\":7 } , \"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1, \"queue\":\"q\","
+           "\"reserve_for\":5 }";
+    CHECK(read_text(text, &job) != NULL);
+    CHECK(is(job.custom, "\"mine\":[1] , \"priority\":7") && job.before.n == 0);
+    CHECK(is(job.behind, "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1, \"queue\":\"q\",\"reserve_for\":5"));
+    CHECK(job.priority == 7 && job.retry == -1 && job.reserve_seconds == 60 && is(job.queue, "q"));
+}
+
+/* Each is a job for Python to read, or to refuse. */
+static void test_others(void)
+{
+    static const char *const others[] = {
+        "", "[]", "{}", "{\"jid\":\"a\",\"jobtype\":\"t\"}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":{}}",
+        "{\"jid\":\"\",\"jobtype\":\"t\",\"args\":[]}",
+        "{\"jid\":5,\"jobtype\":\"t\",\"args\":[]}",
+        "{\"jid\":\"\\u0061\",\"jobtype\":\"t\",\"args\":[]}",
+        "{\"jid\":\"\xc3\xa9\",\"jobtype\":\"t\",\"args\":[]}",
+        "{\"jid\":\"a\",\"jid\":\"b\",\"jobtype\":\"t\",\"args\":[]}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"at\":\"2027-01-01\"}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"\\u0061t\":\"2027-01-01\"}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":1.5}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-2}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":1234567890}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"reserve_for\":-1}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"custom\":null}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"custom\":{\"unique_for\":5}}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"custom\":{\"priority\":256}}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"custom\":{\"priority\":1,\"priority\":2}}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"custom\":{\"prio\\u0072ity\":1}}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[]",
+    };
+    for (size_t i = 0; i < FC_ARRAY_LEN(others); i++) {
+        fc_jobtext job;
+        CHECK(read_text(others[i], &job) == NULL);
+    }
+}
+
+static void test_packed(void)
+{
+    fc_jobtext job;
+    char out[512];
+    CHECK(read_text("{\"jid\":\"a\",\"custom\":{\"x\":1},\"jobtype\":\"t\",\"args\":[],\"retry\":-1}", &job) != NULL);
+    size_t n = fc_jobtext_pack(&job, 0x1a2b3c4d5eull, out);
+    static const char wanted[] = "\x9b\xa1"
+                                 "a\xa1t\xa7"
+                                 "default\xcc\x80\xcf\x00\x00\x00\x1a\x2b\x3c\x4d\x5e\xff\xcd\x07\x08\xcf\x00\x00\x00\x1a\x2b\x3c\x4d\x5e"
+                                 "\xcf\x00\x00\x00\x1a\x2b\x3c\x4d\x5e\xc4\x2c\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1\xc4\x05\"x\":1";
+    CHECK(n == sizeof(wanted) - 1 && n <= fc_jobtext_packed_max(&job) && memcmp(out, wanted, n) == 0);
+}
+
+int main(void)
+{
+    test_plain();
+    test_others();
+    test_packed();
+    return check_done("jobtext");
+}
