@@ -2,8 +2,8 @@
  *
  * usage: bench_jobindex JOBS
  *
- * Jobs have 24-character ids, as Faktory's; 4 queues, 3 priorities, run_at spread over an hour: random ones (`scattered`)
- * and growing ones (`in_turn`, as a broker adds them). CPU time of the thread. */
+ * Jobs have 24-character ids, as Faktory's; 4 queues, 3 priorities, run_at spread over an hour: random ones
+ * (`scattered`) and growing ones (`in_turn`, as a broker adds them). CPU time of the thread. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -47,7 +47,7 @@ static void measure(const char *name, fc_keyspace *k, const char *command, uint3
 /* Words that name each other in one random circle, over as much memory as the keys take. */
 static void wait_for_memory(uint64_t n)
 {
-    uint32_t(*circle)[32] = calloc(n, sizeof *circle), at = 0;
+    uint32_t (*circle)[32] = calloc(n, sizeof *circle), at = 0;
     uint64_t chance = 1;
     for (uint64_t i = 0; i < n; i++)
         circle[i][0] = (uint32_t)i;

@@ -1,12 +1,12 @@
-/* What the shared cache costs in C: prints "name ns" of CPU time per operation, the best of five runs. 64-byte keys, 100-byte values.
- * usage: bench_sharedcache LOOPS */
+/* What the shared cache costs in C: prints "name ns" of CPU time per operation, the best of five runs. 64-byte keys,
+ * 100-byte values. usage: bench_sharedcache LOOPS */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 
-#include "fc/shm/cache.h"
 #include "fc/base/clock.h"
+#include "fc/shm/cache.h"
 
 enum { KEYS = 10000, RUNS = 5 };
 
@@ -65,7 +65,8 @@ int main(int argc, char **argv)
         void (*act)(uint64_t i, uint64_t now);
     } acts[] = {{"set", set}, {"hit", hit}, {"hot-hit", hot}, {"miss", miss}, {"set-evict", evict}};
     uint64_t loops = argc > 1 ? strtoull(argv[1], NULL, 10) : 1000000, seed = 1;
-    fc_cache_options o = {.capacity = 8 << 20, .item_max = 100000, .shards = 8, .block = 256, .tag_slots = 4096, .key = {1, 2}};
+    fc_cache_options o = {
+        .capacity = 8 << 20, .item_max = 100000, .shards = 8, .block = 256, .tag_slots = 4096, .key = {1, 2}};
     uint64_t size = fc_cache_size(&o);
     void *base = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (base == MAP_FAILED || fc_cache_open(&c, base, size, &o) != 0)

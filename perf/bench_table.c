@@ -22,7 +22,7 @@ static uint64_t cpu_ns(void)
 
 static const fc_hash_key HASH = {11, 22};
 static uint64_t keys;
-static uint32_t *order; /* a permutation: keys are asked and put in random order */
+static uint32_t *order;   /* a permutation: keys are asked and put in random order */
 static char values[4096]; /* a value is a piece of it, another for each key */
 
 static void must(bool what)
@@ -113,14 +113,14 @@ static uint64_t build(fc_disk *disk, const fc_memtable *m, const fc_table_option
     return cpu_ns() - begin;
 }
 
-#define BEST(what, expression)                         \
-    do {                                               \
-        uint64_t best = UINT64_MAX;                    \
-        for (int run = 0; run < RUNS; run++) {         \
-            uint64_t ns = (expression);                \
-            best = ns < best ? ns : best;              \
-        }                                              \
-        report(what, best);                            \
+#define BEST(what, expression)                 \
+    do {                                       \
+        uint64_t best = UINT64_MAX;            \
+        for (int run = 0; run < RUNS; run++) { \
+            uint64_t ns = (expression);        \
+            best = ns < best ? ns : best;      \
+        }                                      \
+        report(what, best);                    \
     } while (0)
 
 static void bench_table(fc_disk *disk, const fc_memtable *m, const fc_table_options *o, const char *name)

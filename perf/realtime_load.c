@@ -31,8 +31,8 @@
 #include "fc/base/hist.h"
 
 #define CHANNELS_MAX 10000
-#define AT_ONCE 512       /* that connect, but in a storm */
-#define AN_ADDRESS 20000  /* clients: the kernel has some 28,000 ports for each */
+#define AT_ONCE 512      /* that connect, but in a storm */
+#define AN_ADDRESS 20000 /* clients: the kernel has some 28,000 ports for each */
 #define IN_BYTES (1 << 20)
 #define MESSAGE_BYTES 128
 #define API_KEY "bench"
@@ -132,7 +132,8 @@ static void post(const char *body, size_t n)
     char head[200];
     int len = snprintf(head, sizeof head,
                        "POST /api/batch HTTP/1.1\r\nHost: 127.0.0.1\r\nX-API-Key: " API_KEY
-                       "\r\nContent-Type: application/json\r\nContent-Length: %zu\r\n\r\n", n);
+                       "\r\nContent-Type: application/json\r\nContent-Length: %zu\r\n\r\n",
+                       n);
     say(l.publisher.fd, head, (size_t)len);
     say(l.publisher.fd, body, n);
 }
@@ -169,8 +170,7 @@ static void begin(client *c, unsigned number)
 {
     struct sockaddr_in to = {
         .sin_family = AF_INET, .sin_port = htons(l.port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    struct sockaddr_in from = {.sin_family = AF_INET,
-                               .sin_addr.s_addr = htonl(l.own_address + number / AN_ADDRESS)};
+    struct sockaddr_in from = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(l.own_address + number / AN_ADDRESS)};
     int one = 1;
     c->fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
     if (c->fd < 0)
@@ -481,14 +481,29 @@ static void options(int argc, char **argv)
     for (int option; (option = getopt(argc - 3, argv + 3, "c:k:b:r:s:m:x:")) != -1;) {
         double value = atof(optarg);
         switch (option) {
-        case 'c': l.clients = (unsigned)value; break;
-        case 'k': l.channels = (unsigned)value; break;
-        case 'b': l.burst = (unsigned)value; break;
-        case 'r': l.rate = value; break;
-        case 's': l.seconds = value; break;
-        case 'm': l.missed = (unsigned)value; break;
-        case 'x': l.stalled = (unsigned)value; break;
-        default: die("no such option");
+        case 'c':
+            l.clients = (unsigned)value;
+            break;
+        case 'k':
+            l.channels = (unsigned)value;
+            break;
+        case 'b':
+            l.burst = (unsigned)value;
+            break;
+        case 'r':
+            l.rate = value;
+            break;
+        case 's':
+            l.seconds = value;
+            break;
+        case 'm':
+            l.missed = (unsigned)value;
+            break;
+        case 'x':
+            l.stalled = (unsigned)value;
+            break;
+        default:
+            die("no such option");
         }
     }
     if (!l.channels || l.channels > CHANNELS_MAX || l.channels > l.clients || l.stalled >= l.clients)

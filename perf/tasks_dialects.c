@@ -1,4 +1,5 @@
-/* tasks_dialects.c - Faktory's protocol with our additions (src/apps/fastcore_services/tasks/PROTOCOL.md), and beanstalkd's. */
+/* tasks_dialects.c - Faktory's protocol with our additions (src/apps/fastcore_services/tasks/PROTOCOL.md), and
+ * beanstalkd's. */
 #include "tasks_dialects.h"
 
 #include <inttypes.h>
@@ -99,8 +100,9 @@ static size_t faktory_push(char *out, uint64_t id, unsigned n, uint64_t due_us, 
 
 static size_t faktory_take(char *out, unsigned n)
 {
-    return (size_t)(n == 1 ? sprintf(out, "FETCH default\r\n")
-                           : sprintf(out, "FETCHB {\"n\":%u,\"queues\":[\"default\"],\"wait\":" WAIT_SECONDS "}\r\n", n));
+    return (size_t)(n == 1
+                        ? sprintf(out, "FETCH default\r\n")
+                        : sprintf(out, "FETCHB {\"n\":%u,\"queues\":[\"default\"],\"wait\":" WAIT_SECONDS "}\r\n", n));
 }
 
 /* Each job has one jid and one token, in whatever order: the k-th of one belongs to the k-th of the other. */

@@ -25,7 +25,7 @@ typedef struct dialect {
     size_t (*push)(char *out, uint64_t id, unsigned n, uint64_t due_us, unsigned delay_ms);
     size_t (*take)(char *out, unsigned n);
     size_t (*finish)(char *out, fc_slice jobs, unsigned *n); /* in: as take was asked for; out: as many as there are */
-    reply (*read)(fc_slice in); /* behind whose last byte is a NUL */
+    reply (*read)(fc_slice in);                              /* behind whose last byte is a NUL */
 } dialect;
 
 extern const dialect FAKTORY, BEANSTALKD;

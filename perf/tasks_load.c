@@ -5,10 +5,12 @@
  *
  *   push     all connections send jobs, due after -d, until -s seconds are over or there are -j
  *   take     all connections take jobs and report them as done, until -s seconds are over, -j are done or none is left
- *   deliver  for -s seconds one connection sends -r jobs a second, due after -d; -c others wait for them and get them all
+ *   deliver  for -s seconds one connection sends -r jobs a second, due after -d; -c others wait for them and get them
+ * all
  *
  * Each connection has one request in flight. Latency, in microseconds: push: of a request; take: from asking for jobs
- * until they are reported; deliver: from a job's being due (without -d: from before it is sent) until a worker has it. */
+ * until they are reported; deliver: from a job's being due (without -d: from before it is sent) until a worker has it.
+ */
 #include <errno.h>
 #include <inttypes.h>
 #include <netinet/in.h>
@@ -254,7 +256,10 @@ static double processor_seconds(void)
 
 static void print(const load *l, double seconds)
 {
-    static const struct { const char *name; double q; } QUANTILES[] = {
+    static const struct {
+        const char *name;
+        double q;
+    } QUANTILES[] = {
         {"p50", 0.5}, {"p90", 0.9}, {"p99", 0.99}, {"p99.9", 0.999}, {"max", 1},
     };
     printf("{\"jobs\":%" PRIu64 ",\"requests\":%" PRIu64 ",\"seconds\":%.6f,\"failed\":%" PRIu64, l->done, l->requests,
@@ -272,13 +277,26 @@ static bool parse(load *l, int argc, char **argv)
 {
     for (int option; (option = getopt(argc, argv, "c:n:s:j:r:d:")) != -1;)
         switch (option) {
-        case 'c': l->connections = (unsigned)atoi(optarg); break;
-        case 'n': l->per_request = (unsigned)atoi(optarg); break;
-        case 's': l->seconds = atof(optarg); break;
-        case 'j': l->jobs_max = strtoull(optarg, NULL, 10); break;
-        case 'r': l->rate = strtoull(optarg, NULL, 10); break;
-        case 'd': l->delay_ms = (unsigned)atoi(optarg); break;
-        default: return false;
+        case 'c':
+            l->connections = (unsigned)atoi(optarg);
+            break;
+        case 'n':
+            l->per_request = (unsigned)atoi(optarg);
+            break;
+        case 's':
+            l->seconds = atof(optarg);
+            break;
+        case 'j':
+            l->jobs_max = strtoull(optarg, NULL, 10);
+            break;
+        case 'r':
+            l->rate = strtoull(optarg, NULL, 10);
+            break;
+        case 'd':
+            l->delay_ms = (unsigned)atoi(optarg);
+            break;
+        default:
+            return false;
         }
     if (argc - optind != 3)
         return false;

@@ -79,7 +79,8 @@ bool fc_addr_parse(const char *p, size_t n, fc_addr *out)
     const char *end = p + n;
     if (bracketed) {
         const char *close = memchr(p, ']', n);
-        if (!close || (close + 1 < end && (close[1] != ':' || !parse_port(close + 2, (size_t)(end - close - 2), &out->port))))
+        if (!close ||
+            (close + 1 < end && (close[1] != ':' || !parse_port(close + 2, (size_t)(end - close - 2), &out->port))))
             return false;
         p++;
         n = (size_t)(close - p);

@@ -13,10 +13,7 @@ typedef struct fc_arena_chunk {
     _Alignas(ALIGN) char data[];
 } fc_arena_chunk;
 
-void fc_arena_init(fc_arena *a, size_t max)
-{
-    *a = (fc_arena){.max = max};
-}
+void fc_arena_init(fc_arena *a, size_t max) { *a = (fc_arena){.max = max}; }
 
 void *fc_arena_alloc(fc_arena *a, size_t n)
 {

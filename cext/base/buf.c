@@ -3,7 +3,8 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 
-/* Under the address sanitizer a block that was given back is as unreadable as freed memory, though the pool keeps it. */
+/* Under the address sanitizer a block that was given back is as unreadable as freed memory, though the pool keeps it.
+ */
 #ifdef __SANITIZE_ADDRESS__
 #include <sanitizer/asan_interface.h>
 #define POISON(buf) ASAN_POISON_MEMORY_REGION((buf)->data, (buf)->cap)
@@ -18,8 +19,8 @@
 
 static const uint32_t class_bytes[CLASSES] = {4096, 16384, 65536};
 
-/* A slab is aligned to its own size, so a block finds its slab by masking its address. The header takes the first block's
- * place; for the large class that wastes 64 KB of addresses, of which one page is ever touched. */
+/* A slab is aligned to its own size, so a block finds its slab by masking its address. The header takes the first
+ * block's place; for the large class that wastes 64 KB of addresses, of which one page is ever touched. */
 typedef struct slab {
     struct slab *next, *prev; /* in one of its class's two lists, or in none when every block is out */
     fc_buf *free;

@@ -152,7 +152,8 @@ static uint64_t smallest_limit(const char *root, const char *controller, uint64_
 fc_cpus fc_available_cpus(const char *root)
 {
     cpu_set_t mask[CPUS_MAX / CPU_SETSIZE];
-    long found = sched_getaffinity(0, sizeof mask, mask) == 0 ? CPU_COUNT_S(sizeof mask, mask) : sysconf(_SC_NPROCESSORS_ONLN);
+    long found =
+        sched_getaffinity(0, sizeof mask, mask) == 0 ? CPU_COUNT_S(sizeof mask, mask) : sysconf(_SC_NPROCESSORS_ONLN);
     uint32_t affinity = found > 1 ? (uint32_t)found : 1;
     return (fc_cpus){(uint32_t)smaller(affinity, smallest_limit(root, "cpu", read_cpu_limit)), affinity};
 }

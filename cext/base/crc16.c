@@ -4,7 +4,7 @@
 
 /* Polynomial 0x1021, the high bit first. Linear as every CRC: an entry is the sum of the entries of its bits. */
 #define BIT(n, b, value) ((n) & (b) ? (value) : 0)
-#define ENTRY(n)                                                                                           \
+#define ENTRY(n)                                                                                          \
     (BIT(n, 1, 0x1021) ^ BIT(n, 2, 0x2042) ^ BIT(n, 4, 0x4084) ^ BIT(n, 8, 0x8108) ^ BIT(n, 16, 0x1231) ^ \
      BIT(n, 32, 0x2462) ^ BIT(n, 64, 0x48C4) ^ BIT(n, 128, 0x9188))
 #define FOUR(n) ENTRY(n), ENTRY(n + 1), ENTRY(n + 2), ENTRY(n + 3)

@@ -11,7 +11,7 @@
 
 /* A CRC is linear: the entry of a byte is the sum (xor) of the entries of its bits, so 64 numbers make 2,048 at compile
  * time. AFTER_k(n): the CRC of byte n followed by k zero bytes; polynomial 0x1EDC6F41, reflected. */
-#define SUM(n, b0, b1, b2, b3, b4, b5, b6, b7)                                                                     \
+#define SUM(n, b0, b1, b2, b3, b4, b5, b6, b7)                                                                      \
     (((n) & 1 ? b0 : 0u) ^ ((n) & 2 ? b1 : 0u) ^ ((n) & 4 ? b2 : 0u) ^ ((n) & 8 ? b3 : 0u) ^ ((n) & 16 ? b4 : 0u) ^ \
      ((n) & 32 ? b5 : 0u) ^ ((n) & 64 ? b6 : 0u) ^ ((n) & 128 ? b7 : 0u))
 #define AFTER_0(n) \
@@ -58,10 +58,10 @@ uint32_t fc_crc32c_portable(uint32_t crc, const void *p, size_t n)
 
 #if FC_CRC32C_X86
 
-/* The instruction takes 3 cycles and one can start in each, so three streams run at the price of one. Joining them needs
- * a CRC as it would be n zero bytes later, which is a product with x^(8n) modulo the polynomial: PCLMULQDQ multiplies and
- * the CRC instruction reduces. Both shift by one bit or 32 on their own, hence x^(8n - 33), reflected. (After Gopal et
- * al., "Fast CRC computation for iSCSI polynomial using CRC32 instruction", 2011.) */
+/* The instruction takes 3 cycles and one can start in each, so three streams run at the price of one. Joining them
+ * needs a CRC as it would be n zero bytes later, which is a product with x^(8n) modulo the polynomial: PCLMULQDQ
+ * multiplies and the CRC instruction reduces. Both shift by one bit or 32 on their own, hence x^(8n - 33), reflected.
+ * (After Gopal et al., "Fast CRC computation for iSCSI polynomial using CRC32 instruction", 2011.) */
 #define LONG 1024u
 #define SHORT 128u
 #define AFTER_LONG 0x170076FAu

@@ -82,6 +82,8 @@ void fc_out_of_memory(size_t bytes)
     char size[32] = "a buffer";
     if (bytes)
         snprintf(size, sizeof size, "%zu bytes", bytes);
-    fc_fatal("out of memory: cannot allocate %s; aborting. Give the process more memory, and set limits.memory well below "
-             "that amount", size);
+    fc_fatal(
+        "out of memory: cannot allocate %s; aborting. Give the process more memory, and set limits.memory well below "
+        "that amount",
+        size);
 }

@@ -2,10 +2,7 @@
 
 #include "fc/base/bytes.h"
 
-static inline uint64_t rotl(uint64_t x, unsigned by)
-{
-    return (x << by) | (x >> (64 - by));
-}
+static inline uint64_t rotl(uint64_t x, unsigned by) { return (x << by) | (x >> (64 - by)); }
 
 static inline void sip_round(uint64_t v[4])
 {

@@ -18,15 +18,15 @@
 
 #include "fc/base/clock.h"
 
-#define GATHER_MS 100     /* Long enough for large writes under load, and short enough for tail -f. */
-#define HANDOFF_MS 10     /* The longest that fc_logfile_write waits for the thread. */
-#define RETRY_MS 64       /* The longest pause between attempts to write to a full output. */
-#define STALLED_MS 1000   /* An output that has accepted nothing for this long is stalled. */
-#define DRAIN_MIN_MS 100  /* Even a stalled output gets this long to resume. */
+#define GATHER_MS 100      /* Long enough for large writes under load, and short enough for tail -f. */
+#define HANDOFF_MS 10      /* The longest that fc_logfile_write waits for the thread. */
+#define RETRY_MS 64        /* The longest pause between attempts to write to a full output. */
+#define STALLED_MS 1000    /* An output that has accepted nothing for this long is stalled. */
+#define DRAIN_MIN_MS 100   /* Even a stalled output gets this long to resume. */
 #define DRAIN_SKIP_MS 4000 /* After this long, a drain skips to the last TAIL_BYTES of each buffer. */
 #define DRAIN_MAX_MS 5000
 #define TAIL_BYTES (8 * 1024)
-#define NOTICE_MAX 160    /* Space after each buffer for the line that reports drops. */
+#define NOTICE_MAX 160 /* Space after each buffer for the line that reports drops. */
 #define SHARED_PIPE_BYTES (256 * 1024)
 #define SHARED_WRITE_MAX (16 * 1024) /* A longer write could use the capacity reserved for another process. */
 
@@ -34,7 +34,7 @@ struct fc_logfile {
     pthread_t thread;
     pthread_mutex_t lock;
     pthread_cond_t ready, idle; /* `idle` is also signalled when the buffers are swapped. */
-    char *path; /* NULL for an immediate log. */
+    char *path;                 /* NULL for an immediate log. */
     int fd;
     _Atomic mode_t type;
     bool nonblocking; /* write_some never waits. */
@@ -172,9 +172,10 @@ static void write_buffer(fc_logfile *log)
     pthread_cond_broadcast(&log->idle);
     pthread_mutex_unlock(&log->lock);
     if (reported)
-        notice = (size_t)snprintf(block + n, NOTICE_MAX,
-                                  "%sWARNING dropped %" PRIu64 " log lines of process %d: the output did not accept them\n",
-                                  n && block[n - 1] != '\n' ? "\n" : "", reported, (int)getpid());
+        notice =
+            (size_t)snprintf(block + n, NOTICE_MAX,
+                             "%sWARNING dropped %" PRIu64 " log lines of process %d: the output did not accept them\n",
+                             n && block[n - 1] != '\n' ? "\n" : "", reported, (int)getpid());
     int error = log->torn ? write_all(log, "\n", 1, &done) : 0;
     if (!error) {
         error = write_all(log, block, n + notice, &done);
@@ -416,8 +417,8 @@ static bool append(fc_logfile *log, const char *line, size_t n)
     return true;
 }
 
-/* Drop the oldest buffered lines until `n` more bytes fit, because the newest lines explain a fatal error. The first line
- * stays, since its beginning may already be in the output. */
+/* Drop the oldest buffered lines until `n` more bytes fit, because the newest lines explain a fatal error. The first
+ * line stays, since its beginning may already be in the output. */
 static void evict_oldest(fc_logfile *log, size_t n)
 {
     if (n <= log->size - log->used)
@@ -507,8 +508,8 @@ void fc_logfile_write(fc_logfile *log, const char *text, size_t n, uint32_t burs
             wake_thread(log);
             done += length;
         }
-        /* The next call tries again to start the thread. Until then, the caller itself writes to a regular file, because
-         * these lines may explain the shortage of memory or processes. */
+        /* The next call tries again to start the thread. Until then, the caller itself writes to a regular file,
+         * because these lines may explain the shortage of memory or processes. */
         if (!log->has_thread && S_ISREG(log->type))
             write_buffer(log);
         if (was_idle && !log->nonblocking)

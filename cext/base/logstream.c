@@ -64,8 +64,8 @@ static void prune(void)
     }
 }
 
-/* Descriptors of one regular file have equal keys if they write at the same position. Standard output and standard error
- * are assumed to share their offset (2>&1), because containers usually forbid kcmp(2). */
+/* Descriptors of one regular file have equal keys if they write at the same position. Standard output and standard
+ * error are assumed to share their offset (2>&1), because containers usually forbid kcmp(2). */
 static int offset_key(int fd)
 {
     if (fcntl(fd, F_GETFL) & O_APPEND)

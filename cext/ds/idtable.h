@@ -1,9 +1,9 @@
 /* idtable.h - from a 64-bit hash to a 32-bit ref, in a thousand small tables of which one grows at a time.
  *
  * Open addressing with linear probing and backward-shift deletion. A slot is a ref and 32 bits of the hash, so a search
- * looks at what the ref stands for once, when it has found it, and growing looks at none. One table of ten million slots
- * would be moved in one call of 100 ms; these are moved one by one, 10,000 slots each. The top 10 bits of the hash choose
- * the table, the low 32 are kept and choose the slot.
+ * looks at what the ref stands for once, when it has found it, and growing looks at none. One table of ten million
+ * slots would be moved in one call of 100 ms; these are moved one by one, 10,000 slots each. The top 10 bits of the
+ * hash choose the table, the low 32 are kept and choose the slot.
  *
  * One owner. Refs are never 0.
  */

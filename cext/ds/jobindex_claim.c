@@ -45,9 +45,10 @@ static const job_queue *first_listed(const fc_jobindex *ix, const uint32_t *queu
 /* Passes wrap around; those of one set are never half the range apart, because laggards are pulled along. */
 static bool ahead(uint64_t pass, uint64_t other) { return (int64_t)(pass - other) > 0; }
 
-/* Whose pass is lowest. Queues that always have work stay within one stride of weight 1 of each other, so who lags by more
- * was away: its pass counts as that much behind the foremost. */
-static const job_queue *lowest_pass(const fc_jobindex *ix, const uint32_t *queues, size_t n, uint64_t now, uint64_t *pass)
+/* Whose pass is lowest. Queues that always have work stay within one stride of weight 1 of each other, so who lags by
+ * more was away: its pass counts as that much behind the foremost. */
+static const job_queue *lowest_pass(const fc_jobindex *ix, const uint32_t *queues, size_t n, uint64_t now,
+                                    uint64_t *pass)
 {
     const job_queue *best = NULL;
     uint64_t foremost = 0, lowest = 0;
@@ -77,7 +78,8 @@ static const job_queue *lowest_pass(const fc_jobindex *ix, const uint32_t *queue
 
 /* --- both ------------------------------------------------------------------------------------------------------- */
 
-bool fc_jobindex_next(const fc_jobindex *ix, const uint32_t *queues, size_t n, fc_job_order order, uint64_t now, fc_job *job)
+bool fc_jobindex_next(const fc_jobindex *ix, const uint32_t *queues, size_t n, fc_job_order order, uint64_t now,
+                      fc_job *job)
 {
     uint64_t pass = 0;
     bool strict = order == FC_JOB_STRICT;

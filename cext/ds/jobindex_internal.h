@@ -1,9 +1,9 @@
 /* jobindex_internal.h - what the files of the job index share: keys, queues, bands.
  *
  * A key is 11 to 19 bytes: queue (3), 255 - priority (1), run_at (6), all big-endian; then one byte that says whether a
- * number or an arrival follows and how many bytes it has, and those, without leading zeros. So keys are in order of memcmp,
- * and up to 2^40 they fit the 16 bytes that the skip list compares without looking at the entry.
- * The value is empty for a number, else the tag and the bytes of the id.
+ * number or an arrival follows and how many bytes it has, and those, without leading zeros. So keys are in order of
+ * memcmp, and up to 2^40 they fit the 16 bytes that the skip list compares without looking at the entry. The value is
+ * empty for a number, else the tag and the bytes of the id.
  */
 #ifndef FC_JOBINDEX_INTERNAL_H
 #define FC_JOBINDEX_INTERNAL_H
@@ -16,7 +16,7 @@
 #include "idtable.h"
 
 #define JOB_PREFIX 10u
-#define JOB_NAMED 0x10u  /* kind byte of an arrival: behind all numbers */
+#define JOB_NAMED 0x10u    /* kind byte of an arrival: behind all numbers */
 #define JOB_STRIDE 720720u /* divisible by 1 to 16: such weights share exactly, others to a thousandth */
 #define PURGE_STEP 4u
 

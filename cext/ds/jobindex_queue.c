@@ -101,7 +101,8 @@ static bool same_name(const void *owner, uint32_t ref, const void *wanted)
 
 int64_t fc_jobindex_find_queue(const fc_jobindex *ix, fc_slice name)
 {
-    const idtable_slot *slot = idtable_find(&ix->names, fc_hash(&ix->options.key, name.p, name.n), same_name, ix, &name);
+    const idtable_slot *slot =
+        idtable_find(&ix->names, fc_hash(&ix->options.key, name.p, name.n), same_name, ix, &name);
     return slot != NULL ? (int64_t)slot->ref - 1 : FC_JOBINDEX_EABSENT;
 }
 

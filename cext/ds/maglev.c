@@ -19,8 +19,8 @@ bool fc_maglev_size_ok(uint32_t size)
     return true;
 }
 
-/* Nodes take turns claiming their next preferred free slot. A turn is worth `weight` credits and a slot costs the largest
- * weight, so a node of half the weight claims every second turn. */
+/* Nodes take turns claiming their next preferred free slot. A turn is worth `weight` credits and a slot costs the
+ * largest weight, so a node of half the weight claims every second turn. */
 int fc_maglev_fill(uint16_t *slots, uint32_t size, const fc_maglev_node *nodes, uint32_t n)
 {
     preference *wishes = calloc(n, sizeof *wishes);

@@ -1,11 +1,8 @@
 #include "fc/ds/rendezvous.h"
 
-/* Scores of unequal weights cost a logarithm. But -ln(u) >= 1 - u, so weight / (1 - u) is at least the score: a node that
- * does not win by that does not win, and after a few nodes hardly any logarithm is left. */
-static inline bool hopeless(double u, double weight, double best)
-{
-    return weight <= best * (1 - u);
-}
+/* Scores of unequal weights cost a logarithm. But -ln(u) >= 1 - u, so weight / (1 - u) is at least the score: a node
+ * that does not win by that does not win, and after a few nodes hardly any logarithm is left. */
+static inline bool hopeless(double u, double weight, double best) { return weight <= best * (1 - u); }
 
 uint32_t fc_rendezvous_find(const fc_rendezvous_nodes *nodes, uint64_t key_hash, const fc_bounded *bounds)
 {

@@ -12,7 +12,7 @@ struct fc_ring {
     fc_ring_options options;
     uint32_t nodes;
     uint32_t count;
-    unsigned shift;   /* position >> shift is the entry of the index */
+    unsigned shift; /* position >> shift is the entry of the index */
     size_t bytes;
     uint32_t *owner;  /* of each point */
     uint32_t *index;  /* first point at or after the beginning of each part of the circle; one more at the end */
@@ -152,10 +152,7 @@ fc_ring *fc_ring_new(const fc_ring_options *options, const fc_ring_node *nodes, 
     return ring;
 }
 
-void fc_ring_free(fc_ring *ring)
-{
-    free(ring);
-}
+void fc_ring_free(fc_ring *ring) { free(ring); }
 
 /* --- asking it ---------------------------------------------------------------------------------------------------- */
 
@@ -215,10 +212,7 @@ uint32_t fc_ring_find_n(const fc_ring *ring, uint64_t position, uint32_t *out, u
     return found;
 }
 
-uint32_t fc_ring_points(const fc_ring *ring)
-{
-    return ring->count;
-}
+uint32_t fc_ring_points(const fc_ring *ring) { return ring->count; }
 
 uint64_t fc_ring_point(const fc_ring *ring, uint32_t i, uint32_t *node)
 {
@@ -226,17 +220,15 @@ uint64_t fc_ring_point(const fc_ring *ring, uint32_t i, uint32_t *node)
     return ring->point[i];
 }
 
-size_t fc_ring_bytes(const fc_ring *ring)
-{
-    return ring->bytes;
-}
+size_t fc_ring_bytes(const fc_ring *ring) { return ring->bytes; }
 
 void fc_ring_shares(const fc_ring *ring, double *shares)
 {
     for (uint32_t i = 0; i < ring->nodes; i++)
         shares[i] = 0;
     for (uint32_t i = 0; i < ring->count; i++) {
-        uint64_t before = ring->point[i > 0 ? i - 1 : ring->count - 1]; /* unsigned: the arc over zero comes out right */
+        uint64_t before =
+            ring->point[i > 0 ? i - 1 : ring->count - 1]; /* unsigned: the arc over zero comes out right */
         uint64_t arc = ring->point[i] - before;
         shares[ring->owner[i]] += ring->count == 1 ? 1 : (double)arc * 0x1p-64;
     }

@@ -66,8 +66,8 @@ static void add_to_counts(const fc_skiplist *l, const path *at, unsigned from, u
 }
 
 /* Inserts into the block of this level, halving it with the help of `fresh` if it is full; what its parent must know of
- * the new block then comes back in v. If the key comes right behind the latest one here, the block is cut behind that instead
- * of in the middle: each run of ascending keys, wherever it lies, fills its blocks. */
+ * the new block then comes back in v. If the key comes right behind the latest one here, the block is cut behind that
+ * instead of in the middle: each run of ascending keys, wherever it lies, fills its blocks. */
 static bool place(fc_skiplist *l, path *at, unsigned level, skip_slot_value *v, uint32_t fresh)
 {
     skip_block *b = block_of(l, at, level);
@@ -153,7 +153,8 @@ static void show_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *ite
     item->value = (fc_slice){(const char *)(e + 1 + SKIP_WORDS(n)), *e >> 32};
 }
 
-static int insert_at(fc_skiplist *l, path *at, const skip_probe *k, fc_slice key, fc_slice value, fc_skiplist_item *made)
+static int insert_at(fc_skiplist *l, path *at, const skip_probe *k, fc_slice key, fc_slice value,
+                     fc_skiplist_item *made)
 {
     uint32_t fresh[SKIP_LEVELS + 1], entry = make_entry(l, key, value);
     unsigned blocks = 0, used = 0;

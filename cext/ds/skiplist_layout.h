@@ -13,15 +13,15 @@
 #include <string.h>
 
 #include "fc/base/bytes.h"
-#include "fc/shm/pidlock.h"
 #include "fc/ds/skiplist.h"
+#include "fc/shm/pidlock.h"
 
 #define SKIP_MAGIC 0x31746c7069636600ull /* "\0fcplt1": stored last, so a half-made list has none */
 #define SKIP_VERSION 1u
-#define SKIP_SLOTS 14u /* 4 bits each and 8 for the count fill the order word */
+#define SKIP_SLOTS 14u  /* 4 bits each and 8 for the count fill the order word */
 #define SKIP_LEVELS 16u /* a level more takes seven times the insertions: 7^15 are not seen in a life */
-#define SKIP_LONG 17u  /* length class of keys that two words do not decide */
-#define SKIP_SMALL 64u /* chunks up to so many units have a free list for each size */
+#define SKIP_LONG 17u   /* length class of keys that two words do not decide */
+#define SKIP_SMALL 64u  /* chunks up to so many units have a free list for each size */
 #define SKIP_CLASSES (SKIP_SMALL + 1 + 27) /* above: one for each power of two */
 
 typedef struct skip_head {
@@ -51,7 +51,7 @@ typedef struct skip_block {
     uint32_t refs[SKIP_SLOTS];   /* entry, or block one level down */
     uint64_t second[SKIP_SLOTS]; /* bytes 8..15 */
     uint8_t length[SKIP_SLOTS];  /* up to 16, or SKIP_LONG */
-    uint8_t last; /* slot of the latest insertion; the writer's alone */
+    uint8_t last;                /* slot of the latest insertion; the writer's alone */
     uint8_t pad;
     uint32_t counts[SKIP_SLOTS]; /* keys below refs[i]; the writer's alone */
 } skip_block;

@@ -311,11 +311,17 @@ void skip_give_block(fc_skiplist *l, uint32_t ref)
 const char *fc_skiplist_strerror(int error)
 {
     switch (error) {
-    case FC_SKIPLIST_EFULL: return "the list is full";
-    case FC_SKIPLIST_ESIZE: return "key, value or memory outside its limits";
-    case FC_SKIPLIST_EFORMAT: return "the memory holds something else, or a list of another size or kind of key";
-    case FC_SKIPLIST_EBUSY: return "another live process is the writer";
-    case FC_SKIPLIST_ENOMEM: return "the system gave no memory";
-    default: return "the buffer is too small";
+    case FC_SKIPLIST_EFULL:
+        return "the list is full";
+    case FC_SKIPLIST_ESIZE:
+        return "key, value or memory outside its limits";
+    case FC_SKIPLIST_EFORMAT:
+        return "the memory holds something else, or a list of another size or kind of key";
+    case FC_SKIPLIST_EBUSY:
+        return "another live process is the writer";
+    case FC_SKIPLIST_ENOMEM:
+        return "the system gave no memory";
+    default:
+        return "the buffer is too small";
     }
 }

@@ -255,13 +255,25 @@ static int seek_once(const fc_skiplist *l, const skip_probe *k, fc_skiplist_op o
         return AGAIN;
     int found = FOUND;
     switch (op) {
-    case FC_SKIPLIST_EQ: found = p.exact ? FOUND : holds(l, &p) ? NONE : AGAIN; break;
+    case FC_SKIPLIST_EQ:
+        found = p.exact ? FOUND : holds(l, &p) ? NONE : AGAIN;
+        break;
     case FC_SKIPLIST_GE:
-    case FC_SKIPLIST_FIRST: found = forward(l, k, false, &p); break;
-    case FC_SKIPLIST_GT: found = forward(l, k, true, &p); break;
-    case FC_SKIPLIST_LE: found = backward(l, k, true, &p); break;
-    case FC_SKIPLIST_LT: found = backward(l, k, false, &p); break;
-    case FC_SKIPLIST_LAST: found = backward(l, NULL, false, &p); break;
+    case FC_SKIPLIST_FIRST:
+        found = forward(l, k, false, &p);
+        break;
+    case FC_SKIPLIST_GT:
+        found = forward(l, k, true, &p);
+        break;
+    case FC_SKIPLIST_LE:
+        found = backward(l, k, true, &p);
+        break;
+    case FC_SKIPLIST_LT:
+        found = backward(l, k, false, &p);
+        break;
+    case FC_SKIPLIST_LAST:
+        found = backward(l, NULL, false, &p);
+        break;
     }
     return found == FOUND ? finish(l, &p, c) : found;
 }

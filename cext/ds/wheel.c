@@ -79,10 +79,7 @@ void fc_wheel_add(fc_wheel *w, fc_timer *t, uint64_t at)
     w->count++;
 }
 
-void fc_wheel_set(fc_wheel *w, fc_timer *t, uint64_t at)
-{
-    fc_wheel_add(w, t, at > w->now ? at : w->now + 1);
-}
+void fc_wheel_set(fc_wheel *w, fc_timer *t, uint64_t at) { fc_wheel_add(w, t, at > w->now ? at : w->now + 1); }
 
 /* --- time ------------------------------------------------------------------------------------------------------- */
 

@@ -64,7 +64,8 @@ static void on_timeout(fc_conn *conn)
     if (is_behind(c) && now >= c->taken_at_ms + c->manner->write_ms && close_if_stalled(c))
         return;
     if (c->ping_at_ms && now >= c->ping_at_ms) {
-        /* A ping would wait behind the backlog, so the write timeout applies instead. A paused client's pong is not read. */
+        /* A ping would wait behind the backlog, so the write timeout applies instead. A paused client's pong is not
+         * read. */
         bool backlog = is_behind(c) || fc_conn_backlog(conn);
         if (backlog && close_if_stalled(c))
             return;
@@ -174,13 +175,15 @@ void stop_writing(fc_client *c)
         fc_conn_close(conn);
         return;
     }
-    if (c->broken) /* Every shutdown(2) raises another event, which reports the reset again while the client is paused. */
+    if (c->broken) /* Every shutdown(2) raises another event, which reports the reset again while the client is paused.
+                    */
         return;
     c->broken = true;
     leave_all(c);
     fc_outq_clear(&conn->out);
     fc_conn_deadline(conn, 0);
-    shutdown(conn->io.fd, SHUT_RDWR); /* Whatever the error was, the stream now ends after the bytes that have arrived. */
+    shutdown(conn->io.fd,
+             SHUT_RDWR); /* Whatever the error was, the stream now ends after the bytes that have arrived. */
     conn->peer_closed = conn->readable = true;
     fc_conn_again(conn);
 }
@@ -233,7 +236,8 @@ static void count_incomplete(fc_client *c, size_t size)
     c->incomplete_bytes = bytes;
 }
 
-/* Enforce incomplete_max. Closing the newest sender lets the others finish, but a stalled one must not keep its share. */
+/* Enforce incomplete_max. Closing the newest sender lets the others finish, but a stalled one must not keep its share.
+ */
 static void limit_incomplete(fc_client *c)
 {
     static const char reason[] = "too many long messages are being received; try again later";

@@ -80,10 +80,17 @@ fc_fanout *fc_fanout_new(fc_loop *loop, fc_channels *channels, const fc_fanout_o
     fc_fanout *f = calloc(1, sizeof *f);
     if (!f)
         return NULL;
-    *f = (fc_fanout){.loop = loop, .channels = channels, .ops = ops, .owner = owner, .budget_ns = budget_ns,
+    *f = (fc_fanout){.loop = loop,
+                     .channels = channels,
+                     .ops = ops,
+                     .owner = owner,
+                     .budget_ns = budget_ns,
                      .compress_min = UINT32_MAX,
-                     .cursor = fc_channels_written(channels), .io = {.fn = on_woken, .fd = channels->fd},
-                     .timer = {.fn = on_timer}, .watch = {.fn = on_watch}, .again = {.fn = on_again}};
+                     .cursor = fc_channels_written(channels),
+                     .io = {.fn = on_woken, .fd = channels->fd},
+                     .timer = {.fn = on_timer},
+                     .watch = {.fn = on_watch},
+                     .again = {.fn = on_again}};
     line_init(&f->turn.due);
     line_init(&f->lagging);
     line_init(&f->incomplete);

@@ -5,8 +5,8 @@
 
 #include "fc/net/fanout.h"
 
-#define TURN_RECORDS 64u   /* bits of a word */
-#define TURN_BYTES 65536u  /* read ahead, but for a longer frame */
+#define TURN_RECORDS 64u  /* bits of a word */
+#define TURN_BYTES 65536u /* read ahead, but for a longer frame */
 #define INPUT_BYTES 65536u
 
 /* A subscription as seen from its topic: one cache line has four. */
@@ -25,8 +25,8 @@ struct fc_subscription {
 
 struct fc_topic {
     uint32_t slot, len, cap;
-    uint64_t due; /* records of this turn */
-    uint64_t ring; /* since when we have it: older records of this slot were another channel's */
+    uint64_t due;    /* records of this turn */
+    uint64_t ring;   /* since when we have it: older records of this slot were another channel's */
     uint64_t offset; /* of the last record */
     uint32_t epoch;
     bool heard; /* by the process itself */
@@ -36,7 +36,7 @@ struct fc_topic {
 typedef struct record {
     uint64_t position, offset, at_ns;
     uint32_t slot, epoch;
-    uint32_t begin, end; /* in turn.frames */
+    uint32_t begin, end;               /* in turn.frames */
     uint32_t packed_begin, packed_end; /* in turn.packed, once it is compressed; equal: as it is */
     bool is_packed;
 } record;
@@ -61,15 +61,15 @@ struct fc_fanout {
     uint64_t *latency;
     uint32_t compress_min;
     fc_deflater *deflater;
-    fc_grow packed;  /* one message */
-    fc_grow missed;  /* what one client is behind with */
+    fc_grow packed; /* one message */
+    fc_grow missed; /* what one client is behind with */
     fc_io io;
     fc_timer timer; /* waits for others to send with */
     fc_timer watch; /* looks by itself */
     fc_task again;
     bool freed;
     turn turn;
-    fc_place lagging; /* who may go on at once */
+    fc_place lagging;    /* who may go on at once */
     fc_place incomplete; /* Clients in the middle of a long message, oldest message first. */
     uint64_t incomplete_bytes;
     fc_fanout_stats stats;

@@ -37,8 +37,13 @@ static reading read_record(fc_fanout *f)
         if (fc_channels_kept(f->channels) > f->cursor)
             return OVERTAKEN;
         turn->frames.len += r.frame;
-        turn->records[turn->len] = (record){.position = f->cursor, .offset = r.offset, .at_ns = r.at_ns, .slot = r.slot,
-                                            .epoch = r.epoch, .begin = begin, .end = begin + r.frame};
+        turn->records[turn->len] = (record){.position = f->cursor,
+                                            .offset = r.offset,
+                                            .at_ns = r.at_ns,
+                                            .slot = r.slot,
+                                            .epoch = r.epoch,
+                                            .begin = begin,
+                                            .end = begin + r.frame};
         t->due |= 1ull << turn->len++;
         if (r.offset)
             t->offset = r.offset;

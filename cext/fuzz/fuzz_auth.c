@@ -21,7 +21,8 @@ static fc_auth_found slow(const char *p, size_t n, size_t *from)
     while (token + plain + equals < n && p[token + plain + equals] == '=')
         equals++;
     *from = token;
-    return plain && token + plain + equals == n && n - token <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;
+    return plain && token + plain + equals == n && n - token <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND
+                                                                                       : FC_AUTH_AMBIGUOUS;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);

@@ -4,8 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/shm/channels.h"
 #include "fc/proto/websocket.h"
+#include "fc/shm/channels.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -18,7 +18,7 @@ typedef struct said {
 
 typedef struct world {
     fc_channels c;
-    fc_channels_position where[CHANNELS]; /* epoch 0: there is no such channel */
+    fc_channels_position where[CHANNELS];        /* epoch 0: there is no such channel */
     uint64_t version[CHANNELS], began[CHANNELS]; /* began: entries of this epoch lie behind it */
     bool entered[CHANNELS];
     said log[OPERATIONS];
@@ -49,8 +49,12 @@ static void publish(world *w, uint32_t k, uint8_t how, uint32_t len, uint64_t ve
     bool keeps = how & 1, counts = keeps || (known->epoch && how & 2);
     uint64_t offset = counts ? known->offset + 1 : 0;
     said s = {.channel = k, .len = len, .offset = offset};
-    fc_publication p = {.before = payload_of(&s), .byte0 = FC_WS_FIN | FC_WS_TEXT, .history_ms = 1000,
-                        .history = keeps ? HISTORY : 0, .version = version, .offset = keeps ? 0 : offset};
+    fc_publication p = {.before = payload_of(&s),
+                        .byte0 = FC_WS_FIN | FC_WS_TEXT,
+                        .history_ms = 1000,
+                        .history = keeps ? HISTORY : 0,
+                        .version = version,
+                        .offset = keeps ? 0 : offset};
     bool is_new = !version || version > w->version[k];
     must(fc_channels_publish(&w->c, name_of(&k), &p, 1, &now) == is_new);
     if (is_new && version)
@@ -107,8 +111,12 @@ static void operate(world *w, uint8_t op, uint8_t a, uint8_t b)
     fc_channels_position *known = &w->where[k], now;
     switch (op % 8) {
     case 0:
-    case 1: publish(w, k, a >> 3, len, 0); break;
-    case 2: publish(w, k, a >> 3, len, 1 + (a >> 5)); break;
+    case 1:
+        publish(w, k, a >> 3, len, 0);
+        break;
+    case 2:
+        publish(w, k, a >> 3, len, 1 + (a >> 5));
+        break;
     case 3:
         must(fc_channels_enter(&w->c, name_of(&k), 1, &now) == 0 && now.epoch && now.offset == known->offset);
         must(!known->epoch || known->epoch == now.epoch);

@@ -1,8 +1,8 @@
 /* What a WebSocket client can send to the fan-out. Byte 0: permessage-deflate or not, and the dice for the sizes of the
  * pieces and for what the application does meanwhile: answers, pauses, closes. Messages are those of the stream, in
  * order, however it was cut; nothing crashes, and nothing is left behind. */
-#include "test/fanout/fanout_test.h"
 #include "fc/base/hash.h"
+#include "test/fanout/fanout_test.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -33,12 +33,24 @@ static void on_message(fc_client *c, int opcode, const char *p, size_t n)
     must(seen < known && expected[seen] == print_of(opcode, p, n));
     seen++;
     switch (roll(12)) {
-    case 0: fc_client_pause(c); break;
-    case 1: fc_client_send(c, FC_WS_FIN | (uint8_t)opcode, p, n); break;
-    case 2: subscribe(&guest, S("news")); break;
-    case 3: publish(&x, S("news"), S("something new, and long enough to be compressed")); break;
-    case 4: if (roll(20) == 0) fc_client_close(c, 1000, S("enough")); break;
-    default: break;
+    case 0:
+        fc_client_pause(c);
+        break;
+    case 1:
+        fc_client_send(c, FC_WS_FIN | (uint8_t)opcode, p, n);
+        break;
+    case 2:
+        subscribe(&guest, S("news"));
+        break;
+    case 3:
+        publish(&x, S("news"), S("something new, and long enough to be compressed"));
+        break;
+    case 4:
+        if (roll(20) == 0)
+            fc_client_close(c, 1000, S("enough"));
+        break;
+    default:
+        break;
     }
 }
 
@@ -51,8 +63,7 @@ static void on_closed(fc_client *c, uint16_t code)
 static void on_overtaken(fc_client *c) { (void)c; }
 static void on_gap(void *owner, uint32_t slot) { (void)owner, (void)slot; }
 
-static const fc_fanout_ops OPS = {
-    .message = on_message, .overtaken = on_overtaken, .gap = on_gap, .closed = on_closed};
+static const fc_fanout_ops OPS = {.message = on_message, .overtaken = on_overtaken, .gap = on_gap, .closed = on_closed};
 
 /* All messages up to the Close frame or the error. */
 static void read_alone(const fc_deflate_params *deflate, const char *p, size_t n)

@@ -1,5 +1,5 @@
-/* Whatever comes as gzip or br: in pieces and in one, with little room and with much, the same bytes, and whole in both or in
- * neither (libbrotli may find the same fault while it looks ahead, or still wait for the next byte). */
+/* Whatever comes as gzip or br: in pieces and in one, with little room and with much, the same bytes, and whole in both
+ * or in neither (libbrotli may find the same fault while it looks ahead, or still wait for the next byte). */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,7 +10,8 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-/* 0: it is whole; -EBADMSG; 1: stopped at MADE_MAX; 2: something is missing. Pieces are copies, so that a byte read behind them is found. */
+/* 0: it is whole; -EBADMSG; 1: stopped at MADE_MAX; 2: something is missing. Pieces are copies, so that a byte read
+ * behind them is found. */
 static int run(fc_coding coding, const char *p, size_t n, size_t step, size_t room_each, char *made, size_t *made_len)
 {
     fc_decoder *d = fc_decoder_new(coding);

@@ -59,8 +59,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         return 0;
     const char *p = (const char *)data + 3;
     size_t n = size - 3, step = 1 + data[1];
-    fc_deflate_options options = {.bits = (uint8_t)(8 + data[0] % 8), .takeover = data[0] >> 4 & 1,
-                                  .keep_memory = data[0] >> 5 & 1, .mem_level = (uint8_t)(1 + data[2] % 9), .level = (int8_t)(data[2] / 9 % 10)};
+    fc_deflate_options options = {.bits = (uint8_t)(8 + data[0] % 8),
+                                  .takeover = data[0] >> 4 & 1,
+                                  .keep_memory = data[0] >> 5 & 1,
+                                  .mem_level = (uint8_t)(1 + data[2] % 9),
+                                  .level = (int8_t)(data[2] / 9 % 10)};
     round_trip(&options, p, n, step);
     fc_grow whole, pieces;
     fc_grow_init(&whole, (size_t)data[2] << 6);

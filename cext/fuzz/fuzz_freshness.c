@@ -1,5 +1,5 @@
-/* What a cache concludes from any two heads: in bounds, and by its own rules. The input is a request's head, a NUL, and an
- * answer's. */
+/* What a cache concludes from any two heads: in bounds, and by its own rules. The input is a request's head, a NUL, and
+ * an answer's. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,6 +1,6 @@
-/* A session of the HTTP server fed through a socket pair in pieces, by a client that has just sent its preface. The first
- * byte seeds the sizes of the pieces and what the application does with each request. Nothing may crash, leak a buffer,
- * end a request twice, or leave a connection behind. */
+/* A session of the HTTP server fed through a socket pair in pieces, by a client that has just sent its preface. The
+ * first byte seeds the sizes of the pieces and what the application does with each request. Nothing may crash, leak a
+ * buffer, end a request twice, or leave a connection behind. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,6 @@
-/* The HTTP server fed through a socket pair in pieces: the first byte of the input seeds the sizes of the pieces and what
- * the application does with each request. Nothing may crash, leak a buffer, answer twice, or leave a connection behind. */
+/* The HTTP server fed through a socket pair in pieces: the first byte of the input seeds the sizes of the pieces and
+ * what the application does with each request. Nothing may crash, leak a buffer, answer twice, or leave a connection
+ * behind. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,5 @@
-/* What a value is does not depend on what lies behind it, and of a plain job every part lies in its text and is a value or
- * a list of members by itself. */
+/* What a value is does not depend on what lies behind it, and of a plain job every part lies in its text and is a value
+ * or a list of members by itself. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,15 +1,16 @@
 /* Whatever two clients say to a node that stands alone or has several groups, and however it is cut: the server lives,
  * and all it answers is RESP.
  *
- * A byte of 0xFF ends a piece; pieces go to the two connections in turn. The keys of one input are there for the next. */
+ * A byte of 0xFF ends a piece; pieces go to the two connections in turn. The keys of one input are there for the next.
+ */
 #include <arpa/inet.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "fc/storage/disk_sim.h"
 #include "fc/kv/kvserver.h"
+#include "fc/storage/disk_sim.h"
 
 static fc_loop *loop;
 static struct sockaddr_in at[3];
@@ -32,9 +33,18 @@ static void open_groups(fc_kvserver *s)
 
 static void start(fc_kv_write write, uint64_t id, struct sockaddr_in *where)
 {
-    fc_kv_settings settings = {.write = write, .clients_max = 100, .request_bytes = 65536, .output_bytes = 1 << 20,
-                               .memory_bytes = 16 << 20, .segment_bytes = 8 << 20, .copy_log_bytes = 1 << 20,
-                               .copy_every_ms = 1000, .slow_us = 1, .slow_kept = 10, .id = id, .secret = "heron",
+    fc_kv_settings settings = {.write = write,
+                               .clients_max = 100,
+                               .request_bytes = 65536,
+                               .output_bytes = 1 << 20,
+                               .memory_bytes = 16 << 20,
+                               .segment_bytes = 8 << 20,
+                               .copy_log_bytes = 1 << 20,
+                               .copy_every_ms = 1000,
+                               .slow_us = 1,
+                               .slow_kept = 10,
+                               .id = id,
+                               .secret = "heron",
                                .election_ms = 100};
     fc_kv_trouble trouble;
     fc_kvserver *s;
@@ -65,7 +75,8 @@ static void hear(peer *p)
         fc_resp_status status;
         p->kept += (size_t)got;
         do {
-            status = fc_resp_read(&p->parser, p->rest + from, p->kept - from, &used, tokens, FC_ARRAY_LEN(tokens), &count);
+            status =
+                fc_resp_read(&p->parser, p->rest + from, p->kept - from, &used, tokens, FC_ARRAY_LEN(tokens), &count);
             from += used;
         } while (status > 0);
         if (status == FC_RESP_FAILED)

@@ -1,5 +1,5 @@
-/* A script of requests against a table and against an unbounded array of states: the same answers, whatever the keys and
- * the clock do, except that a table says when it is full; and then nobody who was in it has lost anything. */
+/* A script of requests against a table and against an unbounded array of states: the same answers, whatever the keys
+ * and the clock do, except that a table says when it is full; and then nobody who was in it has lost anything. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>

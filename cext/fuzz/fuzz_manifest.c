@@ -6,8 +6,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "storage/lsm/manifest_format.h"
 #include "fc/storage/disk_sim.h"
+#include "storage/lsm/manifest_format.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -9,8 +9,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "raft/host/internal.h"
 #include "fc/storage/disk_sim.h"
+#include "raft/host/internal.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -82,9 +82,14 @@ static int take(void *self, uint64_t offset, const char *p, size_t n, bool last)
     return 0;
 }
 
-static const fc_raft_group_ops group_ops = {.decided = on_decided, .led_by = on_led_by, .failed = on_failed,
-                                            .copy_open = copy_open, .copy_read = copy_read, .copy_close = copy_close,
-                                            .take_begin = take_begin, .take = take};
+static const fc_raft_group_ops group_ops = {.decided = on_decided,
+                                            .led_by = on_led_by,
+                                            .failed = on_failed,
+                                            .copy_open = copy_open,
+                                            .copy_read = copy_read,
+                                            .copy_close = copy_close,
+                                            .take_begin = take_begin,
+                                            .take = take};
 
 static fc_loop *loop;
 

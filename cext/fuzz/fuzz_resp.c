@@ -38,24 +38,50 @@ typedef struct writer {
 static void write_string(writer *w, uint8_t type, const char *p, size_t n)
 {
     switch (type) {
-    case FC_RESP_SIMPLE: fc_resp_put_simple(&w->out, p, n); break;
-    case FC_RESP_ERROR: fc_resp_put_error(&w->out, p, n); break;
-    case FC_RESP_BIG_NUMBER: fc_resp_put_big_number(&w->out, p, n); break;
-    case FC_RESP_BLOB: fc_resp_put_blob(&w->out, p, n); break;
-    case FC_RESP_BLOB_ERROR: fc_resp_put_blob_error(&w->out, p, n); break;
-    case FC_RESP_VERBATIM: REQUIRE(n >= 4 && p[3] == ':'); fc_resp_put_verbatim(&w->out, p, p + 4, n - 4); break;
-    default: abort();
+    case FC_RESP_SIMPLE:
+        fc_resp_put_simple(&w->out, p, n);
+        break;
+    case FC_RESP_ERROR:
+        fc_resp_put_error(&w->out, p, n);
+        break;
+    case FC_RESP_BIG_NUMBER:
+        fc_resp_put_big_number(&w->out, p, n);
+        break;
+    case FC_RESP_BLOB:
+        fc_resp_put_blob(&w->out, p, n);
+        break;
+    case FC_RESP_BLOB_ERROR:
+        fc_resp_put_blob_error(&w->out, p, n);
+        break;
+    case FC_RESP_VERBATIM:
+        REQUIRE(n >= 4 && p[3] == ':');
+        fc_resp_put_verbatim(&w->out, p, p + 4, n - 4);
+        break;
+    default:
+        abort();
     }
 }
 
 static void write_token(writer *w, const fc_resp_token *t)
 {
     switch (t->type) {
-    case FC_RESP_INTEGER: fc_resp_put_integer(&w->out, t->integer); break;
-    case FC_RESP_BOOLEAN: fc_resp_put_boolean(&w->out, t->integer); break;
-    case FC_RESP_DOUBLE: fc_resp_put_double(&w->out, t->real); break;
-    case FC_RESP_NULL: fc_resp_put_null(&w->out); break;
-    case FC_RESP_ARRAY: case FC_RESP_MAP: case FC_RESP_SET: case FC_RESP_PUSH: case FC_RESP_ATTRIBUTE:
+    case FC_RESP_INTEGER:
+        fc_resp_put_integer(&w->out, t->integer);
+        break;
+    case FC_RESP_BOOLEAN:
+        fc_resp_put_boolean(&w->out, t->integer);
+        break;
+    case FC_RESP_DOUBLE:
+        fc_resp_put_double(&w->out, t->real);
+        break;
+    case FC_RESP_NULL:
+        fc_resp_put_null(&w->out);
+        break;
+    case FC_RESP_ARRAY:
+    case FC_RESP_MAP:
+    case FC_RESP_SET:
+    case FC_RESP_PUSH:
+    case FC_RESP_ATTRIBUTE:
         REQUIRE(w->depth < sizeof w->streamed);
         w->streamed[w->depth++] = t->streamed;
         if (t->streamed)
@@ -63,7 +89,9 @@ static void write_token(writer *w, const fc_resp_token *t)
         else
             fc_resp_put_aggregate(&w->out, (char)t->type, t->count);
         break;
-    case FC_RESP_END: fc_resp_put_end(&w->out, FC_RESP_ARRAY); break;
+    case FC_RESP_END:
+        fc_resp_put_end(&w->out, FC_RESP_ARRAY);
+        break;
     case FC_RESP_PART:
         if (t->text.n == 0) {
             write_string(w, w->text_type, w->text, w->text_n);

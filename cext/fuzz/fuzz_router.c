@@ -1,6 +1,6 @@
-/* Input: lines. "E /a", "P /a", "T /a/{x}" and "R" add a rule (exact, prefix, template, a fixed regex), each followed by
- * space-separated extras: "h=HOST", "m=MASK" digits, "k=VALUE" a header k, "q=VALUE" a query k. The line "?" builds; every
- * line after it is "HOST PATH QUERY" and is asked. Answers must point into what they are about. */
+/* Input: lines. "E /a", "P /a", "T /a/{x}" and "R" add a rule (exact, prefix, template, a fixed regex), each followed
+ * by space-separated extras: "h=HOST", "m=MASK" digits, "k=VALUE" a header k, "q=VALUE" a query k. The line "?" builds;
+ * every line after it is "HOST PATH QUERY" and is asked. Answers must point into what they are about. */
 #include "fc/proxy/regex.h"
 #include "fc/proxy/router.h"
 
@@ -48,8 +48,10 @@ static void add(fc_router_builder *b, fc_slice line, uint32_t index)
     rule.guards_len = index & 1;
     rule.access_guards_len = index % 4 == 1;
     char letter = kind.n > 0 ? kind.p[0] : 'E';
-    rule.kind = letter == 'P' ? FC_ROUTER_PREFIX : letter == 'T' ? FC_ROUTER_TEMPLATE
-              : letter == 'R' ? FC_ROUTER_REGEX  : FC_ROUTER_EXACT;
+    rule.kind = letter == 'P'   ? FC_ROUTER_PREFIX
+                : letter == 'T' ? FC_ROUTER_TEMPLATE
+                : letter == 'R' ? FC_ROUTER_REGEX
+                                : FC_ROUTER_EXACT;
     rule.program = (fc_slice){(const char *)&REGEX, sizeof REGEX};
     while (line.n > 0) {
         fc_slice extra = take(&line, ' ');
@@ -90,8 +92,8 @@ static void ask(const fc_router *r, fc_slice line, fc_router_scratch *s)
     if (answer != FC_ROUTER_FOUND)
         return;
     for (uint32_t i = 0; i < m.params_len; i++)
-        if (m.params[i].value.off != FC_ROUTER_UNSET
-            && (uint64_t)m.params[i].value.off + m.params[i].value.len > m.path.n)
+        if (m.params[i].value.off != FC_ROUTER_UNSET &&
+            (uint64_t)m.params[i].value.off + m.params[i].value.len > m.path.n)
             abort();
 }
 

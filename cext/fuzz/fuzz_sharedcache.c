@@ -90,15 +90,24 @@ static fc_cache_new describe(const world *w, unsigned k, const held *h, fc_cache
     char tag = (char)h->tag;
     if (h->tag >= 0)
         must(fc_cache_stamp_tag(&w->c, stamp, (fc_slice){&tag, 1}) == 0);
-    return (fc_cache_new){.key = key_of(k), .meta = {key_bytes, h->seed % 40}, .value = value_of(h), .flags = h->seed,
-                          .fresh_until = h->fresh_until, .keep_until = h->keep_until, .stamp = stamp};
+    return (fc_cache_new){.key = key_of(k),
+                          .meta = {key_bytes, h->seed % 40},
+                          .value = value_of(h),
+                          .flags = h->seed,
+                          .fresh_until = h->fresh_until,
+                          .keep_until = h->keep_until,
+                          .stamp = stamp};
 }
 
 static held new_held(world *w, uint8_t a, uint8_t b)
 {
     int tag = (a >> 4) % (TAGS + 1) - 1;
-    return (held){.there = true, .len = (uint32_t)b * b * b % VALUE_MAX, .seed = ++w->turn, .tag = tag,
-                  .fresh_until = w->now + 1 + b % 16, .keep_until = w->now + 1 + b % 16 + (a >> 3),
+    return (held){.there = true,
+                  .len = (uint32_t)b * b * b % VALUE_MAX,
+                  .seed = ++w->turn,
+                  .tag = tag,
+                  .fresh_until = w->now + 1 + b % 16,
+                  .keep_until = w->now + 1 + b % 16 + (a >> 3),
                   .seen = tag >= 0 ? w->tag_now[tag] : 0};
 }
 
@@ -227,7 +236,8 @@ static void operate(world *w, uint8_t op, uint8_t a, uint8_t b)
     case 11:
         death(w);
         break;
-    default: break;
+    default:
+        break;
     }
 }
 
@@ -251,8 +261,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (size < 1 || size > 3000)
         return 0;
     world w = {.roomy = data[0] & 1, .now = 1000};
-    fc_cache_options o = {.capacity = w.roomy ? 160 << 10 : 12 << 10, .item_max = VALUE_MAX + 1100,
-                          .shards = w.roomy ? 2 : 1, .block = data[0] & 2 ? 1024 : 256, .tag_slots = 1 << 12,
+    fc_cache_options o = {.capacity = w.roomy ? 160 << 10 : 12 << 10,
+                          .item_max = VALUE_MAX + 1100,
+                          .shards = w.roomy ? 2 : 1,
+                          .block = data[0] & 2 ? 1024 : 256,
+                          .tag_slots = 1 << 12,
                           .key = {data[0], 7}};
     uint64_t bytes = fc_cache_size(&o);
     must(bytes > 0 && bytes <= sizeof memory);

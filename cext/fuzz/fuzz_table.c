@@ -6,9 +6,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "storage/lsm/table_format.h"
-#include "fc/storage/table_salvage.h"
 #include "fc/storage/disk_sim.h"
+#include "fc/storage/table_salvage.h"
+#include "storage/lsm/table_format.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -71,7 +71,8 @@ static void salvage(fc_disk *disk, size_t size)
     s.any = false;
     s.bytes = 0;
     must(fc_table_salvage_open(disk, "t", 5, NULL, &t) == 0);
-    while ((answer = fc_table_salvage_step(t, &(fc_salvage_sink){salvaged_entry, salvaged_range, salvaged_loss, &s})) == 1)
+    while ((answer = fc_table_salvage_step(t, &(fc_salvage_sink){salvaged_entry, salvaged_range, salvaged_loss, &s})) ==
+           1)
         ;
     must(answer == 0 || answer == FC_TABLE_ECODEC);
     must(s.bytes <= size);

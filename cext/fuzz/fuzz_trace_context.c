@@ -1,4 +1,5 @@
-/* Any value of traceparent: in bounds, and what is taken comes back as the same bytes but for version and unknown flags. */
+/* Any value of traceparent: in bounds, and what is taken comes back as the same bytes but for version and unknown
+ * flags. */
 #include <stdlib.h>
 #include <string.h>
 

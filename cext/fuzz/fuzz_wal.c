@@ -10,10 +10,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "storage/wal/wal_format.h"
 #include "fc/storage/disk_sim.h"
 #include "fc/storage/wal.h"
 #include "fc/storage/wal_scan.h"
+#include "storage/wal/wal_format.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -121,10 +121,7 @@ static void payload(char *out, unsigned i, uint32_t n)
         out[k] = (char)(i * 31 + k * 7);
 }
 
-static uint8_t type_of(unsigned i)
-{
-    return (uint8_t)(1 + i % 254);
-}
+static uint8_t type_of(unsigned i) { return (uint8_t)(1 + i % 254); }
 
 static void append(fc_wal *w, model *m, uint32_t length)
 {

@@ -39,7 +39,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     fc_wheel_init(&w, now);
     for (size_t i = 1; i + 2 < size; i += 3) {
         twin *t = &twins[data[i + 1] % TIMERS];
-        uint64_t far = (1ull << data[i + 2] % 64) + data[i + 1] / TIMERS, at = now > UINT64_MAX - far ? UINT64_MAX : now + far;
+        uint64_t far = (1ull << data[i + 2] % 64) + data[i + 1] / TIMERS,
+                 at = now > UINT64_MAX - far ? UINT64_MAX : now + far;
         switch (data[i] % 8) {
         case 0:
         case 1:

@@ -29,8 +29,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     fc_deflate_params offered = {data[0] >> 2 & 1, data[0] >> 3 & 1, (uint8_t)(8 + data[1] / 8 % 8),
                                  (uint8_t)(8 + data[2] / 8 % 8)};
-    fc_ws_handshake_options client = {.deflate = &offered, .any_client_bits = data[0] >> 4 & 1,
-                                      .accept = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="};
+    fc_ws_handshake_options client = {
+        .deflate = &offered, .any_client_bits = data[0] >> 4 & 1, .accept = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="};
     size_t n = fc_ws_deflate_offer(&client, text);
     fc_ws_handshake_init(&h, &server);
     fc_ws_handshake_field(&h, name, sizeof name - 1, text, n);

@@ -9,10 +9,10 @@
 #include "fc/proto/http1.h"
 
 #define FIELDS 20
-#define REQUIRE(cond)                                                                                                  \
-    do {                                                                                                               \
-        if (!(cond))                                                                                                   \
-            abort();                                                                                                   \
+#define REQUIRE(cond) \
+    do {              \
+        if (!(cond))  \
+            abort();  \
     } while (0)
 
 typedef struct parsed {
@@ -49,10 +49,7 @@ static void require_same(const parsed *a, const parsed *b)
     }
 }
 
-static void require_span(fc_span span, size_t end)
-{
-    REQUIRE(span.off <= end && span.len <= end - span.off);
-}
+static void require_span(fc_span span, size_t end) { REQUIRE(span.off <= end && span.len <= end - span.off); }
 
 static bool has_control(const char *text, fc_span span)
 {
@@ -67,8 +64,8 @@ static bool has_control(const char *text, fc_span span)
 static void require_sound(const parsed *p, const char *text, bool folds)
 {
     size_t end = (size_t)p->result;
-    const fc_span spans[] = {p->head.method, p->head.target, p->head.path, p->head.query, p->head.authority,
-                             p->head.reason};
+    const fc_span spans[] = {p->head.method, p->head.target,    p->head.path,
+                             p->head.query,  p->head.authority, p->head.reason};
     REQUIRE(p->head.error == FC_HTTP1_OK && p->head.fields_len <= FIELDS);
     for (unsigned i = 0; i < FC_ARRAY_LEN(spans); i++) {
         require_span(spans[i], end);
@@ -91,7 +88,8 @@ static void check_head(parse_fn *parse, const uint8_t *data, size_t size)
         return;
     const char *text = (const char *)data + 2;
     const size_t len = size - 2;
-    fc_http1_limits limits = {.flags = data[0] & 0x7f, .head_bytes_max = data[1] < 128 ? 8192 : data[1],
+    fc_http1_limits limits = {.flags = data[0] & 0x7f,
+                              .head_bytes_max = data[1] < 128 ? 8192 : data[1],
                               .target_bytes_max = data[1] & 1 ? 16 : 1024};
     fc_http1_limits plain = limits;
     plain.flags |= FC_HTTP1_NO_SIMD;

@@ -1,16 +1,17 @@
-/* internal.h - what the files of this folder share: session.c (frames and their budget), stream.c (a stream as a transport),
- * read_head.c (fields to text) and write_head.c (text to fields). */
+/* internal.h - what the files of this folder share: session.c (frames and their budget), stream.c (a stream as a
+ * transport), read_head.c (fields to text) and write_head.c (text to fields). */
 #ifndef FC_H2_INTERNAL_H
 #define FC_H2_INTERNAL_H
 
 #include <nghttp2/nghttp2.h>
 
-#include "fc/proto/chunked.h"
-#include "fc/net/h2.h"
-#include "fc/proto/http1.h"
 #include "fc/base/text.h"
+#include "fc/net/h2.h"
+#include "fc/proto/chunked.h"
+#include "fc/proto/http1.h"
 
-/* Decoded bytes of one message that are ready to be framed; more stay in their owner's queue, where watermarks count them. */
+/* Decoded bytes of one message that are ready to be framed; more stay in their owner's queue, where watermarks count
+ * them. */
 #define H2_READY_BYTES (64u * 1024u)
 /* Smaller bytes than this are copied behind their frame's head: one piece for the kernel instead of two. */
 #define H2_COPY_BYTES 1024u
@@ -38,24 +39,24 @@ struct fc_h2 {
     fc_h2_settings settings;
     const fc_h2_ops *ops;
     void *owner;
-    fc_task task;   /* writing; the end */
+    fc_task task; /* writing; the end */
     fc_h2_stream *streams;
     fc_buf *in;      /* what is being read */
     fc_buf *framing; /* where heads of frames are put */
     h2_block block;
     uint64_t received, queued;
-    uint64_t data_end; /* `queued` after the last DATA frame of any stream */
+    uint64_t data_end;  /* `queued` after the last DATA frame of any stream */
     uint64_t ping_mark; /* `data_end` when the last PING arrived */
-    uint64_t held; /* bytes of bodies nobody has received */
-    uint64_t owed; /* bytes the connection's window will be opened by */
+    uint64_t held;      /* bytes of bodies nobody has received */
+    uint64_t owed;      /* bytes the connection's window will be opened by */
     uint64_t budget_ns; /* the time up to which control frames have used up the budget */
     uint32_t open;
-    int connected;  /* clients: 1 not yet, 0 the peer has greeted, -errno it will not */
-    bool begun;     /* frames may be sent */
+    int connected; /* clients: 1 not yet, 0 the peer has greeted, -errno it will not */
+    bool begun;    /* frames may be sent */
     bool dead, leaving;
     bool exclusive;      /* See fc_h2_reserve. */
     bool limit_exceeded; /* The peer sent GOAWAY with ENHANCE_YOUR_CALM. */
-    bool blocked; /* nghttp2 had more than the connection's queue has room for */
+    bool blocked;        /* nghttp2 had more than the connection's queue has room for */
     const char *trouble;
 };
 
@@ -63,31 +64,31 @@ typedef enum h2_out { H2_OUT_HEAD, H2_OUT_BODY, H2_OUT_TRAILERS, H2_OUT_DONE } h
 
 struct fc_h2_stream {
     fc_transport base;
-    fc_h2 *h2;      /* NULL: it has gone */
-    fc_conn *conn;  /* NULL: its owner has let go, or never was */
+    fc_h2 *h2;     /* NULL: it has gone */
+    fc_conn *conn; /* NULL: its owner has let go, or never was */
     fc_h2_stream *next, **link;
-    fc_task task;   /* events; the end */
+    fc_task task;    /* events; the end */
     fc_timer linger; /* without an owner */
     uint32_t events;
-    int32_t id;     /* 0: a client's that has not asked yet */
-    uint8_t method; /* fc_http_method of the request */
-    bool closed;    /* nghttp2 knows it no more */
-    bool rejected;  /* See fc_h2_rejected. */
-    bool head_sent; /* Its HEADERS frame has been queued on the connection. */
+    int32_t id;      /* 0: a client's that has not asked yet */
+    uint8_t method;  /* fc_http_method of the request */
+    bool closed;     /* nghttp2 knows it no more */
+    bool rejected;   /* See fc_h2_rejected. */
+    bool head_sent;  /* Its HEADERS frame has been queued on the connection. */
     bool collateral; /* See fc_h2_collateral. */
-    int error;      /* it was reset: -errno; 0: it was not */
+    int error;       /* it was reset: -errno; 0: it was not */
     /* in */
-    fc_buf *text;   /* a head, or trailers: text->data[text_pos .. used) */
+    fc_buf *text; /* a head, or trailers: text->data[text_pos .. used) */
     uint32_t text_pos;
     fc_outq body;
-    fc_buf *tail;   /* where small pieces of the body are put together */
+    fc_buf *tail;     /* where small pieces of the body are put together */
     fc_buf *trailers; /* after the body */
     uint64_t chunk_left;
     char frame[FC_CHUNK_HEAD_MAX]; /* of a chunk */
     uint8_t frame_pos, frame_len;
-    const char *trouble; /* why its session has gone */
-    uint64_t in_left; /* of a body with a length */
-    bool in_head;   /* the final head is complete */
+    const char *trouble;              /* why its session has gone */
+    uint64_t in_left;                 /* of a body with a length */
+    bool in_head;                     /* the final head is complete */
     bool in_chunked, in_end, in_told; /* the peer's side has ended; and the last chunk has been put into words */
     /* out */
     h2_out out;
@@ -95,10 +96,10 @@ struct fc_h2_stream {
     uint64_t out_left;
     fc_chunked out_chunks;
     fc_outq ready;
-    bool out_eof;   /* `ready` holds all that is left */
-    bool out_sent;  /* and it has been framed */
-    fc_buf *out_trailers; /* text, for when the body has been framed */
-    bool deferred;  /* nghttp2 waits for nghttp2_session_resume_data */
+    bool out_eof;                  /* `ready` holds all that is left */
+    bool out_sent;                 /* and it has been framed */
+    fc_buf *out_trailers;          /* text, for when the body has been framed */
+    bool deferred;                 /* nghttp2 waits for nghttp2_session_resume_data */
     uint64_t data_bytes, data_end; /* DATA framed in total, and the session's `queued` after the last frame */
     uint64_t sent_mark;            /* how much of the session's output had been sent at the last progress check */
     uint64_t progress_ms;

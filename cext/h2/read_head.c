@@ -1,6 +1,6 @@
-/* Fields of a header block to the text of an HTTP/1.1 head, or of trailers. nghttp2 has checked what RFC 9113 8.2 and 8.3
- * ask of them: names in lower case, values without CR, LF and NUL, pseudo fields first and complete, no fields of a
- * connection. What HTTP/1.1 asks besides is checked by who parses the text. */
+/* Fields of a header block to the text of an HTTP/1.1 head, or of trailers. nghttp2 has checked what RFC 9113 8.2
+ * and 8.3 ask of them: names in lower case, values without CR, LF and NUL, pseudo fields first and complete, no fields
+ * of a connection. What HTTP/1.1 asks besides is checked by who parses the text. */
 #include <errno.h>
 #include <string.h>
 #include <strings.h>
@@ -144,7 +144,8 @@ int h2_block_field(fc_h2 *h2, nghttp2_rcbuf *name_rc, nghttp2_rcbuf *value_rc)
         return rc ? rc : put_line(h2, name, value);
     switch (name.n) {
     case 4:
-        /* One that says what :authority says is dropped; another makes two, which no parser of ours lets pass (8.3.1). */
+        /* One that says what :authority says is dropped; another makes two, which no parser of ours lets pass (8.3.1).
+         */
         if (h2->server && IS(name, "host")) {
             fc_slice said = b->pseudo[H2_AUTHORITY] ? of(b->pseudo[H2_AUTHORITY]) : (fc_slice){NULL, 0};
             if (said.n && said.n == value.n && strncasecmp(said.p, value.p, value.n) == 0)
@@ -172,10 +173,7 @@ int h2_block_field(fc_h2 *h2, nghttp2_rcbuf *name_rc, nghttp2_rcbuf *value_rc)
     return put_line(h2, name, value);
 }
 
-static bool is_interim(const h2_block *b)
-{
-    return b->pseudo[H2_STATUS] && of(b->pseudo[H2_STATUS]).p[0] == '1';
-}
+static bool is_interim(const h2_block *b) { return b->pseudo[H2_STATUS] && of(b->pseudo[H2_STATUS]).p[0] == '1'; }
 
 /* How the body is framed in text. */
 static int put_framing(fc_h2 *h2, bool end_stream)

@@ -81,7 +81,8 @@ static void hold(fc_h2 *h2, size_t n)
         h2->owed += n;
 }
 
-/* --- frames that come ---------------------------------------------------------------------------------------------- */
+/* --- frames that come ----------------------------------------------------------------------------------------------
+ */
 
 static void tell_waiting(fc_h2 *h2, int connected)
 {
@@ -112,8 +113,8 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, nghtt
 }
 
 /* RFC 9113 8.1.1: malformed, and nghttp2 would only leave the field out. */
-static int on_invalid_header(nghttp2_session *session, const nghttp2_frame *frame, nghttp2_rcbuf *name, nghttp2_rcbuf *value,
-                             uint8_t flags, void *ctx)
+static int on_invalid_header(nghttp2_session *session, const nghttp2_frame *frame, nghttp2_rcbuf *name,
+                             nghttp2_rcbuf *value, uint8_t flags, void *ctx)
 {
     (void)session, (void)frame, (void)name, (void)value, (void)flags, (void)ctx;
     return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE;
@@ -168,7 +169,8 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
         h2->ops->changed(h2);
         return 0;
     case NGHTTP2_PING:
-        /* One PING after DATA is free: gRPC peers estimate the bandwidth-delay product this way, once per round trip. */
+        /* One PING after DATA is free: gRPC peers estimate the bandwidth-delay product this way, once per round trip.
+         */
         if (!ack && h2->ping_mark == h2->data_end)
             spend(h2);
         h2->ping_mark = h2->data_end;
@@ -214,7 +216,8 @@ static int on_stream_close(nghttp2_session *session, int32_t id, uint32_t code, 
     return 0;
 }
 
-/* --- frames that go ------------------------------------------------------------------------------------------------ */
+/* --- frames that go ------------------------------------------------------------------------------------------------
+ */
 
 int h2_put(fc_h2 *h2, const char *p, size_t n)
 {
@@ -335,7 +338,8 @@ static void on_task(fc_loop *loop, fc_task *task)
         fc_h2_write(h2);
 }
 
-/* --- reading --------------------------------------------------------------------------------------------------------- */
+/* --- reading ---------------------------------------------------------------------------------------------------------
+ */
 
 /* Give nghttp2 what was received into h2->in. False: the session has failed. */
 static bool take(fc_h2 *h2, size_t n)
@@ -343,8 +347,7 @@ static bool take(fc_h2 *h2, size_t n)
     h2->received += n;
     ssize_t used = nghttp2_session_mem_recv(h2->session, (const uint8_t *)h2->in->data, n);
     if (used < 0) {
-        fail(h2,
-             used == NGHTTP2_ERR_FLOODED ? NGHTTP2_ENHANCE_YOUR_CALM : NGHTTP2_PROTOCOL_ERROR,
+        fail(h2, used == NGHTTP2_ERR_FLOODED ? NGHTTP2_ENHANCE_YOUR_CALM : NGHTTP2_PROTOCOL_ERROR,
              nghttp2_strerror((int)used));
         return false;
     }
@@ -376,9 +379,9 @@ void fc_h2_feed(fc_h2 *h2, const char *p, size_t n)
     h2_schedule(h2);
 }
 
-/* Also while much waits to be sent: two that both stopped reading then would wait for each other. What a peer can make us
- * queue without reading any of it is bounded otherwise: DATA by its windows, answers to its SETTINGS and PING by nghttp2,
- * resets by the budget. */
+/* Also while much waits to be sent: two that both stopped reading then would wait for each other. What a peer can make
+ * us queue without reading any of it is bounded otherwise: DATA by its windows, answers to its SETTINGS and PING by
+ * nghttp2, resets by the budget. */
 int fc_h2_read(fc_h2 *h2)
 {
     fc_conn *c = h2->conn;
@@ -451,12 +454,14 @@ static int greet(fc_h2 *h2)
          h2->server ? s->streams_max : 0},
     };
     return nghttp2_submit_settings(h2->session, NGHTTP2_FLAG_NONE, said, FC_ARRAY_LEN(said)) ||
-                   nghttp2_session_set_local_window_size(h2->session, NGHTTP2_FLAG_NONE, 0, (int32_t)s->connection_window)
+                   nghttp2_session_set_local_window_size(h2->session, NGHTTP2_FLAG_NONE, 0,
+                                                         (int32_t)s->connection_window)
                ? -ENOMEM
                : 0;
 }
 
-fc_h2 *fc_h2_new(fc_conn *conn, bool server, bool secure, const fc_h2_settings *settings, const fc_h2_ops *ops, void *owner)
+fc_h2 *fc_h2_new(fc_conn *conn, bool server, bool secure, const fc_h2_settings *settings, const fc_h2_ops *ops,
+                 void *owner)
 {
     fc_h2 *h2 = calloc(1, sizeof *h2);
     if (!h2)
@@ -476,7 +481,8 @@ fc_h2 *fc_h2_new(fc_conn *conn, bool server, bool secure, const fc_h2_settings *
         return NULL;
     }
     if (server) {
-        nghttp2_session_send(h2->session); /* queued: the greeting is the first to go, whatever follows (RFC 9113 3.4) */
+        nghttp2_session_send(
+            h2->session); /* queued: the greeting is the first to go, whatever follows (RFC 9113 3.4) */
         h2_schedule(h2);
     }
     return h2;

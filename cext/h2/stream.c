@@ -10,7 +10,8 @@ static const fc_transport_ops transport_ops;
 
 static fc_h2_stream *of(const fc_conn *c) { return (fc_h2_stream *)c->transport; }
 
-/* --- life ------------------------------------------------------------------------------------------------------------ */
+/* --- life ------------------------------------------------------------------------------------------------------------
+ */
 
 static void drop_buf(fc_buf **buf)
 {
@@ -129,7 +130,10 @@ bool fc_h2_refused(const fc_conn *c)
 
 bool fc_h2_rejected(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops && of(c)->rejected; }
 
-bool fc_h2_collateral(const fc_conn *c) { return c->transport && c->transport->ops == &transport_ops && of(c)->collateral; }
+bool fc_h2_collateral(const fc_conn *c)
+{
+    return c->transport && c->transport->ops == &transport_ops && of(c)->collateral;
+}
 
 void h2_stream_event(fc_h2_stream *s, uint32_t events)
 {
@@ -150,7 +154,8 @@ static void closed(fc_h2_stream *s)
         h2->leaving |= s->head_sent && !s->in_end;
     }
     if (h2->block.stream == s)
-        h2->block.stream = NULL, h2->block.open = false; /* what follows of its block nghttp2 skips without telling us */
+        h2->block.stream = NULL,
+        h2->block.open = false; /* what follows of its block nghttp2 skips without telling us */
     if (!h2->dead)
         h2->ops->changed(h2);
 }
@@ -192,13 +197,14 @@ void h2_stream_gone(fc_h2_stream *s)
     let_go(s, loop);
 }
 
-/* --- towards the owner ------------------------------------------------------------------------------------------------ */
+/* --- towards the owner
+ * ------------------------------------------------------------------------------------------------ */
 
 int h2_stream_data(fc_h2_stream *s, fc_buf *buf, const char *p, size_t n)
 {
     int rc = 0;
     s->in_left -= s->in_chunked ? 0 : n; /* nghttp2 sees to it that no more comes than was declared */
-    if (n >= FC_BUF_SMALL) { /* a held block of 64 KB is worth at least a sixteenth of itself */
+    if (n >= FC_BUF_SMALL) {             /* a held block of 64 KB is worth at least a sixteenth of itself */
         rc = fc_outq_push(&s->body, buf, p, n);
     } else {
         if (!s->tail || fc_buf_room(s->tail) < n) {
@@ -309,7 +315,8 @@ static ssize_t stream_recv(fc_conn *c, void *p, size_t n)
     return s->error ? s->error : s->in_end ? 0 : -EAGAIN;
 }
 
-/* --- towards the peer -------------------------------------------------------------------------------------------------- */
+/* --- towards the peer
+ * -------------------------------------------------------------------------------------------------- */
 
 static ssize_t read_body(nghttp2_session *session, int32_t id, uint8_t *room, size_t n, uint32_t *flags,
                          nghttp2_data_source *source, void *ctx)
@@ -342,7 +349,8 @@ nghttp2_data_provider h2_stream_body(fc_h2_stream *s)
 /* The owner's queue has room again: where it waits for that, tell it. */
 static void tell_room(fc_h2_stream *s)
 {
-    if (s->conn && (s->conn->out.len || s->conn->over_high || s->conn->cut_short) && s->ready.bytes <= H2_READY_BYTES / 2)
+    if (s->conn && (s->conn->out.len || s->conn->over_high || s->conn->cut_short) &&
+        s->ready.bytes <= H2_READY_BYTES / 2)
         h2_stream_event(s, EPOLLOUT);
 }
 
@@ -426,7 +434,8 @@ static void stream_free(fc_conn *c)
         bool answered = s->out_sent && s->in_head && !s->in_chunked && !s->in_left;
         if (s->id == 0) {
             closed(s); /* nothing has been said of it */
-        } else if (h2->server ? whole && !s->out_sent : answered && !s->in_end) { /* only the peer's END_STREAM is missing */
+        } else if (h2->server ? whole && !s->out_sent
+                              : answered && !s->in_end) { /* only the peer's END_STREAM is missing */
             fc_loop_timer(loop, &s->linger, fc_loop_now_ms(loop) + h2->settings.linger_ms);
         } else if (!s->in_end || !s->out_sent) {
             uint32_t code = h2->server ? whole ? NGHTTP2_NO_ERROR : NGHTTP2_INTERNAL_ERROR : NGHTTP2_CANCEL;

@@ -47,8 +47,8 @@ static bool goes_on(const fc_http1_field *f, const char *base, bool request)
 static int parse(const fc_h2_stream *s, const char *p, size_t n, head_text *t)
 {
     /* It is our own text: only what it means is asked, and no limit is its limit. */
-    static const fc_http1_limits limits = {.head_bytes_max = UINT32_MAX, .target_bytes_max = UINT32_MAX,
-                                           .flags = FC_HTTP1_LENIENT_MISSING_HOST};
+    static const fc_http1_limits limits = {
+        .head_bytes_max = UINT32_MAX, .target_bytes_max = UINT32_MAX, .flags = FC_HTTP1_LENIENT_MISSING_HOST};
     t->base = p;
     t->head = (fc_http1_head){.fields = t->fields, .fields_max = H2_FIELDS_MAX};
     t->len = s->h2->server ? fc_http1_parse_response(p, n, 0, &limits, (fc_http_method)s->method, &t->head)
@@ -247,7 +247,8 @@ int h2_write_body(fc_h2_stream *s)
         rc = take_trailers(s);
     if (rc < 0)
         return rc;
-    bool whole = s->out == H2_OUT_TRAILERS ? rc == 1 : s->out == H2_OUT_BODY && s->out_framing != FC_BODY_CHUNKED && !s->out_left;
+    bool whole = s->out == H2_OUT_TRAILERS ? rc == 1
+                                           : s->out == H2_OUT_BODY && s->out_framing != FC_BODY_CHUNKED && !s->out_left;
     if (whole) {
         s->out = H2_OUT_DONE;
         s->out_eof = true;

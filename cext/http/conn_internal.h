@@ -1,5 +1,6 @@
-/* conn_internal.h - what the files of the HTTP server share: server.c (accepting, draining), http_conn.c (one connection's
- * states), http_body.c (what follows a head), http_session.c (HTTP/2) and request.c (what the application calls). */
+/* conn_internal.h - what the files of the HTTP server share: server.c (accepting, draining), http_conn.c (one
+ * connection's states), http_body.c (what follows a head), http_session.c (HTTP/2) and request.c (what the application
+ * calls). */
 #ifndef FC_HTTP_CONN_INTERNAL_H
 #define FC_HTTP_CONN_INTERNAL_H
 
@@ -58,8 +59,8 @@ void fc_http_conn_read_linger(fc_http_conn *c);
 /* --- http_session.c */
 /* A connection over a stream of a session. 0 or -errno. */
 int fc_http_conn_start_over(fc_http_server *server, fc_http_conn *session, fc_h2_stream *stream);
-/* REQUIRES settings.h2 and that no request has been read. 1: it is a session now; 0: it is not; -EAGAIN: the bytes so far
- * may be the preface. */
+/* REQUIRES settings.h2 and that no request has been read. 1: it is a session now; 0: it is not; -EAGAIN: the bytes so
+ * far may be the preface. */
 int fc_http_session_look(fc_http_conn *c);
 void fc_http_session_read(fc_http_conn *c);
 void fc_http_session_timeout(fc_http_conn *c);

@@ -1,4 +1,5 @@
-/* One client connection: from bytes to requests, one at a time. The picture of the states is in fc/net/http_server.h. */
+/* One client connection: from bytes to requests, one at a time. The picture of the states is in fc/net/http_server.h.
+ */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -278,7 +279,9 @@ static void go_idle(fc_http_conn *c)
     c->last_len = 0;
     c->idle_extended = false;
     fc_http_conn_idle(c, input_len(c) == 0);
-    fc_http_conn_read_deadline(c, c->server->draining ? s->drain_idle_ms : c->requests ? s->idle_timeout_ms : s->header_timeout_ms);
+    fc_http_conn_read_deadline(c, c->server->draining ? s->drain_idle_ms
+                                  : c->requests       ? s->idle_timeout_ms
+                                                      : s->header_timeout_ms);
 }
 
 /* After an answer: on to the next request, or away. */

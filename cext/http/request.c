@@ -19,8 +19,8 @@ bool fc_http_may_keep(const fc_http_req *req)
     const fc_http_conn *c = req->conn;
     /* The reserved admin descriptors must become free again for health checks. */
     uint32_t max = c->server->borrows && !c->borrowed ? 1 : c->server->settings.requests_max;
-    return req->head.keep_alive && !c->close_after && !c->stream && !c->server->draining && !c->eof && (!max || c->requests < max) &&
-           may_skip(req);
+    return req->head.keep_alive && !c->close_after && !c->stream && !c->server->draining && !c->eof &&
+           (!max || c->requests < max) && may_skip(req);
 }
 
 void fc_http_pause(fc_http_req *req)
@@ -142,7 +142,8 @@ int fc_http_release(fc_http_req *req, fc_grow *rest, fc_transport **transport)
 {
     fc_http_conn *c = req->conn;
     fc_transport *none;
-    if (req->ended || !req->body_done || c->stream || (c->conn.transport && !transport) || c->conn.out.len || req->bytes_out)
+    if (req->ended || !req->body_done || c->stream || (c->conn.transport && !transport) || c->conn.out.len ||
+        req->bytes_out)
         return -EOPNOTSUPP;
     if (input_len(c) && !fc_grow_add(rest, c->in->data + c->pos, input_len(c)))
         return -ENOMEM;

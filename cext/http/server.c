@@ -10,7 +10,8 @@
 /* Connections accepted per event: enough to empty a burst quickly, few enough to spread it over the workers that were
  * woken with us. */
 #define ACCEPT_BATCH 16
-/* Out of descriptors or memory: wait this long before accepting again. The kernel's queue holds the clients meanwhile. */
+/* Out of descriptors or memory: wait this long before accepting again. The kernel's queue holds the clients meanwhile.
+ */
 #define ACCEPT_BACKOFF_MS 100
 /* An admin server stops borrowing at this many connections, which bounds its memory and the search in evict_one. */
 #define BORROW_MAX 4096

@@ -13,7 +13,7 @@
 
 #define SHARES 16
 #define SHARE_MAX 1024
-#define STARTUP_FILES 32 /* A worker has about this many open files before the first client connects. */
+#define STARTUP_FILES 32    /* A worker has about this many open files before the first client connects. */
 #define NEW_CLIENT_SHARES 2 /* Extra upstream connections leave these for clients that connect later. */
 #define UPSTREAM_RESERVE_MAX (4 * SHARE_MAX)
 
@@ -24,10 +24,7 @@ static int fd_limit(void)
     return getrlimit(RLIMIT_NOFILE, &limit) < 0 || limit.rlim_cur > INT_MAX ? INT_MAX : (int)limit.rlim_cur;
 }
 
-static int share_of(int limit)
-{
-    return limit < SHARES ? 1 : limit / SHARES < SHARE_MAX ? limit / SHARES : SHARE_MAX;
-}
+static int share_of(int limit) { return limit < SHARES ? 1 : limit / SHARES < SHARE_MAX ? limit / SHARES : SHARE_MAX; }
 
 static bool is_reserved(int fd, fc_fd_use use)
 {

@@ -75,7 +75,8 @@ static void on_writable(fc_conn *c)
 
 #define WRITABLE (EPOLLOUT | EPOLLHUP | EPOLLERR)
 
-/* With a transport every event may move both directions: what it reads can be what lets it write. False: no more to do. */
+/* With a transport every event may move both directions: what it reads can be what lets it write. False: no more to do.
+ */
 static bool on_transport(fc_conn *c, uint32_t events)
 {
     if (events & WRITABLE)
@@ -196,7 +197,8 @@ void fc_conn_close(fc_conn *c)
         c->transport->ops->free(c);
         c->transport = NULL;
     }
-    /* Not left to close(2): a child forked at this moment would keep the registration alive, and with it a pointer to us. */
+    /* Not left to close(2): a child forked at this moment would keep the registration alive, and with it a pointer to
+     * us. */
     if (c->io.fd >= 0) {
         fc_loop_unwatch(c->loop, &c->io);
         close(c->io.fd);
@@ -360,12 +362,13 @@ void fc_conn_shutdown_write(fc_conn *c)
         shutdown(c->io.fd, SHUT_WR);
 }
 
-/* TCP sends data only while the peer's window is open, and a dead peer sends no acknowledgements. The acknowledged total
- * rules out mere retransmissions. */
+/* TCP sends data only while the peer's window is open, and a dead peer sends no acknowledgements. The acknowledged
+ * total rules out mere retransmissions. */
 static void sample_tcp(fc_conn *c, const struct tcp_info *info)
 {
     uint64_t now = fc_loop_now_ms(c->loop);
-    uint32_t age = info->tcpi_last_data_sent > info->tcpi_last_ack_recv ? info->tcpi_last_data_sent : info->tcpi_last_ack_recv;
+    uint32_t age =
+        info->tcpi_last_data_sent > info->tcpi_last_ack_recv ? info->tcpi_last_data_sent : info->tcpi_last_ack_recv;
     if (info->tcpi_bytes_acked != c->progress_mark && now > c->progress_ms + age)
         c->progress_ms = now - age;
     c->progress_mark = info->tcpi_bytes_acked;

@@ -153,8 +153,8 @@ void fc_loop_post(fc_loop *loop, fc_job *job)
     pthread_mutex_unlock(&loop->jobs_lock);
 }
 
-/* One round over the tasks queued so far; tasks they queue wait for the next round, after the kernel was asked again, so
- * a task that re-queues itself (a connection with more to read than its share) cannot starve the others. */
+/* One round over the tasks queued so far; tasks they queue wait for the next round, after the kernel was asked again,
+ * so a task that re-queues itself (a connection with more to read than its share) cannot starve the others. */
 static void run_tasks(fc_loop *loop)
 {
     fc_task *task = loop->tasks;
@@ -179,7 +179,8 @@ void fc_loop_arm(fc_loop *loop)
     /* The timeout is relative because libfaketime, which tests use to set the wall clock, shifts absolute ones. */
     uint64_t now_ns = fc_monotonic_ns(), at_ns = next < UINT64_MAX / FC_NS_PER_MS ? next * FC_NS_PER_MS : UINT64_MAX;
     uint64_t in_ns = at_ns > now_ns ? at_ns - now_ns : 1;
-    struct itimerspec in = {.it_value = {.tv_sec = (time_t)(in_ns / FC_NS_PER_S), .tv_nsec = (long)(in_ns % FC_NS_PER_S)}};
+    struct itimerspec in = {
+        .it_value = {.tv_sec = (time_t)(in_ns / FC_NS_PER_S), .tv_nsec = (long)(in_ns % FC_NS_PER_S)}};
     if (timerfd_settime(loop->timer_fd, 0, &in, NULL) == 0)
         loop->armed_ms = next;
 }

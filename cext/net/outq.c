@@ -181,8 +181,8 @@ int fc_outq_send(fc_outq *q, int fd)
             total += s->n;
         }
         struct msghdr msg = {.msg_iov = iov, .msg_iovlen = (size_t)n};
-        /* send is about 50 ns cheaper than sendmsg, and one segment is the common case. MSG_MORE joins a head to the file
-         * that follows it. */
+        /* send is about 50 ns cheaper than sendmsg, and one segment is the common case. MSG_MORE joins a head to the
+         * file that follows it. */
         int flags = MSG_NOSIGNAL | ((uint32_t)n < q->len ? MSG_MORE : 0);
         ssize_t sent = n == 1 ? send(fd, iov[0].iov_base, iov[0].iov_len, flags) : sendmsg(fd, &msg, flags);
         if (sent < 0 && errno == EINTR)

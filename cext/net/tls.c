@@ -1,4 +1,5 @@
-/* What connections of one side have in common: certificates by name, trust, versions. One connection is in tls_conn.c. */
+/* What connections of one side have in common: certificates by name, trust, versions. One connection is in tls_conn.c.
+ */
 #include <ctype.h>
 #include <errno.h>
 #include <openssl/err.h>
@@ -57,8 +58,8 @@ static int on_server_name(SSL *ssl, int *alert, void *arg)
 }
 
 /* Ours in our order; a client that speaks none of them is told so (RFC 7301 3.2). */
-static int on_alpn(SSL *ssl, const unsigned char **out, unsigned char *out_len, const unsigned char *in, unsigned in_len,
-                   void *arg)
+static int on_alpn(SSL *ssl, const unsigned char **out, unsigned char *out_len, const unsigned char *in,
+                   unsigned in_len, void *arg)
 {
     (void)ssl;
     const fc_tls *tls = arg;
@@ -112,7 +113,8 @@ static bool set_verify(const fc_tls *tls, SSL_CTX *ctx, char why[FC_TLS_WHY_MAX]
     fc_tls_verify verify = tls->options.verify;
     int mode = SSL_VERIFY_NONE;
     if (verify != FC_TLS_VERIFY_NONE)
-        mode = SSL_VERIFY_PEER | (tls->server && verify == FC_TLS_VERIFY_REQUIRED ? SSL_VERIFY_FAIL_IF_NO_PEER_CERT : 0);
+        mode =
+            SSL_VERIFY_PEER | (tls->server && verify == FC_TLS_VERIFY_REQUIRED ? SSL_VERIFY_FAIL_IF_NO_PEER_CERT : 0);
     SSL_CTX_set_verify(ctx, mode, NULL);
     SSL_CTX_set_verify_depth(ctx, tls->options.depth ? (int)tls->options.depth : DEPTH);
     if (mode == SSL_VERIFY_NONE)
@@ -152,7 +154,8 @@ static SSL_CTX *make_ctx(fc_tls *tls, char why[FC_TLS_WHY_MAX])
         return NULL;
     }
     SSL_CTX_set_options(ctx, SSL_OP_NO_RENEGOTIATION | SSL_OP_NO_COMPRESSION);
-    SSL_CTX_set_mode(ctx, SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | SSL_MODE_RELEASE_BUFFERS);
+    SSL_CTX_set_mode(ctx,
+                     SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER | SSL_MODE_RELEASE_BUFFERS);
     SSL_CTX_set_read_ahead(ctx, 1); /* a record in one read, not its five bytes of head first */
     bool ok = SSL_CTX_set_min_proto_version(ctx, o->tls13_only ? TLS1_3_VERSION : TLS1_2_VERSION) == 1 &&
               name_the_rules(tls, ctx);

@@ -20,8 +20,8 @@ static tls_conn *of(const fc_conn *c) { return (tls_conn *)c->transport; }
 
 /* --- the socket -------------------------------------------------------------------------------------------------- */
 
-/* Return whether reading must stop for now, and request a new event if so. OpenSSL keeps reading until it has application
- * data, so a stream of KeyUpdate messages or of tiny records would otherwise hold the loop. */
+/* Return whether reading must stop for now, and request a new event if so. OpenSSL keeps reading until it has
+ * application data, so a stream of KeyUpdate messages or of tiny records would otherwise hold the loop. */
 static bool yield_to_loop(tls_conn *t)
 {
     fc_conn *c = t->conn;

@@ -10,7 +10,7 @@
 #define NAME_MAX_TLS 255u
 
 typedef struct tls_name {
-    char *name;     /* lower case; of a wildcard what follows "*." */
+    char *name; /* lower case; of a wildcard what follows "*." */
     bool wildcard;
     SSL_CTX *ctx;
 } tls_name;
@@ -23,7 +23,7 @@ typedef struct tls_ticket_key {
 struct fc_tls {
     uint32_t refs;
     bool server;
-    SSL_CTX *base;          /* the first certificate's; those of others are in `names` */
+    SSL_CTX *base; /* the first certificate's; those of others are in `names` */
     SSL_CTX **more;
     uint32_t more_len;
     tls_name *names;
@@ -33,14 +33,14 @@ struct fc_tls {
     unsigned char *alpn;
     char *ciphers, *authorities;
     size_t authorities_len;
-    BIO_METHOD *socket;     /* reads and writes for SSL; its data is a tls_conn */
+    BIO_METHOD *socket; /* reads and writes for SSL; its data is a tls_conn */
     bool has_tickets;
     unsigned char secret[FC_TLS_SECRET_BYTES];
     tls_ticket_key keys[2]; /* of this time and the one before */
     struct {
         uint64_t place;
         SSL_SESSION *session;
-    } sessions[SESSIONS];   /* clients */
+    } sessions[SESSIONS]; /* clients */
     fc_tls_stats stats;
 };
 
@@ -54,11 +54,11 @@ typedef struct tls_conn {
     unsigned char *certificate;
     int certificate_len;
     unsigned reads; /* of the socket, during the current call of the transport */
-    int error;    /* the first failure, for ever after; 0: none */
-    bool drained; /* the socket had nothing more when it was last read */
-    bool eof;     /* and is at its end */
-    bool ended;   /* the peer said that nothing more comes */
-    bool shaken;  /* the handshake has been counted */
+    int error;      /* the first failure, for ever after; 0: none */
+    bool drained;   /* the socket had nothing more when it was last read */
+    bool eof;       /* and is at its end */
+    bool ended;     /* the peer said that nothing more comes */
+    bool shaken;    /* the handshake has been counted */
 } tls_conn;
 
 /* tls_ticket.c */

@@ -1,7 +1,7 @@
 /* Session tickets (RFC 5077, RFC 8446 4.6.1). Their keys are functions of a secret and the number of a span of time, so
- * that processes that share the secret need not tell each other anything, and a key ends by itself. Who learns the secret
- * while it is in use can read tickets, and with them connections of TLS 1.2; TLS 1.3 adds a Diffie-Hellman exchange to
- * each resumption. */
+ * that processes that share the secret need not tell each other anything, and a key ends by itself. Who learns the
+ * secret while it is in use can read tickets, and with them connections of TLS 1.2; TLS 1.3 adds a Diffie-Hellman
+ * exchange to each resumption. */
 #include <openssl/core_names.h>
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
@@ -49,7 +49,8 @@ static bool use_mac(EVP_MAC_CTX *mac, const tls_ticket_key *k)
 }
 
 /* 1: take it, or made one; 2: take it and give a new one; 0: nobody's; -1: failed. */
-static int on_ticket(SSL *ssl, unsigned char *name, unsigned char *iv, EVP_CIPHER_CTX *cipher, EVP_MAC_CTX *mac, int make)
+static int on_ticket(SSL *ssl, unsigned char *name, unsigned char *iv, EVP_CIPHER_CTX *cipher, EVP_MAC_CTX *mac,
+                     int make)
 {
     fc_tls *tls = ((tls_conn *)SSL_get_app_data(ssl))->tls;
     uint64_t span = 3600ull * (tls->options.ticket_hours ? tls->options.ticket_hours : 12);

@@ -6,10 +6,7 @@
 
 enum { SIZE, EXT_BLANK, EXT, SIZE_LF, DATA, DATA_CR, DATA_LF, LAST, FAILED };
 
-void fc_chunked_init(fc_chunked *d, uint32_t ext_max)
-{
-    *d = (fc_chunked){.ext_max = ext_max, .state = SIZE};
-}
+void fc_chunked_init(fc_chunked *d, uint32_t ext_max) { *d = (fc_chunked){.ext_max = ext_max, .state = SIZE}; }
 
 static int hex_value(char c)
 {
@@ -39,8 +36,9 @@ static int size_byte(fc_chunked *d, char c)
     return c == ' ' || c == '\t' ? EXT_BLANK : FAILED;
 }
 
-/* Any byte but a control character may stand in an extension: they are dropped, so what they mean is of no interest, only
- * that everybody agrees where the line ends. Blanks before the first ';' are BWS and must have a ';' after them. */
+/* Any byte but a control character may stand in an extension: they are dropped, so what they mean is of no interest,
+ * only that everybody agrees where the line ends. Blanks before the first ';' are BWS and must have a ';' after them.
+ */
 static int ext_byte(fc_chunked *d, char c)
 {
     if (d->state == EXT && c == '\r')

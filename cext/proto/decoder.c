@@ -36,8 +36,8 @@ void fc_decoder_free(fc_decoder *d)
     free(d);
 }
 
-/* inflate() puts out what it holds even when all input has been taken: a call that finds room left and nothing to put there
- * is the one that says so, by Z_BUF_ERROR. */
+/* inflate() puts out what it holds even when all input has been taken: a call that finds room left and nothing to put
+ * there is the one that says so, by Z_BUF_ERROR. */
 static int step_gzip(fc_decoder *d, const char **p, size_t *n, char **out, size_t *room)
 {
     z_stream *z = &d->gzip;

@@ -66,7 +66,8 @@ static bool step_gzip(fc_encoder *e, const char **p, size_t *n, char **out, size
 
 static bool step_br(fc_encoder *e, const char **p, size_t *n, char **out, size_t *room, fc_encode_op op)
 {
-    static const BrotliEncoderOperation ops[] = {BROTLI_OPERATION_PROCESS, BROTLI_OPERATION_FLUSH, BROTLI_OPERATION_FINISH};
+    static const BrotliEncoderOperation ops[] = {BROTLI_OPERATION_PROCESS, BROTLI_OPERATION_FLUSH,
+                                                 BROTLI_OPERATION_FINISH};
     const uint8_t *in = (const uint8_t *)*p;
     uint8_t *to = (uint8_t *)*out;
     BrotliEncoderCompressStream(e->br, ops[op], n, &in, room, &to, NULL);
@@ -80,7 +81,8 @@ bool fc_encoder_step(fc_encoder *e, const char **p, size_t *n, char **out, size_
     return e->coding == FC_CODING_GZIP ? step_gzip(e, p, n, out, room, op) : step_br(e, p, n, out, room, op);
 }
 
-/* --- what a client takes ------------------------------------------------------------------------------------------- */
+/* --- what a client takes -------------------------------------------------------------------------------------------
+ */
 
 static bool is_space(char c) { return c == ' ' || c == '\t'; }
 
@@ -123,9 +125,9 @@ static void read_member(fc_accept_coding *a, const char *p, const char *end)
         return;
     }
     fc_coding coding = named(name, "gzip") || named(name, "x-gzip") ? FC_CODING_GZIP
-                       : named(name, "br")                           ? FC_CODING_BR
-                       : named(name, "identity")                     ? FC_CODING_IDENTITY
-                                                                     : FC_CODING_COUNT;
+                       : named(name, "br")                          ? FC_CODING_BR
+                       : named(name, "identity")                    ? FC_CODING_IDENTITY
+                                                                    : FC_CODING_COUNT;
     if (coding == FC_CODING_COUNT)
         return;
     a->q[coding] = (uint16_t)q;
@@ -150,7 +152,8 @@ fc_coding fc_accept_coding_best(const fc_accept_coding *a, uint32_t allowed)
     uint16_t best_q = a->said[FC_CODING_IDENTITY] ? a->q[FC_CODING_IDENTITY] : 0;
     for (fc_coding coding = FC_CODING_GZIP; coding < FC_CODING_COUNT; coding++) {
         uint16_t q = a->said[coding] ? a->q[coding] : a->has_rest ? a->rest : 0;
-        if (a->any && (allowed & 1u << coding) && q && q >= best_q && (best != FC_CODING_IDENTITY || q > best_q || !a->said[0]))
+        if (a->any && (allowed & 1u << coding) && q && q >= best_q &&
+            (best != FC_CODING_IDENTITY || q > best_q || !a->said[0]))
             best = coding, best_q = q;
     }
     return best;

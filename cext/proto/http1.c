@@ -14,13 +14,10 @@ typedef struct parser {
     fc_scan scan;
 } parser;
 
-static bool is_blank(char c)
-{
-    return c == ' ' || c == '\t';
-}
+static bool is_blank(char c) { return c == ' ' || c == '\t'; }
 
-/* `eol` is the first control byte of a line. Position after the line's end; or PARTIAL; or an error, which is `other` when
- * the byte has nothing to do with line ends. */
+/* `eol` is the first control byte of a line. Position after the line's end; or PARTIAL; or an error, which is `other`
+ * when the byte has nothing to do with line ends. */
 static inline int line_end(parser *p, size_t eol, fc_http1_error other)
 {
     if (eol == p->n)
@@ -151,8 +148,8 @@ static int parse_status_line(parser *p)
     return line_end(p, eol, FC_HTTP1_BAD_REASON);
 }
 
-/* Under FC_HTTP1_LENIENT_OBS_FOLD: as long as the line after *eol continues this one, blank out the line end between them
- * (RFC 9112 5.2). Doing it in place keeps values contiguous, and a second look at the same bytes sees spaces. */
+/* Under FC_HTTP1_LENIENT_OBS_FOLD: as long as the line after *eol continues this one, blank out the line end between
+ * them (RFC 9112 5.2). Doing it in place keeps values contiguous, and a second look at the same bytes sees spaces. */
 static int unfold(parser *p, size_t *eol, int next)
 {
     while (next > 0) {
@@ -167,8 +164,8 @@ static int unfold(parser *p, size_t *eol, int next)
     return next;
 }
 
-/* What parse_fields does with a line that is not simply name ":" value CR LF: the end of the section (eol is then the line's
- * begin), something to be lenient about, something to wait for, or an error. */
+/* What parse_fields does with a line that is not simply name ":" value CR LF: the end of the section (eol is then the
+ * line's begin), something to be lenient about, something to wait for, or an error. */
 typedef struct odd_line {
     size_t colon, eol;
     int next; /* after the line end; or PARTIAL or ERROR */
@@ -252,7 +249,8 @@ static bool parser_init(parser *p, const char *buf, size_t len, size_t last_len,
     char *out = (char *)&head->fields_len;
     memset(out, 0, 48);
     memset(out + 48, 0, sizeof *head - offsetof(fc_http1_head, fields_len) - 48);
-    if (last_len > 0 && last_len <= len && len < limits->head_bytes_max && !memchr(buf + last_len, '\n', len - last_len))
+    if (last_len > 0 && last_len <= len && len < limits->head_bytes_max &&
+        !memchr(buf + last_len, '\n', len - last_len))
         return false;
     p->buf = buf;
     p->n = len < limits->head_bytes_max ? len : limits->head_bytes_max;

@@ -6,11 +6,13 @@
 #include "names.h"
 
 /* A perfect hash over (length, first letter, last letter but one), found by trying all small multipliers. Two names in
- * one slot would be an overridden initialiser, which is a warning under -Wextra, and test_http1.c looks up each name. */
+ * one slot would be an overridden initialiser, which is a warning under -Wextra, and test_http1.c looks up each name.
+ */
 #define NAME_SLOTS 64u
 #define NAME_MAX_LEN 19u
 #define NAME_MIN_LEN 2u
-#define NAME_HASH(len, first, penultimate) (((len) + 33u * (uint8_t)(first) + 39u * (uint8_t)(penultimate)) % NAME_SLOTS)
+#define NAME_HASH(len, first, penultimate) \
+    (((len) + 33u * (uint8_t)(first) + 39u * (uint8_t)(penultimate)) % NAME_SLOTS)
 #define NAME(first, penultimate, name, id) \
     [NAME_HASH(sizeof(name) - 1, first, penultimate)] = {name, sizeof(name) - 1, id}
 
@@ -65,10 +67,10 @@ static const struct {
     char name[8];
     uint8_t len;
 } method_names[FC_METHOD_COUNT] = {
-    [FC_METHOD_OTHER] = {"", 0},         [FC_METHOD_GET] = {"GET", 3},         [FC_METHOD_HEAD] = {"HEAD", 4},
-    [FC_METHOD_POST] = {"POST", 4},      [FC_METHOD_PUT] = {"PUT", 3},         [FC_METHOD_DELETE] = {"DELETE", 6},
+    [FC_METHOD_OTHER] = {"", 0},          [FC_METHOD_GET] = {"GET", 3},         [FC_METHOD_HEAD] = {"HEAD", 4},
+    [FC_METHOD_POST] = {"POST", 4},       [FC_METHOD_PUT] = {"PUT", 3},         [FC_METHOD_DELETE] = {"DELETE", 6},
     [FC_METHOD_CONNECT] = {"CONNECT", 7}, [FC_METHOD_OPTIONS] = {"OPTIONS", 7}, [FC_METHOD_TRACE] = {"TRACE", 5},
-    [FC_METHOD_PATCH] = {"PATCH", 5},    [FC_METHOD_QUERY] = {"QUERY", 5},
+    [FC_METHOD_PATCH] = {"PATCH", 5},     [FC_METHOD_QUERY] = {"QUERY", 5},
 };
 
 /* Methods are case-sensitive (RFC 9110 9.1). GET is by far the most frequent and is met first. */

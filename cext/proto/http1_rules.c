@@ -9,12 +9,9 @@
 /* 18 digits cannot overflow 63 bits; a longer body than 888 petabytes is a mistake or an attack. */
 #define LENGTH_DIGITS_MAX 18
 
-static bool is_blank(char c)
-{
-    return c == ' ' || c == '\t';
-}
+static bool is_blank(char c) { return c == ' ' || c == '\t'; }
 
-#define SAME_TOKEN(member, literal)                                                                                    \
+#define SAME_TOKEN(member, literal) \
     ((member).n == sizeof(literal) - 1 && fc_name_same((member).p, literal, sizeof(literal) - 1))
 
 /* The next member of a comma-separated list, without blanks around it; possibly empty. *at is 0 before the first and
@@ -35,10 +32,7 @@ static bool list_next(const char *p, size_t n, size_t *at, fc_slice *member)
     return true;
 }
 
-static char fold(char c)
-{
-    return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c;
-}
+static char fold(char c) { return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c; }
 
 static bool same_token(fc_slice member, const char *token, size_t len)
 {
@@ -199,8 +193,8 @@ int fc_http1_rules_request(const fc_http1_rules *rules, fc_http1_head *head)
     if (head->target_form == FC_TARGET_ORIGIN || head->target_form == FC_TARGET_ASTERISK)
         head->authority = rules->host;
     if (head->minor >= 1 && !(rules->flags & FC_HTTP1_LENIENT_MISSING_HOST)) {
-        /* RFC 9112 3.2 demands a Host field, which may be empty where the target URI has no authority. An http URI with an
-         * empty host is invalid (RFC 9110 4.2.1), so empty passes only beside a target that brings its own. */
+        /* RFC 9112 3.2 demands a Host field, which may be empty where the target URI has no authority. An http URI with
+         * an empty host is invalid (RFC 9110 4.2.1), so empty passes only beside a target that brings its own. */
         if (!(rules->seen & FC_FIELD_BIT(FC_FIELD_HOST)))
             return fc_http1_fail(head, FC_HTTP1_BAD_HOST, 0);
         if (head->authority.len == 0)
@@ -228,8 +222,9 @@ int fc_http1_rules_response(const fc_http1_rules *rules, fc_http_method request_
     if (head->status == 101 && !head->has_upgrade) /* RFC 9110 7.8: to what? */
         return fc_http1_fail(head, FC_HTTP1_BAD_STATUS, 0);
     if (head->status < 200 || head->status == 204) {
-        /* RFC 9112 6.3 rule 1 ends these at the empty line, RFC 9110 8.6 and RFC 9112 6.1 forbid the fields: a peer that
-         * believes the field and one that believes the status would disagree. A length of 0 says the same as the status. */
+        /* RFC 9112 6.3 rule 1 ends these at the empty line, RFC 9110 8.6 and RFC 9112 6.1 forbid the fields: a peer
+         * that believes the field and one that believes the status would disagree. A length of 0 says the same as the
+         * status. */
         if (chunked)
             return fc_http1_fail(head, FC_HTTP1_BAD_CODING, 0);
         if (head->content_length > 0)

@@ -1,7 +1,7 @@
 /* http1_rules.h - what the special fields of one head mean together. Private to cext/proto.
  *
- * The parser shows each special field to fc_http1_rules_apply as soon as its line is complete, then asks for the verdict.
- * Errors are found in the order of the bytes, so that a head gives the same error however it was split.
+ * The parser shows each special field to fc_http1_rules_apply as soon as its line is complete, then asks for the
+ * verdict. Errors are found in the order of the bytes, so that a head gives the same error however it was split.
  */
 #ifndef FC_HTTP1_RULES_H
 #define FC_HTTP1_RULES_H
@@ -9,10 +9,10 @@
 #include "fc/proto/http1.h"
 
 #define FC_FIELD_BIT(id) (1u << (id))
-#define FC_RULES_RESPONSE                                                                                              \
-    (FC_FIELD_BIT(FC_FIELD_CONTENT_LENGTH) | FC_FIELD_BIT(FC_FIELD_TRANSFER_ENCODING) |                                \
+#define FC_RULES_RESPONSE                                                               \
+    (FC_FIELD_BIT(FC_FIELD_CONTENT_LENGTH) | FC_FIELD_BIT(FC_FIELD_TRANSFER_ENCODING) | \
      FC_FIELD_BIT(FC_FIELD_CONNECTION) | FC_FIELD_BIT(FC_FIELD_UPGRADE))
-#define FC_RULES_REQUEST                                                                                               \
+#define FC_RULES_REQUEST \
     (FC_RULES_RESPONSE | FC_FIELD_BIT(FC_FIELD_HOST) | FC_FIELD_BIT(FC_FIELD_TE) | FC_FIELD_BIT(FC_FIELD_EXPECT))
 _Static_assert(FC_FIELD_COUNT <= 32, "a field id is a bit in a 32-bit word");
 

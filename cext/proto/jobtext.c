@@ -15,10 +15,7 @@
 
 typedef enum { JID, JOBTYPE, ARGS, QUEUE, RETRY, RESERVE_FOR, CUSTOM, UNUSUAL, USERS } member;
 
-static bool is(fc_slice name, const char *word)
-{
-    return name.n == strlen(word) && memcmp(name.p, word, name.n) == 0;
-}
+static bool is(fc_slice name, const char *word) { return name.n == strlen(word) && memcmp(name.p, word, name.n) == 0; }
 
 static member member_of(fc_slice name)
 {
@@ -37,8 +34,8 @@ static member member_of(fc_slice name)
     if (is(name, "reserve_for"))
         return RESERVE_FOR;
     /* An escape may hide any name. */
-    if (is(name, "at") || is(name, "created_at") || is(name, "enqueued_at") || is(name, "failure") || is(name, "state") ||
-        memchr(name.p, '\\', name.n) != NULL)
+    if (is(name, "at") || is(name, "created_at") || is(name, "enqueued_at") || is(name, "failure") ||
+        is(name, "state") || memchr(name.p, '\\', name.n) != NULL)
         return UNUSUAL;
     return USERS;
 }
@@ -46,9 +43,10 @@ static member member_of(fc_slice name)
 /* What `custom` may have in it and still be nobody's business but its user's. `priority` is read. */
 static bool read_custom(fc_slice text, fc_jobtext *job)
 {
-    static const char *const asked[] = {"expires_at", "unique_for", "unique_until",  "unique_key",       "backoff",
-                                        "limit",      "track",      "then",          "takes_result",     "fencing_token",
-                                        "bid",        "dedupe_for", "enqueue_token", "enqueue_token_ttl"};
+    static const char *const asked[] = {
+        "expires_at", "unique_for", "unique_until",  "unique_key",       "backoff",
+        "limit",      "track",      "then",          "takes_result",     "fencing_token",
+        "bid",        "dedupe_for", "enqueue_token", "enqueue_token_ttl"};
     if (text.p[0] != '{')
         return false;
     const char *p = text.p + 1, *end = text.p + text.n;
@@ -188,7 +186,8 @@ const char *fc_jobtext_read(const char *p, const char *end, fc_jobtext *job)
     return p;
 }
 
-/* --- msgpack ------------------------------------------------------------------------------------------------------- */
+/* --- msgpack -------------------------------------------------------------------------------------------------------
+ */
 
 #define MEMBERS 11 /* of the array; those behind have defaults */
 

@@ -3,10 +3,7 @@
 #include <string.h>
 
 /* Bytes that end a run of plain ones in a string: '"', '\\' and controls. */
-static inline bool is_special(char c)
-{
-    return (uint8_t)c < 0x20 || c == '"' || c == '\\';
-}
+static inline bool is_special(char c) { return (uint8_t)c < 0x20 || c == '"' || c == '\\'; }
 
 static int hex4(const char *p)
 {
@@ -139,8 +136,8 @@ const char *fc_json_value(const char *p, const char *end, fc_slice *value)
                 return NULL;
             bool object = *p == '{';
             uint64_t bit = 1ull << depth % 64;
-            objects[depth / 64] = object ? (depth % 64 ? objects[depth / 64] : 0) | bit
-                                         : (depth % 64 ? objects[depth / 64] : 0) & ~bit;
+            objects[depth / 64] =
+                object ? (depth % 64 ? objects[depth / 64] : 0) | bit : (depth % 64 ? objects[depth / 64] : 0) & ~bit;
             depth++;
             p = fc_json_blanks(p + 1, end);
             if (p == end)

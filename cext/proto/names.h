@@ -7,8 +7,8 @@
 
 #include "fc/base/base.h"
 
-/* Nonzero where `word` differs from `name`, a word of lower-case letters, digits and '-'. Only bytes that are letters in
- * `name` (those with 0x40 set) are folded, so that no control byte passes for a '-'. */
+/* Nonzero where `word` differs from `name`, a word of lower-case letters, digits and '-'. Only bytes that are letters
+ * in `name` (those with 0x40 set) are folded, so that no control byte passes for a '-'. */
 static inline uint64_t fc_name_differs(uint64_t word, uint64_t name)
 {
     return (word | (name & 0x4040404040404040ull) >> 1) ^ name;
@@ -30,8 +30,8 @@ static inline uint64_t fc_name_differs4(const char *p, const char *name)
     return fc_name_differs(a, b);
 }
 
-/* Is p[0..len) the lower-case `name` of the same length (at most 24)? Overlapping words cover any length from 4 without a
- * loop and without touching a byte outside either string. */
+/* Is p[0..len) the lower-case `name` of the same length (at most 24)? Overlapping words cover any length from 4 without
+ * a loop and without touching a byte outside either string. */
 static inline bool fc_name_same(const char *p, const char *name, size_t len)
 {
     if (len >= 8) {

@@ -1,8 +1,9 @@
 /* scan.h - where the next interesting byte is, found 64 bytes at a time. Private to cext/proto.
  *
  * A head is read in two stages (Langdale & Lemire, "Parsing gigabytes of JSON per second", 2019): stage one turns a
- * window of the buffer into two bitmaps, one bit a byte; stage two, the parser, is plain C that asks for the next set bit.
- * So the vector code is in one place, is entered once per window and not once per field, and the parser exists once.
+ * window of the buffer into two bitmaps, one bit a byte; stage two, the parser, is plain C that asks for the next set
+ * bit. So the vector code is in one place, is entered once per window and not once per field, and the parser exists
+ * once.
  *
  *   ctl       a byte no field value may hold: 0x00-0x1F except HT, and DEL. Ends a line, or spoils it.
  *   nontoken  a byte that is not a tchar (RFC 9110 5.6.2). Ends a method or a field name, or spoils it.
@@ -71,15 +72,9 @@ static inline size_t fc_scan_search(fc_scan *scan, const uint64_t *bits, size_t 
 }
 
 /* First position at or after `at` with such a byte, or len. */
-static inline size_t fc_scan_ctl(fc_scan *scan, size_t at)
-{
-    return fc_scan_search(scan, scan->ctl, at);
-}
+static inline size_t fc_scan_ctl(fc_scan *scan, size_t at) { return fc_scan_search(scan, scan->ctl, at); }
 
-static inline size_t fc_scan_nontoken(fc_scan *scan, size_t at)
-{
-    return fc_scan_search(scan, scan->nontoken, at);
-}
+static inline size_t fc_scan_nontoken(fc_scan *scan, size_t at) { return fc_scan_search(scan, scan->nontoken, at); }
 
 /* --- classes of bytes ------------------------------------------------------------------------------------------- */
 #define FC_BYTE_CTL 0x01u
@@ -91,10 +86,7 @@ static inline size_t fc_scan_nontoken(fc_scan *scan, size_t at)
 
 extern const uint8_t fc_byte_class[256];
 
-static inline bool fc_byte_is(char c, uint8_t classes)
-{
-    return (fc_byte_class[(uint8_t)c] & classes) != 0;
-}
+static inline bool fc_byte_is(char c, uint8_t classes) { return (fc_byte_class[(uint8_t)c] & classes) != 0; }
 
 /* First position in [at, len) whose byte is not of the class (FC_BYTE_PATH or FC_BYTE_QUERY), or len. */
 size_t fc_scan_target(const char *buf, size_t at, size_t len, uint8_t class, fc_scan_level level);

@@ -2,10 +2,7 @@
 
 #include <string.h>
 
-static uint32_t rotate(uint32_t x, unsigned bits)
-{
-    return x << bits | x >> (32 - bits);
-}
+static uint32_t rotate(uint32_t x, unsigned bits) { return x << bits | x >> (32 - bits); }
 
 static void block(uint32_t h[5], const uint8_t *p)
 {

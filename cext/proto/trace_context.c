@@ -38,7 +38,8 @@ bool fc_traceparent_read(fc_trace *trace, fc_slice value)
     /* What a later version has behind this begins with a dash; version 00 has nothing. */
     if (value.n > FC_TRACEPARENT_LEN && (!later || p[FC_TRACEPARENT_LEN] != '-'))
         return false;
-    if (!bytes(p + 3, id, 16) || !bytes(p + 36, parent, 8) || (!bytes(p + 53, flags, 1) && memcmp(p + 53, "00", 2) != 0))
+    if (!bytes(p + 3, id, 16) || !bytes(p + 36, parent, 8) ||
+        (!bytes(p + 53, flags, 1) && memcmp(p + 53, "00", 2) != 0))
         return false;
     memcpy(trace->id, id, sizeof id);
     trace->parent = 0;

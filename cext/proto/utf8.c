@@ -20,9 +20,9 @@ enum {
 };
 
 /* Where each state goes on this byte; REJECT stays. */
-#define ROW(accept, tail1, tail2, tail3, e0, ed, f0, f4)                                                               \
-    ((uint64_t)(accept) << ACCEPT | (uint64_t)REJECT << REJECT | (uint64_t)(tail1) << TAIL1 |                          \
-     (uint64_t)(tail2) << TAIL2 | (uint64_t)(tail3) << TAIL3 | (uint64_t)(e0) << AFTER_E0 |                            \
+#define ROW(accept, tail1, tail2, tail3, e0, ed, f0, f4)                                      \
+    ((uint64_t)(accept) << ACCEPT | (uint64_t)REJECT << REJECT | (uint64_t)(tail1) << TAIL1 | \
+     (uint64_t)(tail2) << TAIL2 | (uint64_t)(tail3) << TAIL3 | (uint64_t)(e0) << AFTER_E0 |   \
      (uint64_t)(ed) << AFTER_ED | (uint64_t)(f0) << AFTER_F0 | (uint64_t)(f4) << AFTER_F4)
 #define LEAD(state) ROW(state, REJECT, REJECT, REJECT, REJECT, REJECT, REJECT, REJECT)
 
@@ -45,10 +45,7 @@ static const uint64_t rows[256] = {
 
 #define STEP 16
 
-static inline uint64_t step(uint64_t state, char c)
-{
-    return rows[(uint8_t)c] >> (state & 63);
-}
+static inline uint64_t step(uint64_t state, char c) { return rows[(uint8_t)c] >> (state & 63); }
 
 size_t fc_utf8_ascii(const char *p, size_t n)
 {

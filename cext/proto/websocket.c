@@ -30,15 +30,9 @@ fc_ws_answer fc_ws_fail(fc_ws_parser *w, fc_ws_error error, uint64_t at)
     return FC_WS_ERROR;
 }
 
-bool fc_ws_closed(const fc_ws_parser *w)
-{
-    return w->state == CLOSED;
-}
+bool fc_ws_closed(const fc_ws_parser *w) { return w->state == CLOSED; }
 
-bool fc_ws_between(const fc_ws_parser *w)
-{
-    return w->state == HEAD && w->head_len == 0 && w->message == 0;
-}
+bool fc_ws_between(const fc_ws_parser *w) { return w->state == HEAD && w->head_len == 0 && w->message == 0; }
 
 static fc_ws_error check_byte0(const fc_ws_parser *w, uint8_t byte)
 {
@@ -181,8 +175,14 @@ static size_t feed_head(fc_ws_parser *w, const char *p, size_t n)
 
 static fc_ws_answer finish_control(fc_ws_parser *w, fc_ws_event *ev)
 {
-    *ev = (fc_ws_event){.p = w->control, .n = w->control_len, .at = w->at - w->control_len, .frame_at = w->frame_at,
-                        .opcode = w->opcode, .first = true, .last = true, .frame_last = true};
+    *ev = (fc_ws_event){.p = w->control,
+                        .n = w->control_len,
+                        .at = w->at - w->control_len,
+                        .frame_at = w->frame_at,
+                        .opcode = w->opcode,
+                        .first = true,
+                        .last = true,
+                        .frame_last = true};
     w->state = HEAD;
     if (w->opcode != FC_WS_CLOSE)
         return FC_WS_CONTROL;
@@ -207,8 +207,16 @@ static fc_ws_answer piece(fc_ws_parser *w, const char *p, size_t n, fc_ws_event 
 {
     w->left -= n;
     bool ends = w->left == 0;
-    *ev = (fc_ws_event){.p = p, .n = n, .at = w->at, .frame_at = w->frame_at, .key = w->key, .opcode = w->message,
-                        .first = w->fresh, .last = ends && w->fin, .frame_last = ends, .compressed = w->compressed};
+    *ev = (fc_ws_event){.p = p,
+                        .n = n,
+                        .at = w->at,
+                        .frame_at = w->frame_at,
+                        .key = w->key,
+                        .opcode = w->message,
+                        .first = w->fresh,
+                        .last = ends && w->fin,
+                        .frame_last = ends,
+                        .compressed = w->compressed};
     w->fresh = false;
     w->at += n;
     w->key = fc_mask_turn(w->key, n);

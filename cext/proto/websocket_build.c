@@ -69,17 +69,8 @@ static const struct {
 };
 _Static_assert(FC_ARRAY_LEN(errors) == FC_WS_ERROR_COUNT, "each error has its row");
 
-const char *fc_ws_error_name(fc_ws_error error)
-{
-    return errors[error].name;
-}
+const char *fc_ws_error_name(fc_ws_error error) { return errors[error].name; }
 
-const char *fc_ws_error_text(fc_ws_error error)
-{
-    return errors[error].text;
-}
+const char *fc_ws_error_text(fc_ws_error error) { return errors[error].text; }
 
-uint16_t fc_ws_error_code(fc_ws_error error)
-{
-    return errors[error].code;
-}
+uint16_t fc_ws_error_code(fc_ws_error error) { return errors[error].code; }

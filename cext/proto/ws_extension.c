@@ -140,10 +140,7 @@ static bool read_params(const char **p, const char *end, mention *m)
     return *p == end || **p == ',';
 }
 
-static uint8_t least(uint8_t a, uint8_t b)
-{
-    return a < b ? a : b;
-}
+static uint8_t least(uint8_t a, uint8_t b) { return a < b ? a : b; }
 
 /* What a server makes of an offer. It may ask for less than was offered, except that the client's window can only be
  * bounded when the client said that it can do that (RFC 7692 7.1.2.2). */

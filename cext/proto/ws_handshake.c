@@ -46,28 +46,19 @@ void fc_ws_accept(const char key[FC_WS_KEY_SIZE], char out[FC_WS_ACCEPT_SIZE])
     base64(digest, sizeof digest, out);
 }
 
-void fc_ws_key_write(const uint8_t nonce[16], char out[FC_WS_KEY_SIZE])
-{
-    base64(nonce, 16, out);
-}
+void fc_ws_key_write(const uint8_t nonce[16], char out[FC_WS_KEY_SIZE]) { base64(nonce, 16, out); }
 
 void fc_ws_handshake_init(fc_ws_handshake *h, const fc_ws_handshake_options *options)
 {
     *h = (fc_ws_handshake){.options = options, .deflate = FC_DEFLATE_PARAMS};
 }
 
-static void count(uint8_t *n)
-{
-    *n = *n ? 2 : 1;
-}
+static void count(uint8_t *n) { *n = *n ? 2 : 1; }
 
-static bool equal(fc_slice a, fc_slice b)
-{
-    return a.n == b.n && memcmp(a.p, b.p, a.n) == 0;
-}
+static bool equal(fc_slice a, fc_slice b) { return a.n == b.n && memcmp(a.p, b.p, a.n) == 0; }
 
-/* Subprotocol names are case-sensitive (RFC 6455 11.3.4). A server treats an empty list as no offer: the grammar forbids
- * it, but centrifuge-python before 0.7 sends one. */
+/* Subprotocol names are case-sensitive (RFC 6455 11.3.4). A server treats an empty list as no offer: the grammar
+ * forbids it, but centrifuge-python before 0.7 sends one. */
 static fc_ws_refusal read_protocols(fc_ws_handshake *h, const char *p, size_t n)
 {
     const char *end = p + n;
@@ -164,17 +155,8 @@ static const struct {
 };
 _Static_assert(FC_ARRAY_LEN(refusals) == FC_WS_REFUSAL_COUNT, "each refusal has its row");
 
-const char *fc_ws_refusal_name(fc_ws_refusal why)
-{
-    return refusals[why].name;
-}
+const char *fc_ws_refusal_name(fc_ws_refusal why) { return refusals[why].name; }
 
-const char *fc_ws_refusal_text(fc_ws_refusal why)
-{
-    return refusals[why].text;
-}
+const char *fc_ws_refusal_text(fc_ws_refusal why) { return refusals[why].text; }
 
-uint16_t fc_ws_refusal_status(fc_ws_refusal why)
-{
-    return refusals[why].status;
-}
+uint16_t fc_ws_refusal_status(fc_ws_refusal why) { return refusals[why].status; }

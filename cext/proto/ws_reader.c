@@ -59,9 +59,9 @@ static bool gather_compressed(fc_ws_reader *r, const fc_ws_event *ev)
     if (ev->opcode == FC_WS_TEXT && n > 0 && fc_utf8_check(&w->utf8, r->text.p + begin, n) < n)
         error = FC_WS_BAD_TEXT;
     else if (answer != FC_DEFLATE_OK)
-        error = answer == FC_DEFLATE_BAD ? FC_WS_BAD_DEFLATE
-              : answer == FC_DEFLATE_BIG ? FC_WS_MESSAGE_TOO_BIG
-                                         : FC_WS_NO_MEMORY;
+        error = answer == FC_DEFLATE_BAD   ? FC_WS_BAD_DEFLATE
+                : answer == FC_DEFLATE_BIG ? FC_WS_MESSAGE_TOO_BIG
+                                           : FC_WS_NO_MEMORY;
     else if (ev->opcode == FC_WS_TEXT && ev->last && !fc_utf8_complete(w->utf8))
         error = FC_WS_BAD_TEXT;
     if (error != FC_WS_OK)

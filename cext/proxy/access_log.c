@@ -1,4 +1,5 @@
-/* One JSON object a line; the schema is in the gateway's PROTOCOL.md. Written into the log's buffer, never to the disk. */
+/* One JSON object a line; the schema is in the gateway's PROTOCOL.md. Written into the log's buffer, never to the disk.
+ */
 #include <ctype.h>
 #include <time.h>
 
@@ -12,8 +13,8 @@
 #define AGENT_MAX 256
 #define SUFFIX_MIN 5 /* A secret parameter of this length also matches longer names: "token" covers "access_token". */
 
-/* Bytes that JSON cannot carry as they are. Bytes above 0x7F pass when they are valid UTF-8 and become \u00XX otherwise:
- * a log line is UTF-8 whatever a client sends. */
+/* Bytes that JSON cannot carry as they are. Bytes above 0x7F pass when they are valid UTF-8 and become \u00XX
+ * otherwise: a log line is UTF-8 whatever a client sends. */
 static size_t utf8_len(const unsigned char *p, const unsigned char *end)
 {
     size_t n = *p >= 0xF0 && *p <= 0xF4 ? 4 : *p >= 0xE0 && *p < 0xF0 ? 3 : *p >= 0xC2 && *p < 0xE0 ? 2 : 0;
@@ -97,10 +98,7 @@ static void put_time(fc_proxy *proxy, fc_text *out)
     fc_text_put(out, tail, sizeof tail);
 }
 
-static fc_slice clip(fc_slice s, size_t max)
-{
-    return (fc_slice){s.p, s.n < max ? s.n : max};
-}
+static fc_slice clip(fc_slice s, size_t max) { return (fc_slice){s.p, s.n < max ? s.n : max}; }
 
 /* Return the byte at *at, percent-decoded, and advance *at. */
 static unsigned char next_decoded(fc_slice text, size_t *at)

@@ -1,5 +1,5 @@
-/* Adaptive concurrency: as many requests at the upstream as its latency shows it can bear, the least important held back
- * first (fc/base/adaptive.h finds the number; every worker finds its own part of it). */
+/* Adaptive concurrency: as many requests at the upstream as its latency shows it can bear, the least important held
+ * back first (fc/base/adaptive.h finds the number; every worker finds its own part of it). */
 #include "exchange.h"
 
 bool exchange_admit(fc_exchange *ex)

@@ -1,5 +1,5 @@
-/* Credentials in a request's head. Whoever presents two, or half of one, has presented none: guessing which one counts is
- * how a proxy and its upstream come to see two different clients. */
+/* Credentials in a request's head. Whoever presents two, or half of one, has presented none: guessing which one counts
+ * is how a proxy and its upstream come to see two different clients. */
 #include <string.h>
 #include <strings.h>
 

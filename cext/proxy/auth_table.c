@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/proxy/auth.h"
 #include "fc/base/clock.h"
+#include "fc/proxy/auth.h"
 
 struct fc_auth_pending {
     unsigned char key[FC_AUTH_KEY_BYTES];
@@ -110,7 +110,8 @@ bool fc_auth_known(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTE
 {
     fc_slice k = {(const char *)key, FC_AUTH_KEY_BYTES};
     const fc_auth_verdict *v = room;
-    if (!read_from(auth->verified, k, auth->loop->now_ns, room) && !read_from(auth->refused, k, auth->loop->now_ns, room))
+    if (!read_from(auth->verified, k, auth->loop->now_ns, room) &&
+        !read_from(auth->refused, k, auth->loop->now_ns, room))
         return false;
     return v->expires_s > fc_wall_ns() / FC_NS_PER_S;
 }

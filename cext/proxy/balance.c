@@ -20,9 +20,9 @@ struct fc_balancer {
     uint32_t n;
     uint32_t words;
     uint64_t random;
-    uint64_t active; /* sum over targets */
+    uint64_t active;                       /* sum over targets */
     uint64_t usable[FC_BALANCE_WORDS_MAX]; /* bit set of targets with a weight */
-    uint16_t *slots; /* HASH */
+    uint16_t *slots;                       /* HASH */
     target targets[];
 };
 
@@ -69,10 +69,7 @@ void fc_balancer_free(fc_balancer *b)
 
 /* --- sets of targets -------------------------------------------------------------------------------------------- */
 
-static bool has(const uint64_t *set, uint32_t i)
-{
-    return set[i / 64] >> (i % 64) & 1;
-}
+static bool has(const uint64_t *set, uint32_t i) { return set[i / 64] >> (i % 64) & 1; }
 
 /* The first member at or after i, or n. */
 static uint32_t next_in(const uint64_t *set, uint32_t i, uint32_t n)
@@ -86,8 +83,7 @@ static uint32_t next_in(const uint64_t *set, uint32_t i, uint32_t n)
     return n;
 }
 
-#define FOR_EACH_IN(set, i, b) \
-    for (uint32_t i = next_in(set, 0, (b)->n); i < (b)->n; i = next_in(set, i + 1, (b)->n))
+#define FOR_EACH_IN(set, i, b) for (uint32_t i = next_in(set, 0, (b)->n); i < (b)->n; i = next_in(set, i + 1, (b)->n))
 
 static uint32_t nth_in(const uint64_t *set, uint32_t nth)
 {
@@ -110,7 +106,8 @@ static uint32_t smooth(fc_balancer *b, const uint64_t *from)
 {
     int64_t total = 0;
     uint32_t best = b->n;
-    FOR_EACH_IN (from, i, b) {
+    FOR_EACH_IN(from, i, b)
+    {
         target *t = &b->targets[i];
         t->current += t->weight;
         total += t->weight;
@@ -125,7 +122,8 @@ static uint32_t least_conn(fc_balancer *b, const uint64_t *from)
 {
     uint64_t equals[FC_BALANCE_WORDS_MAX] = {0};
     const target *least = NULL;
-    FOR_EACH_IN (from, i, b) {
+    FOR_EACH_IN(from, i, b)
+    {
         const target *t = &b->targets[i];
         uint64_t mine = least != NULL ? (uint64_t)t->active * least->weight : 0;
         uint64_t best = least != NULL ? (uint64_t)least->active * t->weight : 1;
@@ -173,7 +171,8 @@ static uint32_t rendezvous(const fc_balancer *b, const uint64_t *from, uint64_t 
 {
     uint32_t best = b->n;
     double most = -1;
-    FOR_EACH_IN (from, i, b) {
+    FOR_EACH_IN(from, i, b)
+    {
         const target *t = &b->targets[i];
         double score = fc_rendezvous_score(fc_rendezvous_draw(key, t->id), t->weight);
         if (score > most) {
@@ -188,14 +187,14 @@ static uint32_t by_hash(const fc_balancer *b, uint64_t *from, uint64_t key)
 {
     if (b->options.load_factor > 0) {
         uint64_t weights = 0;
-        FOR_EACH_IN (from, i, b)
-            weights += b->targets[i].weight;
+        FOR_EACH_IN(from, i, b)
+        weights += b->targets[i].weight;
         /* what each may hold once this request is added, rounded up: so somebody is always below */
         double per_weight = b->options.load_factor * (double)(b->active + 1) / (double)weights;
         uint64_t below[FC_BALANCE_WORDS_MAX] = {0};
-        FOR_EACH_IN (from, i, b)
-            if (b->targets[i].active < ceil(per_weight * b->targets[i].weight))
-                below[i / 64] |= 1ull << (i % 64);
+        FOR_EACH_IN(from, i, b)
+        if (b->targets[i].active < ceil(per_weight * b->targets[i].weight))
+            below[i / 64] |= 1ull << (i % 64);
         for (uint32_t word = 0; word < b->words; word++)
             from[word] = below[word];
     }
@@ -254,10 +253,7 @@ void fc_balancer_finished(fc_balancer *b, uint32_t target_index, uint64_t now_ns
         t->at = 1;
 }
 
-uint32_t fc_balancer_active(const fc_balancer *b, uint32_t target)
-{
-    return b->targets[target].active;
-}
+uint32_t fc_balancer_active(const fc_balancer *b, uint32_t target) { return b->targets[target].active; }
 
 double fc_balancer_latency_ns(const fc_balancer *b, uint32_t target, uint64_t now_ns)
 {

@@ -111,15 +111,12 @@ uint64_t fc_breaker_wait_ms(const fc_breaker_settings *s, uint64_t word, uint64_
     return at > now ? at - now : 0;
 }
 
-uint64_t fc_breaker_closed_since_ms(uint64_t word)
-{
-    return state_of(word) == FC_BREAKER_CLOSED ? time_of(word) : 0;
-}
+uint64_t fc_breaker_closed_since_ms(uint64_t word) { return state_of(word) == FC_BREAKER_CLOSED ? time_of(word) : 0; }
 
 /* --- the rolling window ------------------------------------------------------------------------------------------- */
 
-/* A bucket: its turn without the bits that say which bucket it is, then two counts. Turns come round after 2^27 of them:
- * 19 days for the shortest window there is. */
+/* A bucket: its turn without the bits that say which bucket it is, then two counts. Turns come round after 2^27 of
+ * them: 19 days for the shortest window there is. */
 #define TURN_BITS 24u
 #define SUM_BITS 20u
 #define SUM_MAX ((1u << SUM_BITS) - 1)
@@ -152,7 +149,8 @@ uint64_t fc_window_add(uint64_t bucket, uint32_t window_ms, uint64_t now, bool f
     return mark << (2 * SUM_BITS) | (uint64_t)(total + 1) << SUM_BITS | (bad + failed);
 }
 
-fc_window_sum fc_window_total(const uint64_t buckets[FC_WINDOW_BUCKETS], uint32_t window_ms, uint64_t now, uint64_t since_ms)
+fc_window_sum fc_window_total(const uint64_t buckets[FC_WINDOW_BUCKETS], uint32_t window_ms, uint64_t now,
+                              uint64_t since_ms)
 {
     fc_window_sum sum = {0, 0};
     uint64_t turn = turn_of(window_ms, now), since = since_ms ? turn_of(window_ms, since_ms) + 1 : 0;
@@ -168,5 +166,6 @@ fc_window_sum fc_window_total(const uint64_t buckets[FC_WINDOW_BUCKETS], uint32_
 
 bool fc_window_trips(const fc_breaker_settings *s, fc_window_sum sum)
 {
-    return s->percent && sum.total && sum.total >= s->volume && (uint64_t)sum.failed * 100 >= (uint64_t)sum.total * s->percent;
+    return s->percent && sum.total && sum.total >= s->volume &&
+           (uint64_t)sum.failed * 100 >= (uint64_t)sum.total * s->percent;
 }

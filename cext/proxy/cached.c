@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <strings.h>
 
-#include "exchange.h"
 #include "cached.h"
+#include "exchange.h"
 
 /* The first look at an answer that somebody else fetches; each further one waits twice as long, up to the second. */
 #define WAIT_STEP_MS 2
@@ -106,8 +106,8 @@ void exchange_cache_drain(fc_exchange *ex)
 
 static bool stays_in_304(fc_slice name)
 {
-    static const char *const names[] = {"Cache-Control", "Content-Location", "Date", "ETag", "Expires", "Set-Cookie",
-                                        "Vary"};
+    static const char *const names[] = {"Cache-Control", "Content-Location", "Date", "ETag",
+                                        "Expires",       "Set-Cookie",       "Vary"};
     for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
         if (name.n == strlen(names[i]) && strncasecmp(name.p, names[i], name.n) == 0)
             return true;
@@ -239,8 +239,11 @@ bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
     const cached_head *h = &use->head;
     if (!use->found || !use->text || ex->answered)
         return false;
-    fc_stored_facts facts = {.lifetime = h->lifetime, .age = use->age, .if_error = h->if_error,
-                             .must_revalidate = h->must_revalidate, .no_cache = h->no_cache};
+    fc_stored_facts facts = {.lifetime = h->lifetime,
+                             .age = use->age,
+                             .if_error = h->if_error,
+                             .must_revalidate = h->must_revalidate,
+                             .no_cache = h->no_cache};
     if (!fc_may_reuse_on_error(&facts) || !cached_entry_exists(ex))
         return false;
     use->detail = why;
@@ -360,7 +363,8 @@ static enum cache_look fetch(fc_exchange *ex, const char *why)
         use->claimed = true;
         return ask_origin(ex, why);
     }
-    if (use->found && !use->head.lifetime) { /* Each request needs its own validation, so waiting would serialize them. */
+    if (use->found &&
+        !use->head.lifetime) { /* Each request needs its own validation, so waiting would serialize them. */
         use->validating = false;
         use->bypass = true;
         return ask_origin(ex, why);
@@ -389,11 +393,16 @@ static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
     const cached_head *h = &use->head;
     const fc_cache_policy *policy = ex->route->cache;
     /* Who stored it may have looked at the clock after us. */
-    uint64_t resided = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0, age = h->initial_age + resided / FC_NS_PER_S;
+    uint64_t resided = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0,
+             age = h->initial_age + resided / FC_NS_PER_S;
     use->age = age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
     use->found = true;
-    fc_stored_facts facts = {.lifetime = h->lifetime, .age = use->age, .while_revalidate = h->while_revalidate,
-                             .if_error = h->if_error, .must_revalidate = h->must_revalidate, .no_cache = h->no_cache,
+    fc_stored_facts facts = {.lifetime = h->lifetime,
+                             .age = use->age,
+                             .while_revalidate = h->while_revalidate,
+                             .if_error = h->if_error,
+                             .must_revalidate = h->must_revalidate,
+                             .no_cache = h->no_cache,
                              .invalidated = state == FC_CACHE_STALE && h->lifetime > use->age};
     use->ttl_s = h->lifetime > use->age ? h->lifetime - use->age : 0;
     switch (fc_may_reuse(&facts, &use->request.cc, policy->ignore_client)) {
@@ -426,7 +435,8 @@ static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
 
 static bool is_present(fc_cache_state state) { return state == FC_CACHE_FRESH || state == FC_CACHE_STALE; }
 
-/* Decides what to do when no stored response can be used. `coalesce`: waiting for another request's response may help. */
+/* Decides what to do when no stored response can be used. `coalesce`: waiting for another request's response may help.
+ */
 static enum cache_look miss(fc_exchange *ex, bool coalesce)
 {
     cached_use *use = ex->cache;
@@ -503,8 +513,8 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
 {
     fc_http_req *req = ex->req;
     const fc_http1_head *head = &req->head;
-    bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && req->body_done && !ex->upgrade &&
-                 head->framing == FC_BODY_NONE && !(ex->has_body && ex->body.bytes);
+    bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && req->body_done &&
+                 !ex->upgrade && head->framing == FC_BODY_NONE && !(ex->has_body && ex->body.bytes);
     if (!reads && !exchange_is_unsafe(req))
         return false;
     if (!(ex->cache_mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_use))))
@@ -551,8 +561,8 @@ bool exchange_cache_storing(const fc_exchange *ex) { return ex->cache->storing; 
 
 bool exchange_is_condition(fc_slice name)
 {
-    static const char *const names[] = {"If-None-Match", "If-Modified-Since", "If-Match", "If-Unmodified-Since", "If-Range",
-                                        "Range"};
+    static const char *const names[] = {"If-None-Match",       "If-Modified-Since", "If-Match",
+                                        "If-Unmodified-Since", "If-Range",          "Range"};
     for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
         if (name.n == strlen(names[i]) && strncasecmp(name.p, names[i], name.n) == 0)
             return true;

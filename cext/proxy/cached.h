@@ -1,9 +1,9 @@
 /* cached.h - answers kept in shared memory, for the files cached*.c of this folder and their callers.
  *
- * One entry of the cache (fc/shm/cache.h) for each answer: its metadata is a cached_head and the answer's head as text, its value
- * the body. An answer that varies has a record under the primary key that names the fields, and the answers lie under keys
- * that the fields' values go into. Every entry carries tags: of its URL, of the folders it lies in, and those its origin gave
- * it, so that all variants of a URL, a folder or a tag go out of sight by one store each.
+ * One entry of the cache (fc/shm/cache.h) for each answer: its metadata is a cached_head and the answer's head as text,
+ * its value the body. An answer that varies has a record under the primary key that names the fields, and the answers
+ * lie under keys that the fields' values go into. Every entry carries tags: of its URL, of the folders it lies in, and
+ * those its origin gave it, so that all variants of a URL, a folder or a tag go out of sight by one store each.
  *
  *                   fresh: answered
  *     LOOK --found-- may be used while another brings a new one: answered
@@ -22,21 +22,21 @@
 #ifndef FC_PROXY_CACHED_H
 #define FC_PROXY_CACHED_H
 
-#include "fc/shm/cache.h"
 #include "fc/proxy/freshness.h"
 #include "fc/proxy/proxy.h"
+#include "fc/shm/cache.h"
 
 #define CACHED_KEY_BYTES 16u
-#define CACHED_URL_MAX 8192u   /* Longer URLs are not cached. */
-#define CACHED_DEPTH_MAX 32u   /* Nor are paths with more slashes. */
+#define CACHED_URL_MAX 8192u              /* Longer URLs are not cached. */
+#define CACHED_DEPTH_MAX 32u              /* Nor are paths with more slashes. */
 #define CACHED_PASS_NS (10 * FC_NS_PER_S) /* an answer that could not be stored makes nobody wait for so long */
 #define CACHED_FIELDS_MAX 256
 
 enum cached_kind { CACHED_ANSWER = 1, CACHED_VARIES, CACHED_PASS };
 
 typedef struct cached_head {
-    uint64_t stored_ns;       /* fc_monotonic_ns, when age was initial_age */
-    int64_t last_modified;    /* -1 */
+    uint64_t stored_ns;    /* fc_monotonic_ns, when age was initial_age */
+    int64_t last_modified; /* -1 */
     uint32_t initial_age, lifetime, while_revalidate, if_error;
     uint32_t etag_at, etag_len, modified_at, modified_len; /* in the text; 0 bytes: none */
     uint32_t text_len;
@@ -56,17 +56,17 @@ typedef struct cached_use {
     uint32_t forwarded_len;
     uint64_t primary[2], key[2];
     fc_request_facts request;
-    fc_cache_item item;       /* what was found */
-    cached_head head;         /* of it */
-    fc_buf *text;             /* its head's text, behind a cached_head; held while it may be answered with */
+    fc_cache_item item;         /* what was found */
+    cached_head head;           /* of it */
+    fc_buf *text;               /* its head's text, behind a cached_head; held while it may be answered with */
     uint64_t epoch, generation; /* Of an fc_cache_stamp taken before the upstream is contacted. */
     fc_cache_put put;
     struct fc_exchange *exchange;
     bool found, validating, claimed, storing, hit, waited, unsafe, renewed;
-    bool bypass;              /* The response is not stored, because another request is revalidating the entry. */
-    const char *forward;      /* Cache-Status: why the origin was asked; NULL while it was not */
+    bool bypass;         /* The response is not stored, because another request is revalidating the entry. */
+    const char *forward; /* Cache-Status: why the origin was asked; NULL while it was not */
     const char *detail;
-    uint32_t age, ttl_s;      /* of a hit */
+    uint32_t age, ttl_s; /* of a hit */
     uint16_t forward_status;
     uint64_t asked_ns, wait_until_ns, wait_step_ms;
     fc_timer timer;
@@ -100,7 +100,8 @@ void cached_variant_key(struct fc_exchange *ex, fc_slice names);
 /* Starts the stamp for this request's response, with the tags of its URL. Returns false if they exceed a limit. */
 bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
 /* Adds the tags in the response's Cache-Tag headers. Returns NULL, or the reason why that is not possible. */
-const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base, const fc_http1_head *head);
+const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
+                                  const fc_http1_head *head);
 
 /* --- cached_body.c: private copies of bodies --- */
 

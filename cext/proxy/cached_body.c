@@ -1,13 +1,13 @@
 /* Private copies of cached bodies.
  *
- * Any worker may replace or evict an entry at any time, so a hit copies the body into the worker's own buffers before it
- * sends the head, and then sends those buffers by reference. A slow client thus holds nothing in shared memory, and a
- * killed worker leaves nothing behind. Downloads of the same entry share one copy. When a worker's copies reach their
+ * Any worker may replace or evict an entry at any time, so a hit copies the body into the worker's own buffers before
+ * it sends the head, and then sends those buffers by reference. A slow client thus holds nothing in shared memory, and
+ * a killed worker leaves nothing behind. Downloads of the same entry share one copy. When a worker's copies reach their
  * limit, further requests for large entries go to the upstream, which can be paused for a slow client. */
 #include <stdlib.h>
 
-#include "exchange.h"
 #include "cached.h"
+#include "exchange.h"
 
 /* The limit per worker is this much more than the largest possible entry. */
 #define DOWNLOAD_BYTES (64u << 20)

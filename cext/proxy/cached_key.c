@@ -1,18 +1,21 @@
 /* Cache keys and tags.
  *
  * A key decides which requests share a response, so it separates whatever an upstream might tell apart. A tag decides
- * what a purge reaches, so it joins all spellings of a URL, on all routes. Storing, purging and invalidation after unsafe
- * methods all take their tags from canonical_url. */
+ * what a purge reaches, so it joins all spellings of a URL, on all routes. Storing, purging and invalidation after
+ * unsafe methods all take their tags from canonical_url. */
 #include <strings.h>
 
-#include "exchange.h"
 #include "cached.h"
-#include "fc/proxy/path.h"
+#include "exchange.h"
 #include "fc/proto/utf8.h"
+#include "fc/proxy/path.h"
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
-static bool starts_with(fc_slice s, const char *text) { return s.n >= strlen(text) && strncasecmp(s.p, text, strlen(text)) == 0; }
+static bool starts_with(fc_slice s, const char *text)
+{
+    return s.n >= strlen(text) && strncasecmp(s.p, text, strlen(text)) == 0;
+}
 
 static bool named(fc_slice name, const char *text) { return name.n == strlen(text) && starts_with(name, text); }
 
@@ -44,7 +47,10 @@ static fc_slice take_member(fc_slice *list, const char *separators)
 
 /* --- keys -------------------------------------------------------------------------------------------------------- */
 
-bool cached_route_transforms(const fc_route *route) { return route->request_edits || route->query_edits || route->hooks; }
+bool cached_route_transforms(const fc_route *route)
+{
+    return route->request_edits || route->query_edits || route->hooks;
+}
 
 /* Appends the headers from which an upstream learns the requested URL. It builds links and redirects from them without
  * naming them in Vary. The client's address is left out. */
@@ -149,8 +155,8 @@ static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool for
         return false;
     if (id == FC_FIELD_COOKIE)
         return !route->cache->ignore_cookies;
-    return id == FC_FIELD_AUTHORIZATION || (route->hooks && !forwarded) || edits_read_header(route->request_edits, name) ||
-           exchange_request_header_fate(route, name) == FC_FATE_RENAME;
+    return id == FC_FIELD_AUTHORIZATION || (route->hooks && !forwarded) ||
+           edits_read_header(route->request_edits, name) || exchange_request_header_fate(route, name) == FC_FATE_RENAME;
 }
 
 void cached_variant_key(fc_exchange *ex, fc_slice names)
@@ -190,7 +196,8 @@ static void put_decoded(fc_text *out, fc_slice s)
 
 static void put_host(fc_text *out, fc_slice authority)
 {
-    const char *colon = authority.n && authority.p[authority.n - 1] != ']' ? memrchr(authority.p, ':', authority.n) : NULL;
+    const char *colon =
+        authority.n && authority.p[authority.n - 1] != ']' ? memrchr(authority.p, ':', authority.n) : NULL;
     fc_slice host = {authority.p, colon ? (size_t)(colon - authority.p) : authority.n};
     host.n -= host.n && host.p[host.n - 1] == '.';
     fc_text_lower(out, host);
@@ -205,8 +212,8 @@ static bool is_credential(const fc_route_table *table, fc_slice name)
 }
 
 /* Writes the one spelling of a URL: lower-case host, and no dot segments, repeated slashes, escapes or API keys. Scheme
- * and port are left out, because a proxy may change them without telling us. This joins URLs that differ, which only makes
- * a purge reach more. Returns false if the path is malformed or the URL too long. */
+ * and port are left out, because a proxy may change them without telling us. This joins URLs that differ, which only
+ * makes a purge reach more. Returns false if the path is malformed or the URL too long. */
 static bool canonical_url(const fc_route_table *table, url_parts parts, canonical *url)
 {
     char normal[CACHED_URL_MAX];
@@ -267,8 +274,8 @@ static url_parts received_url(const fc_http_req *req)
 
 static fc_slice unquoted(fc_slice s) { return s.n >= 2 && s.p[0] == '"' ? (fc_slice){s.p + 1, s.n - 2} : s; }
 
-/* Returns the URL that the client requested, with the host and prefix that a trusted proxy reports. The first value of a
- * header is the one closest to the client, and X-Forwarded-* wins over Forwarded. */
+/* Returns the URL that the client requested, with the host and prefix that a trusted proxy reports. The first value of
+ * a header is the one closest to the client, and X-Forwarded-* wins over Forwarded. */
 static url_parts public_url(const fc_http_req *req)
 {
     url_parts url = received_url(req);
@@ -351,7 +358,8 @@ static bool is_purgeable(fc_slice name)
     return fc_utf8_check(&state, name.p, name.n) == name.n && fc_utf8_complete(state) && !starts_with(name, "=?");
 }
 
-const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base, const fc_http1_head *head)
+const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
+                                  const fc_http1_head *head)
 {
     for (uint32_t i = 0; i < head->fields_len; i++) {
         if (!named(at(base, head->fields[i].name), "Cache-Tag"))
@@ -401,7 +409,8 @@ static void invalidate_reference(fc_exchange *ex, url_parts request, const canon
     if (!parts.authority.n && !starts_with(parts.path, "/")) { /* RFC 3986 5.2.2 */
         const char *slash = memrchr(request.path.p, '/', request.path.n);
         fc_text out = fc_text_at(merged, sizeof merged);
-        fc_text_put(&out, request.path.p, parts.path.n && slash ? (size_t)(slash + 1 - request.path.p) : request.path.n);
+        fc_text_put(&out, request.path.p,
+                    parts.path.n && slash ? (size_t)(slash + 1 - request.path.p) : request.path.n);
         fc_text_slice(&out, parts.path);
         if (out.overflow)
             return;

@@ -1,7 +1,7 @@
-/* The request as the upstream receives it. The cache reads the very head that exchange_build_request and the request hook
- * produced, so it needs no model of what they change. */
-#include "exchange.h"
+/* The request as the upstream receives it. The cache reads the very head that exchange_build_request and the request
+ * hook produced, so it needs no model of what they change. */
 #include "cached.h"
+#include "exchange.h"
 
 typedef struct parsed_head {
     fc_http1_head head;

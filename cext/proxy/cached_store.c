@@ -1,12 +1,15 @@
 /* Storing an upstream's response while it is relayed, and renewing a stored response after a 304. */
 #include <strings.h>
 
-#include "exchange.h"
 #include "cached.h"
+#include "exchange.h"
 
 static fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
 
-static bool named(fc_slice name, const char *text) { return name.n == strlen(text) && strncasecmp(name.p, text, name.n) == 0; }
+static bool named(fc_slice name, const char *text)
+{
+    return name.n == strlen(text) && strncasecmp(name.p, text, name.n) == 0;
+}
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
@@ -62,7 +65,9 @@ static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head 
     h->initial_age = fc_initial_age(facts, wall_s(), took);
     h->lifetime = fc_lifetime(facts, policy);
     /* The route's settings only extend a lifetime. Without one, nothing says that the response may be shared. */
-    h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate : h->lifetime ? policy->while_revalidate_s : 0;
+    h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate
+                          : h->lifetime            ? policy->while_revalidate_s
+                                                   : 0;
     h->if_error = cc->has_if_error ? cc->if_error : h->lifetime ? policy->if_error_s : 0;
     h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage;
     h->no_cache = cc->no_cache;
@@ -72,8 +77,8 @@ static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head 
 
 /* --- storing ----------------------------------------------------------------------------------------------------- */
 
-/* Stores the names in Vary under the primary key, one per line, and selects this request's variant. Returns false if they
- * cannot be stored. */
+/* Stores the names in Vary under the primary key, one per line, and selects this request's variant. Returns false if
+ * they cannot be stored. */
 static bool set_vary(fc_exchange *ex, const fc_reply_facts *facts, const fc_cache_stamp *stamp)
 {
     cached_use *use = ex->cache;
@@ -88,8 +93,12 @@ static bool set_vary(fc_exchange *ex, const fc_reply_facts *facts, const fc_cach
     if (out.overflow)
         return false;
     fc_slice list = {names, fc_text_len(&out)};
-    fc_cache_new n = {.key = key_slice(use->primary), .meta = list, .flags = CACHED_VARIES, .stamp = stamp,
-                      .fresh_until = FC_CACHE_NEVER, .keep_until = FC_CACHE_NEVER};
+    fc_cache_new n = {.key = key_slice(use->primary),
+                      .meta = list,
+                      .flags = CACHED_VARIES,
+                      .stamp = stamp,
+                      .fresh_until = FC_CACHE_NEVER,
+                      .keep_until = FC_CACHE_NEVER};
     cached_variant_key(ex, list);
     return fc_cache_set(cache, &n, false, exchange_loop(ex)->now_ns) == 1;
 }
@@ -100,8 +109,11 @@ static void pass(fc_exchange *ex)
     cached_use *use = ex->cache;
     uint64_t now = exchange_loop(ex)->now_ns;
     fc_cache_stamp stamp;
-    fc_cache_new n = {.key = key_slice(use->key), .flags = CACHED_PASS, .fresh_until = now + CACHED_PASS_NS,
-                      .keep_until = now + CACHED_PASS_NS, .stamp = &stamp};
+    fc_cache_new n = {.key = key_slice(use->key),
+                      .flags = CACHED_PASS,
+                      .fresh_until = now + CACHED_PASS_NS,
+                      .keep_until = now + CACHED_PASS_NS,
+                      .stamp = &stamp};
     if (use->claimed) {
         cached_stamp(ex, &stamp); /* The marker holds no response, so an incomplete stamp will do. */
         fc_cache_set(proxy_of(ex->req)->cache, &n, false, now);
@@ -109,7 +121,8 @@ static void pass(fc_exchange *ex)
     use->claimed = false;
 }
 
-static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, const fc_cache_stamp *stamp, uint64_t length)
+static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, const fc_cache_stamp *stamp,
+                      uint64_t length)
 {
     cached_use *use = ex->cache;
     fc_cache *cache = proxy_of(ex->req)->cache;
@@ -118,8 +131,12 @@ static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, cons
     uint32_t longer = h->while_revalidate > h->if_error ? h->while_revalidate : h->if_error;
     if ((h->etag_len || h->modified_len) && ex->route->cache->keep_s > longer)
         longer = ex->route->cache->keep_s;
-    fc_cache_new n = {.key = key_slice(use->key), .meta = meta, .value = {NULL, length}, .flags = CACHED_ANSWER,
-                      .stamp = stamp, .fresh_until = now + left * FC_NS_PER_S,
+    fc_cache_new n = {.key = key_slice(use->key),
+                      .meta = meta,
+                      .value = {NULL, length},
+                      .flags = CACHED_ANSWER,
+                      .stamp = stamp,
+                      .fresh_until = now + left * FC_NS_PER_S,
                       .keep_until = now + (left + longer) * FC_NS_PER_S};
     if (left + longer == 0 || fc_cache_put_begin(cache, &use->put, &n, now) != 0)
         return false;
@@ -220,15 +237,15 @@ static bool has_header(const fc_http1_head *head, const char *base, fc_slice nam
  * middleware that did not run the handler: Django's then lacks the `Vary: Cookie` of its 200. */
 static bool lists_dependencies(fc_slice name) { return named(name, "Vary") || named(name, "Cache-Tag"); }
 
-/* These describe the stored bytes. As in browsers, a 304 does not change them: it may carry a framework's defaults, or the
- * strong ETag of the uncompressed body. */
+/* These describe the stored bytes. As in browsers, a 304 does not change them: it may carry a framework's defaults, or
+ * the strong ETag of the uncompressed body. */
 static bool describes_body(fc_slice name)
 {
     return named(name, "Content-Type") || named(name, "Content-Encoding") || named(name, "ETag");
 }
 
-/* Updates the stored headers with those of a 304 (3.2). Both heads are in one buffer, the 304's at offset `shift`, so that
- * all spans in `out` have the same base. */
+/* Updates the stored headers with those of a 304 (3.2). Both heads are in one buffer, the 304's at offset `shift`, so
+ * that all spans in `out` have the same base. */
 static void merge(const fc_http1_head *old, const char *old_base, const fc_http1_head *fresh, const char *base,
                   uint32_t shift, fc_http1_head *out)
 {
@@ -362,7 +379,8 @@ bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_h
     }
     if (use->found && is_failure(head->status) && exchange_cache_answer_stale(ex, "stale-if-error"))
         return true;
-    if (!ex->lease.conn) { /* The stale entry could not be read after the upstream's response had been dropped for it. */
+    if (!ex->lease
+             .conn) { /* The stale entry could not be read after the upstream's response had been dropped for it. */
         problem_answer(ex, PROBLEM_BAD_ANSWER, "the upstream responded with an error", NULL);
         return true;
     }

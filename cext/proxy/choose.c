@@ -18,8 +18,8 @@ static bool has_room(const fc_endpoint *e)
     return !max || e->in_use < max;
 }
 
-/* A target that starts slowly takes part in a share of the picks. By the key where keys have a place, so that each moves
- * there once and stays; else by chance. */
+/* A target that starts slowly takes part in a share of the picks. By the key where keys have a place, so that each
+ * moves there once and stays; else by chance. */
 static bool rests(fc_upstream *u, const fc_endpoint *e, const fc_lease *lease, uint64_t now)
 {
     if (!u->health->settings.slow_start_ms)

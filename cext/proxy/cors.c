@@ -1,8 +1,9 @@
-/* Cross-origin requests: which origins may read answers, and the preflight that asks before. Deciding here keeps answers
- * about it equal on every route, also for those of our own: a browser cannot read a 401 without them. */
+/* Cross-origin requests: which origins may read answers, and the preflight that asks before. Deciding here keeps
+ * answers about it equal on every route, also for those of our own: a browser cannot read a 401 without them. */
 #include "exchange.h"
 
-/* One or more labels: letters, digits, '-' and '.', not at an end. A scheme or port in them would make another origin. */
+/* One or more labels: letters, digits, '-' and '.', not at an end. A scheme or port in them would make another origin.
+ */
 static bool is_labels(fc_slice s)
 {
     for (size_t i = 0; i < s.n; i++) {
@@ -44,7 +45,8 @@ size_t exchange_cors_room(const fc_exchange *ex)
 {
     const fc_cors *cors = ex->route->cors;
     static const fc_slice asked = {"Access-Control-Request-Headers", 30};
-    return 400 + origin_of(ex).n + cors->methods.n + cors->headers.n + cors->expose.n + exchange_field(ex->req, asked).n;
+    return 400 + origin_of(ex).n + cors->methods.n + cors->headers.n + cors->expose.n +
+           exchange_field(ex->req, asked).n;
 }
 
 void exchange_cors_fields(const fc_exchange *ex, fc_text *out)

@@ -83,15 +83,15 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const 
     return (fc_slice){NULL, 0};
 }
 
-/* What is not unreserved (RFC 3986 2.3) as %XX: nothing inserted can end a parameter. Escapes of what comes out of a URL
- * stay what they are. */
+/* What is not unreserved (RFC 3986 2.3) as %XX: nothing inserted can end a parameter. Escapes of what comes out of a
+ * URL stay what they are. */
 static void put_encoded(fc_text *out, fc_slice s, bool has_escapes)
 {
     static const char hex[] = "0123456789ABCDEF";
     for (size_t i = 0; i < s.n; i++) {
         unsigned char c = (unsigned char)s.p[i];
-        bool plain = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '-' || c == '.' ||
-                     c == '_' || c == '~' || (c == '%' && has_escapes);
+        bool plain = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '-' ||
+                     c == '.' || c == '_' || c == '~' || (c == '%' && has_escapes);
         if (plain)
             fc_text_put(out, (const char *)&c, 1);
         else
@@ -178,7 +178,8 @@ void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edi
     }
 }
 
-/* What parts that the request decides come to, each being used once: all of its head, escaped, and what we know of it. */
+/* What parts that the request decides come to, each being used once: all of its head, escaped, and what we know of it.
+ */
 static size_t dynamic_room(const fc_exchange *ex, uint32_t parts)
 {
     const fc_http1_head *head = &ex->req->head;

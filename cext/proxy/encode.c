@@ -1,5 +1,5 @@
-/* Answers in a content coding the client takes (RFC 9110 8.4): which are encoded while they pass, of targets and of the cache,
- * and which are decoded (unpack.c). */
+/* Answers in a content coding the client takes (RFC 9110 8.4): which are encoded while they pass, of targets and of the
+ * cache, and which are decoded (unpack.c). */
 #include <errno.h>
 #include <string.h>
 #include <strings.h>
@@ -8,7 +8,10 @@
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
-static bool named(fc_slice name, const char *text) { return name.n == strlen(text) && strncasecmp(name.p, text, name.n) == 0; }
+static bool named(fc_slice name, const char *text)
+{
+    return name.n == strlen(text) && strncasecmp(name.p, text, name.n) == 0;
+}
 
 /* Is "text/html; charset=utf-8" of the types? One that ends with a slash stands for all below it. */
 static bool is_listed(const fc_coding_policy *policy, fc_slice type)
@@ -36,7 +39,9 @@ typedef struct body_facts {
 
 static fc_coding coding_of(fc_slice name)
 {
-    return named(name, "gzip") || named(name, "x-gzip") ? FC_CODING_GZIP : named(name, "br") ? FC_CODING_BR : FC_CODING_IDENTITY;
+    return named(name, "gzip") || named(name, "x-gzip") ? FC_CODING_GZIP
+           : named(name, "br")                          ? FC_CODING_BR
+                                                        : FC_CODING_IDENTITY;
 }
 
 static body_facts look_at(const fc_exchange *ex, const char *base, const fc_http1_head *head)
@@ -51,8 +56,8 @@ static body_facts look_at(const fc_exchange *ex, const char *base, const fc_http
             facts.codings++;
             facts.coding = coding_of(value); /* of a list it is none */
         } else {
-            facts.fixed = named(name, "Content-Range") || (named(name, "Cache-Control") &&
-                                                           fc_http_list_has(value.p, value.n, "no-transform", 12));
+            facts.fixed = named(name, "Content-Range") ||
+                          (named(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12));
         }
     }
     return facts;
@@ -79,7 +84,8 @@ static void encode_begin(fc_exchange *ex)
 {
     const fc_coding_policy *policy = ex->route->coding;
     fc_accept_coding accepted = accepted_by(ex);
-    uint32_t allowed = (policy->gzip_level ? 1u << FC_CODING_GZIP : 0) | (policy->br_quality >= 0 ? 1u << FC_CODING_BR : 0);
+    uint32_t allowed =
+        (policy->gzip_level ? 1u << FC_CODING_GZIP : 0) | (policy->br_quality >= 0 ? 1u << FC_CODING_BR : 0);
     fc_coding coding = ex->req->head.minor ? fc_accept_coding_best(&accepted, allowed) : FC_CODING_IDENTITY;
     if (coding == FC_CODING_IDENTITY)
         return;
@@ -116,7 +122,8 @@ void exchange_code_choose_request(fc_exchange *ex)
     const fc_http1_head *q = &ex->req->head;
     /* Functions get bodies as they came. */
     bool hooked = ex->route->hooks && ex->route->hooks->request >= 0;
-    if (ex->unpack_request || ex->request_done || ex->upgrade || ex->grpc || hooked || proxy->coders >= proxy->settings.coders_max)
+    if (ex->unpack_request || ex->request_done || ex->upgrade || ex->grpc || hooked ||
+        proxy->coders >= proxy->settings.coders_max)
         return;
     unsigned codings = 0;
     fc_coding coding = FC_CODING_IDENTITY;

@@ -1,5 +1,5 @@
-/* One request from its head to its last byte: where it goes, how it may end. The states are drawn in fc/proxy/proxy.h; what is
- * sent to the upstream is in forward.c, what comes back in relay.c. */
+/* One request from its head to its last byte: where it goes, how it may end. The states are drawn in fc/proxy/proxy.h;
+ * what is sent to the upstream is in forward.c, what comes back in relay.c. */
 #include "exchange.h"
 
 /* --- the end ----------------------------------------------------------------------------------------------------- */
@@ -118,7 +118,8 @@ static void on_total(fc_timer *timer, void *ctx)
         return;
     }
     if (ex->state == EX_QUOTA) { /* nor here */
-        problem_answer(ex, PROBLEM_TOTAL_TIMEOUT, "to know what its limits say took longer than its route allows", NULL);
+        problem_answer(ex, PROBLEM_TOTAL_TIMEOUT, "to know what its limits say took longer than its route allows",
+                       NULL);
         return;
     }
     exchange_fail(ex, PROBLEM_TOTAL_TIMEOUT, "the exchange took longer than its route allows", NULL);
@@ -152,7 +153,8 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
         const char *word; /* for the log, where nothing is answered */
     } failures[] = {
         [FC_HTTP_CLIENT_GONE] = {0, NULL, "client_closed"},
-        [FC_HTTP_BODY_MALFORMED] = {PROBLEM_BAD_REQUEST, "the request body's chunked coding is malformed", "bad_request"},
+        [FC_HTTP_BODY_MALFORMED] = {PROBLEM_BAD_REQUEST, "the request body's chunked coding is malformed",
+                                    "bad_request"},
         [FC_HTTP_BODY_TOO_LARGE] = {PROBLEM_BODY_TOO_LARGE, "the request body is larger than this server accepts",
                                     "body_limit"},
         [FC_HTTP_BODY_TIMEOUT] = {PROBLEM_BODY_TIMEOUT, "the request body did not come in time", "body_timeout"},
@@ -238,8 +240,8 @@ static void answer_method(fc_exchange *ex, const fc_router_match *match)
 static bool last_hop(const fc_http_req *req)
 {
     uint64_t hops;
-    return req->head.method_id == FC_METHOD_OPTIONS && (req->head.target_form == FC_TARGET_ASTERISK ||
-                                                        (exchange_max_forwards(req, &hops) && hops == 0));
+    return req->head.method_id == FC_METHOD_OPTIONS &&
+           (req->head.target_form == FC_TARGET_ASTERISK || (exchange_max_forwards(req, &hops) && hops == 0));
 }
 
 /* Upgrade: h2c would give the client a connection on which it chooses paths and hosts that no route here has seen. */
@@ -355,7 +357,8 @@ static bool url_is_cached(fc_exchange *ex)
 {
     static const fc_slice get = {"GET", 3};
     fc_router_match match;
-    return ex->route->cache || (find_route(ex, &get, &match) == FC_ROUTER_FOUND && ex->table->routes[match.index].cache);
+    return ex->route->cache ||
+           (find_route(ex, &get, &match) == FC_ROUTER_FOUND && ex->table->routes[match.index].cache);
 }
 
 /* Returns whether a method override may turn a safe request into a write. */

@@ -2,86 +2,98 @@
 #ifndef FC_PROXY_EXCHANGE_H
 #define FC_PROXY_EXCHANGE_H
 
+#include "fc/base/text.h"
 #include "fc/proxy/auth.h"
 #include "fc/proxy/header_name.h"
 #include "fc/proxy/path_variant.h"
 #include "fc/proxy/proxy.h"
 #include "fc/proxy/query.h"
-#include "fc/base/text.h"
 
 /* An X-Request-Id of a trusted proxy is taken up to this length; UUIDs and ULIDs are shorter. */
 #define FC_REQUEST_ID_MAX 64
 
-enum fc_exchange_state { EX_ROUTE, EX_PARK, EX_QUOTA, EX_CACHE_WAIT, EX_CACHED, EX_HOOK, EX_LEASE, EX_AWAIT, EX_RELAY, EX_UNPACK, EX_TUNNEL };
+enum fc_exchange_state {
+    EX_ROUTE,
+    EX_PARK,
+    EX_QUOTA,
+    EX_CACHE_WAIT,
+    EX_CACHED,
+    EX_HOOK,
+    EX_LEASE,
+    EX_AWAIT,
+    EX_RELAY,
+    EX_UNPACK,
+    EX_TUNNEL
+};
 
 struct fc_exchange {
     fc_lease lease;
     fc_http_req *req;
-    fc_route_table *table;  /* held */
-    const fc_route *route;  /* NULL while none is known */
-    fc_buf *head_out;       /* our request head; kept until the response begins, for a retry */
-    fc_buf *in;             /* received from the upstream, not used yet: data[pos .. used) */
+    fc_route_table *table; /* held */
+    const fc_route *route; /* NULL while none is known */
+    fc_buf *head_out;      /* our request head; kept until the response begins, for a retry */
+    fc_buf *in;            /* received from the upstream, not used yet: data[pos .. used) */
     uint32_t head_out_len;
     uint32_t pos, last_len;
-    uint32_t sends;         /* times the head was written to a connection */
+    uint32_t sends; /* times the head was written to a connection */
     uint8_t state;
-    bool request_chunked;   /* how we frame the request body */
-    bool request_done;      /* all of it has been queued for the upstream */
-    bool body_sent;         /* Some of the body has been taken from the client. */
-    bool body_lost;         /* `replay` does not hold all of that, so the request cannot be retried. */
-    bool deaf;              /* writing to the upstream failed: only what it said before is still read */
-    bool client_fin;        /* in a tunnel: the client has ended its side */
-    bool answered;          /* a final response head has been queued for the client */
-    bool upgrade;           /* the client asked, and we passed it on */
-    bool grpc;              /* the client speaks gRPC (grpc.c) */
-    int8_t grpc_status;     /* of its answer; -1: none is known */
+    bool request_chunked; /* how we frame the request body */
+    bool request_done;    /* all of it has been queued for the upstream */
+    bool body_sent;       /* Some of the body has been taken from the client. */
+    bool body_lost;       /* `replay` does not hold all of that, so the request cannot be retried. */
+    bool deaf;            /* writing to the upstream failed: only what it said before is still read */
+    bool client_fin;      /* in a tunnel: the client has ended its side */
+    bool answered;        /* a final response head has been queued for the client */
+    bool upgrade;         /* the client asked, and we passed it on */
+    bool grpc;            /* the client speaks gRPC (grpc.c) */
+    int8_t grpc_status;   /* of its answer; -1: none is known */
     bool keep_client;
-    bool reply_chunked;     /* how we frame the reply body */
+    bool reply_chunked; /* how we frame the reply body */
     bool upstream_reusable;
-    bool reply_trailers;    /* the reply's last chunk is behind us */
+    bool reply_trailers; /* the reply's last chunk is behind us */
     bool finished;
-    bool upstream_failed;   /* The exchange ended with an error that counts against the upstream. */
-    uint8_t interims;       /* 1xx passed on so far */
-    uint8_t reply_framing;  /* how the upstream frames it */
+    bool upstream_failed;  /* The exchange ended with an error that counts against the upstream. */
+    uint8_t interims;      /* 1xx passed on so far */
+    uint8_t reply_framing; /* how the upstream frames it */
     uint16_t status;
     uint64_t reply_left;
     fc_chunked reply_chunks;
-    uint64_t reply_bytes;   /* body bytes relayed */
-    uint64_t hash;          /* for consistent hashing */
-    uint32_t watch_ms;      /* length of the timeout that is running on the upstream connection */
+    uint64_t reply_bytes; /* body bytes relayed */
+    uint64_t hash;        /* for consistent hashing */
+    uint32_t watch_ms;    /* length of the timeout that is running on the upstream connection */
     uint64_t leased_ns, first_byte_ns;
-    uint64_t latency_ns;    /* From the end of the request to the response head; 0 if the client determined it. */
-    uint64_t admitted_ns;   /* Start of the adaptive concurrency sample; 0 if the exchange holds no permit. */
+    uint64_t latency_ns;  /* From the end of the request to the response head; 0 if the client determined it. */
+    uint64_t admitted_ns; /* Start of the adaptive concurrency sample; 0 if the exchange holds no permit. */
     fc_timer total;
-    fc_task flush;          /* request bytes are sent once per batch */
-    fc_buf *req_mem;        /* what `flush` lives in, held while it is queued */
-    fc_buf *framing;        /* chunk heads and trailers of the request */
-    fc_slice subject;       /* who asks, once authenticated; memory the exchange holds */
-    fc_buf *limited;        /* what the route's limits said (limit.c); NULL without limits */
-    const char *error;      /* one word for the log, from PROTOCOL.md; NULL when all went well */
+    fc_task flush;                      /* request bytes are sent once per batch */
+    fc_buf *req_mem;                    /* what `flush` lives in, held while it is queued */
+    fc_buf *framing;                    /* chunk heads and trailers of the request */
+    fc_slice subject;                   /* who asks, once authenticated; memory the exchange holds */
+    fc_buf *limited;                    /* what the route's limits said (limit.c); NULL without limits */
+    const char *error;                  /* one word for the log, from PROTOCOL.md; NULL when all went well */
     char request_id[FC_REQUEST_ID_MAX]; /* the client's where a trusted proxy sent it, or 16 hex digits of ours */
     uint8_t request_id_len;
-    uint8_t auth_reason;    /* why nobody is known yet: fc_auth_reason */
-    uint32_t auth_next;     /* provider of the route that is asked next */
-    fc_auth_wait wait;      /* in EX_PARK */
-    fc_buf *identity;       /* the verdict; what subject and the next point into */
-    fc_slice identity_fields; /* header lines that tell the upstream */
-    fc_trace trace;         /* span 0: none, tracing is off */
-    fc_hook_call *hook;     /* to a function of the route, while it is out or its body is gathered */
-    bool collecting;        /* body bytes go to the hook */
+    uint8_t auth_reason;       /* why nobody is known yet: fc_auth_reason */
+    uint32_t auth_next;        /* provider of the route that is asked next */
+    fc_auth_wait wait;         /* in EX_PARK */
+    fc_buf *identity;          /* the verdict; what subject and the next point into */
+    fc_slice identity_fields;  /* header lines that tell the upstream */
+    fc_trace trace;            /* span 0: none, tracing is off */
+    fc_hook_call *hook;        /* to a function of the route, while it is out or its body is gathered */
+    bool collecting;           /* body bytes go to the hook */
     bool hook_changed_headers; /* Set only for the request hook of a route with a cache. */
-    bool has_body;          /* `body` is the request's, whole */
+    bool has_body;             /* `body` is the request's, whole */
     fc_outq body;
-    fc_grow replay;         /* a copy of the body so far, for a retry at an HTTP/2 upstream */
-    fc_encoder *encoder;    /* of the answer's body; NULL: it goes as it comes */
-    uint8_t coding;         /* fc_coding, of the encoder */
+    fc_grow replay;                                  /* a copy of the body so far, for a retry at an HTTP/2 upstream */
+    fc_encoder *encoder;                             /* of the answer's body; NULL: it goes as it comes */
+    uint8_t coding;                                  /* fc_coding, of the encoder */
     struct exchange_unpack *unpack, *unpack_request; /* the answer's body is decoded; the request's */
-    bool coding_varies;     /* the answer depends on Accept-Encoding */
-    const fc_mirror *mirror_to;     /* the route's, until the copy has been made */
-    struct exchange_mirror *mirror; /* the copy, while it takes the request's body */
-    struct cached_use *cache; /* NULL: the cache has nothing to do with it */
+    bool coding_varies;                              /* the answer depends on Accept-Encoding */
+    const fc_mirror *mirror_to;                      /* the route's, until the copy has been made */
+    struct exchange_mirror *mirror;                  /* the copy, while it takes the request's body */
+    struct cached_use *cache;                        /* NULL: the cache has nothing to do with it */
     fc_buf *cache_mem;
-    bool invalidates;         /* A successful response invalidates the cached responses for this URL. */
+    bool invalidates; /* A successful response invalidates the cached responses for this URL. */
     fc_router_tested tested_headers;
 };
 
@@ -96,7 +108,8 @@ static inline void count(fc_proxy *proxy, fc_proxy_cell cell, uint64_t n)
 
 /* --- heads.c: what we say to the other side ---------------------------------------------------------------------- */
 
-/* Merge the slashes at the start of the path written since `start`. URL parsers read "//a/b" as "/b" on the host "a". */
+/* Merge the slashes at the start of the path written since `start`. URL parsers read "//a/b" as "/b" on the host "a".
+ */
 void exchange_merge_leading_slashes(fc_text *out, char *start);
 /* The request head for the upstream, in ex->head_out, but for its end. 0, or the status to answer with. */
 int exchange_build_request(fc_exchange *ex, const fc_router_match *match);
@@ -142,7 +155,8 @@ bool exchange_believes(const fc_http_req *req);
 /* Return why the method, host or a header name must be rejected with 400, or NULL. */
 const char *exchange_check_request(const fc_http_req *req);
 
-/* --- trace.c; REQUIRES: tracing is on ------------------------------------------------------------------------------ */
+/* --- trace.c; REQUIRES: tracing is on ------------------------------------------------------------------------------
+ */
 
 void exchange_trace_begin(fc_exchange *ex);
 /* Is this a field of the context that came? Then it does not go on: ours does. */
@@ -199,15 +213,16 @@ void problem_options(fc_exchange *ex);
 
 /* Room for an answer of ours, or NULL, and then the exchange has ended. */
 fc_buf *problem_room(fc_exchange *ex, size_t n);
-/* `out` is the head but for what every answer has; complete it, send it with the body, and end. Takes the buffer. A head
- * that did not fit is answered 431: it is the client's values that made it long. */
+/* `out` is the head but for what every answer has; complete it, send it with the body, and end. Takes the buffer. A
+ * head that did not fit is answered 431: it is the client's values that made it long. */
 void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status, fc_slice body);
 static inline void problem_finish(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t status)
 {
     problem_finish_with(ex, buf, out, status, (fc_slice){NULL, 0});
 }
 
-/* --- edit.c: what the route changes (fc/proxy/edit.h) --------------------------------------------------------------------- */
+/* --- edit.c: what the route changes (fc/proxy/edit.h)
+ * --------------------------------------------------------------------- */
 
 typedef enum fc_fate { FC_FATE_KEEP, FC_FATE_DROP, FC_FATE_RENAME } fc_fate;
 
@@ -223,9 +238,11 @@ size_t exchange_value_room(const fc_exchange *ex, const fc_value *value);
 void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *value, const fc_router_match *match,
                         bool in_query);
 /* "?" and the query as edits and credentials leave it; nothing when nothing is left. */
-void exchange_put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edits *edits, const fc_router_match *match);
+void exchange_put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edits *edits,
+                               const fc_router_match *match);
 
-/* --- cors.c; REQUIRES ex->route->cors ------------------------------------------------------------------------------- */
+/* --- cors.c; REQUIRES ex->route->cors -------------------------------------------------------------------------------
+ */
 
 size_t exchange_cors_room(const fc_exchange *ex);
 void exchange_cors_fields(const fc_exchange *ex, fc_text *out);
@@ -246,23 +263,27 @@ void exchange_grpc_look(fc_exchange *ex, const char *base, const fc_http1_head *
 /* End an answer that has begun by saying that it failed. False: that cannot be said any more. */
 bool exchange_grpc_cut(fc_exchange *ex, enum problem problem);
 
-/* --- fixed.c; REQUIRES ex->route->fixed ----------------------------------------------------------------------------- */
+/* --- fixed.c; REQUIRES ex->route->fixed -----------------------------------------------------------------------------
+ */
 
 void exchange_answer_fixed(fc_exchange *ex, const fc_router_match *match);
 
 /* --- slash_redirect.c --------------------------------------------------------------------------------------------- */
 
-/* Redirect an ambiguous request that matched the route of `rank`, if it only lacks a trailing slash. Otherwise return false. */
+/* Redirect an ambiguous request that matched the route of `rank`, if it only lacks a trailing slash. Otherwise return
+ * false. */
 bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank);
 
-/* --- admit.c; REQUIRES: the upstream is adaptive ------------------------------------------------------------------- */
+/* --- admit.c; REQUIRES: the upstream is adaptive -------------------------------------------------------------------
+ */
 
 /* A place for this exchange; false: answered 503. */
 bool exchange_admit(fc_exchange *ex);
 /* The place is free. REQUIRES ex->admitted_ns. */
 void exchange_admit_end(fc_exchange *ex);
 
-/* --- hook.c: functions of the operator's own (fc/proxy/hook.h) ------------------------------------------------------------- */
+/* --- hook.c: functions of the operator's own (fc/proxy/hook.h)
+ * ------------------------------------------------------------- */
 
 /* REQUIRES: the route has one for requests, and the head has been built. What follows is exchange_hooked_request. */
 void exchange_hook_request(fc_exchange *ex);
@@ -294,8 +315,8 @@ int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op);
 int exchange_encode_end(fc_exchange *ex);
 void exchange_encode_free(fc_exchange *ex);
 
-/* What has been put into the block behind FC_CHUNK_HEAD_MAX bytes goes out: as a chunk, its framing written around it, or as
- * it is. REQUIRES: 2 bytes are free behind it. */
+/* What has been put into the block behind FC_CHUNK_HEAD_MAX bytes goes out: as a chunk, its framing written around it,
+ * or as it is. REQUIRES: 2 bytes are free behind it. */
 int exchange_send_block(fc_exchange *ex, fc_buf *buf);
 
 /* --- unpack.c ----------------------------------------------------------------------------------------------------- */
@@ -335,7 +356,8 @@ void exchange_mirror_body_end(fc_exchange *ex);
 void exchange_mirror_leave(fc_exchange *ex);
 void exchange_mirrors_end(fc_proxy *proxy);
 
-/* --- split.c; REQUIRES ex->route->split ----------------------------------------------------------------------------- */
+/* --- split.c; REQUIRES ex->route->split -----------------------------------------------------------------------------
+ */
 
 /* The route of the share this exchange belongs to. */
 const fc_route *exchange_split(fc_exchange *ex);
@@ -360,7 +382,8 @@ static inline void exchange_answer_fields(const fc_exchange *ex, uint64_t seen, 
         exchange_put_edits(out, ex, route->reply_edits, seen, NULL);
 }
 
-/* --- limit.c: the route's limits (fc/proxy/limit.h) -------------------------------------------------------------------- */
+/* --- limit.c: the route's limits (fc/proxy/limit.h)
+ * -------------------------------------------------------------------- */
 
 /* Those that need no user, or those that do. False: the request was refused and answered, or waits until that is known;
  * then exchange_enter or exchange_admitted is called. REQUIRES: the route has some. */
@@ -387,7 +410,8 @@ bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name);
 /* "?" and the query without such credentials; nothing when nothing is left. */
 void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query);
 
-/* --- cached*.c: the response cache (cached.h) ------------------------------------------------------------------------ */
+/* --- cached*.c: the response cache (cached.h) ------------------------------------------------------------------------
+ */
 
 /* Looks the request up. Returns true if the cache has taken over: it has responded, or it calls exchange_send_on later.
  * `match` may be NULL if ex->head_out is built. REQUIRES: the route has a cache, and all access checks have passed. */
@@ -396,8 +420,8 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match);
 bool exchange_is_unsafe(const fc_http_req *req);
 /* Invalidates the URLs that this response to an unsafe request affects (RFC 9111 4.4). */
 void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1_head *head);
-/* The rest REQUIRE ex->cache. The answer's head is here; spent: its connection can be used again. True: answered by what
- * is stored, or asked once more; the exchange must not be touched further. */
+/* The rest REQUIRE ex->cache. The answer's head is here; spent: its connection can be used again. True: answered by
+ * what is stored, or asked once more; the exchange must not be touched further. */
 bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len, bool spent);
 void exchange_cache_store(fc_exchange *ex, const char *p, size_t n); /* REQUIRES exchange_cache_storing */
 void exchange_cache_commit(fc_exchange *ex);
@@ -422,7 +446,8 @@ bool exchange_reply_goes_on(const char *base, const fc_http1_head *head, const f
 
 void access_log_write(fc_exchange *ex);
 
-/* --- exchange.c: beginning and end --------------------------------------------------------------------------------- */
+/* --- exchange.c: beginning and end ---------------------------------------------------------------------------------
+ */
 
 extern const fc_http_ops exchange_http_ops;
 /* Describe the request for the router. */
@@ -453,7 +478,8 @@ void exchange_cut(fc_exchange *ex);
 static inline fc_conn *exchange_upstream(fc_exchange *ex) { return &ex->lease.conn->conn; }
 static inline fc_loop *exchange_loop(fc_exchange *ex) { return ex->req->server->loop; }
 
-/* --- forward.c: towards the upstream ------------------------------------------------------------------------------- */
+/* --- forward.c: towards the upstream -------------------------------------------------------------------------------
+ */
 
 /* Estimate the size of ex->head_out in HTTP/2: 32 bytes per header, with an allowance for those that we add. */
 static inline uint32_t exchange_header_list_size(const fc_exchange *ex)
@@ -475,7 +501,8 @@ void exchange_pass_fin(fc_exchange *ex);
 void exchange_watch(fc_exchange *ex, uint32_t in_ms);
 int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, const fc_http1_head *trailers);
 
-/* --- outcome.c: what counts against the upstream ------------------------------------------------------------------- */
+/* --- outcome.c: what counts against the upstream -------------------------------------------------------------------
+ */
 
 /* Return whether the upstream caused `problem`, rather than the client or the gateway. */
 bool exchange_upstream_at_fault(fc_exchange *ex, enum problem problem);
@@ -484,7 +511,8 @@ bool exchange_report_error(fc_exchange *ex, enum problem problem);
 /* Record the final response head and set ex->latency_ns. Return false if the client may have caused the status. */
 bool exchange_report_status(fc_exchange *ex, uint32_t status);
 
-/* --- retry.c: the same request at another endpoint ------------------------------------------------------------------ */
+/* --- retry.c: the same request at another endpoint ------------------------------------------------------------------
+ */
 
 /* Record that body bytes were taken from the client, and copy them to ex->replay if they may be sent again. */
 void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n);
@@ -497,7 +525,8 @@ bool exchange_retry_status(fc_exchange *ex, uint32_t status, bool reusable);
 /* The upstream's connection has ended. clean_end: by FIN, which is how some answers end. */
 void exchange_lost(fc_exchange *ex, bool clean_end);
 
-/* --- relay.c: from the upstream ------------------------------------------------------------------------------------ */
+/* --- relay.c: from the upstream ------------------------------------------------------------------------------------
+ */
 
 extern const fc_lease_ops exchange_lease_ops;
 /* The reply has been passed on to its end. */

@@ -7,11 +7,26 @@ static fc_slice reason_of(unsigned status)
         uint16_t status;
         const char *text;
     } reasons[] = {
-        {200, "OK"}, {201, "Created"}, {202, "Accepted"}, {204, "No Content"}, {301, "Moved Permanently"}, {302, "Found"},
-        {303, "See Other"}, {307, "Temporary Redirect"}, {308, "Permanent Redirect"}, {400, "Bad Request"},
-        {401, "Unauthorized"}, {403, "Forbidden"}, {404, "Not Found"}, {405, "Method Not Allowed"}, {410, "Gone"},
-        {429, "Too Many Requests"}, {451, "Unavailable For Legal Reasons"}, {500, "Internal Server Error"},
-        {501, "Not Implemented"}, {503, "Service Unavailable"},
+        {200, "OK"},
+        {201, "Created"},
+        {202, "Accepted"},
+        {204, "No Content"},
+        {301, "Moved Permanently"},
+        {302, "Found"},
+        {303, "See Other"},
+        {307, "Temporary Redirect"},
+        {308, "Permanent Redirect"},
+        {400, "Bad Request"},
+        {401, "Unauthorized"},
+        {403, "Forbidden"},
+        {404, "Not Found"},
+        {405, "Method Not Allowed"},
+        {410, "Gone"},
+        {429, "Too Many Requests"},
+        {451, "Unavailable For Legal Reasons"},
+        {500, "Internal Server Error"},
+        {501, "Not Implemented"},
+        {503, "Service Unavailable"},
     };
     for (size_t i = 0; i < FC_ARRAY_LEN(reasons); i++)
         if (reasons[i].status == status)
@@ -25,8 +40,8 @@ void exchange_answer_fixed(fc_exchange *ex, const fc_router_match *match)
     bool has_body = fixed->status != 204 && fixed->status != 304;
     bool send_body = has_body && ex->req->head.method_id != FC_METHOD_HEAD;
     size_t inline_body = send_body && fixed->body.n <= 4096 ? fixed->body.n : 0;
-    fc_buf *buf = problem_room(ex, 256 + fixed->type.n + exchange_value_room(ex, &fixed->location) + inline_body + exchange_answer_room(ex) +
-                                      (ex->limited ? exchange_limit_room(ex) : 0));
+    fc_buf *buf = problem_room(ex, 256 + fixed->type.n + exchange_value_room(ex, &fixed->location) + inline_body +
+                                       exchange_answer_room(ex) + (ex->limited ? exchange_limit_room(ex) : 0));
     if (!buf)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);

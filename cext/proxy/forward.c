@@ -43,8 +43,8 @@ static void flush_later(fc_exchange *ex)
     fc_loop_later(exchange_loop(ex), &ex->flush);
 }
 
-/* The queue has reached its bound. Only what the kernel would not take either stops the client: `drain` tells of the end
- * of that, and of nothing else. */
+/* The queue has reached its bound. Only what the kernel would not take either stops the client: `drain` tells of the
+ * end of that, and of nothing else. */
 static void flush_or_pause(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
@@ -82,7 +82,8 @@ void exchange_on_ready(fc_lease *lease)
     ex->state = EX_AWAIT;
     ex->deaf = false;
     ex->sends++;
-    if (!exchange_seal_request(ex) || fc_conn_write(&c->conn, ex->head_out, ex->head_out->data, ex->head_out->used) < 0 ||
+    if (!exchange_seal_request(ex) ||
+        fc_conn_write(&c->conn, ex->head_out, ex->head_out->data, ex->head_out->used) < 0 ||
         (ex->has_body && exchange_hook_put_body(ex, &c->conn.out) < 0) ||
         (ex->body_sent && replay_body(ex, &c->conn) < 0)) {
         exchange_fail(ex, PROBLEM_OVERLOADED, "the request head does not fit", NULL);
@@ -230,7 +231,8 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
     fc_exchange *ex = exchange_of(req);
     if (ex->collecting && !ex->hook->response) {
         if (!exchange_hook_body(ex, p, n))
-            problem_answer(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than a function of its route takes", NULL);
+            problem_answer(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than a function of its route takes",
+                           NULL);
         return;
     }
     if (ex->lease.conn) /* Also after a failed write, because the retry is decided only when the connection is read. */
@@ -292,8 +294,8 @@ static bool trailer_allowed(uint32_t id)
     }
 }
 
-/* Some servers, such as uvicorn, merge trailers into the headers, so a request trailer must pass the same rules as a header.
- * Route conditions and request hooks run before the trailers arrive, and a hook may check any name. */
+/* Some servers, such as uvicorn, merge trailers into the headers, so a request trailer must pass the same rules as a
+ * header. Route conditions and request hooks run before the trailers arrive, and a hook may check any name. */
 static bool forwards_request_trailer(const fc_exchange *ex, fc_http_field id, fc_slice name)
 {
     const fc_route_hooks *hooks = ex->route->hooks;
@@ -310,8 +312,8 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, cons
     for (uint32_t i = 0; rc == 0 && trailers && i < trailers->fields_len; i++) {
         const fc_http1_field *f = &trailers->fields[i];
         fc_slice name = {base + f->name.off, f->name.len};
-        if (!trailer_allowed(f->id) || exchange_is_restricted_header(f->id, name) || exchange_claims_field(ex->table, name) ||
-            (to_upstream && !forwards_request_trailer(ex, f->id, name)))
+        if (!trailer_allowed(f->id) || exchange_is_restricted_header(f->id, name) ||
+            exchange_claims_field(ex->table, name) || (to_upstream && !forwards_request_trailer(ex, f->id, name)))
             continue;
         if ((rc = fc_conn_write_copy(to, name.p, name.n)) == 0 && (rc = put_framing(ex, to, ": ", 2)) == 0 &&
             (rc = fc_conn_write_copy(to, base + f->value.off, f->value.len)) == 0)
@@ -397,5 +399,6 @@ void exchange_lost(fc_exchange *ex, bool clean_end)
     }
     if (exchange_retry_lost(ex))
         return;
-    exchange_fail(ex, PROBLEM_UPSTREAM_CLOSED, "the upstream closed the connection before its answer was complete", NULL);
+    exchange_fail(ex, PROBLEM_UPSTREAM_CLOSED, "the upstream closed the connection before its answer was complete",
+                  NULL);
 }

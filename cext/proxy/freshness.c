@@ -121,7 +121,8 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
             cc->has_max_stale = cc->max_stale_any = true;
         else if (is(name, "max-stale"))
             set_delta(cc, &cc->has_max_stale, &cc->max_stale, value);
-        /* private and no-cache may name fields they are meant for; a cache may take them as meant for all (5.2.2.4, .7) */
+        /* private and no-cache may name fields they are meant for; a cache may take them as meant for all (5.2.2.4, .7)
+         */
         else if (is(name, "no-cache"))
             cc->no_cache = true;
         else if (is(name, "private"))
@@ -221,7 +222,8 @@ static int64_t seconds_of(const char *day, const char *month, const char *year, 
     tm.tm_sec = number(clock + 6, 2);
     if (tm.tm_hour < 0 || tm.tm_hour > 23 || tm.tm_min < 0 || tm.tm_min > 59 || tm.tm_sec < 0 || tm.tm_sec > 60)
         return -1;
-    /* Applications send "01-Jan-70" to mean "expired". RFC 9110's 50-year rule would read it as 2070; nginx does not. */
+    /* Applications send "01-Jan-70" to mean "expired". RFC 9110's 50-year rule would read it as 2070; nginx does not.
+     */
     if (year_digits == 2)
         y += y < 70 ? 2000 : 1900;
     tm.tm_year = y - 1900;
@@ -232,7 +234,8 @@ static int64_t seconds_of(const char *day, const char *month, const char *year, 
 int64_t fc_http_date(fc_slice t)
 {
     const char *p = t.p;
-    if (t.n == 29 && p[3] == ',' && p[4] == ' ' && p[7] == ' ' && p[11] == ' ' && p[16] == ' ' && memcmp(p + 25, " GMT", 4) == 0)
+    if (t.n == 29 && p[3] == ',' && p[4] == ' ' && p[7] == ' ' && p[11] == ' ' && p[16] == ' ' &&
+        memcmp(p + 25, " GMT", 4) == 0)
         return seconds_of(p + 5, p + 8, p + 12, 4, p + 17);
     if (t.n == 24 && p[3] == ' ' && p[7] == ' ' && p[10] == ' ' && p[19] == ' ') /* asctime */
         return seconds_of(p + 8, p + 4, p + 20, 4, p + 11);
@@ -318,8 +321,8 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
             break;
         }
     }
-    /* A valid CDN-Cache-Control replaces Cache-Control and Expires (RFC 9213 2.2). A value of the wrong type invalidates
-     * it, unless it also restricts reuse, as in private="Set-Cookie". */
+    /* A valid CDN-Cache-Control replaces Cache-Control and Expires (RFC 9213 2.2). A value of the wrong type
+     * invalidates it, unless it also restricts reuse, as in private="Set-Cookie". */
     bool restricts = targeted.no_store || targeted.is_private || targeted.no_cache;
     if (targeted.present && !malformed && (!targeted.contradicts || restricts)) {
         f->cc = targeted;
@@ -329,7 +332,8 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
         f->date = now;
     if (f->expires > 0 && f->expires <= now) /* A lagging Date must not turn "expires now" into a lifetime. */
         f->expires = 0;
-    /* A 304 stands for a 200 (RFC 9110 15.4.5), so it cannot confirm an error page or a redirect with equal validators. */
+    /* A 304 stands for a 200 (RFC 9110 15.4.5), so it cannot confirm an error page or a redirect with equal validators.
+     */
     if (f->status != 200 && f->status != 304) {
         f->has_etag = f->weak_etag = false;
         f->etag = f->last_modified_text = (fc_slice){NULL, 0};
@@ -359,18 +363,31 @@ void fc_request_facts_of(const fc_http1_head *head, const char *base, fc_request
 
 /* --- storing ----------------------------------------------------------------------------------------------------- */
 
-/* Statuses whose meaning for caches we know (must-understand), and that may be stored without a word (RFC 9110 15.1). */
+/* Statuses whose meaning for caches we know (must-understand), and that may be stored without a word (RFC 9110 15.1).
+ */
 static bool understood(unsigned status)
 {
     switch (status) {
-    case 200: case 203: case 204: case 300: case 301: case 308: case 404: case 405: case 410: case 414: case 451: case 501:
+    case 200:
+    case 203:
+    case 204:
+    case 300:
+    case 301:
+    case 308:
+    case 404:
+    case 405:
+    case 410:
+    case 414:
+    case 451:
+    case 501:
         return true;
     default:
         return false;
     }
 }
 
-/* Returns whether the status concerns one request only, and so is never stored, even with a lifetime (see also RFC 6585). */
+/* Returns whether the status concerns one request only, and so is never stored, even with a lifetime (see also RFC
+ * 6585). */
 static bool about_one_request(unsigned status)
 {
     return status < 200 || status == 206 || status == 304 || status == 401 || status == 407 || status == 412 ||
@@ -416,9 +433,9 @@ bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_c
         *why = "set-cookie";
     else if (!has_rules && !understood(r->status))
         *why = "no-lifetime";
-    /* Without a lifetime, every reuse rests on validation. Last-Modified is not enough for that: another user's different
-     * document at the same URL also gets a 304 if it is merely older. Nor is an ETag from an upstream that does not address
-     * caches: it may be a version number that several users' documents have. */
+    /* Without a lifetime, every reuse rests on validation. Last-Modified is not enough for that: another user's
+     * different document at the same URL also gets a 304 if it is merely older. Nor is an ETag from an upstream that
+     * does not address caches: it may be a version number that several users' documents have. */
     else if (fc_lifetime(r, policy) == 0 && !(r->has_etag && has_rules))
         *why = "no-lifetime";
     else if (!fc_reuse_declared(r, policy) && fc_request_is_personal(q, policy))
@@ -459,10 +476,7 @@ uint32_t fc_initial_age(const fc_reply_facts *r, int64_t now, uint32_t took_s)
 
 /* --- reusing ----------------------------------------------------------------------------------------------------- */
 
-static uint32_t staleness(const fc_stored_facts *s)
-{
-    return s->age > s->lifetime ? s->age - s->lifetime : 0;
-}
+static uint32_t staleness(const fc_stored_facts *s) { return s->age > s->lifetime ? s->age - s->lifetime : 0; }
 
 fc_reuse fc_may_reuse(const fc_stored_facts *s, const fc_cache_control *q, bool ignore_client)
 {
@@ -546,8 +560,8 @@ static bool take_number(fc_slice *s, uint64_t *out)
     return i > 0;
 }
 
-fc_range_answer fc_range_of(const fc_http1_head *head, const char *base, fc_slice etag, fc_slice last_modified, uint64_t n,
-                            uint64_t *from, uint64_t *len)
+fc_range_answer fc_range_of(const fc_http1_head *head, const char *base, fc_slice etag, fc_slice last_modified,
+                            uint64_t n, uint64_t *from, uint64_t *len)
 {
     fc_slice range = {NULL, 0};
     for (uint32_t i = 0; i < head->fields_len; i++) {

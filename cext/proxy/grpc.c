@@ -5,8 +5,16 @@
 #include "exchange.h"
 
 /* Codes of google.rpc.Code that a gateway has reason to say. */
-enum { UNKNOWN = 2, INVALID_ARGUMENT = 3, DEADLINE_EXCEEDED = 4, PERMISSION_DENIED = 7, UNIMPLEMENTED = 12, INTERNAL = 13,
-       UNAVAILABLE = 14, UNAUTHENTICATED = 16 };
+enum {
+    UNKNOWN = 2,
+    INVALID_ARGUMENT = 3,
+    DEADLINE_EXCEEDED = 4,
+    PERMISSION_DENIED = 7,
+    UNIMPLEMENTED = 12,
+    INTERNAL = 13,
+    UNAVAILABLE = 14,
+    UNAUTHENTICATED = 16
+};
 
 /* As gRPC's own table from HTTP's statuses has it, but for a time limit that is the call's. */
 static int status_of(uint16_t status, enum problem problem)

@@ -1,4 +1,5 @@
-/* Message heads, written anew from parsed facts: nothing of the sender's spelling decides how the next hop reads them. */
+/* Message heads, written anew from parsed facts: nothing of the sender's spelling decides how the next hop reads them.
+ */
 #include <string.h>
 #include <strings.h>
 
@@ -18,22 +19,29 @@ enum {
 };
 
 static const uint8_t request_fate[FC_FIELD_COUNT] = {
-    [FC_FIELD_CONNECTION] = HOP,        [FC_FIELD_KEEP_ALIVE] = HOP,
-    [FC_FIELD_PROXY_CONNECTION] = HOP,  [FC_FIELD_TE] = HOP,
-    [FC_FIELD_TRANSFER_ENCODING] = HOP, [FC_FIELD_CONTENT_LENGTH] = HOP,
-    [FC_FIELD_UPGRADE] = HOP,           [FC_FIELD_EXPECT] = HOP,
-    [FC_FIELD_HOST] = OURS,             [FC_FIELD_MAX_FORWARDS] = OURS,
-    [FC_FIELD_FORWARDED] = FORWARDING,  [FC_FIELD_X_FORWARDED_FOR] = FORWARDING,
-    [FC_FIELD_X_REAL_IP] = FORWARDING,  [FC_FIELD_X_FORWARDED_HOST] = FORWARDING,
+    [FC_FIELD_CONNECTION] = HOP,
+    [FC_FIELD_KEEP_ALIVE] = HOP,
+    [FC_FIELD_PROXY_CONNECTION] = HOP,
+    [FC_FIELD_TE] = HOP,
+    [FC_FIELD_TRANSFER_ENCODING] = HOP,
+    [FC_FIELD_CONTENT_LENGTH] = HOP,
+    [FC_FIELD_UPGRADE] = HOP,
+    [FC_FIELD_EXPECT] = HOP,
+    [FC_FIELD_HOST] = OURS,
+    [FC_FIELD_MAX_FORWARDS] = OURS,
+    [FC_FIELD_FORWARDED] = FORWARDING,
+    [FC_FIELD_X_FORWARDED_FOR] = FORWARDING,
+    [FC_FIELD_X_REAL_IP] = FORWARDING,
+    [FC_FIELD_X_FORWARDED_HOST] = FORWARDING,
     [FC_FIELD_X_REQUEST_ID] = OURS,
-    [FC_FIELD_X_FORWARDED_PROTO] = FORWARDING, [FC_FIELD_X_FORWARDED_PORT] = FORWARDING,
+    [FC_FIELD_X_FORWARDED_PROTO] = FORWARDING,
+    [FC_FIELD_X_FORWARDED_PORT] = FORWARDING,
 };
 
 static const uint8_t reply_fate[FC_FIELD_COUNT] = {
-    [FC_FIELD_CONNECTION] = HOP,        [FC_FIELD_KEEP_ALIVE] = HOP,
-    [FC_FIELD_PROXY_CONNECTION] = HOP,  [FC_FIELD_TE] = HOP,
-    [FC_FIELD_TRANSFER_ENCODING] = HOP, [FC_FIELD_CONTENT_LENGTH] = HOP,
-    [FC_FIELD_UPGRADE] = HOP,           [FC_FIELD_TRAILER] = HOP,
+    [FC_FIELD_CONNECTION] = HOP, [FC_FIELD_KEEP_ALIVE] = HOP,        [FC_FIELD_PROXY_CONNECTION] = HOP,
+    [FC_FIELD_TE] = HOP,         [FC_FIELD_TRANSFER_ENCODING] = HOP, [FC_FIELD_CONTENT_LENGTH] = HOP,
+    [FC_FIELD_UPGRADE] = HOP,    [FC_FIELD_TRAILER] = HOP,
 };
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
@@ -150,7 +158,8 @@ static void put_field(fc_text *out, const char *base, const fc_http1_field *fiel
     FC_TEXT_LIT(out, "\r\n");
 }
 
-static void put_edited(fc_text *out, const char *base, const fc_http1_field *field, const fc_edits *edits, uint64_t *seen)
+static void put_edited(fc_text *out, const char *base, const fc_http1_field *field, const fc_edits *edits,
+                       uint64_t *seen)
 {
     fc_slice renamed;
     switch (exchange_edit(edits, at(base, field->name), seen, &renamed)) {
@@ -216,12 +225,12 @@ fc_addr exchange_client(const fc_http_req *req)
     return client;
 }
 
-#define ROUTE_KEEPS(route, literal)                                                                                    \
-    (!(route)->request_edits ||                                                                                        \
+#define ROUTE_KEEPS(route, literal) \
+    (!(route)->request_edits ||     \
      exchange_request_header_fate((route), (fc_slice){(literal), sizeof(literal) - 1}) == FC_FATE_KEEP)
 
-/* Write the host that the client requested. Cache keys ignore its letter case, so on a cached route the upstream must not see
- * the case either: its 404 for "EXAMPLE.com" would be stored for every client. */
+/* Write the host that the client requested. Cache keys ignore its letter case, so on a cached route the upstream must
+ * not see the case either: its 404 for "EXAMPLE.com" would be stored for every client. */
 static void put_authority(fc_text *out, const fc_http_req *req, const fc_route *route)
 {
     if (route->cache)
@@ -299,7 +308,8 @@ static const fc_router_param *find_param(const fc_router_match *match, const fc_
     return NULL;
 }
 
-/* Append a literal or a parameter. If the path so far ends with a slash and the piece starts with one, keep only one. */
+/* Append a literal or a parameter. If the path so far ends with a slash and the piece starts with one, keep only one.
+ */
 static void put_piece(fc_text *out, const char *start, fc_slice piece)
 {
     bool leading_slash = piece.n && *piece.p == '/';

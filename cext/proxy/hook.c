@@ -1,12 +1,12 @@
-/* An exchange and the functions of its route: parked with its head, and with its body if they want it; then on with what
- * they made of it. */
+/* An exchange and the functions of its route: parked with its head, and with its body if they want it; then on with
+ * what they made of it. */
 #include <errno.h>
 #include <string.h>
 
 #include "exchange.h"
 
-static const fc_http1_limits limits = {.head_bytes_max = FC_BUF_LARGE - 1024, .target_bytes_max = FC_BUF_LARGE,
-                                       .flags = FC_HTTP1_LENIENT_MISSING_HOST};
+static const fc_http1_limits limits = {
+    .head_bytes_max = FC_BUF_LARGE - 1024, .target_bytes_max = FC_BUF_LARGE, .flags = FC_HTTP1_LENIENT_MISSING_HOST};
 
 static bool put(fc_grow *g, const char *p, size_t n)
 {
@@ -43,7 +43,8 @@ static fc_hook_call *make(fc_exchange *ex, bool response, void (*settled)(fc_hoo
     const fc_route_hooks *hooks = ex->route->hooks;
     fc_addr client = exchange_client(ex->req);
     uint32_t body_max = response ? hooks->response_body_max : hooks->request_body_max;
-    fc_hook_call *call = fc_hook_new(proxy_of(ex->req)->hooks, ex, settled, response ? hooks->response : hooks->request, body_max);
+    fc_hook_call *call =
+        fc_hook_new(proxy_of(ex->req)->hooks, ex, settled, response ? hooks->response : hooks->request, body_max);
     if (!call)
         return NULL;
     call->response = response;
@@ -64,7 +65,8 @@ static void submit(fc_exchange *ex)
     fc_hook_submit(ex->hook);
 }
 
-/* --- requests ------------------------------------------------------------------------------------------------------- */
+/* --- requests -------------------------------------------------------------------------------------------------------
+ */
 
 /* The head that the function made, in the place of ours. It frames the body as ours did, or the whole body is here. */
 static bool take_request(fc_exchange *ex, fc_hook_call *call)
@@ -73,13 +75,15 @@ static bool take_request(fc_exchange *ex, fc_hook_call *call)
     fc_http1_head head = {.fields = fields, .fields_max = 256};
     bool add_host = ex->route->host_mode == FC_HOST_UPSTREAM;
     int rc = fc_http1_parse_request(call->new_head.p, call->new_head.len, 0, &limits, &head);
-    if (rc <= 0 || (size_t)rc != call->new_head.len || (add_host && head.authority.len) || (!add_host && !head.authority.len))
+    if (rc <= 0 || (size_t)rc != call->new_head.len || (add_host && head.authority.len) ||
+        (!add_host && !head.authority.len))
         return false;
     if (call->has_body ? head.framing == FC_BODY_CHUNKED || head.content_length != call->new_body.len
                        : head.framing != ex->req->head.framing ||
                              (head.framing == FC_BODY_LENGTH && head.content_length != ex->req->head.content_length))
         return false;
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, call->new_head.len + 1024 < FC_BUF_LARGE ? call->new_head.len + 1024 : FC_BUF_LARGE);
+    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs,
+                             call->new_head.len + 1024 < FC_BUF_LARGE ? call->new_head.len + 1024 : FC_BUF_LARGE);
     if (!buf)
         return false;
     size_t n = call->new_head.len - (add_host ? 2 : 0);
@@ -143,7 +147,8 @@ static bool keep_body(fc_exchange *ex, fc_hook_call *call, bool changed)
     if (chunked && body->len && !put_chunk_head(ex, body->len))
         return false;
     for (size_t at = 0; at < body->len;) {
-        fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, body->len - at < FC_BUF_LARGE ? body->len - at : FC_BUF_LARGE);
+        fc_buf *buf =
+            fc_buf_get(exchange_loop(ex)->bufs, body->len - at < FC_BUF_LARGE ? body->len - at : FC_BUF_LARGE);
         if (!buf)
             return false;
         size_t n = body->len - at < buf->cap ? body->len - at : buf->cap;
@@ -174,9 +179,9 @@ static void answer(fc_exchange *ex, fc_hook_call *call)
     fc_http1_field fields[256];
     fc_http1_head head = {.fields = fields, .fields_max = 256};
     bool no_body = ex->req->head.method_id == FC_METHOD_HEAD;
-    int rc = put(&call->new_head, "\r\n", 2) ? fc_http1_parse_response(call->new_head.p, call->new_head.len, 0, &limits,
-                                                                       FC_METHOD_GET, &head)
-                                             : FC_HTTP1_ERROR;
+    int rc = put(&call->new_head, "\r\n", 2)
+                 ? fc_http1_parse_response(call->new_head.p, call->new_head.len, 0, &limits, FC_METHOD_GET, &head)
+                 : FC_HTTP1_ERROR;
     if (rc <= 0 || (size_t)rc != call->new_head.len || head.status < 200 || head.framing == FC_BODY_CHUNKED ||
         head.content_length != call->new_body.len) {
         refuse(ex, "a function of this route answered with what is no answer");
@@ -187,7 +192,8 @@ static void answer(fc_exchange *ex, fc_hook_call *call)
         return;
     fc_text out = fc_text_at(buf->data, buf->cap);
     fc_text_put(&out, call->new_head.p, call->new_head.len - 2);
-    problem_finish_with(ex, buf, &out, head.status, no_body ? (fc_slice){NULL, 0} : (fc_slice){call->new_body.p, call->new_body.len});
+    problem_finish_with(ex, buf, &out, head.status,
+                        no_body ? (fc_slice){NULL, 0} : (fc_slice){call->new_body.p, call->new_body.len});
 }
 
 static void on_request_settled(fc_hook_call *call)
@@ -199,7 +205,8 @@ static void on_request_settled(fc_hook_call *call)
         return;
     }
     bool changed = call->verdict == FC_HOOK_CHANGED && take_request(ex, call);
-    if ((call->verdict == FC_HOOK_FAILED || (call->verdict == FC_HOOK_CHANGED && !changed)) && !ex->route->hooks->pass) {
+    if ((call->verdict == FC_HOOK_FAILED || (call->verdict == FC_HOOK_CHANGED && !changed)) &&
+        !ex->route->hooks->pass) {
         refuse(ex, "a function of this route failed on the request");
         return;
     }
@@ -221,8 +228,10 @@ void exchange_hook_request(fc_exchange *ex)
     fc_http_req *req = ex->req;
     fc_hook_call *call = make(ex, false, on_request_settled);
     bool add_host = ex->route->host_mode == FC_HOST_UPSTREAM;
-    if (!call || !put(&call->head, ex->head_out->data, ex->head_out_len) || (add_host && !put(&call->head, "\r\n", 2))) {
-        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests wait for a function of their route", "Retry-After: 1\r\n");
+    if (!call || !put(&call->head, ex->head_out->data, ex->head_out_len) ||
+        (add_host && !put(&call->head, "\r\n", 2))) {
+        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests wait for a function of their route",
+                       "Retry-After: 1\r\n");
         return;
     }
     ex->state = EX_HOOK;
@@ -248,7 +257,8 @@ void exchange_hook_body_end(fc_exchange *ex)
     submit(ex);
 }
 
-/* --- answers --------------------------------------------------------------------------------------------------------- */
+/* --- answers ---------------------------------------------------------------------------------------------------------
+ */
 
 static bool take_reply(const fc_exchange *ex, fc_hook_call *call)
 {
@@ -259,7 +269,8 @@ static bool take_reply(const fc_exchange *ex, fc_hook_call *call)
     if (rc <= 0 || (size_t)rc != call->new_head.len || head.status < 200)
         return false;
     if (call->has_body)
-        return head.framing != FC_BODY_CHUNKED && (head.framing == FC_BODY_NONE ? call->new_body.len == 0 : head.content_length == call->new_body.len);
+        return head.framing != FC_BODY_CHUNKED &&
+               (head.framing == FC_BODY_NONE ? call->new_body.len == 0 : head.content_length == call->new_body.len);
     fc_http1_head before = {.fields = fields, .fields_max = 256};
     return fc_http1_parse_response(call->head.p, call->head.len, 0, &limits, method, &before) > 0 &&
            before.framing == head.framing && before.content_length == head.content_length;
@@ -270,7 +281,8 @@ static void on_reply_settled(fc_hook_call *call)
     fc_exchange *ex = call->owner;
     let_go(ex);
     bool changed = call->verdict == FC_HOOK_CHANGED && take_reply(ex, call);
-    if ((call->verdict == FC_HOOK_FAILED || (call->verdict == FC_HOOK_CHANGED && !changed)) && !ex->route->hooks->pass) {
+    if ((call->verdict == FC_HOOK_FAILED || (call->verdict == FC_HOOK_CHANGED && !changed)) &&
+        !ex->route->hooks->pass) {
         refuse(ex, "a function of this route failed on the answer");
         return;
     }

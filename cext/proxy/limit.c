@@ -1,5 +1,5 @@
-/* Limits of a route on a request: who is counted, what is charged, what is given back, and who must wait to know it. The
- * rules are in fc/proxy/limit.h. */
+/* Limits of a route on a request: who is counted, what is charged, what is given back, and who must wait to know it.
+ * The rules are in fc/proxy/limit.h. */
 #include "exchange.h"
 
 /* Only this many decoded bytes of a query or cookie value are part of the key. */
@@ -8,9 +8,9 @@
 #define ROUNDS_MAX 3
 
 struct fc_limit_state {
-    uint32_t n, told;        /* uses, and those that admitted answers carry */
-    uint32_t first;          /* of those that are decided now */
-    uint32_t rounds;         /* times it stood in line for these */
+    uint32_t n, told; /* uses, and those that admitted answers carry */
+    uint32_t first;   /* of those that are decided now */
+    uint32_t rounds;  /* times it stood in line for these */
     bool knows_user;
     fc_quota_wait *wait;     /* stands in line, or was taken */
     const fc_limit *refused; /* the first that refused */
@@ -21,7 +21,10 @@ struct fc_limit_state {
 _Static_assert(sizeof(struct fc_limit_state) <= FC_BUF_SMALL, "fits a small buffer");
 _Static_assert(FC_QUOTA_ASKS_MAX >= FC_LIMITS_MAX, "all of a request's limits may have to be asked for");
 
-static struct fc_limit_state *state_of(const fc_exchange *ex) { return (struct fc_limit_state *)(void *)ex->limited->data; }
+static struct fc_limit_state *state_of(const fc_exchange *ex)
+{
+    return (struct fc_limit_state *)(void *)ex->limited->data;
+}
 
 static void count_limit(fc_proxy *proxy, const fc_limit *limit, fc_limit_cell cell)
 {
@@ -147,8 +150,8 @@ static bool take_units(const fc_quota_line *line, uint32_t rounds, fc_limit_use 
 
 typedef enum outcome { CHARGED, REFUSED, ASK } outcome;
 
-/* Those that may refuse: places first, because they are given back without a trace, then what is decided elsewhere, then
- * all other rates or none. What was got in an earlier round is kept. */
+/* Those that may refuse: places first, because they are given back without a trace, then what is decided elsewhere,
+ * then all other rates or none. What was got in an earlier round is kept. */
 static outcome charge(const fc_quota_line *line, struct fc_limit_state *state, uint64_t now_ns)
 {
     fc_limiter_limit rates[FC_LIMITS_MAX];
@@ -272,7 +275,8 @@ static void stand_in_line(fc_exchange *ex, struct fc_limit_state *state)
             fc_quota_leave(wait, false);
         for (uint32_t i = 0; i < state->n; i++)
             give_back(&state->uses[i], exchange_loop(ex)->now_ns);
-        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests wait for what their limits say", "Retry-After: 1\r\n");
+        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests wait for what their limits say",
+                       "Retry-After: 1\r\n");
         return;
     }
     state->wait = wait;

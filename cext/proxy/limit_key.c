@@ -24,10 +24,7 @@ uint64_t fc_limit_print(const fc_limit *limit, const uint64_t *hashes)
 
 /* --- texts ------------------------------------------------------------------------------------------------------- */
 
-static bool is_told(const fc_limit_use *use, bool all)
-{
-    return !use->limit->dry_run && (all || use->limit->tells);
-}
+static bool is_told(const fc_limit_use *use, bool all) { return !use->limit->dry_run && (all || use->limit->tells); }
 
 static uint64_t seconds_up(uint64_t ns) { return ns / FC_NS_PER_S + (ns % FC_NS_PER_S != 0); }
 

@@ -1,8 +1,9 @@
-/* A copy of a request for another upstream, whose answer nobody waits for: how a new version behaves under real traffic.
+/* A copy of a request for another upstream, whose answer nobody waits for: how a new version behaves under real
+ * traffic.
  *
- * The copy shares the bytes of head and body by reference and has a connection and deadlines of its own. It never slows its
- * exchange: one that cannot be sent as fast as the client sends is dropped, and so is one whose exchange ends before its
- * request is whole. It outlives the exchange otherwise, and holds the route table for that. */
+ * The copy shares the bytes of head and body by reference and has a connection and deadlines of its own. It never slows
+ * its exchange: one that cannot be sent as fast as the client sends is dropped, and so is one whose exchange ends
+ * before its request is whole. It outlives the exchange otherwise, and holds the route table for that. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -15,17 +16,17 @@ typedef struct exchange_mirror {
     fc_lease lease;
     fc_proxy *proxy;
     struct exchange_mirror *next, **link;
-    fc_exchange *ex; /* NULL: it is over */
+    fc_exchange *ex;       /* NULL: it is over */
     fc_route_table *table; /* held */
     const fc_route *route; /* of the copy */
     fc_buf *head;          /* the exchange's */
     uint32_t head_len;
-    bool needs_host;       /* the head ends with the Host of the target that is leased */
+    bool needs_host; /* the head ends with the Host of the target that is leased */
     bool chunked, ready, whole, begun;
     uint8_t method;
-    fc_buf *framing;       /* heads of chunks */
-    fc_outq pending;       /* body bytes before there is a connection */
-    fc_buf *in;            /* of the answer: what is not understood yet */
+    fc_buf *framing; /* heads of chunks */
+    fc_outq pending; /* body bytes before there is a connection */
+    fc_buf *in;      /* of the answer: what is not understood yet */
     uint32_t last_len;
     uint8_t framing_in;
     bool reusable;
@@ -88,7 +89,8 @@ static void fail_closed(mirror *m)
     fail(m);
 }
 
-/* --- towards the target ---------------------------------------------------------------------------------------------- */
+/* --- towards the target ----------------------------------------------------------------------------------------------
+ */
 
 static fc_outq *queue(mirror *m) { return m->ready ? &m->lease.conn->conn.out : &m->pending; }
 
@@ -200,12 +202,14 @@ void exchange_mirror_leave(fc_exchange *ex)
         drop(m);
 }
 
-/* --- the answer, which is read to its end so that its connection can be used again ---------------------------------------- */
+/* --- the answer, which is read to its end so that its connection can be used again
+ * ---------------------------------------- */
 
 static void complete(mirror *m, bool clean)
 {
     count(m->proxy, FC_CELL_MIRRORS_ANSWERED, 1);
-    fc_lease_release(&m->lease, clean && m->reusable && m->whole, m->whole ? m->first_byte_ns - m->leased_ns : 0, false);
+    fc_lease_release(&m->lease, clean && m->reusable && m->whole, m->whole ? m->first_byte_ns - m->leased_ns : 0,
+                     false);
     end(m);
 }
 
@@ -354,7 +358,8 @@ static const fc_lease_ops lease_ops = {
     .broken = on_broken,
 };
 
-/* --- beginning and end --------------------------------------------------------------------------------------------- */
+/* --- beginning and end ---------------------------------------------------------------------------------------------
+ */
 
 void exchange_mirror(fc_exchange *ex, const fc_mirror *spec)
 {

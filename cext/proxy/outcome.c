@@ -1,8 +1,10 @@
-/* Decides whether an error counts against the upstream. Breakers, outlier ejection, the retry budget, adaptive concurrency
- * and the balancer's latency estimate all depend on this, so no client can make them act against other clients. */
+/* Decides whether an error counts against the upstream. Breakers, outlier ejection, the retry budget, adaptive
+ * concurrency and the balancer's latency estimate all depend on this, so no client can make them act against other
+ * clients. */
 #include "exchange.h"
 
-/* The upstream enforces a forwarded grpc-timeout too. Our timer is coarser than its timer, and may fire this much later. */
+/* The upstream enforces a forwarded grpc-timeout too. Our timer is coarser than its timer, and may fire this much
+ * later. */
 #define DEADLINE_SLACK_MS 10
 /* timeouts.total counts against the upstream only if the upstream used this share of it without interruption. */
 #define TOTAL_SHARE_PERCENT 90

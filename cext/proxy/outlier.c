@@ -15,7 +15,8 @@ uint64_t fc_outlier_told(uint64_t word, uint64_t now, bool failed)
     if (fc_outlier_ejected(word, now))
         return word;
     uint32_t row = failed ? row_of(word) + 1 : 0;
-    return make(times_of(word), row > FC_OUTLIER_FAILURES_MAX ? FC_OUTLIER_FAILURES_MAX : row, fc_outlier_until_ms(word));
+    return make(times_of(word), row > FC_OUTLIER_FAILURES_MAX ? FC_OUTLIER_FAILURES_MAX : row,
+                fc_outlier_until_ms(word));
 }
 
 bool fc_outlier_deserves(const fc_outlier_settings *s, uint64_t word, uint64_t now)

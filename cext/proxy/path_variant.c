@@ -105,7 +105,8 @@ static size_t rewrite_segments(char *p, size_t n, uint32_t variant)
             end++;
         const char *semicolon = variant & FC_VARIANT_PARAMETERS ? memchr(p + start, ';', end - start) : NULL;
         size_t size = (semicolon ? (size_t)(semicolon - p) : end) - start;
-        bool dots = (variant & FC_VARIANT_RESOLVE_DOTS) && (size == 1 || size == 2) && memcmp(p + start, "..", size) == 0;
+        bool dots =
+            (variant & FC_VARIANT_RESOLVE_DOTS) && (size == 1 || size == 2) && memcmp(p + start, "..", size) == 0;
         bool keep = size > 0 ? !dots : variant & (leading ? FC_VARIANT_KEEP_LEADING : FC_VARIANT_KEEP_INNER);
         if (leading && size > 0 && start > 1 && (variant & FC_VARIANT_AUTHORITY))
             keep = false;

@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/net/accept.h"
 #include "fc/base/text.h"
+#include "fc/net/accept.h"
 #include "upstream_internal.h"
 
 typedef struct fc_ping {
@@ -86,7 +86,8 @@ static void start(fc_endpoint *e)
 {
     fc_upstream *u = e->upstream;
     fc_ping *ping = fc_fd_available(u->loop, FC_FD_UPSTREAM) ? calloc(1, sizeof *ping) : NULL;
-    if (!ping || fc_conn_connect(&ping->conn, u->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops) < 0) {
+    if (!ping ||
+        fc_conn_connect(&ping->conn, u->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops) < 0) {
         free(ping);
         return;
     }
@@ -105,7 +106,8 @@ void fc_lease_report_close(fc_lease *lease)
         return;
     fc_lease_told(lease, FC_OUTCOME_NONE);
     const fc_health_settings *s = &u->health->settings;
-    bool counted = fc_breaker_used(&s->upstream_breaker) || fc_breaker_used(&s->target_breaker) || fc_outlier_used(&s->outlier);
+    bool counted =
+        fc_breaker_used(&s->upstream_breaker) || fc_breaker_used(&s->target_breaker) || fc_outlier_used(&s->outlier);
     /* HTTP/2 needs no ping: a dead endpoint sends no SETTINGS on the next connection, which is a failed connect. */
     if (!counted || u->settings.h2 || e->index < 0)
         return;

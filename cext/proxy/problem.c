@@ -134,8 +134,8 @@ void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
     finish(ex, buf, out);
 }
 
-/* A call that ends before it has an answer: a head, and nothing more ("Trailers-Only"). For log and metrics the status is
- * what it is for others. */
+/* A call that ends before it has an answer: a head, and nothing more ("Trailers-Only"). For log and metrics the status
+ * is what it is for others. */
 static void answer_grpc(fc_exchange *ex, fc_buf *buf, enum problem problem, const char *detail, const char *extra)
 {
     fc_text out = fc_text_at(buf->data, buf->cap);

@@ -74,8 +74,8 @@ const char *fc_regex_load(fc_regex *re, const void *program, size_t n)
         return "the program is empty or too large";
     if (h.groups > FC_REGEX_GROUPS_MAX)
         return "too many groups";
-    uint64_t want = sizeof h + (uint64_t)h.sets * sizeof(fc_regex_set) + (uint64_t)h.insts * sizeof(fc_regex_inst)
-                    + h.literal + h.names;
+    uint64_t want = sizeof h + (uint64_t)h.sets * sizeof(fc_regex_set) + (uint64_t)h.insts * sizeof(fc_regex_inst) +
+                    h.literal + h.names;
     if (n != want)
         return "the program's size is not what its header says";
 
@@ -163,15 +163,9 @@ fc_regex_scratch *fc_regex_scratch_new(uint32_t insts_max, uint32_t groups_max)
     return s;
 }
 
-void fc_regex_scratch_free(fc_regex_scratch *s)
-{
-    free(s);
-}
+void fc_regex_scratch_free(fc_regex_scratch *s) { free(s); }
 
-uint64_t fc_regex_scratch_steps(const fc_regex_scratch *s)
-{
-    return s->steps;
-}
+uint64_t fc_regex_scratch_steps(const fc_regex_scratch *s) { return s->steps; }
 
 static void next_generation(fc_regex_scratch *s)
 {
@@ -264,7 +258,8 @@ static void add_thread(run *r, threads *list, uint32_t pc, size_t at)
 static bool reads(const fc_regex *re, const fc_regex_inst *inst, unsigned char c)
 {
     if (inst->op == FC_REGEX_BYTE)
-        return inst->arg == c || (re->ignore_literal_case && (inst->arg ^ c) == 0x20 && (uint8_t)((c | 0x20) - 'a') < 26);
+        return inst->arg == c ||
+               (re->ignore_literal_case && (inst->arg ^ c) == 0x20 && (uint8_t)((c | 0x20) - 'a') < 26);
     return inst->op == FC_REGEX_SET && (re->sets[inst->x].bits[c >> 5] >> (c & 31) & 1);
 }
 

@@ -165,10 +165,7 @@ static enum relayed relay_chunked(fc_exchange *ex)
     return relay_trailers(ex);
 }
 
-static void invalid_reply(fc_exchange *ex, const char *detail)
-{
-    exchange_fail(ex, PROBLEM_BAD_ANSWER, detail, NULL);
-}
+static void invalid_reply(fc_exchange *ex, const char *detail) { exchange_fail(ex, PROBLEM_BAD_ANSWER, detail, NULL); }
 
 /* Fails the exchange without blaming the upstream: a client can inflate a response head with values that the upstream
  * echoes, such as the URL in a redirect or the Origin. */
@@ -264,7 +261,8 @@ static bool begin_tunnel(fc_exchange *ex, const char *base, const fc_http1_head 
     ex->state = EX_TUNNEL;
     if (ex->admitted_ns) /* what stays open for hours says nothing about how much the upstream can bear */
         exchange_admit_end(ex);
-    fc_loop_timer_cancel(exchange_loop(ex), &ex->total); /* a tunnel has no last byte to wait for: its idle time bounds it */
+    fc_loop_timer_cancel(exchange_loop(ex),
+                         &ex->total); /* a tunnel has no last byte to wait for: its idle time bounds it */
     ex->reply_chunked = ex->request_chunked = false;
     fc_http_tunnel(ex->req);
     exchange_watch(ex, ex->route->tunnel_idle_ms);
@@ -286,7 +284,8 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     ex->upstream_reusable = head->keep_alive && head->framing != FC_BODY_CLOSE;
     const fc_route_hooks *hooks = ex->route->hooks;
     bool hooked = hooks && hooks->response >= 0;
-    if (ex->route->coding && !(hooked && hooks->response_body_max)) /* a function that looks at bodies sees them plain */
+    if (ex->route->coding &&
+        !(hooked && hooks->response_body_max)) /* a function that looks at bodies sees them plain */
         exchange_code_choose(ex, base, head);
     bool coded = ex->encoder || ex->unpack;
     bool unbounded = head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || coded;
@@ -407,7 +406,8 @@ static bool take_head(fc_exchange *ex)
             return begin_tunnel(ex, base, &head, (size_t)rc);
         if (ex->invalidates)
             exchange_cache_invalidate(ex, base, &head);
-        if (head.status >= 200 && ex->cache && exchange_cache_on_reply(ex, base, &head, (size_t)rc, is_spent(ex, &head)))
+        if (head.status >= 200 && ex->cache &&
+            exchange_cache_on_reply(ex, base, &head, (size_t)rc, is_spent(ex, &head)))
             return false;
         if (head.status >= 200)
             return begin_reply(ex, base, &head, (size_t)rc);
@@ -431,8 +431,8 @@ void exchange_drop_input(fc_exchange *ex)
     ex->pos = 0;
 }
 
-/* Room to receive into: behind what is left unparsed, with CHUNK_ROOM kept free on both sides. A block the client's queue
- * still refers to is left to it. */
+/* Room to receive into: behind what is left unparsed, with CHUNK_ROOM kept free on both sides. A block the client's
+ * queue still refers to is left to it. */
 static bool input_room(fc_exchange *ex)
 {
     size_t left = ex->in ? ex->in->used - ex->pos : 0;
@@ -559,9 +559,9 @@ static void on_timeout(fc_lease *lease)
         exchange_fail(ex, PROBLEM_FIRST_BYTE_TIMEOUT, "the upstream did not answer in time", NULL);
 }
 
-/* Nothing more can be sent, but what the upstream said before may still wait to be read: servers that refuse a body answer
- * and close. After a failed write the kernel reports the end of the stream as a clean one, which `deaf` remembers it is
- * not. */
+/* Nothing more can be sent, but what the upstream said before may still wait to be read: servers that refuse a body
+ * answer and close. After a failed write the kernel reports the end of the stream as a clean one, which `deaf`
+ * remembers it is not. */
 static void on_broken(fc_lease *lease, int err)
 {
     (void)err;

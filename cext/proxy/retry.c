@@ -10,7 +10,8 @@ void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n)
 {
     const fc_route *route = ex->route;
     ex->body_sent = true;
-    ex->replay.max = route->body_bytes_max && route->body_bytes_max < REPLAY_BYTES ? route->body_bytes_max : REPLAY_BYTES;
+    ex->replay.max =
+        route->body_bytes_max && route->body_bytes_max < REPLAY_BYTES ? route->body_bytes_max : REPLAY_BYTES;
     if (ex->body_lost || !route->upstream->settings.h2 || ex->state != EX_AWAIT || ex->unpack_request ||
         !fc_grow_add(&ex->replay, p, n)) {
         ex->body_lost = true;
@@ -69,7 +70,8 @@ bool exchange_retry_lost(fc_exchange *ex)
                  (fc_upconn_reused(c) || fc_h2_refused(&c->conn) || fc_h2_collateral(&c->conn));
     if (silent && repeatable(ex)) {
         /* If the client stalled until the upstream closed, the retry must not use up the budget of other clients. */
-        if (stale && (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_upstream_may_retry(ex->route->upstream))) {
+        if (stale &&
+            (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_upstream_may_retry(ex->route->upstream))) {
             send_again(ex, false, true, false);
             return true;
         }

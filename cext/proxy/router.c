@@ -5,8 +5,8 @@
 #include "fc/proxy/query.h"
 #include "router_build.h"
 
-/* Bound on the work of checking one request, in bytes of path over all variants. A lookup costs about as much as decoding
- * LOOKUP_COST bytes. This allows 512 variants of a short path, and 16 of a path of 8 KB. */
+/* Bound on the work of checking one request, in bytes of path over all variants. A lookup costs about as much as
+ * decoding LOOKUP_COST bytes. This allows 512 variants of a short path, and 16 of a path of 8 KB. */
 #define VARIANT_BYTES_MAX (256u * 1024u)
 #define LOOKUP_COST 128u
 #define OVERRIDE_BYTES_MAX 32u
@@ -33,17 +33,15 @@ struct fc_router_scratch {
     uint32_t best_slots[FC_REGEX_SLOTS_MAX]; /* of the best so far */
 };
 
-fc_router_scratch *fc_router_scratch_new(void)
-{
-    return calloc(1, sizeof(fc_router_scratch));
-}
+fc_router_scratch *fc_router_scratch_new(void) { return calloc(1, sizeof(fc_router_scratch)); }
 
 int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
 {
     if (s->path_max < r->path_max || s->path == NULL) {
         char **buffers[] = {&s->path, &s->variant, &s->lower, &s->query_value};
         for (size_t i = 0; i < FC_ARRAY_LEN(buffers); i++) {
-            char *grown = realloc(*buffers[i], (size_t)r->path_max + 2); /* A lenient lookup appends up to two slashes. */
+            char *grown =
+                realloc(*buffers[i], (size_t)r->path_max + 2); /* A lenient lookup appends up to two slashes. */
             if (grown == NULL)
                 return -1;
             *buffers[i] = grown;
@@ -123,8 +121,8 @@ static void add_tested(fc_router_tested *tested, const fc_slice *name)
         tested->names[tested->len++] = name;
 }
 
-/* Evaluate a header condition. Sets *ambiguous if the upstream could reach another result: it may use the first, the last
- * or the joined values of a repeated header, read another spelling as this name, or not receive the header. */
+/* Evaluate a header condition. Sets *ambiguous if the upstream could reach another result: it may use the first, the
+ * last or the joined values of a repeated header, read another spelling as this name, or not receive the header. */
 static bool header_holds(const cond *c, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
 {
     bool found = false, repeated = false, tests_value = c->test == FC_COND_EQUALS || c->test == FC_COND_REGEX;
@@ -212,7 +210,8 @@ typedef struct search {
     uint32_t best;         /* rank; NONE: nothing yet */
     bool method_failed;
     bool ambiguous; /* the result of a condition was ambiguous */
-    /* The rest is used when checking another reading of a request. `best` is then the first entry that certainly matches. */
+    /* The rest is used when checking another reading of a request. `best` is then the first entry that certainly
+     * matches. */
     const entry *selected; /* the entry that the request is routed to; NULL while selecting it */
     const entry *intended; /* the entry that a rewritten path selects as it is written; or NULL */
     uint32_t bypassed;     /* best rank that may match and has a guard that both of these lack; or NONE */
@@ -229,8 +228,8 @@ static void allow(fc_router_match *out, const entry *e)
     out->allowed |= e->methods;
     for (uint32_t i = 0; i < e->other_methods_len; i++) {
         uint32_t known = 0;
-        while (known < out->other_methods_len
-               && !fc_slice_equals(out->other_methods[known], e->other_methods[i].p, e->other_methods[i].n))
+        while (known < out->other_methods_len &&
+               !fc_slice_equals(out->other_methods[known], e->other_methods[i].p, e->other_methods[i].n))
             known++;
         if (known == out->other_methods_len && known < FC_ROUTER_METHODS_MAX)
             out->other_methods[out->other_methods_len++] = e->other_methods[i];
@@ -270,7 +269,8 @@ static bool regex_matches(const search *f, const rule *u, const char *p, size_t 
     return fc_regex_exec(u->regex, FC_REGEX_FULL, p, n, NULL, f->s->regex) == 1;
 }
 
-/* Return whether a regex that does not match the path matches it in another case, or with or without a trailing slash. */
+/* Return whether a regex that does not match the path matches it in another case, or with or without a trailing slash.
+ */
 static bool regex_matches_leniently(const search *f, const rule *u)
 {
     fc_slice path = f->strict->path;
@@ -286,7 +286,8 @@ static bool regex_matches_leniently(const search *f, const rule *u)
     return regex_matches(f, u, text, path.n + 1) && !regex_matches(f, u, text, path.n + 2);
 }
 
-/* Return whether the rule that a reading selects in the main table was written for this spelling of `lenient`'s path. */
+/* Return whether the rule that a reading selects in the main table was written for this spelling of `lenient`'s path.
+ */
 static bool is_deliberate(const search *f, const rule *lenient)
 {
     const search *strict = f->strict;
@@ -306,7 +307,8 @@ static void consider_lenient(search *f, uint32_t rank)
         return; /* Only a template that ends with a parameter has this reading. */
     if (!loses_guard(f, e) || !method_fits(e, f->q) || is_deliberate(f, u))
         return;
-    if ((conditions_hold(e, f->q, f->s, &ambiguous) || ambiguous) && (e->regex == NULL || regex_matches_leniently(f, u)))
+    if ((conditions_hold(e, f->q, f->s, &ambiguous) || ambiguous) &&
+        (e->regex == NULL || regex_matches_leniently(f, u)))
         f->best = rank;
 }
 
@@ -324,8 +326,8 @@ static void consider(search *f, uint32_t rank)
     if (e->conds_len > 0 && !conditions_hold(e, f->q, f->s, &f->ambiguous))
         return;
     bool captures = method_ok && e->regex != NULL && e->regex->groups > 0;
-    if (e->regex != NULL
-        && fc_regex_exec(e->regex, FC_REGEX_FULL, f->path.p, f->path.n, captures ? f->s->slots : NULL, f->s->regex) != 1)
+    if (e->regex != NULL &&
+        fc_regex_exec(e->regex, FC_REGEX_FULL, f->path.p, f->path.n, captures ? f->s->slots : NULL, f->s->regex) != 1)
         return;
     if (!method_ok) {
         f->method_failed = true;
@@ -504,8 +506,14 @@ static bool bypasses_leniently(const search *strict, const entry *selected)
         lower[i] = fc_ascii_lower(strict->path.p[i]);
     lower[n] = '/';
     bool has_slash = lower[n - 1] == '/';
-    search f = {.r = r->lenient, .q = strict->q, .s = strict->s, .path = {lower, n + !has_slash}, .selected = selected,
-                .intended = strict->intended, .strict = strict, .has_upper_case = memcmp(lower, strict->path.p, n) != 0};
+    search f = {.r = r->lenient,
+                .q = strict->q,
+                .s = strict->s,
+                .path = {lower, n + !has_slash},
+                .selected = selected,
+                .intended = strict->intended,
+                .strict = strict,
+                .has_upper_case = memcmp(lower, strict->path.p, n) != 0};
     if (look_up(&f, strict->best))
         return true;
     f.path.n++;
@@ -575,8 +583,8 @@ static bool is_ambiguous(const search *primary, uint32_t rank, uint32_t flags)
     if (override == 0)
         return false;
     fc_router_request overridden = *f.q;
-    overridden.method = (fc_slice){method, (size_t)override};
-    overridden.method_id = fc_http_method_id(method, (size_t)override);
+    overridden.method = (fc_slice){method, (size_t) override};
+    overridden.method_id = fc_http_method_id(method, (size_t) override);
     f.q = &overridden;
     routed = false;
     return any_variant_bypasses(&f, flags, &routed) || !routed;
@@ -689,7 +697,4 @@ void fc_router_unref(fc_router *r)
     fc_arena_free(&arena);
 }
 
-fc_router_stats fc_router_get_stats(const fc_router *r)
-{
-    return r->stats;
-}
+fc_router_stats fc_router_get_stats(const fc_router *r) { return r->stats; }

@@ -1,6 +1,6 @@
-/* Freezing a builder: expand rules into entries, rank them, and hang them into one trie per host pattern. Entries are hung
- * from the worst rank to the best, each in front: lists come out in order, and the last rank written into a node is its
- * best. A regex hangs at the node of the whole segments that its literal begins with. */
+/* Freezing a builder: expand rules into entries, rank them, and hang them into one trie per host pattern. Entries are
+ * hung from the worst rank to the best, each in front: lists come out in order, and the last rank written into a node
+ * is its best. A regex hangs at the node of the whole segments that its literal begins with. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -43,10 +43,7 @@ typedef struct build {
 
 /* --- order ------------------------------------------------------------------------------------------------------ */
 
-static int descending(uint64_t a, uint64_t b)
-{
-    return (a < b) - (a > b);
-}
+static int descending(uint64_t a, uint64_t b) { return (a < b) - (a > b); }
 
 static int compare_paths(const rule *x, const rule *y)
 {
@@ -96,8 +93,8 @@ static int compare_rules(const rule *x, const rule *y)
         return x->kind < y->kind ? -1 : 1;
     if (x->below != y->below)
         return x->below ? 1 : -1;
-    int order = x->kind == FC_ROUTER_REGEX ? fc_slice_compare(x->program, y->program)
-                                           : fc_slice_compare(x->path, y->path);
+    int order =
+        x->kind == FC_ROUTER_REGEX ? fc_slice_compare(x->program, y->program) : fc_slice_compare(x->path, y->path);
     if (order != 0)
         return order;
     if (x->methods != y->methods)
@@ -133,8 +130,10 @@ static bool has_duplicates(build *w, fc_router_error *error)
         *error = (fc_router_error){.pair = true, .first = x->rule->index, .second = y->rule->index};
         int len = x->host_name.n < 100 ? (int)x->host_name.n : 100;
         snprintf(error->text, sizeof error->text, "have the same rules for %s%.*s: the second could never be reached.",
-                 x->host == HOST_ANY ? "any host" : x->host == HOST_WILDCARD ? "the host *." : "the host ", len,
-                 x->host_name.p);
+                 x->host == HOST_ANY        ? "any host"
+                 : x->host == HOST_WILDCARD ? "the host *."
+                                            : "the host ",
+                 len, x->host_name.p);
         return true;
     }
     return false;
@@ -461,10 +460,11 @@ static bool is_bounded(build *w, uint32_t visits_max, fc_router_error *error)
     if (worst <= visits_max)
         return true;
     *error = (fc_router_error){.pair = false};
-    snprintf(error->text, sizeof error->text,
-             "one request could have to try %llu nodes and rules, the most allowed is %u: too many rules share a path or "
-             "a regular expression's beginning.",
-             (unsigned long long)worst, visits_max);
+    snprintf(
+        error->text, sizeof error->text,
+        "one request could have to try %llu nodes and rules, the most allowed is %u: too many rules share a path or "
+        "a regular expression's beginning.",
+        (unsigned long long)worst, visits_max);
     return false;
 }
 

@@ -9,7 +9,7 @@ typedef struct rule {
     uint32_t index;
     int32_t priority;
     fc_router_kind kind;
-    bool below;         /* see entry */
+    bool below; /* see entry */
     uint8_t params_len;
     uint8_t depth;      /* segments of path */
     uint8_t conditions; /* as precedence counts them; saturates */

@@ -7,7 +7,8 @@ static fc_slice without_trailing_slash(fc_slice path)
     return path;
 }
 
-/* Copy `text` in lower case and append a slash, which the result includes only if `slash` is true. p is NULL on failure. */
+/* Copy `text` in lower case and append a slash, which the result includes only if `slash` is true. p is NULL on
+ * failure. */
 static fc_slice lower_case_copy(fc_arena *arena, fc_slice text, bool slash)
 {
     char *copy = fc_arena_alloc(arena, text.n + 1);

@@ -53,10 +53,7 @@ int fc_router_compare_conds(const void *a, const void *b)
 
 /* --- hosts ------------------------------------------------------------------------------------------------------ */
 
-static bool is_host_char(char c)
-{
-    return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-' || c == '_';
-}
+static bool is_host_char(char c) { return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-' || c == '_'; }
 
 static bool is_host_name(fc_slice host)
 {
@@ -344,8 +341,8 @@ int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *in, fc_rou
     u->responds = in->responds;
     int bad = u->kind == FC_ROUTER_REGEX ? add_program(b, in->program, &u->program, &u->regex, error)
                                          : add_path(b, u, in, error);
-    if (bad != 0 || add_hosts(b, u, in, error) != 0 || add_methods(b, u, in, error) != 0
-        || add_conds(b, u, in, error) != 0 || add_guards(b, u, in, error) != 0)
+    if (bad != 0 || add_hosts(b, u, in, error) != 0 || add_methods(b, u, in, error) != 0 ||
+        add_conds(b, u, in, error) != 0 || add_guards(b, u, in, error) != 0)
         return -1;
     b->rules[b->rules_len++] = u;
     b->hosts_len += u->hosts_len;

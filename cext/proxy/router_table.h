@@ -107,8 +107,8 @@ struct fc_router {
     node *nodes; /* 1.. */
     entry *entries;
     const struct rule **rules; /* by rank */
-    /* The same ranks and hosts, but only the rules with access guards can be found, in their lenient form. NULL if no rule
-     * has any. */
+    /* The same ranks and hosts, but only the rules with access guards can be found, in their lenient form. NULL if no
+     * rule has any. */
     const fc_router *lenient;
     literal *literals;
     uint32_t regex_insts, regex_groups; /* most of any program */
@@ -128,10 +128,7 @@ size_t fc_router_host_normalise(fc_slice host, char *out);
 host_slot *fc_router_host_slot(host_slot *slots, uint32_t mask, const fc_hash_key *key, fc_slice name, bool wildcard);
 child_slot *fc_router_child_slot(child_slot *slots, uint32_t mask, uint32_t hash, uint32_t parent, fc_slice text);
 
-static inline char fc_ascii_lower(char c)
-{
-    return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c;
-}
+static inline char fc_ascii_lower(char c) { return c >= 'A' && c <= 'Z' ? (char)(c | 0x20) : c; }
 
 static inline bool fc_slice_equals(fc_slice a, const char *p, size_t n)
 {

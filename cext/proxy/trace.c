@@ -1,5 +1,5 @@
-/* The exchange in its trace: the context that came is taken or another begun, the upstream gets ours, and what was sampled
- * is left behind for the exporter. W3C Trace Context; the field's form is in fc/proto/trace.h. */
+/* The exchange in its trace: the context that came is taken or another begun, the upstream gets ours, and what was
+ * sampled is left behind for the exporter. W3C Trace Context; the field's form is in fc/proto/trace.h. */
 #include "exchange.h"
 
 static uint64_t new_id(fc_proxy *proxy)

@@ -41,7 +41,8 @@ static void end(fc_trunk *t)
     fc_conn_close(&t->conn);
 }
 
-/* --- the session's -------------------------------------------------------------------------------------------------- */
+/* --- the session's --------------------------------------------------------------------------------------------------
+ */
 
 /* Without streams it stays for a while, unless there will be none any more. */
 static void on_changed(fc_h2 *h2)
@@ -85,7 +86,8 @@ static const fc_h2_ops session_ops = {
     .failed = on_failed,
 };
 
-/* --- the connection's ----------------------------------------------------------------------------------------------- */
+/* --- the connection's -----------------------------------------------------------------------------------------------
+ */
 
 static void on_read(fc_conn *conn)
 {
@@ -97,10 +99,7 @@ static void on_read(fc_conn *conn)
         give_up(t, rc, "the target closed the connection instead of speaking HTTP/2");
 }
 
-static void on_room(fc_conn *conn)
-{
-    fc_h2_write(of(conn)->h2);
-}
+static void on_room(fc_conn *conn) { fc_h2_write(of(conn)->h2); }
 
 static void on_connected(fc_conn *conn)
 {
@@ -114,10 +113,7 @@ static void on_connected(fc_conn *conn)
     fc_h2_begin(t->h2);
 }
 
-static void on_timeout(fc_conn *conn)
-{
-    give_up(of(conn), -ETIMEDOUT, NULL);
-}
+static void on_timeout(fc_conn *conn) { give_up(of(conn), -ETIMEDOUT, NULL); }
 
 static void on_broken(fc_conn *conn, int err)
 {
@@ -143,7 +139,8 @@ static const fc_conn_ops conn_ops = {
     .closed = on_closed,
 };
 
-/* --- a stream ------------------------------------------------------------------------------------------------------- */
+/* --- a stream -------------------------------------------------------------------------------------------------------
+ */
 
 static int connect_trunk(fc_endpoint *e, fc_trunk **made)
 {
@@ -153,7 +150,8 @@ static int connect_trunk(fc_endpoint *e, fc_trunk **made)
     fc_trunk *t = calloc(1, sizeof *t);
     if (!t)
         return -ENOMEM;
-    int rc = fc_conn_connect(&t->conn, e->upstream->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops);
+    int rc =
+        fc_conn_connect(&t->conn, e->upstream->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops);
     if (rc < 0) {
         free(t);
         return rc;

@@ -1,8 +1,9 @@
-/* Bodies that came in a content coding the other side does not take, decoded while they pass: answers for clients, and bodies
- * of requests for targets.
+/* Bodies that came in a content coding the other side does not take, decoded while they pass: answers for clients, and
+ * bodies of requests for targets.
  *
- * A few bytes may unfold to gigabytes, so it is the reader's queue that says when the next block is decoded: what has come and
- * is not decoded waits (`held`), and its sender is not read meanwhile. That is one block of the sender's at the most. */
+ * A few bytes may unfold to gigabytes, so it is the reader's queue that says when the next block is decoded: what has
+ * come and is not decoded waits (`held`), and its sender is not read meanwhile. That is one block of the sender's at
+ * the most. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -85,7 +86,8 @@ static void later(struct exchange_unpack *u)
     fc_loop_timer(loop, &u->turn, fc_loop_now_ms(loop));
 }
 
-/* --- answers ------------------------------------------------------------------------------------------------------- */
+/* --- answers -------------------------------------------------------------------------------------------------------
+ */
 
 static void on_reply_turn(fc_timer *timer, void *ctx)
 {
@@ -152,7 +154,8 @@ void exchange_unpack_end(fc_exchange *ex)
     exchange_unpack_go(ex);
 }
 
-/* --- requests ------------------------------------------------------------------------------------------------------ */
+/* --- requests ------------------------------------------------------------------------------------------------------
+ */
 
 static void on_request_turn(fc_timer *timer, void *ctx)
 {

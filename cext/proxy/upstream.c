@@ -2,8 +2,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fc/net/accept.h"
 #include "fc/base/hash.h"
+#include "fc/net/accept.h"
 #include "upstream_internal.h"
 
 /* Endpoints that refuse cost nothing and are all tried; of those that do not answer at all, this many. */
@@ -107,7 +107,8 @@ static void lease_let_go(fc_upconn *c, uint64_t latency_ns, bool failed)
     fc_endpoint *e = c->endpoint;
     fc_lease_forget_endpoint(c->lease, e);
     uint64_t now = c->conn.loop->now_ns;
-    if (!latency_ns && c->lease->started_ns) /* Abandoned before a response, which would have taken at least this long. */
+    if (!latency_ns &&
+        c->lease->started_ns) /* Abandoned before a response, which would have taken at least this long. */
         latency_ns = now - c->lease->started_ns;
     else if (!latency_ns && e->index >= 0) /* There is no sample, so repeat the current estimate. */
         latency_ns = (uint64_t)fc_balancer_latency_ns(e->upstream->balancer, (uint32_t)e->index, now);
@@ -136,7 +137,8 @@ static void name_of(const fc_endpoint *e, char name[sizeof e->spec.host])
 
 int fc_endpoint_secure(fc_endpoint *e, fc_conn *c)
 {
-    static const fc_hash_key place_key = {0x706c616365206f66ull, 0x6120736572766572ull}; /* tells sessions apart, no more */
+    static const fc_hash_key place_key = {0x706c616365206f66ull,
+                                          0x6120736572766572ull}; /* tells sessions apart, no more */
     fc_securer *securer = e->upstream->settings.securer;
     char name[sizeof e->spec.host];
     name_of(e, name);
@@ -150,7 +152,8 @@ static int begin(fc_endpoint *e, const fc_lease *lease, fc_upconn *c)
         return fc_trunk_open(e, lease, c, &conn_ops);
     if (!fc_fd_available(e->upstream->loop, FC_FD_UPSTREAM))
         return -EMFILE;
-    int rc = fc_conn_connect(&c->conn, e->upstream->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops);
+    int rc =
+        fc_conn_connect(&c->conn, e->upstream->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops);
     if (rc == 0)
         e->connects++;
     return rc;
@@ -327,7 +330,8 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
 static void arm_waiting_timer(fc_upstream *u)
 {
     uint64_t timeout = u->waiting.first->since_ms + u->settings.connect_timeout_ms;
-    fc_loop_timer(u->loop, &u->waiting_timer, u->out_of_descriptors ? fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS : timeout);
+    fc_loop_timer(u->loop, &u->waiting_timer,
+                  u->out_of_descriptors ? fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS : timeout);
 }
 
 /* pending_max does not apply to a wait for descriptors. The limits on clients and their streams bound that queue. */
@@ -426,8 +430,8 @@ void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool 
     if (reusable)
         e->down_until_ms = 0;
     /* readable: bytes behind the response, or the end of the stream. Either way nothing to build on. */
-    bool keep = reusable && !u->settings.h2 && e->index >= 0 && !c->conn.readable && !c->conn.peer_closed && !c->conn.out.len &&
-                e->idle_count < u->settings.keepalive;
+    bool keep = reusable && !u->settings.h2 && e->index >= 0 && !c->conn.readable && !c->conn.peer_closed &&
+                !c->conn.out.len && e->idle_count < u->settings.keepalive;
     if (keep)
         idle_push(c);
     else

@@ -15,7 +15,8 @@ static uint64_t now_of(const fc_upstream *u) { return fc_loop_now_ms(u->loop); }
 
 static uint64_t key_of(const char *upstream, const char *endpoint)
 {
-    uint64_t parts[2] = {fc_hash(&cell_key, upstream, strlen(upstream)), fc_hash(&cell_key, endpoint, strlen(endpoint))};
+    uint64_t parts[2] = {fc_hash(&cell_key, upstream, strlen(upstream)),
+                         fc_hash(&cell_key, endpoint, strlen(endpoint))};
     uint64_t key = fc_hash(&cell_key, parts, sizeof parts);
     return key ? key : 1;
 }
@@ -60,7 +61,8 @@ void fc_upstream_touch(fc_upstream *u)
     }
 }
 
-/* --- breakers ------------------------------------------------------------------------------------------------------ */
+/* --- breakers ------------------------------------------------------------------------------------------------------
+ */
 
 bool fc_lease_ask_upstream(fc_lease *lease)
 {
@@ -114,7 +116,8 @@ uint64_t fc_upstream_wait_ms(const fc_upstream *u)
     return least == UINT64_MAX ? 0 : least;
 }
 
-/* --- ejection ------------------------------------------------------------------------------------------------------ */
+/* --- ejection ------------------------------------------------------------------------------------------------------
+ */
 
 static uint32_t ejected(const fc_upstream *u, uint64_t now, uint32_t *targets)
 {
@@ -155,7 +158,8 @@ static void look_at_shares(fc_upstream *u)
     }
 }
 
-/* --- what became of a try ------------------------------------------------------------------------------------------ */
+/* --- what became of a try ------------------------------------------------------------------------------------------
+ */
 
 static void tell_upstream(fc_lease *lease, fc_outcome outcome)
 {
@@ -247,7 +251,8 @@ void fc_lease_resume(fc_lease *lease)
         take_trial(lease, TRIAL_ENDPOINT, &h->settings.target_breaker, e->cell);
 }
 
-/* --- retries ------------------------------------------------------------------------------------------------------- */
+/* --- retries -------------------------------------------------------------------------------------------------------
+ */
 
 void fc_upstream_count_request(fc_upstream *u)
 {

@@ -4,28 +4,32 @@
 
 #include "fc/proxy/upstream.h"
 
-/* --- upstream.c ---------------------------------------------------------------------------------------------------- */
+/* --- upstream.c ----------------------------------------------------------------------------------------------------
+ */
 
 void fc_endpoint_unref(fc_endpoint *e);
 /* Put TLS under a connection to this endpoint. REQUIRES: its upstream has a securer. */
 int fc_endpoint_secure(fc_endpoint *e, fc_conn *c);
 
-/* --- trunk.c: sessions of HTTP/2 ------------------------------------------------------------------------------------ */
+/* --- trunk.c: sessions of HTTP/2 ------------------------------------------------------------------------------------
+ */
 
-/* Make c a stream of a session with the endpoint; a new one where none has room. c->established: it can be used at once.
- * 0 or -errno. */
+/* Make c a stream of a session with the endpoint; a new one where none has room. c->established: it can be used at
+ * once. 0 or -errno. */
 int fc_trunk_open(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops);
 /* Return whether the request could cause a connection error, which would end the requests of other clients too. */
 bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease);
 /* The endpoint is gone: sessions end with their last stream. */
 void fc_trunks_retire(fc_endpoint *e);
 
-/* --- ping.c -------------------------------------------------------------------------------------------------------- */
+/* --- ping.c --------------------------------------------------------------------------------------------------------
+ */
 
 /* End the endpoint's ping, if it has one, without counting a failure. */
 void fc_ping_stop(fc_endpoint *e);
 
-/* --- choose.c ------------------------------------------------------------------------------------------------------ */
+/* --- choose.c ------------------------------------------------------------------------------------------------------
+ */
 
 typedef enum fc_choice {
     FC_CHOICE_NONE,   /* every endpoint has been tried, or there is none */
@@ -38,7 +42,8 @@ typedef enum fc_choice {
 /* The endpoints to choose from, as a bit set of FC_BALANCE_WORDS(endpoints) words. */
 fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t from[FC_BALANCE_WORDS_MAX]);
 
-/* --- upstream_health.c --------------------------------------------------------------------------------------------- */
+/* --- upstream_health.c ---------------------------------------------------------------------------------------------
+ */
 
 /* May the request go to this upstream, or endpoint, by its breaker? A trial is noted in the lease. */
 bool fc_lease_ask_upstream(fc_lease *lease);

@@ -114,8 +114,8 @@ void fc_cache_clear(fc_cache *c) { __atomic_fetch_add(&cache_head_of(c)->epoch, 
 
 #define ROOM_LOOKS 64 /* at a lock that is free for a moment between two writers */
 
-/* Blocks in entries and in insertions, as of one moment: between two looks at a free lock nothing moved. Who never finds it
- * free (its owner is dead or stopped, perhaps amid a move) counts what is in both once. */
+/* Blocks in entries and in insertions, as of one moment: between two looks at a free lock nothing moved. Who never
+ * finds it free (its owner is dead or stopped, perhaps amid a move) counts what is in both once. */
 static void count_blocks(const fc_cache *c, const cache_shard *s, uint32_t *used, uint32_t *pending)
 {
     for (int looks = 0; looks < ROOM_LOOKS; looks++) {
@@ -162,12 +162,19 @@ const char *fc_cache_strerror(int64_t error)
     case FC_CACHE_ESIZE:
         return "options out of range (1 to 64 shards, blocks of 256 to 65536 bytes, 1 to 2^20 tag slots, item_max at "
                "most half a shard), or the section is smaller than they need";
-    case FC_CACHE_EVERSION: return "the section was prepared by another version of the cache, or by something else";
-    case FC_CACHE_EBUSY: return "another live process holds the lock";
-    case FC_CACHE_EBIG: return "key, metadata and value together are over item_max, or the key is over 65535 bytes";
-    case FC_CACHE_EFULL: return "insertions in progress hold the room or all their records";
-    case FC_CACHE_ETAGS: return "an entry has at most 255 tags";
-    case FC_CACHE_ELOST: return "the entry or the insertion is no more";
-    default: return "unknown error";
+    case FC_CACHE_EVERSION:
+        return "the section was prepared by another version of the cache, or by something else";
+    case FC_CACHE_EBUSY:
+        return "another live process holds the lock";
+    case FC_CACHE_EBIG:
+        return "key, metadata and value together are over item_max, or the key is over 65535 bytes";
+    case FC_CACHE_EFULL:
+        return "insertions in progress hold the room or all their records";
+    case FC_CACHE_ETAGS:
+        return "an entry has at most 255 tags";
+    case FC_CACHE_ELOST:
+        return "the entry or the insertion is no more";
+    default:
+        return "unknown error";
     }
 }

@@ -8,9 +8,9 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define CACHE_WAYS 8    /* index words on a cache line */
-#define CACHE_FREE_TAGS 16 /* Tags of an entry that do not count against item_max. */
-#define CACHE_STRIPES 64 /* of hit and miss counts, by CPU */
+#define CACHE_WAYS 8          /* index words on a cache line */
+#define CACHE_FREE_TAGS 16    /* Tags of an entry that do not count against item_max. */
+#define CACHE_STRIPES 64      /* of hit and miss counts, by CPU */
 #define CACHE_DEAD UINT32_MAX /* owner of a lock or record that waits for somebody to clean up */
 
 typedef struct cache_head {
@@ -43,7 +43,7 @@ typedef struct cache_record { /* an insertion in progress */
     uint64_t ticket;
 } cache_record;
 
-typedef struct cache_queue { /* The entries of one tenant, in the order of insertion. */
+typedef struct cache_queue {       /* The entries of one tenant, in the order of insertion. */
     uint32_t oldest, newest, hand; /* 0: none; hand 0: begin with the oldest */
     uint32_t blocks;
 } cache_queue;
@@ -54,8 +54,8 @@ typedef struct cache_shard {
     uint64_t epoch; /* the cache's, when the shard was last cleared; another one: nothing in it counts */
     char pad1[FC_CACHE_LINE - 8];
     /* under the lock; read racily by stats */
-    uint32_t free;  /* chain of blocks given back */
-    uint32_t top;   /* blocks above were never used */
+    uint32_t free;          /* chain of blocks given back */
+    uint32_t top;           /* blocks above were never used */
     uint32_t used, pending; /* blocks in entries, in records */
     uint32_t entries;
     uint32_t last_tenant; /* The queues above this one are empty. */
@@ -72,7 +72,7 @@ typedef struct cache_meta {
     uint64_t version; /* odd: first block of an entry that may be read */
     uint32_t next;
     uint8_t visited;
-    uint8_t role; /* CACHE_FIRST of every entry in the eviction list; BODY only while a shard is computed anew */
+    uint8_t role;    /* CACHE_FIRST of every entry in the eviction list; BODY only while a shard is computed anew */
     uint16_t tenant; /* Of the entry that starts in this block. */
 } cache_meta;
 

@@ -29,7 +29,8 @@ static fc_cache_state tags_state(const fc_cache *c, const cache_shard *s, uint32
 }
 
 /* Returns the state of the entry that starts in `block`; `e` is its header, or a copy of it. */
-static fc_cache_state state_of(const fc_cache *c, const cache_shard *s, uint32_t block, const cache_entry *e, uint64_t now)
+static fc_cache_state state_of(const fc_cache *c, const cache_shard *s, uint32_t block, const cache_entry *e,
+                               uint64_t now)
 {
     if (now >= e->keep_until)
         return FC_CACHE_MISS;

@@ -285,8 +285,7 @@ static bool claim_entry(const fc_cache *c, cache_shard *s, uint64_t word, uint32
         return false;
     cache_entry *e = cache_entry_of(c, s, b);
     uint64_t bytes = cache_value_at(e->tags, e->key_len, e->meta_len) + (uint64_t)e->value_len;
-    if (word != cache_index_word(b, e->hash) || e->blocks != cache_blocks_for(c, bytes) ||
-        e->blocks > c->item_blocks ||
+    if (word != cache_index_word(b, e->hash) || e->blocks != cache_blocks_for(c, bytes) || e->blocks > c->item_blocks ||
         (bucket != cache_bucket(c, e->hash, 0) && bucket != cache_bucket(c, e->hash, 1)))
         return false;
     uint32_t last = claim_chain(c, s, b, e->blocks, CACHE_FIRST);
@@ -328,8 +327,8 @@ static void rebuild(fc_cache *c, cache_shard *s, bool keep)
             __atomic_store_n(&r->owner, 0, __ATOMIC_RELEASE);
         }
     }
-    /* All that goes is out of sight before any of it is free: a reader amid a chain whose links change must see that the
-     * version did, and the first block of a chain may come last here. */
+    /* All that goes is out of sight before any of it is free: a reader amid a chain whose links change must see that
+     * the version did, and the first block of a chain may come last here. */
     for (uint32_t b = 1; b <= s->top; b++)
         if (meta[b].role == CACHE_NONE)
             cache_hide(&meta[b], __atomic_load_n(&meta[b].version, __ATOMIC_RELAXED));

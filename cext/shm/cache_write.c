@@ -178,7 +178,8 @@ int fc_cache_claim(fc_cache *c, fc_slice key, uint64_t until, uint64_t now)
         if (result)
             set64(&e->claimed, until);
         break;
-    default: break;
+    default:
+        break;
     }
     cache_unlock(c, no);
     return result;

@@ -56,21 +56,34 @@ int fc_channels_open(fc_channels *c, void *base, uint64_t size, const fc_channel
     if (h->options.ring != o->ring || h->options.channels != o->channels)
         return FC_CHANNELS_ESIZE;
     channels_slot *slots = (channels_slot *)(void *)((char *)base + head_bytes(o->channels));
-    *c = (fc_channels){.head = h, .slots = slots, .ring = (char *)(slots + o->channels), .mask = o->ring - 1,
-                       .slots_mask = o->channels - 1, .reader = -1, .fd = -1, .history = history};
+    *c = (fc_channels){.head = h,
+                       .slots = slots,
+                       .ring = (char *)(slots + o->channels),
+                       .mask = o->ring - 1,
+                       .slots_mask = o->channels - 1,
+                       .reader = -1,
+                       .fd = -1,
+                       .history = history};
     return 0;
 }
 
 const char *fc_channels_strerror(int64_t error)
 {
     switch (error) {
-    case FC_CHANNELS_ESIZE: return "sizes are out of range, or not those the channels were made with";
-    case FC_CHANNELS_EVERSION: return "the channels were made by another version of this program";
-    case FC_CHANNELS_EBUSY: return "another process holds the lock of the channels and does not run";
-    case FC_CHANNELS_EFULL: return "no room for another channel";
-    case FC_CHANNELS_EBIG: return "the message is too long for the ring";
-    case FC_CHANNELS_EREADERS: return "too many processes have clients already";
-    default: return strerror(errno);
+    case FC_CHANNELS_ESIZE:
+        return "sizes are out of range, or not those the channels were made with";
+    case FC_CHANNELS_EVERSION:
+        return "the channels were made by another version of this program";
+    case FC_CHANNELS_EBUSY:
+        return "another process holds the lock of the channels and does not run";
+    case FC_CHANNELS_EFULL:
+        return "no room for another channel";
+    case FC_CHANNELS_EBIG:
+        return "the message is too long for the ring";
+    case FC_CHANNELS_EREADERS:
+        return "too many processes have clients already";
+    default:
+        return strerror(errno);
     }
 }
 

@@ -31,7 +31,9 @@ static void keep(const fc_channels *c, const channels_slot *s, const fc_publicat
     uint64_t now = now_ms * FC_NS_PER_MS, until = now + p->history_ms * FC_NS_PER_MS;
     fc_cache_new entry = {.key = {(const char *)&key, sizeof key},
                           .value = {payload.p + p->entry_at, payload.n - p->entry_at - p->entry_tail},
-                          .fresh_until = until, .keep_until = until, .tenant = s->tenant};
+                          .fresh_until = until,
+                          .keep_until = until,
+                          .tenant = s->tenant};
     fc_cache_set(c->history, &entry, false, now); /* what finds no room is missing, and seen to be */
     if (offset > p->history) {
         key.offset = offset - p->history;
@@ -84,8 +86,12 @@ static uint64_t append(const fc_channels *c, const channels_intent *next, const 
     size_t n = payload_size(p, number), head = fc_ws_head_size(n, false);
     uint64_t size = (sizeof(fc_channels_record) + head + n + 31) & ~31ull, at = reserve(c, size);
     fc_channels_record *r = (fc_channels_record *)(void *)(c->ring + (at & c->mask));
-    *r = (fc_channels_record){.size = (uint32_t)size, .slot = next->slot, .frame = (uint32_t)(head + n),
-                              .epoch = next->epoch, .offset = offset, .at_ns = fc_monotonic_ns()};
+    *r = (fc_channels_record){.size = (uint32_t)size,
+                              .slot = next->slot,
+                              .frame = (uint32_t)(head + n),
+                              .epoch = next->epoch,
+                              .offset = offset,
+                              .at_ns = fc_monotonic_ns()};
     char *out = (char *)(r + 1);
     out += fc_ws_head_write(out, p->byte0, n, NULL);
     payload->p = out;
@@ -98,9 +104,11 @@ static uint64_t append(const fc_channels *c, const channels_intent *next, const 
 static uint64_t append_place(const fc_channels *c, const channels_intent *next)
 {
     uint64_t at = reserve(c, sizeof(fc_channels_record));
-    *(fc_channels_record *)(void *)(c->ring + (at & c->mask)) =
-        (fc_channels_record){.size = sizeof(fc_channels_record), .slot = next->slot, .epoch = next->epoch,
-                             .offset = next->top, .at_ns = fc_monotonic_ns()};
+    *(fc_channels_record *)(void *)(c->ring + (at & c->mask)) = (fc_channels_record){.size = sizeof(fc_channels_record),
+                                                                                     .slot = next->slot,
+                                                                                     .epoch = next->epoch,
+                                                                                     .offset = next->top,
+                                                                                     .at_ns = fc_monotonic_ns()};
     return at + sizeof(fc_channels_record);
 }
 
@@ -123,8 +131,10 @@ static int publish(const fc_channels *c, channels_slot *s, const fc_publication 
     uint64_t offset = counts ? s->top + 1 : p->offset;
     char text[DIGITS_MAX];
     fc_slice number = {text, p->after.n ? digits(offset, text) : 0}, payload;
-    channels_intent next = {.written = c->head->written, .top = offset ? offset : s->top,
-                            .slot = (uint32_t)(s - c->slots), .epoch = p->offset && p->epoch ? p->epoch : s->epoch,
+    channels_intent next = {.written = c->head->written,
+                            .top = offset ? offset : s->top,
+                            .slot = (uint32_t)(s - c->slots),
+                            .epoch = p->offset && p->epoch ? p->epoch : s->epoch,
                             .version = p->version ? p->version : s->version,
                             .version_epoch = p->version ? p->version_epoch : s->version_epoch};
     s->used_ms = now_ms;
@@ -181,8 +191,12 @@ int fc_channels_move(fc_channels *c, fc_slice name, uint64_t offset, uint32_t ep
     if (s)
         s->used_ms = now_ms;
     if (s && (s->top != offset || s->epoch != epoch)) {
-        channels_intent next = {.written = c->head->written, .top = offset, .version = s->version, .epoch = epoch,
-                                .slot = (uint32_t)(s - c->slots), .version_epoch = s->version_epoch};
+        channels_intent next = {.written = c->head->written,
+                                .top = offset,
+                                .version = s->version,
+                                .epoch = epoch,
+                                .slot = (uint32_t)(s - c->slots),
+                                .version_epoch = s->version_epoch};
         readers = __atomic_load_n(&s->readers, __ATOMIC_ACQUIRE);
         if (readers)
             next.written = append_place(c, &next);

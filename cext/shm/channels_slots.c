@@ -2,8 +2,8 @@
 #include "channels_internal.h"
 
 #define WAYS 8u /* slots of a bucket */
-/* A channel normally goes to the emptier of two buckets. With one bucket of 16, inserts fail at 40% load. With two of 8,
- * they can still fail at 63%, so two more buckets take the overflow and keep the table usable up to 75%. */
+/* A channel normally goes to the emptier of two buckets. With one bucket of 16, inserts fail at 40% load. With two of
+ * 8, they can still fail at 63%, so two more buckets take the overflow and keep the table usable up to 75%. */
 #define CHOICES 2u
 #define BUCKETS (2u * CHOICES)
 #define HISTORY_RESERVE (BUCKETS * WAYS / 4u) /* Candidate slots in which subscriptions cannot evict history. */

@@ -16,10 +16,7 @@ typedef struct head {
 
 _Static_assert(sizeof(head) == FC_CACHE_LINE, "one line");
 
-uint64_t fc_inflight_size(void)
-{
-    return sizeof(head) + sizeof(uint64_t) * FC_INFLIGHT_WAYS * FC_INFLIGHT_BUCKETS;
-}
+uint64_t fc_inflight_size(void) { return sizeof(head) + sizeof(uint64_t) * FC_INFLIGHT_WAYS * FC_INFLIGHT_BUCKETS; }
 
 int fc_inflight_open(fc_inflight *f, void *base, uint32_t pid)
 {

@@ -114,14 +114,14 @@ int fc_metrics_open(fc_metrics *m, void *base, uint64_t size, const fc_metrics_l
     return 0;
 }
 
-uint32_t fc_metrics_family_count(const fc_metrics *m) { return __atomic_load_n(&head_of(m)->families, __ATOMIC_ACQUIRE); }
+uint32_t fc_metrics_family_count(const fc_metrics *m)
+{
+    return __atomic_load_n(&head_of(m)->families, __ATOMIC_ACQUIRE);
+}
 
 uint32_t fc_metrics_series_count(const fc_metrics *m) { return __atomic_load_n(&head_of(m)->series, __ATOMIC_ACQUIRE); }
 
-static uint32_t cells_of(const family *f)
-{
-    return f->type == FC_METRICS_HISTOGRAM ? fc_hist_cells(f->layout) : 1;
-}
+static uint32_t cells_of(const family *f) { return f->type == FC_METRICS_HISTOGRAM ? fc_hist_cells(f->layout) : 1; }
 
 /* What is handed out, read off the last entries: with no counter of its own it cannot disagree with them. */
 static void used(const fc_metrics *m, uint32_t *cells, uint32_t *text)
@@ -306,8 +306,8 @@ static int64_t append_series(fc_metrics *m, uint32_t family_no, fc_slice labels,
     if (h->series == m->limits.series || cells_of(f) > m->limits.cells - cell || labels.n > m->limits.text - text)
         return f->overflow;
     put(AT(m, text, char) + text, labels);
-    AT(m, series, series)[h->series] =
-        (series){.hash = hash, .family = family_no, .text = text, .len = (uint32_t)labels.n, .cell = cell};
+    AT(m, series, series)
+    [h->series] = (series){.hash = hash, .family = family_no, .text = text, .len = (uint32_t)labels.n, .cell = cell};
     __atomic_store_n(&h->series, h->series + 1, __ATOMIC_RELEASE);
     catch_up(m);
     return cell;
@@ -377,7 +377,8 @@ static bool take(slot *s, uint32_t from, uint32_t to)
     return __atomic_compare_exchange_n(&s->pid, &from, to, false, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED);
 }
 
-/* Frees slot i for the dead process in it. The cleaner owns it meanwhile, and may itself die and be cleaned up after. */
+/* Frees slot i for the dead process in it. The cleaner owns it meanwhile, and may itself die and be cleaned up after.
+ */
 static void clean(fc_metrics *m, uint32_t i, uint32_t dead)
 {
     slot *s = &AT(m, slots, slot)[i];
@@ -460,18 +461,28 @@ void fc_metrics_sum_range(const fc_metrics *m, uint32_t cell, uint32_t n, uint64
 const char *fc_metrics_strerror(int64_t error)
 {
     switch (error) {
-    case FC_METRICS_ESIZE: return "limits out of range, or the section is smaller than they need";
-    case FC_METRICS_EVERSION: return "the metrics section was prepared by another version";
-    case FC_METRICS_EBUSY: return "another live process holds the metrics lock";
+    case FC_METRICS_ESIZE:
+        return "limits out of range, or the section is smaller than they need";
+    case FC_METRICS_EVERSION:
+        return "the metrics section was prepared by another version";
+    case FC_METRICS_EBUSY:
+        return "another live process holds the metrics lock";
     case FC_METRICS_ENAME:
         return "a metric name is 1 to 128 of a-z A-Z 0-9 _ : without a digit first, and does not end with _total, "
                "_count, _sum, _bucket or _created";
-    case FC_METRICS_EUNIT: return "a unit is a word, and the metric's name must end with _ and that word";
-    case FC_METRICS_ETEXT: return "help text over 1024 bytes or labels over 4096 bytes";
-    case FC_METRICS_EKIND: return "the metric exists with another type, unit or layout";
-    case FC_METRICS_EFULL: return "no room for another metric family: raise series_max";
-    case FC_METRICS_ESLOTS: return "every worker slot belongs to a live process: raise slots_max";
-    case FC_METRICS_ELAYOUT: return "histogram layout: sub 0..6, max_log2 above min_log2 and sub and at most 63";
-    default: return "unknown error";
+    case FC_METRICS_EUNIT:
+        return "a unit is a word, and the metric's name must end with _ and that word";
+    case FC_METRICS_ETEXT:
+        return "help text over 1024 bytes or labels over 4096 bytes";
+    case FC_METRICS_EKIND:
+        return "the metric exists with another type, unit or layout";
+    case FC_METRICS_EFULL:
+        return "no room for another metric family: raise series_max";
+    case FC_METRICS_ESLOTS:
+        return "every worker slot belongs to a live process: raise slots_max";
+    case FC_METRICS_ELAYOUT:
+        return "histogram layout: sub 0..6, max_log2 above min_log2 and sub and at most 63";
+    default:
+        return "unknown error";
     }
 }

@@ -132,7 +132,8 @@ static void make_edges(edges *e, const fc_metrics_family_info *f)
     }
 }
 
-static void put_histogram(writer *w, const fc_metrics_family_info *f, const edges *e, fc_slice labels, const uint64_t *cells)
+static void put_histogram(writer *w, const fc_metrics_family_info *f, const edges *e, fc_slice labels,
+                          const uint64_t *cells)
 {
     const uint64_t *bucket = cells + FC_HIST_FIRST;
     uint32_t per_octave = 1u << f->layout.sub;
@@ -164,7 +165,8 @@ static void put_histogram(writer *w, const fc_metrics_family_info *f, const edge
     PUT(w, "\n");
 }
 
-static void put_series(writer *w, const fc_metrics_family_info *f, const edges *e, fc_slice labels, const uint64_t *cells)
+static void put_series(writer *w, const fc_metrics_family_info *f, const edges *e, fc_slice labels,
+                       const uint64_t *cells)
 {
     if (f->type == FC_METRICS_HISTOGRAM) {
         put_histogram(w, f, e, labels, cells);
@@ -204,7 +206,8 @@ void fc_metrics_scrape_begin(const fc_metrics *m, fc_metrics_scrape *scrape)
     }
 }
 
-size_t fc_metrics_scrape_write(const fc_metrics *m, const fc_metrics_scrape *scrape, fc_metrics_format format, char *out)
+size_t fc_metrics_scrape_write(const fc_metrics *m, const fc_metrics_scrape *scrape, fc_metrics_format format,
+                               char *out)
 {
     static const fc_slice overflow = {FC_METRICS_OVERFLOW, sizeof(FC_METRICS_OVERFLOW) - 1};
     writer w = {.at = out, .format = format};

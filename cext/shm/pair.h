@@ -28,17 +28,17 @@ static inline bool fc_pair_cas(fc_pair *p, fc_pair old, fc_pair new)
     uint64_t first, second;
     uint32_t done;
     /* What is compared may be torn, what is written is not: then the answer is false, "look again". */
-    __asm__ __volatile__("1: ldaxp %[a], %[b], %[p]\n\t"
-                         "cmp %[a], %[old_a]\n\t"
-                         "ccmp %[b], %[old_b], #0, eq\n\t"
-                         "b.ne 2f\n\t"
-                         "stlxp %w[done], %[new_a], %[new_b], %[p]\n\t"
-                         "cbnz %w[done], 1b\n"
-                         "2: cset %w[done], eq"
-                         : [p] "+Q"(*p), [a] "=&r"(first), [b] "=&r"(second), [done] "=&r"(done)
-                         : [old_a] "r"(old.first), [old_b] "r"(old.second), [new_a] "r"(new.first),
-                           [new_b] "r"(new.second)
-                         : "memory", "cc");
+    __asm__ __volatile__(
+        "1: ldaxp %[a], %[b], %[p]\n\t"
+        "cmp %[a], %[old_a]\n\t"
+        "ccmp %[b], %[old_b], #0, eq\n\t"
+        "b.ne 2f\n\t"
+        "stlxp %w[done], %[new_a], %[new_b], %[p]\n\t"
+        "cbnz %w[done], 1b\n"
+        "2: cset %w[done], eq"
+        : [p] "+Q"(*p), [a] "=&r"(first), [b] "=&r"(second), [done] "=&r"(done)
+        : [old_a] "r"(old.first), [old_b] "r"(old.second), [new_a] "r"(new.first), [new_b] "r"(new.second)
+        : "memory", "cc");
     return done;
 #else
 #error "a compare-and-swap of 16 bytes is needed: x86-64 and aarch64 have one"

@@ -187,16 +187,27 @@ void fc_region_release_dead(fc_region *r, uint32_t pid) { fc_pidlock_release_dea
 const char *fc_region_strerror(int64_t error)
 {
     switch (error) {
-    case FC_REGION_EMAGIC: return "not a fastcore region";
-    case FC_REGION_EVERSION: return "a region of another layout version";
-    case FC_REGION_ESIZE: return "size out of range, or not the size the region was made with";
-    case FC_REGION_EFULL: return "not enough room left in the region";
-    case FC_REGION_EDIR: return "the region's directory of sections is full";
-    case FC_REGION_ECONFLICT: return "the section exists with another size or alignment";
-    case FC_REGION_EBUSY: return "another live process holds the region's lock";
-    case FC_REGION_ENAME: return "a section's name is 1 to 47 of a-z 0-9 . _ -";
-    case FC_REGION_EALIGN: return "alignment must be a power of two up to 2 MiB";
-    case FC_REGION_ENONE: return "no such section";
-    default: return "system call failed";
+    case FC_REGION_EMAGIC:
+        return "not a fastcore region";
+    case FC_REGION_EVERSION:
+        return "a region of another layout version";
+    case FC_REGION_ESIZE:
+        return "size out of range, or not the size the region was made with";
+    case FC_REGION_EFULL:
+        return "not enough room left in the region";
+    case FC_REGION_EDIR:
+        return "the region's directory of sections is full";
+    case FC_REGION_ECONFLICT:
+        return "the section exists with another size or alignment";
+    case FC_REGION_EBUSY:
+        return "another live process holds the region's lock";
+    case FC_REGION_ENAME:
+        return "a section's name is 1 to 47 of a-z 0-9 . _ -";
+    case FC_REGION_EALIGN:
+        return "alignment must be a power of two up to 2 MiB";
+    case FC_REGION_ENONE:
+        return "no such section";
+    default:
+        return "system call failed";
     }
 }

@@ -1,6 +1,6 @@
 /* What is the same for every kind of value. */
-#include "fc/kv/hlc.h"
 #include "fc/base/varint.h"
+#include "fc/kv/hlc.h"
 #include "internal.h"
 
 static const crdt_ops *const OPS[] = {

@@ -28,10 +28,7 @@ bool next_member(fc_slice *s, member *m)
     return true;
 }
 
-bool put_text(fc_grow *out, fc_slice text)
-{
-    return put_number(out, text.n) && fc_grow_add(out, text.p, text.n);
-}
+bool put_text(fc_grow *out, fc_slice text) { return put_number(out, text.n) && fc_grow_add(out, text.p, text.n); }
 
 bool put_dot(fc_grow *out, fc_stamp dot) { return put_number(out, dot.actor) && put_number(out, dot.time); }
 

@@ -52,8 +52,8 @@ static int change(fc_slice mine, fc_stamp stamp, const fc_slice *members, uint32
     context_settle(&seen);
     bool written = put_kind(delta, FC_CRDT_SET) && context_write(&seen, delta);
     for (uint32_t i = 0; add && written && i < count; i++)
-        written = put_text(delta, all[i]) && put_dot(delta, (fc_stamp){stamp.time + i, stamp.actor}) &&
-                  put_number(delta, 0);
+        written =
+            put_text(delta, all[i]) && put_dot(delta, (fc_stamp){stamp.time + i, stamp.actor}) && put_number(delta, 0);
     context_end(&seen);
     free(all);
     if (written)

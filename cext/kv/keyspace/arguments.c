@@ -26,10 +26,10 @@ bool read_signed_count(fc_slice text, int64_t *v, fc_resp_out *out)
 bool check_timeout(fc_slice text, fc_resp_out *out)
 {
     long double seconds;
-    const char *wrong = !read_long_double(text, &seconds)                 ? "ERR timeout is not a float or out of range"
-                        : seconds < 0                                     ? "ERR timeout is negative"
-                        : seconds * 1000 > (long double)INT64_MAX         ? "ERR timeout is out of range"
-                                                                          : NULL;
+    const char *wrong = !read_long_double(text, &seconds) ? "ERR timeout is not a float or out of range"
+                        : seconds<0 ? "ERR timeout is negative" : seconds * 1000>(long double) INT64_MAX
+                            ? "ERR timeout is out of range"
+                            : NULL;
     if (wrong)
         say_error(out, wrong);
     return wrong == NULL;

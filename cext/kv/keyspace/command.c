@@ -5,7 +5,7 @@
 
 #include "internal.h"
 
-#define SLOTS 1024u /* a power of two, several times the number of commands */
+#define SLOTS 1024u        /* a power of two, several times the number of commands */
 #define NAME_MAX_BYTES 16u /* those in the middle of a longer one would not be looked at */
 
 typedef struct name {
@@ -19,9 +19,9 @@ typedef struct slot {
 } slot;
 
 static const fc_command *const TABLES[] = {
-    string_commands, string_part_commands, number_commands, lcs_commands,  key_commands,  expire_commands,
-    scan_commands,   order_commands,       sort_commands,   hash_commands, list_commands, set_commands,
-    zset_commands,   stream_commands,
+    string_commands, string_part_commands, number_commands, lcs_commands,    key_commands,
+    expire_commands, scan_commands,        order_commands,  sort_commands,   hash_commands,
+    list_commands,   set_commands,         zset_commands,   stream_commands,
 };
 static slot by_name[SLOTS];
 static const fc_command *in_order[SLOTS];

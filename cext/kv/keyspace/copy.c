@@ -1,8 +1,8 @@
 /* Copies of a whole keyspace as it was at one moment, without stopping it: a walk over the table writes what has not
  * changed since, and what is about to change is written right before it does. A version tells the two apart, so entries
  * need no mark. Of a large collection a picture is taken instead (collection_ops), and written bit by bit. */
-#include "fc/base/event.h"
 #include "copy.h"
+#include "fc/base/event.h"
 
 #include <stdlib.h>
 
@@ -108,7 +108,8 @@ static bool write_part(fc_keyspace *k, size_t bytes, fc_grow *out)
 
 static bool write_entry(fc_keyspace *k, const entry *e, fc_grow *out)
 {
-    /* A command can announce a collection again after it has edited it. Only the first state belongs in the snapshot. */
+    /* A command can announce a collection again after it has edited it. Only the first state belongs in the snapshot.
+     */
     if (e->type != KV_STRING && collection_count(e->type, e->value) == 0)
         return true;
     bool large = e->type != KV_STRING && (ops_of(e->type)->bytes(e->value) > PICTURE_MIN || picture_of(k, e->value));

@@ -31,10 +31,7 @@ dict *dict_clone(const dict *d);
 bool dict_free(void *d, uint32_t items); /* as collection_ops.free */
 uint64_t dict_bytes(const void *d);
 
-static inline uint32_t dict_count(const dict *d)
-{
-    return d->pack ? d->pack->count >> d->valued : d->table->count;
-}
+static inline uint32_t dict_count(const dict *d) { return d->pack ? d->pack->count >> d->valued : d->table->count; }
 
 /* value may be NULL. */
 bool dict_find(const dict *d, fc_slice name, fc_slice *value);

@@ -1,5 +1,5 @@
-#include "fc/base/event.h"
 #include "entry.h"
+#include "fc/base/event.h"
 
 #include <stdlib.h>
 
@@ -8,17 +8,18 @@
 #define BEFORE_BYTES offsetof(entry, bytes)
 #define OVERHEAD (BEFORE_BYTES + 8 + 16) /* and what the allocator and the table need for each */
 
-static const collection_ops *const COLLECTIONS[KV_TYPES] = {
-    [KV_LIST] = &list_ops, [KV_SET] = &set_ops, [KV_ZSET] = &zset_ops, [KV_HASH] = &hash_ops,
-    [KV_STREAM] = &stream_ops};
+static const collection_ops *const COLLECTIONS[KV_TYPES] = {[KV_LIST] = &list_ops,
+                                                            [KV_SET] = &set_ops,
+                                                            [KV_ZSET] = &zset_ops,
+                                                            [KV_HASH] = &hash_ops,
+                                                            [KV_STREAM] = &stream_ops};
 
 const collection_ops *ops_of(kv_type type) { return COLLECTIONS[type]; }
 
 const char *type_name(kv_type type)
 {
-    static const char *const NAMES[KV_TYPES] = {
-        [KV_STRING] = "string", [KV_LIST] = "list", [KV_SET] = "set",
-        [KV_ZSET] = "zset",     [KV_HASH] = "hash", [KV_STREAM] = "stream"};
+    static const char *const NAMES[KV_TYPES] = {[KV_STRING] = "string", [KV_LIST] = "list", [KV_SET] = "set",
+                                                [KV_ZSET] = "zset",     [KV_HASH] = "hash", [KV_STREAM] = "stream"};
     return NAMES[type];
 }
 
@@ -348,4 +349,3 @@ entry *set_expiry(fc_keyspace *k, entry *e, uint64_t at_ms)
     k->t.bytes += entry_bytes(e);
     return e;
 }
-

@@ -80,7 +80,7 @@ struct fc_keyspace {
         uint32_t picture_n, picture_room;
         keyspace_checksum checksum;
     } copy;
-    fc_grow parts; /* of a large value that is being loaded */
+    fc_grow parts;      /* of a large value that is being loaded */
     bool salvaging;     /* Pieces of the snapshot that is being loaded are missing. */
     bool parts_suspect; /* The next large value may lack some of its parts. */
 };

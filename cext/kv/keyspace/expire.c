@@ -64,8 +64,7 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
 {
     unsigned conditions;
     int64_t at;
-    if (!read_conditions(args, argc, &conditions, out) ||
-        !read_expiry(args[2], unit, from_now, name, call, &at, out))
+    if (!read_conditions(args, argc, &conditions, out) || !read_expiry(args[2], unit, from_now, name, call, &at, out))
         return 0;
     entry *e = find(k, args[1], call);
     int64_t now = e != NULL ? (int64_t)entry_expires(e) : 0; /* 0 is for ever: later than any time */
@@ -81,10 +80,10 @@ static int expire_by(fc_keyspace *k, const fc_slice *args, uint32_t argc, const 
     return 0;
 }
 
-#define EXPIRE_COMMAND(name, unit, from_now)                                                                           \
-    static int name(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)        \
-    {                                                                                                                  \
-        return expire_by(k, args, argc, call, out, #name, unit, from_now);                                             \
+#define EXPIRE_COMMAND(name, unit, from_now)                                                                    \
+    static int name(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out) \
+    {                                                                                                           \
+        return expire_by(k, args, argc, call, out, #name, unit, from_now);                                      \
     }
 
 EXPIRE_COMMAND(expire, SECONDS, true)
@@ -120,11 +119,11 @@ static int say_time(fc_keyspace *k, const fc_slice *args, const fc_call *call, f
     return 0;
 }
 
-#define TIME_COMMAND(name, unit, from_now)                                                                             \
-    static int name(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)        \
-    {                                                                                                                  \
-        (void)argc;                                                                                                    \
-        return say_time(k, args, call, out, unit, from_now);                                                           \
+#define TIME_COMMAND(name, unit, from_now)                                                                      \
+    static int name(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out) \
+    {                                                                                                           \
+        (void)argc;                                                                                             \
+        return say_time(k, args, call, out, unit, from_now);                                                    \
     }
 
 TIME_COMMAND(ttl, SECONDS, true)
@@ -136,24 +135,68 @@ TIME_COMMAND(pexpiretime, MILLISECONDS, false)
 #define READS .flags = FC_COMMAND_READS, ONE_KEY, .group = "generic"
 
 const fc_command expire_commands[] = {
-    {.name = "expire", .arity = -3, WRITES, .run = expire, .since = "1.0.0",
-     .syntax = "key seconds [NX|XX|GT|LT]", .summary = "Let a key end in so many seconds"},
-    {.name = "expireat", .arity = -3, WRITES, .run = expireat, .since = "1.2.0",
-     .syntax = "key unix-time-seconds [NX|XX|GT|LT]", .summary = "Let a key end at a time in seconds since 1970"},
-    {.name = "expiretime", .arity = 2, READS, .run = expiretime, .since = "7.0.0",
-     .syntax = "key", .summary = "When a key ends, in seconds since 1970"},
-    {.name = "persist", .arity = 2, WRITES, .run = persist, .since = "2.2.0", .syntax = "key",
+    {.name = "expire",
+     .arity = -3,
+     WRITES,
+     .run = expire,
+     .since = "1.0.0",
+     .syntax = "key seconds [NX|XX|GT|LT]",
+     .summary = "Let a key end in so many seconds"},
+    {.name = "expireat",
+     .arity = -3,
+     WRITES,
+     .run = expireat,
+     .since = "1.2.0",
+     .syntax = "key unix-time-seconds [NX|XX|GT|LT]",
+     .summary = "Let a key end at a time in seconds since 1970"},
+    {.name = "expiretime",
+     .arity = 2,
+     READS,
+     .run = expiretime,
+     .since = "7.0.0",
+     .syntax = "key",
+     .summary = "When a key ends, in seconds since 1970"},
+    {.name = "persist",
+     .arity = 2,
+     WRITES,
+     .run = persist,
+     .since = "2.2.0",
+     .syntax = "key",
      .summary = "Let a key stay for ever"},
-    {.name = "pexpire", .arity = -3, WRITES, .run = pexpire, .since = "2.6.0",
-     .syntax = "key milliseconds [NX|XX|GT|LT]", .summary = "Let a key end in so many milliseconds"},
-    {.name = "pexpireat", .arity = -3, WRITES, .run = pexpireat, .since = "2.6.0",
+    {.name = "pexpire",
+     .arity = -3,
+     WRITES,
+     .run = pexpire,
+     .since = "2.6.0",
+     .syntax = "key milliseconds [NX|XX|GT|LT]",
+     .summary = "Let a key end in so many milliseconds"},
+    {.name = "pexpireat",
+     .arity = -3,
+     WRITES,
+     .run = pexpireat,
+     .since = "2.6.0",
      .syntax = "key unix-time-milliseconds [NX|XX|GT|LT]",
      .summary = "Let a key end at a time in milliseconds since 1970"},
-    {.name = "pexpiretime", .arity = 2, READS, .run = pexpiretime, .since = "7.0.0",
-     .syntax = "key", .summary = "When a key ends, in milliseconds since 1970"},
-    {.name = "pttl", .arity = 2, READS, .run = pttl, .since = "2.6.0", .syntax = "key",
+    {.name = "pexpiretime",
+     .arity = 2,
+     READS,
+     .run = pexpiretime,
+     .since = "7.0.0",
+     .syntax = "key",
+     .summary = "When a key ends, in milliseconds since 1970"},
+    {.name = "pttl",
+     .arity = 2,
+     READS,
+     .run = pttl,
+     .since = "2.6.0",
+     .syntax = "key",
      .summary = "Milliseconds until a key ends"},
-    {.name = "ttl", .arity = 2, READS, .run = ttl, .since = "1.0.0", .syntax = "key",
+    {.name = "ttl",
+     .arity = 2,
+     READS,
+     .run = ttl,
+     .since = "1.0.0",
+     .syntax = "key",
      .summary = "Seconds until a key ends"},
     {0},
 };

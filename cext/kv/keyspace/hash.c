@@ -2,9 +2,9 @@
 #include <math.h>
 #include <string.h>
 
+#include "commands.h"
 #include "dict.h"
 #include "edit.h"
-#include "commands.h"
 
 static int put_all(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out,
                    const char *wrong_count, bool counts)

@@ -68,14 +68,14 @@ typedef struct collection_ops {
     uint64_t (*bytes)(const void *value); /* by what is in it alone, so that all copies agree on when memory is full */
     void *(*clone)(const void *value);    /* COPY */
     void (*track)(void *value);           /* Makes changes reversible until the trial is rolled back (undo.h). */
-    int (*write)(const void *value, fc_grow *out);                         /* copies; 0, or negative: no room in out */
+    int (*write)(const void *value, fc_grow *out); /* copies; 0, or negative: no room in out */
     /* A picture: the same bytes, added piece by piece while the value changes. Of those beyond PICTURE_MIN bytes; one
      * at a time, and free is false until it ends. 1: there is more; 0: that was all; negative: no room in out. */
     void (*picture_begin)(void *value);
     int (*picture_write)(void *value, size_t bytes, fc_grow *out);
     void (*picture_end)(void *value);
-    void *(*read)(const char *p, size_t n, const fc_hash_key *key);        /* NULL: damaged */
-    const char *(*encoding)(const void *value);                            /* OBJECT ENCODING */
+    void *(*read)(const char *p, size_t n, const fc_hash_key *key); /* NULL: damaged */
+    const char *(*encoding)(const void *value);                     /* OBJECT ENCODING */
 } collection_ops;
 
 extern const collection_ops list_ops, set_ops, zset_ops, hash_ops, stream_ops;
@@ -84,7 +84,8 @@ extern const collection_ops list_ops, set_ops, zset_ops, hash_ops, stream_ops;
 
 bool read_integer(fc_slice text, int64_t *v); /* false: "value is not an integer or out of range" is for the caller */
 bool read_double(fc_slice text, double *v);
-/* Like read_double, but also accepts an empty string, leading spaces, overflow and underflow, as Redis does in ranges. */
+/* Like read_double, but also accepts an empty string, leading spaces, overflow and underflow, as Redis does in ranges.
+ */
 bool read_lenient_double(fc_slice text, double *v);
 bool is_word(fc_slice text, const char *word); /* in any case */
 void say_ok(fc_resp_out *out);

@@ -135,8 +135,16 @@ static int lcs(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_cal
 }
 
 const fc_command lcs_commands[] = {
-    {.name = "lcs", .arity = -3, .flags = FC_COMMAND_READS, .first_key = 1, .last_key = 2, .key_step = 1, .run = lcs,
-     .group = "string", .since = "7.0.0", .syntax = "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
+    {.name = "lcs",
+     .arity = -3,
+     .flags = FC_COMMAND_READS,
+     .first_key = 1,
+     .last_key = 2,
+     .key_step = 1,
+     .run = lcs,
+     .group = "string",
+     .since = "7.0.0",
+     .syntax = "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
      .summary = "The longest common subsequence of two strings"},
     {0},
 };

@@ -405,8 +405,8 @@ static const char *encoding_of_stream(const void *value)
     return "stream";
 }
 
-#define LIST_OPS                                                                                               \
-    .free = free_list, .bytes = bytes_of_list, .clone = clone_list, .track = track_list, .write = write_list,  \
+#define LIST_OPS                                                                                              \
+    .free = free_list, .bytes = bytes_of_list, .clone = clone_list, .track = track_list, .write = write_list, \
     .picture_begin = begin_picture, .picture_write = write_picture, .picture_end = end_picture
 
 const collection_ops list_ops = {LIST_OPS, .read = read_list, .encoding = encoding_of_list};

@@ -1,6 +1,6 @@
 /* Makes a keyspace of a copy, which may be damaged. */
-#include "fc/base/event.h"
 #include "copy.h"
+#include "fc/base/event.h"
 
 #define AHEAD 16u
 
@@ -86,7 +86,8 @@ static bool load_key(fc_keyspace *k, const record *r)
     return true;
 }
 
-/* Sets, hashes and sorted sets start with their size, so loading fails if a part is missing. Lists and streams do not. */
+/* Sets, hashes and sorted sets start with their size, so loading fails if a part is missing. Lists and streams do not.
+ */
 static void load_suspect(fc_keyspace *k, record *r)
 {
     r->value = (fc_slice){k->parts.p, k->parts.len};

@@ -22,8 +22,8 @@
 typedef struct member {
     struct member *next; /* in the chain of a bucket */
     uint32_t hash;
-    uint32_t at; /* in the order */
-    uint32_t n;  /* bytes of the name */
+    uint32_t at;   /* in the order */
+    uint32_t n;    /* bytes of the name */
     uint32_t name; /* where it lies, from the beginning of the member */
 } member;
 

@@ -45,8 +45,8 @@ void order_end(fc_keyspace *k)
 
 static void begin(fc_keyspace *k)
 {
-    k->order.on = !k->order.hopeless &&
-                  fc_skiplist_open(&k->order.list, FC_SKIPLIST_MIN_BYTES, FC_SKIPLIST_MAX_BYTES) == 0;
+    k->order.on =
+        !k->order.hopeless && fc_skiplist_open(&k->order.list, FC_SKIPLIST_MIN_BYTES, FC_SKIPLIST_MAX_BYTES) == 0;
 }
 
 void order_flush(fc_keyspace *k)
@@ -224,8 +224,13 @@ static int keyrange(fc_keyspace *k, const fc_slice *args, uint32_t argc, const f
 }
 
 const fc_command order_commands[] = {
-    {.name = "keyrange", .arity = -3, .flags = FC_COMMAND_READS | FC_COMMAND_ALL, .run = keyrange, .group = "generic",
-     .since = "fastcore", .syntax = "from to [REV] [WITHVALUES] [LIMIT count]",
+    {.name = "keyrange",
+     .arity = -3,
+     .flags = FC_COMMAND_READS | FC_COMMAND_ALL,
+     .run = keyrange,
+     .group = "generic",
+     .since = "fastcore",
+     .syntax = "from to [REV] [WITHVALUES] [LIMIT count]",
      .summary = "Keys between two, in order, and their strings"},
     {0},
 };

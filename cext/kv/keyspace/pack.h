@@ -17,7 +17,7 @@ typedef struct pack {
     uint32_t begin, end; /* of the entries, in bytes[] */
     uint32_t room : 30;
     uint32_t scratch : 1; /* A trial created it, so it may change without an undo record (undo.h). */
-    uint32_t shared : 1; /* a list's picture has it, too: it may not change */
+    uint32_t shared : 1;  /* a list's picture has it, too: it may not change */
     char bytes[];
 } pack;
 

@@ -102,10 +102,7 @@ void ranks_remove(ranks *r, ranked *m)
         r->last = m->before;
 }
 
-uint32_t ranks_below(const ranks *r, const edge *e)
-{
-    return path_to((ranks *)(uintptr_t)r, e).ranks[0];
-}
+uint32_t ranks_below(const ranks *r, const edge *e) { return path_to((ranks *)(uintptr_t)r, e).ranks[0]; }
 
 ranked *ranks_at(const ranks *r, uint32_t rank)
 {

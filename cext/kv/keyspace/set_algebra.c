@@ -99,8 +99,11 @@ static dict *result_of(fc_keyspace *k, algebra *of, const fc_slice *keys, uint32
         return NULL;
     dict *d = NULL;
     source_sizes sizes;
-    if (measure_sources(k, keys, n, call, &sizes, out) &&
-        reserve_memory(k, of == unite ? sizes.distinct : of == subtract ? sizes.first : sizes.smallest, call, out)) {
+    if (measure_sources(k, keys, n, call, &sizes, out) && reserve_memory(k,
+                                                                         of == unite      ? sizes.distinct
+                                                                         : of == subtract ? sizes.first
+                                                                                          : sizes.smallest,
+                                                                         call, out)) {
         d = dict_new(false, hash_key(k));
         (of == subtract && subtracts_by_removal(&sizes, n) ? subtract_by_removal : of)(d, sets, n);
     }

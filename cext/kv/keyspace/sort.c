@@ -181,8 +181,8 @@ static item *items_of(const entry *e, size_t *count)
 }
 
 /* What is answered of one item: itself, or what each GET finds. `say` gets NULL for what is not there. */
-static void answer(fc_keyspace *k, const request *r, const item *i, const fc_call *call,
-                   void (*say)(void *, fc_slice), void *ctx)
+static void answer(fc_keyspace *k, const request *r, const item *i, const fc_call *call, void (*say)(void *, fc_slice),
+                   void *ctx)
 {
     uint32_t at = 2;
     if (r->gets == 0)
@@ -311,12 +311,24 @@ static int sort_ro(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc
 }
 
 const fc_command sort_commands[] = {
-    {.name = "sort", .arity = -2, .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY, ONE_KEY, .run = sort,
-     .group = "generic", .since = "1.0.0", .key_behind = "store",
+    {.name = "sort",
+     .arity = -2,
+     .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS | FC_COMMAND_COSTLY,
+     ONE_KEY,
+     .run = sort,
+     .group = "generic",
+     .since = "1.0.0",
+     .key_behind = "store",
      .syntax = "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA] [STORE destination]",
      .summary = "Items of a list, set or sorted set in order, answered or stored"},
-    {.name = "sort_ro", .arity = -2, .flags = FC_COMMAND_READS, ONE_KEY, .run = sort_ro, .group = "generic",
-     .since = "7.0.0", .syntax = "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA]",
+    {.name = "sort_ro",
+     .arity = -2,
+     .flags = FC_COMMAND_READS,
+     ONE_KEY,
+     .run = sort_ro,
+     .group = "generic",
+     .since = "7.0.0",
+     .syntax = "key [BY pattern] [LIMIT (offset count)] [GET pattern]... [ASC|DESC] [ALPHA]",
      .summary = "Items of a list, set or sorted set in order"},
     {0},
 };

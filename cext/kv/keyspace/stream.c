@@ -1,5 +1,5 @@
-#include "fc/base/event.h"
 #include "stream.h"
+#include "fc/base/event.h"
 
 #define ID_BYTES 16u
 

@@ -114,9 +114,9 @@ static uint64_t apply_trim(list *l, const trim *t)
 {
     uint64_t before = stream_count(l);
     list_place first = list_seek(l, 1);
-    while (t->by != ALL && stream_count(l) > 0 &&
-           (t->by == BY_COUNT ? stream_count(l) > (uint64_t)t->count
-                              : stream_compare(stream_id_at(l, first), t->id) < 0))
+    while (
+        t->by != ALL && stream_count(l) > 0 &&
+        (t->by == BY_COUNT ? stream_count(l) > (uint64_t)t->count : stream_compare(stream_id_at(l, first), t->id) < 0))
         first = list_remove(l, first);
     return before - stream_count(l);
 }

@@ -1,5 +1,5 @@
-#include "fc/base/event.h"
 #include "table.h"
+#include "fc/base/event.h"
 
 #include <stdlib.h>
 #include <sys/mman.h>

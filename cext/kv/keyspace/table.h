@@ -18,14 +18,14 @@
 #include "internal.h"
 
 enum { /* entry.flags */
-    EXPIRES = 1,
-    HAS_TIMER = 2, /* there is room for one before the entry, whether it EXPIRES or not */
-    FAR = 4,       /* a string in memory of its own: `far` */
-    EDITED = 8,    /* a string that APPEND or SETRANGE has touched: Redis calls its encoding "raw", and clients look */
-    /* Only during a trial (undo.h): */
-    SAVED = 16,    /* The undo log can restore this key. */
-    BORROWED = 32, /* The value belongs to a saved entry and must not be freed. */
-    TRACKED = 64,  /* The borrowed collection records its changes. */
+       EXPIRES = 1,
+       HAS_TIMER = 2, /* there is room for one before the entry, whether it EXPIRES or not */
+       FAR = 4,       /* a string in memory of its own: `far` */
+       EDITED = 8, /* a string that APPEND or SETRANGE has touched: Redis calls its encoding "raw", and clients look */
+       /* Only during a trial (undo.h): */
+       SAVED = 16,    /* The undo log can restore this key. */
+       BORROWED = 32, /* The value belongs to a saved entry and must not be freed. */
+       TRACKED = 64,  /* The borrowed collection records its changes. */
 };
 
 /* A string too long to be moved with its entry. */

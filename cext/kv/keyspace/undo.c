@@ -75,7 +75,10 @@ static void undo_bytes(const undo_record *r)
     free(r->old);
 }
 
-static void save_bytes(void *p, size_t n) { undo_add((undo_record){undo_bytes, p, memcpy(take_memory(n), p, n), n}, n); }
+static void save_bytes(void *p, size_t n)
+{
+    undo_add((undo_record){undo_bytes, p, memcpy(take_memory(n), p, n), n}, n);
+}
 
 void trial_before_overwrite(fc_keyspace *k, entry *e, size_t offset, size_t n)
 {

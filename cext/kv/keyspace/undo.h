@@ -1,10 +1,12 @@
 /* undo.h - the undo log of a trial (fc_keyspace_trial_begin).
  *
  * The first change to a key saves its entry. The live entry then borrows the saved entry's value, which is never freed
- * during the trial. If a command edits that value in place, the collection records how to reverse each step. Values that
- * the trial creates need no records. The cost therefore depends on the changes, not on the size of the collections.
+ * during the trial. If a command edits that value in place, the collection records how to reverse each step. Values
+ * that the trial creates need no records. The cost therefore depends on the changes, not on the size of the
+ * collections.
  *
- * A rollback is exact, including the order of members and the boundaries of packs, because later commands depend on both.
+ * A rollback is exact, including the order of members and the boundaries of packs, because later commands depend on
+ * both.
  */
 #ifndef FC_KV_KEYSPACE_UNDO_H
 #define FC_KV_KEYSPACE_UNDO_H

@@ -3,9 +3,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "fc/base/event.h"
 #include "dict.h"
 #include "entry.h"
+#include "fc/base/event.h"
 #include "list.h"
 #include "stream.h"
 #include "zset.h"
@@ -163,13 +163,24 @@ static void unload_value(writer *w, const entry *e)
         end(w);
     }
     switch ((kv_type)e->type) {
-    case KV_STRING: unload_string(w, string_of(e)); break;
-    case KV_LIST: unload_list(w, e->value); break;
+    case KV_STRING:
+        unload_string(w, string_of(e));
+        break;
+    case KV_LIST:
+        unload_list(w, e->value);
+        break;
     case KV_SET:
-    case KV_HASH: unload_dict(w, e->value); break;
-    case KV_ZSET: unload_zset(w, e->value); break;
-    case KV_STREAM: unload_stream(w, e->value); break;
-    case KV_TYPES: break;
+    case KV_HASH:
+        unload_dict(w, e->value);
+        break;
+    case KV_ZSET:
+        unload_zset(w, e->value);
+        break;
+    case KV_STREAM:
+        unload_stream(w, e->value);
+        break;
+    case KV_TYPES:
+        break;
     }
 }
 

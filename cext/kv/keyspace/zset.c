@@ -27,8 +27,8 @@ bool zset_free(void *value, uint32_t items)
 uint64_t zset_bytes(const void *value)
 {
     const zset *z = value;
-    return sizeof *z + (z->pack ? sizeof *z->pack + pack_used(z->pack)
-                                : sizeof *z->table + sizeof *z->ranks + z->table->bytes);
+    return sizeof *z +
+           (z->pack ? sizeof *z->pack + pack_used(z->pack) : sizeof *z->table + sizeof *z->ranks + z->table->bytes);
 }
 
 /* --- packed: entries are in order */
@@ -310,8 +310,8 @@ static bool write_ranked(const member *m, fc_grow *out)
 static int zset_write(const void *value, fc_grow *out)
 {
     const zset *z = value;
-    bool written = z->pack ? fc_grow_add(out, "\0", 1) && pack_write(z->pack, out)
-                           : members_write(z->table, write_ranked, out);
+    bool written =
+        z->pack ? fc_grow_add(out, "\0", 1) && pack_write(z->pack, out) : members_write(z->table, write_ranked, out);
     return written ? 0 : -1;
 }
 
@@ -373,10 +373,7 @@ static void *zset_read(const char *p, size_t n, const fc_hash_key *key)
     return NULL;
 }
 
-static const char *encoding_of_zset(const void *value)
-{
-    return ((const zset *)value)->pack ? "listpack" : "skiplist";
-}
+static const char *encoding_of_zset(const void *value) { return ((const zset *)value)->pack ? "listpack" : "skiplist"; }
 
 const collection_ops zset_ops = {
     .free = zset_free,

@@ -52,7 +52,7 @@ static const char *what_is_wrong(const fc_available_options *o, uint32_t i)
 
 static int check(const fc_available_options *o, fc_available_trouble *trouble)
 {
-    const char *wrong = !o->id ? "a node has a number above 0"
+    const char *wrong = !o->id                                  ? "a node has a number above 0"
                         : o->spaces_count > FC_AVAILABLE_SPACES ? "there are at most 16 prefixes"
                                                                 : NULL;
     if (wrong)

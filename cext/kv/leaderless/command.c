@@ -340,8 +340,9 @@ static void time_over(available *a, command *c)
     bool may_be = (c->verb->flags & WRITES_IT) && (c->phase == FORWARDED || c->phase == WRITES);
     if (c->answered) {
         a->stats.unknown += may_be;
-        command_fail(a, c, may_be ? "UNKNOWN Too few nodes have confirmed this in time: it may have happened, or not"
-                                  : "CLUSTERDOWN Too few nodes have answered in time: nothing was done");
+        command_fail(a, c,
+                     may_be ? "UNKNOWN Too few nodes have confirmed this in time: it may have happened, or not"
+                            : "CLUSTERDOWN Too few nodes have answered in time: nothing was done");
     }
     command_end(a, c);
 }

@@ -58,7 +58,11 @@ static void go_on(available *a, comparison *c)
     while (level > 0 && !c->differ[level - 1])
         level--;
     if (level == 0) {
-        when_durable(a, (wait){.done = is_durable, .part = c->part, .node = c->with, .time = c->time, .low = c->low,
+        when_durable(a, (wait){.done = is_durable,
+                               .part = c->part,
+                               .node = c->with,
+                               .time = c->time,
+                               .low = c->low,
                                .gives = c->gives});
         end(c);
         return;

@@ -1,5 +1,5 @@
-/* States on the disk. Each space is a keyspace of the store (fc/storage/store.h), in which a key stands behind its part (1
- * byte) and its leaf of the part's tree (2 bytes), so that a leaf is read in one go.
+/* States on the disk. Each space is a keyspace of the store (fc/storage/store.h), in which a key stands behind its part
+ * (1 byte) and its leaf of the part's tree (2 bytes), so that a leaf is read in one go.
  *
  * Of what may be forgotten some day, tombstones and values that end, there is a second entry without a value, under
  * the part plus MORTAL: so they are found without reading all others.
@@ -113,8 +113,8 @@ static int change(available *a, part *p, fc_slice key, fc_slice before, fc_slice
     return !same;
 }
 
-/* Dropping an expired value deletes it on all replicas, so it must have expired by all their clocks. The horizon does not
- * show that: one wrong clock can move it into the future. */
+/* Dropping an expired value deletes it on all replicas, so it must have expired by all their clocks. The horizon does
+ * not show that: one wrong clock can move it into the future. */
 static uint64_t earliest_wall_clock(const available *a, const part *p)
 {
     uint64_t earliest_ms = a->wall_checked_ms && a->now_ms >= a->wall_checked_ms ? a->wall_ms : 0;
@@ -385,8 +385,10 @@ static int has_entries(available *a, const space *of)
  * REQUIRES: the partitions are not loaded yet, so that writing them resets their records. */
 static int record_kind(available *a, const space *of, fc_available_trouble *trouble)
 {
-    static const char *const NAMES[] = {[FC_CRDT_REGISTER] = "register", [FC_CRDT_SIBLINGS] = "siblings",
-                                        [FC_CRDT_SET] = "set", [FC_CRDT_COUNTER] = "counter"};
+    static const char *const NAMES[] = {[FC_CRDT_REGISTER] = "register",
+                                        [FC_CRDT_SIBLINGS] = "siblings",
+                                        [FC_CRDT_SET] = "set",
+                                        [FC_CRDT_COUNTER] = "counter"};
     const fc_available_space *settings = of->settings;
     fc_slice key = {settings->prefix, strlen(settings->prefix)};
     fc_grow was;
@@ -431,8 +433,8 @@ int data_open(available *a, fc_available_trouble *trouble)
     int error = load_clock(a);
     for (uint32_t i = 0; i < a->options.spaces_count && !error; i++) {
         space *of = &a->spaces[i];
-        error = fc_store_keyspace(a->store, (fc_slice){of->settings->prefix, strlen(of->settings->prefix)}, NULL,
-                                  true, &of->id);
+        error = fc_store_keyspace(a->store, (fc_slice){of->settings->prefix, strlen(of->settings->prefix)}, NULL, true,
+                                  &of->id);
         if (!error)
             error = record_kind(a, of, trouble);
         if (!error)

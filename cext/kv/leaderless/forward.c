@@ -20,8 +20,9 @@ void forward(available *a, command *c)
         return;
     }
     if (c->tried || p->holds)
-        command_fail(a, c, "CLUSTERDOWN No reachable replica of this key has synchronized yet, for which all nodes "
-                           "must be up and have the same `available` setting: nothing was done");
+        command_fail(a, c,
+                     "CLUSTERDOWN No reachable replica of this key has synchronized yet, for which all nodes "
+                     "must be up and have the same `available` setting: nothing was done");
     else
         command_fail(a, c, "CLUSTERDOWN No node that has this key can be reached: nothing was done");
     command_end(a, c);

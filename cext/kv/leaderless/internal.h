@@ -28,7 +28,7 @@
 #include "fc/storage/store.h"
 
 #define PARTS FC_AVAILABLE_PARTS
-#define LEVELS 3u  /* of a part's tree: 4,096 leaves, 35 KB */
+#define LEVELS 3u /* of a part's tree: 4,096 leaves, 35 KB */
 
 typedef fc_available available;
 typedef struct space space;
@@ -62,11 +62,11 @@ struct part {
 
 struct space {
     const fc_available_space *settings;
-    uint32_t id;       /* in the store */
-    uint32_t name;     /* among nodes: follows from its settings */
+    uint32_t id;             /* in the store */
+    uint32_t name;           /* among nodes: follows from its settings */
     uint32_t alternate_name; /* The name on nodes that use the alternate secret. */
-    bool refused;      /* fc_available_adjust */
-    fc_grow swept;     /* the next entry to be looked at for whether it can be forgotten; empty: the first */
+    bool refused;            /* fc_available_adjust */
+    fc_grow swept;           /* the next entry to be looked at for whether it can be forgotten; empty: the first */
     part parts[PARTS];
 };
 
@@ -135,18 +135,18 @@ void durable_turn(available *a);
 /* --- message.c ---------------------------------------------------------------------------------------------------- */
 
 typedef enum message_kind {
-    ASK = 1,  /* id, place, key: what do you know of it? */
-    STATE,    /* id, whether it counts, horizon, state */
-    MERGE,    /* id, place, key, delta; id 0: no answer is wished for */
-    MERGED,   /* id */
-    FORWARD,  /* id, protocol, arguments */
-    REPLY,    /* id, whether it was done, reply */
-    COMPARE,  /* id, place, level, node */
-    NUMBERS,  /* id, gives, time, low, wall clock, numbers */
-    LEAF,     /* id, place, leaf, key after which to begin */
-    KEYS,     /* id, whether there are more, horizon, keys with their states */
-    OFFER,    /* place: compare it with me */
-    TAKEN,    /* place */
+    ASK = 1, /* id, place, key: what do you know of it? */
+    STATE,   /* id, whether it counts, horizon, state */
+    MERGE,   /* id, place, key, delta; id 0: no answer is wished for */
+    MERGED,  /* id */
+    FORWARD, /* id, protocol, arguments */
+    REPLY,   /* id, whether it was done, reply */
+    COMPARE, /* id, place, level, node */
+    NUMBERS, /* id, gives, time, low, wall clock, numbers */
+    LEAF,    /* id, place, leaf, key after which to begin */
+    KEYS,    /* id, whether there are more, horizon, keys with their states */
+    OFFER,   /* place: compare it with me */
+    TAKEN,   /* place */
     MESSAGES,
 } message_kind;
 
@@ -238,11 +238,12 @@ enum { /* verb.kinds */
        SIBLINGS = 1 << FC_CRDT_SIBLINGS,
        SET = 1 << FC_CRDT_SET,
        COUNTER = 1 << FC_CRDT_COUNTER,
-       ALL_KINDS = REGISTER | SIBLINGS | SET | COUNTER };
+       ALL_KINDS = REGISTER | SIBLINGS | SET | COUNTER
+};
 
-enum {             /* verb.flags */
+enum { /* verb.flags */
        WRITES_IT = 1,
-       SUMS = 2,   /* takes several keys; the answer is the sum of theirs */
+       SUMS = 2,    /* takes several keys; the answer is the sum of theirs */
        GATHERS = 4, /* takes several keys; the answer has that of GET for each */
 };
 
@@ -306,7 +307,7 @@ typedef struct comparison {
     uint64_t with;
     uint64_t time, low; /* his, when it began */
     bool gives;
-    uint32_t level;          /* of the node asked about; LEVELS: a leaf */
+    uint32_t level; /* of the node asked about; LEVELS: a leaf */
     uint32_t node[LEVELS + 1];
     uint32_t differ[LEVELS]; /* children of node[level] that are still to be looked at */
     fc_grow after;           /* the leaf has been dealt with up to this key */

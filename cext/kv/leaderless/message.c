@@ -84,9 +84,9 @@ bool is_believed(available *a, const part *p, fc_slice state)
 void fc_available_told(available *a, uint64_t from, fc_slice text)
 {
     static void (*const HANDLERS[MESSAGES])(available *, uint64_t, fc_slice) = {
-        [ASK] = hear_ask,         [STATE] = hear_state,     [MERGE] = hear_merge, [MERGED] = hear_merged,
-        [FORWARD] = hear_forward, [REPLY] = hear_reply,     [COMPARE] = hear_compare, [NUMBERS] = hear_numbers,
-        [LEAF] = hear_leaf,       [KEYS] = hear_keys,       [OFFER] = hear_offer, [TAKEN] = hear_taken,
+        [ASK] = hear_ask,         [STATE] = hear_state, [MERGE] = hear_merge,     [MERGED] = hear_merged,
+        [FORWARD] = hear_forward, [REPLY] = hear_reply, [COMPARE] = hear_compare, [NUMBERS] = hear_numbers,
+        [LEAF] = hear_leaf,       [KEYS] = hear_keys,   [OFFER] = hear_offer,     [TAKEN] = hear_taken,
     };
     uint8_t kind = text.n ? (uint8_t)text.p[0] : 0;
     fc_slice rest = text.n ? (fc_slice){text.p + 1, text.n - 1} : text;

@@ -1,7 +1,7 @@
 /* Which nodes have which part of a space, and what becomes of parts when nodes come and go. */
 #include "fc/base/crc16.h"
-#include "fc/ds/rendezvous.h"
 #include "fc/base/varint.h"
+#include "fc/ds/rendezvous.h"
 #include "internal.h"
 
 #define OFFER_MS 1000u

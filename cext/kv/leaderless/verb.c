@@ -7,7 +7,9 @@
 static const verb *const VERBS[] = {key_verbs, register_verbs, siblings_verbs, set_verbs, counter_verbs};
 
 static const char *const KINDS[] = {
-    [FC_CRDT_REGISTER] = "registers", [FC_CRDT_SIBLINGS] = "siblings", [FC_CRDT_SET] = "sets",
+    [FC_CRDT_REGISTER] = "registers",
+    [FC_CRDT_SIBLINGS] = "siblings",
+    [FC_CRDT_SET] = "sets",
     [FC_CRDT_COUNTER] = "counters",
 };
 

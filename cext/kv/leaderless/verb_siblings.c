@@ -54,8 +54,7 @@ static void run_set(act *t)
 static void run_delseen(act *t)
 {
     bool there = fc_crdt_exists(t->mine, t->a->wall_ms);
-    if (observe(t, t->args[2]) &&
-        !has_failed(t, fc_siblings_delete(t->mine, t->args[2], take_stamp(t, 1), t->delta)))
+    if (observe(t, t->args[2]) && !has_failed(t, fc_siblings_delete(t->mine, t->args[2], take_stamp(t, 1), t->delta)))
         fc_resp_put_integer(t->out, there);
 }
 

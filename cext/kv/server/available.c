@@ -1,5 +1,5 @@
-/* Keys under the prefixes that can always be written (fc/kv/available.h): any node takes their commands, whoever has them.
- * They have a folder of their own, `available`, and are in no shard. */
+/* Keys under the prefixes that can always be written (fc/kv/available.h): any node takes their commands, whoever has
+ * them. They have a folder of their own, `available`, and are in no shard. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -112,10 +112,8 @@ int available_open(server *s, fc_kv_trouble *trouble)
 {
     const fc_kv_settings *o = &s->settings;
     fc_available_trouble why = {0};
-    fc_available_options options = {.id = o->id ? o->id : 1,
-                                    .spaces_count = o->spaces_count,
-                                    .memory = o->write == FC_KV_MEMORY,
-                                    .send = on_send};
+    fc_available_options options = {
+        .id = o->id ? o->id : 1, .spaces_count = o->spaces_count, .memory = o->write == FC_KV_MEMORY, .send = on_send};
     if (!o->spaces_count)
         return 0;
     options.secret = derive_key(o->secret);

@@ -121,8 +121,10 @@ static void read_part(client *c, const fc_slice *args)
 
 static void list_spaces(server *s)
 {
-    static const char *const KINDS[] = {[FC_CRDT_REGISTER] = "register", [FC_CRDT_SIBLINGS] = "siblings",
-                                        [FC_CRDT_SET] = "set", [FC_CRDT_COUNTER] = "counter"};
+    static const char *const KINDS[] = {[FC_CRDT_REGISTER] = "register",
+                                        [FC_CRDT_SIBLINGS] = "siblings",
+                                        [FC_CRDT_SET] = "set",
+                                        [FC_CRDT_COUNTER] = "counter"};
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, s->settings.spaces_count);
     for (uint32_t i = 0; i < s->settings.spaces_count; i++) {
         const fc_available_space *space = &s->settings.spaces[i];

@@ -4,9 +4,9 @@
 
 #include "fc/base/grow.h"
 #include "fc/base/hash.h"
+#include "fc/base/varint.h"
 #include "fc/kv/keyspace.h"
 #include "fc/kv/kvserver.h"
-#include "fc/base/varint.h"
 
 typedef struct fc_kvserver server;
 typedef struct client client;
@@ -47,19 +47,19 @@ typedef struct batch {
     fc_grow beside;    /* arguments of what need not be there: it only reads, or is about this client */
     item *items;
     uint32_t count, room;
-    size_t counted; /* bytes of it in the server's waiting_bytes */
+    size_t counted;    /* bytes of it in the server's waiting_bytes */
     fc_kv_write write; /* the surest level that somebody in it wants; what it is when it has no writes does not count */
-    bool grows;     /* has a command that may need more memory, and disk */
+    bool grows;        /* has a command that may need more memory, and disk */
     fc_memory_limits memory; /* as recorded in the entry; zero if it has no such record */
-    bool scripts;   /* It has items that need the interpreter, so it must not go to the log. */
-    bool effects;   /* It was made from such a batch, and is valid only for the state and time at which it was made. */
+    bool scripts;            /* It has items that need the interpreter, so it must not go to the log. */
+    bool effects; /* It was made from such a batch, and is valid only for the state and time at which it was made. */
     bool on_follower; /* It was started on a follower, where every read has accepted stale data. */
-    uint32_t first; /* The items before this one have moved to another batch. */
+    uint32_t first;   /* The items before this one have moved to another batch. */
 } batch;
 
-#define ENTRY_STEP (1u << 20) /* An entry of this size takes no more commands. */
-#define ENTRY_HEAD 16u /* bytes in front of an entry's commands: its time and its chance */
-#define ENTRY_WAITED (1u << 31) /* in a command's count of arguments: fc_call.waited */
+#define ENTRY_STEP (1u << 20)     /* An entry of this size takes no more commands. */
+#define ENTRY_HEAD 16u            /* bytes in front of an entry's commands: its time and its chance */
+#define ENTRY_WAITED (1u << 31)   /* in a command's count of arguments: fc_call.waited */
 #define ENTRY_LIMITS ENTRY_WAITED /* in place of a count: fc_memory_limits follow */
 #define ENTRY_LIMITS_BYTES 16u
 

@@ -61,8 +61,7 @@ static void fix_ids(shard *sh, const uint32_t *keys, uint32_t count, fc_slice *a
     for (uint32_t i = 0; i < count; i++) {
         fc_slice *id = &args[keys[i] + count];
         if (id->n == 1 && id->p[0] == '$')
-            *id = (fc_slice){ids[i],
-                             fc_keyspace_last_id(sh->keyspace, args[keys[i]], shard_read_time(sh), ids[i])};
+            *id = (fc_slice){ids[i], fc_keyspace_last_id(sh->keyspace, args[keys[i]], shard_read_time(sh), ids[i])};
     }
 }
 

@@ -38,14 +38,22 @@ static void put_words(fc_resp_out *out, const fc_command *c)
 static const struct {
     const char *name, *request, *response;
 } POLICIES[] = {
-    {"dbsize", "all_shards", "agg_sum"},        {"del", "multi_shard", "agg_sum"},
-    {"exists", "multi_shard", "agg_sum"},       {"flushall", "all_shards", "all_succeeded"},
-    {"flushdb", "all_shards", "all_succeeded"}, {"info", "all_shards", "special"},
-    {"keys", "all_shards", NULL},               {"keyrange", "all_shards", NULL},
-    {"mget", "multi_shard", NULL},              {"mset", "multi_shard", "all_succeeded"},
-    {"msetnx", "multi_shard", "agg_min"},       {"ping", "all_shards", "all_succeeded"},
-    {"randomkey", "all_shards", NULL},          {"scan", "special", NULL},
-    {"touch", "multi_shard", "agg_sum"},        {"unlink", "multi_shard", "agg_sum"},
+    {"dbsize", "all_shards", "agg_sum"},
+    {"del", "multi_shard", "agg_sum"},
+    {"exists", "multi_shard", "agg_sum"},
+    {"flushall", "all_shards", "all_succeeded"},
+    {"flushdb", "all_shards", "all_succeeded"},
+    {"info", "all_shards", "special"},
+    {"keys", "all_shards", NULL},
+    {"keyrange", "all_shards", NULL},
+    {"mget", "multi_shard", NULL},
+    {"mset", "multi_shard", "all_succeeded"},
+    {"msetnx", "multi_shard", "agg_min"},
+    {"ping", "all_shards", "all_succeeded"},
+    {"randomkey", "all_shards", NULL},
+    {"scan", "special", NULL},
+    {"touch", "multi_shard", "agg_sum"},
+    {"unlink", "multi_shard", "agg_sum"},
     {"wait", "all_shards", "agg_min"},
 };
 
@@ -53,13 +61,20 @@ static const struct {
 static const struct {
     const char *name, *group;
     uint16_t flag;
-} CATEGORIES[] = {{"keyspace", "generic", 0},   {"read", NULL, FC_COMMAND_READS},
-                  {"write", NULL, FC_COMMAND_WRITES}, {"blocking", NULL, FC_COMMAND_BLOCKS},
-                  {"string", "string", 0},      {"hash", "hash", 0},
-                  {"list", "list", 0},          {"set", "set", 0},
-                  {"sortedset", "sorted-set", 0}, {"stream", "stream", 0},
-                  {"pubsub", "pubsub", 0},      {"connection", "connection", 0},
-                  {"transaction", "transactions", 0}, {"scripting", "scripting", 0},
+} CATEGORIES[] = {{"keyspace", "generic", 0},
+                  {"read", NULL, FC_COMMAND_READS},
+                  {"write", NULL, FC_COMMAND_WRITES},
+                  {"blocking", NULL, FC_COMMAND_BLOCKS},
+                  {"string", "string", 0},
+                  {"hash", "hash", 0},
+                  {"list", "list", 0},
+                  {"set", "set", 0},
+                  {"sortedset", "sorted-set", 0},
+                  {"stream", "stream", 0},
+                  {"pubsub", "pubsub", 0},
+                  {"connection", "connection", 0},
+                  {"transaction", "transactions", 0},
+                  {"scripting", "scripting", 0},
                   {"admin", "server", 0}};
 
 static bool is_in(const fc_command *c, size_t category)

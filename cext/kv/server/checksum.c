@@ -52,14 +52,14 @@ static void on_timer(fc_timer *timer, void *ctx)
     server *s = FC_CONTAINER_OF(timer, server, checksum_timer);
     uint64_t until_ns = fc_monotonic_ns() + SLICE_NS;
     FOR_SHARDS(s, sh)
-        while (sh->checksum.running_index) {
-            if (s->scripting != sh) /* Otherwise the keyspace has uncommitted changes. */
-                step(sh);
-            if (s->scripting == sh || fc_monotonic_ns() >= until_ns) {
-                fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + PAUSE_MS);
-                return;
-            }
+    while (sh->checksum.running_index) {
+        if (s->scripting != sh) /* Otherwise the keyspace has uncommitted changes. */
+            step(sh);
+        if (s->scripting == sh || fc_monotonic_ns() >= until_ns) {
+            fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + PAUSE_MS);
+            return;
         }
+    }
 }
 
 void checksum_if_requested(shard *sh, const fc_raft_decided *e)

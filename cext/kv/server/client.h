@@ -4,8 +4,8 @@
 
 #include "batch.h"
 #include "fc/base/addr.h"
-#include "fc/net/conn.h"
 #include "fc/kv/kvserver.h"
+#include "fc/net/conn.h"
 #include "fc/proto/resp.h"
 #include "roster.h"
 
@@ -47,11 +47,11 @@ struct client {
     fc_resp_request request;
     fc_grow in; /* requests that wait: from in_at on */
     size_t in_at;
-    fc_task turn;        /* to go on, and to flush */
-    fc_buf *tail;        /* of the connection's queue, with room for more */
-    uint32_t unanswered; /* its commands in batches */
+    fc_task turn;                  /* to go on, and to flush */
+    fc_buf *tail;                  /* of the connection's queue, with room for more */
+    uint32_t unanswered;           /* its commands in batches */
     uint32_t last_turn, next_turn; /* given to a command in a batch; whose answer is next */
-    early **early; /* each at its turn modulo early_room, a power of two; NULL: none came too early */
+    early **early;                 /* each at its turn modulo early_room, a power of two; NULL: none came too early */
     uint32_t early_room, early_count;
     size_t early_bytes;
     uint32_t last_shard; /* number of that whose batch has its last command */
@@ -60,17 +60,17 @@ struct client {
     uint8_t protocol;
     uint8_t reply;
     bool authenticated, no_evict;
-    bool readonly;      /* READONLY: what this node has is good enough */
-    int8_t read, write; /* fc_kv_read, fc_kv_write, as it has chosen; negative: it has not */
-    bool closing;       /* nothing more is read, and it goes when what is queued has been sent */
-    bool at_end;        /* it has said all it will, and goes when it has its answers */
-    bool gone;          /* closed; it is here for its commands in batches */
-    bool spoilt;        /* a command since MULTI was wrong */
-    bool part_failed;   /* one of the parts was */
-    bool saves;         /* SAVE: copies are being made */
+    bool readonly;          /* READONLY: what this node has is good enough */
+    int8_t read, write;     /* fc_kv_read, fc_kv_write, as it has chosen; negative: it has not */
+    bool closing;           /* nothing more is read, and it goes when what is queued has been sent */
+    bool at_end;            /* it has said all it will, and goes when it has its answers */
+    bool gone;              /* closed; it is here for its commands in batches */
+    bool spoilt;            /* a command since MULTI was wrong */
+    bool part_failed;       /* one of the parts was */
+    bool saves;             /* SAVE: copies are being made */
     uint32_t copy_failures; /* The server's count when this client last asked for a snapshot. */
-    batch *transaction; /* commands since MULTI */
-    uint32_t slot;      /* of all keys that are watched or in the transaction, among several nodes */
+    batch *transaction;     /* commands since MULTI */
+    uint32_t slot;          /* of all keys that are watched or in the transaction, among several nodes */
     fc_grow watched;
     uint32_t watched_count;
     waiting *waiting;
@@ -78,16 +78,16 @@ struct client {
     const fc_command *last;
     uint64_t since_ms, heard_ms;
     uint64_t auth_deadline_ms; /* 0: authenticated, or no deadline is configured */
-    uint64_t *seen; /* of each group's log, by number: what it has been told by other nodes */
+    uint64_t *seen;            /* of each group's log, by number: what it has been told by other nodes */
     uint32_t seen_room;
-    uint64_t session_until_ms; /* this node is to have that; 0: it has */
-    uint64_t written_groups;   /* for WAIT: bit (number % 64) of each group that may hold an uncommitted write */
-    bool writes_in_doubt;      /* this node has lost leadership of one of those groups */
+    uint64_t session_until_ms;   /* this node is to have that; 0: it has */
+    uint64_t written_groups;     /* for WAIT: bit (number % 64) of each group that may hold an uncommitted write */
+    bool writes_in_doubt;        /* this node has lost leadership of one of those groups */
     struct wait_point *wait_for; /* WAIT: NULL, it is not under way */
     uint32_t wait_count;
     uint64_t wait_until_ms; /* 0: any time */
     fc_file *backup;        /* BACKUP OPEN */
-    fc_kv_call *call; /* it is no connection: this hears its answer */
+    fc_kv_call *call;       /* it is no connection: this hears its answer */
     char *name, *lib_name, *lib_version;
     fc_addr peer;
 };

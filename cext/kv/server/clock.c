@@ -55,13 +55,15 @@ void clock_report_jump(server *s, int64_t jump_ms)
 {
     uint64_t now_ms = fc_loop_now_ms(s->loop);
     /* One jump is noticed by the tick and by each shard. */
-    bool repeated = now_ms < s->clock.jumped_ms + TOLERANCE_MS && llabs(jump_ms - s->stats.clock_jump_ms) <= TOLERANCE_MS;
+    bool repeated =
+        now_ms < s->clock.jumped_ms + TOLERANCE_MS && llabs(jump_ms - s->stats.clock_jump_ms) <= TOLERANCE_MS;
     if (llabs(jump_ms) <= TOLERANCE_MS || repeated)
         return;
     s->clock.jumped_ms = now_ms;
     s->stats.clock_jumps++;
     s->stats.clock_jump_ms = jump_ms;
-    fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "the clock jumped %s by %lld s, which can make existing keys expire %s",
+    fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
+                 "the clock jumped %s by %lld s, which can make existing keys expire %s",
                  jump_ms < 0 ? "back" : "forward", llabs(jump_ms) / 1000, jump_ms < 0 ? "late" : "early");
 }
 
@@ -83,7 +85,8 @@ void clock_tick(server *s)
     if (monotonic_ms() - before > CONFIRM_WITHIN_MS) /* The process was paused between the readings. */
         return;
     c->cluster_base_ms = median_base(s, own);
-    int64_t error_ms = c->cluster_base_ms && llabs(own - c->cluster_base_ms) > TOLERANCE_MS ? own - c->cluster_base_ms : 0;
+    int64_t error_ms =
+        c->cluster_base_ms && llabs(own - c->cluster_base_ms) > TOLERANCE_MS ? own - c->cluster_base_ms : 0;
     if (c->base_ms)
         clock_report_jump(s, own - error_ms - c->base_ms);
     c->base_ms = own - error_ms;
@@ -92,7 +95,8 @@ void clock_tick(server *s)
         s->stats.clock_jump_ms = 0;
 }
 
-/* A delayed message makes the sender's clock look behind, so an earlier base counts only once a later message confirms it. */
+/* A delayed message makes the sender's clock look behind, so an earlier base counts only once a later message confirms
+ * it. */
 void clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms)
 {
     int64_t now_ms = monotonic_ms(), base_ms = (int64_t)wall_ms - now_ms;

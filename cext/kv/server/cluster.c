@@ -71,7 +71,8 @@ static uint64_t epoch_of(const server *s)
     uint64_t epoch = 1;
     for (uint32_t i = 1; s->host && i < FC_KV_GROUPS_MAX; i++)
         epoch = s->groups[i].term > epoch ? s->groups[i].term : epoch;
-    FOR_SHARDS(s, sh) {
+    FOR_SHARDS(s, sh)
+    {
         uint64_t term = sh->replica.group ? fc_raft_group_status_of(sh->replica.group).raft.term : 0;
         epoch = term > epoch ? term : epoch;
     }
@@ -119,10 +120,10 @@ static void put_node(server *s, const node_view *all, uint32_t count, const node
 {
     char text[FC_KV_HOST_MAX + 256];
     const node_view *master = master_of(s, all, count, n);
-    int length = snprintf(text, sizeof text, "%s %s:%u@%u %s%s%s %s 0 0 %llu %s", n->name, host_of(n), n->port,
-                          n->port + 10000u, n->me ? "myself," : "", master ? "slave" : "master", n->up ? "" : ",fail?",
-                          master ? master->name : "-", (unsigned long long)epoch_of(s),
-                          n->up ? "connected" : "disconnected");
+    int length =
+        snprintf(text, sizeof text, "%s %s:%u@%u %s%s%s %s 0 0 %llu %s", n->name, host_of(n), n->port, n->port + 10000u,
+                 n->me ? "myself," : "", master ? "slave" : "master", n->up ? "" : ",fail?",
+                 master ? master->name : "-", (unsigned long long)epoch_of(s), n->up ? "connected" : "disconnected");
     fc_grow_add(to, text, (size_t)length);
     shown g;
     for (uint32_t number = 1; n->leads && number < FC_KV_GROUPS_MAX; number++)
@@ -145,7 +146,8 @@ static void put_nodes(server *s)
 }
 
 /* Here a node is master of some slots and replica of others, which Redis does not have. redis-py takes one that was a
- * replica anywhere for no master, and forgets its keys in SCAN: so only nodes that lead nothing are named as replicas. */
+ * replica anywhere for no master, and forgets its keys in SCAN: so only nodes that lead nothing are named as replicas.
+ */
 static bool is_named(const shown *g, uint32_t i) { return i == 0 || !g->nodes[i]->leads; }
 
 /* No address means: where you have just asked. */
@@ -237,7 +239,8 @@ static void put_shards(server *s)
     }
 }
 
-/* --- keys of a slot ------------------------------------------------------------------------------------------------ */
+/* --- keys of a slot ------------------------------------------------------------------------------------------------
+ */
 
 typedef struct slot_keys {
     uint32_t slot;

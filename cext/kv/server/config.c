@@ -2,8 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "fc/net/accept.h"
 #include "fc/base/glob.h"
+#include "fc/net/accept.h"
 #include "internal.h"
 
 typedef struct option {

@@ -1,7 +1,7 @@
 /* Making copies: all keys and values in one file (copy_file.h), as they were after some entry of the log.
  *
- * `<number of the shard>-<position, 16 hex digits>.copy` is written under another name and synced before it gets its own,
- * so one with this name is whole unless the disk has harmed it.
+ * `<number of the shard>-<position, 16 hex digits>.copy` is written under another name and synced before it gets its
+ * own, so one with this name is whole unless the disk has harmed it.
  *
  * The loop makes a piece, a thread writes it, the loop makes the next: so a copy takes from those who wait for answers
  * no more than a piece at a time, and no second copy of the memory, as a fork would. */
@@ -184,8 +184,8 @@ static copying *begin(shard *sh)
         return NULL;
     }
     c->sh = sh;
-    c->head = (copy_head){
-        .applied = sh->applied, .position = sh->decided, .keys = fc_keyspace_stats_of(sh->keyspace).keys};
+    c->head =
+        (copy_head){.applied = sh->applied, .position = sh->decided, .keys = fc_keyspace_stats_of(sh->keyspace).keys};
     c->head.clock_ms = sh->written_ms;
     if (s->host) {
         c->head.place = fc_raft_group_place(sh->replica.group);

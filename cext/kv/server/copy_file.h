@@ -6,10 +6,10 @@
 #ifndef FC_KV_SERVER_COPY_FILE_H
 #define FC_KV_SERVER_COPY_FILE_H
 
-#include "fc/storage/disk.h"
 #include "fc/base/grow.h"
 #include "fc/raft/raft.h"
 #include "fc/raft/raft_host.h"
+#include "fc/storage/disk.h"
 
 #define COPY_HEAD_BYTES (48u + FC_RAFT_COPY_TEXT)
 #define COPY_MARK_BYTES 8u

@@ -113,8 +113,8 @@ static int follow(const load *l, fc_kv_trouble *trouble)
     char name[COPY_NAME];
     copies_name(name, l->id);
     if (l->error)
-        snprintf(trouble->text, sizeof trouble->text, "a snapshot is damaged (%s, byte %" PRIu64 "); " REPAIR_ADVICE, name,
-                 l->head.bytes);
+        snprintf(trouble->text, sizeof trouble->text, "a snapshot is damaged (%s, byte %" PRIu64 "); " REPAIR_ADVICE,
+                 name, l->head.bytes);
     copies_follow(l->sh, &l->head);
     return l->error;
 }

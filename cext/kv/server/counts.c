@@ -27,9 +27,9 @@ void say_commandstats(server *s, text *t)
         uint64_t calls = n->asked - n->refused;
         if (n->asked)
             text_say(t, "cmdstat_%s:calls=%llu,usec=%llu,usec_per_call=%.2f,rejected_calls=%llu,failed_calls=%llu\r\n",
-                n->command->name, (unsigned long long)calls, (unsigned long long)n->took_us,
-                calls ? (double)n->took_us / (double)calls : 0.0, (unsigned long long)n->refused,
-                (unsigned long long)n->failed);
+                     n->command->name, (unsigned long long)calls, (unsigned long long)n->took_us,
+                     calls ? (double)n->took_us / (double)calls : 0.0, (unsigned long long)n->refused,
+                     (unsigned long long)n->failed);
     }
 }
 

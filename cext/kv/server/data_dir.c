@@ -83,7 +83,8 @@ int data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_tr
     if (found) {
         create_marker(disk, name);
     } else if (data_dir_has(disk, name)) {
-        snprintf(trouble->text, sizeof trouble->text, "a snapshot is missing (%" PRIu32 "-*.copy); " REPAIR_ADVICE, number);
+        snprintf(trouble->text, sizeof trouble->text, "a snapshot is missing (%" PRIu32 "-*.copy); " REPAIR_ADVICE,
+                 number);
         return -EILSEQ;
     }
     return 0;

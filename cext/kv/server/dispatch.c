@@ -11,10 +11,9 @@
 
 /* --- names -------------------------------------------------------------------------------------------------------- */
 
-static const own_command *const OWN[] = {session_commands,   transaction_commands, pubsub_commands,
-                                         catalogue_commands, config_commands,      operating_commands,
-                                         slow_commands,      cluster_commands,     script_commands,
-                                         level_commands,     user_commands,        backup_commands};
+static const own_command *const OWN[] = {session_commands, transaction_commands, pubsub_commands, catalogue_commands,
+                                         config_commands,  operating_commands,   slow_commands,   cluster_commands,
+                                         script_commands,  level_commands,       user_commands,   backup_commands};
 
 /* About keys, but more than a keyspace can do. */
 static const fc_command *const KEYED[] = {&eval_command, &evalsha_command, &eval_ro_command, &evalsha_ro_command,
@@ -179,7 +178,8 @@ bool gather(client *c, shard *sh, const fc_command *command, item_kind kind, con
             fc_kv_write write)
 {
     server *s = c->s;
-    if (s->waiting_bytes > s->flight_bytes || (FC_UNLIKELY(may_be_costly(command)) && !admit_cost(sh, command, args, argc))) {
+    if (s->waiting_bytes > s->flight_bytes ||
+        (FC_UNLIKELY(may_be_costly(command)) && !admit_cost(sh, command, args, argc))) {
         if (!c->call)
             client_hold(c, HELD_ROOM);
         return false;
@@ -407,7 +407,8 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
     return true;
 }
 
-/* Holds the client until the script ends or the busy threshold passes. As in Redis, a refused EXEC ends the transaction. */
+/* Holds the client until the script ends or the busy threshold passes. As in Redis, a refused EXEC ends the
+ * transaction. */
 static bool wait_for_script(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     const char *busy = script_busy_error(c->s);
@@ -433,7 +434,8 @@ static bool carry_out(client *c, const fc_command *command, fc_slice *args, uint
     if (FC_UNLIKELY(s->available != NULL) && c->authenticated && (c->protocol > 2 || !subscriptions(c)) &&
         is_available(s, command, args, argc) && !is_http_word(args[0]))
         return s->wrong_cluster ? refuse(c, command, WRONG_CLUSTER, args, argc) : run_available(c, args, argc);
-    if (FC_UNLIKELY(!command || !has_arity(command, argc) || (why = why_not(c, command, own ? own->flags : 0, args, argc))))
+    if (FC_UNLIKELY(!command || !has_arity(command, argc) ||
+                    (why = why_not(c, command, own ? own->flags : 0, args, argc))))
         return refuse(c, command, why, args, argc);
     if (FC_UNLIKELY(s->paused_until_ms) && is_paused(s, command)) {
         client_hold(c, HELD_ROOM);

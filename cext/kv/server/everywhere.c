@@ -1,5 +1,5 @@
-/* Commands about all keys (SCAN, DBSIZE, FLUSHALL ...) where a node has them in several shards. As in Redis Cluster they
- * are about the keys that this node answers for, and clients ask each node. What only reads looks at what has been
+/* Commands about all keys (SCAN, DBSIZE, FLUSHALL ...) where a node has them in several shards. As in Redis Cluster
+ * they are about the keys that this node answers for, and clients ask each node. What only reads looks at what has been
  * decided here, and does not ask the others whether they know better. */
 #include <stdlib.h>
 #include <string.h>

@@ -11,10 +11,7 @@
 #define LOG_TIME_MS 250u /* minimum interval between entries that only carry the time */
 #define KEYS_MAX 64u     /* A command with more keys is assumed to name an overdue one. */
 
-static bool logs_time(const shard *sh)
-{
-    return sh->s->host ? sh->replica.leads : sh->log && !sh->s->stats.error;
-}
+static bool logs_time(const shard *sh) { return sh->s->host ? sh->replica.leads : sh->log && !sh->s->stats.error; }
 
 void shard_set_time(shard *sh, uint64_t now_ms)
 {

@@ -35,23 +35,21 @@ static void say_server(server *s, text *t)
     ssize_t n = readlink("/proc/self/exe", program, sizeof program);
     uint64_t up_s = (fc_loop_now_ms(s->loop) - s->started_ms) / 1000;
     uname(&os);
-    text_say(t,
-        "redis_version:" KV_VERSION
-        "\r\nredis_mode:%s\r\nserver_name:fastcore\r\nos:%s %s %s\r\narch_bits:%zu\r\n",
+    text_say(
+        t, "redis_version:" KV_VERSION "\r\nredis_mode:%s\r\nserver_name:fastcore\r\nos:%s %s %s\r\narch_bits:%zu\r\n",
         s->host ? "cluster" : "standalone", os.sysname, os.release, os.machine, 8 * sizeof(void *));
     text_say(t,
-        "process_id:%d\r\nrun_id:%s\r\ntcp_port:%u\r\nserver_time_usec:%llu\r\nuptime_in_seconds:%llu\r\n"
-        "uptime_in_days:%llu\r\nhz:%u\r\nconfigured_hz:%u\r\nmultiplexing_api:epoll\r\nexecutable:%.*s\r\n"
-        "config_file:\r\n",
-        getpid(), s->node, s->settings.port, (unsigned long long)(fc_wall_ns() / 1000), (unsigned long long)up_s,
-        (unsigned long long)up_s / 86400, 1000 / KEEP_HOUSE_MS, 1000 / KEEP_HOUSE_MS, n > 0 ? (int)n : 0, program);
+             "process_id:%d\r\nrun_id:%s\r\ntcp_port:%u\r\nserver_time_usec:%llu\r\nuptime_in_seconds:%llu\r\n"
+             "uptime_in_days:%llu\r\nhz:%u\r\nconfigured_hz:%u\r\nmultiplexing_api:epoll\r\nexecutable:%.*s\r\n"
+             "config_file:\r\n",
+             getpid(), s->node, s->settings.port, (unsigned long long)(fc_wall_ns() / 1000), (unsigned long long)up_s,
+             (unsigned long long)up_s / 86400, 1000 / KEEP_HOUSE_MS, 1000 / KEEP_HOUSE_MS, n > 0 ? (int)n : 0, program);
 }
 
 static void say_clients(server *s, text *t)
 {
-    text_say(t,
-             "connected_clients:%u\r\nmaxclients:%u\r\nblocked_clients:%u\r\npubsub_clients:%u\r\n", s->stats.clients,
-        s->settings.clients_max, s->stats.blocked, s->stats.subscribers);
+    text_say(t, "connected_clients:%u\r\nmaxclients:%u\r\nblocked_clients:%u\r\npubsub_clients:%u\r\n",
+             s->stats.clients, s->settings.clients_max, s->stats.blocked, s->stats.subscribers);
 }
 
 static void say_memory(server *s, text *t)
@@ -63,25 +61,26 @@ static void say_memory(server *s, text *t)
     say_bytes(t, "total_system_memory", m.system);
     say_bytes(t, "maxmemory", s->settings.memory_bytes);
     text_say(t,
-        "used_memory_peak_perc:%.2f%%\r\nmaxmemory_policy:noeviction\r\nmem_fragmentation_ratio:%.2f\r\n"
-        "mem_allocator:libc\r\n",
-        m.peak ? 100.0 * (double)m.used / (double)m.peak : 0.0, m.ratio);
+             "used_memory_peak_perc:%.2f%%\r\nmaxmemory_policy:noeviction\r\nmem_fragmentation_ratio:%.2f\r\n"
+             "mem_allocator:libc\r\n",
+             m.peak ? 100.0 * (double)m.used / (double)m.peak : 0.0, m.ratio);
 }
 
 static void say_persistence(server *s, text *t)
 {
     uint64_t changes = 0;
     bool logged = false;
-    FOR_SHARDS(s, sh) {
+    FOR_SHARDS(s, sh)
+    {
         changes += sh->applied - sh->copied.applied;
         logged |= sh->log != NULL;
     }
     text_say(t,
-        "loading:0\r\nasync_loading:0\r\nrdb_changes_since_last_save:%llu\r\nrdb_bgsave_in_progress:%d\r\n"
-        "rdb_last_save_time:%llu\r\n"
-        "rdb_last_bgsave_status:%s\r\naof_enabled:%d\r\naof_last_write_status:%s\r\n",
-        (unsigned long long)changes, s->copying != NULL, (unsigned long long)s->stats.last_copy_ms / 1000,
-        s->stats.copy_error ? "err" : "ok", logged, s->stats.error ? "err" : "ok");
+             "loading:0\r\nasync_loading:0\r\nrdb_changes_since_last_save:%llu\r\nrdb_bgsave_in_progress:%d\r\n"
+             "rdb_last_save_time:%llu\r\n"
+             "rdb_last_bgsave_status:%s\r\naof_enabled:%d\r\naof_last_write_status:%s\r\n",
+             (unsigned long long)changes, s->copying != NULL, (unsigned long long)s->stats.last_copy_ms / 1000,
+             s->stats.copy_error ? "err" : "ok", logged, s->stats.error ? "err" : "ok");
 }
 
 static void say_stats(server *s, text *t)
@@ -89,13 +88,15 @@ static void say_stats(server *s, text *t)
     const fc_kv_stats *n = &s->stats;
     fc_keyspace_stats k = fc_kvserver_stats(s).keyspace;
     text_say(t,
-        "total_connections_received:%llu\r\ntotal_commands_processed:%llu\r\ninstantaneous_ops_per_sec:%llu\r\n"
-        "total_net_input_bytes:%llu\r\ntotal_net_output_bytes:%llu\r\nrejected_connections:%llu\r\n"
-        "total_error_replies:%llu\r\nclient_output_buffer_limit_disconnections:%llu\r\n",
-        (unsigned long long)n->connections, (unsigned long long)n->commands, (unsigned long long)s->commands_a_second,
-        (unsigned long long)n->bytes_in, (unsigned long long)n->bytes_out, (unsigned long long)n->refused,
-        (unsigned long long)n->errors, (unsigned long long)n->too_slow);
-    text_say(t,
+             "total_connections_received:%llu\r\ntotal_commands_processed:%llu\r\ninstantaneous_ops_per_sec:%llu\r\n"
+             "total_net_input_bytes:%llu\r\ntotal_net_output_bytes:%llu\r\nrejected_connections:%llu\r\n"
+             "total_error_replies:%llu\r\nclient_output_buffer_limit_disconnections:%llu\r\n",
+             (unsigned long long)n->connections, (unsigned long long)n->commands,
+             (unsigned long long)s->commands_a_second, (unsigned long long)n->bytes_in,
+             (unsigned long long)n->bytes_out, (unsigned long long)n->refused, (unsigned long long)n->errors,
+             (unsigned long long)n->too_slow);
+    text_say(
+        t,
         "expired_keys:%llu\r\nevicted_keys:0\r\nkeyspace_hits:%llu\r\nkeyspace_misses:%llu\r\npubsub_channels:%u\r\n"
         "pubsub_patterns:%u\r\npubsubshard_channels:%u\r\n",
         (unsigned long long)k.expired, (unsigned long long)k.hits, (unsigned long long)k.misses,
@@ -107,7 +108,7 @@ static uint64_t offset_of(const server *s)
 {
     uint64_t entries = 0;
     FOR_SHARDS(s, sh)
-        entries += sh->decided;
+    entries += sh->decided;
     return entries;
 }
 
@@ -138,17 +139,17 @@ static void say_replication(server *s, text *t)
         text_say(t, "role:master\r\nconnected_slaves:%u\r\n", r.online);
         for (uint32_t i = 1, n = 0; i < r.count; i++)
             if (r.all[i].up && r.all[i].holds)
-                text_say(t,
-                         "slave%u:ip=%s,port=%u,state=online,offset=%llu,lag=0\r\n", n++, r.all[i].host, r.all[i].port,
-                    offset);
+                text_say(t, "slave%u:ip=%s,port=%u,state=online,offset=%llu,lag=0\r\n", n++, r.all[i].host,
+                         r.all[i].port, offset);
     } else {
         text_say(t,
-            "role:slave\r\nmaster_host:%s\r\nmaster_port:%u\r\nmaster_link_status:%s\r\nslave_repl_offset:%llu\r\n"
-            "slave_read_only:1\r\nconnected_slaves:0\r\n",
-            r.master->me ? "" : r.master->host, r.master->me ? 0 : r.master->port,
-            !r.master->me && r.master->up ? "up" : "down", offset);
+                 "role:slave\r\nmaster_host:%s\r\nmaster_port:%u\r\nmaster_link_status:%s\r\nslave_repl_offset:%llu\r\n"
+                 "slave_read_only:1\r\nconnected_slaves:0\r\n",
+                 r.master->me ? "" : r.master->host, r.master->me ? 0 : r.master->port,
+                 !r.master->me && r.master->up ? "up" : "down", offset);
     }
-    text_say(t, "master_replid:%s\r\nmaster_repl_offset:%llu\r\n", s->host ? r.master->name : s->replication_id, offset);
+    text_say(t, "master_replid:%s\r\nmaster_repl_offset:%llu\r\n", s->host ? r.master->name : s->replication_id,
+             offset);
 }
 
 static void say_cpu(server *s, text *t)
@@ -157,13 +158,10 @@ static void say_cpu(server *s, text *t)
     struct rusage used;
     getrusage(RUSAGE_SELF, &used);
     text_say(t, "used_cpu_sys:%ld.%06ld\r\nused_cpu_user:%ld.%06ld\r\n", (long)used.ru_stime.tv_sec,
-        (long)used.ru_stime.tv_usec, (long)used.ru_utime.tv_sec, (long)used.ru_utime.tv_usec);
+             (long)used.ru_stime.tv_usec, (long)used.ru_utime.tv_sec, (long)used.ru_utime.tv_usec);
 }
 
-static void say_cluster(server *s, text *t)
-{
-    text_say(t, "cluster_enabled:%d\r\n", s->host != NULL);
-}
+static void say_cluster(server *s, text *t) { text_say(t, "cluster_enabled:%d\r\n", s->host != NULL); }
 
 static void say_modules(server *s, text *t) { (void)s, (void)t; }
 
@@ -171,8 +169,8 @@ static void say_keyspace(server *s, text *t)
 {
     fc_keyspace_stats k = fc_kvserver_stats(s).keyspace;
     if (k.keys)
-        text_say(t,
-                 "db0:keys=%llu,expires=%llu,avg_ttl=0\r\n", (unsigned long long)k.keys, (unsigned long long)k.expires);
+        text_say(t, "db0:keys=%llu,expires=%llu,avg_ttl=0\r\n", (unsigned long long)k.keys,
+                 (unsigned long long)k.expires);
 }
 
 static void info(client *c, const fc_slice *args, uint32_t argc)
@@ -182,12 +180,18 @@ static void info(client *c, const fc_slice *args, uint32_t argc)
         void (*say)(server *s, text *t);
         bool by_name; /* or with `all`: it is long */
     } sections[] = {
-        {"Server", say_server, false},           {"Clients", say_clients, false},
-        {"Memory", say_memory, false},           {"Persistence", say_persistence, false},
-        {"Stats", say_stats, false},             {"Replication", say_replication, false},
-        {"CPU", say_cpu, false},                 {"Modules", say_modules, false},
-        {"Commandstats", say_commandstats, true}, {"Errorstats", say_errorstats, false},
-        {"Cluster", say_cluster, false},         {"Keyspace", say_keyspace, false},
+        {"Server", say_server, false},
+        {"Clients", say_clients, false},
+        {"Memory", say_memory, false},
+        {"Persistence", say_persistence, false},
+        {"Stats", say_stats, false},
+        {"Replication", say_replication, false},
+        {"CPU", say_cpu, false},
+        {"Modules", say_modules, false},
+        {"Commandstats", say_commandstats, true},
+        {"Errorstats", say_errorstats, false},
+        {"Cluster", say_cluster, false},
+        {"Keyspace", say_keyspace, false},
     };
     text t;
     t.n = 0;
@@ -274,7 +278,7 @@ static void background_save(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
     FOR_SHARDS(c->s, sh)
-        sh->copy_asked = true; /* not at once: this may be the middle of an entry, and a copy is of what was after one */
+    sh->copy_asked = true; /* not at once: this may be the middle of an entry, and a copy is of what was after one */
     PUT_RAW(&c->s->out, "+Background saving started\r\n");
 }
 
@@ -284,15 +288,15 @@ static bool copies_are_made(client *c, const fc_slice *args)
     server *s = c->s;
     (void)args;
     FOR_SHARDS(s, sh)
-        sh->copy_asked |= !c->saves;
+    sh->copy_asked |= !c->saves;
     if (!c->saves)
         c->copy_failures = s->copy_failures;
     c->saves = true;
     if (copies_failed_for(c))
         return false;
     FOR_SHARDS(s, sh)
-        if (sh->copy_asked && !sh->astray && (!s->host || sh->replica.group))
-            return true;
+    if (sh->copy_asked && !sh->astray && (!s->host || sh->replica.group))
+        return true;
     return s->copying != NULL;
 }
 
@@ -339,8 +343,8 @@ static void debug(client *c, const fc_slice *args, uint32_t argc)
 const own_command operating_commands[] = {
     {OWN("info", -1, "Tells of the server.", "1.0.0"), .c.syntax = "[section...]", .run = info},
     {OWN("time", 1, "Returns the server's time.", "2.6.0"), .run = put_time},
-    {OWN("wait", 3, "Waits for replicas.", "3.0.0"),
-     .c.syntax = "numreplicas timeout", .run = wait_replicas, .waits = replicas_lag},
+    {OWN("wait", 3, "Waits for replicas.", "3.0.0"), .c.syntax = "numreplicas timeout", .run = wait_replicas,
+     .waits = replicas_lag},
     {OWN("role", 1, "Tells whether this is a master.", "2.8.12"), .run = role},
     {OWN("lastsave", 1, "Returns when the last copy was made.", "1.0.0"), .run = last_save},
     {OWN("bgsave", -1, "Begins a copy of all keys.", "1.0.0"), .c.syntax = "[SCHEDULE]", .run = background_save},

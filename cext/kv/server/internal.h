@@ -8,10 +8,9 @@
  * batch.c     commands that wait for a log together; run.c  carrying them out, now or from the log once more
  * shard.c     keys that are decided about together: to the log, and back
  * log.c       the log of a node that stands alone
- * copy.c      making files with all that a shard has; copy_file.c, copy_load.c  reading them; backup.c  giving them out;
- *             unpack.c  turning them into commands for another store
- * replica.c   the log of several nodes: who leads, and what that means for clients; replica_copy.c  copies among them
- * checksum.c  checksums of replicas at a common log index
+ * copy.c      making files with all that a shard has; copy_file.c, copy_load.c  reading them; backup.c  giving them
+ * out; unpack.c  turning them into commands for another store replica.c   the log of several nodes: who leads, and what
+ * that means for clients; replica_copy.c  copies among them checksum.c  checksums of replicas at a common log index
  * data_dir.c  missing files and torn tails at startup; old_log.c  logs of earlier versions
  * replay.c    offline replay for `fastcore kv repair`
  * wait.c      have other nodes what a client has written?
@@ -22,8 +21,8 @@
  * script_*.c  Lua scripts; scripts.h lists these files
  * syntax.c    what commands take; counts.c  how often they were asked for
  * roster.c    names and who stands under each: subscribers of channels, clients that wait for keys
- * clock.c     the time that the node goes by; expiry.c  getting that time into the log; capacity.c  limits on memory and work
- * server.c    beginning and end
+ * clock.c     the time that the node goes by; expiry.c  getting that time into the log; capacity.c  limits on memory
+ * and work server.c    beginning and end
  */
 #ifndef FC_KV_SERVER_INTERNAL_H
 #define FC_KV_SERVER_INTERNAL_H
@@ -31,16 +30,16 @@
 #include <pthread.h>
 
 #include "client.h"
-#include "fc/kv/args.h"
 #include "clock.h"
 #include "counts.h"
-#include "fc/kv/available.h"
 #include "fc/base/crc16.h"
 #include "fc/base/hash.h"
+#include "fc/kv/args.h"
+#include "fc/kv/available.h"
 #include "roster.h"
 #include "shard.h"
 
-#define KEEP_HOUSE_MS 100u /* from one look at what needs no command to the next */
+#define KEEP_HOUSE_MS 100u  /* from one look at what needs no command to the next */
 #define KV_VERSION "7.0.15" /* of the Redis whose commands these are: suites of clients go by it */
 
 /* --- routing.c ---------------------------------------------------------------------------------------------------- */
@@ -54,8 +53,8 @@ typedef struct slot_group {
 } slot_group;
 
 typedef struct route {
-    uint32_t slot;  /* NO_SLOT: it has no key */
-    shard *to;      /* NULL: not here */
+    uint32_t slot;   /* NO_SLOT: it has no key */
+    shard *to;       /* NULL: not here */
     const char *why; /* it cannot be: the error */
 } route;
 
@@ -139,13 +138,13 @@ void on_tell(fc_loop *loop, fc_task *task);
 void nodes_told(void *owner, uint64_t from, fc_slice text);
 
 typedef enum node_text { /* what a text begins with */
-    NODE_ADDRESS = 1,
-    NODE_MESSAGE,
-    NODE_SHARD_MESSAGE,
-    NODE_LEADS,
-    NODE_MANAGEMENT,
-    NODE_AVAILABLE,
-    NODE_CLOCK,
+                         NODE_ADDRESS = 1,
+                         NODE_MESSAGE,
+                         NODE_SHARD_MESSAGE,
+                         NODE_LEADS,
+                         NODE_MANAGEMENT,
+                         NODE_AVAILABLE,
+                         NODE_CLOCK,
 } node_text;
 /* to: 0, all that are connected. */
 void nodes_say(server *s, node_text what, uint64_t to, fc_slice text);
@@ -379,7 +378,8 @@ static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)
 /* --- backup.c ----------------------------------------------------------------------------------------------------- */
 
 void backup_end(client *c);
-/* Whether a snapshot has failed since the client asked for one. It is retried, but the client must not wait for that. */
+/* Whether a snapshot has failed since the client asked for one. It is retried, but the client must not wait for that.
+ */
 bool copies_failed_for(const client *c);
 
 /* --- transaction.c, blocking.c, pubsub.c, slow.c ------------------------------------------------------------------ */
@@ -466,10 +466,10 @@ struct fc_kvserver {
     shard *scripting;   /* The shard in which a script is running or suspended, or NULL. */
     uint64_t coarse_ns; /* of the kernel's tick, when the last command ended */
 
-    shard *alone;                     /* all keys, of a node that stands alone; NULL: it does not */
-    shard *shards[FC_KV_GROUPS_MAX];  /* by their numbers */
-    uint32_t shards_end;              /* behind the last */
-    batch *spares;                    /* empty ones, for the next turns */
+    shard *alone;                    /* all keys, of a node that stands alone; NULL: it does not */
+    shard *shards[FC_KV_GROUPS_MAX]; /* by their numbers */
+    uint32_t shards_end;             /* behind the last */
+    batch *spares;                   /* empty ones, for the next turns */
     uint32_t spares_count;
     uint64_t waiting_bytes; /* of all batches */
     uint32_t flight_bytes;  /* that may wait; clients that want to write more are held until half of it is through */
@@ -479,11 +479,11 @@ struct fc_kvserver {
     uint16_t *group_of;     /* each slot; 0: it is not placed */
     known_node known[NODES_KNOWN];
     node_view seen[NODES_KNOWN + 1];
-    fc_grow told;           /* for others */
+    fc_grow told; /* for others */
     fc_task tell;
-    uint64_t told_ms;       /* when others were told where clients find us */
-    uint32_t told_count;    /* how many were there */
-    uint64_t draining_ms;   /* since when */
+    uint64_t told_ms;     /* when others were told where clients find us */
+    uint32_t told_count;  /* how many were there */
+    uint64_t draining_ms; /* since when */
     bool stopped;
     char why[FC_KV_HOST_MAX + 64];
 
@@ -497,8 +497,8 @@ struct fc_kvserver {
     uint64_t memory_capacity; /* bytes that keys may use before the process risks running out of memory */
     uint64_t chance;
 
-    copying *copying;     /* one at a time */
-    uint32_t copied_next; /* the shard whose turn it is */
+    copying *copying;       /* one at a time */
+    uint32_t copied_next;   /* the shard whose turn it is */
     uint64_t copied_ms;     /* loop time of the start, or of the last snapshot */
     uint64_t copy_after_ms; /* by the monotonic clock: the last one has failed */
     fc_timer housekeeping;
@@ -509,7 +509,7 @@ struct fc_kvserver {
     uint64_t paused_until_ms; /* 0: it is not */
     bool paused_all;          /* and not writes alone */
 
-    scripts *scripts; /* NULL until there is one */
+    scripts *scripts;     /* NULL until there is one */
     available *available; /* NULL: no prefix is */
 
     slow_entry *slow; /* a ring */

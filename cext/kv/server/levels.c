@@ -33,11 +33,13 @@ levels levels_of(const client *c, fc_slice key)
     const fc_kv_settings *o = &c->s->settings;
     const fc_kv_rule *rule = FC_UNLIKELY(o->rules_count) && key.p ? find_rule(o, key) : NULL;
     return (levels){
-        .read = (fc_kv_read)(c->readonly                     ? FC_KV_ANY
-                             : c->read >= 0                  ? c->read
-                             : rule && rule->read >= 0       ? rule->read
-                                                             : (int)o->read),
-        .write = (fc_kv_write)(c->write >= 0 ? c->write : rule && rule->write >= 0 ? rule->write : (int)o->write),
+        .read = (fc_kv_read)(c->readonly               ? FC_KV_ANY
+                             : c->read >= 0            ? c->read
+                             : rule && rule->read >= 0 ? rule->read
+                                                       : (int)o->read),
+        .write = (fc_kv_write)(c->write >= 0              ? c->write
+                               : rule && rule->write >= 0 ? rule->write
+                                                          : (int)o->write),
     };
 }
 
@@ -90,12 +92,13 @@ static void put_seen(client *c)
     fc_grow text;
     char one[40];
     fc_grow_init(&text, SIZE_MAX / 2);
-    FOR_SHARDS(c->s, sh) {
+    FOR_SHARDS(c->s, sh)
+    {
         uint64_t told = sh->number < c->seen_room ? c->seen[sh->number] : 0, index = shard_visible_index(sh);
         index = told > index ? told : index;
-        fc_grow_add(&text, one,
-                    (size_t)snprintf(one, sizeof one, "%s%u:%llu", text.len ? "," : "", sh->number,
-                                     (unsigned long long)index));
+        fc_grow_add(
+            &text, one,
+            (size_t)snprintf(one, sizeof one, "%s%u:%llu", text.len ? "," : "", sh->number, (unsigned long long)index));
     }
     fc_resp_put_blob(&c->s->out, text.p, text.len);
     free(text.p);
@@ -156,8 +159,9 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
                        : reads       ? find_name(READS, FC_ARRAY_LEN(READS), args[i + 1])
                                      : find_name(WRITES, FC_ARRAY_LEN(WRITES), args[i + 1]);
         if ((!reads && !arg_is(args[i], "write")) || (level < 0 && !usual)) {
-            PUT_ERROR(out, "ERR say READ linearizable | lease | session | any | default, WRITE flushed | quorum | local | "
-                           "default, or both");
+            PUT_ERROR(out,
+                      "ERR say READ linearizable | lease | session | any | default, WRITE flushed | quorum | local | "
+                      "default, or both");
             return;
         }
         *(reads ? &read : &write) = level;

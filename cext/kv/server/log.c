@@ -76,8 +76,8 @@ static int propose(kv_log *log, fc_slice entry, uint32_t how, uint64_t *position
 static void forget(kv_log *log, uint64_t position)
 {
     fc_wal_truncate_before(FC_CONTAINER_OF(log, wal_log, log)->wal, position);
-    fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP, "compacted the write-ahead log after a snapshot (up to position %llu)",
-                 (unsigned long long)position);
+    fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP,
+                 "compacted the write-ahead log after a snapshot (up to position %llu)", (unsigned long long)position);
 }
 
 static int finish(kv_log *log)
@@ -99,7 +99,8 @@ static void free_log(kv_log *log)
     free(l);
 }
 
-static const kv_log_ops ops = {.propose = propose, .settle = settle, .forget = forget, .finish = finish, .free = free_log};
+static const kv_log_ops ops = {
+    .propose = propose, .settle = settle, .forget = forget, .finish = finish, .free = free_log};
 
 kv_log *log_of_wal(shard *sh, fc_wal *wal)
 {

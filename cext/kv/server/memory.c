@@ -31,12 +31,9 @@ static void put_stats(server *s)
     const struct {
         const char *name;
         uint64_t value;
-    } numbers[] = {{"peak.allocated", m.peak},
-                   {"total.allocated", m.used},
-                   {"keys.count", keys},
-                   {"keys.bytes-per-key", keys ? m.used / keys : 0},
-                   {"dataset.bytes", m.used},
-                   {"resident.bytes", m.resident}};
+    } numbers[] = {{"peak.allocated", m.peak}, {"total.allocated", m.used},
+                   {"keys.count", keys},       {"keys.bytes-per-key", keys ? m.used / keys : 0},
+                   {"dataset.bytes", m.used},  {"resident.bytes", m.resident}};
     fc_resp_put_aggregate(out, FC_RESP_MAP, FC_ARRAY_LEN(numbers) + 2);
     for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++) {
         answer_text(out, numbers[i].name);

@@ -2,9 +2,9 @@
  * published.
  *
  * A text begins with what it is: NODE_ADDRESS, then the port (2 bytes) and the host; NODE_LEADS, then group and term of
- * each (varints); NODE_MESSAGE or NODE_SHARD_MESSAGE, then the channel's length as a varint, the channel and the message;
- * NODE_CLOCK, then the sender's system clock in milliseconds (8 bytes);
- * or NODE_MANAGEMENT or NODE_AVAILABLE, and what the cluster's management or fc/kv/available.h has to say. */
+ * each (varints); NODE_MESSAGE or NODE_SHARD_MESSAGE, then the channel's length as a varint, the channel and the
+ * message; NODE_CLOCK, then the sender's system clock in milliseconds (8 bytes); or NODE_MANAGEMENT or NODE_AVAILABLE,
+ * and what the cluster's management or fc/kv/available.h has to say. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -132,10 +132,10 @@ static void tell_leads(server *s)
     char *p = s->told.p;
     *p++ = NODE_LEADS;
     FOR_SHARDS(s, sh)
-        if (sh->number && sh->replica.leads) {
-            p = fc_put_varint(p, sh->number);
-            p = fc_put_varint(p, fc_raft_group_status_of(sh->replica.group).raft.term);
-        }
+    if (sh->number && sh->replica.leads) {
+        p = fc_put_varint(p, sh->number);
+        p = fc_put_varint(p, fc_raft_group_status_of(sh->replica.group).raft.term);
+    }
     s->told.len = (size_t)(p - s->told.p);
     tell(s, 0);
 }
@@ -232,8 +232,7 @@ static void on_message(server *s, bool shard, fc_slice text)
     uint32_t n;
     const char *end = text.p + text.n, *p = fc_get_varint32(text.p, end, &n);
     if (p && n <= (size_t)(end - p))
-        (shard ? pubsub_publish_shard : pubsub_publish)(s, (fc_slice){p, n},
-                                                        (fc_slice){p + n, (size_t)(end - p) - n});
+        (shard ? pubsub_publish_shard : pubsub_publish)(s, (fc_slice){p, n}, (fc_slice){p + n, (size_t)(end - p) - n});
 }
 
 void nodes_told(void *owner, uint64_t from, fc_slice text)
@@ -243,16 +242,27 @@ void nodes_told(void *owner, uint64_t from, fc_slice text)
         return;
     fc_slice rest = {text.p + 1, text.n - 1};
     switch (text.p[0]) {
-    case NODE_ADDRESS: on_address(s, from, rest); break;
-    case NODE_CLOCK: on_clock(s, from, rest); break;
-    case NODE_LEADS: on_leads(s, from, rest); break;
+    case NODE_ADDRESS:
+        on_address(s, from, rest);
+        break;
+    case NODE_CLOCK:
+        on_clock(s, from, rest);
+        break;
+    case NODE_LEADS:
+        on_leads(s, from, rest);
+        break;
     case NODE_MESSAGE:
-    case NODE_SHARD_MESSAGE: on_message(s, text.p[0] == NODE_SHARD_MESSAGE, rest); break;
+    case NODE_SHARD_MESSAGE:
+        on_message(s, text.p[0] == NODE_SHARD_MESSAGE, rest);
+        break;
     case NODE_MANAGEMENT:
         if (s->settings.ops)
             s->settings.ops->told(s->settings.owner, from, rest);
         break;
-    case NODE_AVAILABLE: available_told(s, from, rest); break;
-    default: break; /* of a newer node */
+    case NODE_AVAILABLE:
+        available_told(s, from, rest);
+        break;
+    default:
+        break; /* of a newer node */
     }
 }

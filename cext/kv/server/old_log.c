@@ -1,5 +1,6 @@
-/* Earlier versions logged the text of scripts, which cannot be applied any more. This finds such an entry before the log
- * is opened, because opening it changes the directory. Old clusters are refused as a whole, for lack of a cluster ID. */
+/* Earlier versions logged the text of scripts, which cannot be applied any more. This finds such an entry before the
+ * log is opened, because opening it changes the directory. Old clusters are refused as a whole, for lack of a cluster
+ * ID. */
 #include <errno.h>
 #include <stdio.h>
 

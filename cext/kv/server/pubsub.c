@@ -217,16 +217,16 @@ static void pubsub(client *c, const fc_slice *args, uint32_t argc)
     .c = {.name = words, .arity = count, .summary = text, .group = "pubsub", .since = version}, .flags = how
 
 const own_command pubsub_commands[] = {
-    {OWN("publish", 3, OWN_IN_ORDER, "Posts a message to a channel.", "2.0.0"),
-     .c.syntax = "channel message", .run = publish},
+    {OWN("publish", 3, OWN_IN_ORDER, "Posts a message to a channel.", "2.0.0"), .c.syntax = "channel message",
+     .run = publish},
     {OWN("subscribe", -2, OWN_SUBSCRIBED, "Listens for messages published to channels.", "2.0.0"),
      .c.syntax = "channel...", .run = subscribe},
-    {OWN("unsubscribe", -1, OWN_SUBSCRIBED, "Stops listening to channels.", "2.0.0"),
-     .c.syntax = "[channel...]", .run = unsubscribe},
+    {OWN("unsubscribe", -1, OWN_SUBSCRIBED, "Stops listening to channels.", "2.0.0"), .c.syntax = "[channel...]",
+     .run = unsubscribe},
     {OWN("psubscribe", -2, OWN_SUBSCRIBED, "Listens to channels that match patterns.", "2.0.0"),
      .c.syntax = "pattern...", .run = psubscribe},
-    {OWN("punsubscribe", -1, OWN_SUBSCRIBED, "Stops listening to patterns.", "2.0.0"),
-     .c.syntax = "[pattern...]", .run = punsubscribe},
+    {OWN("punsubscribe", -1, OWN_SUBSCRIBED, "Stops listening to patterns.", "2.0.0"), .c.syntax = "[pattern...]",
+     .run = punsubscribe},
     {OWN("spublish", 3, OWN_IN_ORDER, "Posts a message to a shard channel.", "7.0.0"),
      .c.syntax = "shardchannel message", .run = spublish},
     {OWN("ssubscribe", -2, OWN_SUBSCRIBED, "Listens for messages of shard channels.", "7.0.0"),
@@ -234,6 +234,7 @@ const own_command pubsub_commands[] = {
     {OWN("sunsubscribe", -1, OWN_SUBSCRIBED, "Stops listening to shard channels.", "7.0.0"),
      .c.syntax = "[shardchannel...]", .run = sunsubscribe},
     {OWN("pubsub", -2, 0, "Tells of channels and their subscribers.", "2.8.0"), .run = pubsub,
-     .forms = "CHANNELS [pattern]\nNUMPAT\nNUMSUB [channel...]\nSHARDCHANNELS [pattern]\nSHARDNUMSUB [shardchannel...]"},
+     .forms =
+         "CHANNELS [pattern]\nNUMPAT\nNUMSUB [channel...]\nSHARDCHANNELS [pattern]\nSHARDNUMSUB [shardchannel...]"},
     {.c = {0}},
 };

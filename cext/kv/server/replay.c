@@ -86,10 +86,7 @@ int fc_kv_replay_load(fc_kv_replay *r, fc_disk *disk, const char *name, fc_kv_sn
     return error;
 }
 
-int fc_kv_replay_apply(fc_kv_replay *r, fc_slice entry)
-{
-    return batch_replay(r->sh, entry);
-}
+int fc_kv_replay_apply(fc_kv_replay *r, fc_slice entry) { return batch_replay(r->sh, entry); }
 
 fc_kv_replay_status fc_kv_replay_status_of(const fc_kv_replay *r)
 {

@@ -1,5 +1,5 @@
-/* The log of a group: an entry is decided when most members have it on their disks (fc/raft/raft_host.h). The one who leads
- * takes what clients want; this file knows whether that is this node.
+/* The log of a group: an entry is decided when most members have it on their disks (fc/raft/raft_host.h). The one who
+ * leads takes what clients want; this file knows whether that is this node.
  *
  * Who begins to lead may have entries before him that he has not seen decided, and clocks differ: so he serves nobody
  * until all that is done. Then whatever he stamps comes after it. */
@@ -124,10 +124,11 @@ static void replay_entry(shard *sh, const fc_raft_decided *e)
                      sh->number, e->index, e->term);
         sh->copy_asked = true;
     } else if (shard_replay(sh, e->index, e->term, e->entry) < 0) {
-        fc_event_log(FC_EVENT_CRITICAL, sh->number,
-                     "log entry %u:%" PRIu64 ":%" PRIu64 " is malformed or has an unknown command. If it comes from a "
-                     "newer version, upgrade this node; otherwise stop it and run `fastcore kv repair` with its settings",
-                     sh->number, e->index, e->term);
+        fc_event_log(
+            FC_EVENT_CRITICAL, sh->number,
+            "log entry %u:%" PRIu64 ":%" PRIu64 " is malformed or has an unknown command. If it comes from a "
+            "newer version, upgrade this node; otherwise stop it and run `fastcore kv repair` with its settings",
+            sh->number, e->index, e->term);
         leave(sh, -EILSEQ);
         return;
     }
@@ -165,11 +166,14 @@ static int propose(kv_log *log, fc_slice entry, uint32_t how, uint64_t *position
     replica *r = &shard_of_log(log)->replica;
     int error = r->leads ? fc_raft_group_propose(r->group, entry.p, entry.n, how, position) : FC_RAFT_ENOTLEADER;
     switch (error) {
-    case FC_RAFT_ENOTLEADER: return -EREMOTE;
+    case FC_RAFT_ENOTLEADER:
+        return -EREMOTE;
     case FC_RAFT_ENOMEM:
     case FC_RAFT_EBUSY: /* another is about to lead */
-    case FC_RAFT_EFULL: return -EAGAIN;
-    default: return error;
+    case FC_RAFT_EFULL:
+        return -EAGAIN;
+    default:
+        return error;
     }
 }
 
@@ -241,8 +245,8 @@ int replica_open(shard *sh, const fc_raft_members *founders)
 {
     server *s = sh->s;
     replica *r = &sh->replica;
-    fc_raft_group_options options = {.ops = &group_ops, .owner = sh, .members = *founders, .copy = sh->copied.place,
-                                     .event_group = sh->number};
+    fc_raft_group_options options = {
+        .ops = &group_ops, .owner = sh, .members = *founders, .copy = sh->copied.place, .event_group = sh->number};
     *r = (replica){.log.ops = &log_ops, .since_ms = fc_loop_now_ms(s->loop), .first_round = 1};
     int error = fc_raft_group_open(s->host, RAFT_NUMBER(sh), &options, &r->group);
     if (!error)
@@ -269,7 +273,7 @@ void replica_drop(shard *sh)
 {
     server *s = sh->s;
     fc_raft_host_forget(s->host, RAFT_NUMBER(sh)); /* After a restart, the log can have a group that is not open. */
-    sh->error = -ENOENT; /* whatever is on its way finds nobody */
+    sh->error = -ENOENT;                           /* whatever is on its way finds nobody */
     if (sh->replica.leads)
         wait_leadership_lost(sh);
     sh->replica.leads = false;

@@ -9,7 +9,6 @@
 
 #include "internal.h"
 
-
 static void unfinished_name(char name[COPY_NAME], const shard *sh)
 {
     snprintf(name, COPY_NAME, "taken-%u.copy~", sh->number);

@@ -1,5 +1,5 @@
-/* Which shard is a request about, and which node has it? Among several nodes a key belongs to the group of its slot, and
- * whoever leads that group answers; others send clients there, as in Redis Cluster. */
+/* Which shard is a request about, and which node has it? Among several nodes a key belongs to the group of its slot,
+ * and whoever leads that group answers; others send clients there, as in Redis Cluster. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -113,9 +113,7 @@ source source_among_nodes(client *c, const shard *sh, bool writes, fc_kv_read re
     if (sh->astray)
         return r->leader && r->leader != s->settings.id ? FROM_OTHERS : FROM_LATER;
     if (r->leads)
-        return !writes && (read >= FC_KV_SESSION || (read == FC_KV_LEASE && lease_holds(sh)))
-                   ? FROM_HERE
-                   : FROM_LOG;
+        return !writes && (read >= FC_KV_SESSION || (read == FC_KV_LEASE && lease_holds(sh))) ? FROM_HERE : FROM_LOG;
     if (!writes && read >= FC_KV_SESSION && r->group && !sh->error)
         return read == FC_KV_ANY ? FROM_HERE : session_source(c, sh);
     if (r->leader)

@@ -8,7 +8,8 @@
 
 static const char NOT_ALLOWED[] = "ERR This Redis command is not allowed from script";
 
-/* In a cluster, a script sees one group. It may read all of that group's key names, but use only the keys of its slot. */
+/* In a cluster, a script sees one group. It may read all of that group's key names, but use only the keys of its slot.
+ */
 static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
 {
     uint32_t slot;
@@ -134,15 +135,16 @@ void script_open_api(lua_State *L)
 {
     static const luaL_Reg functions[] = {
         {"call", redis_call}, {"pcall", redis_pcall}, {"sha1hex", redis_sha1hex}, {NULL, NULL}};
-    static const char source[] = "function redis.error_reply(text)\n"
-                                 "    if type(text) ~= 'string' then return {err = 'ERR wrong number or type of arguments'} end\n"
-                                 "    text = text:gsub('^%-', '')\n"
-                                 "    return {err = text:find(' ', 1, true) and text or 'ERR ' .. text}\n"
-                                 "end\n"
-                                 "function redis.status_reply(text) return {ok = text} end\n"
-                                 "function redis.replicate_commands() return true end\n"
-                                 "function redis.log() end\n"
-                                 "redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 2, 3\n";
+    static const char source[] =
+        "function redis.error_reply(text)\n"
+        "    if type(text) ~= 'string' then return {err = 'ERR wrong number or type of arguments'} end\n"
+        "    text = text:gsub('^%-', '')\n"
+        "    return {err = text:find(' ', 1, true) and text or 'ERR ' .. text}\n"
+        "end\n"
+        "function redis.status_reply(text) return {ok = text} end\n"
+        "function redis.replicate_commands() return true end\n"
+        "function redis.log() end\n"
+        "redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 2, 3\n";
     luaL_register(L, "redis", functions);
     lua_pop(L, 1);
     if (luaL_loadbuffer(L, source, sizeof source - 1, "=redis"))

@@ -16,7 +16,7 @@
 #include "scripts.h"
 
 #define SLICE_NS (10 * FC_NS_PER_MS)
-#define BATCH_NS (40 * FC_NS_PER_MS) /* After this time, the remaining requests are left for the next entry. */
+#define BATCH_NS (40 * FC_NS_PER_MS)  /* After this time, the remaining requests are left for the next entry. */
 #define FOLLOWER_NS (5 * FC_NS_PER_S) /* A follower's log grows while a script keeps it from applying entries. */
 #define WRITES_NS (5 * FC_NS_PER_S)   /* Applying an entry cannot yield, so its commands must not take too long. */
 #define DRAIN_NS FC_NS_PER_S          /* A script that has run this long does not delay a shutdown. */
@@ -28,7 +28,8 @@ static const char KILLED[] = "ERR Script killed by user with SCRIPT KILL..." NO_
 static const char TOO_MANY_EFFECTS[] = "ERR The script's writes and messages must not exceed limits.request." NO_EFFECT;
 static const char TOO_MUCH_DATA[] = "ERR The script must not add more data than scripting.memory." NO_EFFECT;
 static const char WRITES_TOO_SLOW[] = "ERR The script's write commands must not take more than 5 seconds." NO_EFFECT;
-static const char TOO_SLOW_FOR_FOLLOWER[] = "ERR A script on a follower must finish in 5 seconds. Run it on the leader.";
+static const char TOO_SLOW_FOR_FOLLOWER[] =
+    "ERR A script on a follower must finish in 5 seconds. Run it on the leader.";
 static const char SHUTTING_DOWN[] = "ERR The server is shutting down." NO_EFFECT;
 static const char BUSY[] = "BUSY Redis is busy running a script. You can only call SCRIPT KILL.";
 
@@ -250,7 +251,8 @@ static void run_request(scripts *x, const item *it)
     b->beside.len = beside_before;
     b->count = count_before;
     script_result result = begin_result(x, it);
-    answer_error(out, "%s%s", it->kind == ITEM_TRANSACTION ? "EXECABORT Transaction discarded because of: " : "", x->stop);
+    answer_error(out, "%s%s", it->kind == ITEM_TRANSACTION ? "EXECABORT Transaction discarded because of: " : "",
+                 x->stop);
     end_result(x, it, &result);
 }
 
@@ -288,11 +290,11 @@ void script_yield_if_due(scripts *x)
         fiber_yield(x->fiber);
 }
 
-#define SWAP(a, b)                                                                                                     \
-    do {                                                                                                               \
-        __typeof__(a) first = (a);                                                                                     \
-        (a) = (b);                                                                                                     \
-        (b) = first;                                                                                                   \
+#define SWAP(a, b)                 \
+    do {                           \
+        __typeof__(a) first = (a); \
+        (a) = (b);                 \
+        (b) = first;               \
     } while (0)
 
 static void swap_buffers(scripts *x)
@@ -321,8 +323,8 @@ static void end_trial(scripts *x)
             fc_raft_group_pause(s->scripting->replica.group, false);
         clients_release_all_held(s); /* before the next trial can start */
         FOR_SHARDS(s, sh)
-            if (shard_is_busy(sh))
-                fc_loop_later(s->loop, &sh->propose);
+        if (shard_is_busy(sh))
+            fc_loop_later(s->loop, &sh->propose);
     }
     s->scripting = NULL;
     x->stop = NULL;

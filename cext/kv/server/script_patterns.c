@@ -1,7 +1,7 @@
 /* string.find, match, gmatch and gsub (Lua 5.1 reference manual, section 5.4.1).
  *
- * The library's own matcher recurses without a limit, and can backtrack for years without a chance to interrupt it. This
- * one limits its depth and calls script_check as it works. */
+ * The library's own matcher recurses without a limit, and can backtrack for years without a chance to interrupt it.
+ * This one limits its depth and calls script_check as it works. */
 #include <ctype.h>
 
 #include "scripts.h"
@@ -39,7 +39,8 @@ static void charge(matcher *m, size_t steps)
 static bool in_named_class(unsigned char c, unsigned char name)
 {
     static const char NAMES[] = "acdlpsuwx";
-    static int (*const TESTS[])(int) = {isalpha, iscntrl, isdigit, islower, ispunct, isspace, isupper, isalnum, isxdigit};
+    static int (*const TESTS[])(int) = {isalpha, iscntrl, isdigit, islower, ispunct,
+                                        isspace, isupper, isalnum, isxdigit};
     int lower = tolower(name);
     const char *found = strchr(NAMES, lower);
     if (!found && lower != 'z')

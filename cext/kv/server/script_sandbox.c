@@ -223,10 +223,11 @@ static void open_library(lua_State *L, lua_CFunction open, const char *name, con
 
 void script_open_sandbox(lua_State *L)
 {
-    static const luaL_Reg base[] = {{"unpack", base_unpack}, {"pcall", base_pcall}, {"xpcall", base_xpcall}, {NULL, NULL}},
-                          table[] = {{"insert", table_insert}, {"remove", table_remove}, {"sort", table_sort}, {NULL, NULL}},
-                          string[] = {{"rep", string_rep}, {NULL, NULL}},
-                          math[] = {{"random", math_random}, {"randomseed", math_randomseed}, {NULL, NULL}};
+    static const luaL_Reg
+        base[] = {{"unpack", base_unpack}, {"pcall", base_pcall}, {"xpcall", base_xpcall}, {NULL, NULL}},
+        table[] = {{"insert", table_insert}, {"remove", table_remove}, {"sort", table_sort}, {NULL, NULL}},
+        string[] = {{"rep", string_rep}, {NULL, NULL}},
+        math[] = {{"random", math_random}, {"randomseed", math_randomseed}, {NULL, NULL}};
     open_library(L, luaopen_base, "_G", base);
     open_library(L, luaopen_table, "table", table);
     open_library(L, luaopen_string, "string", string);

@@ -5,7 +5,7 @@
 
 #include "scripts.h"
 
-#define CACHE_MAX (32u << 20) /* A larger cache is flushed. Clients send their scripts again after NOSCRIPT. */
+#define CACHE_MAX (32u << 20)     /* A larger cache is flushed. Clients send their scripts again after NOSCRIPT. */
 #define ENVIRONMENT "environment" /* in the registry */
 #define CHUNK_NAME "@user_script"
 #define SOURCE_PIECE 1024u
@@ -16,7 +16,8 @@
 
 static const char DISABLED[] = "ERR Scripting is disabled on this server (scripting.enabled)";
 static const char NO_MEMORY[] = "OOM No memory for the Lua interpreter";
-static const char HEAP_FULL[] = "ERR not enough memory: the script exceeded scripting.memory. The script had no effect.";
+static const char HEAP_FULL[] =
+    "ERR not enough memory: the script exceeded scripting.memory. The script had no effect.";
 
 /* --- interruption ------------------------------------------------------------------------------------------------- */
 
@@ -328,9 +329,16 @@ static int eval(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     abort();
 }
 
-#define EVAL(words, how, first, text, version)                                                                         \
-    {.name = words, .arity = -3, .flags = how | FC_COMMAND_SCRIPT, .run = eval, .summary = text,                       \
-     .syntax = first " numkeys [key...] [arg...]", .group = "scripting", .since = version, .count_at = 2}
+#define EVAL(words, how, first, text, version)     \
+    {.name = words,                                \
+     .arity = -3,                                  \
+     .flags = how | FC_COMMAND_SCRIPT,             \
+     .run = eval,                                  \
+     .summary = text,                              \
+     .syntax = first " numkeys [key...] [arg...]", \
+     .group = "scripting",                         \
+     .since = version,                             \
+     .count_at = 2}
 
 const fc_command eval_command =
     EVAL("eval", FC_COMMAND_WRITES | FC_COMMAND_GROWS, "script", "Runs a Lua script.", "2.6.0");
@@ -366,8 +374,12 @@ static void modules(client *c, const fc_slice *args, uint32_t argc)
 }
 
 const own_command script_commands[] = {
-    {.c = {.name = "script", .arity = -2, .flags = FC_COMMAND_SCRIPT, .summary = "Manages Lua scripts.",
-           .group = "scripting", .since = "2.6.0"},
+    {.c = {.name = "script",
+           .arity = -2,
+           .flags = FC_COMMAND_SCRIPT,
+           .summary = "Manages Lua scripts.",
+           .group = "scripting",
+           .since = "2.6.0"},
      .run = manage,
      .forms = "EXISTS sha1...\nFLUSH [ASYNC|SYNC]\nKILL\nLOAD script"},
     {.c = {.name = "function", .arity = -2, .summary = "Tells of functions.", .group = "scripting", .since = "7.0.0"},

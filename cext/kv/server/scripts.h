@@ -46,7 +46,7 @@ struct scripts {
     size_t output_before; /* batch_bytes(output) at its start, plus the bytes of its replies */
     int64_t memory_before;
     fc_memory_limits memory; /* for its next write */
-    const char *stop; /* The error with which it must end, without effects. NULL: it may continue. */
+    const char *stop;        /* The error with which it must end, without effects. NULL: it may continue. */
     bool reported_busy;
 
     /* The script that is running. */
@@ -72,12 +72,14 @@ void script_kill(server *s);
 
 /* --- scripts.c */
 
-/* Runs EVAL or one of its variants, and adds the reply to the server's output. Returns false if the script never started. */
+/* Runs EVAL or one of its variants, and adds the reply to the server's output. Returns false if the script never
+ * started. */
 bool script_run(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Frees the interpreter and with it the script cache. */
 void script_close_interpreter(scripts *x);
 scripts *script_context(lua_State *L);
-/* Yields if that is due, and raises an error if the script must stop. Every loop in C that a script controls calls it. */
+/* Yields if that is due, and raises an error if the script must stop. Every loop in C that a script controls calls it.
+ */
 void script_check(lua_State *L);
 void script_name(fc_slice text, char name[SCRIPT_NAME_BYTES]);
 

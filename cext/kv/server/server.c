@@ -17,7 +17,7 @@
 
 #define IN_BYTES 65536u
 #define ACCEPT_BATCH 16
-#define ACCEPT_BACKOFF_MS 100 /* out of descriptors: the kernel's queue holds the clients meanwhile */
+#define ACCEPT_BACKOFF_MS 100  /* out of descriptors: the kernel's queue holds the clients meanwhile */
 #define SWEEP_NS 1000000u      /* of that */
 #define ENTRY_EXTRA (2u << 20) /* an entry may have this much before a request that is as long as allowed */
 #define OUT_KEPT (1u << 20)
@@ -46,7 +46,8 @@ static int check_node(const server *s, fc_kv_trouble *trouble)
     if (shares)
         snprintf(trouble->text, sizeof trouble->text,
                  "this directory belongs to node %" PRIu64 " of a cluster; start it with its cluster settings. To move "
-                 "the keys to a standalone node, use `fastcore kv backup` and `fastcore kv restore`", id);
+                 "the keys to a standalone node, use `fastcore kv backup` and `fastcore kv restore`",
+                 id);
     else
         snprintf(trouble->text, sizeof trouble->text, "these are the keys of a node that stands alone");
     return -EINVAL;
@@ -292,7 +293,8 @@ int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
     listener *l = calloc(1, sizeof *l);
     if (!l)
         return -ENOMEM;
-    *l = (listener){.next = s->listeners, .io = {.fn = on_accept, .fd = fd}, .s = s, .securer = securer, .retry.fn = on_retry};
+    *l = (listener){
+        .next = s->listeners, .io = {.fn = on_accept, .fd = fd}, .s = s, .securer = securer, .retry.fn = on_retry};
     int error = fc_loop_watch(s->loop, &l->io, EPOLLIN);
     if (error < 0) {
         free(l);
@@ -302,10 +304,7 @@ int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
     return 0;
 }
 
-int fc_kvserver_listen_peers(fc_kvserver *s, int fd)
-{
-    return s->host ? fc_raft_host_listen(s->host, fd) : -EINVAL;
-}
+int fc_kvserver_listen_peers(fc_kvserver *s, int fd) { return s->host ? fc_raft_host_listen(s->host, fd) : -EINVAL; }
 
 int fc_kvserver_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr)
 {
@@ -357,7 +356,8 @@ static void keep_house(fc_timer *timer, void *ctx)
     server *s = FC_CONTAINER_OF(timer, server, housekeeping);
     uint64_t bytes = 0, until_ns = fc_monotonic_ns() + SWEEP_NS;
     clock_tick(s);
-    FOR_SHARDS(s, sh) {
+    FOR_SHARDS(s, sh)
+    {
         shard_log_time(sh);
         uint64_t now_ns = fc_monotonic_ns();
         if (now_ns < until_ns)
@@ -445,12 +445,12 @@ static void close_idle(server *s)
 static int end_logs(server *s)
 {
     if (s->alone)
-        return s->alone->log                                ? s->alone->log->ops->finish(s->alone->log)
+        return s->alone->log                                   ? s->alone->log->ops->finish(s->alone->log)
                : s->alone->applied != s->alone->copied.applied ? copies_now(s->alone)
                                                                : 0;
     int error = fc_raft_host_stop(s->host);
     FOR_SHARDS(s, sh)
-        replica_end(sh);
+    replica_end(sh);
     return error;
 }
 
@@ -460,7 +460,8 @@ int fc_kvserver_stop(fc_kvserver *s)
         return 0;
     fc_kvserver_drain(s);
     fc_loop_timer_cancel(s->loop, &s->housekeeping);
-    FOR_SHARDS(s, sh) {
+    FOR_SHARDS(s, sh)
+    {
         copies_abandon(sh);
         shard_propose(sh);
         shard_refuse_waiting(sh, s->host ? NULL : "ERR The server is shutting down. The command was not executed.");
@@ -478,7 +479,8 @@ int fc_kvserver_stop(fc_kvserver *s)
 void fc_kvserver_free(fc_kvserver *s)
 {
     s->stopped = true;
-    FOR_SHARDS(s, sh) {
+    FOR_SHARDS(s, sh)
+    {
         batch_free(sh->gathering);
         sh->gathering = NULL;
     }
@@ -537,7 +539,8 @@ static void count_peers(const server *s, fc_kv_stats *stats)
 fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
 {
     fc_kv_stats stats = s->stats;
-    FOR_SHARDS(s, sh) {
+    FOR_SHARDS(s, sh)
+    {
         bool is_ours = sh != s->alone && sh->number == 0; /* the cluster's document is no key of clients */
         fc_keyspace_stats one = is_ours ? (fc_keyspace_stats){0} : fc_keyspace_stats_of(sh->keyspace);
         fc_keyspace_stats *all = &stats.keyspace;

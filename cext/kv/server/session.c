@@ -429,15 +429,15 @@ const own_command session_commands[] = {
      .c.syntax = "[message]", .run = ping},
     {OWN("hello", -1, OWN_ANYBODY, "Handshakes with the server.", "6.0.0"),
      .c.syntax = "[protover [AUTH (username password)] [SETNAME clientname]]", .run = hello},
-    {OWN("auth", -2, OWN_ANYBODY, "Authenticates the connection.", "1.0.0"),
-     .c.syntax = "[username] password", .run = auth},
+    {OWN("auth", -2, OWN_ANYBODY, "Authenticates the connection.", "1.0.0"), .c.syntax = "[username] password",
+     .run = auth},
     {OWN("client", -2, 0, "Tells of connections, and changes them.", "2.4.0"), .run = client_command,
      .forms = "GETNAME\nGETREDIR\nID\nINFO\nKILL (ip:port|(filter value)...)\nLIST [TYPE type|ID client-id...]\n"
               "NO-EVICT (ON|OFF)\nNO-TOUCH (ON|OFF)\nPAUSE timeout [WRITE|ALL]\nREPLY (ON|OFF|SKIP)\n"
               "SETINFO (LIB-NAME libname|LIB-VER libver)\n"
               "SETNAME connection-name\nTRACKINGINFO\nUNBLOCK client-id [TIMEOUT|ERROR]\nUNPAUSE"},
-    {OWN("select", 2, 0, "Changes the database; there is one, 0.", "1.0.0"),
-     .c.syntax = "index", .run = select_database},
+    {OWN("select", 2, 0, "Changes the database; there is one, 0.", "1.0.0"), .c.syntax = "index",
+     .run = select_database},
     {OWN("echo", 2, OWN_IN_ORDER, "Returns the given string.", "1.0.0"), .c.syntax = "message", .run = echo},
     {OWN("quit", -1, OWN_ANYBODY | OWN_NOT_QUEUED | OWN_SUBSCRIBED, "Closes the connection.", "1.0.0"), .run = quit},
     {OWN("reset", 1, OWN_ANYBODY | OWN_NOT_QUEUED | OWN_SUBSCRIBED, "Resets the connection.", "6.2.0"), .run = reset},

@@ -1,5 +1,5 @@
-/* Keys that are decided about together: what clients want is gathered, goes to the log, and is carried out when it comes
- * back from there. */
+/* Keys that are decided about together: what clients want is gathered, goes to the log, and is carried out when it
+ * comes back from there. */
 #include <errno.h>
 #include <pthread.h>
 #include <stdlib.h>
@@ -201,8 +201,8 @@ static bool runs_now(const shard *sh, const batch *b)
  * decided state alone, so it begins when nothing is ahead any more. */
 static bool runs_ahead(const shard *sh, const batch *b)
 {
-    return b->write >= (sh->s->alone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !sh->proposed && !sh->copy_asked &&
-           sh->checksum.proposed_index <= sh->decided;
+    return b->write >= (sh->s->alone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !sh->proposed &&
+           !sh->copy_asked && sh->checksum.proposed_index <= sh->decided;
 }
 
 static void run_ahead(shard *sh, batch *b)
@@ -217,12 +217,18 @@ static const char *why_not_taken(shard *sh, int error)
 {
     server *s = sh->s;
     switch (error) {
-    case -EREMOTE: return NULL;
+    case -EREMOTE:
+        return NULL;
     case -EMSGSIZE:
     case FC_WAL_ELARGE:
-    case FC_WAL_EFULL: return KV_TOO_LONG; /* one turn has asked for more than it may */
-    case -ENOSPC: s->full_until_ms = fc_loop_now_ms(s->loop) + FULL_MS; return KV_DISK_FULL;
-    default: s->stats.error = error; return KV_READ_ONLY;
+    case FC_WAL_EFULL:
+        return KV_TOO_LONG; /* one turn has asked for more than it may */
+    case -ENOSPC:
+        s->full_until_ms = fc_loop_now_ms(s->loop) + FULL_MS;
+        return KV_DISK_FULL;
+    default:
+        s->stats.error = error;
+        return KV_READ_ONLY;
     }
 }
 
@@ -266,7 +272,8 @@ static bool propose_waiting(shard *sh)
 /* Scripts must see the effects of all earlier entries. */
 static bool can_run_scripts(const shard *sh)
 {
-    return !sh->proposed && !sh->s->scripting && (!fc_timer_armed(&sh->linger) || first_waiting(sh)->count >= sh->awaited);
+    return !sh->proposed && !sh->s->scripting &&
+           (!fc_timer_armed(&sh->linger) || first_waiting(sh)->count >= sh->awaited);
 }
 
 /* Scripts start only from the shard's task, never while another command or entry is being executed. */
@@ -327,8 +334,9 @@ static bool is_decided(const shard *sh, const batch *b, uint64_t position)
     return b->position < position || (b->position == position && b->round <= sh->confirmed);
 }
 
-/* Only one entry with script effects is in flight at a time. The clients that it answers would return just after the next
- * one has started, and wait for two commits each. So the next one waits for them, no longer than this commit took. */
+/* Only one entry with script effects is in flight at a time. The clients that it answers would return just after the
+ * next one has started, and wait for two commits each. So the next one waits for them, no longer than this commit took.
+ */
 static void linger_for_clients(shard *sh, const batch *committed)
 {
     server *s = sh->s;

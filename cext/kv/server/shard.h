@@ -1,7 +1,7 @@
 /* shard.h - keys that are decided about together: a keyspace, the log that its writes come from, and copies of it.
  *
- * A node that stands alone has one shard with all keys. One of several has one for each group it is a member of: group 0
- * keeps the cluster's document, the others keep the keys of a range of slots. */
+ * A node that stands alone has one shard with all keys. One of several has one for each group it is a member of: group
+ * 0 keeps the cluster's document, the others keep the keys of a range of slots. */
 #ifndef FC_KV_SERVER_SHARD_H
 #define FC_KV_SERVER_SHARD_H
 
@@ -22,9 +22,9 @@ enum {
     PROPOSE_UNFLUSHED = FC_RAFT_UNFLUSHED /* counts before it is on disks */
 };
 typedef struct kv_log_ops {
-    /* 0 and its position: shard_decided or shard_lost follows, never from inside. how: of PROPOSE_*. Errors: -ENOSPC, -EMSGSIZE
-     * this one was not taken, others may be; -EAGAIN ask again later; -EREMOTE another node takes them; any other is for
-     * good. */
+    /* 0 and its position: shard_decided or shard_lost follows, never from inside. how: of PROPOSE_*. Errors: -ENOSPC,
+     * -EMSGSIZE this one was not taken, others may be; -EAGAIN ask again later; -EREMOTE another node takes them; any
+     * other is for good. */
     int (*propose)(kv_log *l, fc_slice entry, uint32_t how, uint64_t *position);
     /* Does what has been decided here hold all that anybody was told? 0: shard_confirmed says so, with this round.
      * -EREMOTE, -ENOMEM. NULL: it always does. */
@@ -124,10 +124,10 @@ struct shard {
     kv_log *log; /* NULL: a write is decided by being asked for */
     replica replica;
     replica_checksum checksum;
-    int error;   /* it cannot go on here */
+    int error; /* it cannot go on here */
 
-    batch *gathering;               /* NULL: nothing */
-    batch *queued;                  /* Older batches that take no more commands and wait for scripts to run. */
+    batch *gathering;                /* NULL: nothing */
+    batch *queued;                   /* Older batches that take no more commands and wait for scripts to run. */
     batch *proposed, **proposed_end; /* in the log, and not decided yet */
     uint64_t last_proposed;
     uint64_t confirmed; /* round */
@@ -146,7 +146,7 @@ struct shard {
     fc_kv_entry_id *skipped; /* Entries that all replicas have agreed to ignore. */
     uint32_t skipped_count;
     uint64_t watch_failures; /* Of replayed transactions. */
-    uint64_t admitted_cost; /* of the COSTLY commands that were admitted since the last entry was applied */
+    uint64_t admitted_cost;  /* of the COSTLY commands that were admitted since the last entry was applied */
 
     bool copy_asked;
     copy_head copied;      /* the last one */

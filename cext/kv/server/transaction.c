@@ -232,8 +232,7 @@ const own_command transaction_commands[] = {
     {OWN("exec", 1, OWN_NOT_QUEUED, "Executes all commands of a transaction."), .run = exec},
     {OWN("discard", 1, OWN_NOT_QUEUED, "Discards a transaction."), .run = discard},
     {OWN("watch", -2, OWN_NOT_QUEUED, "Lets the next transaction fail if these keys have changed."),
-     .c.syntax = "key...", .run = watch,
-     .c.first_key = 1, .c.last_key = -1, .c.key_step = 1},
+     .c.syntax = "key...", .run = watch, .c.first_key = 1, .c.last_key = -1, .c.key_step = 1},
     {OWN("unwatch", 1, 0, "Forgets about watched keys."), .run = unwatch},
     {.c = {0}},
 };

@@ -1,5 +1,5 @@
-/* A copy that has left its node: looked at, or turned into commands for another store. One piece at a time is in memory,
- * and of a value that has parts all of them. */
+/* A copy that has left its node: looked at, or turned into commands for another store. One piece at a time is in
+ * memory, and of a value that has parts all of them. */
 #include <errno.h>
 #include <stdlib.h>
 

@@ -62,8 +62,8 @@ static void acl(client *c, const fc_slice *args, uint32_t argc)
         PUT_TEXT(out, "default");
     } else if (arg_is(what, "list") && argc == 2) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 1);
-        answer_text(out, s->settings.password[0] ? "user default on ~* &* +@all"
-                                                 : "user default on nopass ~* &* +@all");
+        answer_text(out,
+                    s->settings.password[0] ? "user default on ~* &* +@all" : "user default on nopass ~* &* +@all");
     } else if (arg_is(what, "getuser") && argc == 3) {
         if (is_default(args[2]))
             put_user(s);

@@ -1,4 +1,5 @@
-/* WAIT: have other nodes what this connection has written? Most have it before it is answered; this is about the rest. */
+/* WAIT: have other nodes what this connection has written? Most have it before it is answered; this is about the rest.
+ */
 #include <stdlib.h>
 
 #include "internal.h"
@@ -8,7 +9,8 @@ typedef struct wait_point { /* what is to be there of a group */
     uint64_t index;
 } wait_point;
 
-/* Waits for every entry that this node has applied as a leader, which includes all writes acknowledged to the client. */
+/* Waits for every entry that this node has applied as a leader, which includes all writes acknowledged to the client.
+ */
 static bool begin(client *c, int64_t patience_ms)
 {
     server *s = c->s;
@@ -17,8 +19,8 @@ static bool begin(client *c, int64_t patience_ms)
         return false;
     c->wait_count = 0;
     FOR_SHARDS(s, sh)
-        if (sh->number && sh->replica.leads && shard_visible_index(sh))
-            c->wait_for[c->wait_count++] = (wait_point){sh->number, shard_visible_index(sh)};
+    if (sh->number && sh->replica.leads && shard_visible_index(sh))
+        c->wait_for[c->wait_count++] = (wait_point){sh->number, shard_visible_index(sh)};
     c->wait_until_ms = patience_ms ? fc_loop_now_ms(s->loop) + (uint64_t)patience_ms : 0;
     return true;
 }

@@ -13,8 +13,8 @@
 
 /* Before the clock starts: fewer than the smallest usual listen queue (128). */
 #define OPENING_MAX 128u
-/* Before a connection that brought nothing is tried again. A dead target then costs each connection ten failures a second
- * instead of a storm. */
+/* Before a connection that brought nothing is tried again. A dead target then costs each connection ten failures a
+ * second instead of a storm. */
 #define RETRY_MS 100u
 #define LOOP_BUDGET_NS (5 * FC_NS_PER_MS)
 /* Bytes of buffers a connection can keep, with the pool's rounding to slabs. */
@@ -23,7 +23,8 @@
 static slot *slot_at(const fc_load *load, uint32_t i) { return (slot *)(void *)(load->slots + i * load->stride); }
 static bool is_open_loop(const fc_load *load) { return load->options.rate > 0; }
 
-/* --- lists of slots that can take a request: first in, first out, so that every connection gets its share ---------- */
+/* --- lists of slots that can take a request: first in, first out, so that every connection gets its share ----------
+ */
 
 static void list_add(slot_list *list, slot *s)
 {
@@ -75,8 +76,7 @@ static bool take(fc_load *load, uint64_t now_ns, uint64_t *start_ns)
 static void arm_due(fc_load *load)
 {
     uint64_t at = due_ns(load);
-    struct itimerspec when = {
-        .it_value = {.tv_sec = (time_t)(at / FC_NS_PER_S), .tv_nsec = (long)(at % FC_NS_PER_S)}};
+    struct itimerspec when = {.it_value = {.tv_sec = (time_t)(at / FC_NS_PER_S), .tv_nsec = (long)(at % FC_NS_PER_S)}};
     timerfd_settime(load->due_io.fd, TFD_TIMER_ABSTIME, &when, NULL);
 }
 

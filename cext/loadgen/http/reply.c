@@ -24,7 +24,8 @@ static fc_reply_event done(fc_reply *r)
 }
 
 /* A head or trailer section: its length, or <= 0 with the event to answer in *event. */
-static int parse(fc_reply *r, fc_http_method method, const char *p, size_t n, fc_http1_head *head, fc_reply_event *event)
+static int parse(fc_reply *r, fc_http_method method, const char *p, size_t n, fc_http1_head *head,
+                 fc_reply_event *event)
 {
     int len = r->stage == HEAD ? fc_http1_parse_response(p, n, r->seen, &limits, method, head)
                                : fc_http1_parse_trailers(p, n, r->seen, &limits, head);

@@ -15,11 +15,11 @@ typedef enum fc_reply_event {
 
 typedef struct fc_reply {
     fc_chunked chunked;
-    uint64_t left;       /* body bytes to come */
-    uint32_t seen;       /* bytes of an incomplete head or trailer section at the last look */
+    uint64_t left; /* body bytes to come */
+    uint32_t seen; /* bytes of an incomplete head or trailer section at the last look */
     uint16_t status;
     uint8_t stage, error; /* error: fc_http1_error */
-    bool begun;          /* some byte of the current answer has come, an interim one included */
+    bool begun;           /* some byte of the current answer has come, an interim one included */
     bool keep_alive;
 } fc_reply;
 

@@ -16,10 +16,7 @@ static void drop_carry(slot *s)
     s->carry = NULL;
 }
 
-void slot_push(slot *s, uint64_t start_ns)
-{
-    s->start_ns[(s->head + s->len++) % s->load->options.pipeline] = start_ns;
-}
+void slot_push(slot *s, uint64_t start_ns) { s->start_ns[(s->head + s->len++) % s->load->options.pipeline] = start_ns; }
 
 static uint64_t pop(slot *s)
 {
@@ -264,8 +261,8 @@ static void on_broken(fc_conn *c, int err)
     }
 }
 
-static const fc_conn_ops ops = {.read = on_read, .connected = on_connected, .timeout = on_timeout, .broken = on_broken,
-                                .closed = on_closed};
+static const fc_conn_ops ops = {
+    .read = on_read, .connected = on_connected, .timeout = on_timeout, .broken = on_broken, .closed = on_closed};
 
 void slot_connect(slot *s)
 {

@@ -10,8 +10,11 @@
 
 #define WORD(text) ((fc_slice){text, sizeof text - 1})
 
-static const fc_resp_limits limits = {.blob_max = 512ull << 20, .elements_max = UINT32_MAX, .line_max = PARTS_MIN,
-                                      .depth_max = 16, .parts_min = PARTS_MIN};
+static const fc_resp_limits limits = {.blob_max = 512ull << 20,
+                                      .elements_max = UINT32_MAX,
+                                      .line_max = PARTS_MIN,
+                                      .depth_max = 16,
+                                      .parts_min = PARTS_MIN};
 static const fc_conn_ops ops;
 
 lane *lane_new(client *owner, uint32_t node)
@@ -85,8 +88,8 @@ static size_t compose(const fc_respload *load, const request *r, char *out)
 static void give(lane *k, const char *p, size_t n)
 {
     ssize_t sent = fc_conn_send(&k->conn, p, n);
-    if (sent >= 0 && ((size_t)sent == n || (fc_conn_write_copy(&k->conn, p + sent, n - (size_t)sent) == 0 &&
-                                            fc_conn_flush(&k->conn) == 0)))
+    if (sent >= 0 && ((size_t)sent == n ||
+                      (fc_conn_write_copy(&k->conn, p + sent, n - (size_t)sent) == 0 && fc_conn_flush(&k->conn) == 0)))
         return;
     k->conn.readable = true;
     fc_conn_again(&k->conn);
@@ -244,5 +247,5 @@ static void on_closed(fc_conn *c)
     lane_flush(k);
 }
 
-static const fc_conn_ops ops = {.read = on_read, .connected = on_connected, .timeout = on_timeout, .broken = on_broken,
-                                .closed = on_closed};
+static const fc_conn_ops ops = {
+    .read = on_read, .connected = on_connected, .timeout = on_timeout, .broken = on_broken, .closed = on_closed};

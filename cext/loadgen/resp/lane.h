@@ -5,10 +5,10 @@
 #include <netinet/in.h>
 #include <sys/socket.h>
 
-#include "fc/net/conn.h"
 #include "fc/base/crc16.h"
-#include "fc/proto/resp.h"
 #include "fc/loadgen/respload.h"
+#include "fc/net/conn.h"
+#include "fc/proto/resp.h"
 
 #define IN_BYTES 65536u
 #define PARTS_MIN 4096u /* longer values are looked at in parts: what has to be kept for later is less than that */
@@ -80,16 +80,16 @@ static inline void respload_put_key(char *key, uint64_t number)
 
 /* lane.c */
 lane *lane_new(client *owner, uint32_t node);
-void lane_free(lane *k);               /* REQUIRES: LANE_DOWN */
-void lane_push(lane *k, request r);    /* to be sent by lane_flush */
+void lane_free(lane *k);            /* REQUIRES: LANE_DOWN */
+void lane_push(lane *k, request r); /* to be sent by lane_flush */
 void lane_flush(lane *k);
 void lane_close(lane *k);
 
 /* respload.c: what to do next is decided there. */
-void respload_next(client *c, uint64_t now_ns);                     /* send what the client may */
+void respload_next(client *c, uint64_t now_ns); /* send what the client may */
 void respload_done(client *c, const request *r, char type, uint64_t now_ns);
-void respload_moved(lane *k, request r, fc_slice where);            /* where: "MOVED 3999 127.0.0.1:6381" */
-void respload_failed(client *c, fc_slice why);                      /* its first word counts */
-void respload_unreachable(const lane *k, uint64_t key);             /* another node may know who has it now */
+void respload_moved(lane *k, request r, fc_slice where); /* where: "MOVED 3999 127.0.0.1:6381" */
+void respload_failed(client *c, fc_slice why);           /* its first word counts */
+void respload_unreachable(const lane *k, uint64_t key);  /* another node may know who has it now */
 
 #endif

@@ -10,7 +10,10 @@ uint32_t vote_delay(const fc_raft *r)
     return r->promise_ms && !FC_UNSAFE(FC_UNSAFE_RAFT_OWN_TIMEOUT) ? r->promise_ms : r->o.election_ms;
 }
 
-uint32_t election_timeout(const fc_raft *r) { return vote_delay(r) > r->o.election_ms ? vote_delay(r) : r->o.election_ms; }
+uint32_t election_timeout(const fc_raft *r)
+{
+    return vote_delay(r) > r->o.election_ms ? vote_delay(r) : r->o.election_ms;
+}
 
 /* A shorter promise may replace a longer one: a leader's timeout is constant during its term, and the leases of earlier
  * terms ended before it was elected. */
@@ -42,8 +45,11 @@ static void ask(fc_raft *r, fc_raft_message_kind kind, uint64_t term, bool force
         r->peers[i].vote = NO_ANSWER;
         if (r->peers[i].id != r->o.id && has_say(members_now(r), r->peers[i].id))
             say(r,
-                (fc_raft_message){.kind = (uint8_t)kind, .to = r->peers[i].id, .term = term,
-                                  .index = log_last(&r->log), .log_term = log_term(&r->log, log_last(&r->log)),
+                (fc_raft_message){.kind = (uint8_t)kind,
+                                  .to = r->peers[i].id,
+                                  .term = term,
+                                  .index = log_last(&r->log),
+                                  .log_term = log_term(&r->log, log_last(&r->log)),
                                   .forced = forced},
                 0);
     }
@@ -163,8 +169,11 @@ void on_ask(fc_raft *r, const fc_raft_message *m)
     }
     uint64_t after = grants && !supposed && FC_UNSAFE(FC_UNSAFE_RAFT_VOTE_NOT_SAVED) ? 0 : r->term_changed;
     say(r,
-        (fc_raft_message){.kind = supposed ? FC_RAFT_PRE_VOTE_ANSWER : FC_RAFT_VOTE_ANSWER, .to = m->from,
-                          .term = grants ? m->term : r->term, .index = m->index, .log_term = m->log_term,
+        (fc_raft_message){.kind = supposed ? FC_RAFT_PRE_VOTE_ANSWER : FC_RAFT_VOTE_ANSWER,
+                          .to = m->from,
+                          .term = grants ? m->term : r->term,
+                          .index = m->index,
+                          .log_term = m->log_term,
                           .refused = !grants},
         after);
 }

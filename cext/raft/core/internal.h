@@ -63,14 +63,14 @@ typedef enum flow {
 
 typedef struct progress {
     uint64_t id, match, next;
-    uint64_t flushed; /* of that, on his disk */
-    uint64_t losses;  /* of power, that we know of */
+    uint64_t flushed;  /* of that, on his disk */
+    uint64_t losses;   /* of power, that we know of */
     uint64_t whole_at; /* with so much of the log he has all that he may have forgotten */
     uint64_t commit_told;
-    uint64_t round;    /* the last one he answered */
-    uint64_t heard_at; /* r->time */
+    uint64_t round;       /* the last one he answered */
+    uint64_t heard_at;    /* r->time */
     uint64_t lease_until; /* By the leader's now_ms, the follower withholds its vote until then. */
-    uint32_t vote;     /* of this election: 0 none yet, 1 yes, 2 no */
+    uint32_t vote;        /* of this election: 0 none yet, 1 yes, 2 no */
     uint8_t flow;
     bool waits;        /* for his answer, before more is said */
     bool asks_again;   /* what was sent may be lost: an empty message will tell */
@@ -96,10 +96,10 @@ struct fc_raft {
     era *eras; /* the first is that of log.base or before */
     uint32_t eras_len, eras_cap;
 
-    uint64_t now_ms;   /* the owner's clock */
-    uint64_t time;     /* counts no more than a heartbeat for a gap in it: after a pause others are heard first */
+    uint64_t now_ms; /* the owner's clock */
+    uint64_t time;   /* counts no more than a heartbeat for a gap in it: after a pause others are heard first */
     uint64_t election_at, heartbeat_at;
-    uint64_t heard_at; /* from a leader; also our start */
+    uint64_t heard_at;   /* from a leader; also our start */
     uint32_t promise_ms; /* See fc_raft_state. */
     uint64_t chance;
 
@@ -108,7 +108,7 @@ struct fc_raft {
     uint64_t term_changed; /* the last one of term, vote or promise_ms */
     uint64_t waited_for;   /* the last one that somebody waits to be flushed */
     uint64_t given, written, saved;
-    uint64_t unsaved_from; /* first index that no save has */
+    uint64_t unsaved_from;  /* first index that no save has */
     uint64_t durable, kept; /* last index that the disk has, and the system */
     under_way saves[FC_RAFT_SAVES];
     uint32_t saves_len;
@@ -128,7 +128,7 @@ struct fc_raft {
     bool wants_round;
     uint64_t handing_to, handing_until;
     bool told_to_campaign; /* who is to lead next */
-    bool handed; /* in this term he told somebody to campaign: no lease any more */
+    bool handed;           /* in this term he told somebody to campaign: no lease any more */
 
     waiting *out;
     uint32_t out_len, out_cap, out_next, out_kept;

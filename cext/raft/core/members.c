@@ -1,6 +1,6 @@
 /* Who has a say, and what a majority is. */
-#include "fc/base/varint.h"
 #include "fc/base/unsafe.h"
+#include "fc/base/varint.h"
 #include "internal.h"
 
 int member_of(const fc_raft_members *m, uint64_t id)

@@ -12,8 +12,7 @@ int fc_raft_message_write(const fc_raft *r, const fc_raft_message *m, fc_grow *o
     if (!fc_grow_room(out, HEAD_MAX))
         return FC_RAFT_ENOMEM;
     char *begin = out->p + out->len, *p = begin;
-    *p++ = (char)(m->kind | (m->refused ? REFUSED : 0) | (m->forced ? FORCED : 0) |
-                  (m->unflushed ? UNFLUSHED : 0));
+    *p++ = (char)(m->kind | (m->refused ? REFUSED : 0) | (m->forced ? FORCED : 0) | (m->unflushed ? UNFLUSHED : 0));
     const uint64_t numbers[] = {m->to, m->from, m->term, m->index, m->log_term, m->hint, m->commit, m->round, m->count};
     for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++)
         p = fc_put_varint(p, numbers[i]);
@@ -37,8 +36,8 @@ const char *next_entry(const char *p, const char *end, fc_raft_entry *e)
     if (p == end)
         return NULL;
     e->kind = (uint8_t)*p++;
-    if (e->kind > FC_RAFT_QUICK || !(p = fc_get_varint(p, end, &e->term)) ||
-        !(p = fc_get_varint32(p, end, &e->n)) || e->n > (size_t)(end - p))
+    if (e->kind > FC_RAFT_QUICK || !(p = fc_get_varint(p, end, &e->term)) || !(p = fc_get_varint32(p, end, &e->n)) ||
+        e->n > (size_t)(end - p))
         return NULL;
     e->p = p;
     return p + e->n;

@@ -89,8 +89,14 @@ void fc_raft_free(fc_raft *r)
 
 fc_raft_status fc_raft_status_of(const fc_raft *r)
 {
-    return (fc_raft_status){.id = r->o.id, .term = r->term, .leader = r->leader, .commit = r->commit,
-                            .last = log_last(&r->log), .base = r->log.base, .durable = r->durable, .role = r->role,
+    return (fc_raft_status){.id = r->o.id,
+                            .term = r->term,
+                            .leader = r->leader,
+                            .commit = r->commit,
+                            .last = log_last(&r->log),
+                            .base = r->log.base,
+                            .durable = r->durable,
+                            .role = r->role,
                             .recovers = r->recovers};
 }
 
@@ -102,8 +108,8 @@ const fc_raft_members *fc_raft_members_of(const fc_raft *r) { return members_now
 int append_entry(fc_raft *r, const fc_raft_entry *entry)
 {
     fc_raft_members members;
-    if (entry->kind == FC_RAFT_MEMBERSHIP && (fc_raft_members_read(&members, entry->p, entry->n) < 0 ||
-                                             !add_era(r, log_last(&r->log) + 1, &members)))
+    if (entry->kind == FC_RAFT_MEMBERSHIP &&
+        (fc_raft_members_read(&members, entry->p, entry->n) < 0 || !add_era(r, log_last(&r->log) + 1, &members)))
         return FC_RAFT_ENOMEM;
     int rc = log_add(&r->log, entry);
     if (rc < 0 && entry->kind == FC_RAFT_MEMBERSHIP)
@@ -216,14 +222,20 @@ bool fc_raft_to_save(fc_raft *r, fc_raft_save *save)
     if (r->given == r->changes || r->saves_len == FC_RAFT_SAVES)
         return false;
     uint64_t last = log_last(&r->log);
-    *save = (fc_raft_save){
-        .number = r->changes,
-        .state = {.term = r->term, .vote = r->vote, .commit = r->commit, .base = r->log.base,
-                  .base_term = r->log.base_term, .members = r->eras[0].members, .boot = r->boot,
-                  .losses = r->losses, .recovers = r->recovers, .promise_ms = r->promise_ms},
-        .first = r->unsaved_from,
-        .last = last,
-        .waits = r->waited_for > r->given};
+    *save = (fc_raft_save){.number = r->changes,
+                           .state = {.term = r->term,
+                                     .vote = r->vote,
+                                     .commit = r->commit,
+                                     .base = r->log.base,
+                                     .base_term = r->log.base_term,
+                                     .members = r->eras[0].members,
+                                     .boot = r->boot,
+                                     .losses = r->losses,
+                                     .recovers = r->recovers,
+                                     .promise_ms = r->promise_ms},
+                           .first = r->unsaved_from,
+                           .last = last,
+                           .waits = r->waited_for > r->given};
     r->given = r->changes;
     r->unsaved_from = last + 1;
     r->saves[r->saves_len++] = (under_way){.number = r->changes, .last = last, .waits = save->waits};
@@ -413,26 +425,36 @@ int fc_raft_step(fc_raft *r, uint64_t now_ms, const fc_raft_message *m)
         p->heard_at = r->time;
     switch ((fc_raft_message_kind)m->kind) {
     case FC_RAFT_PRE_VOTE:
-    case FC_RAFT_VOTE: on_ask(r, m); break;
+    case FC_RAFT_VOTE:
+        on_ask(r, m);
+        break;
     case FC_RAFT_PRE_VOTE_ANSWER:
-    case FC_RAFT_VOTE_ANSWER: on_vote_answer(r, m); break;
-    case FC_RAFT_APPEND: return on_append(r, m);
+    case FC_RAFT_VOTE_ANSWER:
+        on_vote_answer(r, m);
+        break;
+    case FC_RAFT_APPEND:
+        return on_append(r, m);
     case FC_RAFT_APPEND_ANSWER:
         if (p)
             on_append_answer(r, m);
         break;
-    case FC_RAFT_HEARTBEAT: on_heartbeat(r, m); break;
+    case FC_RAFT_HEARTBEAT:
+        on_heartbeat(r, m);
+        break;
     case FC_RAFT_HEARTBEAT_ANSWER:
         if (p)
             on_heartbeat_answer(r, m);
         break;
-    case FC_RAFT_SNAPSHOT: break; /* the owner's */
+    case FC_RAFT_SNAPSHOT:
+        break; /* the owner's */
     case FC_RAFT_CAMPAIGN:
         on_whole(r, m);
         if (r->role != FC_RAFT_LEADS)
             campaign(r, true);
         break;
-    case FC_RAFT_FORGET: on_forget(r, m); break;
+    case FC_RAFT_FORGET:
+        on_forget(r, m);
+        break;
     }
     return 0;
 }

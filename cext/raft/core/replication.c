@@ -19,8 +19,7 @@ void sync_peers(fc_raft *r)
     progress known[FC_RAFT_MEMBERS];
     for (uint32_t i = 0; i < members->len; i++) {
         const progress *p = peer_of(r, members->all[i].id);
-        known[i] = p ? *p
-                     : (progress){.id = members->all[i].id, .next = log_last(&r->log) + 1, .heard_at = r->time};
+        known[i] = p ? *p : (progress){.id = members->all[i].id, .next = log_last(&r->log) + 1, .heard_at = r->time};
     }
     r->peers_len = members->len;
     for (uint32_t i = 0; i < members->len; i++)
@@ -131,8 +130,13 @@ static void beat(fc_raft *r, progress *p, uint64_t round)
 {
     p->commit_told = p->match < r->commit ? p->match : r->commit;
     say(r,
-        (fc_raft_message){.kind = FC_RAFT_HEARTBEAT, .to = p->id, .round = round, .commit = p->commit_told,
-                          .index = r->o.election_ms, .hint = p->losses, .refused = !is_whole(p)},
+        (fc_raft_message){.kind = FC_RAFT_HEARTBEAT,
+                          .to = p->id,
+                          .round = round,
+                          .commit = p->commit_told,
+                          .index = r->o.election_ms,
+                          .hint = p->losses,
+                          .refused = !is_whole(p)},
         0);
 }
 
@@ -154,8 +158,13 @@ static void send_entries(fc_raft *r, progress *p, bool empty)
            (upto == before || log_bytes(&r->log, before, upto + 1) <= r->o.message_bytes))
         upto++;
     say(r,
-        (fc_raft_message){.kind = FC_RAFT_APPEND, .to = p->id, .index = before, .log_term = log_term(&r->log, before),
-                          .commit = r->commit, .round = r->round, .count = (uint32_t)(upto - before)},
+        (fc_raft_message){.kind = FC_RAFT_APPEND,
+                          .to = p->id,
+                          .index = before,
+                          .log_term = log_term(&r->log, before),
+                          .commit = r->commit,
+                          .round = r->round,
+                          .count = (uint32_t)(upto - before)},
         0);
     p->commit_told = r->commit;
     p->asks_again = false;
@@ -168,8 +177,7 @@ static void send_entries(fc_raft *r, progress *p, bool empty)
 static bool has_window(const fc_raft *r, const progress *p)
 {
     uint64_t sent = p->next - 1, since = p->match > r->log.base ? p->match : r->log.base;
-    return sent <= since ||
-           (sent - since < r->o.inflight_max && log_bytes(&r->log, since, sent) < r->o.inflight_bytes);
+    return sent <= since || (sent - since < r->o.inflight_max && log_bytes(&r->log, since, sent) < r->o.inflight_bytes);
 }
 
 static void serve(fc_raft *r, progress *p)
@@ -223,8 +231,14 @@ static void set_commit(fc_raft *r, uint64_t commit)
 static void refuse(fc_raft *r, const fc_raft_message *m, uint64_t hint)
 {
     say(r,
-        (fc_raft_message){.kind = FC_RAFT_APPEND_ANSWER, .to = m->from, .refused = true, .index = m->index,
-                          .hint = hint, .log_term = log_term(&r->log, hint), .round = m->round, .commit = r->losses},
+        (fc_raft_message){.kind = FC_RAFT_APPEND_ANSWER,
+                          .to = m->from,
+                          .refused = true,
+                          .index = m->index,
+                          .hint = hint,
+                          .log_term = log_term(&r->log, hint),
+                          .round = m->round,
+                          .commit = r->losses},
         r->term_changed);
 }
 
@@ -243,8 +257,12 @@ static void accept(fc_raft *r, const fc_raft_message *m, uint64_t last, bool qui
     bool unflushed = quick && counts_unflushed(r);
     uint64_t after = unflushed ? r->changes : flushed_by(r);
     say(r,
-        (fc_raft_message){.kind = FC_RAFT_APPEND_ANSWER, .to = m->from, .index = last, .round = m->round,
-                          .commit = r->losses, .unflushed = unflushed},
+        (fc_raft_message){.kind = FC_RAFT_APPEND_ANSWER,
+                          .to = m->from,
+                          .index = last,
+                          .round = m->round,
+                          .commit = r->losses,
+                          .unflushed = unflushed},
         FC_UNSAFE(FC_UNSAFE_RAFT_ENTRY_NOT_SAVED) ? 0 : after);
 }
 
@@ -299,7 +317,8 @@ void on_heartbeat(fc_raft *r, const fc_raft_message *m)
     on_whole(r, m);
     if (!m->round)
         return;
-    say(r, (fc_raft_message){.kind = FC_RAFT_HEARTBEAT_ANSWER, .to = m->from, .round = m->round, .index = r->promise_ms},
+    say(r,
+        (fc_raft_message){.kind = FC_RAFT_HEARTBEAT_ANSWER, .to = m->from, .round = m->round, .index = r->promise_ms},
         r->term_changed);
 }
 
@@ -387,7 +406,9 @@ bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer)
 {
     const progress *p = r->role == FC_RAFT_LEADS ? peer_of((fc_raft *)r, id) : NULL;
     if (p)
-        *peer = (fc_raft_peer){.id = id, .match = id == r->o.id ? r->durable : p->match, .next = p->next,
+        *peer = (fc_raft_peer){.id = id,
+                               .match = id == r->o.id ? r->durable : p->match,
+                               .next = p->next,
                                .silent_ms = id == r->o.id ? 0 : r->time - p->heard_at,
                                .needs_snapshot = p->flow == NEEDS_BASE};
     return p != NULL;

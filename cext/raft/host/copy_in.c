@@ -60,8 +60,8 @@ bool on_offer(peer *p, fc_slice content)
         tell_done(h, p->id, numbers[0], copy.index, false);
         return true;
     }
-    fc_raft_message m = {.kind = FC_RAFT_SNAPSHOT, .from = p->id, .to = h->o.id, .term = numbers[1],
-                         .index = copy.index};
+    fc_raft_message m = {
+        .kind = FC_RAFT_SNAPSHOT, .from = p->id, .to = h->o.id, .term = numbers[1], .index = copy.index};
     fc_raft_step(g->r, now_of(h), &m);
     group_busy(g);
     fc_raft_status s = fc_raft_status_of(g->r);
@@ -127,11 +127,14 @@ int fc_raft_group_restore(group *g, const fc_raft_copy *copy)
     int rc = own ? 0 : fc_raft_restore(g->r, copy->index, copy->term, &copy->members);
     if (rc == 0) {
         if (own)
-            fc_event_log(FC_EVENT_WARNING, g->event_group, "discarded uncommitted writes by reloading the local snapshot "
-                         "(index %" PRIu64 ")", copy->index);
+            fc_event_log(FC_EVENT_WARNING, g->event_group,
+                         "discarded uncommitted writes by reloading the local snapshot "
+                         "(index %" PRIu64 ")",
+                         copy->index);
         else
-            fc_event_log(FC_EVENT_INFO, g->event_group, "installed a snapshot from node %" PRIu64 " (index %" PRIu64
-                         ", %" PRIu64 " bytes)", t->from, copy->index, t->received);
+            fc_event_log(FC_EVENT_INFO, g->event_group,
+                         "installed a snapshot from node %" PRIu64 " (index %" PRIu64 ", %" PRIu64 " bytes)", t->from,
+                         copy->index, t->received);
         g->decided = copy->index;
         g->astray = false;
         g->has_copy = g->has_copy || !own;

@@ -5,7 +5,6 @@
 
 #include "internal.h"
 
-
 void copy_ask(group *g)
 {
     if (g->copy_asked || !g->ops->copy_wanted)

@@ -103,12 +103,19 @@ static bool on_text(host *h, uint64_t from, fc_slice text)
 bool frame_heed(peer *p, uint8_t kind, fc_slice content)
 {
     switch (kind) {
-    case FRAME_MESSAGES: return on_messages(p, content);
-    case FRAME_OFFER: return on_offer(p, content);
-    case FRAME_TAKEN: return on_taken(p, content);
-    case FRAME_DONE: return on_done(p, content);
-    case FRAME_PIECE: return on_piece(p, content);
-    case FRAME_TEXT: return on_text(p->h, p->id, content);
-    default: return false;
+    case FRAME_MESSAGES:
+        return on_messages(p, content);
+    case FRAME_OFFER:
+        return on_offer(p, content);
+    case FRAME_TAKEN:
+        return on_taken(p, content);
+    case FRAME_DONE:
+        return on_done(p, content);
+    case FRAME_PIECE:
+        return on_piece(p, content);
+    case FRAME_TEXT:
+        return on_text(p->h, p->id, content);
+    default:
+        return false;
     }
 }

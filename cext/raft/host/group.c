@@ -7,7 +7,7 @@
 #include "fc/base/hash.h"
 #include "internal.h"
 
-#define DECIDE_MAX 4096u        /* entries in one turn: others want theirs, too */
+#define DECIDE_MAX 4096u /* entries in one turn: others want theirs, too */
 #define DECIDE_BYTES (1u << 20)
 #define ENTRY_EXTRA 16u /* counted for what is around an entry's text */
 
@@ -25,8 +25,8 @@ static void decide(group *g)
         if (e.kind != FC_RAFT_DATA && e.kind != FC_RAFT_QUICK)
             continue;
         bytes += e.n;
-        fc_raft_decided decided = {.index = g->decided, .term = e.term, .entry = {e.p, e.n},
-                                   .ours = e.term == g->led_term};
+        fc_raft_decided decided = {
+            .index = g->decided, .term = e.term, .entry = {e.p, e.n}, .ours = e.term == g->led_term};
         g->ops->decided(g->owner, &decided);
     }
 }
@@ -41,8 +41,10 @@ static void log_leader_change(const group *g, const fc_raft_status *s)
     else if (g->led_term)
         fc_event_log(FC_EVENT_INFO, g->event_group, "this node stepped down as leader (term %" PRIu64 ")", s->term);
     else
-        fc_event_log(FC_EVENT_INFO, g->event_group, "node %" PRIu64 " is no longer the leader; waiting for an election "
-                     "(term %" PRIu64 ")", g->leader, s->term);
+        fc_event_log(FC_EVENT_INFO, g->event_group,
+                     "node %" PRIu64 " is no longer the leader; waiting for an election "
+                     "(term %" PRIu64 ")",
+                     g->leader, s->term);
 }
 
 /* After what has been decided: proposals that are, are no longer in doubt. */
@@ -117,7 +119,8 @@ static void compact(group *g)
     g->copied = 0; /* until there is another */
     fc_raft_compact(g->r, upto);
     if (upto > s.base)
-        fc_event_log(FC_EVENT_INFO, g->event_group, "compacted the Raft log after a snapshot (up to index %" PRIu64 ")", upto);
+        fc_event_log(FC_EVENT_INFO, g->event_group, "compacted the Raft log after a snapshot (up to index %" PRIu64 ")",
+                     upto);
 }
 
 void group_turn(group *g)
@@ -255,13 +258,17 @@ int fc_raft_group_open(host *h, uint64_t number, const fc_raft_group_options *op
     int error = image_follow(image, &options->copy);
     if (error < 0)
         return error;
-    fc_raft_options o = {.id = h->o.id, .heartbeat_ms = h->o.heartbeat_ms, .election_ms = h->o.election_ms,
-                         .lease = h->o.lease, .boot = h->o.boot, .seed = fc_hash_next(&h->chance) ^ number};
+    fc_raft_options o = {.id = h->o.id,
+                         .heartbeat_ms = h->o.heartbeat_ms,
+                         .election_ms = h->o.election_ms,
+                         .lease = h->o.lease,
+                         .boot = h->o.boot,
+                         .seed = fc_hash_next(&h->chance) ^ number};
     group *g = calloc(1, sizeof *g);
     if (!g)
         return -ENOMEM;
-    *g = (group){.number = number, .h = h, .ops = options->ops, .owner = options->owner,
-                 .event_group = options->event_group};
+    *g = (group){
+        .number = number, .h = h, .ops = options->ops, .owner = options->owner, .event_group = options->event_group};
     g->readings_end = &g->readings;
     g->r = fc_raft_new(&o, &image->state, now_of(h));
     if (!g->r || !load(g, image) || directory_add(&h->groups, g) < 0) {

@@ -10,15 +10,15 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "fc/net/accept.h"
 #include "fc/base/hash.h"
+#include "fc/net/accept.h"
 #include "internal.h"
 
 #define ACCEPT_BATCH 16
 #define ACCEPT_BACKOFF_MS 100 /* out of descriptors: the kernel's queue holds the others meanwhile */
 #define STRANGERS_MAX 64u     /* connections that have not said yet who they are */
 #define TEXT_KEPT (1u << 20)
-#define ENTRY_ROOM 1024u      /* of a record, for what is around an entry */
+#define ENTRY_ROOM 1024u /* of a record, for what is around an entry */
 
 /* --- the turn ----------------------------------------------------------------------------------------------------- */
 

@@ -15,8 +15,8 @@
 
 #include <inttypes.h>
 
-#include "fc/net/conn.h"
 #include "fc/base/event.h"
+#include "fc/net/conn.h"
 #include "fc/raft/raft_host.h"
 
 typedef struct fc_raft_host host;
@@ -112,7 +112,7 @@ typedef struct journal {
     fc_grow backlog; /* records that the log had no room for; meanwhile no group gets to save */
     bool held;
     fc_wal_pos cut_to, cut_after; /* once the latter is durable, what is before the former can go */
-    uint64_t cut_at_ms; /* when we look again */
+    uint64_t cut_at_ms;           /* when we look again */
     size_t entry_max;
 } journal;
 
@@ -288,8 +288,8 @@ struct peer {
     fc_timer retry;
     const char *trouble;
     const char *logged_trouble; /* Each reason for a failed connection is logged once. */
-    fc_grow out; /* of this turn */
-    size_t messages_at; /* the frame that takes messages, if has_messages */
+    fc_grow out;                /* of this turn */
+    size_t messages_at;         /* the frame that takes messages, if has_messages */
     bool has_messages;
     giving giving;
     uint64_t give_after_ms; /* the last one came to nothing */

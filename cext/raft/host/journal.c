@@ -145,8 +145,10 @@ void journal_save(group *g)
     fc_raft_save s;
     while (!j->backlog.len && !h->stats.error && fc_raft_to_save(g->r, &s)) {
         if (s.first <= g->saved_last)
-            fc_event_log(FC_EVENT_WARNING, g->event_group, "truncated Raft log entries that conflict with the leader's log "
-                         "(indexes %" PRIu64 " to %" PRIu64 ")", s.first, g->saved_last);
+            fc_event_log(FC_EVENT_WARNING, g->event_group,
+                         "truncated Raft log entries that conflict with the leader's log "
+                         "(indexes %" PRIu64 " to %" PRIu64 ")",
+                         s.first, g->saved_last);
         write_save(g, &s.state, s.first, s.last, !s.waits);
         if (h->stats.error) /* it may not be in the log, and is never done */
             return;

@@ -8,8 +8,8 @@
 #include "internal.h"
 
 #define READ_BYTES (64u << 10)
-#define READS_MAX 16            /* in one go: others want their turn */
-#define IN_KEPT (64u << 10)     /* by a connection that is quiet */
+#define READS_MAX 16        /* in one go: others want their turn */
+#define IN_KEPT (64u << 10) /* by a connection that is quiet */
 #define SHAKE_MS 5000u
 #define OUT_HIGH (256u << 10) /* beyond it copies wait, until little is left */
 #define OUT_LOW (64u << 10)
@@ -156,7 +156,7 @@ static void note_end(link_t *l, int error)
 {
     const char *trouble = fc_conn_trouble(&l->conn);
     if (l->peer && l->stage != LINK_STANDS)
-        l->peer->trouble = trouble                 ? trouble
+        l->peer->trouble = trouble                  ? trouble
                            : l->stage == LINK_PROOF ? "it rejected the handshake; the peer secrets may differ"
                            : error                  ? strerror(-error)
                                                     : "it closed the connection";
@@ -231,8 +231,13 @@ static void on_closed(fc_conn *c)
     free(l);
 }
 
-static const fc_conn_ops ops = {.read = on_read, .drain = on_room, .sent = on_room, .connected = on_connected,
-                                .timeout = on_timeout, .broken = on_broken, .closed = on_closed};
+static const fc_conn_ops ops = {.read = on_read,
+                                .drain = on_room,
+                                .sent = on_room,
+                                .connected = on_connected,
+                                .timeout = on_timeout,
+                                .broken = on_broken,
+                                .closed = on_closed};
 
 void link_close(link_t *l)
 {

@@ -99,8 +99,8 @@ static void log_disconnect(peer *p)
     } else if (p->trouble && p->trouble != p->logged_trouble) {
         p->logged_trouble = p->trouble;
         fc_addr_text(&p->addr, ip);
-        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "cannot connect to node %" PRIu64 " at %s port %u: %s", p->id, ip,
-                     p->addr.port, p->trouble);
+        fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "cannot connect to node %" PRIu64 " at %s port %u: %s", p->id,
+                     ip, p->addr.port, p->trouble);
     }
 }
 

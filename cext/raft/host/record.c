@@ -14,10 +14,9 @@ bool save_head_write(fc_grow *out, const save_head *s)
     int n = fc_raft_members_write(&s->state.members, members, sizeof members);
     /* The two share a field, so records from before promise_ms existed read as 0. */
     uint64_t promise_recovers = (uint64_t)s->state.promise_ms << 1 | s->state.recovers;
-    const uint64_t numbers[] = {s->number,     s->state.term,      s->state.vote, s->state.commit,
-                                s->state.base, s->state.base_term, s->first,      s->last,
-                                s->count,      s->state.boot,      s->state.losses, promise_recovers,
-                                (uint64_t)n};
+    const uint64_t numbers[] = {s->number,          s->state.term,    s->state.vote, s->state.commit, s->state.base,
+                                s->state.base_term, s->first,         s->last,       s->count,        s->state.boot,
+                                s->state.losses,    promise_recovers, (uint64_t)n};
     for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++)
         p = fc_put_varint(p, numbers[i]);
     memcpy(p, members, (size_t)n);

@@ -216,7 +216,8 @@ fc_raft_span fc_raft_journal_follow(fc_raft_journal *j, uint64_t number, uint64_
     if (!term && index >= i->first && index < i->first + i->len)
         term = i->entries[index - i->first].entry.term;
     bool lacks_start = i->len && i->first > index && i->first > i->state.base + 1; /* The records before are lost. */
-    bool has_gap = lacks_start ? i->first > index + 1 : image_follow(i, &(fc_raft_copy){.index = index, .term = term}) < 0;
+    bool has_gap =
+        lacks_start ? i->first > index + 1 : image_follow(i, &(fc_raft_copy){.index = index, .term = term}) < 0;
     return (fc_raft_span){.has_gap = has_gap, .first = i->first, .count = i->len};
 }
 

@@ -16,10 +16,7 @@ typedef struct path {
     char text[2 * FC_DISK_NAME_MAX + 2];
 } path;
 
-static fc_disk *parent_of(fc_disk *d)
-{
-    return ((folder_disk *)d)->parent;
-}
+static fc_disk *parent_of(fc_disk *d) { return ((folder_disk *)d)->parent; }
 
 static const char *put(path *p, fc_disk *d, const char *name)
 {
@@ -81,15 +78,9 @@ static int folder_lock(fc_disk *d, const char *name, fc_file **out)
     return fc_disk_lock(parent_of(d), put(&p, d, name), out);
 }
 
-static int64_t folder_free_bytes(fc_disk *d)
-{
-    return fc_disk_free_bytes(parent_of(d));
-}
+static int64_t folder_free_bytes(fc_disk *d) { return fc_disk_free_bytes(parent_of(d)); }
 
-static void folder_close(fc_disk *d)
-{
-    free(d);
-}
+static void folder_close(fc_disk *d) { free(d); }
 
 static const fc_disk_ops folder_ops = {
     .open = folder_open,

@@ -36,32 +36,21 @@ typedef struct posix_file {
     LIST_ENTRY(posix_file) link;
 } posix_file;
 
-static void end_operation(posix_disk **d)
-{
-    atomic_fetch_sub(&(*d)->operations, 1);
-}
+static void end_operation(posix_disk **d) { atomic_fetch_sub(&(*d)->operations, 1); }
 
-/* Keep the disk's descriptors open until the calling function returns, so that their numbers cannot be reused under it. */
+/* Keep the disk's descriptors open until the calling function returns, so that their numbers cannot be reused under it.
+ */
 #define HOLD_DESCRIPTORS(d)                                                       \
     __attribute__((cleanup(end_operation))) posix_disk *held = (posix_disk *)(d); \
     atomic_fetch_add(&held->operations, 1);                                       \
     if (atomic_load(&held->closed))                                               \
     return -EBADF
 
-static int dir_of(fc_disk *d)
-{
-    return ((posix_disk *)d)->dir;
-}
+static int dir_of(fc_disk *d) { return ((posix_disk *)d)->dir; }
 
-static int fd_of(fc_file *f)
-{
-    return ((posix_file *)f)->fd;
-}
+static int fd_of(fc_file *f) { return ((posix_file *)f)->fd; }
 
-static int result(int answer)
-{
-    return answer < 0 ? -errno : 0;
-}
+static int result(int answer) { return answer < 0 ? -errno : 0; }
 
 static int wrap(fc_disk *d, int fd, fc_file **out)
 {
@@ -108,10 +97,7 @@ static int posix_make_dir(fc_disk *d, const char *name)
     return mkdirat(dir_of(d), name, 0700) < 0 && errno != EEXIST ? -errno : 0;
 }
 
-static int posix_remove_dir(fc_disk *d, const char *name)
-{
-    return result(unlinkat(dir_of(d), name, AT_REMOVEDIR));
-}
+static int posix_remove_dir(fc_disk *d, const char *name) { return result(unlinkat(dir_of(d), name, AT_REMOVEDIR)); }
 
 /* "" is the disk's own directory, opened anew so that its position is nobody else's. */
 static int open_dir(fc_disk *d, const char *name)
@@ -220,7 +206,8 @@ static int posix_read_now(fc_file *f, void *buf, size_t n, uint64_t offset)
     return 0;
 }
 
-/* A short write is continued, which is no retry: the kernel took what it says it took. EINTR before the first byte, too. */
+/* A short write is continued, which is no retry: the kernel took what it says it took. EINTR before the first byte,
+ * too. */
 static int posix_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
 {
     for (const char *p = buf; n > 0;) {
@@ -236,14 +223,15 @@ static int posix_write(fc_file *f, const void *buf, size_t n, uint64_t offset)
     return 0;
 }
 
-/* The last pieces are not waited for: a writer that waits for each has to be woken for each, which on busy cores takes a
- * tick, 4 ms. Then a segment took a second. */
+/* The last pieces are not waited for: a writer that waits for each has to be woken for each, which on busy cores takes
+ * a tick, 4 ms. Then a segment took a second. */
 static int posix_write_out(fc_file *f, uint64_t offset, uint64_t n)
 {
     uint64_t before = offset < BYTES_UNDER_WAY ? 0 : offset - BYTES_UNDER_WAY;
     if (before > 0 && sync_file_range(fd_of(f), 0, (off_t)before, SYNC_FILE_RANGE_WAIT_BEFORE) < 0)
         return errno == ENOSYS ? 0 : -errno;
-    return sync_file_range(fd_of(f), (off_t)offset, (off_t)n, SYNC_FILE_RANGE_WRITE) < 0 && errno != ENOSYS ? -errno : 0;
+    return sync_file_range(fd_of(f), (off_t)offset, (off_t)n, SYNC_FILE_RANGE_WRITE) < 0 && errno != ENOSYS ? -errno
+                                                                                                            : 0;
 }
 
 /* fallocate first: it says ENOSPC before a byte is written. It leaves extents marked unwritten, and turning each into a
@@ -273,15 +261,9 @@ static int posix_allocate(fc_file *f, uint64_t size)
     return error ? error : result(fsync(fd_of(f)));
 }
 
-static int posix_truncate(fc_file *f, uint64_t size)
-{
-    return result(ftruncate(fd_of(f), (off_t)size));
-}
+static int posix_truncate(fc_file *f, uint64_t size) { return result(ftruncate(fd_of(f), (off_t)size)); }
 
-static int posix_sync(fc_file *f)
-{
-    return result(fdatasync(fd_of(f)));
-}
+static int posix_sync(fc_file *f) { return result(fdatasync(fd_of(f))); }
 
 static int64_t posix_size(fc_file *f)
 {

@@ -16,7 +16,8 @@ typedef struct sim_file {
     sim_name *locked;
 } sim_file;
 
-/* --- chance and power ----------------------------------------------------------------------------------------------- */
+/* --- chance and power -----------------------------------------------------------------------------------------------
+ */
 
 static bool happens(sim_disk *d, uint32_t ppm)
 {
@@ -45,7 +46,8 @@ static bool too_much(sim_disk *d, const sim_inode *node, uint64_t size)
     return true;
 }
 
-/* --- names ------------------------------------------------------------------------------------------------------------ */
+/* --- names
+ * ------------------------------------------------------------------------------------------------------------ */
 
 static sim_disk *enter(fc_disk *disk)
 {
@@ -192,7 +194,7 @@ static int sim_list(fc_disk *disk, const char *folder, fc_disk_name_fn fn, void 
         return leave(d, d->off ? -EIO : -ENOENT);
     for (sim_name *at = d->names; at != NULL; at = at->next)
         count += at->cached && at->dir == dir;
-    char(*found)[FC_DISK_NAME_MAX + 1] = calloc(count + 1, sizeof *found);
+    char (*found)[FC_DISK_NAME_MAX + 1] = calloc(count + 1, sizeof *found);
     if (found == NULL)
         return leave(d, -ENOMEM);
     for (sim_name *at = d->names; at != NULL; at = at->next)
@@ -235,7 +237,7 @@ static int sim_lock(fc_disk *disk, const char *text, fc_file **out)
 static int64_t sim_free_bytes(fc_disk *disk)
 {
     sim_disk *d = enter(disk);
-    int64_t left = d->options.capacity == 0 ? INT64_MAX
+    int64_t left = d->options.capacity == 0        ? INT64_MAX
                    : d->used > d->options.capacity ? 0
                                                    : (int64_t)(d->options.capacity - d->used);
     leave(d, 0);
@@ -250,7 +252,8 @@ static void sim_close(fc_disk *disk)
     free(d);
 }
 
-/* --- files ----------------------------------------------------------------------------------------------------------- */
+/* --- files -----------------------------------------------------------------------------------------------------------
+ */
 
 /* The disk, locked, when the file may be used; else unlocked, and NULL. */
 static sim_disk *enter_file(fc_file *f, bool counts)
@@ -397,7 +400,8 @@ static const fc_disk_ops sim_ops = {
     .close_file = sim_close_file,
 };
 
-/* --- the test's side --------------------------------------------------------------------------------------------------- */
+/* --- the test's side
+ * --------------------------------------------------------------------------------------------------- */
 
 fc_disk *fc_disk_sim_new(const fc_disk_sim_options *options)
 {

@@ -10,7 +10,8 @@
 #define SECTOR 512u
 #define PAGE 4096u
 
-/* --- bytes ---------------------------------------------------------------------------------------------------------- */
+/* --- bytes ----------------------------------------------------------------------------------------------------------
+ */
 
 static int bytes_resize(sim_bytes *b, uint64_t n)
 {
@@ -129,8 +130,8 @@ void sim_forget_bytes(sim_inode *node)
 int sim_carry_bytes(sim_inode *node)
 {
     for (const sim_change *c = node->first; c != NULL; c = c->next) {
-        int error = c->resize ? bytes_resize(&node->platter, c->offset)
-                              : bytes_write(&node->platter, c->offset, c->data, c->n);
+        int error =
+            c->resize ? bytes_resize(&node->platter, c->offset) : bytes_write(&node->platter, c->offset, c->data, c->n);
         if (error < 0)
             return error;
     }
@@ -138,7 +139,8 @@ int sim_carry_bytes(sim_inode *node)
     return 0;
 }
 
-/* --- names ---------------------------------------------------------------------------------------------------------- */
+/* --- names ----------------------------------------------------------------------------------------------------------
+ */
 
 static sim_name *find_in(sim_disk *d, const sim_inode *dir, const char *text, size_t n)
 {
@@ -295,10 +297,12 @@ void sim_settle_names(sim_disk *d, const sim_inode *dir, bool lost)
     sweep_names(d);
 }
 
-/* --- the crash -------------------------------------------------------------------------------------------------------- */
+/* --- the crash
+ * -------------------------------------------------------------------------------------------------------- */
 
-/* What was not synced: each piece of each change may have reached the platter. A piece that did keeps the order of its own
- * changes, for the device writes one version of a sector after the other; different pieces know nothing of each other. */
+/* What was not synced: each piece of each change may have reached the platter. A piece that did keeps the order of its
+ * own changes, for the device writes one version of a sector after the other; different pieces know nothing of each
+ * other. */
 static int tear(sim_disk *d, sim_inode *node)
 {
     for (const sim_change *c = node->first; c != NULL; c = c->next) {

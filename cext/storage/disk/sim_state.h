@@ -27,8 +27,9 @@ typedef struct sim_change {
 
 typedef struct sim_inode {
     struct sim_inode *next;
-    uint32_t names; /* in the cache, on the platter and in pending changes of names, plus open files, names in a folder */
-    bool folder;    /* it has no bytes: names refer to it (sim_name.dir), so that it can be renamed with what is in it */
+    uint32_t
+        names;   /* in the cache, on the platter and in pending changes of names, plus open files, names in a folder */
+    bool folder; /* it has no bytes: names refer to it (sim_name.dir), so that it can be renamed with what is in it */
     sim_bytes cache, platter;
     sim_change *first, **last; /* unsynced, oldest first */
 } sim_inode;
@@ -43,7 +44,8 @@ typedef struct sim_name {
     char text[FC_DISK_NAME_MAX + 1];
 } sim_name;
 
-/* A change of names that no sync_dir has carried to the platter. `set` gets `file`; `unset` goes; both or neither happen. */
+/* A change of names that no sync_dir has carried to the platter. `set` gets `file`; `unset` goes; both or neither
+ * happen. */
 typedef struct sim_name_change {
     struct sim_name_change *next;
     sim_name *set, *unset;
@@ -64,7 +66,8 @@ typedef struct sim_disk {
     uint64_t used;
 } sim_disk;
 
-/* --- bytes ---------------------------------------------------------------------------------------------------------- */
+/* --- bytes ----------------------------------------------------------------------------------------------------------
+ */
 
 /* A file or folder without a name yet; held once, for the caller. NULL without memory. */
 sim_inode *sim_new_inode(sim_disk *d, bool folder);
@@ -79,7 +82,8 @@ int sim_carry_bytes(sim_inode *node);
 /* What has changed never goes to the platter. */
 void sim_forget_bytes(sim_inode *node);
 
-/* --- names ---------------------------------------------------------------------------------------------------------- */
+/* --- names ----------------------------------------------------------------------------------------------------------
+ */
 
 /* NULL when there is none of that name. */
 sim_name *sim_find(sim_disk *d, const char *text);
@@ -93,7 +97,8 @@ int sim_change_names(sim_disk *d, const char *set, sim_inode *file, sim_name *un
 /* The changes in a folder go to the platter, or if `lost` are forgotten. */
 void sim_settle_names(sim_disk *d, const sim_inode *dir, bool lost);
 
-/* --- all of it ------------------------------------------------------------------------------------------------------ */
+/* --- all of it ------------------------------------------------------------------------------------------------------
+ */
 
 /* The cache goes; of what was not carried, the disk's chance decides. */
 int sim_crash_state(sim_disk *d);

@@ -9,7 +9,7 @@
 #define SMALL_PART 10u /* a tenth of a shard, as the paper has it */
 #define USES_MAX 3u
 #define LINE 64u
-#define FETCH_MAX 4352u /* a block of 4 KiB and the entry that it is ended by */
+#define FETCH_MAX 4352u   /* a block of 4 KiB and the entry that it is ended by */
 #define BLOCK_GUESS 4096u /* there are fingerprints for as many blocks of this size as there is room for */
 
 enum { SMALL, MAIN, NOWHERE };
@@ -194,9 +194,10 @@ static void make_room(const fc_block_cache *c, shard *s, uint64_t bytes)
     }
 }
 
-/* A block that was not read for a while is in none of the processor's caches. All of it is asked for at once, before the
- * lock is taken, the end first, for that is looked at first: what a search touches is known only step by step, and each
- * step would wait for memory (measured: 100 to 200 ns of the 1200 of a get). The block may be gone: only its address is used. */
+/* A block that was not read for a while is in none of the processor's caches. All of it is asked for at once, before
+ * the lock is taken, the end first, for that is looked at first: what a search touches is known only step by step, and
+ * each step would wait for memory (measured: 100 to 200 ns of the 1200 of a get). The block may be gone: only its
+ * address is used. */
 static void fetch(const fc_block *b, uint32_t bytes)
 {
     __builtin_prefetch(b, 1);

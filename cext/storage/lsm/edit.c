@@ -26,11 +26,9 @@ static const char *fields_of(unsigned kind)
     }
 }
 
-#define TABLE_NUMBERS(t)                                                                                              \
-    {                                                                                                                 \
-        &(t)->number, &(t)->bytes, &(t)->entries, &(t)->deletes, &(t)->ranges, &(t)->expiring, &(t)->first_seq,       \
-            &(t)->last_seq, &(t)->first_expiry                                                                        \
-    }
+#define TABLE_NUMBERS(t)                                                               \
+    {&(t)->number,   &(t)->bytes,     &(t)->entries,  &(t)->deletes,     &(t)->ranges, \
+     &(t)->expiring, &(t)->first_seq, &(t)->last_seq, &(t)->first_expiry}
 
 static void put_table(bytes *b, const fc_table_meta *t)
 {

@@ -16,10 +16,7 @@ struct fc_manifest {
 
 /* --- writing ---------------------------------------------------------------------------------------------------- */
 
-static int fail(fc_manifest *m, int error)
-{
-    return m->error = error;
-}
+static int fail(fc_manifest *m, int error) { return m->error = error; }
 
 static int write_record(fc_manifest *m, manifest_type type, fc_slice payload)
 {

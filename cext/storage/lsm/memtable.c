@@ -55,10 +55,7 @@ void fc_memtable_free(fc_memtable *m)
     free(m);
 }
 
-uint64_t fc_memtable_bytes(const fc_memtable *m)
-{
-    return fc_skiplist_bytes(&m->list) + LOAD(&m->arena_used);
-}
+uint64_t fc_memtable_bytes(const fc_memtable *m) { return fc_skiplist_bytes(&m->list) + LOAD(&m->arena_used); }
 
 /* Adding `more` ranges to n: each new one is copied once for each size of a set, each old one twice at most. */
 static uint64_t range_bytes(uint64_t n, uint64_t more)
@@ -275,10 +272,7 @@ int fc_memtable_delete_range(fc_memtable *m, uint64_t seq, fc_slice begin, fc_sl
 
 /* --- reading ---------------------------------------------------------------------------------------------------- */
 
-bool fc_memtable_has_ranges(const fc_memtable *m)
-{
-    return LOAD(&m->ranges) != NULL;
-}
+bool fc_memtable_has_ranges(const fc_memtable *m) { return LOAD(&m->ranges) != NULL; }
 
 static uint64_t covering_seq(const fc_memtable *m, fc_slice key, uint64_t snapshot)
 {

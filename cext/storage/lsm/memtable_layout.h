@@ -2,8 +2,8 @@
 #ifndef FC_STORAGE_LSM_MEMTABLE_LAYOUT_H
 #define FC_STORAGE_LSM_MEMTABLE_LAYOUT_H
 
-#include "fc/storage/memtable.h"
 #include "fc/ds/skiplist.h"
+#include "fc/storage/memtable.h"
 
 #define LOAD(p) __atomic_load_n(p, __ATOMIC_ACQUIRE)
 #define STORE(p, x) __atomic_store_n(p, x, __ATOMIC_RELEASE)

@@ -2,10 +2,7 @@
 
 #include <stdlib.h>
 
-size_t fc_range_set_bytes(size_t n)
-{
-    return n * (sizeof(fc_range) + 3 * sizeof(fc_slice));
-}
+size_t fc_range_set_bytes(size_t n) { return n * (sizeof(fc_range) + 3 * sizeof(fc_slice)); }
 
 static int by_begin(const void *a, const void *b)
 {

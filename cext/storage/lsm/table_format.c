@@ -60,11 +60,9 @@ int table_get_footer(const char in[TABLE_FOOTER], uint64_t file_bytes, table_foo
 }
 
 /* In the order of the bytes. */
-#define NUMBERS(p)                                                                                                    \
-    {                                                                                                                 \
-        &(p)->entries, &(p)->keys, &(p)->deletes, &(p)->expiring, &(p)->ranges, &(p)->key_bytes, &(p)->value_bytes,   \
-            &(p)->blocks, &(p)->first_seq, &(p)->last_seq, &(p)->first_expiry, &(p)->last_expiry                      \
-    }
+#define NUMBERS(p)                                                                                          \
+    {&(p)->entries,     &(p)->keys,   &(p)->deletes,   &(p)->expiring, &(p)->ranges,       &(p)->key_bytes, \
+     &(p)->value_bytes, &(p)->blocks, &(p)->first_seq, &(p)->last_seq, &(p)->first_expiry, &(p)->last_expiry}
 
 bool table_put_properties(bytes *out, const fc_table_properties *p, const fc_hash_key *hash_key)
 {

@@ -1,4 +1,5 @@
-/* table_format.h - a table as bytes, and an open one. Private to cext/storage/lsm; the layout is in docs/storage/table.md. */
+/* table_format.h - a table as bytes, and an open one. Private to cext/storage/lsm; the layout is in
+ * docs/storage/table.md. */
 #ifndef FC_STORAGE_LSM_TABLE_FORMAT_H
 #define FC_STORAGE_LSM_TABLE_FORMAT_H
 
@@ -8,7 +9,7 @@
 #define TABLE_MAGIC "fctbl001"
 #define TABLE_VERSION 1u
 #define TABLE_FOOTER 64u
-#define TABLE_TRAILER 5u /* behind each block: codec, checksum */
+#define TABLE_TRAILER 5u                                                       /* behind each block: codec, checksum */
 #define TABLE_RAW_MAX (FC_KEY_MAX + FC_VALUE_MAX + FC_TABLE_BLOCK_MAX + 4096u) /* of a block that is not compressed */
 
 #define TABLE_NOW_BYTES 65536u /* a larger block is not copied from the kernel's memory by who must not wait */
@@ -46,9 +47,9 @@ bool table_get_properties(fc_slice in, fc_table_properties *p, fc_hash_key *hash
  * from where they first differ on, so that the search reads one dense array. */
 typedef struct table_index {
     uint32_t n;
-    size_t common; /* bytes that all separators begin with */
+    size_t common;                    /* bytes that all separators begin with */
     uint64_t *words, *tags, *offsets; /* offsets: n + 1 of them, of blocks in the file */
-    uint32_t *key_ends; /* in keys: separator i is [key_ends[i - 1], key_ends[i]) */
+    uint32_t *key_ends;               /* in keys: separator i is [key_ends[i - 1], key_ends[i]) */
     bytes keys;
 } table_index;
 
@@ -57,7 +58,7 @@ struct fc_table {
     fc_block_cache *cache;
     const fc_codecs *codecs;
     fc_cached_file *cached; /* NULL without a cache */
-    char *meta; /* what the slices below point into */
+    char *meta;             /* what the slices below point into */
     fc_slice filter;
     fc_hash_key hash_key;
     fc_table_properties properties;

@@ -298,7 +298,8 @@ const char *fc_table_strerror(int error)
     case FC_TABLE_ESIZE:
         return "a key, value or table that is too large, or of an unknown type";
     case FC_TABLE_ECODEC:
-        return "the compression library of a table is missing; install liblz4.so.1 and libzstd.so.1, then open the store again";
+        return "the compression library of a table is missing; install liblz4.so.1 and libzstd.so.1, then open the "
+               "store again";
     case FC_EWOULDREAD:
         return "the answer is on the disk";
     case FC_DISK_SHORT:

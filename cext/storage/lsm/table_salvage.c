@@ -69,8 +69,8 @@ static bool count_blocks(fc_slice in, uint64_t *blocks)
 static int open_parts(fc_table_salvage *s)
 {
     const char *what;
-    if (s->size < TABLE_FOOTER ||
-        table_get_footer(s->p + s->size - TABLE_FOOTER, s->size, &s->footer, &what) < 0 || s->footer.id != s->id) {
+    if (s->size < TABLE_FOOTER || table_get_footer(s->p + s->size - TABLE_FOOTER, s->size, &s->footer, &what) < 0 ||
+        s->footer.id != s->id) {
         s->data_bytes = s->size;
         return 0;
     }
@@ -203,8 +203,8 @@ static int give(fc_table_salvage *s, fc_slice raw, const fc_salvage_sink *sink)
 
 static fc_salvage_loss loss_of(const fc_table_salvage *s, uint64_t from, uint64_t to, const char *what)
 {
-    return (fc_salvage_loss){.offset = from, .bytes = to - from, .what = what, .from_known = s->any,
-                             .from = bytes_slice(&s->last)};
+    return (fc_salvage_loss){
+        .offset = from, .bytes = to - from, .what = what, .from_known = s->any, .from = bytes_slice(&s->last)};
 }
 
 static int step_indexed(fc_table_salvage *s, const fc_salvage_sink *sink)
@@ -309,7 +309,8 @@ static int give_ranges(fc_table_salvage *s, const fc_salvage_sink *sink)
     }
     if (s->footer_known && s->footer.meta[META_RANGES] && s->ranges.n == 0) {
         uint64_t at = s->data_bytes + meta_bytes(s->footer.meta[META_FILTER]);
-        fc_salvage_loss lost = {.offset = at, .bytes = meta_bytes(s->footer.meta[META_RANGES]),
+        fc_salvage_loss lost = {.offset = at,
+                                .bytes = meta_bytes(s->footer.meta[META_RANGES]),
                                 .what = "damaged range deletions: what they deleted may be back"};
         sink->loss(sink->ctx, &lost);
     }

@@ -7,7 +7,9 @@
 
 const fc_table_options FC_TABLE_OPTIONS = {.block_bytes = 8192, .restart_interval = 16, .filter_bits = 10};
 
-#define SAVED_PART 8u /* a block is written compressed when that saves an eighth: less is not worth expanding it for */
+#define SAVED_PART                                                                                    \
+    8u /* a block is written compressed when that saves an eighth: less is not worth expanding it for \
+        */
 
 struct fc_table_writer {
     fc_file *file;
@@ -16,21 +18,18 @@ struct fc_table_writer {
     int error;
     bool finished;
     block_builder block;
-    bytes last;       /* user key added last */
+    bytes last; /* user key added last */
     uint64_t last_tag;
-    bytes buffer;     /* of the file, from `offset` on */
+    bytes buffer; /* of the file, from `offset` on */
     uint64_t offset, written_out;
-    bytes scratch;    /* a block compressed */
+    bytes scratch; /* a block compressed */
     bytes index, separator, ranges, smallest, largest;
     uint32_t ended;   /* bytes of a block that is written and not in the index yet; 0: none */
     uint64_t *hashes; /* of the user keys */
     uint64_t hash_cap;
 };
 
-static int fail(fc_table_writer *w, int error)
-{
-    return w->error = error;
-}
+static int fail(fc_table_writer *w, int error) { return w->error = error; }
 
 int fc_table_writer_open(fc_disk *disk, const char *name, const fc_table_options *options, fc_table_writer **out)
 {

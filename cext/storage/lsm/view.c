@@ -19,7 +19,7 @@ typedef struct view {
     uint64_t at_tag;
     bool at_end; /* backwards from the end, instead of from `at` */
     bool backwards;
-    uint32_t run; /* entries passed over in this call */
+    uint32_t run;     /* entries passed over in this call */
     uint32_t covered; /* of these, the last in a row under a range deletion */
 } view;
 

@@ -7,9 +7,9 @@
 #include "fc/base/clock.h"
 #include "store_internal.h"
 
-#define AGAIN_NS FC_NS_PER_S /* after a flush or compaction that found no room, or no memory */
+#define AGAIN_NS FC_NS_PER_S            /* after a flush or compaction that found no room, or no memory */
 #define LOOK_WAIT_NS (10 * FC_NS_PER_S) /* for what expires */
-#define COMPACT_NICE 5 /* the program and its flushes come first where cores are few */
+#define COMPACT_NICE 5                  /* the program and its flushes come first where cores are few */
 
 /* --- errors ----------------------------------------------------------------------------------------------------- */
 
@@ -65,10 +65,7 @@ int store_error_of(int error)
 bool store_alive(fc_store *s) { return s->lock_file && fc_file_size(s->lock_file) >= 0; }
 
 /* With the lock held. */
-void store_ask_compaction(fc_store *s)
-{
-    pthread_cond_signal(&s->compact_work);
-}
+void store_ask_compaction(fc_store *s) { pthread_cond_signal(&s->compact_work); }
 
 /* --- the threads ------------------------------------------------------------------------------------------------ */
 
@@ -210,8 +207,8 @@ int store_progress(fc_store *s, const struct timespec *until)
 {
     int error = 0;
     if (s->options.threaded) {
-        int late = until ? pthread_cond_timedwait(&s->progress, &s->lock, until)
-                         : pthread_cond_wait(&s->progress, &s->lock);
+        int late =
+            until ? pthread_cond_timedwait(&s->progress, &s->lock, until) : pthread_cond_wait(&s->progress, &s->lock);
         return -late;
     }
     pthread_mutex_unlock(&s->lock);

@@ -1,11 +1,11 @@
 /* The file KEYSPACES: a second record of the keyspaces that were created and dropped.
  *
- * The log and the tables know keyspaces only by number. With this file, repair restores their names after the manifest was
- * lost, and a manifest that was cut off before a keyspace was created or dropped is recognized as damaged.
+ * The log and the tables know keyspaces only by number. With this file, repair restores their names after the manifest
+ * was lost, and a manifest that was cut off before a keyspace was created or dropped is recognized as damaged.
  *
- * Records are a length (4 bytes), a masked CRC-32C (4 bytes) and a manifest edit. They are written after the manifest was
- * synced, so the file is never ahead of it. It is redundant: writes are not synced, errors are ignored, readers stop at the
- * first bad record, and the file is rewritten whenever the store is opened. */
+ * Records are a length (4 bytes), a masked CRC-32C (4 bytes) and a manifest edit. They are written after the manifest
+ * was synced, so the file is never ahead of it. It is redundant: writes are not synced, errors are ignored, readers
+ * stop at the first bad record, and the file is rewritten whenever the store is opened. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -66,7 +66,8 @@ int store_catalog_read(fc_disk *disk, fc_manifest_item_fn fn, void *ctx)
         return 0;
     int64_t size = fc_file_size(file);
     char *p = size > 0 && (uint64_t)size <= FC_MANIFEST_BYTES_MAX ? malloc((size_t)size) : NULL;
-    int result = p && fc_file_read(file, p, (size_t)size, 0) == 0 ? read_records((fc_slice){p, (size_t)size}, fn, ctx) : 0;
+    int result =
+        p && fc_file_read(file, p, (size_t)size, 0) == 0 ? read_records((fc_slice){p, (size_t)size}, fn, ctx) : 0;
     free(p);
     fc_file_close(file);
     return result;

@@ -1,8 +1,8 @@
 #include <errno.h>
 
-#include "storage/lsm/merge_internal.h"
 #include "compact_internal.h"
 #include "fc/base/unsafe.h"
+#include "storage/lsm/merge_internal.h"
 
 /* Entries under one range deletion that are stepped over before a search for its end is cheaper. */
 #define STEPS_MAX 16u

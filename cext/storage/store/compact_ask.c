@@ -130,5 +130,6 @@ int fc_store_compact(fc_store *s, uint32_t keyspace, fc_slice begin, fc_slice en
     ask->gone = true;
     unref(ask);
     pthread_mutex_unlock(&s->lock);
-    return error > 0 ? -ENOSPC : error; /* with no threads: another job has found no room, and nothing else can be done */
+    return error > 0 ? -ENOSPC
+                     : error; /* with no threads: another job has found no room, and nothing else can be done */
 }

@@ -6,8 +6,8 @@
 #ifndef FC_STORAGE_STORE_COMPACT_INTERNAL_H
 #define FC_STORAGE_STORE_COMPACT_INTERNAL_H
 
-#include "storage/lsm/bytes.h"
 #include "fc/storage/compaction.h"
+#include "storage/lsm/bytes.h"
 
 /* Snapshots cut the sequence numbers into stripes: number i holds those up to snapshots[i] and above the one before,
  * the last one everything newer than all snapshots. Nobody can tell two versions apart that are in the same stripe:

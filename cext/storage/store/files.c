@@ -10,7 +10,7 @@ static int collect(void *ctx, const char *name)
     store_names *l = ctx;
     if (l->n == l->cap) {
         size_t cap = l->cap ? 2 * l->cap : 64;
-        char(*grown)[FC_DISK_NAME_MAX + 1] = realloc(l->names, cap * sizeof *grown);
+        char (*grown)[FC_DISK_NAME_MAX + 1] = realloc(l->names, cap * sizeof *grown);
         if (grown == NULL)
             return -ENOMEM;
         l->names = grown;

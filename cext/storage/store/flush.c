@@ -24,10 +24,7 @@ static store_keyspace *next_keyspace(const fc_store *s)
     return best;
 }
 
-bool store_flush_wanted(const fc_store *s)
-{
-    return s->flush.stage != FLUSH_IDLE || next_keyspace(s) != NULL;
-}
+bool store_flush_wanted(const fc_store *s) { return s->flush.stage != FLUSH_IDLE || next_keyspace(s) != NULL; }
 
 /* --- steps ------------------------------------------------------------------------------------------------------ */
 
@@ -90,7 +87,8 @@ static int add_entry(store_flush *f)
     const fc_iter *it = f->it;
     uint64_t seq = fc_tag_seq(it->tag);
     bool older = f->any && fc_key_equal(it->key, f->last);
-    if (older && (!store_needed(f->snapshots, f->snapshots_n, seq, f->last_seq) || FC_UNSAFE(FC_UNSAFE_SNAPSHOTS_FORGOTTEN)))
+    if (older &&
+        (!store_needed(f->snapshots, f->snapshots_n, seq, f->last_seq) || FC_UNSAFE(FC_UNSAFE_SNAPSHOTS_FORGOTTEN)))
         return 0;
     f->any = true;
     f->last = it->key; /* the memtable's bytes, which stay */
@@ -204,10 +202,7 @@ static int step(fc_store *s)
 
 /* What may be better later. Nothing that was written is needed: the memtable and the log have it still, so a table that
  * is written anew is not the second try of a write that failed. */
-bool store_passes(int error)
-{
-    return error == -ENOSPC || error == -ENOMEM || error == -EMFILE || error == -ENFILE;
-}
+bool store_passes(int error) { return error == -ENOSPC || error == -ENOMEM || error == -EMFILE || error == -ENFILE; }
 
 int store_flush_step(fc_store *s)
 {

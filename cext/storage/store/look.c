@@ -96,7 +96,8 @@ static void tell(store_look *l, fc_problem_kind kind, uint64_t offset, const cha
         l->fn(l->ctx, kind, l->name, offset, what);
 }
 
-/* Report a damaged or missing table and return 0. Other errors, such as a later format or a missing codec, are returned. */
+/* Report a damaged or missing table and return 0. Other errors, such as a later format or a missing codec, are
+ * returned. */
 static int tell_error(store_look *l, int error, const fc_damage *damage)
 {
     if (error == FC_TABLE_ECORRUPT)

@@ -11,7 +11,7 @@ typedef struct store_files {
     bool current;
     uint64_t *tables, *manifests; /* numbers, ascending */
     size_t tables_n, manifests_n, tables_cap, manifests_cap;
-    bool segments; /* of a log */
+    bool segments;    /* of a log */
     uint64_t largest; /* of all numbers */
 } store_files;
 

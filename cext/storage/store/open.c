@@ -72,7 +72,8 @@ static int random_key(fc_store *s)
     return 0;
 }
 
-/* Return 1 if there is a store, 0 if there is none, or an error. Tables or a log without CURRENT are a damaged store. */
+/* Return 1 if there is a store, 0 if there is none, or an error. Tables or a log without CURRENT are a damaged store.
+ */
 static int find_store(fc_disk *disk, fc_damage *damage)
 {
     bool any = false;
@@ -122,7 +123,8 @@ static int open_log(fc_store *s, fc_damage *damage)
     }
     if (error < 0)
         return error == FC_WAL_ELOCKED ? FC_STORE_ELOCKED : error == FC_WAL_EFORMAT ? FC_STORE_EFORMAT : error;
-    if (s->log_begin == 0) /* Only a new store or a checkpoint has no log. The next manifest records that there is one. */
+    if (s->log_begin ==
+        0) /* Only a new store or a checkpoint has no log. The next manifest records that there is one. */
         s->log_begin = 1;
     return store_check_log_range(s, damage);
 }

@@ -3,11 +3,16 @@
 
 #include "store_internal.h"
 
-#define KEYSPACE_DEFAULTS                                                                                            \
-    {                                                                                                                \
-        .memtable_bytes = 64u << 20, .memtables_max = 4, .table_bytes = 32u << 20, .level0_tables = 4,               \
-        .level_bytes = 256u << 20, .level_factor = 10, .block_bytes = 8192, .restart_interval = 16, .filter_bits = 10 \
-    }
+#define KEYSPACE_DEFAULTS         \
+    {.memtable_bytes = 64u << 20, \
+     .memtables_max = 4,          \
+     .table_bytes = 32u << 20,    \
+     .level0_tables = 4,          \
+     .level_bytes = 256u << 20,   \
+     .level_factor = 10,          \
+     .block_bytes = 8192,         \
+     .restart_interval = 16,      \
+     .filter_bits = 10}
 
 const fc_store_keyspace_options FC_STORE_KEYSPACE_OPTIONS = KEYSPACE_DEFAULTS;
 
@@ -36,11 +41,9 @@ bool store_options_sensible(const fc_store_options *o)
 }
 
 /* Numbers in this order, behind their count; a later version may add some at the end. */
-#define OPTION_NUMBERS(o)                                                                                            \
-    {                                                                                                                \
-        (o)->memtable_bytes, (o)->memtables_max, (o)->table_bytes, (o)->level0_tables, (o)->level_bytes,             \
-            (o)->level_factor, (o)->block_bytes, (o)->restart_interval, (o)->filter_bits, (o)->codec                 \
-    }
+#define OPTION_NUMBERS(o)                                                                                  \
+    {(o)->memtable_bytes, (o)->memtables_max, (o)->table_bytes,      (o)->level0_tables, (o)->level_bytes, \
+     (o)->level_factor,   (o)->block_bytes,   (o)->restart_interval, (o)->filter_bits,   (o)->codec}
 #define OPTIONS_N 10u
 
 fc_slice store_options_put(char out[STORE_OPTIONS_BYTES], const fc_store_keyspace_options *o)
@@ -59,15 +62,15 @@ bool store_options_get(fc_slice in, fc_store_keyspace_options *o)
     for (size_t i = 0; p && i < n && i < OPTIONS_N; i++)
         p = fc_get_varint(p, in.p + in.n, &numbers[i]);
     *o = (fc_store_keyspace_options){.memtable_bytes = numbers[0],
-                               .memtables_max = (uint32_t)numbers[1],
-                               .table_bytes = numbers[2],
-                               .level0_tables = (uint32_t)numbers[3],
-                               .level_bytes = numbers[4],
-                               .level_factor = (uint32_t)numbers[5],
-                               .block_bytes = (uint32_t)numbers[6],
-                               .restart_interval = (uint32_t)numbers[7],
-                               .filter_bits = (uint32_t)numbers[8],
-                               .codec = (fc_codec)numbers[9]};
+                                     .memtables_max = (uint32_t)numbers[1],
+                                     .table_bytes = numbers[2],
+                                     .level0_tables = (uint32_t)numbers[3],
+                                     .level_bytes = numbers[4],
+                                     .level_factor = (uint32_t)numbers[5],
+                                     .block_bytes = (uint32_t)numbers[6],
+                                     .restart_interval = (uint32_t)numbers[7],
+                                     .filter_bits = (uint32_t)numbers[8],
+                                     .codec = (fc_codec)numbers[9]};
     return p && store_keyspace_options_sensible(o);
 }
 

@@ -1,8 +1,8 @@
 /* How writers are slowed: a little and early, instead of stopped. */
 #include "store_internal.h"
 
-#define PACE_RATE 200e6    /* bytes in a second where slowing begins */
-#define PACE_RATE_MIN 1e6  /* and where all limits are reached */
+#define PACE_RATE 200e6   /* bytes in a second where slowing begins */
+#define PACE_RATE_MIN 1e6 /* and where all limits are reached */
 #define PACE_MEMORY_SOFT 0.5
 #define PACE_LOG_SOFT 0.5
 

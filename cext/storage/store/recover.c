@@ -221,9 +221,7 @@ int store_read_manifest(fc_store *s, fc_damage *damage)
     for (size_t i = 0; i < s->keyspaces_n && error == 0; i++)
         error = open_keyspace(&r, s->keyspaces[i], damage);
     free(r.tables);
-    return error == FC_MANIFEST_ECORRUPT ? FC_STORE_ECORRUPT
-           : error == FC_MANIFEST_EFORMAT ? FC_STORE_EFORMAT
-                                          : error;
+    return error == FC_MANIFEST_ECORRUPT ? FC_STORE_ECORRUPT : error == FC_MANIFEST_EFORMAT ? FC_STORE_EFORMAT : error;
 }
 
 /* --- the log ---------------------------------------------------------------------------------------------------- */
@@ -234,7 +232,8 @@ static int bad_record(fc_damage *damage, fc_wal_pos pos, const char *what)
     return FC_STORE_ECORRUPT;
 }
 
-/* Operations of records that follow each other, done together: the cache misses of so many are had side by side (write.c). */
+/* Operations of records that follow each other, done together: the cache misses of so many are had side by side
+ * (write.c). */
 typedef struct gathered {
     char *p;
     size_t n, cap;
@@ -261,7 +260,8 @@ static int replay_gathered(fc_store *s, gathered *g)
 
 static int gather(fc_store *s, gathered *g, fc_slice operations, uint32_t n, uint64_t seq, fc_wal_pos pos)
 {
-    bool goes_on = seq == g->last + 1 && g->operations + n <= GATHERED_OPERATIONS && g->n + operations.n <= GATHERED_BYTES;
+    bool goes_on =
+        seq == g->last + 1 && g->operations + n <= GATHERED_OPERATIONS && g->n + operations.n <= GATHERED_BYTES;
     int error = goes_on ? 0 : replay_gathered(s, g);
     if (error < 0)
         return error;
@@ -388,8 +388,8 @@ static int remove_leftovers(fc_store *s, const store_names *l)
 
 /* Write a new manifest and remove the files that it does not name. File numbers continue above all existing ones.
  *
- * On a full disk an existing store keeps its old manifest until store_append_edit can replace it. Nothing is removed then,
- * because the old manifest's last edit may never have been synced. */
+ * On a full disk an existing store keeps its old manifest until store_append_edit can replace it. Nothing is removed
+ * then, because the old manifest's last edit may never have been synced. */
 int store_begin_manifest(fc_store *s)
 {
     store_names l = {0};

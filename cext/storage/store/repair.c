@@ -214,8 +214,8 @@ static int add_item(fc_store_repair *r, uint32_t keyspace, uint32_t level, uint6
         return -ENOMEM;
     store_table_name(name, number);
     repair_item *i = &r->items[r->items_n++];
-    *i = (repair_item){.keyspace = keyspace, .level = level, .number = number,
-                       .bytes = store_file_bytes(r->disk, name)};
+    *i =
+        (repair_item){.keyspace = keyspace, .level = level, .number = number, .bytes = store_file_bytes(r->disk, name)};
     if (said)
         i->said = *said;
     r->report.bytes += i->bytes;

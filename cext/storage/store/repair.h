@@ -26,7 +26,7 @@ typedef struct repair_item {
 /* What one keyspace needs besides its place in the inventory. */
 typedef struct repair_keyspace {
     uint32_t id;
-    bool damaged;  /* a table of it has lost something */
+    bool damaged;         /* a table of it has lost something */
     uint64_t damaged_seq; /* and no operation in those tables is newer */
     bool rebuild, merged;
     bool replayed; /* all its operations of the log that matter are in tables */
@@ -104,8 +104,8 @@ int repair_writer_end(fc_store_repair *r, uint32_t keyspace, uint32_t level, fc_
 int repair_step_tables(fc_store_repair *r); /* repair_table.c */
 int repair_step_log(fc_store_repair *r);    /* repair_log.c */
 int repair_step_replay(fc_store_repair *r);
-int repair_step_merge(fc_store_repair *r);  /* repair_merge.c */
+int repair_step_merge(fc_store_repair *r); /* repair_merge.c */
 void repair_merge_close(repair_merge *m);
-int repair_commit(fc_store_repair *r);      /* repair_commit.c */
+int repair_commit(fc_store_repair *r); /* repair_commit.c */
 
 #endif

@@ -106,8 +106,8 @@ static int add(fc_store_repair *r, repair_keyspace *k, uint64_t seq, const fc_ba
     for (int turn = 0; error == 0 && turn < 2; turn++) {
         if (k->mem == NULL) {
             uint64_t most = REPAIR_MEMTABLE_BYTES + 2 * (uint64_t)bytes;
-            k->mem = fc_memtable_new(most, &(fc_hash_key){fc_get64(r->inventory.hash_key),
-                                                          fc_get64(r->inventory.hash_key + 8)});
+            k->mem = fc_memtable_new(
+                most, &(fc_hash_key){fc_get64(r->inventory.hash_key), fc_get64(r->inventory.hash_key + 8)});
         }
         if (k->mem == NULL)
             return -ENOMEM;

@@ -14,8 +14,8 @@ struct repair_merge {
     uint32_t keyspace;
     inventory_table *inputs; /* by smallest key */
     size_t n;
-    fc_table **tables;   /* of inputs */
-    fc_table **chained;  /* the same, chain by chain */
+    fc_table **tables;  /* of inputs */
+    fc_table **chained; /* the same, chain by chain */
     fc_level *chains;
     size_t chains_n;
     fc_range *ranges;
@@ -59,8 +59,7 @@ static int chain(repair_merge *m)
     int error = chain_of && last ? 0 : -ENOMEM;
     for (size_t i = 0; i < m->n && error == 0; i++) {
         size_t c = 0;
-        while (c < m->chains_n &&
-               fc_key_compare(m->inputs[last[c]].meta.largest, m->inputs[i].meta.smallest) >= 0)
+        while (c < m->chains_n && fc_key_compare(m->inputs[last[c]].meta.largest, m->inputs[i].meta.smallest) >= 0)
             c++;
         m->chains_n += c == m->chains_n;
         chain_of[i] = c;

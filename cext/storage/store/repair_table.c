@@ -46,10 +46,10 @@ static int keep(fc_store_repair *r)
         r->report.changed = true;
         return repair_move(r, r->look.name);
     }
-    if (i->said.bounds && (i->said.meta.bytes != meta.bytes || i->said.meta.entries != meta.entries ||
-                           i->said.meta.last_seq != meta.last_seq ||
-                           !fc_key_equal(i->said.meta.smallest, meta.smallest) ||
-                           !fc_key_equal(i->said.meta.largest, meta.largest)))
+    if (i->said.bounds &&
+        (i->said.meta.bytes != meta.bytes || i->said.meta.entries != meta.entries ||
+         i->said.meta.last_seq != meta.last_seq || !fc_key_equal(i->said.meta.smallest, meta.smallest) ||
+         !fc_key_equal(i->said.meta.largest, meta.largest)))
         r->report.changed = true;
     ks = repair_need(r, id);
     r->report.tables_sound++;
@@ -151,8 +151,8 @@ static int end_salvage(fc_store_repair *r)
 
 static int step_salvage(fc_store_repair *r)
 {
-    int answer = r->writer ? fc_table_salvage_step(r->salvage, &(fc_salvage_sink){take_entry, take_range, take_loss, r})
-                           : 0;
+    int answer =
+        r->writer ? fc_table_salvage_step(r->salvage, &(fc_salvage_sink){take_entry, take_range, take_loss, r}) : 0;
     if (r->no_memory)
         return -ENOMEM;
     return answer == 0 ? end_salvage(r) : answer;

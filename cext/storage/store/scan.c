@@ -8,7 +8,7 @@ struct fc_scan {
     fc_read read;
     fc_read_options how; /* the sources keep pointers to it */
     fc_view *view;
-    char bounds[];       /* lower, upper */
+    char bounds[]; /* lower, upper */
 };
 
 static size_t sources_of(const store_version *v, const fc_read_options *how, fc_source *out)

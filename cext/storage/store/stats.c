@@ -49,13 +49,13 @@ int fc_store_get_keyspace_stats(fc_store *s, uint32_t keyspace, fc_store_keyspac
         return FC_STORE_ENOKEYSPACE;
     const store_keyspace *ks = v->keyspace;
     *out = (fc_store_keyspace_stats){.memtables = v->mems_n,
-                               .debt_bytes = LOAD(&ks->debt),
-                               .flushes = LOAD(&ks->flushes),
-                               .flushed_bytes = LOAD(&ks->flushed_bytes),
-                               .compactions = LOAD(&ks->compactions),
-                               .compacted_read_bytes = LOAD(&ks->read_bytes),
-                               .compacted_written_bytes = LOAD(&ks->written_bytes),
-                               .moved_tables = LOAD(&ks->moved)};
+                                     .debt_bytes = LOAD(&ks->debt),
+                                     .flushes = LOAD(&ks->flushes),
+                                     .flushed_bytes = LOAD(&ks->flushed_bytes),
+                                     .compactions = LOAD(&ks->compactions),
+                                     .compacted_read_bytes = LOAD(&ks->read_bytes),
+                                     .compacted_written_bytes = LOAD(&ks->written_bytes),
+                                     .moved_tables = LOAD(&ks->moved)};
     for (size_t i = 0; i < v->mems_n; i++) {
         fc_memtable_stats m;
         fc_memtable_get_stats(v->mems[i]->table, &m);

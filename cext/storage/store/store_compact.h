@@ -10,34 +10,34 @@
 
 /* What fc_store_compact asks for. The level and `at` are the worker's, who alone takes it off the queue. */
 typedef struct store_ask {
-    struct store_ask *next;  /* [lock] */
-    uint32_t refs;           /* [lock] the queue's and the asker's */
+    struct store_ask *next; /* [lock] */
+    uint32_t refs;          /* [lock] the queue's and the asker's */
     store_keyspace *keyspace;
-    store_key begin, end;    /* end.n 0: the end of all keys */
-    unsigned level;          /* that is next */
-    store_key at;            /* and where it goes on there */
-    bool gone, done;         /* [lock] the asker has left; it is finished, or failed: */
-    int error;               /* [lock] */
+    store_key begin, end; /* end.n 0: the end of all keys */
+    unsigned level;       /* that is next */
+    store_key at;         /* and where it goes on there */
+    bool gone, done;      /* [lock] the asker has left; it is finished, or failed: */
+    int error;            /* [lock] */
 } store_ask;
 
 typedef enum job_stage { JOB_IDLE, JOB_MERGE, JOB_NAME, JOB_INSTALL } job_stage;
 
 typedef struct store_job {
     job_stage stage;
-    store_version *version;  /* held: its tables are the inputs, and what lies below them */
-    store_ask *ask;          /* NULL: nobody's */
+    store_version *version; /* held: its tables are the inputs, and what lies below them */
+    store_ask *ask;         /* NULL: nobody's */
     fc_pick pick;
-    fc_pick_table *tables;   /* of the version, as picking wants them: */
+    fc_pick_table *tables; /* of the version, as picking wants them: */
     fc_pick_level levels[FC_STORE_LEVELS];
     fc_store_keyspace_options options;
     uint64_t now_ms;
     uint64_t *snapshots;
     size_t snapshots_n;
-    fc_table **inputs;       /* upper, lower */
+    fc_table **inputs; /* upper, lower */
     fc_level upper, lower;
     fc_range *ranges;
     fc_read_options how;
-    fc_compaction *merge;    /* NULL: the tables are moved */
+    fc_compaction *merge; /* NULL: the tables are moved */
 } store_job;
 
 /* With the lock held: may there be something to compact? */

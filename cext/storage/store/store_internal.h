@@ -19,12 +19,12 @@
 #define STORE(p, v) __atomic_store_n(p, v, __ATOMIC_RELAXED)
 #define COUNT(p, v) __atomic_fetch_add(p, v, __ATOMIC_RELAXED)
 
-#define STORE_NAME 32u             /* bytes of a table's name */
-#define STORE_RECORD_BATCH 1u      /* type of a log record */
-#define STORE_RECORD_CLOSED 2u     /* Empty. Marked a clean stop before the log had a state file; ignored. */
-#define STORE_RECORD_HEAD 12u      /* its first bytes: sequence number, number of operations */
+#define STORE_NAME 32u                      /* bytes of a table's name */
+#define STORE_RECORD_BATCH 1u               /* type of a log record */
+#define STORE_RECORD_CLOSED 2u              /* Empty. Marked a clean stop before the log had a state file; ignored. */
+#define STORE_RECORD_HEAD 12u               /* its first bytes: sequence number, number of operations */
 #define STORE_STEP_BYTES (256u << 10)       /* of entries that a step of a flush or compaction takes */
-#define STORE_MANIFEST_ROOM 65536          /* bytes that have to be free beyond a new one's first record */
+#define STORE_MANIFEST_ROOM 65536           /* bytes that have to be free beyond a new one's first record */
 #define STORE_MANIFEST_BYTES_MAX (4u << 20) /* beyond this and twice its first record a new one is begun */
 
 /* Ids of FC_EDIT_NUMBER and FC_EDIT_BYTES: they are on disk. */
@@ -41,30 +41,30 @@ enum {
 
 typedef struct store_table {
     uint32_t refs;
-    bool obsolete;        /* [lock] no manifest names it: the last to let go removes the file */
+    bool obsolete; /* [lock] no manifest names it: the last to let go removes the file */
     fc_table *table;
-    fc_table_meta meta;   /* slices are the table's */
+    fc_table_meta meta; /* slices are the table's */
 } store_table;
 
 typedef struct store_mem {
     uint32_t refs;
-    bool full;            /* [lock] nothing more is added */
+    bool full; /* [lock] nothing more is added */
     fc_memtable *table;
-    fc_wal_pos log_from;  /* what is in it lies behind this position */
-    fc_wal_pos log_to;    /* [writers, until full] and up to this one */
-    uint64_t last_seq;    /* [writers, until full] 0: it is empty */
+    fc_wal_pos log_from; /* what is in it lies behind this position */
+    fc_wal_pos log_to;   /* [writers, until full] and up to this one */
+    uint64_t last_seq;   /* [writers, until full] 0: it is empty */
 } store_mem;
 
 /* What a keyspace consists of at one moment. Immutable. */
 typedef struct store_version {
     uint32_t refs;
-    struct store_version *next;              /* [lock] of those that nobody holds any more */
+    struct store_version *next; /* [lock] of those that nobody holds any more */
     struct store_keyspace *keyspace;
-    store_mem **mems;                        /* newest first */
+    store_mem **mems; /* newest first */
     size_t mems_n;
-    store_table **tables;                    /* level by level; level 0 newest first, others by smallest key */
-    size_t at[FC_STORE_LEVELS + 1];          /* level i: tables[at[i]] to tables[at[i + 1]] */
-    fc_table **handles;                      /* the same tables, as fc_level wants them */
+    store_table **tables;           /* level by level; level 0 newest first, others by smallest key */
+    size_t at[FC_STORE_LEVELS + 1]; /* level i: tables[at[i]] to tables[at[i + 1]] */
+    fc_table **handles;             /* the same tables, as fc_level wants them */
     fc_level levels[FC_STORE_LEVELS];
 } store_version;
 
@@ -76,21 +76,21 @@ typedef struct store_key {
 typedef struct store_keyspace {
     uint32_t refs;
     uint32_t id;
-    bool dropped;                  /* [manifest_lock, writers, lock] */
-    bool stalled;                  /* [lock] a writer was sent away for want of memtables */
+    bool dropped; /* [manifest_lock, writers, lock] */
+    bool stalled; /* [lock] a writer was sent away for want of memtables */
     store_key name;
-    fc_store_keyspace_options options;   /* [manifest_lock, writers, lock] */
-    store_mem *active;             /* [writers] NULL: made by the next write */
-    store_version *version;        /* [lock] */
-    uint32_t mems;                 /* [lock; atomic] of the version */
-    uint64_t flushed_seq;          /* [lock] */
-    uint64_t recovered_seq;        /* what it was when the store was opened */
+    fc_store_keyspace_options options;  /* [manifest_lock, writers, lock] */
+    store_mem *active;                  /* [writers] NULL: made by the next write */
+    store_version *version;             /* [lock] */
+    uint32_t mems;                      /* [lock; atomic] of the version */
+    uint64_t flushed_seq;               /* [lock] */
+    uint64_t recovered_seq;             /* what it was when the store was opened */
     store_key cursors[FC_STORE_LEVELS]; /* [manifest_lock, lock] where the compaction of a level goes on */
-    uint64_t debt;                 /* atomic: fc_compaction_debt of the version */
-    bool unsettled;                /* [lock] nobody has looked at the version for something to compact */
-    uint64_t releases;             /* [lock] the store's at the last look, */
-    uint64_t look_ms;              /* [lock] and when to look again */
-    uint32_t level0;               /* atomic: tables of level 0 */
+    uint64_t debt;                      /* atomic: fc_compaction_debt of the version */
+    bool unsettled;                     /* [lock] nobody has looked at the version for something to compact */
+    uint64_t releases;                  /* [lock] the store's at the last look, */
+    uint64_t look_ms;                   /* [lock] and when to look again */
+    uint32_t level0;                    /* atomic: tables of level 0 */
     uint64_t flushes, flushed_bytes, compactions, read_bytes, written_bytes, moved; /* atomic */
 } store_keyspace;
 
@@ -111,12 +111,12 @@ typedef struct store_flush {
     uint64_t number;
     fc_table_writer *writer;
     fc_iter *it;
-    fc_slice last;          /* key of the entry before, the memtable's */
-    uint64_t last_seq;      /* and its sequence number */
-    bool any;               /* there was one */
+    fc_slice last;     /* key of the entry before, the memtable's */
+    uint64_t last_seq; /* and its sequence number */
+    bool any;          /* there was one */
     uint64_t *snapshots;
     size_t snapshots_n;
-    bool nothing;           /* nothing to put into a table */
+    bool nothing; /* nothing to put into a table */
 } store_flush;
 
 #include "store_compact.h"
@@ -125,9 +125,9 @@ typedef struct store_flush {
 typedef struct store_share {
     store_keyspace *keyspace;
     uint64_t operations, ranges, bytes;
-    bool unbounded;     /* with ranges to the end of all keys: */
-    bool bounded;       /* there is a key, and so an end */
-    store_key end;      /* an end behind all of them */
+    bool unbounded; /* with ranges to the end of all keys: */
+    bool bounded;   /* there is a key, and so an end */
+    store_key end;  /* an end behind all of them */
     size_t end_cap;
 } store_share;
 
@@ -139,58 +139,58 @@ struct fc_store {
     fc_block_cache *cache;
     fc_wal *log;
     fc_hash_key hash_key;
-    bool replaying;                 /* before any other thread's writes */
-    bool replay_unflushed;          /* The disk is full, so replay keeps more than memtables_max memtables. */
+    bool replaying;        /* before any other thread's writes */
+    bool replay_unflushed; /* The disk is full, so replay keeps more than memtables_max memtables. */
 
     pthread_mutex_t checkpointing, manifest_lock, writers, lock;
 
-    fc_manifest *manifest;          /* [manifest_lock] NULL, with manifest_full, if the disk was full at open */
-    uint64_t manifest_number;       /* [manifest_lock] of the one that CURRENT names */
-    bool manifest_full;             /* [manifest_lock] it found no room for an edit: a new one is to be begun */
-    uint64_t manifest_first;        /* [manifest_lock] its bytes when it was new */
-    uint64_t manifest_bytes;        /* atomic */
-    uint32_t next_keyspace;         /* [manifest_lock] */
-    uint64_t next_file;             /* atomic */
+    fc_manifest *manifest;    /* [manifest_lock] NULL, with manifest_full, if the disk was full at open */
+    uint64_t manifest_number; /* [manifest_lock] of the one that CURRENT names */
+    bool manifest_full;       /* [manifest_lock] it found no room for an edit: a new one is to be begun */
+    uint64_t manifest_first;  /* [manifest_lock] its bytes when it was new */
+    uint64_t manifest_bytes;  /* atomic */
+    uint32_t next_keyspace;   /* [manifest_lock] */
+    uint64_t next_file;       /* atomic */
 
-    store_keyspace **keyspaces;     /* [writers, lock] by id */
+    store_keyspace **keyspaces; /* [writers, lock] by id */
     size_t keyspaces_n, keyspaces_cap;
 
-    uint64_t last_seq;              /* [writers] */
-    uint64_t visible;               /* atomic; stored with release: readers see up to it */
-    fc_wal_pos log_end;             /* [writers; atomic] of the last append */
-    fc_wal_pos log_look;            /* [writers] where to look again if the log is too long */
-    store_share *shares;            /* [writers] of the batch being written */
+    uint64_t last_seq;   /* [writers] */
+    uint64_t visible;    /* atomic; stored with release: readers see up to it */
+    fc_wal_pos log_end;  /* [writers; atomic] of the last append */
+    fc_wal_pos log_look; /* [writers] where to look again if the log is too long */
+    store_share *shares; /* [writers] of the batch being written */
     size_t shares_n, shares_cap;
 
-    fc_snapshot *oldest, *newest;   /* [lock] */
-    size_t snapshots_n;             /* [lock] */
-    bool kept;                      /* [lock] compaction leaves alone what the oldest snapshot may need */
-    uint64_t releases;              /* [lock] how often the oldest snapshot went that kept something */
-    store_version *garbage;         /* [lock] */
-    fc_wal_pos log_begin;           /* [lock] as the manifest has it */
-    fc_wal_pos hold;                /* [lock] memtables from here on are not flushed: a checkpoint is made. 0: none */
-    size_t stalls;                  /* [lock] keyspaces that are stalled */
-    fc_wal_pos log_full;            /* atomic: the log's buffer was full when it ended here */
-    int error;                      /* [lock; atomic] sticky */
-    bool closed;                    /* [writers, lock] */
-    bool stopped;                   /* [lock] the threads have ended, the lock file is given back */
-    bool flush_waits;               /* [lock] the last flush failed and is to be tried again */
-    int flush_error;                /* [lock] why */
-    uint64_t failed_flushes;        /* [lock] such ones */
-    fc_damage damage;               /* [lock] */
-    bool damaged;                   /* [lock] */
+    fc_snapshot *oldest, *newest; /* [lock] */
+    size_t snapshots_n;           /* [lock] */
+    bool kept;                    /* [lock] compaction leaves alone what the oldest snapshot may need */
+    uint64_t releases;            /* [lock] how often the oldest snapshot went that kept something */
+    store_version *garbage;       /* [lock] */
+    fc_wal_pos log_begin;         /* [lock] as the manifest has it */
+    fc_wal_pos hold;              /* [lock] memtables from here on are not flushed: a checkpoint is made. 0: none */
+    size_t stalls;                /* [lock] keyspaces that are stalled */
+    fc_wal_pos log_full;          /* atomic: the log's buffer was full when it ended here */
+    int error;                    /* [lock; atomic] sticky */
+    bool closed;                  /* [writers, lock] */
+    bool stopped;                 /* [lock] the threads have ended, the lock file is given back */
+    bool flush_waits;             /* [lock] the last flush failed and is to be tried again */
+    int flush_error;              /* [lock] why */
+    uint64_t failed_flushes;      /* [lock] such ones */
+    fc_damage damage;             /* [lock] */
+    bool damaged;                 /* [lock] */
 
     pthread_cond_t flush_work, compact_work; /* with lock */
     pthread_cond_t progress;                 /* with lock: something flushed, compacted, failed or stopped */
     pthread_t flush_thread, compact_thread;
     bool threads;
-    store_flush flush;              /* whoever does the steps */
-    store_job job;                  /* the same */
-    size_t job_keyspace;            /* the same: whose turn it is */
-    bool job_asked;                 /* the same: the last job was asked for */
-    store_ask *asks;                /* [lock] first in, first out */
-    bool compact_waits;             /* [lock] the last job found no room */
-    uint64_t turns;                 /* stream of random numbers: what fc_store_step does next */
+    store_flush flush;   /* whoever does the steps */
+    store_job job;       /* the same */
+    size_t job_keyspace; /* the same: whose turn it is */
+    bool job_asked;      /* the same: the last job was asked for */
+    store_ask *asks;     /* [lock] first in, first out */
+    bool compact_waits;  /* [lock] the last job found no room */
+    uint64_t turns;      /* stream of random numbers: what fc_store_step does next */
 
     uint64_t writes, operations, written_bytes, gets, delayed_ns, busy; /* atomic */
 };

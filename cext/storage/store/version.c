@@ -221,8 +221,7 @@ static bool is_in(const store_placed *list, size_t n, unsigned level, const stor
 /* Before the tables that are there: in level 0 if it is newer, below if its keys are smaller. */
 static bool goes_before(unsigned level, const store_table *a, const store_table *b)
 {
-    return level == 0 ? a->meta.last_seq > b->meta.last_seq
-                      : fc_key_compare(a->meta.smallest, b->meta.smallest) < 0;
+    return level == 0 ? a->meta.last_seq > b->meta.last_seq : fc_key_compare(a->meta.smallest, b->meta.smallest) < 0;
 }
 
 static void insert(store_version *v, size_t from, unsigned level, store_table *t)

@@ -85,8 +85,9 @@ static int make_all_room(fc_store *s)
     return error;
 }
 
-/* A keyspace that is seldom written to keeps the log from being given back: it is flushed when that gets too long, or the
- * disk is full and has room for its table. (One that is full is written to no more, so what is deleted later stays in it.) */
+/* A keyspace that is seldom written to keeps the log from being given back: it is flushed when that gets too long, or
+ * the disk is full and has room for its table. (One that is full is written to no more, so what is deleted later stays
+ * in it.) */
 static void look_at_log(fc_store *s, bool full)
 {
     store_keyspace *oldest = NULL;
@@ -212,7 +213,8 @@ static int check_expectations(fc_store *s, const fc_batch *b, unsigned flags, un
 
 static int append(fc_store *s, const fc_batch *b, unsigned flags, fc_wal_pos *pos)
 {
-    uint32_t how = (flags & FC_WRITE_URGENT ? FC_WAL_URGENT : 0) | (flags & FC_WRITE_UNSYNCED ? FC_WAL_CALLER_WRITES : 0);
+    uint32_t how =
+        (flags & FC_WRITE_URGENT ? FC_WAL_URGENT : 0) | (flags & FC_WRITE_UNSYNCED ? FC_WAL_CALLER_WRITES : 0);
     char head[STORE_RECORD_HEAD];
     fc_put64(head, s->last_seq + 1);
     fc_put32(head + 8, b->operations);

@@ -14,12 +14,13 @@
 #include "fc/base/unsafe.h"
 #include "wal_internal.h"
 
-#define LOG_SLICE_NS 100000u /* the shortest there is */
-#define LINGER_BYTES 65536u  /* worth a sync, whoever may still come */
+#define LOG_SLICE_NS 100000u          /* the shortest there is */
+#define LINGER_BYTES 65536u           /* worth a sync, whoever may still come */
 #define INLINE_WRITE_BYTES (1u << 20) /* The most that fc_wal_write writes itself, with the lock held. */
 #define FULL_DISK_RETRY_NS FC_NS_PER_S
 
-/* --- the gathering buffer ------------------------------------------------------------------------------------------- */
+/* --- the gathering buffer -------------------------------------------------------------------------------------------
+ */
 
 static int buffer_reserve(wal_buffer *b, size_t n)
 {
@@ -108,7 +109,8 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
         if (roll) {
             place_record(w, WAL_END, NULL, 0, 0);
             uint64_t needed = WAL_HEADER + bytes + WAL_RECORD, usual = w->options.segment_bytes;
-            w->e = (wal_extent){w->e.base + w->e.size, needed > usual ? needed : usual, (uint32_t)fc_hash_next(&w->salts)};
+            w->e =
+                (wal_extent){w->e.base + w->e.size, needed > usual ? needed : usual, (uint32_t)fc_hash_next(&w->salts)};
             w->next = w->e.base + WAL_HEADER;
         }
         place_record(w, type, pieces, n, (uint32_t)length);
@@ -124,7 +126,8 @@ int fc_wal_append(fc_wal *w, uint8_t type, const fc_slice *pieces, size_t n, uin
     return error;
 }
 
-/* --- holding back ------------------------------------------------------------------------------------------------------ */
+/* --- holding back
+ * ------------------------------------------------------------------------------------------------------ */
 
 /* What is held has time, unless somebody waits for it; so has what is lazy, once it is written. */
 static bool has_work(const fc_wal *w)
@@ -158,7 +161,8 @@ void wal_want(fc_wal *w, fc_wal_pos pos)
         pthread_cond_signal(&w->work);
 }
 
-/* --- the threads ------------------------------------------------------------------------------------------------------ */
+/* --- the threads
+ * ------------------------------------------------------------------------------------------------------ */
 
 void wal_progress(fc_wal *w)
 {
@@ -342,8 +346,8 @@ int wal_commit(fc_wal *w)
     return error;
 }
 
-/* Woken by the disk, the thread has little to do and many wait for it: with a short slice it need not wait for others' to
- * end (EEVDF, Linux 6.12; 4 ms at 250 ticks a second). A hint: older kernels ignore it, and anybody may give it. */
+/* Woken by the disk, the thread has little to do and many wait for it: with a short slice it need not wait for others'
+ * to end (EEVDF, Linux 6.12; 4 ms at 250 ticks a second). A hint: older kernels ignore it, and anybody may give it. */
 static void ask_for_short_slices(void)
 {
     struct {

@@ -31,13 +31,10 @@ static void put64(char *p, uint64_t v)
     put32(p + 4, (uint32_t)(v >> 32));
 }
 
-static uint64_t get64(const char *p)
-{
-    return get32(p) | (uint64_t)get32(p + 4) << 32;
-}
+static uint64_t get64(const char *p) { return get32(p) | (uint64_t)get32(p + 4) << 32; }
 
-/* Every checksum starts from salt and position, so that a record elsewhere, or of the segment's life before it was recycled,
- * or one that a payload contains, is none. */
+/* Every checksum starts from salt and position, so that a record elsewhere, or of the segment's life before it was
+ * recycled, or one that a payload contains, is none. */
 static uint32_t seed(uint32_t salt, uint64_t begin)
 {
     char bytes[12];
@@ -46,10 +43,7 @@ static uint32_t seed(uint32_t salt, uint64_t begin)
     return fc_crc32c(0, bytes, sizeof bytes);
 }
 
-void wal_name(char out[WAL_NAME], uint64_t base)
-{
-    snprintf(out, WAL_NAME, "%016llx.wal", (unsigned long long)base);
-}
+void wal_name(char out[WAL_NAME], uint64_t base) { snprintf(out, WAL_NAME, "%016llx.wal", (unsigned long long)base); }
 
 bool wal_parse_name(const char *name, uint64_t *base)
 {
@@ -124,8 +118,8 @@ uint64_t wal_unreadable_bytes(const char *p, wal_extent e, uint64_t offset, bool
     wal_head head;
     if (left >= WAL_RECORD && wal_peek(p, e.salt, e.base + offset, &head))
         return wal_record_bytes(head.length) < left ? wal_record_bytes(head.length) : left;
-    while (terminated && n + WAL_RECORD <= left && n < TERMINATOR_SEARCH_BYTES && memcmp(p + n, zeros, WAL_RECORD) != 0 &&
-           !wal_check(p + n, e, offset + n, &head))
+    while (terminated && n + WAL_RECORD <= left && n < TERMINATOR_SEARCH_BYTES &&
+           memcmp(p + n, zeros, WAL_RECORD) != 0 && !wal_check(p + n, e, offset + n, &head))
         n += WAL_ALIGN;
     return n;
 }

@@ -1,4 +1,5 @@
-/* wal_format.h - segments and records as bytes. Private to cext/storage/wal; the layout is described in fc/storage/wal.h. */
+/* wal_format.h - segments and records as bytes. Private to cext/storage/wal; the layout is described in
+ * fc/storage/wal.h. */
 #ifndef FC_STORAGE_WAL_WAL_FORMAT_H
 #define FC_STORAGE_WAL_WAL_FORMAT_H
 
@@ -6,11 +7,11 @@
 
 #include "fc/storage/wal.h"
 
-#define WAL_HEADER 32u   /* of a segment */
-#define WAL_RECORD 16u   /* of a record */
+#define WAL_HEADER 32u /* of a segment */
+#define WAL_RECORD 16u /* of a record */
 #define WAL_ALIGN 8u
-#define WAL_END 255      /* type of the last record of a segment that is full */
-#define WAL_NAME 24      /* room for "0123456789abcdef.wal" */
+#define WAL_END 255 /* type of the last record of a segment that is full */
+#define WAL_NAME 24 /* room for "0123456789abcdef.wal" */
 #define WAL_SEGMENT_MIN 4096u
 #define WAL_SEGMENT_MAX (1u << 30)
 #define WAL_POSITION_MAX (UINT64_MAX / 2) /* of a base: a forged one must not make positions wrap */
@@ -39,7 +40,8 @@ void wal_encode_segment(char out[WAL_HEADER], wal_extent e);
 /* 0, size and salt, FC_WAL_EFORMAT or FC_WAL_ECORRUPT. */
 int wal_decode_segment(const char in[WAL_HEADER], uint64_t base, wal_extent *out);
 
-/* Completes the record whose payload of `head.length` bytes lies at out + WAL_RECORD; begin is its position in the log. */
+/* Completes the record whose payload of `head.length` bytes lies at out + WAL_RECORD; begin is its position in the log.
+ */
 void wal_seal(char *out, uint32_t salt, uint64_t begin, wal_head head);
 /* The header at p alone; false when it cannot be one at that position. */
 bool wal_peek(const char *p, uint32_t salt, uint64_t begin, wal_head *head);

@@ -1,7 +1,7 @@
 /* wal_internal.h - the log's own structures. Private to cext/storage/wal.
  *
- * Positions: a record that begins at byte `offset` of the segment with `base` begins at position base + offset. The appender
- * lays records out over segments that the thread has not made yet; it needs only their size.
+ * Positions: a record that begins at byte `offset` of the segment with `base` begins at position base + offset. The
+ * appender lays records out over segments that the thread has not made yet; it needs only their size.
  */
 #ifndef FC_STORAGE_WAL_WAL_INTERNAL_H
 #define FC_STORAGE_WAL_WAL_INTERNAL_H
@@ -43,15 +43,15 @@ struct fc_wal {
     pthread_mutex_t state_lock; /* Protects state_file. Taken before `lock`. */
     wal_state_file state_file;
 
-    pthread_mutex_t lock;      /* everything below that is not said to be somebody's own */
-    pthread_cond_t work;       /* for the log thread: something gathered, or closing */
-    pthread_cond_t chores;     /* for the other thread: a spare is wanted, segments may go, or closing */
-    pthread_cond_t progress;   /* for waiters: durable, error or stopped changed */
+    pthread_mutex_t lock;    /* everything below that is not said to be somebody's own */
+    pthread_cond_t work;     /* for the log thread: something gathered, or closing */
+    pthread_cond_t chores;   /* for the other thread: a spare is wanted, segments may go, or closing */
+    pthread_cond_t progress; /* for waiters: durable, error or stopped changed */
     pthread_t log_thread, chore_thread;
-    bool running;              /* the threads are there */
+    bool running; /* the threads are there */
     bool closing, stopped;
-    int error;                 /* sticky */
-    bool read_only;            /* recovery found corruption */
+    int error;      /* sticky */
+    bool read_only; /* recovery found corruption */
     fc_wal_watch *watches;
 
     wal_buffer buffers[2];
@@ -69,18 +69,18 @@ struct fc_wal {
     uint64_t durable, written; /* atomic: read without the lock */
     bool unsynced;             /* from durable to written, in this segment alone */
     wal_extent unsynced_e;
-    uint64_t sync_at_ns;       /* at the latest */
-    uint64_t salts;            /* stream of random numbers */
+    uint64_t sync_at_ns; /* at the latest */
+    uint64_t salts;      /* stream of random numbers */
 
-    wal_segment *segments;     /* oldest first; the files are open in the last ones only */
+    wal_segment *segments; /* oldest first; the files are open in the last ones only */
     size_t segments_len, segments_room;
     uint64_t truncate_before;
-    uint32_t claims;           /* segments that have been laid out and not made yet */
-    bool spare;                /* WAL_SPARE is there, zero-filled or recycled, of options.segment_bytes */
-    wal_making making;         /* what the other thread is at */
-    bool ballast;              /* WAL_BALLAST is there */
-    bool full;                 /* the last one who asked for a segment's room got -ENOSPC */
-    bool tight;                /* the ballast was needed: urgent appends only */
+    uint32_t claims;   /* segments that have been laid out and not made yet */
+    bool spare;        /* WAL_SPARE is there, zero-filled or recycled, of options.segment_bytes */
+    wal_making making; /* what the other thread is at */
+    bool ballast;      /* WAL_BALLAST is there */
+    bool full;         /* the last one who asked for a segment's room got -ENOSPC */
+    bool tight;        /* the ballast was needed: urgent appends only */
 
     fc_wal_report report;
 };
@@ -88,7 +88,8 @@ struct fc_wal {
 #define WAL_NEXT "next.tmp"
 #define WAL_LOCK "wal.lock"
 
-/* --- wal.c ------------------------------------------------------------------------------------------------------------ */
+/* --- wal.c
+ * ------------------------------------------------------------------------------------------------------------ */
 
 void *wal_log_thread(void *wal);
 void *wal_chore_thread(void *wal);
@@ -103,7 +104,8 @@ void wal_fail(fc_wal *w, int error);
 /* With the lock held: wakes who waits for what has changed. */
 void wal_progress(fc_wal *w);
 
-/* --- wal_segment.c: called by the thread that does the work, without the lock ---------------------------------------- */
+/* --- wal_segment.c: called by the thread that does the work, without the lock ----------------------------------------
+ */
 
 /* The segment, made if it is the next one. The file stays open. */
 int wal_segment_get(fc_wal *w, wal_extent e, fc_file **out);
@@ -116,15 +118,17 @@ int wal_segment_claim(fc_wal *w, bool urgent);
 /* With the lock held: closes files of segments that nothing more will be written to. */
 void wal_segments_passed(fc_wal *w);
 /* Makes a spare, renews the ballast, gives truncated segments back: one piece of work. 1 when it did something, 0 when
- * there was nothing to do, or an error. The log fails if that was one of a sync, else it is no harm (there is no spare). */
+ * there was nothing to do, or an error. The log fails if that was one of a sync, else it is no harm (there is no
+ * spare). */
 int wal_chore(fc_wal *w);
 /* With the lock held. */
 bool wal_has_chore(const fc_wal *w);
 
-/* --- wal_recover.c ---------------------------------------------------------------------------------------------------- */
+/* --- wal_recover.c
+ * ---------------------------------------------------------------------------------------------------- */
 
-/* Finds segments and the end of the log, cuts a torn tail off, makes the first segment of a new log. Fills segments, next, e,
- * durable, report. */
+/* Finds segments and the end of the log, cuts a torn tail off, makes the first segment of a new log. Fills segments,
+ * next, e, durable, report. */
 int wal_recover(fc_wal *w);
 
 #endif

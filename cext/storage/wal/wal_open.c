@@ -13,17 +13,12 @@
 
 const fc_wal_options FC_WAL_OPTIONS = FC_WAL_DEFAULTS;
 
-/* --- waiting and looking ---------------------------------------------------------------------------------------------- */
+/* --- waiting and looking
+ * ---------------------------------------------------------------------------------------------- */
 
-fc_wal_pos fc_wal_durable(const fc_wal *w)
-{
-    return __atomic_load_n(&w->durable, __ATOMIC_ACQUIRE);
-}
+fc_wal_pos fc_wal_durable(const fc_wal *w) { return __atomic_load_n(&w->durable, __ATOMIC_ACQUIRE); }
 
-fc_wal_pos fc_wal_written(const fc_wal *w)
-{
-    return __atomic_load_n(&w->written, __ATOMIC_ACQUIRE);
-}
+fc_wal_pos fc_wal_written(const fc_wal *w) { return __atomic_load_n(&w->written, __ATOMIC_ACQUIRE); }
 
 fc_wal_pos fc_wal_end(fc_wal *w)
 {
@@ -81,10 +76,7 @@ int fc_wal_wait_for(fc_wal *w, fc_wal_pos pos, uint64_t timeout_ns)
     return answer == -EAGAIN ? -ETIMEDOUT : answer;
 }
 
-int fc_wal_wait(fc_wal *w, fc_wal_pos pos)
-{
-    return fc_wal_wait_for(w, pos, UINT64_MAX);
-}
+int fc_wal_wait(fc_wal *w, fc_wal_pos pos) { return fc_wal_wait_for(w, pos, UINT64_MAX); }
 
 int fc_wal_write(fc_wal *w, fc_wal_pos pos, bool wait)
 {
@@ -191,7 +183,8 @@ const char *fc_wal_strerror(int error)
     }
 }
 
-/* --- opening ---------------------------------------------------------------------------------------------------------- */
+/* --- opening
+ * ---------------------------------------------------------------------------------------------------------- */
 
 static void close_files(fc_wal *w)
 {
@@ -304,7 +297,8 @@ int fc_wal_open(fc_disk *disk, const fc_wal_options *options, fc_wal **out)
     return error;
 }
 
-/* --- closing ---------------------------------------------------------------------------------------------------------- */
+/* --- closing
+ * ---------------------------------------------------------------------------------------------------------- */
 
 int fc_wal_stop(fc_wal *w)
 {

@@ -10,7 +10,7 @@
 struct fc_wal_reader {
     fc_wal *log;
     fc_wal_pos after; /* records that end at or before this are passed over */
-    wal_extent e; /* of the segment being read */
+    wal_extent e;     /* of the segment being read */
     uint64_t offset;
     fc_file *file;
     char *window; /* bytes of the segment from window_at on */
@@ -78,7 +78,8 @@ int fc_wal_reader_open(fc_wal *w, fc_wal_pos pos, fc_wal_reader **out)
     return 0;
 }
 
-/* n bytes of the segment at r->offset, in the window, which holds nothing that is not durable: it would not see it change. */
+/* n bytes of the segment at r->offset, in the window, which holds nothing that is not durable: it would not see it
+ * change. */
 static int fill(fc_wal_reader *r, uint64_t n, fc_wal_pos durable)
 {
     if (r->offset >= r->window_at && r->offset + n <= r->window_at + r->window_len)

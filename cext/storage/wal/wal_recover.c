@@ -126,7 +126,7 @@ static int load(fc_wal *w, const wal_segment *s, bytes *out)
 typedef struct breach {
     size_t segment;
     uint64_t offset, position;
-    uint64_t tail; /* end, in its segment, of the last record behind it that checks; offset when there is none */
+    uint64_t tail;  /* end, in its segment, of the last record behind it that checks; offset when there is none */
     uint64_t batch; /* where the last batch before it begins */
 } breach;
 
@@ -167,7 +167,8 @@ static int find_end(fc_wal *w, bytes *room, breach *b)
             bool good = wal_check(p + offset, s->e, offset, &head);
             if (good && head.type == WAL_END && i + 1 < w->segments_len)
                 break;
-            if (!good || head.type == WAL_END) { /* an end mark without a next segment was never part of a whole batch */
+            if (!good ||
+                head.type == WAL_END) { /* an end mark without a next segment was never part of a whole batch */
                 *b = (breach){i, offset, s->e.base + offset, offset, batch};
                 broken = true;
                 if (!good)
@@ -216,9 +217,9 @@ static int write_again(fc_file *file, const wal_segment *s, uint64_t from, uint6
     return error;
 }
 
-/* After a kill, without a power cut, what was found may never have been synced; a record that is written next vouches for
- * it. If the sync of the last batch has failed, its pages count as written though they are not: only writing them again
- * brings them to the disk. */
+/* After a kill, without a power cut, what was found may never have been synced; a record that is written next vouches
+ * for it. If the sync of the last batch has failed, its pages count as written though they are not: only writing them
+ * again brings them to the disk. */
 static int sync_all(fc_wal *w, const breach *end)
 {
     int error = fc_disk_sync_dir(w->disk, "");
@@ -239,8 +240,8 @@ static int sync_all(fc_wal *w, const breach *end)
     return error;
 }
 
-/* Later segments go, newest first, then what is left of the unfinished batch: one of its records, found again after new ones
- * had been written up to it, would come back to life. */
+/* Later segments go, newest first, then what is left of the unfinished batch: one of its records, found again after new
+ * ones had been written up to it, would come back to life. */
 static int cut(fc_wal *w, const breach *b)
 {
     char name[WAL_NAME];

@@ -9,8 +9,9 @@
 
 #define DESCRIPTOR_RETRY_US 10000
 
-/* Return whether to repeat a call that failed with `error`, after a pause. A call that found no free file descriptor has
- * neither written nor synced anything, so repeating it is safe. Writers wait meanwhile, as they do for a slow disk. */
+/* Return whether to repeat a call that failed with `error`, after a pause. A call that found no free file descriptor
+ * has neither written nor synced anything, so repeating it is safe. Writers wait meanwhile, as they do for a slow disk.
+ */
 static bool await_descriptor(fc_wal *w, int error)
 {
     if (error != -EMFILE && error != -ENFILE)
@@ -68,7 +69,8 @@ int wal_record_state(fc_wal *w, uint64_t first, fc_wal_pos synced)
     return error;
 }
 
-/* A file of a segment's size of zeros under that name; what was there before goes. Nothing is left behind on an error. */
+/* A file of a segment's size of zeros under that name; what was there before goes. Nothing is left behind on an error.
+ */
 static int make_zeros(fc_wal *w, const char *name)
 {
     fc_file *file;
@@ -99,8 +101,8 @@ int wal_segment_claim(fc_wal *w, bool urgent)
     return 0;
 }
 
-/* The file to make a segment of. A spare under way is waited for: a second one beside it would make both late. On a full disk
- * the ballast is one, and so is what the other thread was making with the last room there was. */
+/* The file to make a segment of. A spare under way is waited for: a second one beside it would make both late. On a
+ * full disk the ballast is one, and so is what the other thread was making with the last room there was. */
 static int find_spare(fc_wal *w, const char **name)
 {
     pthread_mutex_lock(&w->lock);
@@ -124,7 +126,8 @@ static int find_spare(fc_wal *w, const char **name)
     return *name ? 0 : error;
 }
 
-/* Its name is free again: not earlier, or the other thread would make a new file under it that is then taken for this one. */
+/* Its name is free again: not earlier, or the other thread would make a new file under it that is then taken for this
+ * one. */
 static void spare_is_used(fc_wal *w, const char *name)
 {
     pthread_mutex_lock(&w->lock);
@@ -168,7 +171,8 @@ static int make_segment(fc_wal *w, wal_extent e, fc_file **out)
     return error;
 }
 
-/* A log that outlived a simulated crash is dead, as its process would be: its open files are, and it must not open others. */
+/* A log that outlived a simulated crash is dead, as its process would be: its open files are, and it must not open
+ * others. */
 static int check_alive(fc_wal *w)
 {
     int64_t size = fc_file_size(w->lock_file);
@@ -222,10 +226,11 @@ void wal_segments_passed(fc_wal *w)
     }
 }
 
-/* --- chores ------------------------------------------------------------------------------------------------------------ */
+/* --- chores
+ * ------------------------------------------------------------------------------------------------------------ */
 
-/* May the i-th segment go? Everything in it is older than truncate_before, and it is not the one written to, nor one of a
- * batch under way. */
+/* May the i-th segment go? Everything in it is older than truncate_before, and it is not the one written to, nor one of
+ * a batch under way. */
 static bool may_go(const fc_wal *w, size_t i)
 {
     if (i + 1 >= w->segments_len)
@@ -241,15 +246,9 @@ static bool oldest_shall_go(const fc_wal *w)
     return may_go(w, 0) && (!w->spare || may_go(w, 1) || w->full || w->tight);
 }
 
-static bool wants_ballast(const fc_wal *w)
-{
-    return w->options.ballast && !w->ballast;
-}
+static bool wants_ballast(const fc_wal *w) { return w->options.ballast && !w->ballast; }
 
-bool wal_has_chore(const fc_wal *w)
-{
-    return oldest_shall_go(w) || !w->spare || wants_ballast(w);
-}
+bool wal_has_chore(const fc_wal *w) { return oldest_shall_go(w) || !w->spare || wants_ballast(w); }
 
 /* The log is out of its straits when there is room for both. */
 static void room_found(fc_wal *w)
@@ -258,9 +257,9 @@ static void room_found(fc_wal *w)
         w->tight = false;
 }
 
-/* One at a time, its absence synced before the next: a crash must not leave a hole between older and newer ones. For the
- * same reason one that cannot be removed stays in the list, in front of the others. It leaves the list before its file is
- * used again, so that a reader who meets bytes that are not its own finds that the segment is gone. */
+/* One at a time, its absence synced before the next: a crash must not leave a hole between older and newer ones. For
+ * the same reason one that cannot be removed stays in the list, in front of the others. It leaves the list before its
+ * file is used again, so that a reader who meets bytes that are not its own finds that the segment is gone. */
 static int give_back_oldest(fc_wal *w)
 {
     char name[WAL_NAME];

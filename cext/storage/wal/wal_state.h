@@ -1,10 +1,11 @@
 /* wal_state.h - the state file, which records what the log must contain. Private to cext/storage/wal.
  *
- * Segments alone cannot show that the oldest or newest of them was deleted, or that a damaged last record had been synced.
+ * Segments alone cannot show that the oldest or newest of them was deleted, or that a damaged last record had been
+ * synced.
  *
- * The file holds two identical slots in separate sectors. They are overwritten in place, which needs no free space, and one
- * after the other with a sync each, so that one is always valid. A stale slot is safe: it only requires less of the log's
- * end, and segments are removed only after both slots allow it.
+ * The file holds two identical slots in separate sectors. They are overwritten in place, which needs no free space, and
+ * one after the other with a sync each, so that one is always valid. A stale slot is safe: it only requires less of the
+ * log's end, and segments are removed only after both slots allow it.
  */
 #ifndef FC_STORAGE_WAL_WAL_STATE_H
 #define FC_STORAGE_WAL_WAL_STATE_H

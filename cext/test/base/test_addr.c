@@ -5,8 +5,8 @@
 #include <sys/socket.h>
 #include <sys/un.h>
 
-#include "test/support/check.h"
 #include "fc/base/addr.h"
+#include "test/support/check.h"
 
 static bool parse(const char *text, fc_addr *a) { return fc_addr_parse(text, strlen(text), a); }
 
@@ -37,8 +37,22 @@ static void texts(void)
     CHECK(prints("[2001:db8::1]", "2001:db8::1", 0));
     CHECK(prints("[2001:db8::1]:443", "2001:db8::1", 443));
     CHECK(prints("::ffff:10.1.2.3", "10.1.2.3", 0));
-    static const char *const bad[] = {"", "10.0.0", "10.0.0.256", "10.0.0.1:", "10.0.0.1:65536", "10.0.0.1:x", "[::1", "[::1]x",
-                                      "[10.0.0.1]", "[::1]:", "[]", "unknown", "_hidden", "1:2:3", " 10.0.0.1", "10.0.0.1 ",
+    static const char *const bad[] = {"",
+                                      "10.0.0",
+                                      "10.0.0.256",
+                                      "10.0.0.1:",
+                                      "10.0.0.1:65536",
+                                      "10.0.0.1:x",
+                                      "[::1",
+                                      "[::1]x",
+                                      "[10.0.0.1]",
+                                      "[::1]:",
+                                      "[]",
+                                      "unknown",
+                                      "_hidden",
+                                      "1:2:3",
+                                      " 10.0.0.1",
+                                      "10.0.0.1 ",
                                       "1111:2222:3333:4444:5555:6666:7777:8888:9999:0000:1111:2222"};
     fc_addr a;
     for (size_t i = 0; i < FC_ARRAY_LEN(bad); i++)
@@ -69,7 +83,8 @@ static void networks(void)
     CHECK(in_net("::/0", "2001:db8::1") && in_net("::/0", "1.2.3.4"));
     CHECK(in_net("2001:db8::/33", "2001:db8:7fff::1") && !in_net("2001:db8::/33", "2001:db8:8000::1"));
     CHECK(in_net("::ffff:10.0.0.0/104", "10.9.9.9") && !in_net("::ffff:10.0.0.0/104", "11.9.9.9"));
-    static const char *const bad[] = {"", "/8", "10.0.0.0/", "10.0.0.0/33", "::/129", "10.0.0.0/x", "10.0.0.0:80/8", "10.0.0/8"};
+    static const char *const bad[] = {"",       "/8",         "10.0.0.0/",     "10.0.0.0/33",
+                                      "::/129", "10.0.0.0/x", "10.0.0.0:80/8", "10.0.0/8"};
     fc_net net;
     for (size_t i = 0; i < FC_ARRAY_LEN(bad); i++)
         CHECK(!fc_net_parse(bad[i], strlen(bad[i]), &net));

@@ -2,8 +2,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/base/buf.h"
+#include "test/support/check.h"
 
 #define SLAB (256u * 1024u)
 
@@ -69,8 +69,8 @@ static void a_slab_is_never_handed_out_twice(void)
     fc_bufpool_free(pool);
 }
 
-/* What made 64 concurrent requests map memory for every eighth request: spare memory counted with the free blocks of slabs
- * in use, and slabs unmapped the moment they were empty. */
+/* What made 64 concurrent requests map memory for every eighth request: spare memory counted with the free blocks of
+ * slabs in use, and slabs unmapped the moment they were empty. */
 static void steady_traffic_maps_nothing(void)
 {
     fc_bufpool *pool = fc_bufpool_new(4096ull * SLAB);
@@ -99,7 +99,8 @@ static void random_population(void)
     for (int step = 0; step < 50000; step++) {
         int i = rand() % N;
         if (live[i]) {
-            CHECK((unsigned char)live[i]->data[0] == tag[i] && (unsigned char)live[i]->data[live[i]->cap - 1] == tag[i]);
+            CHECK((unsigned char)live[i]->data[0] == tag[i] &&
+                  (unsigned char)live[i]->data[live[i]->cap - 1] == tag[i]);
             fc_buf_unref(live[i]);
             live[i] = NULL;
         } else {

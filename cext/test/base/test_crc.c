@@ -1,10 +1,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/base/crc16.h"
 #include "fc/base/crc32c.h"
 #include "fc/base/md5.h"
+#include "test/support/check.h"
 #include "test/support/guard.h"
 
 static uint32_t bit_by_bit(const unsigned char *p, size_t n)
@@ -21,8 +21,8 @@ static uint32_t bit_by_bit(const unsigned char *p, size_t n)
 /* RFC 3720 B.4 */
 static void test_published(void)
 {
-    static const unsigned char read_pdu[48] = {0x01, 0xC0, [16] = 0x14, [22] = 0x04, [27] = 0x14, [31] = 0x18, [32] = 0x28,
-                                               [40] = 0x02};
+    static const unsigned char read_pdu[48] = {0x01,        0xC0,        [16] = 0x14, [22] = 0x04,
+                                               [27] = 0x14, [31] = 0x18, [32] = 0x28, [40] = 0x02};
     unsigned char zeros[32] = {0}, ones[32], up[32], down[32];
     memset(ones, 0xFF, sizeof ones);
     for (unsigned i = 0; i < 32; i++) {
@@ -34,7 +34,7 @@ static void test_published(void)
         size_t n;
         uint32_t crc;
     } cases[] = {
-        {zeros, 32, 0x8A9136AAu}, {ones, 32, 0x62A8AB43u},  {up, 32, 0x46DD794Eu},          {down, 32, 0x113FDB5Cu},
+        {zeros, 32, 0x8A9136AAu},    {ones, 32, 0x62A8AB43u},       {up, 32, 0x46DD794Eu}, {down, 32, 0x113FDB5Cu},
         {read_pdu, 48, 0xD9963A56u}, {"123456789", 9, 0xE3069283u}, {NULL, 0, 0},
     };
     for (size_t i = 0; i < FC_ARRAY_LEN(cases); i++) {
@@ -66,10 +66,7 @@ static void test_both_paths_agree(void)
     guard_free(&g);
 }
 
-static uint32_t slot(const char *key)
-{
-    return fc_crc16_slot(key, strlen(key));
-}
+static uint32_t slot(const char *key) { return fc_crc16_slot(key, strlen(key)); }
 
 /* The Redis Cluster specification: the check value, and its examples of hash tags. */
 static void test_slots(void)
@@ -77,7 +74,8 @@ static void test_slots(void)
     CHECK(fc_crc16(0, "123456789", 9) == 0x31C3);
     CHECK(fc_crc16(fc_crc16(0, "1234", 4), "56789", 5) == 0x31C3);
     CHECK(slot("") == 0 && slot("foo") == 12182 && slot("somekey") == 11058);
-    CHECK(slot("{user1000}.following") == slot("{user1000}.followers") && slot("{user1000}.following") == slot("user1000"));
+    CHECK(slot("{user1000}.following") == slot("{user1000}.followers") &&
+          slot("{user1000}.following") == slot("user1000"));
     CHECK(slot("foo{}{bar}") == fc_crc16(0, "foo{}{bar}", 10) % FC_CRC16_SLOTS);
     CHECK(slot("foo{{bar}}zap") == slot("{bar"));
     CHECK(slot("foo{bar}{zap}") == slot("bar"));

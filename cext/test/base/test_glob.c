@@ -1,8 +1,8 @@
 /* Patterns: what Redis' own matcher answers, and that no pattern takes exponential time. */
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/base/glob.h"
+#include "test/support/check.h"
 
 static bool match(const char *pattern, const char *text)
 {

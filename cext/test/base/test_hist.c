@@ -6,9 +6,9 @@
 #include "test/support/check.h"
 
 static const fc_hist_layout layouts[] = {
-    {.sub = 2, .min_log2 = 0, .max_log2 = 26}, {.sub = 0, .min_log2 = 0, .max_log2 = 1},
-    {.sub = 0, .min_log2 = 0, .max_log2 = 63}, {.sub = 6, .min_log2 = 6, .max_log2 = 63},
-    {.sub = 6, .min_log2 = 0, .max_log2 = 7},  {.sub = 1, .min_log2 = 6, .max_log2 = 32},
+    {.sub = 2, .min_log2 = 0, .max_log2 = 26},  {.sub = 0, .min_log2 = 0, .max_log2 = 1},
+    {.sub = 0, .min_log2 = 0, .max_log2 = 63},  {.sub = 6, .min_log2 = 6, .max_log2 = 63},
+    {.sub = 6, .min_log2 = 0, .max_log2 = 7},   {.sub = 1, .min_log2 = 6, .max_log2 = 32},
     {.sub = 3, .min_log2 = 10, .max_log2 = 11},
 };
 

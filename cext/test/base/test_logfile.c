@@ -8,8 +8,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/base/logfile.h"
+#include "test/support/check.h"
 
 static char dir[] = "/tmp/fc_logfile_XXXXXX";
 static char path[64], moved[64];

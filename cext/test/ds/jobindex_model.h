@@ -1,5 +1,5 @@
-/* jobindex_model.h - the job index as an array that is searched from end to end, and a driver that does the same to both.
- * For test_jobindex.c (random bytes) and fuzz_jobindex.c (chosen ones). */
+/* jobindex_model.h - the job index as an array that is searched from end to end, and a driver that does the same to
+ * both. For test_jobindex.c (random bytes) and fuzz_jobindex.c (chosen ones). */
 #ifndef FC_TEST_DS_JOBINDEX_MODEL_H
 #define FC_TEST_DS_JOBINDEX_MODEL_H
 
@@ -32,11 +32,13 @@ typedef struct model {
     uint64_t arrivals, max_jobs;
 } model;
 
-/* Numbers of all magnitudes (even), names of several lengths and tags (odd); the order of the numbers is not that of i. */
+/* Numbers of all magnitudes (even), names of several lengths and tags (odd); the order of the numbers is not that of i.
+ */
 static inline fc_job_id model_id(int i, char buf[32])
 {
     if (i % 2 == 0)
-        return (fc_job_id){.number = i % 4 == 0 ? ((uint64_t)(MODEL_IDS - i) << 8 | (uint64_t)i | 1) << (i % 48) : (uint64_t)i};
+        return (fc_job_id){.number = i % 4 == 0 ? ((uint64_t)(MODEL_IDS - i) << 8 | (uint64_t)i | 1) << (i % 48)
+                                                : (uint64_t)i};
     int n = snprintf(buf, 32, "%.*s%d", i % 23, "job-0123456789abcdefghijk", i / 3 * 3);
     return (fc_job_id){.p = buf, .n = (uint32_t)n, .tag = (uint8_t)(i % 3)};
 }
@@ -145,11 +147,11 @@ static inline uint64_t model_count(const model *m, int queue, uint64_t now)
 
 /* --- both ------------------------------------------------------------------------------------------------------- */
 
-#define AGREE(cond)                \
-    do {                           \
-        if (!(cond)) {             \
-            return "not: " #cond;  \
-        }                          \
+#define AGREE(cond)               \
+    do {                          \
+        if (!(cond)) {            \
+            return "not: " #cond; \
+        }                         \
     } while (0)
 
 static inline uint64_t model_time(uint8_t a, uint8_t b)
@@ -235,7 +237,8 @@ static inline const char *model_step(model *m, fc_jobindex *ix, const uint8_t s[
         }
         AGREE(!more);
         int first = model_first(m, queue, -1, time);
-        more = number >= 0 && fc_jobindex_first(ix, (uint32_t)number, &job) && fc_jobindex_seek_due(ix, true, time, &job);
+        more =
+            number >= 0 && fc_jobindex_first(ix, (uint32_t)number, &job) && fc_jobindex_seek_due(ix, true, time, &job);
         AGREE(more == (first >= 0) && (!more || model_which(&job) == first));
         break;
     }

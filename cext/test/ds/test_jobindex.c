@@ -1,8 +1,8 @@
 #include <stdlib.h>
 
-#include "test/support/check.h"
 #include "fc/ds/jobindex.h"
 #include "jobindex_model.h"
+#include "test/support/check.h"
 
 static uint64_t seed = 1;
 
@@ -233,7 +233,7 @@ static void a_dropped_queue_goes_a_few_jobs_at_a_time(void)
     CHECK(claim(ix, &q, 1, FC_JOB_FAIR, 2000) == 0);
     CHECK(!fc_jobindex_first(ix, q, &job) && fc_jobindex_next_queue(ix, 0) == FC_JOBINDEX_EABSENT);
     uint32_t fresh = queue(ix, "old");
-    CHECK(fresh != q); /* the number is still taken */
+    CHECK(fresh != q);                     /* the number is still taken */
     CHECK(add(ix, 500, fresh, 3, 0) == 0); /* its id is free at once */
     uint64_t left = fc_jobindex_dropped(ix);
     CHECK(left < 1000 && left > 900);

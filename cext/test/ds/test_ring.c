@@ -3,12 +3,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/ds/jump.h"
 #include "fc/ds/maglev.h"
 #include "fc/ds/rendezvous.h"
+#include "test/support/check.h"
 
-static const fc_ring_options PLAIN = {.placement = FC_RING_SIPHASH, .points = 100}, KETAMA = {.placement = FC_RING_KETAMA};
+static const fc_ring_options PLAIN = {.placement = FC_RING_SIPHASH, .points = 100},
+                             KETAMA = {.placement = FC_RING_KETAMA};
 
 #define NODE(text, w) {.name = {text, sizeof text - 1}, .weight = w}
 
@@ -126,7 +127,8 @@ static void test_bounded(void)
     fc_ring_free(ring);
 }
 
-/* The order of rendezvous against sorting all scores; and weights that differ by nothing give the order of equal ones. */
+/* The order of rendezvous against sorting all scores; and weights that differ by nothing give the order of equal ones.
+ */
 static void test_rendezvous(void)
 {
     uint64_t ids[50], random = 5;
@@ -139,7 +141,8 @@ static void test_rendezvous(void)
     for (uint32_t round = 0; round < 300; round++) {
         uint64_t key = fc_hash_next(&random);
         uint32_t n = round % 51, most = round % 7 * 9, without = round % 2 ? n : round % 50;
-        fc_rendezvous_nodes nodes = {ids, weights, n, false}, equal = {ids, same, n, true}, slow = {ids, same, n, false};
+        fc_rendezvous_nodes nodes = {ids, weights, n, false}, equal = {ids, same, n, true},
+                            slow = {ids, same, n, false};
         fc_rendezvous_pick got[54], fast[54];
         uint32_t count = fc_rendezvous_find_n(&nodes, key, without, got, most), present = n - (without < n);
         CHECK(count == (most < present ? most : present));
@@ -152,7 +155,8 @@ static void test_rendezvous(void)
         }
         if (without == n && count > 0)
             CHECK(got[0].node == fc_rendezvous_find(&nodes, key, NULL));
-        CHECK(fc_rendezvous_find_n(&equal, key, without, fast, most) == fc_rendezvous_find_n(&slow, key, without, got, most));
+        CHECK(fc_rendezvous_find_n(&equal, key, without, fast, most) ==
+              fc_rendezvous_find_n(&slow, key, without, got, most));
         for (uint32_t i = 0; i < count; i++)
             CHECK(fast[i].node == got[i].node);
         CHECK(fc_rendezvous_find(&equal, key, NULL) == fc_rendezvous_find(&slow, key, NULL));
@@ -166,7 +170,8 @@ static void test_jump(void)
         uint64_t key;
         uint32_t buckets, bucket;
     } cases[] = {
-        {1, 1, 0}, {42, 57, 43}, {0xDEAD10CC, 1, 0}, {0xDEAD10CC, 666, 361}, {256, 1024, 520}, {0, 60, 0}, {1, 60, 55}, {2, 60, 46},
+        {1, 1, 0},        {42, 57, 43}, {0xDEAD10CC, 1, 0}, {0xDEAD10CC, 666, 361},
+        {256, 1024, 520}, {0, 60, 0},   {1, 60, 55},        {2, 60, 46},
     };
     for (size_t i = 0; i < FC_ARRAY_LEN(cases); i++)
         CHECK(fc_jump(cases[i].key, cases[i].buckets) == cases[i].bucket);

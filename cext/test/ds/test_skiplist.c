@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/ds/skiplist.h"
+#include "test/support/check.h"
 
 static uint64_t seed = 88172645463325252ull;
 
@@ -75,7 +75,9 @@ static fc_slice make_key(char *buf, uint64_t range)
         for (int i = 0; i < 8; i++)
             buf[n++] = (char)(word >> (56 - 8 * i));
         break;
-    case 1: n += (size_t)sprintf(buf + n, "%lu", word); break;
+    case 1:
+        n += (size_t)sprintf(buf + n, "%lu", word);
+        break;
     default:
         for (uint64_t zeros = word % 10; zeros > 0; zeros--)
             buf[n++] = 0;
@@ -157,7 +159,8 @@ static void operate(fc_skiplist *l, uint64_t range)
             model_remove(last ? model_n - 1 : 0);
         break;
     }
-    default: check_place(l, key);
+    default:
+        check_place(l, key);
     }
 }
 
@@ -238,8 +241,8 @@ static fc_slice word_key(uint64_t *word, uint64_t n)
     return (fc_slice){(char *)word, 8};
 }
 
-/* Stretches go and single keys come back into the gaps, so that blocks lose their first child, get smaller keys than they
- * began with, and merge. */
+/* Stretches go and single keys come back into the gaps, so that blocks lose their first child, get smaller keys than
+ * they began with, and merge. */
 static void test_waves(void)
 {
     enum { N = 1 << 16 };

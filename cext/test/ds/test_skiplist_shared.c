@@ -4,8 +4,8 @@
 #include <string.h>
 #include <sys/mman.h>
 
-#include "test/support/check.h"
 #include "fc/ds/skiplist.h"
+#include "test/support/check.h"
 #include "test/support/step.h"
 
 enum { SIZE = 4 << 20, KEYS = 600 };
@@ -252,11 +252,18 @@ static void act(void *arg)
 {
     const victim *v = arg;
     switch (v->what) {
-    case PUT_SPLIT: put(v->l, 101, 9, true); break;
-    case PUT_REPLACE: put(v->l, 100, 9, true); break;
+    case PUT_SPLIT:
+        put(v->l, 101, 9, true);
+        break;
+    case PUT_REPLACE:
+        put(v->l, 100, 9, true);
+        break;
     case REMOVE_MERGE:
-    case REMOVE_LAST_OF_BLOCK: drop(v->l, 1, true); break;
-    default: fc_skiplist_clear(v->l);
+    case REMOVE_LAST_OF_BLOCK:
+        drop(v->l, 1, true);
+        break;
+    default:
+        fc_skiplist_clear(v->l);
     }
 }
 

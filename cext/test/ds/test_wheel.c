@@ -2,8 +2,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/ds/wheel.h"
+#include "test/support/check.h"
 
 #define TIMERS 200
 
@@ -221,7 +221,7 @@ int main(void)
 {
     against_model(0, 5000);
     against_model(123456789, 1 << 20);
-    against_model((1ull << 36) - 3000, 1 << 26); /* crosses a turn of the sixth level */
+    against_model((1ull << 36) - 3000, 1 << 26);    /* crosses a turn of the sixth level */
     against_model((1ull << 60) - 3000, 1ull << 50); /* and of the last */
     past_and_far_deadlines();
     every_level_is_exact();

@@ -10,8 +10,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/net/fanout.h"
+#include "test/support/check.h"
 
 #define S(text) ((fc_slice){text, sizeof(text) - 1})
 #define SLOTS 64u
@@ -27,7 +27,7 @@ typedef struct peer {
     fc_client client;
     int far; /* the client's own end; -1: closed */
     fc_ws_reader reader;
-    uint32_t closed; /* times */
+    uint32_t closed;           /* times */
     uint16_t code, close_code; /* as ops->closed was told, and in the Close frame that he got */
 } peer;
 

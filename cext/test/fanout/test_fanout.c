@@ -205,9 +205,9 @@ static void test_closing(void)
     } cases[] = {
         {S("\x88\x82\0\0\0\0\x03\xe8"), 1000, 1000},
         {S("\x88\x80\0\0\0\0"), FC_WS_NO_CODE, 0},
-        {S("\x81\x01x"), 1002, 1002},                             /* not masked */
-        {S("\x82\xff\0\0\0\0\0\1\0\1\0\0\0\0"), 1009, 1009},      /* 65537 bytes */
-        {S("\x81\x81\0\0\0\0\xff"), 1007, 1007},                  /* not UTF-8 */
+        {S("\x81\x01x"), 1002, 1002},                        /* not masked */
+        {S("\x82\xff\0\0\0\0\0\1\0\1\0\0\0\0"), 1009, 1009}, /* 65537 bytes */
+        {S("\x81\x81\0\0\0\0\xff"), 1007, 1007},             /* not UTF-8 */
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         peer p;

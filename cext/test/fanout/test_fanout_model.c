@@ -128,14 +128,25 @@ static void meddle(void)
     if (!is_open(g))
         return;
     switch (roll(8)) {
-    case 0: fc_client_close(&g->peer.client, 1000, S("bye")); break;
+    case 0:
+        fc_client_close(&g->peer.client, 1000, S("bye"));
+        break;
     case 1:
-    case 2: leave(g, topic); break;
+    case 2:
+        leave(g, topic);
+        break;
     case 3:
-    case 4: enter(g, topic); break;
-    case 5: say_hello(g); break;
-    case 6: fc_client_pause(&g->peer.client); break;
-    default: fc_client_resume(&g->peer.client);
+    case 4:
+        enter(g, topic);
+        break;
+    case 5:
+        say_hello(g);
+        break;
+    case 6:
+        fc_client_pause(&g->peer.client);
+        break;
+    default:
+        fc_client_resume(&g->peer.client);
     }
 }
 
@@ -180,8 +191,7 @@ static void on_closed(fc_client *c, uint16_t code)
         meddle();
 }
 
-static const fc_fanout_ops OPS = {
-    .message = on_message, .overtaken = on_overtaken, .gap = on_gap, .closed = on_closed};
+static const fc_fanout_ops OPS = {.message = on_message, .overtaken = on_overtaken, .gap = on_gap, .closed = on_closed};
 
 static void come(guest *g)
 {
@@ -219,7 +229,9 @@ static void publish_some(void)
         }
         bool counts = has_offset[topic][published[topic]] = topic % 2 && roll(4);
         fc_channels_position where;
-        const fc_publication p = {.before = {filler, size}, .byte0 = FC_WS_FIN | FC_WS_TEXT, .epoch = epochs[topic],
+        const fc_publication p = {.before = {filler, size},
+                                  .byte0 = FC_WS_FIN | FC_WS_TEXT,
+                                  .epoch = epochs[topic],
                                   .offset = counts ? ++offsets[topic] : 0};
         CHECK(fc_channels_publish(&x.outside, channel_of(topic), &p, 1, &where) == 1);
         if (roll(3) == 0)
@@ -241,17 +253,32 @@ static void step(void)
     switch (roll(12)) {
     case 0:
     case 1:
-    case 2: publish_some(); break;
-    case 3: enter(g, topic); break;
+    case 2:
+        publish_some();
+        break;
+    case 3:
+        enter(g, topic);
+        break;
     case 4:
     case 5:
         follow(g, topic);
         break;
-    case 6: if (roll(4) == 0) leave(g, topic); break;
-    case 7: g->patience = roll(30); break;
-    case 8: far_send(&g->peer, FC_WS_FIN | FC_WS_TEXT, S("ping")); break;
-    case 9: if (roll(8) == 0) fc_client_close(&g->peer.client, 1000, S("")); break;
-    default: run(&x, 1 + (int)roll(3));
+    case 6:
+        if (roll(4) == 0)
+            leave(g, topic);
+        break;
+    case 7:
+        g->patience = roll(30);
+        break;
+    case 8:
+        far_send(&g->peer, FC_WS_FIN | FC_WS_TEXT, S("ping"));
+        break;
+    case 9:
+        if (roll(8) == 0)
+            fc_client_close(&g->peer.client, 1000, S(""));
+        break;
+    default:
+        run(&x, 1 + (int)roll(3));
     }
     for (uint32_t i = 0; i < PEERS; i++)
         if (guests[i].patience)

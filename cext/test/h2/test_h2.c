@@ -1,13 +1,14 @@
-/* HTTP/2 between the two of us: a client's session and the HTTP server on a socket pair, whole exchanges in random pieces
- * over streams of it. What arrives must be what was written, however it was framed, and nothing may be left behind. */
+/* HTTP/2 between the two of us: a client's session and the HTTP server on a socket pair, whole exchanges in random
+ * pieces over streams of it. What arrives must be what was written, however it was framed, and nothing may be left
+ * behind. */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 
-#include "test/support/check.h"
 #include "fc/net/http_server.h"
+#include "test/support/check.h"
 
 #define BUDGET (5 * FC_NS_PER_MS)
 #define CALLS 12
@@ -26,7 +27,8 @@ static uint32_t roll(uint32_t n)
 
 static char letter(size_t at) { return (char)('a' + (at * 7 + at / 1000) % 26); }
 
-/* --- the server's application: the body goes back as it came --------------------------------------------------------- */
+/* --- the server's application: the body goes back as it came ---------------------------------------------------------
+ */
 
 static unsigned served, given_up;
 
@@ -89,7 +91,8 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
 
 static const fc_http_ops http_ops = {on_request, on_refuse, on_body, on_body_end, on_drain, on_failed};
 
-/* --- the client: a session, and calls over its streams ---------------------------------------------------------------- */
+/* --- the client: a session, and calls over its streams
+ * ---------------------------------------------------------------- */
 
 static fc_conn trunk;
 static fc_h2 *session;
@@ -326,7 +329,8 @@ static void h2_failed(fc_h2 *h2, const char *why)
 
 static const fc_h2_ops h2_ops = {.changed = h2_changed, .flush = h2_flush, .failed = h2_failed};
 
-/* --- the test -------------------------------------------------------------------------------------------------------- */
+/* --- the test --------------------------------------------------------------------------------------------------------
+ */
 
 static void start(bool small_windows)
 {

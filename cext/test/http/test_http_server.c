@@ -7,8 +7,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/net/http_server.h"
+#include "test/support/check.h"
 #include "test/support/stall_free_clock.h"
 
 #define BUDGET (5 * FC_NS_PER_MS)
@@ -294,7 +294,8 @@ static void split_at_every_byte(void)
 {
     fc_http_settings s = small_settings();
     start(&s);
-    static const char story[] = HELLO ECHO_HEAD("5") "12345" CHUNKED("/echo") "3;x=y\r\nabc\r\n4\r\ndefg\r\n0\r\nA: b\r\nC: d\r\n\r\n" HELLO;
+    static const char story[] =
+        HELLO ECHO_HEAD("5") "12345" CHUNKED("/echo") "3;x=y\r\nabc\r\n4\r\ndefg\r\n0\r\nA: b\r\nC: d\r\n\r\n" HELLO;
     size_t len = sizeof story - 1;
     client whole = dial();
     say(&whole, story);

@@ -5,16 +5,16 @@
 
 #include <stdio.h>
 
+#include "fc/storage/disk_sim.h"
 #include "kv/leaderless/internal.h"
 #include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 
 #define NODES 5u
 #define FLIGHT 4096u
 
 typedef struct sim_node {
     fc_disk *disk;
-    fc_disk *old; /* as it was some time ago; NULL: there is none */
+    fc_disk *old;    /* as it was some time ago; NULL: there is none */
     fc_available *a; /* NULL: it is down */
     uint64_t id;
     uint32_t side; /* nodes of one side reach each other */
@@ -31,7 +31,7 @@ typedef struct sim_message {
 
 static sim_node nodes[NODES];
 static sim_message flight[FLIGHT]; /* in the order they were sent */
-static uint32_t flight_len, loss; /* of 100 messages */
+static uint32_t flight_len, loss;  /* of 100 messages */
 static uint64_t chance, now_ms, starts;
 static fc_available_options settings;
 
@@ -303,8 +303,7 @@ static bool all_equal(void)
                 const part *p = nodes[n].a ? &nodes[n].a->spaces[s].parts[i] : NULL;
                 if (!p || !p->tree)
                     continue;
-                if (!p->holds || !p->joined ||
-                    (first && fc_hash_tree_root(first->tree) != fc_hash_tree_root(p->tree)))
+                if (!p->holds || !p->joined || (first && fc_hash_tree_root(first->tree) != fc_hash_tree_root(p->tree)))
                     return false;
                 first = p;
             }

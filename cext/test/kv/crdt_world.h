@@ -3,12 +3,12 @@
 #ifndef FC_TEST_KV_CRDT_WORLD_H
 #define FC_TEST_KV_CRDT_WORLD_H
 
-#include "test/support/check.h"
-#include "fc/kv/crdt.h"
 #include "fc/base/hash.h"
+#include "fc/kv/crdt.h"
 #include "fc/kv/hashtree.h"
 #include "fc/kv/hlc.h"
 #include "fc/kv/horizon.h"
+#include "test/support/check.h"
 
 #define REPLICAS 5u
 #define KEYS 8u  /* two of each kind */

@@ -5,9 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/base/hash.h"
 #include "fc/kv/keyspace.h"
+#include "test/support/check.h"
 
 #define BEGIN_MS 1000000000000ull
 

@@ -10,8 +10,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/kv/kvserver.h"
+#include "test/support/check.h"
 
 #define NODES 3u
 

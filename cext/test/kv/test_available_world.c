@@ -55,11 +55,10 @@ static void count_somewhere(void)
 
 static void do_anything(void)
 {
-    static const char *const FORMS[][3] = {{"SET", "r:", "x"},   {"SET", "R:", "y"},    {"DEL", "r:", NULL},
-                                           {"DEL", "R:", NULL},  {"SADD", "m:", "a"},   {"SREM", "m:", "a"},
-                                           {"SADD", "m:", "b"},  {"DEL", "m:", NULL},   {"SET", "s:", "z"},
-                                           {"DEL", "s:", NULL},  {"INCR", "c:x", NULL}, {"DEL", "c:x", NULL},
-                                           {"GET", "R:", NULL}};
+    static const char *const FORMS[][3] = {
+        {"SET", "r:", "x"},    {"SET", "R:", "y"},   {"DEL", "r:", NULL}, {"DEL", "R:", NULL}, {"SADD", "m:", "a"},
+        {"SREM", "m:", "a"},   {"SADD", "m:", "b"},  {"DEL", "m:", NULL}, {"SET", "s:", "z"},  {"DEL", "s:", NULL},
+        {"INCR", "c:x", NULL}, {"DEL", "c:x", NULL}, {"GET", "R:", NULL}};
     const char *const *form = FORMS[pick(FC_ARRAY_LEN(FORMS))];
     char key[16];
     snprintf(key, sizeof key, "%s%u", form[1], (uint32_t)pick(5));

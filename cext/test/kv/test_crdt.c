@@ -1,8 +1,8 @@
 /* Values of each kind: what merging promises, by trying all of a few hundred states; and what users see. */
-#include "test/support/check.h"
-#include "fc/kv/crdt.h"
 #include "fc/base/hash.h"
+#include "fc/kv/crdt.h"
 #include "fc/kv/hlc.h"
+#include "test/support/check.h"
 
 #define TEXT(s) ((fc_slice){s, sizeof(s) - 1})
 #define ROOM (1u << 20)
@@ -37,8 +37,8 @@ static void change(fc_crdt_kind kind, fc_slice mine, fc_stamp stamp, uint64_t ch
     else if (kind == FC_CRDT_REGISTER)
         error = fc_register_write(stamp, *word, chance / 12 % 4 * 2, delta);
     else if (kind == FC_CRDT_SIBLINGS)
-        error = fc_siblings_write(mine, chance / 12 % 2 ? fc_siblings_seen(mine) : (fc_slice){0}, stamp, *word, 9,
-                                  delta);
+        error =
+            fc_siblings_write(mine, chance / 12 % 2 ? fc_siblings_seen(mine) : (fc_slice){0}, stamp, *word, 9, delta);
     else if (kind == FC_CRDT_COUNTER)
         error = fc_counter_add(mine, stamp, (int64_t)(chance / 12 % 5) - 2, delta);
     else if (chance / 12 % 3)
@@ -141,10 +141,10 @@ static void end(pair *p)
 }
 
 /* What `call` says is new goes into `mine`. */
-#define CHANGE(p, mine, call)       \
-    do {                            \
-        (p).delta.len = 0;          \
-        CHECK((call) == 0);         \
+#define CHANGE(p, mine, call)             \
+    do {                                  \
+        (p).delta.len = 0;                \
+        CHECK((call) == 0);               \
         take(&(mine), bytes(&(p).delta)); \
     } while (0)
 

@@ -1,8 +1,8 @@
 /* Trees find the leaves whose keys differ, and no others, whatever changes came before. */
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/kv/hashtree.h"
+#include "test/support/check.h"
 
 #define KEYS 3000u
 #define LEVELS 3u

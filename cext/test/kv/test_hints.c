@@ -1,6 +1,6 @@
 /* Hints: one for each key, in order of age, within their bounds, and nothing lost without being counted. */
-#include "test/support/check.h"
 #include "fc/kv/hints.h"
+#include "test/support/check.h"
 
 #define KEYS 500u
 

@@ -111,7 +111,7 @@ static void test_sort(void)
 {
     calls c = calls_new(4);
     uint32_t at[4];
-    const fc_slice words[] = {{"sort", 4}, {"l", 1}, {"by", 2},    {"w*", 2},
+    const fc_slice words[] = {{"sort", 4}, {"l", 1},     {"by", 2},    {"w*", 2},
                               {"get", 3},  {"h*->f", 5}, {"STORE", 5}, {"l", 1}};
     run(&c, "rpush l 3 1 2 4");
     run(&c, "mset w1 9 w2 8 w3 7");

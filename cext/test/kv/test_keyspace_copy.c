@@ -7,9 +7,10 @@
 static void random_command(uint64_t *state, char text[128])
 {
     static const char *const WORDS[] = {
-        "set %s v%d",        "set %s v%d",        "append %s %d",     "del %s",       "expire %s 1",  "persist %s",
-        "rpush %s a b %d",   "lpop %s",           "sadd %s %d x",     "spop %s",      "hset %s f %d", "hincrby %s f 7",
-        "zadd %s 2 m 3 %d", "zincrby %s 1.5 m", "rename %s key:%d", "copy %s key:%d", "set %s %d px 500", "getdel %s",
+        "set %s v%d",     "set %s v%d",       "append %s %d",     "del %s",           "expire %s 1",
+        "persist %s",     "rpush %s a b %d",  "lpop %s",          "sadd %s %d x",     "spop %s",
+        "hset %s f %d",   "hincrby %s f 7",   "zadd %s 2 m 3 %d", "zincrby %s 1.5 m", "rename %s key:%d",
+        "copy %s key:%d", "set %s %d px 500", "getdel %s",
     };
     uint64_t r = fc_hash_next(state);
     char key[16];
@@ -37,9 +38,9 @@ static void go_on(calls *goes, calls *follows, uint64_t *state, int n)
     }
 }
 
-static const char *const READS[] = {"get %s",      "lrange %s 0 -1", "smembers %s", "hgetall %s",
-                                    "zrange %s 0 -1 withscores",
-                                    "pexpiretime %s", "type %s",     "object encoding %s"};
+static const char *const READS[] = {
+    "get %s",         "lrange %s 0 -1", "smembers %s",       "hgetall %s", "zrange %s 0 -1 withscores",
+    "pexpiretime %s", "type %s",        "object encoding %s"};
 
 static void compare(calls *a, calls *b)
 {
@@ -60,9 +61,9 @@ static void compare(calls *a, calls *b)
 
 /* Collections too large to be written at once: what they have is too much for `said`, so they have some keys alone. */
 static const char *const LARGE[] = {"rpush large:list %d %d", "sadd large:set %d %d", "hset large:hash %d %d",
-                                    "zadd large:zset %d %d", "lpop large:list", "srem large:set %d",
-                                    "hdel large:hash %d",
-                                    "zrem large:zset %d", "lset large:list 7 x%d", "hincrby large:hash %d 1"};
+                                    "zadd large:zset %d %d",  "lpop large:list",      "srem large:set %d",
+                                    "hdel large:hash %d",     "zrem large:zset %d",   "lset large:list 7 x%d",
+                                    "hincrby large:hash %d 1"};
 
 static void change_large(calls *goes, calls *follows, uint64_t *state, int n)
 {

@@ -85,10 +85,17 @@ static void test_patterns(void)
         const char *pattern, *text;
         bool matches;
     } CASES[] = {
-        {"h?llo", "hello", true},     {"h*llo", "hllo", true},     {"h[ae]llo", "hallo", true},
-        {"h[^e]llo", "hello", false}, {"h[a-b]llo", "hbllo", true}, {"h\\?llo", "h?llo", true},
-        {"h\\?llo", "hello", false},  {"*a*b*c", "xaxxbxbc", true}, {"*a*b*c", "xaxxbxb", false},
-        {"[\\]]", "]", true},         {"a*a*a*a*a*a*a*a*b", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", false},
+        {"h?llo", "hello", true},
+        {"h*llo", "hllo", true},
+        {"h[ae]llo", "hallo", true},
+        {"h[^e]llo", "hello", false},
+        {"h[a-b]llo", "hbllo", true},
+        {"h\\?llo", "h?llo", true},
+        {"h\\?llo", "hello", false},
+        {"*a*b*c", "xaxxbxbc", true},
+        {"*a*b*c", "xaxxbxb", false},
+        {"[\\]]", "]", true},
+        {"a*a*a*a*a*a*a*a*b", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", false},
     };
     calls c = calls_new(5);
     char text[256];

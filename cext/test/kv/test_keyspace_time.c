@@ -47,11 +47,12 @@ static void test_sweep(void)
 /* The same version is the same value. */
 static void test_versions(void)
 {
-    static const char *const CHANGES[] = {"set k 2",      "append k x", "expire k 100", "persist k",   "incr k",
-                                          "getex k ex 9", "rename j k", "del k",        "copy j k",    "rpush k a",
-                                          "set k 1 ex 1", "setrange k 0 a", "lpop k",   "getdel k",    "flushall"};
-    static const char *const OTHERS[] = {"get k", "set k 3 nx", "set k 3 ifeq 9", "expire k 100 xx", "getex k", "del i",
-                                         "renamenx j k", "copy j k", "type k", "lpop k", "setrange k 0 "};
+    static const char *const CHANGES[] = {"set k 2",      "append k x",     "expire k 100", "persist k", "incr k",
+                                          "getex k ex 9", "rename j k",     "del k",        "copy j k",  "rpush k a",
+                                          "set k 1 ex 1", "setrange k 0 a", "lpop k",       "getdel k",  "flushall"};
+    static const char *const OTHERS[] = {"get k",   "set k 3 nx", "set k 3 ifeq 9", "expire k 100 xx",
+                                         "getex k", "del i",      "renamenx j k",   "copy j k",
+                                         "type k",  "lpop k",     "setrange k 0 "};
     for (size_t i = 0; i < FC_ARRAY_LEN(CHANGES); i++) {
         calls c = calls_new(3);
         CHECK(version(&c, "k") == 0);

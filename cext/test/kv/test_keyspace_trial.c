@@ -1,7 +1,7 @@
-/* A rollback restores the keyspace exactly. Two keyspaces receive the same commands, but only one of them runs trials in
- * between. They must stay equal byte for byte, and so must the snapshots that both write meanwhile. */
-#include "kv/keyspace/entry.h"
+/* A rollback restores the keyspace exactly. Two keyspaces receive the same commands, but only one of them runs trials
+ * in between. They must stay equal byte for byte, and so must the snapshots that both write meanwhile. */
 #include "keyspace_calls.h"
+#include "kv/keyspace/entry.h"
 
 #define KEYS 4u /* of each type */
 #define ROUNDS 2500
@@ -12,17 +12,45 @@ static uint64_t rng = 1;
 
 /* "$x" is a key of the type x, "$*" any key, "#" a number, "@" a value and "~" a member. */
 static const char *const COMMANDS[] = {
-    "set $s @", "set $s @ px #", "set $s @ keepttl", "append $s @", "append $s @", "setrange $s # @", "getex $s persist",
-    "lpush $l @ ~", "rpush $l @ @", "lpop $l", "rpop $l 3", "lset $l # @", "linsert $l before ~ @", "lrem $l 0 ~",
-    "ltrim $l 2 -3", "lmove $l $l left right", "hset $h ~ @ ~ ~", "hdel $h ~ ~", "hincrby $h ~ 1", "sadd $e ~ ~ ~",
-    "srem $e ~", "spop $e 2", "smove $e $e ~", "zadd $z # ~ # ~", "zrem $z ~", "zincrby $z # ~", "zpopmin $z 2",
-    "zremrangebyrank $z 5 7", "xadd $x * f @", "xadd $x maxlen # * f @", "xtrim $x maxlen #", "persist $*",
+    "set $s @",
+    "set $s @ px #",
+    "set $s @ keepttl",
+    "append $s @",
+    "append $s @",
+    "setrange $s # @",
+    "getex $s persist",
+    "lpush $l @ ~",
+    "rpush $l @ @",
+    "lpop $l",
+    "rpop $l 3",
+    "lset $l # @",
+    "linsert $l before ~ @",
+    "lrem $l 0 ~",
+    "ltrim $l 2 -3",
+    "lmove $l $l left right",
+    "hset $h ~ @ ~ ~",
+    "hdel $h ~ ~",
+    "hincrby $h ~ 1",
+    "sadd $e ~ ~ ~",
+    "srem $e ~",
+    "spop $e 2",
+    "smove $e $e ~",
+    "zadd $z # ~ # ~",
+    "zrem $z ~",
+    "zincrby $z # ~",
+    "zpopmin $z 2",
+    "zremrangebyrank $z 5 7",
+    "xadd $x * f @",
+    "xadd $x maxlen # * f @",
+    "xtrim $x maxlen #",
+    "persist $*",
     "keyrange - +",
 };
 /* These would soon leave no large collection if they were frequent. */
 static const char *const DESTRUCTIVE[] = {
-    "del $*", "pexpire $* #", "rename $* $*", "copy $* $* replace", "set $* @", "sunionstore $* $e $e", "ltrim $l # 600",
-    "zunionstore $* 2 $z $e", "flushall", "spop $e 5000", "zpopmax $z 5000", "sort $l alpha store $*",
+    "del $*",   "pexpire $* #",         "rename $* $*",    "copy $* $* replace",
+    "set $* @", "sunionstore $* $e $e", "ltrim $l # 600",  "zunionstore $* 2 $z $e",
+    "flushall", "spop $e 5000",         "zpopmax $z 5000", "sort $l alpha store $*",
 };
 
 static uint32_t below(uint64_t n) { return (uint32_t)(fc_hash_next(&rng) % n); }
@@ -50,9 +78,10 @@ static void expand(const char *pattern, char *text)
 /* Keys 0 and 1 become large enough to be written to snapshots in parts. */
 static void fill(calls *c)
 {
-    static const char *const FORMATS[] = {"rpush l%u member-with-a-long-name-%u", "hset h%u member-with-a-long-name-%u 1",
-                                          "sadd e%u member-with-a-long-name-%u", "zadd z%u 7 member-with-a-long-name-%u",
-                                          "xadd x%u * member-with-a-long-name %u"};
+    static const char *const FORMATS[] = {
+        "rpush l%u member-with-a-long-name-%u", "hset h%u member-with-a-long-name-%u 1",
+        "sadd e%u member-with-a-long-name-%u", "zadd z%u 7 member-with-a-long-name-%u",
+        "xadd x%u * member-with-a-long-name %u"};
     char text[128];
     for (size_t f = 0; f < FC_ARRAY_LEN(FORMATS); f++)
         for (unsigned i = 0; i < 5000; i++) {
@@ -144,7 +173,8 @@ static void run_round(calls *tried, calls *plain)
     fc_keyspace_trial_begin(tried->k);
     for (uint32_t i = 0; i < count; i++) {
         bool destroys = below(commits ? 200 : 5) == 0;
-        expand(destroys ? DESTRUCTIVE[below(FC_ARRAY_LEN(DESTRUCTIVE))] : COMMANDS[below(FC_ARRAY_LEN(COMMANDS))], texts[i]);
+        expand(destroys ? DESTRUCTIVE[below(FC_ARRAY_LEN(DESTRUCTIVE))] : COMMANDS[below(FC_ARRAY_LEN(COMMANDS))],
+               texts[i]);
         replies[i] = reply_hash(tried, texts[i]);
     }
     CHECK(fc_keyspace_sweep(tried->k, UINT64_MAX / 2, 1000000) == 0 && fc_keyspace_copy_begin(tried->k) < 0);
@@ -159,8 +189,14 @@ static void run_round(calls *tried, calls *plain)
 /* A few changes to large values must not save the values. */
 static void test_undo_log_is_small(void)
 {
-    static const char *const CHANGES[] = {"lmove l0 l1 left right", "hdel h0 member-with-a-long-name-5", "spop e0",
-                                          "zpopmin z0", "xadd x0 * f v", "setrange s0 5 x", "rename h1 h2", "del z1"};
+    static const char *const CHANGES[] = {"lmove l0 l1 left right",
+                                          "hdel h0 member-with-a-long-name-5",
+                                          "spop e0",
+                                          "zpopmin z0",
+                                          "xadd x0 * f v",
+                                          "setrange s0 5 x",
+                                          "rename h1 h2",
+                                          "del z1"};
     calls c = calls_new(1);
     fill(&c);
     run(&c, "setrange s0 1000000 x");

@@ -2,18 +2,36 @@
 #include "keyspace_calls.h"
 
 static const char *const MADE[] = {
-    "set plain value",          "set empty {}",           "append edited more",   "set ends x px 5000",
-    "rpush list a b c a",       "sadd set a b c",         "sadd numbers 1 2 3",   "hset hash f 1 g 2",
-    "zadd zset 1.5 a -inf b",   "zadd zset 3 c",          "xadd stream 5-1 f v",  "xadd stream 5-2 f v g w",
-    "xadd cut 7-1 f v",         "xadd cut 9-3 f v",       "xdel cut 9-3",         "xadd hollow 4-4 f v",
-    "xdel hollow 4-4",          "rpush brief x",          "pexpire brief 70000",
+    "set plain value",        "set empty {}",     "append edited more",  "set ends x px 5000",
+    "rpush list a b c a",     "sadd set a b c",   "sadd numbers 1 2 3",  "hset hash f 1 g 2",
+    "zadd zset 1.5 a -inf b", "zadd zset 3 c",    "xadd stream 5-1 f v", "xadd stream 5-2 f v g w",
+    "xadd cut 7-1 f v",       "xadd cut 9-3 f v", "xdel cut 9-3",        "xadd hollow 4-4 f v",
+    "xdel hollow 4-4",        "rpush brief x",    "pexpire brief 70000",
 };
 static const char *const READS[] = {
-    "get plain",          "get empty",        "get edited",       "pexpiretime ends", "lrange list 0 -1",
-    "scard set",          "sismember set b",  "smembers numbers", "hget hash f",      "hget hash g",
-    "zrange zset 0 -1 withscores",            "xrange stream - +", "xrange cut - +", "xlen hollow",
-    "pexpiretime brief",  "get long",         "llen large",       "lindex large 19999", "scard many",
-    "dbsize",             "xadd cut 9-3 a b", "xadd hollow 4-4 a b", "zscore scores m7777",
+    "get plain",
+    "get empty",
+    "get edited",
+    "pexpiretime ends",
+    "lrange list 0 -1",
+    "scard set",
+    "sismember set b",
+    "smembers numbers",
+    "hget hash f",
+    "hget hash g",
+    "zrange zset 0 -1 withscores",
+    "xrange stream - +",
+    "xrange cut - +",
+    "xlen hollow",
+    "pexpiretime brief",
+    "get long",
+    "llen large",
+    "lindex large 19999",
+    "scard many",
+    "dbsize",
+    "xadd cut 9-3 a b",
+    "xadd hollow 4-4 a b",
+    "zscore scores m7777",
 };
 
 typedef struct replay {

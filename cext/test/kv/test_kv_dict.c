@@ -3,11 +3,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/keyspace/internal.h"
 #include "kv/keyspace/dict.h"
-#include "test/support/check.h"
+#include "kv/keyspace/internal.h"
 #include "kv_names.h"
 #include "kv_picture.h"
+#include "test/support/check.h"
 
 #define NAMES 6000u
 

@@ -4,9 +4,9 @@
 
 #include "kv/keyspace/internal.h"
 #include "kv/keyspace/list.h"
-#include "test/support/check.h"
 #include "kv_names.h"
 #include "kv_picture.h"
+#include "test/support/check.h"
 
 #define ITEMS 20000u
 #define TAIL 6000u

@@ -1,7 +1,7 @@
 /* Streams against a plain array, and copies of them that are damaged. That replies are those of Redis:
  * tests/kv/integration/test_collections.py. */
-#include "test/support/check.h"
 #include "keyspace_calls.h"
+#include "test/support/check.h"
 
 #define ENTRIES 20000
 

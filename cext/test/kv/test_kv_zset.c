@@ -5,9 +5,9 @@
 
 #include "kv/keyspace/internal.h"
 #include "kv/keyspace/zset.h"
-#include "test/support/check.h"
 #include "kv_names.h"
 #include "kv_picture.h"
+#include "test/support/check.h"
 
 #define NAMES 3000u
 

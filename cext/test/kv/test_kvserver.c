@@ -1,7 +1,7 @@
 /* The server on a disk whose power goes: whatever it has answered is there afterwards.
  *
- * Each client counts in a key of its own, in several ways at once. With every answer it learns how far it has come; what
- * is found after the crash lies between that and what it had asked for, and all ways of counting agree. */
+ * Each client counts in a key of its own, in several ways at once. With every answer it learns how far it has come;
+ * what is found after the crash lies between that and what it had asked for, and all ways of counting agree. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <stdlib.h>
@@ -10,10 +10,10 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
 #include "fc/kv/kvserver.h"
+#include "fc/storage/disk_sim.h"
+#include "test/support/check.h"
 
 #define CLIENTS 4
 
@@ -150,7 +150,8 @@ static void look(world *w, uint64_t seed)
 {
     for (int i = 0; i < CLIENTS; i++) {
         counter *c = &w->counters[i];
-        long n = ask_number(w, "GET n%d\r\n", i), l = ask_number(w, "LLEN l%d\r\n", i), k = ask_number(w, "GET i%d\r\n", i);
+        long n = ask_number(w, "GET n%d\r\n", i), l = ask_number(w, "LLEN l%d\r\n", i),
+             k = ask_number(w, "GET i%d\r\n", i);
         bool right = n >= c->answered && n <= c->asked && l >= c->answered && k >= c->answered && l <= n && k <= l;
         if (!right)
             fprintf(stderr, "seed %llu, client %d: answered %u, asked %u; there are %ld, %ld, %ld\n",
@@ -202,7 +203,8 @@ static void fill_the_disk(void)
 {
     static char set[60000];
     char del[64];
-    world w = {.loop = fc_loop_new(64 << 20), .disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 30 << 20})};
+    world w = {.loop = fc_loop_new(64 << 20),
+               .disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1, .capacity = 30 << 20})};
     CHECK(open_server(&w));
     int fd = connect_to(&w), stored = 0;
     char answer = '+';

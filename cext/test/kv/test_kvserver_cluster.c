@@ -1,4 +1,5 @@
-/* Three servers that keep the same groups of keys, on disks whose power goes: two go on, and whoever comes back catches up. */
+/* Three servers that keep the same groups of keys, on disks whose power goes: two go on, and whoever comes back catches
+ * up. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <stdlib.h>
@@ -6,10 +7,10 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
 #include "fc/kv/kvserver.h"
+#include "fc/storage/disk_sim.h"
+#include "test/support/check.h"
 
 #define NODES 3u
 #define GROUPS 2u

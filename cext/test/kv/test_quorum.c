@@ -1,7 +1,7 @@
 /* Quorums, what a read repairs, and when replicas may forget. */
-#include "test/support/check.h"
 #include "fc/kv/horizon.h"
 #include "fc/kv/quorum.h"
+#include "test/support/check.h"
 
 static void verdicts(void)
 {

@@ -10,7 +10,8 @@ typedef struct outcome {
     bool keep_alive, bad, ends_by_close;
 } outcome;
 
-/* Feed text as it would come in pieces of `step` bytes: what is not used is shown again, at the end of a guarded page. */
+/* Feed text as it would come in pieces of `step` bytes: what is not used is shown again, at the end of a guarded page.
+ */
 static outcome feed(const guard *g, const char *text, fc_http_method method, size_t step)
 {
     outcome out = {0};
@@ -57,9 +58,10 @@ int main(void)
            (outcome){.answers = 2, .last_status = 404, .keep_alive = true});
     expect(&g, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\nHTTP/1.1 204 No\r\n\r\n", get,
            (outcome){.answers = 1, .last_status = 204, .keep_alive = true});
-    expect(&g, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX: y\r\n\r\n"
-               "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 1\r\n\r\nz", get,
-           (outcome){.answers = 2, .last_status = 200});
+    expect(&g,
+           "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX: y\r\n\r\n"
+           "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 1\r\n\r\nz",
+           get, (outcome){.answers = 2, .last_status = 200});
     expect(&g, "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n", head,
            (outcome){.answers = 1, .last_status = 200, .keep_alive = true});
     expect(&g, "HTTP/1.1 200 OK\r\n\r\nuntil the end", get, (outcome){.ends_by_close = true});

@@ -6,8 +6,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/net/conn.h"
+#include "test/support/check.h"
 
 #define BUDGET (10 * FC_NS_PER_MS)
 

@@ -7,8 +7,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/net/loop.h"
+#include "test/support/check.h"
 
 #define BUDGET (10 * FC_NS_PER_S) /* Never exhausted, even if the process is descheduled. */
 

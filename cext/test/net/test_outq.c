@@ -6,8 +6,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/net/outq.h"
+#include "test/support/check.h"
 
 static char sent_model[4 << 20], received[4 << 20];
 static size_t model_len, received_len;

@@ -1,5 +1,5 @@
-/* TLS under connections over loopback: both sides are ours here, on one loop; outsiders' clients are in the tests of the
- * gateway. What is looked at is what the owner of a connection sees. */
+/* TLS under connections over loopback: both sides are ours here, on one loop; outsiders' clients are in the tests of
+ * the gateway. What is looked at is what the owner of a connection sees. */
 #include "fc/net/tls.h"
 
 #include <arpa/inet.h>
@@ -25,8 +25,8 @@ typedef struct end {
     fc_conn conn;
     uint64_t got, sum, to_send, sent;
     unsigned connects, closes, drains;
-    int err;         /* of a failed fc_conn_recv, or broken */
-    uint32_t chunk;  /* read so many bytes at once */
+    int err;        /* of a failed fc_conn_recv, or broken */
+    uint32_t chunk; /* read so many bytes at once */
     bool eof, finish, held, opened;
     char trouble[128];
 } end;
@@ -129,8 +129,8 @@ static fc_tls *make(const fc_tls_options *options, const identity *first, const 
     fc_tls *tls = fc_tls_new(options, why);
     CHECK(tls != NULL);
     if (first)
-        CHECK(fc_tls_add_certificate(tls, first->cert_pem, strlen(first->cert_pem), first->key_pem, strlen(first->key_pem),
-                                     why) == 0);
+        CHECK(fc_tls_add_certificate(tls, first->cert_pem, strlen(first->cert_pem), first->key_pem,
+                                     strlen(first->key_pem), why) == 0);
     if (second)
         CHECK(fc_tls_add_certificate(tls, second->cert_pem, strlen(second->cert_pem), second->key_pem,
                                      strlen(second->key_pem), why) == 0);
@@ -139,7 +139,8 @@ static fc_tls *make(const fc_tls_options *options, const identity *first, const 
 
 static fc_tls_options client_options(void)
 {
-    return (fc_tls_options){.verify = FC_TLS_VERIFY_REQUIRED, .authorities = authority.cert_pem,
+    return (fc_tls_options){.verify = FC_TLS_VERIFY_REQUIRED,
+                            .authorities = authority.cert_pem,
                             .authorities_len = strlen(authority.cert_pem)};
 }
 
@@ -186,11 +187,11 @@ static void join(pair *p, const char *name, uint64_t from_client, uint64_t from_
     pump(&p->b); /* before the handshake: it waits for that */
 }
 
-#define UNTIL(p, what)                                        \
-    do {                                                      \
+#define UNTIL(p, what)                                               \
+    do {                                                             \
         for (int round_ = 0; round_ < PATIENCE && !(what); round_++) \
-            fc_loop_run((p)->loop, 20, BUDGET);               \
-        CHECK(what);                                          \
+            fc_loop_run((p)->loop, 20, BUDGET);                      \
+        CHECK(what);                                                 \
     } while (0)
 
 static void part(pair *p)
@@ -449,7 +450,10 @@ static void test_names(void)
     static const struct {
         const char *name;
         bool accepted;
-    } cases[] = {{"server.test", true}, {"SERVER.test", true}, {"a.wild.test", true}, {"wild.test", false},
+    } cases[] = {{"server.test", true},
+                 {"SERVER.test", true},
+                 {"a.wild.test", true},
+                 {"wild.test", false},
                  {"a.b.wild.test", false}};
     pair p;
     begin(&p, make(&c, NULL, NULL), make(&s, &server_id, &wild_id));
@@ -568,7 +572,8 @@ static void test_strangers(void)
 {
     static const struct {
         const char *says, *hears;
-    } cases[] = {{"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "HTTP/1.1 400"}, {"\x16\x03\x01\xff\xff\xff\xff\xff", ""}, {"\0", ""}};
+    } cases[] = {
+        {"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "HTTP/1.1 400"}, {"\x16\x03\x01\xff\xff\xff\xff\xff", ""}, {"\0", ""}};
     fc_tls_options c = client_options(), s = server_options();
     pair p;
     begin(&p, make(&c, NULL, NULL), make(&s, &server_id, NULL));

@@ -1,12 +1,12 @@
-/* Content codings taken off: in whatever pieces they come and whatever room there is, what was put in comes out; what is cut
- * off is known to be, and what is not of the coding is refused. */
+/* Content codings taken off: in whatever pieces they come and whatever room there is, what was put in comes out; what
+ * is cut off is known to be, and what is not of the coding is refused. */
 #include <brotli/encode.h>
 #include <errno.h>
 #include <string.h>
 #include <zlib.h>
 
-#include "test/support/check.h"
 #include "fc/proto/decoder.h"
+#include "test/support/check.h"
 
 #define SIZE 300000u
 
@@ -26,7 +26,8 @@ static size_t encoded(fc_coding coding, const char *p, size_t n, char *to)
         CHECK(BrotliEncoderCompress(4, 18, BROTLI_MODE_GENERIC, n, (const uint8_t *)p, &len, (uint8_t *)to));
         return len;
     }
-    z_stream z = {.next_in = (Bytef *)(uintptr_t)p, .avail_in = (uInt)n, .next_out = (Bytef *)to, .avail_out = (uInt)len};
+    z_stream z = {
+        .next_in = (Bytef *)(uintptr_t)p, .avail_in = (uInt)n, .next_out = (Bytef *)to, .avail_out = (uInt)len};
     CHECK(deflateInit2(&z, 6, Z_DEFLATED, 15 + 16, 8, Z_DEFAULT_STRATEGY) == Z_OK);
     CHECK(deflate(&z, Z_FINISH) == Z_STREAM_END);
     deflateEnd(&z);

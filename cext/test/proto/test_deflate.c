@@ -55,11 +55,11 @@ static void test_examples(void)
     expect("", 0, FC_DEFLATE_OK, "");
     expect(BYTES("\xf2\x48\xcd\xc9\xc9\x07\x00\x00\x00\xff\xff"), FC_DEFLATE_OK, "Hello"); /* its tail not removed */
     expect(BYTES("\xf3\x48\xcd\xc9\xc9\x07\x00"), FC_DEFLATE_OK, "Hello");
-    expect(BYTES("\xf2\x48\xcd\xc9\xc9"), FC_DEFLATE_BAD, "");                             /* cut off */
+    expect(BYTES("\xf2\x48\xcd\xc9\xc9"), FC_DEFLATE_BAD, ""); /* cut off */
     expect(BYTES("\x00\x05\x00\xfa\xff\x48\x65"), FC_DEFLATE_BAD, "");
     expect(BYTES("\x00\x05\x00\xfa\xfe\x48\x65\x6c\x6c\x6f\x00"), FC_DEFLATE_BAD, ""); /* length and complement */
     expect(BYTES("\x06\x00"), FC_DEFLATE_BAD, "");                                     /* block type 3 */
-    expect(BYTES("\x02\x02\x00"), FC_DEFLATE_BAD, "");                                 /* reaches before the beginning */
+    expect(BYTES("\x02\x02\x00"), FC_DEFLATE_BAD, ""); /* reaches before the beginning */
 }
 
 /* Text that has matches far and near. */
@@ -74,8 +74,8 @@ static void fill(char *p, size_t n, unsigned seed)
 static void round_trips(uint8_t bits, bool takeover, uint8_t mem_level, int8_t level)
 {
     static char text[40000];
-    fc_deflate_options options = {.bits = bits, .mem_level = mem_level, .level = level, .takeover = takeover,
-                                  .keep_memory = level % 2 == 0};
+    fc_deflate_options options = {
+        .bits = bits, .mem_level = mem_level, .level = level, .takeover = takeover, .keep_memory = level % 2 == 0};
     fc_deflater *d = fc_deflater_new(&options);
     fc_inflater *z = fc_inflater_new(bits, takeover);
     static const size_t sizes[] = {0, 1, 40, 0, 0, 5000, 40000, 3, 0, 300};

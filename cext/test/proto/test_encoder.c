@@ -4,8 +4,8 @@
 #include <string.h>
 #include <zlib.h>
 
-#include "test/support/check.h"
 #include "fc/proto/encoder.h"
+#include "test/support/check.h"
 
 #define SIZE 300000u
 

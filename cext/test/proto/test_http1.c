@@ -30,10 +30,7 @@ static void parse(enum kind kind, const char *p, size_t n, size_t last, const fc
         out->result = fc_http1_parse_trailers(p, n, last, limits, &out->head);
 }
 
-static bool same_span(fc_span a, fc_span b)
-{
-    return a.off == b.off && a.len == b.len;
-}
+static bool same_span(fc_span a, fc_span b) { return a.off == b.off && a.len == b.len; }
 
 static bool same_head(const fc_http1_head *a, const fc_http1_head *b)
 {
@@ -139,11 +136,37 @@ static void bad(enum kind kind, uint32_t flags, const char *marked, fc_http1_err
 
 static void test_vocabulary(void)
 {
-    static const char *const names[FC_FIELD_COUNT] = {
-        "", "Host", "Content-Length", "Transfer-Encoding", "Connection", "Keep-Alive", "Proxy-Connection", "TE",
-        "Trailer", "Upgrade", "Expect", "Via", "Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto",
-        "X-Forwarded-Port", "X-Real-IP", "Max-Forwards", "CDN-Loop", "Authorization", "Cookie", "User-Agent", "Referer",
-        "Content-Type", "Date", "Server", "Proxy-Authenticate", "Proxy-Authorization", "traceparent", "X-Request-ID"};
+    static const char *const names[FC_FIELD_COUNT] = {"",
+                                                      "Host",
+                                                      "Content-Length",
+                                                      "Transfer-Encoding",
+                                                      "Connection",
+                                                      "Keep-Alive",
+                                                      "Proxy-Connection",
+                                                      "TE",
+                                                      "Trailer",
+                                                      "Upgrade",
+                                                      "Expect",
+                                                      "Via",
+                                                      "Forwarded",
+                                                      "X-Forwarded-For",
+                                                      "X-Forwarded-Host",
+                                                      "X-Forwarded-Proto",
+                                                      "X-Forwarded-Port",
+                                                      "X-Real-IP",
+                                                      "Max-Forwards",
+                                                      "CDN-Loop",
+                                                      "Authorization",
+                                                      "Cookie",
+                                                      "User-Agent",
+                                                      "Referer",
+                                                      "Content-Type",
+                                                      "Date",
+                                                      "Server",
+                                                      "Proxy-Authenticate",
+                                                      "Proxy-Authorization",
+                                                      "traceparent",
+                                                      "X-Request-ID"};
     for (unsigned id = 1; id < FC_FIELD_COUNT; id++) {
         size_t len = strlen(names[id]);
         char *p = guard_put(&page, names[id], len);
@@ -295,14 +318,15 @@ static void test_host_errors(void)
     bad(REQUEST, 0, "GET http://a/ HTTP/1.1\r\n\r\n", FC_HTTP1_BAD_HOST);
     bad(REQUEST, 0, "GET http://a/ HTTP/1.1\r\nHost: b@@/c\r\n\r\n", FC_HTTP1_BAD_HOST);
     static const char *const hosts[] = {
-        "a@@ b", "a@@/b", "u@@@a", "@@:80", "a:@@65536", "a:80@@x", "a:@@-1", "a@@?", "@@[::1", "@@[::1%25eth0]", "@@[]",
-        "[::1]@@a", "@@[127.0.0.1]", "@@[v1.a]", "a@@%41", "a@@\"", "a@@\\b", "a@@\xc3"};
+        "a@@ b",          "a@@/b", "u@@@a",    "@@:80",         "a:@@65536", "a:80@@x", "a:@@-1", "a@@?",   "@@[::1",
+        "@@[::1%25eth0]", "@@[]",  "[::1]@@a", "@@[127.0.0.1]", "@@[v1.a]",  "a@@%41",  "a@@\"",  "a@@\\b", "a@@\xc3"};
     for (unsigned i = 0; i < FC_ARRAY_LEN(hosts); i++) {
         char text[200];
         snprintf(text, sizeof text, "GET / HTTP/1.1\r\nX: y\r\nHost: %s\r\n\r\n", hosts[i]);
         bad(REQUEST, 0, text, FC_HTTP1_BAD_HOST);
     }
-    static const char *const fine[] = {"a", "a:", "a:65535", "127.0.0.1:1", "[::]", "[::ffff:1.2.3.4]:80", "a-b.c_d~!$&'()*+,;="};
+    static const char *const fine[] = {
+        "a", "a:", "a:65535", "127.0.0.1:1", "[::]", "[::ffff:1.2.3.4]:80", "a-b.c_d~!$&'()*+,;="};
     for (unsigned i = 0; i < FC_ARRAY_LEN(fine); i++) {
         char text[200];
         parsed r;
@@ -395,9 +419,10 @@ static void test_limits(void)
 
     /* A head over several scan windows, its lines at every offset in them. */
     for (int pad = 0; pad < 130; pad++) {
-        n = snprintf(text, sizeof text, "GET / HTTP/1.1\r\nHost: a\r\n%.*s:b\r\nLong: ", pad + 1,
-                     "a1234567890123456789012345678901234567890123456789012345678901234567890123456789012345678901234567"
-                     "8901234567890123456789012345678901234567890");
+        n = snprintf(
+            text, sizeof text, "GET / HTTP/1.1\r\nHost: a\r\n%.*s:b\r\nLong: ", pad + 1,
+            "a1234567890123456789012345678901234567890123456789012345678901234567890123456789012345678901234567"
+            "8901234567890123456789012345678901234567890");
         memset(text + n, 'v', 600);
         memcpy(text + n + 600, "\r\nLast: x\r\n\r\n", 14);
         fc_http1_limits plain = defaults;

@@ -23,11 +23,13 @@ static void test_plain(void)
     CHECK(is(job.before, "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[1]") && job.behind.n == 0 && job.custom.n == 0);
     CHECK(job.priority == 128 && job.retry == 25 && job.reserve_seconds == 1800);
 
-    text = "{ \"custom\" : { \"mine\":[1] , \"priority\":7 } , \"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1, \"queue\":\"q\","
+    text = "{ \"custom\" : { \"mine\":[1] , \"priority\":7 } , "
+           "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1, \"queue\":\"q\","
            "\"reserve_for\":5 }";
     CHECK(read_text(text, &job) != NULL);
     CHECK(is(job.custom, "\"mine\":[1] , \"priority\":7") && job.before.n == 0);
-    CHECK(is(job.behind, "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1, \"queue\":\"q\",\"reserve_for\":5"));
+    CHECK(
+        is(job.behind, "\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1, \"queue\":\"q\",\"reserve_for\":5"));
     CHECK(job.priority == 7 && job.retry == -1 && job.reserve_seconds == 60 && is(job.queue, "q"));
 }
 
@@ -35,7 +37,10 @@ static void test_plain(void)
 static void test_others(void)
 {
     static const char *const others[] = {
-        "", "[]", "{}", "{\"jid\":\"a\",\"jobtype\":\"t\"}",
+        "",
+        "[]",
+        "{}",
+        "{\"jid\":\"a\",\"jobtype\":\"t\"}",
         "{\"jid\":\"a\",\"jobtype\":\"t\",\"args\":{}}",
         "{\"jid\":\"\",\"jobtype\":\"t\",\"args\":[]}",
         "{\"jid\":5,\"jobtype\":\"t\",\"args\":[]}",
@@ -68,10 +73,12 @@ static void test_packed(void)
     char out[512];
     CHECK(read_text("{\"jid\":\"a\",\"custom\":{\"x\":1},\"jobtype\":\"t\",\"args\":[],\"retry\":-1}", &job) != NULL);
     size_t n = fc_jobtext_pack(&job, 0x1a2b3c4d5eull, out);
-    static const char wanted[] = "\x9b\xa1"
-                                 "a\xa1t\xa7"
-                                 "default\xcc\x80\xcf\x00\x00\x00\x1a\x2b\x3c\x4d\x5e\xff\xcd\x07\x08\xcf\x00\x00\x00\x1a\x2b\x3c\x4d\x5e"
-                                 "\xcf\x00\x00\x00\x1a\x2b\x3c\x4d\x5e\xc4\x2c\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-1\xc4\x05\"x\":1";
+    static const char wanted[] =
+        "\x9b\xa1"
+        "a\xa1t\xa7"
+        "default\xcc\x80\xcf\x00\x00\x00\x1a\x2b\x3c\x4d\x5e\xff\xcd\x07\x08\xcf\x00\x00\x00\x1a\x2b\x3c\x4d\x5e"
+        "\xcf\x00\x00\x00\x1a\x2b\x3c\x4d\x5e\xc4\x2c\"jid\":\"a\",\"jobtype\":\"t\",\"args\":[],\"retry\":-"
+        "1\xc4\x05\"x\":1";
     CHECK(n == sizeof(wanted) - 1 && n <= fc_jobtext_packed_max(&job) && memcmp(out, wanted, n) == 0);
 }
 

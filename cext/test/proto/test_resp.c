@@ -236,8 +236,8 @@ static void test_strictness(const guard *g)
     bad(g, "(-0\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
     bad(g, "(00\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
     bad(g, "(1.0\r\n", FC_RESP_BAD_BIG_NUMBER, 1);
-    static const char *const doubles[] = {"", "-", "+1", " 1", "1 ", "1.", ".5", "1e", "1e+", "0x1", "Inf", "+inf",
-                                          "infinity", "NaN",
+    static const char *const doubles[] = {"",      "-",     "+1",  " 1",  "1 ",   "1.",       ".5",
+                                          "1e",    "1e+",   "0x1", "Inf", "+inf", "infinity", "NaN",
                                           "1e999", "1.2.3", "--1", "1,5", "-+1"};
     for (size_t i = 0; i < FC_ARRAY_LEN(doubles); i++) {
         char text[32];
@@ -327,12 +327,23 @@ static double read_double(const char *text)
 
 static void test_doubles(void)
 {
-    static const char *const edges[] = {
-        "0", "-0", "0.1", "9007199254740993", "9007199254740992.5", "9007199254740991.5", "1844674407370955161.5",
-        "0.000000000000000000000000001", "18446744073709551615", "1.7976931348623157e308", "5e-324",
-        "2.2250738585072014e-308",
-        "123456789012345.67", "0.30000000000000004", "4503599627370496.5", "4503599627370497.5",
-        "1.00000000000000011102"};
+    static const char *const edges[] = {"0",
+                                        "-0",
+                                        "0.1",
+                                        "9007199254740993",
+                                        "9007199254740992.5",
+                                        "9007199254740991.5",
+                                        "1844674407370955161.5",
+                                        "0.000000000000000000000000001",
+                                        "18446744073709551615",
+                                        "1.7976931348623157e308",
+                                        "5e-324",
+                                        "2.2250738585072014e-308",
+                                        "123456789012345.67",
+                                        "0.30000000000000004",
+                                        "4503599627370496.5",
+                                        "4503599627370497.5",
+                                        "1.00000000000000011102"};
     for (size_t i = 0; i < FC_ARRAY_LEN(edges); i++) {
         double got = read_double(edges[i]), want = strtod(edges[i], NULL);
         CHECK(memcmp(&got, &want, sizeof got) == 0);

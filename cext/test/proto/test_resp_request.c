@@ -97,8 +97,9 @@ static void test_arrays(const guard *g)
     good(g, "*1\r\n$4\r\nPING\r\n", "PING;");
     good(g, "*2\r\n$3\r\nGET\r\n$0\r\n\r\n*3\r\n$3\r\nSET\r\n$2\r\n\r\n\r\n$1\r\n*\r\n", "GET|;SET|\r\n|*;");
     good(g, "*0\r\n*-1\r\n*1\r\n$1\r\na\r\n", ";;a;");
-    good(g, "*10\r\n$1\r\n0\r\n$1\r\n1\r\n$1\r\n2\r\n$1\r\n3\r\n$1\r\n4\r\n$1\r\n5\r\n"
-            "$1\r\n6\r\n$1\r\n7\r\n$1\r\n8\r\n$1\r\n9\r\n",
+    good(g,
+         "*10\r\n$1\r\n0\r\n$1\r\n1\r\n$1\r\n2\r\n$1\r\n3\r\n$1\r\n4\r\n$1\r\n5\r\n"
+         "$1\r\n6\r\n$1\r\n7\r\n$1\r\n8\r\n$1\r\n9\r\n",
          "0|1|2|3|4|5|6|7|8|9;");
     bad(g, "*1\r\n$1\r\na\r\n*1\r\n+a\r\n", FC_RESP_BAD_ARGUMENT, 15, "a;");
     bad(g, "*1\r\n*1\r\n", FC_RESP_BAD_ARGUMENT, 4, "");

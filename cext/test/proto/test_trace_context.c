@@ -1,7 +1,7 @@
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/proto/trace.h"
+#include "test/support/check.h"
 
 #define GOOD "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 

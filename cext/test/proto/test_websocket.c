@@ -26,10 +26,7 @@ static void expect(const char *p, size_t n, const char *text, fc_ws_error error,
         }
 }
 
-static void good(const char *p, size_t n, const char *text)
-{
-    expect(p, n, text, FC_WS_OK, 0);
-}
+static void good(const char *p, size_t n, const char *text) { expect(p, n, text, FC_WS_OK, 0); }
 
 /* RFC 6455 5.7. */
 static void test_examples(void)
@@ -41,10 +38,14 @@ static void test_examples(void)
     good(BYTES("\x8a\x85\x37\xfa\x21\x3d\x7f\x9f\x4d\x51\x58"), "\na 0 5:Hello");
     good(BYTES("\x82\x00\x81\x00\x89\x00"), "\n2:|\n1:|\n9 0 0:");
     good(BYTES("\x01\x00\x00\x00\x00\x01x\x80\x00"), "\n1:x|");
-    good(BYTES("\x01\x01" "a\x89\x01p\x80\x01z"), "\n9 0 1:p\n1:az|");
+    good(BYTES("\x01\x01"
+               "a\x89\x01p\x80\x01z"),
+         "\n9 0 1:p\n1:az|");
     good(BYTES("\x88\x00"), "\n8 1005 0:");
     good(BYTES("\x88\x02\x03\xe8"), "\n8 1000 0:");
-    good(BYTES("\x88\x05\x0f\xa0" "bye\x81\x01xgarbage"), "\n8 4000 3:bye"); /* what follows is dropped */
+    good(BYTES("\x88\x05\x0f\xa0"
+               "bye\x81\x01xgarbage"),
+         "\n8 4000 3:bye"); /* what follows is dropped */
 }
 
 static void test_errors(void)
@@ -70,9 +71,15 @@ static void test_errors(void)
     expect(BYTES("\x88\x02\x03\xed"), "", FC_WS_BAD_CLOSE_CODE, 2); /* 1005 */
     expect(BYTES("\x88\x04\x03\xe8\xc3\x28"), "", FC_WS_BAD_REASON, 5);
     expect(BYTES("\x88\x03\x03\xe8\xc3"), "", FC_WS_BAD_REASON, 5);
-    expect(BYTES("\x81\x04" "a\xed\xa0\x80"), "", FC_WS_BAD_TEXT, 4);
-    expect(BYTES("\x01\x02" "a\xc3\x80\x00"), "", FC_WS_BAD_TEXT, 6); /* ends inside a character */
-    expect(BYTES("\x01\x02" "a\xf4\x80\x01\x90"), "", FC_WS_BAD_TEXT, 6);
+    expect(BYTES("\x81\x04"
+                 "a\xed\xa0\x80"),
+           "", FC_WS_BAD_TEXT, 4);
+    expect(BYTES("\x01\x02"
+                 "a\xc3\x80\x00"),
+           "", FC_WS_BAD_TEXT, 6); /* ends inside a character */
+    expect(BYTES("\x01\x02"
+                 "a\xf4\x80\x01\x90"),
+           "", FC_WS_BAD_TEXT, 6);
 }
 
 /* Text is refused while its frame is still arriving (RFC 6455 8.1; Autobahn 6.4). */
@@ -83,7 +90,11 @@ static void test_fail_fast(void)
     size_t used;
     char byte;
     fc_ws_parser_init(&w, &options);
-    CHECK(fc_ws_next(&w, BYTES("\x81\x7d" "abc\xf0"), &used, &ev) == FC_WS_DATA && fc_ws_take(&w, &ev, (char[8]){0}));
+    CHECK(fc_ws_next(&w,
+                     BYTES("\x81\x7d"
+                           "abc\xf0"),
+                     &used, &ev) == FC_WS_DATA &&
+          fc_ws_take(&w, &ev, (char[8]){0}));
     CHECK(fc_ws_next(&w, "\x80", 1, &used, &ev) == FC_WS_DATA && !fc_ws_take(&w, &ev, &byte));
     CHECK(w.error == FC_WS_BAD_TEXT && w.error_at == 6);
 }
@@ -110,8 +121,8 @@ static void test_sizes(void)
         for (int masked = 0; masked < 2; masked++) {
             size_t n = sizes[i];
             uint32_t key = 0x80ff1234u;
-            size_t size = fc_ws_frame_write(frame, FC_WS_FIN | FC_WS_TEXT, payload, n, masked ? &key : NULL,
-                                            fc_mask_best());
+            size_t size =
+                fc_ws_frame_write(frame, FC_WS_FIN | FC_WS_TEXT, payload, n, masked ? &key : NULL, fc_mask_best());
             CHECK(size == n + fc_ws_head_size(n, masked));
             CHECK(!masked || n < 4 || memcmp(frame + size - n, payload, n) != 0);
             for (size_t step = n / 3 + 1; step <= size; step += size / 2) {
@@ -142,8 +153,8 @@ static void test_deflate(void)
     good(BYTES("\xc2\x07\x00\x01\x00\xfe\xff\xff\x00"), "\n2z:\xff|");
     expect(BYTES("\xc1\x07\x00\x01\x00\xfe\xff\xc3\x00"), "", FC_WS_BAD_TEXT, 0); /* an unfinished character */
     params.client_no_context_takeover = true;
-    expect(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00\xc1\x05\xf2\x00\x11\x00\x00"), "\n1z:Hello|",
-           FC_WS_BAD_DEFLATE, 9);
+    expect(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00\xc1\x05\xf2\x00\x11\x00\x00"), "\n1z:Hello|", FC_WS_BAD_DEFLATE,
+           9);
     options.message_max = 5;
     good(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00"), "\n1z:Hello|");
     good(BYTES("\xc1\x07\xf2\x48\xcd\xc9\xc9\x07\x00\xc2\x07\xf2\x48\xcd\xc9\xc9\x07\x00"), "\n1z:Hello|\n2z:Hello|");
@@ -168,7 +179,8 @@ static void test_large_compressed(void)
     }
     fc_grow_init(&made, 1 << 20);
     CHECK(fc_deflater_run(d, payload, sizeof payload, true, &made) == FC_DEFLATE_OK && made.len > 9000);
-    size_t size = fc_ws_frame_write(frame, FC_WS_FIN | FC_WS_RSV1 | FC_WS_BINARY, made.p, made.len, &key, fc_mask_best());
+    size_t size =
+        fc_ws_frame_write(frame, FC_WS_FIN | FC_WS_RSV1 | FC_WS_BINARY, made.p, made.len, &key, fc_mask_best());
     for (size_t step = 4000; step < 13000; step += 4001)
         for (int stream = 0; stream < 2; stream++) {
             ws_log log;
@@ -196,7 +208,8 @@ static void test_in_place(void)
     CHECK(fc_ws_read(&r, p, 1, &used, &ev) == FC_WS_MORE && used == 1 && !fc_ws_between(&r.parser));
     fc_ws_reader_free(&r);
     for (size_t n = 0; n < 14; n++) { /* a head that stops at the end of memory */
-        static const char head[] = "\x82\xff\x00\x00\x00\x00\x00\x01\x00\x00" "abcd";
+        static const char head[] = "\x82\xff\x00\x00\x00\x00\x00\x01\x00\x00"
+                                   "abcd";
         fc_ws_reader_init(&r, &options, NULL, 0);
         CHECK(fc_ws_read(&r, guard_put(&g, head, n), n, &used, &ev) == FC_WS_MORE && used == n);
         CHECK(fc_ws_read(&r, guard_put(&g, head + n, 14 - n), 14 - n, &used, &ev) == FC_WS_MORE);
@@ -211,7 +224,8 @@ static void test_memory(void)
     fc_ws_reader r;
     fc_ws_event ev;
     size_t used;
-    char bytes[] = "\x82\x7f\x00\x00\x00\x00\x00\x01\x00\x00" "some";
+    char bytes[] = "\x82\x7f\x00\x00\x00\x00\x00\x01\x00\x00"
+                   "some";
     fc_ws_reader_init(&r, &options, NULL, 100);
     CHECK(fc_ws_read(&r, bytes, sizeof bytes - 1, &used, &ev) == FC_WS_MORE);
     CHECK(r.text.len == 4 && r.text.cap <= 256);

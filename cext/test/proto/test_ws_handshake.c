@@ -66,23 +66,47 @@ static void test_offers(void)
     offer("foo; a=b; c=\"d\", bar", "");
     offer("Permessage-Deflate", ""); /* names of extensions are compared as they are */
     static const char *const declined[] = {
-        "server_max_window_bits", "server_max_window_bits=7", "server_max_window_bits=16",
-        "server_max_window_bits=08", "server_max_window_bits=1", "server_max_window_bits=100",
-        "client_max_window_bits=7", "client_max_window_bits=16",
-        "server_no_context_takeover=1", "client_no_context_takeover=true", "unknown", "unknown=10",
-        "server_no_context_takeover; server_no_context_takeover", "client_max_window_bits; client_max_window_bits=10",
+        "server_max_window_bits",
+        "server_max_window_bits=7",
+        "server_max_window_bits=16",
+        "server_max_window_bits=08",
+        "server_max_window_bits=1",
+        "server_max_window_bits=100",
+        "client_max_window_bits=7",
+        "client_max_window_bits=16",
+        "server_no_context_takeover=1",
+        "client_no_context_takeover=true",
+        "unknown",
+        "unknown=10",
+        "server_no_context_takeover; server_no_context_takeover",
+        "client_max_window_bits; client_max_window_bits=10",
     };
     for (unsigned i = 0; i < FC_ARRAY_LEN(declined); i++) {
         char text[200];
         snprintf(text, sizeof text, "permessage-deflate; %s", declined[i]);
         offer(text, "");
-        snprintf(text, sizeof text, "permessage-deflate; %s, permessage-deflate; server_max_window_bits=9", declined[i]);
+        snprintf(text, sizeof text, "permessage-deflate; %s, permessage-deflate; server_max_window_bits=9",
+                 declined[i]);
         offer(text, "permessage-deflate; server_max_window_bits=9");
     }
     static const char *const malformed[] = {
-        "", ",", "permessage-deflate;", "permessage-deflate; =", "permessage-deflate; a=", "permessage-deflate; a=\"",
-        "permessage-deflate; a=\"\"", "permessage-deflate; a=\"b c\"", "permessage-deflate; a=\"b\\", "a b", "a; b c",
-        "permessage-deflate; a=b c", "\"permessage-deflate\"", "a=b", ";", "permessage-deflate; a=b=c", "a; \x80",
+        "",
+        ",",
+        "permessage-deflate;",
+        "permessage-deflate; =",
+        "permessage-deflate; a=",
+        "permessage-deflate; a=\"",
+        "permessage-deflate; a=\"\"",
+        "permessage-deflate; a=\"b c\"",
+        "permessage-deflate; a=\"b\\",
+        "a b",
+        "a; b c",
+        "permessage-deflate; a=b c",
+        "\"permessage-deflate\"",
+        "a=b",
+        ";",
+        "permessage-deflate; a=b=c",
+        "a; \x80",
     };
     for (unsigned i = 0; i < FC_ARRAY_LEN(malformed); i++)
         offer(malformed[i], NULL);
@@ -147,8 +171,11 @@ static void add(fc_ws_handshake *h, pair f)
 }
 
 static const pair request[] = {
-    {"Host", "x"}, {"UPGRADE", "WebSocket"}, {"connection", "keep-alive, Upgrade"},
-    {"Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ=="}, {"sec-websocket-version", "13"},
+    {"Host", "x"},
+    {"UPGRADE", "WebSocket"},
+    {"connection", "keep-alive, Upgrade"},
+    {"Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ=="},
+    {"sec-websocket-version", "13"},
 };
 
 /* The request with field `without` left out (or replaced) and `more` added. */
@@ -189,7 +216,9 @@ static void test_requests(void)
 static void test_responses(void)
 {
     static const pair response[] = {
-        {"Upgrade", "websocket"}, {"Connection", "Upgrade"}, {"Sec-WebSocket-Accept", ACCEPT},
+        {"Upgrade", "websocket"},
+        {"Connection", "Upgrade"},
+        {"Sec-WebSocket-Accept", ACCEPT},
     };
     fc_ws_handshake_options client = {.protocols = spoken, .protocols_len = 2, .accept = ACCEPT};
     static const struct {

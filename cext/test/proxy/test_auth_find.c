@@ -1,8 +1,8 @@
 /* Credentials in heads: what is one, what is none, and what is two. */
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/proxy/auth.h"
+#include "test/support/check.h"
 
 #define FIELDS 16
 
@@ -95,8 +95,8 @@ static void test_query(void)
     static const char *const absent[] = {"/", "/?", "/?Key=a", "/?keys=a", "/?x=key", "/?x=key=a", "/key=a"};
     for (size_t i = 0; i < FC_ARRAY_LEN(absent); i++)
         CHECK(only(&query, absent[i], "") == FC_AUTH_ABSENT);
-    static const char *const ambiguous[] = {"/?key", "/?key=", "/?key=a&key=a", "/?key&x&key=a", "/?key=a%62", "/?key=a+b",
-                                            "/?key=a=b", "/?key=a/b", "/?key=a&%6Bey=b"};
+    static const char *const ambiguous[] = {"/?key",     "/?key=",    "/?key=a&key=a", "/?key&x&key=a",  "/?key=a%62",
+                                            "/?key=a+b", "/?key=a=b", "/?key=a/b",     "/?key=a&%6Bey=b"};
     for (size_t i = 0; i < FC_ARRAY_LEN(ambiguous); i++)
         CHECK(only(&query, ambiguous[i], "") == FC_AUTH_AMBIGUOUS);
 }

@@ -1,11 +1,12 @@
-/* Verdicts and who waits for them: one judgement for equal credentials, bounds, leaving, and what the tables remember. */
+/* Verdicts and who waits for them: one judgement for equal credentials, bounds, leaving, and what the tables remember.
+ */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
-#include "fc/proxy/auth.h"
 #include "fc/base/clock.h"
+#include "fc/proxy/auth.h"
+#include "test/support/check.h"
 
 #define PENDING_MAX 4
 
@@ -36,8 +37,10 @@ static void on_settled(fc_auth_wait *wait, const fc_auth_verdict *verdict)
 
 static void make_table(fc_cache *table)
 {
-    fc_cache_options o = {.capacity = 1 << 16, .item_max = 4096, .shards = 1, .block = 256, .tag_slots = 16, .key = secret};
-    void *memory = aligned_alloc(FC_CACHE_ALIGN, (fc_cache_size(&o) + FC_CACHE_ALIGN - 1) & ~(uint64_t)(FC_CACHE_ALIGN - 1));
+    fc_cache_options o = {
+        .capacity = 1 << 16, .item_max = 4096, .shards = 1, .block = 256, .tag_slots = 16, .key = secret};
+    void *memory =
+        aligned_alloc(FC_CACHE_ALIGN, (fc_cache_size(&o) + FC_CACHE_ALIGN - 1) & ~(uint64_t)(FC_CACHE_ALIGN - 1));
     memset(memory, 0, fc_cache_size(&o));
     CHECK(fc_cache_open(table, memory, fc_cache_size(&o), &o) == 0);
 }
@@ -132,7 +135,7 @@ static void test_remembering(void)
     remember(&verified, key, &value, n, FC_NS_PER_S);
     CHECK(fc_auth_known(&auth, key, room) && memcmp(room, &value, n) == 0);
     CHECK(!fc_auth_known(&auth, other, room)); /* another provider, other settings: another verdict */
-    value.v.expires_s = wall; /* over by the wall clock, whatever the table says */
+    value.v.expires_s = wall;                  /* over by the wall clock, whatever the table says */
     remember(&verified, key, &value, n, FC_NS_PER_S);
     CHECK(!fc_auth_known(&auth, key, room));
     value.v.expires_s = wall + 100;

@@ -39,7 +39,8 @@ static void test_every_policy_skips_what_is_not_available(void)
         for (int round = 0; round < 2000; round++) {
             uint64_t available[FC_BALANCE_WORDS(130)];
             for (int word = 0; word < 3; word++) /* a third of the time hardly anybody */
-                available[word] = (random = random * 6364136223846793005ull + 1) & (round % 3 ? UINT64_MAX : 0x100000001ull);
+                available[word] =
+                    (random = random * 6364136223846793005ull + 1) & (round % 3 ? UINT64_MAX : 0x100000001ull);
             now += random >> 40;
             int picked = fc_balancer_pick(b, now, random, available);
             if (picked < 0)

@@ -3,9 +3,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
-#include "fc/proxy/breaker.h"
 #include "fc/base/hash.h"
+#include "fc/proxy/breaker.h"
+#include "test/support/check.h"
 
 static const fc_breaker_settings by_row = {.failures = 3, .open_ms = 1000, .trials = 2, .trial_ms = 5000};
 
@@ -65,7 +65,8 @@ static void test_one_client_cannot_hold_all_trials(bool cancels)
     CHECK(fc_breaker_state_at(word, now) == FC_BREAKER_CLOSED);
 }
 
-/* --- against a model ----------------------------------------------------------------------------------------------- */
+/* --- against a model -----------------------------------------------------------------------------------------------
+ */
 
 #define REQUESTS 64
 
@@ -155,8 +156,10 @@ static void model_told(model *m, const fc_breaker_settings *s, uint64_t now, req
 
 static void test_model(uint64_t seed)
 {
-    fc_breaker_settings s = {.failures = 1 + (uint32_t)(fc_hash_next(&seed) % 4), .open_ms = 50,
-                             .trials = 1 + (uint32_t)(fc_hash_next(&seed) % 3), .trial_ms = 200};
+    fc_breaker_settings s = {.failures = 1 + (uint32_t)(fc_hash_next(&seed) % 4),
+                             .open_ms = 50,
+                             .trials = 1 + (uint32_t)(fc_hash_next(&seed) % 3),
+                             .trial_ms = 200};
     model m = {.state = FC_BREAKER_CLOSED};
     uint64_t word = 0, now = 5000;
     bool healthy = true;
@@ -172,7 +175,9 @@ static void test_model(uint64_t seed)
                 *r = (request){.used = true, .trial = pass == FC_BREAKER_TRIAL};
             CHECK(m.state != FC_BREAKER_HALF_OPEN || trials_of(&m) + m.succeeded <= m.limit);
         } else if (draw >> 16 & 7) {
-            fc_outcome outcome = (draw >> 20 & 7) == 0 ? FC_OUTCOME_NONE : healthy ? FC_OUTCOME_SUCCESS : FC_OUTCOME_FAILURE;
+            fc_outcome outcome = (draw >> 20 & 7) == 0 ? FC_OUTCOME_NONE
+                                 : healthy             ? FC_OUTCOME_SUCCESS
+                                                       : FC_OUTCOME_FAILURE;
             word = fc_breaker_told(&s, word, now, r->trial, outcome);
             model_told(&m, &s, now, r, outcome);
         } else if (r->trial) {
@@ -191,12 +196,16 @@ static void test_model(uint64_t seed)
     CHECK(fc_breaker_state_at(word, now) == FC_BREAKER_CLOSED);
 }
 
-/* --- the window ---------------------------------------------------------------------------------------------------- */
+/* --- the window ----------------------------------------------------------------------------------------------------
+ */
 
 static void test_window(uint64_t seed)
 {
     enum { EVENTS = 3000 };
-    static struct { uint64_t at; bool failed; } events[EVENTS];
+    static struct {
+        uint64_t at;
+        bool failed;
+    } events[EVENTS];
     const uint32_t window = 800, width = window / FC_WINDOW_BUCKETS;
     uint64_t buckets[FC_WINDOW_BUCKETS] = {0}, now = 10000, since = 0;
     for (int i = 0; i < EVENTS; i++) {

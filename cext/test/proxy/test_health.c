@@ -5,9 +5,9 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/base/hash.h"
 #include "fc/proxy/health.h"
+#include "test/support/check.h"
 
 enum { CELLS = 8 };
 
@@ -48,7 +48,8 @@ static void test_table(void)
 
 static void test_gate(void)
 {
-    fc_health_settings s = {.probe = {2, 3}, .outlier = {.failures = 1, .eject_ms = 100, .eject_max_ms = 100, .max_percent = 100},
+    fc_health_settings s = {.probe = {2, 3},
+                            .outlier = {.failures = 1, .eject_ms = 100, .eject_max_ms = 100, .max_percent = 100},
                             .target_breaker = {.failures = 1, .open_ms = 50, .trials = 1, .trial_ms = 40},
                             .slow_start_ms = 1000};
     fc_health_cell c = {0};
@@ -78,7 +79,8 @@ static void test_gate(void)
 /* By rate, and closed again with the same failures still in the window. */
 static void test_rate(void)
 {
-    fc_breaker_settings s = {.percent = 50, .volume = 10, .window_ms = 8000, .open_ms = 100, .trials = 1, .trial_ms = 100};
+    fc_breaker_settings s = {
+        .percent = 50, .volume = 10, .window_ms = 8000, .open_ms = 100, .trials = 1, .trial_ms = 100};
     fc_health_cell c = {0};
     uint64_t now = 100000;
     bool opened = false;
@@ -137,7 +139,8 @@ static void live(const fc_health_table *t, const fc_health_settings *s, uint64_t
         if (pass != FC_BREAKER_STOP)
             fc_health_told(&s->target_breaker, c, now, pass == FC_BREAKER_TRIAL,
                            draw & 32 ? FC_OUTCOME_SUCCESS : FC_OUTCOME_FAILURE, &opened);
-        if (fc_health_count(&s->outlier, c, now, draw & 64) && fc_health_eject(&s->outlier, c, now, &before) && draw & 128)
+        if (fc_health_count(&s->outlier, c, now, draw & 64) && fc_health_eject(&s->outlier, c, now, &before) &&
+            draw & 128)
             fc_health_uneject(c, now, before);
         fc_health_probed(&s->probe, c, now, draw & 256);
         fc_health_lead(c, (uint32_t)getpid(), now);
@@ -147,11 +150,17 @@ static void live(const fc_health_table *t, const fc_health_settings *s, uint64_t
 
 static void test_kill(void)
 {
-    fc_health_settings s = {.probe = {2, 2},
-                            .outlier = {.failures = 2, .percent = 50, .volume = 5, .interval_ms = 20, .eject_ms = 10,
-                                        .eject_max_ms = 80, .max_percent = 100},
-                            .target_breaker = {.failures = 2, .percent = 50, .volume = 5, .window_ms = 80, .open_ms = 20,
-                                               .trials = 2, .trial_ms = 30}};
+    fc_health_settings s = {
+        .probe = {2, 2},
+        .outlier = {.failures = 2,
+                    .percent = 50,
+                    .volume = 5,
+                    .interval_ms = 20,
+                    .eject_ms = 10,
+                    .eject_max_ms = 80,
+                    .max_percent = 100},
+        .target_breaker = {
+            .failures = 2, .percent = 50, .volume = 5, .window_ms = 80, .open_ms = 20, .trials = 2, .trial_ms = 30}};
     uint64_t size = fc_health_size(CELLS);
     void *base = shared(size);
     uint64_t *clock = shared(4096);

@@ -93,7 +93,8 @@ static bool fields_are(const fc_limit_use *uses, uint32_t n, bool all, const cha
     char text[2048];
     fc_text out = fc_text_at(text, sizeof text);
     fc_limit_put_fields(&out, uses, n, all);
-    bool right = !out.overflow && fc_text_len(&out) == strlen(expected) && memcmp(text, expected, strlen(expected)) == 0;
+    bool right =
+        !out.overflow && fc_text_len(&out) == strlen(expected) && memcmp(text, expected, strlen(expected)) == 0;
     if (!right)
         fprintf(stderr, "got %.*s\n", (int)fc_text_len(&out), text);
     return right && fc_text_len(&out) <= fc_limit_fields_room(n);
@@ -103,7 +104,8 @@ static void test_fields(void)
 {
     fc_limit told = {.name = SLICE("per_ip"), .policy = SLICE("\"per_ip\";q=100;w=60"), .table = &table, .tells = true};
     fc_limit quiet = {.name = SLICE("b"), .policy = SLICE("\"b\";q=1;w=1"), .table = &table};
-    fc_limit dry = {.name = SLICE("dry"), .policy = SLICE("\"dry\";q=1;w=1"), .table = &table, .tells = true, .dry_run = true};
+    fc_limit dry = {
+        .name = SLICE("dry"), .policy = SLICE("\"dry\";q=1;w=1"), .table = &table, .tells = true, .dry_run = true};
     fc_limit places = {.name = SLICE("c"), .policy = SLICE("\"c\";q=5;qu=\"concurrent-requests\""), .tells = true};
     fc_limit_use uses[] = {
         use(&told, true, 7, 0, 1),
@@ -120,8 +122,9 @@ static void test_fields(void)
                      "RateLimit-Policy: \"per_ip\";q=100;w=60, \"b\";q=1;w=1, \"c\";q=5;qu=\"concurrent-requests\"\r\n"
                      "RateLimit: \"per_ip\";r=7;t=1, \"b\";r=0;t=3, \"c\";r=4\r\n"));
     uses[0] = use(&told, true, UINT64_MAX, 0, 0);
-    CHECK(fields_are(uses, 1, true, "RateLimit-Policy: \"per_ip\";q=100;w=60\r\n"
-                                    "RateLimit: \"per_ip\";r=999999999999999;t=0\r\n"));
+    CHECK(fields_are(uses, 1, true,
+                     "RateLimit-Policy: \"per_ip\";q=100;w=60\r\n"
+                     "RateLimit: \"per_ip\";r=999999999999999;t=0\r\n"));
     uses[0] = use(&told, false, 3, FC_GCRA_NEVER, 0);
     CHECK(fields_are(uses, 1, true, "RateLimit-Policy: \"per_ip\";q=100;w=60\r\nRateLimit: \"per_ip\";r=3\r\n"));
 }
@@ -129,9 +132,9 @@ static void test_fields(void)
 static void test_retry_after(void)
 {
     fc_limit limit = {.table = &table}, dry = {.table = &table, .dry_run = true};
-    fc_limit_use uses[] = {
-        use(&limit, false, 0, 1, 0), use(&limit, false, 0, 2000000001, 0), use(&limit, true, 0, 9000000000, 0),
-        use(&dry, false, 0, 9000000000, 0), use(&limit, false, 0, FC_GCRA_NEVER, 0)};
+    fc_limit_use uses[] = {use(&limit, false, 0, 1, 0), use(&limit, false, 0, 2000000001, 0),
+                           use(&limit, true, 0, 9000000000, 0), use(&dry, false, 0, 9000000000, 0),
+                           use(&limit, false, 0, FC_GCRA_NEVER, 0)};
     CHECK(fc_limit_retry_after(uses, 0) == 1 && fc_limit_retry_after(uses, 1) == 1);
     CHECK(fc_limit_retry_after(uses, 5) == 3);
 }

@@ -1,9 +1,9 @@
 /* Ejection, results of checks, leads and retry budgets: words against plain models over simulated time. */
-#include "test/support/check.h"
 #include "fc/base/hash.h"
 #include "fc/proxy/outlier.h"
 #include "fc/proxy/probe.h"
 #include "fc/proxy/retry_budget.h"
+#include "test/support/check.h"
 
 static void test_ejection(void)
 {

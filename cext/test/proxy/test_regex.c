@@ -65,12 +65,12 @@ static void test_machine(void)
 {
     /* (a|ab)(b?) with greedy preferences */
     const fc_regex_inst insts[] = {
-        {.op = FC_REGEX_SAVE, .x = 2},        {.op = FC_REGEX_SPLIT, .x = 2, .y = 4},
-        {.op = FC_REGEX_BYTE, .arg = 'a'},    {.op = FC_REGEX_JUMP, .x = 6},
-        {.op = FC_REGEX_BYTE, .arg = 'a'},    {.op = FC_REGEX_BYTE, .arg = 'b'},
-        {.op = FC_REGEX_SAVE, .x = 3},        {.op = FC_REGEX_SAVE, .x = 4},
+        {.op = FC_REGEX_SAVE, .x = 2},           {.op = FC_REGEX_SPLIT, .x = 2, .y = 4},
+        {.op = FC_REGEX_BYTE, .arg = 'a'},       {.op = FC_REGEX_JUMP, .x = 6},
+        {.op = FC_REGEX_BYTE, .arg = 'a'},       {.op = FC_REGEX_BYTE, .arg = 'b'},
+        {.op = FC_REGEX_SAVE, .x = 3},           {.op = FC_REGEX_SAVE, .x = 4},
         {.op = FC_REGEX_SPLIT, .x = 9, .y = 10}, {.op = FC_REGEX_BYTE, .arg = 'b'},
-        {.op = FC_REGEX_SAVE, .x = 5},        {.op = FC_REGEX_MATCH},
+        {.op = FC_REGEX_SAVE, .x = 5},           {.op = FC_REGEX_MATCH},
     };
     program p;
     fc_regex re;

@@ -8,10 +8,7 @@
 
 #include "test/support/check.h"
 
-static fc_slice text(const char *s)
-{
-    return (fc_slice){s, strlen(s)};
-}
+static fc_slice text(const char *s) { return (fc_slice){s, strlen(s)}; }
 
 static fc_router *build(const fc_router_rule *rules, uint32_t n)
 {
@@ -27,15 +24,15 @@ static fc_router *build(const fc_router_rule *rules, uint32_t n)
 
 static fc_router_request get(const char *host, const char *path)
 {
-    return (fc_router_request){.method_id = FC_METHOD_GET, .method = text("GET"), .host = text(host), .path = text(path)};
+    return (fc_router_request){
+        .method_id = FC_METHOD_GET, .method = text("GET"), .host = text(host), .path = text(path)};
 }
 
 static void test_answers_point_where_the_header_says(void)
 {
     fc_slice host = text("*.Ex.org");
     char path[] = "/u/{id}/{rest*}";
-    fc_router_rule rule = {
-        .index = 7, .kind = FC_ROUTER_TEMPLATE, .path = text(path), .hosts = &host, .hosts_len = 1};
+    fc_router_rule rule = {.index = 7, .kind = FC_ROUTER_TEMPLATE, .path = text(path), .hosts = &host, .hosts_len = 1};
     fc_router *r = build(&rule, 1);
     memset(path, 'x', sizeof path - 1); /* the table has its own copy */
     fc_router_scratch *s = fc_router_scratch_new();

@@ -2,8 +2,8 @@
 #include <netinet/in.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/proxy/upstream.h"
+#include "test/support/check.h"
 
 static void on_ready(fc_lease *lease) { (void)lease; }
 static void on_failed(fc_lease *lease, fc_lease_failure why) { (void)lease, (void)why; }

@@ -1,5 +1,5 @@
-/* raft_hosts.h - hosts (fc/raft/raft_host.h) on one loop, each with a simulated disk and a port of its own; their owners add
- * up what entries did, and keep copies of it. */
+/* raft_hosts.h - hosts (fc/raft/raft_host.h) on one loop, each with a simulated disk and a port of its own; their
+ * owners add up what entries did, and keep copies of it. */
 #ifndef FC_TEST_RAFT_RAFT_HOSTS_H
 #define FC_TEST_RAFT_RAFT_HOSTS_H
 
@@ -10,10 +10,10 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
 #include "fc/raft/raft_host.h"
+#include "fc/storage/disk_sim.h"
+#include "test/support/check.h"
 
 #define NODES 4u
 #define GROUPS 256u
@@ -182,9 +182,15 @@ static int take(void *self, uint64_t offset, const char *p, size_t n, bool last)
     return 0;
 }
 
-static const fc_raft_group_ops owner_ops = {.decided = on_decided, .led_by = on_led_by, .failed = on_failed,
-                                            .copy_wanted = make_copy, .copy_open = copy_open, .copy_read = copy_read,
-                                            .copy_close = copy_close, .take_begin = take_begin, .take = take};
+static const fc_raft_group_ops owner_ops = {.decided = on_decided,
+                                            .led_by = on_led_by,
+                                            .failed = on_failed,
+                                            .copy_wanted = make_copy,
+                                            .copy_open = copy_open,
+                                            .copy_read = copy_read,
+                                            .copy_close = copy_close,
+                                            .take_begin = take_begin,
+                                            .take = take};
 
 /* --- nodes -------------------------------------------------------------------------------------------------------- */
 
@@ -288,13 +294,14 @@ static void end(void)
 /* --- waiting ------------------------------------------------------------------------------------------------------ */
 
 /* Runs the loop until it holds. False: it does not in ten seconds. */
-#define AWAIT(cond) CHECK(({                                                 \
-    uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S;                   \
-    bool holds;                                                              \
-    while (!(holds = (cond)) && fc_monotonic_ns() < until)                   \
-        fc_loop_run(loop, 10, FC_NS_PER_MS);                                 \
-    holds;                                                                   \
-}))
+#define AWAIT(cond)                                            \
+    CHECK(({                                                   \
+        uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S; \
+        bool holds;                                            \
+        while (!(holds = (cond)) && fc_monotonic_ns() < until) \
+            fc_loop_run(loop, 10, FC_NS_PER_MS);               \
+        holds;                                                 \
+    }))
 
 static void run_for(uint64_t ms)
 {

@@ -1,5 +1,5 @@
-/* raft_world.h - members of a group (fc/raft/raft.h) in a world that is decided by a seed: a network that loses, doubles,
- * delays and cuts, disks that are slow and forget what they had not finished, clocks and timeouts that differ,
+/* raft_world.h - members of a group (fc/raft/raft.h) in a world that is decided by a seed: a network that loses,
+ * doubles, delays and cuts, disks that are slow and forget what they had not finished, clocks and timeouts that differ,
  * processes that pause and die, machines that lose power.
  * After each event the world looks whether anything is wrong (`wrong` says what), by what only an onlooker can know:
  *
@@ -16,8 +16,8 @@
 static void on_copy(world *w, event *e)
 {
     node *n = &w->nodes[e->node];
-    fc_raft_message m = {.kind = FC_RAFT_SNAPSHOT, .to = e->node, .from = e->from, .term = e->number,
-                         .index = e->copy.effects.index};
+    fc_raft_message m = {
+        .kind = FC_RAFT_SNAPSHOT, .to = e->node, .from = e->from, .term = e->number, .index = e->copy.effects.index};
     fc_raft_step(n->r, clock_of(w, e->node), &m);
     fc_raft_status s = fc_raft_status_of(n->r);
     uint64_t has = 0;
@@ -34,8 +34,12 @@ static void on_copy(world *w, event *e)
             note_applied(w, e->node, n->effects.index, 0, n->effects.sum);
         }
     }
-    schedule(w, (event){.at = w->now + 1 + pick(w, 10), .kind = COPY_DONE, .node = e->from, .life = e->from_life,
-                        .from = e->node, .number = has});
+    schedule(w, (event){.at = w->now + 1 + pick(w, 10),
+                        .kind = COPY_DONE,
+                        .node = e->from,
+                        .life = e->from_life,
+                        .from = e->node,
+                        .number = has});
 }
 
 static void happen(world *w, event *e)
@@ -63,8 +67,8 @@ static void happen(world *w, event *e)
         return;
     }
     if (!n->r && e->kind == COPY) /* the connection breaks */
-        schedule(w, (event){.at = w->now + 1, .kind = COPY_DONE, .node = e->from, .life = e->from_life,
-                            .from = e->node});
+        schedule(w,
+                 (event){.at = w->now + 1, .kind = COPY_DONE, .node = e->from, .life = e->from_life, .from = e->node});
     if (!n->r || (e->life && e->life != n->life))
         return;
     if (e->kind == START)

@@ -15,8 +15,12 @@ static void one_client(world *w)
     node *n = &w->nodes[id];
     if (!id || free_op == OPS || !n->r || n->paused_until > w->now)
         return;
-    op o = {.id = ++w->next_id + (1ull << 40), .node = id, .life = n->life, .floor = w->floor,
-            .reads = happens(w, 500), .quick = w->now >= w->quick_from && happens(w, w->quick)};
+    op o = {.id = ++w->next_id + (1ull << 40),
+            .node = id,
+            .life = n->life,
+            .floor = w->floor,
+            .reads = happens(w, 500),
+            .quick = w->now >= w->quick_from && happens(w, w->quick)};
     if (fc_raft_has_lease(n->r, clock_of(w, id)) && n->effects.index >= fc_raft_status_of(n->r).commit) {
         w->leased++;
         if (n->effects.index < w->floor)
@@ -145,14 +149,22 @@ static void some_chaos(world *w)
         if (!n->r)
             start(w, id);
         break;
-    case 4: w->cut[id][other] = true; break;
+    case 4:
+        w->cut[id][other] = true;
+        break;
     case 5:
         for (uint32_t i = 1; i <= NODES; i++)
             w->cut[id][i] = w->cut[i][id] = happens(w, 700);
         break;
-    case 6: memset(w->cut, 0, sizeof w->cut); break;
-    case 7: n->paused_until = w->now + pick(w, 1200); break;
-    case 8: n->disk_stalls_until = w->now + pick(w, 1000); break;
+    case 6:
+        memset(w->cut, 0, sizeof w->cut);
+        break;
+    case 7:
+        n->paused_until = w->now + pick(w, 1200);
+        break;
+    case 8:
+        n->disk_stalls_until = w->now + pick(w, 1000);
+        break;
     case 10:
         if (n->r && fc_raft_status_of(n->r).role == FC_RAFT_LEADS && w->loses_power == FEW) {
             plot_loss(w, id);
@@ -171,8 +183,7 @@ static void some_chaos(world *w)
             fc_raft_transfer(n->r, other);
             for (uint32_t i = 1; i <= NODES && happens(w, 600); i++) /* the worst moment */
                 w->cut[i][id] = true;
-        }
-        else if (n->r && !w->loses_power)
+        } else if (n->r && !w->loses_power)
             for (int i = 0; i < (w->hurries ? 3 : 1); i++)
                 change_members(w, id);
         if (n->r)

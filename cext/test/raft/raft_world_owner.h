@@ -111,8 +111,8 @@ static void send_copy(world *w, uint32_t id, uint32_t to)
 {
     node *n = &w->nodes[id];
     fc_raft_status s = fc_raft_status_of(n->r);
-    event e = {.at = w->now + 5 + pick(w, 50), .kind = COPY, .node = to, .from = id, .from_life = n->life,
-               .number = s.term};
+    event e = {
+        .at = w->now + 5 + pick(w, 50), .kind = COPY, .node = to, .from = id, .from_life = n->life, .number = s.term};
     e.copy.effects = n->effects;
     fc_raft_place(n->r, n->effects.index, &e.copy.term, &e.copy.members);
     if (w->cut[id][to] || happens(w, w->loses)) {
@@ -191,8 +191,12 @@ static void start(world *w, uint32_t id)
 {
     node *n = &w->nodes[id];
     disk *d = n->disk;
-    fc_raft_options o = {.id = id, .heartbeat_ms = 50, .election_ms = w->election_ms, .lease = true,
-                         .inflight_max = w->inflight_max, .message_bytes = w->message_bytes,
+    fc_raft_options o = {.id = id,
+                         .heartbeat_ms = 50,
+                         .election_ms = w->election_ms,
+                         .lease = true,
+                         .inflight_max = w->inflight_max,
+                         .message_bytes = w->message_bytes,
                          .boot = w->quick ? n->boot : 0,
                          .patience_ms = w->loses_power == MANY ? 1500 : UINT32_MAX,
                          .seed = fc_hash_next(&w->chance)};

@@ -43,7 +43,7 @@ typedef struct write_under_way {
 } write_under_way;
 
 typedef struct op {
-    uint64_t id;    /* 0: free */
+    uint64_t id; /* 0: free */
     uint32_t node, life;
     uint64_t floor; /* what had been told when it began */
     uint64_t index, term;
@@ -67,7 +67,21 @@ typedef struct node {
     uint32_t disk_ms;
 } node;
 
-typedef enum event_kind { TICK, MESSAGE, COPY, COPY_DONE, WRITTEN, FLUSHED, CHAOS, CLIENT, KILL, START, PLOT, LOSS, PARTING } event_kind;
+typedef enum event_kind {
+    TICK,
+    MESSAGE,
+    COPY,
+    COPY_DONE,
+    WRITTEN,
+    FLUSHED,
+    CHAOS,
+    CLIENT,
+    KILL,
+    START,
+    PLOT,
+    LOSS,
+    PARTING
+} event_kind;
 
 /* Who loses power, and may forget what only his system had. */
 typedef enum power { NOBODY, FEW, MANY } power;
@@ -98,22 +112,22 @@ typedef struct world {
     uint32_t loses, doubles; /* of 1000 */
     uint32_t delay_ms;
     uint32_t message_bytes, inflight_max, election_ms;
-    uint32_t chaos_ms; /* between two strokes of fate, at most */
-    uint32_t likes;    /* of them: a world of crashes is another than one of cuts */
+    uint32_t chaos_ms;    /* between two strokes of fate, at most */
+    uint32_t likes;       /* of them: a world of crashes is another than one of cuts */
     bool plots;           /* nothing else happens */
     uint64_t truce_until; /* a plot needs quiet */
-    bool kills_leaders; /* soon after they are elected */
-    bool hurries;       /* wants other members again and again, while the last change is under way */
-    bool mixed_timeouts; /* Each start of a node picks new timeouts; election_ms is the longest. */
-    uint32_t dead_ms;   /* at most */
+    bool kills_leaders;   /* soon after they are elected */
+    bool hurries;         /* wants other members again and again, while the last change is under way */
+    bool mixed_timeouts;  /* Each start of a node picks new timeouts; election_ms is the longest. */
+    uint32_t dead_ms;     /* at most */
     power loses_power;
-    uint32_t voters;    /* at the beginning */
-    uint32_t quick;     /* of 1000 writes, not flushed before they count */
+    uint32_t voters; /* at the beginning */
+    uint32_t quick;  /* of 1000 writes, not flushed before they count */
     uint64_t quick_from;
     bool calm;
     uint64_t next_id;
     op ops[OPS];
-    uint64_t floor; /* the latest that a client knows of */
+    uint64_t floor;         /* the latest that a client knows of */
     uint64_t flushed_floor; /* not even MANY may forget this */
     /* by index: what was applied, and the sum up to there */
     uint64_t applied_text[INDEX_MAX], applied_sum[INDEX_MAX];

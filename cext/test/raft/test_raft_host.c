@@ -158,12 +158,10 @@ static void retires_without_a_gap(void)
     end();
 }
 
-/* --- not flushed, and not decided ----------------------------------------------------------------------------------- */
+/* --- not flushed, and not decided -----------------------------------------------------------------------------------
+ */
 
-static bool all_equal(void)
-{
-    return leader_of(1) && have_all(1, nodes[1].owners[1].effects.count);
-}
+static bool all_equal(void) { return leader_of(1) && have_all(1, nodes[1].owners[1].effects.count); }
 
 static void unflushed_survives_one(void)
 {

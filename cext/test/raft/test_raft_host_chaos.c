@@ -34,16 +34,33 @@ static void one_stroke(void)
     }
     owner *o = &n->owners[1 + pick(CHAOS_GROUPS)];
     switch (pick(12)) {
-    case 0: stop(id, true); break;
-    case 1: stop(id, false); break;
-    case 2: fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance, .sync_stall_ms = 100}); break;
-    case 3: fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance, .sync_fail_ppm = 200000}); break;
-    case 4: fc_raft_host_drop_peer(n->h, 1 + pick(3)); break;
-    case 5: fc_raft_group_transfer(o->g, 1 + pick(3)); break;
-    case 6: tell_addresses(); break;
+    case 0:
+        stop(id, true);
+        break;
+    case 1:
+        stop(id, false);
+        break;
+    case 2:
+        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance, .sync_stall_ms = 100});
+        break;
+    case 3:
+        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance, .sync_fail_ppm = 200000});
+        break;
+    case 4:
+        fc_raft_host_drop_peer(n->h, 1 + pick(3));
+        break;
+    case 5:
+        fc_raft_group_transfer(o->g, 1 + pick(3));
+        break;
+    case 6:
+        tell_addresses();
+        break;
     case 7:
-    case 8: make_copy(o); break;
-    default: fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance});
+    case 8:
+        make_copy(o);
+        break;
+    default:
+        fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = chance});
     }
     if (nodes[id].h && fc_raft_host_stats_of(nodes[id].h).error && pick(2))
         stop(id, true);

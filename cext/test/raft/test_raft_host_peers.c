@@ -2,10 +2,10 @@
  * cost that have nothing to do. */
 #include <sys/resource.h>
 
-#include "raft/host/internal.h"
-#include "test/support/certificates.h"
 #include "fc/net/tls.h"
+#include "raft/host/internal.h"
 #include "raft_hosts.h"
+#include "test/support/certificates.h"
 
 /* --- strangers ---------------------------------------------------------------------------------------------------- */
 
@@ -39,7 +39,8 @@ static void another_secret_stays_outside(void)
     end();
 }
 
-static const char NO_CLUSTER[FC_RAFT_CLUSTER_ID], OURS[FC_RAFT_CLUSTER_ID] = "ours", THEIRS[FC_RAFT_CLUSTER_ID] = "theirs";
+static const char NO_CLUSTER[FC_RAFT_CLUSTER_ID], OURS[FC_RAFT_CLUSTER_ID] = "ours",
+                                                  THEIRS[FC_RAFT_CLUSTER_ID] = "theirs";
 
 static bool reports(uint64_t node, uint64_t other, const char *reason)
 {
@@ -80,8 +81,8 @@ static void excluded_member_neither_votes_nor_leads(void)
 
 static int dial(uint64_t id)
 {
-    struct sockaddr_in in = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK),
-                             .sin_port = htons(nodes[id].addr.port)};
+    struct sockaddr_in in = {
+        .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK), .sin_port = htons(nodes[id].addr.port)};
     int fd = socket(AF_INET, SOCK_STREAM, 0);
     CHECK(connect(fd, (struct sockaddr *)&in, sizeof in) == 0);
     return fd;
@@ -134,7 +135,8 @@ static void restarted_peer_replaces_its_silent_connection(void)
     struct sockaddr_in in = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof in;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0), old = -1;
-    CHECK(bind(listener, (struct sockaddr *)&in, size) == 0 && getsockname(listener, (struct sockaddr *)&in, &size) == 0);
+    CHECK(bind(listener, (struct sockaddr *)&in, size) == 0 &&
+          getsockname(listener, (struct sockaddr *)&in, &size) == 0);
     fc_addr addr = nodes[1].addr;
     addr.port = ntohs(in.sin_port);
     CHECK(listen(listener, 1) == 0 && fc_raft_host_peer(nodes[1].h, 4, &addr) == 0);
@@ -260,7 +262,9 @@ static void garbage_ends_the_connection(void)
 static fc_tls *tls_of(const identity *authority, const identity *shown, bool server)
 {
     char why[FC_TLS_WHY_MAX];
-    fc_tls_options options = {.server = server, .verify = FC_TLS_VERIFY_REQUIRED, .authorities = authority->cert_pem,
+    fc_tls_options options = {.server = server,
+                              .verify = FC_TLS_VERIFY_REQUIRED,
+                              .authorities = authority->cert_pem,
                               .authorities_len = strlen(authority->cert_pem)};
     fc_tls *tls = fc_tls_new(&options, why);
     CHECK(tls && fc_tls_add_certificate(tls, shown->cert_pem, strlen(shown->cert_pem), shown->key_pem,

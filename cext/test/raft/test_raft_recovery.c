@@ -1,8 +1,8 @@
 /* A leader fails while other members have much longer election timeouts. */
 #include <stdlib.h>
 
-#include "test/support/check.h"
 #include "fc/raft/raft.h"
+#include "test/support/check.h"
 
 enum { OLD_LEADER = 1, HAS_ENTRY, LACKS_ENTRY, MEMBERS = LACKS_ENTRY };
 enum { SHORT_MS = 750, LONG_MS = 60000, TICK_MS = 50 };
@@ -88,7 +88,8 @@ static void unflushed_entry_survives_the_leaders_power_loss(uint64_t seed, uint6
 {
     start_group(LONG_MS, seed);
     fc_raft *old = members[OLD_LEADER];
-    CHECK(fc_raft_propose(old, "first", 5, true) > 0); /* The first unflushed entry makes the member save its boot ID. */
+    CHECK(fc_raft_propose(old, "first", 5, true) >
+          0); /* The first unflushed entry makes the member save its boot ID. */
     pass_time(SHORT_MS);
 
     fc_raft_state on_disk = saved[OLD_LEADER];

@@ -1,6 +1,6 @@
 /* The replicated log under everything that goes wrong: FASTCORE_RAFT_SEEDS=FIRST-LAST runs others, or one again. */
-#include "test/support/check.h"
 #include "raft_world.h"
+#include "test/support/check.h"
 
 int main(void)
 {
@@ -17,9 +17,8 @@ int main(void)
         CHECK(!wrong);
     }
     printf("  %lu worlds: %lu written, %lu read, %lu by lease, %lu changes of members, %lu losses of power\n",
-           last - first + 1,
-           (unsigned long)counts[0], (unsigned long)counts[1], (unsigned long)counts[2], (unsigned long)counts[3],
-           (unsigned long)counts[4]);
+           last - first + 1, (unsigned long)counts[0], (unsigned long)counts[1], (unsigned long)counts[2],
+           (unsigned long)counts[3], (unsigned long)counts[4]);
     CHECK(counts[0] > last - first && counts[1] > last - first && (last == first || (counts[2] && counts[3])));
     return check_done("raft_world");
 }

@@ -1,9 +1,9 @@
-/* Safety rules of the replicated log left out one at a time (fc/base/unsafe.h): the world that finds nothing otherwise must
- * catch each. FASTCORE_UNSAFE_STEP=N tries one alone. */
+/* Safety rules of the replicated log left out one at a time (fc/base/unsafe.h): the world that finds nothing otherwise
+ * must catch each. FASTCORE_UNSAFE_STEP=N tries one alone. */
 #include "fc/base/unsafe.h"
 
-#include "test/support/check.h"
 #include "raft_world.h"
+#include "test/support/check.h"
 
 #define SEEDS 40000 /* tried until it is caught */
 

@@ -8,8 +8,8 @@
 #include <sys/mman.h>
 
 #include "cache_audit.h"
-#include "test/support/check.h"
 #include "fc/shm/cache.h"
+#include "test/support/check.h"
 
 #define S(text) ((fc_slice){text, sizeof(text) - 1})
 #define VALUE_MAX 200000

@@ -3,11 +3,11 @@
 #include <poll.h>
 #include <sys/socket.h>
 
-#include "shm/channels_internal.h"
 #include "cache_test.h"
-#include "fc/shm/channels.h"
 #include "fc/base/clock.h"
 #include "fc/proto/websocket.h"
+#include "fc/shm/channels.h"
+#include "shm/channels_internal.h"
 #include "test/support/step.h"
 
 #define NOW 1000u
@@ -212,7 +212,8 @@ static void test_capacity_with_many_hash_keys(void)
         while (enter_number(&w.c, count, &where) == 0)
             count++;
         CHECK(count > wide.channels / 4 * 3);
-        for (uint32_t i = 0; i < count; i++) /* The table is full, so this succeeds only if the lookup finds the channel. */
+        for (uint32_t i = 0; i < count;
+             i++) /* The table is full, so this succeeds only if the lookup finds the channel. */
             CHECK(enter_number(&w.c, i, &where) == 0);
         close_world(&w);
     }
@@ -500,10 +501,7 @@ static void step_through(void (*act)(void *), const char *channel, const char *n
 
 enum { WORKERS = 3, CHANNELS = 5, PAYLOAD_MAX = 3000 };
 
-static fc_slice name_of(uint32_t i, char room[8])
-{
-    return (fc_slice){room, (size_t)snprintf(room, 8, "c%u", i)};
-}
+static fc_slice name_of(uint32_t i, char room[8]) { return (fc_slice){room, (size_t)snprintf(room, 8, "c%u", i)}; }
 
 /* Channel 0 has no history; the others have. */
 static void publish_for_ever(fc_channels *c, uint64_t seed)

@@ -1,13 +1,13 @@
-#include "fc/shm/limiter.h"
 #include "fc/shm/allowance.h"
+#include "fc/shm/limiter.h"
 
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 
-#include "test/support/check.h"
 #include "fc/shm/region.h"
+#include "test/support/check.h"
 #include "test/support/step.h"
 
 #define S 1000000000ull

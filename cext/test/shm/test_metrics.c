@@ -5,8 +5,8 @@
 #include <sys/mman.h>
 #include <time.h>
 
-#include "test/support/check.h"
 #include "fc/shm/region.h"
+#include "test/support/check.h"
 #include "test/support/step.h"
 
 #define S(text) ((fc_slice){text, sizeof(text) - 1})
@@ -38,8 +38,11 @@ static int gauge(fc_metrics *m, const char *name)
 
 static fc_metrics_family_def latency(void)
 {
-    return (fc_metrics_family_def){.type = FC_METRICS_HISTOGRAM, .name = S("wait_seconds"), .unit = S("seconds"),
-                                   .help = S("a \"quoted\" \\ line\nend"), .scale = 1000000,
+    return (fc_metrics_family_def){.type = FC_METRICS_HISTOGRAM,
+                                   .name = S("wait_seconds"),
+                                   .unit = S("seconds"),
+                                   .help = S("a \"quoted\" \\ line\nend"),
+                                   .scale = 1000000,
                                    .layout = {.sub = 1, .min_log2 = 0, .max_log2 = 4}};
 }
 
@@ -81,8 +84,8 @@ static void test_define(void)
     CHECK(fc_metrics_family(&m, &bad) == FC_METRICS_EKIND);
     bad.layout.sub = 7;
     CHECK(fc_metrics_family(&m, &bad) == FC_METRICS_ELAYOUT);
-    static const char *const names[] = {"", "9a", "a b", "a-b", "a_total", "a_count", "a_sum", "a_bucket", "a_created",
-                                        "\xc3\xa4"};
+    static const char *const names[] = {"",        "9a",    "a b",      "a-b",       "a_total",
+                                        "a_count", "a_sum", "a_bucket", "a_created", "\xc3\xa4"};
     for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
         CHECK(counter(&m, names[i]) == FC_METRICS_ENAME);
     bad = h;

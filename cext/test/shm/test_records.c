@@ -81,7 +81,8 @@ static void test_a_hole_is_passed(void)
     fc_records_publish(&q, ticket); /* too late */
     for (uint32_t i = 0; i < SLOTS; i++)
         CHECK(put(&q, 0, 10 + i));
-    CHECK(fc_records_take(&q, out, SLOTS, now) == SLOTS && out[0].number == 10 && out[SLOTS - 1].number == 10 + SLOTS - 1);
+    CHECK(fc_records_take(&q, out, SLOTS, now) == SLOTS && out[0].number == 10 &&
+          out[SLOTS - 1].number == 10 + SLOTS - 1);
 }
 
 static void test_a_slow_writer_is_awaited(void)

@@ -6,8 +6,8 @@
 #include <string.h>
 #include <sys/mman.h>
 
-#include "test/support/check.h"
 #include "fc/shm/pidlock.h"
+#include "test/support/check.h"
 #include "test/support/step.h"
 
 #define SIZE 16384

@@ -64,7 +64,11 @@ static void test_values(void)
 
     /* Metadata, flags, and reading in pieces in any order. */
     fc_cache_item item;
-    fc_cache_new n = {.key = S("meta"), .meta = {value, 700}, .value = {value, 50000}, .flags = 77, .fresh_until = 9,
+    fc_cache_new n = {.key = S("meta"),
+                      .meta = {value, 700},
+                      .value = {value, 50000},
+                      .flags = 77,
+                      .fresh_until = 9,
                       .keep_until = 20};
     CHECK(fc_cache_set(&c, &n, false, 5) == 1);
     CHECK(fc_cache_find(&c, n.key, 6, &item) == FC_CACHE_FRESH);

@@ -171,10 +171,18 @@ static void test_repair_of_nonsense(void)
             uint64_t dice = fc_hash_next(&state), word = dice >> 40;
             uint32_t b = 1 + (uint32_t)(dice % c.blocks);
             switch (dice >> 20 & 3) {
-            case 0: cache_meta_of(&c, s)[b].next = word & 64 ? (uint32_t)word % c.blocks : (uint32_t)word; break;
-            case 1: cache_meta_of(&c, s)[b].version++; break;
-            case 2: cache_index_of(&c, s)[word % (c.buckets * CACHE_WAYS)] = (word & 64 ? word : b) << 32; break;
-            default: ((cache_word *)(void *)cache_entry_of(&c, s, b))[word % 9] = fc_hash_next(&state); break;
+            case 0:
+                cache_meta_of(&c, s)[b].next = word & 64 ? (uint32_t)word % c.blocks : (uint32_t)word;
+                break;
+            case 1:
+                cache_meta_of(&c, s)[b].version++;
+                break;
+            case 2:
+                cache_index_of(&c, s)[word % (c.buckets * CACHE_WAYS)] = (word & 64 ? word : b) << 32;
+                break;
+            default:
+                ((cache_word *)(void *)cache_entry_of(&c, s, b))[word % 9] = fc_hash_next(&state);
+                break;
             }
         }
         s->lock = (uint64_t)round << 32 | CACHE_DEAD;

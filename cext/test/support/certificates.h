@@ -35,8 +35,8 @@ static inline void make_identity(identity *id, const char *common_name, const ch
     X509_gmtime_adj(X509_getm_notBefore(id->cert), -3600);
     X509_gmtime_adj(X509_getm_notAfter(id->cert), valid_seconds);
     X509_set_pubkey(id->cert, id->key);
-    X509_NAME_add_entry_by_txt(X509_get_subject_name(id->cert), "CN", MBSTRING_ASC, (const unsigned char *)common_name, -1,
-                               -1, 0);
+    X509_NAME_add_entry_by_txt(X509_get_subject_name(id->cert), "CN", MBSTRING_ASC, (const unsigned char *)common_name,
+                               -1, -1, 0);
     X509_set_issuer_name(id->cert, X509_get_subject_name(signer ? signer->cert : id->cert));
     X509V3_CTX ctx;
     X509V3_set_ctx(&ctx, signer ? signer->cert : id->cert, id->cert, NULL, NULL, 0);

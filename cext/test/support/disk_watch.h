@@ -11,19 +11,39 @@
 #include "fc/storage/disk_sim.h"
 
 typedef enum watch_op {
-    WATCH_OPEN, WATCH_WRITE, WATCH_ALLOCATE, WATCH_TRUNCATE, WATCH_SYNC, WATCH_RENAME, WATCH_LINK, WATCH_REMOVE, WATCH_MAKE_DIR,
-    WATCH_REMOVE_DIR, WATCH_LIST, WATCH_SYNC_DIR, WATCH_LOCK, WATCH_OPS,
+    WATCH_OPEN,
+    WATCH_WRITE,
+    WATCH_ALLOCATE,
+    WATCH_TRUNCATE,
+    WATCH_SYNC,
+    WATCH_RENAME,
+    WATCH_LINK,
+    WATCH_REMOVE,
+    WATCH_MAKE_DIR,
+    WATCH_REMOVE_DIR,
+    WATCH_LIST,
+    WATCH_SYNC_DIR,
+    WATCH_LOCK,
+    WATCH_OPS,
 } watch_op;
 
 typedef enum watch_what {
-    WATCH_LOG, WATCH_TABLE, WATCH_MANIFEST, WATCH_CURRENT, WATCH_FOLDER, WATCH_CHECKPOINT, WATCH_OTHER, WATCH_WHATS,
+    WATCH_LOG,
+    WATCH_TABLE,
+    WATCH_MANIFEST,
+    WATCH_CURRENT,
+    WATCH_FOLDER,
+    WATCH_CHECKPOINT,
+    WATCH_OTHER,
+    WATCH_WHATS,
 } watch_what;
 
 #define WATCH_DOING_MAX 16
 #define WATCH_FILES_MAX 512
 
-static const char *const WATCH_OP_NAMES[] = {"open", "write", "allocate", "truncate", "sync", "rename", "link", "remove",
-                                             "make folder", "remove folder", "list", "sync folder", "lock"};
+static const char *const WATCH_OP_NAMES[] = {"open",   "write",       "allocate", "truncate",    "sync",
+                                             "rename", "link",        "remove",   "make folder", "remove folder",
+                                             "list",   "sync folder", "lock"};
 static const char *const WATCH_WHAT_NAMES[] = {"log", "table", "manifest", "CURRENT", "folder", "checkpoint", "other"};
 
 static struct {
@@ -53,7 +73,9 @@ static inline watch_what watch_name(const char *name)
     if (strncmp(name, "wal.state", 9) == 0)
         return WATCH_LOG;
     const char *end = n > 4 ? name + n - 4 : name;
-    return strcmp(end, ".wal") == 0 || strcmp(end, ".tmp") == 0 ? WATCH_LOG : strcmp(end, ".tbl") == 0 ? WATCH_TABLE : WATCH_OTHER;
+    return strcmp(end, ".wal") == 0 || strcmp(end, ".tmp") == 0 ? WATCH_LOG
+           : strcmp(end, ".tbl") == 0                           ? WATCH_TABLE
+                                                                : WATCH_OTHER;
 }
 
 static inline watch_what watch_file(fc_file *f)
@@ -199,13 +221,15 @@ static inline void watch_disk(fc_disk *d)
     d->ops = &ops;
 }
 
-/* How often the power went out doing `doing` (NULL: anything), with `what` (WATCH_WHATS: anything), at such an operation. */
+/* How often the power went out doing `doing` (NULL: anything), with `what` (WATCH_WHATS: anything), at such an
+ * operation. */
 static inline unsigned long watch_count(const char *doing, watch_what what, watch_op op)
 {
     unsigned long sum = 0;
     for (size_t i = 0; i < watched.doings_n; i++)
         for (int w = 0; w < WATCH_WHATS; w++)
-            if ((doing == NULL || strcmp(doing, watched.doings[i]) == 0) && (what == WATCH_WHATS || what == (watch_what)w))
+            if ((doing == NULL || strcmp(doing, watched.doings[i]) == 0) &&
+                (what == WATCH_WHATS || what == (watch_what)w))
                 sum += watched.hits[i][w][op];
     return sum;
 }

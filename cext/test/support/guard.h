@@ -31,9 +31,6 @@ static inline char *guard_put(const guard *g, const char *p, size_t n)
     return memcpy(g->base + g->room - n, p, n);
 }
 
-static inline void guard_free(guard *g)
-{
-    munmap(g->base, g->room + (size_t)sysconf(_SC_PAGESIZE));
-}
+static inline void guard_free(guard *g) { munmap(g->base, g->room + (size_t)sysconf(_SC_PAGESIZE)); }
 
 #endif

@@ -1,8 +1,8 @@
 /* A monotonic clock that stands still while the process is descheduled, for tests with short deadlines.
  *
  * Including this header replaces clock_gettime, timerfd_settime and epoll_wait in the whole program. Time passes while
- * epoll_wait waits, by at most the requested timeout, and otherwise by at most CLOCK_STEP_NS per reading. Sleeping in any
- * other way does not advance it.
+ * epoll_wait waits, by at most the requested timeout, and otherwise by at most CLOCK_STEP_NS per reading. Sleeping in
+ * any other way does not advance it.
  *
  * REQUIRES: the program has one thread, and one fc_loop at a time. */
 #ifndef FC_TEST_SUPPORT_STALL_FREE_CLOCK_H
@@ -73,7 +73,8 @@ int epoll_wait(int fd, struct epoll_event *events, int events_max, int timeout_m
     if (test_clock.timer_ns && test_clock.timer_ns <= now) {
         test_clock.timer_ns = 0;
         /* This fails if the timer's loop has been freed. */
-        if (syscall(SYS_timerfd_settime, test_clock.timer_fd, 0, &(struct itimerspec){.it_value.tv_nsec = 1}, NULL) == 0)
+        if (syscall(SYS_timerfd_settime, test_clock.timer_fd, 0, &(struct itimerspec){.it_value.tv_nsec = 1}, NULL) ==
+            0)
             poll(&(struct pollfd){.fd = test_clock.timer_fd, .events = POLLIN}, 1, -1);
     }
     return epoll_pwait(fd, events, events_max, 0, NULL);

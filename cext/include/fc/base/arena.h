@@ -5,8 +5,8 @@
  *
  * Invariants
  *   1. Every allocation is aligned to 16 bytes and zeroed.
- *   2. The bytes asked of malloc never exceed `max`; past it, and when malloc fails, the answer is NULL and the arena is
- *      as before.
+ *   2. The bytes asked of malloc never exceed `max`; past it, and when malloc fails, the answer is NULL and the arena
+ * is as before.
  */
 #ifndef FC_BASE_ARENA_H
 #define FC_BASE_ARENA_H

@@ -1,7 +1,7 @@
 /* fc/base/base.h - the handful of words every other header uses.
  *
- * Floor 1 is plain C11 and never includes Python.h. It keeps no global mutable state, so a copy of it may be linked into
- * each extension module. Errors come back as negative values; nothing here prints, exits or sets signal handlers.
+ * Floor 1 is plain C11 and never includes Python.h. It keeps no global mutable state, so a copy of it may be linked
+ * into each extension module. Errors come back as negative values; nothing here prints, exits or sets signal handlers.
  */
 #ifndef FC_BASE_BASE_H
 #define FC_BASE_BASE_H

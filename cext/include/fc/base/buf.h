@@ -1,14 +1,14 @@
 /* fc/base/buf.h - reference-counted byte buffers in three sizes, from slabs that go back to the kernel.
  *
- * Bytes in flight live in an fc_buf; queues and requests hold references, so a received block travels from one socket to
- * another without a copy. The pool hands out 4 KB, 16 KB and 64 KB blocks (header included) carved from 256 KB slabs
+ * Bytes in flight live in an fc_buf; queues and requests hold references, so a received block travels from one socket
+ * to another without a copy. The pool hands out 4 KB, 16 KB and 64 KB blocks (header included) carved from 256 KB slabs
  * that are mapped and unmapped whole: malloc would keep a fragmented heap resident after a burst of connections.
  *
  * Invariants
  *  1. A pool belongs to one thread (its event loop); reference counts are plain integers.
  *  2. A buffer with refs > 1 is read-only beyond the bytes its holders were shown; only a sole owner may append.
- *  3. Never more than `bytes_max` is mapped: fc_buf_get returns NULL beyond it, and the caller answers with its own limit
- *     error.
+ *  3. Never more than `bytes_max` is mapped: fc_buf_get returns NULL beyond it, and the caller answers with its own
+ * limit error.
  *  4. Slabs that stayed unused from one fc_bufpool_trim to the next go back to the kernel; those that were needed in
  *     between stay. (Unmapping as soon as a slab was empty cost 64 concurrent requests an mmap for every eighth.)
  */
@@ -23,8 +23,8 @@ typedef struct fc_buf {
     struct fc_buf *next; /* free list link; unused while referenced */
     fc_bufpool *pool;
     uint32_t refs;
-    uint32_t cap;        /* bytes available in data */
-    uint32_t used;       /* bytes filled by the owner, by convention; the pool sets it to 0 */
+    uint32_t cap;  /* bytes available in data */
+    uint32_t used; /* bytes filled by the owner, by convention; the pool sets it to 0 */
     uint32_t size_class;
     char data[];
 } fc_buf;

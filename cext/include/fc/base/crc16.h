@@ -15,7 +15,8 @@
 /* crc: 0, or the checksum of what came before. */
 uint16_t fc_crc16(uint16_t crc, const void *p, size_t n);
 
-/* What of the key is hashed: the bytes between its first '{' and the next '}' if there is at least one, otherwise all. */
+/* What of the key is hashed: the bytes between its first '{' and the next '}' if there is at least one, otherwise all.
+ */
 fc_slice fc_crc16_tag(const char *key, size_t n);
 
 static inline uint32_t fc_crc16_slot(const char *key, size_t n)

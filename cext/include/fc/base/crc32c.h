@@ -1,7 +1,7 @@
 /* fc/base/crc32c.h - the checksum of log records and table blocks.
  *
- * CRC-32C (Castagnoli; RFC 3720 12.1 and appendix B.4): finds every burst of up to 32 flipped bits, and x86 computes it in
- * hardware. With SSE4.2 and PCLMULQDQ, looked for at run time, three streams at once (some 20 GB/s); elsewhere eight
+ * CRC-32C (Castagnoli; RFC 3720 12.1 and appendix B.4): finds every burst of up to 32 flipped bits, and x86 computes it
+ * in hardware. With SSE4.2 and PCLMULQDQ, looked for at run time, three streams at once (some 20 GB/s); elsewhere eight
  * table lookups for each eight bytes (some 2 GB/s). It is no defence against somebody who means to deceive.
  *
  * Invariants
@@ -21,12 +21,9 @@ uint32_t fc_crc32c(uint32_t crc, const void *p, size_t n);
 /* The path for machines without the instructions; here so that tests can compare. */
 uint32_t fc_crc32c_portable(uint32_t crc, const void *p, size_t n);
 
-/* A checksum to be stored beside its bytes. The CRC of bytes that contain their own CRC tells little (a record in a record:
- * a log that is copied through a log), so what is stored is rotated and offset, as in LevelDB's log format. */
-static inline uint32_t fc_crc32c_mask(uint32_t crc)
-{
-    return ((crc >> 15) | (crc << 17)) + 0xA282EAD8u;
-}
+/* A checksum to be stored beside its bytes. The CRC of bytes that contain their own CRC tells little (a record in a
+ * record: a log that is copied through a log), so what is stored is rotated and offset, as in LevelDB's log format. */
+static inline uint32_t fc_crc32c_mask(uint32_t crc) { return ((crc >> 15) | (crc << 17)) + 0xA282EAD8u; }
 
 static inline uint32_t fc_crc32c_unmask(uint32_t masked)
 {

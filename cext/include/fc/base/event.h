@@ -6,10 +6,11 @@
  *     fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "lost the connection to node %" PRIu64, id);
  *     fc_event_log(FC_EVENT_INFO, sh->number, "installed a snapshot (index %" PRIu64 ")", index);
  *
- * Put details that differ between groups in trailing parentheses. The reader merges events that are otherwise equal into
- * one line.
+ * Put details that differ between groups in trailing parentheses. The reader merges events that are otherwise equal
+ * into one line.
  *
- * The queue is global, because allocation failures have no context to report through. Each extension module has its own.
+ * The queue is global, because allocation failures have no context to report through. Each extension module has its
+ * own.
  *
  * Thread safety: all functions may be called from any thread.
  */
@@ -39,11 +40,12 @@ typedef struct fc_event {
     char text[FC_EVENT_TEXT_MAX];
 } fc_event;
 
-/* Queue an event; longer text is truncated. If the queue is full, the event is dropped and counted. The last part of the
- * queue is reserved for errors. */
+/* Queue an event; longer text is truncated. If the queue is full, the event is dropped and counted. The last part of
+ * the queue is reserved for errors. */
 void fc_event_log(fc_event_level level, int64_t group, const char *format, ...)
     __attribute__((cold, format(printf, 3, 4)));
-/* Move the oldest event to `event`, or return false if there is none. Dropped events are reported by a final warning. */
+/* Move the oldest event to `event`, or return false if there is none. Dropped events are reported by a final warning.
+ */
 bool fc_event_take(fc_event *event);
 
 /* Write the queued events and this message directly to the log's file descriptor, then abort. Allocates no memory. */

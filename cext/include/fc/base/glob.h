@@ -1,6 +1,7 @@
 /* fc/base/glob.h - patterns as Redis has them (KEYS, SCAN MATCH, PSUBSCRIBE, CONFIG GET).
  *
- * '*' any bytes, '?' one, "[a-c]" one of these, "[^a-c]" none of these, '\' takes the next byte as it is. A '[' without its
+ * '*' any bytes, '?' one, "[a-c]" one of these, "[^a-c]" none of these, '\' takes the next byte as it is. A '[' without
+ * its
  * ']' ends with the pattern.
  *
  * Time is at most pattern times text, whatever the pattern: only the last '*' is ever tried again.

@@ -24,10 +24,7 @@ typedef struct fc_grow {
 
 #define FC_GROW_FIRST 256u /* bytes of the first allocation */
 
-static inline void fc_grow_init(fc_grow *g, size_t max)
-{
-    *g = (fc_grow){.max = max};
-}
+static inline void fc_grow_init(fc_grow *g, size_t max) { *g = (fc_grow){.max = max}; }
 
 /* Room for n more bytes behind p + len. False: over the bound, or no memory. */
 static inline bool fc_grow_room(fc_grow *g, size_t n)

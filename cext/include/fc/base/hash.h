@@ -1,9 +1,9 @@
 /* fc/base/hash.h - a keyed 64-bit hash for bytes that strangers choose.
  *
- * SipHash-1-3 (Aumasson and Bernstein, "SipHash: a fast short-input PRF", with the reduced rounds that CPython, Rust and
- * Ruby use for their tables): whoever does not know the key cannot make keys collide on purpose. wyhash and its kin are
- * about twice as fast on short keys and were broken for chosen input more than once; one request hashes some 50 bytes,
- * so the difference is 20 ns.
+ * SipHash-1-3 (Aumasson and Bernstein, "SipHash: a fast short-input PRF", with the reduced rounds that CPython, Rust
+ * and Ruby use for their tables): whoever does not know the key cannot make keys collide on purpose. wyhash and its kin
+ * are about twice as fast on short keys and were broken for chosen input more than once; one request hashes some 50
+ * bytes, so the difference is 20 ns.
  *
  * Thread and process safety: pure functions. Equal key and bytes give equal hashes on every machine (the bytes are read
  * as little-endian), so processes that share a key agree.
@@ -33,9 +33,6 @@ static inline uint64_t fc_hash_mix(uint64_t x)
 }
 
 /* Next word of a splitmix64 stream: random enough for choosing targets, not for secrets. */
-static inline uint64_t fc_hash_next(uint64_t *state)
-{
-    return fc_hash_mix(*state += 0x9E3779B97F4A7C15ull);
-}
+static inline uint64_t fc_hash_next(uint64_t *state) { return fc_hash_mix(*state += 0x9E3779B97F4A7C15ull); }
 
 #endif

@@ -6,9 +6,9 @@
  * so one histogram can live in a shared-memory row written by one process and read by others.
  *
  * Buckets, with base = max(min_log2, sub):
- *     [0, 2^sub)   values below 2^base, in steps of 2^(base - sub): the "linear" start, absolute instead of relative error
- *     then         2^sub buckets for each octave [2^e, 2^(e+1)), base <= e < max_log2
- *     last         2^max_log2 and more; a bucket of its own, so that no finite edge claims values it did not see
+ *     [0, 2^sub)   values below 2^base, in steps of 2^(base - sub): the "linear" start, absolute instead of relative
+ * error then         2^sub buckets for each octave [2^e, 2^(e+1)), base <= e < max_log2 last         2^max_log2 and
+ * more; a bucket of its own, so that no finite edge claims values it did not see
  *
  * Invariants
  *  1. One writer per row of cells. Writes and reads are relaxed atomics: no torn word, no lock prefix, and the same
@@ -79,8 +79,8 @@ static inline void fc_hist_record(fc_hist_layout l, uint64_t *cells, uint64_t va
  * last) the answer is 0, which is 2^64 in 64 bits, so that the rule holds for the last bucket too. */
 uint64_t fc_hist_floor(fc_hist_layout l, uint32_t i);
 
-/* Value at quantile q (clamped to 0..1): upper edge (inclusive) of the bucket holding the value of rank ceil(q * count),
- * 0 when empty. In the last bucket, which has no upper edge, the answer is 2^max_log2, to be read as "or more".
+/* Value at quantile q (clamped to 0..1): upper edge (inclusive) of the bucket holding the value of rank ceil(q *
+ * count), 0 when empty. In the last bucket, which has no upper edge, the answer is 2^max_log2, to be read as "or more".
  * The count is taken from the buckets, so a half-recorded value cannot push the rank past the end. */
 uint64_t fc_hist_quantile(fc_hist_layout l, const uint64_t *cells, double q);
 

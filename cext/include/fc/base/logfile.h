@@ -1,17 +1,17 @@
 /* fc/base/logfile.h - log output that never blocks an event loop, whatever the disk or the reader does.
  *
- * The caller copies lines into one of two buffers, and a thread writes the other. A line that does not fit is dropped and
- * counted. A failed write (ENOSPC, EPIPE) drops the rest of its buffer, and the next buffer is tried again.
+ * The caller copies lines into one of two buffers, and a thread writes the other. A line that does not fit is dropped
+ * and counted. A failed write (ENOSPC, EPIPE) drops the rest of its buffer, and the next buffer is tried again.
  *
  * There are two kinds of log. A batched log (fc_logfile_open) collects lines for up to 100 ms; it suits access logs. An
- * immediate log (fc_logfile_adopt) buffers only while the output is not ready, so a crash normally loses nothing. When its
- * buffer is full, it drops the oldest lines.
+ * immediate log (fc_logfile_adopt) buffers only while the output is not ready, so a crash normally loses nothing. When
+ * its buffer is full, it drops the oldest lines.
  *
  * Invariants
  *  1. A line is written whole or not at all, unless a write fails in the middle of it. The next successful write then
  *     begins with a newline, so at most one line is damaged.
- *  2. Lines of one log keep their order. Several processes may share the output. Their lines do not mix in a file opened
- *     with O_APPEND, nor in a pipe or socket if they have at most PIPE_BUF bytes.
+ *  2. Lines of one log keep their order. Several processes may share the output. Their lines do not mix in a file
+ * opened with O_APPEND, nor in a pipe or socket if they have at most PIPE_BUF bytes.
  *  3. The flags of an inherited open file description never change, because other processes share them.
  * Thread safety: any thread may write. A log does not survive fork; see fc_logfile_discard.
  */
@@ -50,8 +50,9 @@ bool fc_logfile_is_regular_file(const fc_logfile *log);
 /* Return whether nothing is left to write. */
 bool fc_logfile_is_idle(const fc_logfile *log);
 
-/* Wait until the log is idle, the output has accepted nothing for a second, or five seconds have passed since `since_ns`
- * (CLOCK_MONOTONIC). In the last second, older lines are dropped so that the newest arrive. Async-signal-safe. */
+/* Wait until the log is idle, the output has accepted nothing for a second, or five seconds have passed since
+ * `since_ns` (CLOCK_MONOTONIC). In the last second, older lines are dropped so that the newest arrive.
+ * Async-signal-safe. */
 void fc_logfile_drain(fc_logfile *log, uint64_t since_ns);
 /* Drain the log, then release it. */
 void fc_logfile_close(fc_logfile *log);

@@ -1,8 +1,8 @@
 /* fc/base/logstream.h - a replacement for write(2) on a process's log descriptors that never blocks.
  *
- * Each output gets one immediate log (fc/base/logfile.h), identified by its inode. Standard output and standard error on one
- * pipe therefore keep their order, and a descriptor may be redirected or reopened at any time. A regular file gets one log
- * for all descriptors that append, and one for each other offset.
+ * Each output gets one immediate log (fc/base/logfile.h), identified by its inode. Standard output and standard error
+ * on one pipe therefore keep their order, and a descriptor may be redirected or reopened at any time. A regular file
+ * gets one log for all descriptors that append, and one for each other offset.
  *
  * The state is global. Only the module fastcore.logstream links this file; other modules call it through that module.
  *
@@ -17,7 +17,8 @@
 
 #define FC_LOGSTREAM_BUFFER_BYTES (2u << 20)
 
-/* Call this once, before the other functions. Buffers are then drained at exit. Dropped lines are added to `*dropped`. */
+/* Call this once, before the other functions. Buffers are then drained at exit. Dropped lines are added to `*dropped`.
+ */
 void fc_logstream_init(uint64_t *dropped);
 /* Drain the buffers on SIGABRT, before the current handler runs. Call it again after replacing that handler. */
 void fc_logstream_catch_abort(void);

@@ -16,27 +16,27 @@ typedef enum fc_unsafe_step {
     FC_UNSAFE_LOG_NOT_WAITED_FOR,    /* a table is installed whose batches may be half in the log */
     FC_UNSAFE_TABLE_NOT_SYNCED,      /* before the manifest names it */
     FC_UNSAFE_TABLE_FOLDER_NOT_SYNCED,
-    FC_UNSAFE_TABLE_AFTER_MANIFEST,  /* the manifest names a table that is synced afterwards */
-    FC_UNSAFE_TABLES_REMOVED_EARLY,  /* before the manifest says so */
+    FC_UNSAFE_TABLE_AFTER_MANIFEST, /* the manifest names a table that is synced afterwards */
+    FC_UNSAFE_TABLES_REMOVED_EARLY, /* before the manifest says so */
     FC_UNSAFE_MANIFEST_NOT_SYNCED,
     FC_UNSAFE_CURRENT_BEFORE_MANIFEST, /* CURRENT names a manifest that is synced afterwards */
     FC_UNSAFE_CURRENT_FOLDER_NOT_SYNCED,
-    FC_UNSAFE_DELETIONS_DROPPED,     /* above the last level */
-    FC_UNSAFE_SNAPSHOTS_FORGOTTEN,   /* by compaction */
+    FC_UNSAFE_DELETIONS_DROPPED,   /* above the last level */
+    FC_UNSAFE_SNAPSHOTS_FORGOTTEN, /* by compaction */
     FC_UNSAFE_CHECKPOINT_NOT_SYNCED,
     FC_UNSAFE_STEPS, /* of the store */
 
     FC_UNSAFE_RAFT_VOTE_NOT_SAVED = FC_UNSAFE_STEPS, /* a vote leaves before it is on the disk */
-    FC_UNSAFE_RAFT_VOTES_TWICE,         /* in one term */
-    FC_UNSAFE_RAFT_OLD_LOG_ELECTED,     /* whose log may lack what is committed */
-    FC_UNSAFE_RAFT_COUNTS_OLD_TERMS,    /* an entry of an earlier term is committed by counting */
-    FC_UNSAFE_RAFT_ENTRY_NOT_SAVED,     /* a follower answers before its disk does */
-    FC_UNSAFE_RAFT_LEADER_NOT_SAVED,    /* a leader counts itself before its disk has it */
+    FC_UNSAFE_RAFT_VOTES_TWICE,                      /* in one term */
+    FC_UNSAFE_RAFT_OLD_LOG_ELECTED,                  /* whose log may lack what is committed */
+    FC_UNSAFE_RAFT_COUNTS_OLD_TERMS,                 /* an entry of an earlier term is committed by counting */
+    FC_UNSAFE_RAFT_ENTRY_NOT_SAVED,                  /* a follower answers before its disk does */
+    FC_UNSAFE_RAFT_LEADER_NOT_SAVED,                 /* a leader counts itself before its disk has it */
     FC_UNSAFE_RAFT_ENTRY_BEFORE_UNCHECKED,
-    FC_UNSAFE_RAFT_CONFLICT_KEPT,       /* entries that differ from the leader's */
-    FC_UNSAFE_RAFT_CUT_BY_REPEATED,     /* a message that came late cuts off what came after it */
-    FC_UNSAFE_RAFT_OLD_TERM_HEARD,      /* a deposed leader's entries are taken */
-    FC_UNSAFE_RAFT_ONE_MAJORITY,        /* of the new voters alone, while both sets count */
+    FC_UNSAFE_RAFT_CONFLICT_KEPT,   /* entries that differ from the leader's */
+    FC_UNSAFE_RAFT_CUT_BY_REPEATED, /* a message that came late cuts off what came after it */
+    FC_UNSAFE_RAFT_OLD_TERM_HEARD,  /* a deposed leader's entries are taken */
+    FC_UNSAFE_RAFT_ONE_MAJORITY,    /* of the new voters alone, while both sets count */
     FC_UNSAFE_RAFT_LEARNERS_COUNT,
     FC_UNSAFE_RAFT_CHANGES_OVERLAP,     /* a second change of members before the first is done */
     FC_UNSAFE_RAFT_READ_UNCONFIRMED,    /* by a leader who may have been deposed */

@@ -1,34 +1,37 @@
 /* fc/ds/jobindex.h - the jobs of a broker that wait: by id, and in the order in which they are to be run.
  *
- * One ordered map (fc/ds/skiplist.h) holds every job under the key (queue, priority descending, run_at, order), and one hash
- * table leads from an id to the job's place in it. A job lies in the same place whether it is due or not: of each queue
- * and priority (a "band") the first job is known, and if that one is not due, none of its band is. So a delayed job never
- * stands before one that is ready, and nothing has to be moved when its time comes. The alternative, a heap or list of
- * delayed jobs beside one of ready ones, touches every job twice and makes the answers depend on when it was last swept.
+ * One ordered map (fc/ds/skiplist.h) holds every job under the key (queue, priority descending, run_at, order), and one
+ * hash table leads from an id to the job's place in it. A job lies in the same place whether it is due or not: of each
+ * queue and priority (a "band") the first job is known, and if that one is not due, none of its band is. So a delayed
+ * job never stands before one that is ready, and nothing has to be moved when its time comes. The alternative, a heap
+ * or list of delayed jobs beside one of ready ones, touches every job twice and makes the answers depend on when it was
+ * last swept.
  *
  * Order
  *   Within a queue: priority, 255 first; then run_at; then jobs whose id is a number, by number; then the others in the
- *   order they were added. Job systems have random ids, whose own order would shuffle what became due in one millisecond.
+ *   order they were added. Job systems have random ids, whose own order would shuffle what became due in one
+ * millisecond.
  *
  * What is claimed
- *   From one queue the first due job in that order, so the highest priority with anything due. But every `oldest_every`-th
- *   job taken from a queue is the one that has been due for longest, whatever its priority: a job with m due jobs of the
- *   queue before it in age is taken within oldest_every * (m + 1) claims, however many of higher priority keep coming.
- *   Among several queues STRICT takes from the first one listed that has a due job. FAIR gives them shares by weight
- *   (stride scheduling, Waldspurger 1995): each queue has a pass that grows by 1 / weight when it is served, and the
- *   lowest is next. A queue that had nothing due, or that nobody listed, may lag by one round but hoards no more.
- *   Choosing (fc_jobindex_next) and taking are two calls: whoever has more to ask, say a rate limit, asks in between.
+ *   From one queue the first due job in that order, so the highest priority with anything due. But every
+ * `oldest_every`-th job taken from a queue is the one that has been due for longest, whatever its priority: a job with
+ * m due jobs of the queue before it in age is taken within oldest_every * (m + 1) claims, however many of higher
+ * priority keep coming. Among several queues STRICT takes from the first one listed that has a due job. FAIR gives them
+ * shares by weight (stride scheduling, Waldspurger 1995): each queue has a pass that grows by 1 / weight when it is
+ * served, and the lowest is next. A queue that had nothing due, or that nobody listed, may lag by one round but hoards
+ * no more. Choosing (fc_jobindex_next) and taking are two calls: whoever has more to ask, say a rate limit, asks in
+ * between.
  *
  * Invariants
  *   1. A call that fails has changed nothing.
  *   2. No clock and no randomness but the hash key: the same calls give the same answers.
  *   3. Every job is in the map and in the table, or in neither; a queue's count is the sum of its bands'.
- *   4. No call does more than a bounded amount of work for what it was asked: dropping a queue marks it, and its jobs go
- *      PURGE_STEP at a time with later calls (they count no longer, and their ids are free); the hash table is 1,024
+ *   4. No call does more than a bounded amount of work for what it was asked: dropping a queue marks it, and its jobs
+ * go PURGE_STEP at a time with later calls (they count no longer, and their ids are free); the hash table is 1,024
  *      tables, of which one grows at a time.
  *
- * Costs: a job takes 60 (number) to 100 (24-character id) bytes. Adding, removing and claiming are O(log n); finding by id
- * is O(1); claiming looks at each queue listed, at 5 ns or so, and at each priority in use of the one chosen.
+ * Costs: a job takes 60 (number) to 100 (24-character id) bytes. Adding, removing and claiming are O(log n); finding by
+ * id is O(1); claiming looks at each queue listed, at 5 ns or so, and at each priority in use of the one chosen.
  *
  * Thread and process safety: one owner.
  */
@@ -38,7 +41,7 @@
 #include "fc/base/base.h"
 #include "fc/base/hash.h"
 
-#define FC_JOB_NAME_MAX 255u             /* bytes of an id or of a queue's name */
+#define FC_JOB_NAME_MAX 255u                 /* bytes of an id or of a queue's name */
 #define FC_JOB_RUN_AT_MAX ((1ull << 48) - 1) /* milliseconds: 8,900 years */
 #define FC_JOB_PRIORITY_MAX 255u
 #define FC_JOB_QUEUES_MAX ((1u << 24) - 1)
@@ -93,7 +96,8 @@ void fc_jobindex_free(fc_jobindex *ix);
 /* Removes all jobs and queues and gives their memory back. */
 int fc_jobindex_clear(fc_jobindex *ix);
 
-/* --- queues: named by number from here on; a number is used again after its queue has been dropped and purged -------- */
+/* --- queues: named by number from here on; a number is used again after its queue has been dropped and purged --------
+ */
 
 /* Its number, made if need be with weight 1; or EQUEUES, EBYTES, ERANGE (name), ENOMEM. */
 int64_t fc_jobindex_queue(fc_jobindex *ix, fc_slice name);
@@ -110,26 +114,28 @@ void fc_jobindex_pause(fc_jobindex *ix, uint32_t queue, bool paused); /* a pause
 bool fc_jobindex_paused(const fc_jobindex *ix, uint32_t queue);
 int fc_jobindex_set_weight(fc_jobindex *ix, uint32_t queue, uint32_t weight); /* 1..FC_JOB_WEIGHT_MAX, else ERANGE */
 uint32_t fc_jobindex_weight(const fc_jobindex *ix, uint32_t queue);
-uint64_t fc_jobindex_depth(const fc_jobindex *ix, uint32_t queue);                /* jobs of the queue; O(1) */
-uint64_t fc_jobindex_ready(const fc_jobindex *ix, uint32_t queue, uint64_t now); /* those with run_at <= now; O(log n) */
+uint64_t fc_jobindex_depth(const fc_jobindex *ix, uint32_t queue); /* jobs of the queue; O(1) */
+uint64_t fc_jobindex_ready(const fc_jobindex *ix, uint32_t queue,
+                           uint64_t now); /* those with run_at <= now; O(log n) */
 /* run_at of the job that is due first, FC_JOB_NEVER if there is none or the queue is paused; O(1). */
 uint64_t fc_jobindex_next_run_at(const fc_jobindex *ix, uint32_t queue);
 
 /* --- jobs ------------------------------------------------------------------------------------------------------- */
 
-int fc_jobindex_add(fc_jobindex *ix, fc_job_id id, uint32_t queue, uint32_t priority, uint64_t run_at); /* 0 or an error */
+int fc_jobindex_add(fc_jobindex *ix, fc_job_id id, uint32_t queue, uint32_t priority,
+                    uint64_t run_at); /* 0 or an error */
 bool fc_jobindex_get(const fc_jobindex *ix, fc_job_id id, fc_job *job);
 /* A job found by get, next, first or after, before any other change. */
 void fc_jobindex_remove(fc_jobindex *ix, const fc_job *job);
 /* Puts the job elsewhere; among equals it keeps its place. 0, ERANGE, EBYTES, ENOMEM. */
 int fc_jobindex_move(fc_jobindex *ix, const fc_job *job, uint32_t queue, uint32_t priority, uint64_t run_at);
 
-/* In order: a queue's first job; the job after the place `key` of `n` bytes, which fc_jobindex_place wrote for a job that
- * may have left meanwhile. False: no more, or not a place in this queue. */
+/* In order: a queue's first job; the job after the place `key` of `n` bytes, which fc_jobindex_place wrote for a job
+ * that may have left meanwhile. False: no more, or not a place in this queue. */
 bool fc_jobindex_first(const fc_jobindex *ix, uint32_t queue, fc_job *job);
 bool fc_jobindex_after(const fc_jobindex *ix, uint32_t queue, fc_slice key, fc_job *job);
-/* From a job found by these two on to the first that is due at `now`, or with `due` false to the first that is not, itself
- * included. One step for each priority, however many lie between. */
+/* From a job found by these two on to the first that is due at `now`, or with `due` false to the first that is not,
+ * itself included. One step for each priority, however many lie between. */
 bool fc_jobindex_seek_due(const fc_jobindex *ix, bool due, uint64_t now, fc_job *job);
 uint32_t fc_jobindex_place(const fc_jobindex *ix, const fc_job *job, char key[FC_JOB_KEY_MAX]);
 
@@ -138,7 +144,8 @@ uint32_t fc_jobindex_place(const fc_jobindex *ix, const fc_job *job, char key[FC
 typedef enum fc_job_order { FC_JOB_FAIR = 0, FC_JOB_STRICT } fc_job_order;
 
 /* The job to be claimed next from these queues (numbers that no queue has are skipped); nothing changes. */
-bool fc_jobindex_next(const fc_jobindex *ix, const uint32_t *queues, size_t n, fc_job_order order, uint64_t now, fc_job *job);
+bool fc_jobindex_next(const fc_jobindex *ix, const uint32_t *queues, size_t n, fc_job_order order, uint64_t now,
+                      fc_job *job);
 /* Removes the job that next gave, before any other change, and counts the turn. */
 void fc_jobindex_take(fc_jobindex *ix, const fc_job *job);
 

@@ -1,7 +1,8 @@
-/* fc/ds/jump.h - jump consistent hashing (Lamping and Veach, "A fast, minimal memory, consistent hash algorithm", 2014).
+/* fc/ds/jump.h - jump consistent hashing (Lamping and Veach, "A fast, minimal memory, consistent hash algorithm",
+ * 2014).
  *
- * Maps a number to one of n buckets with no table at all: exact shares, and going from n to n + 1 moves 1 / (n + 1) of the
- * keys, all of them to the new bucket. The price: buckets are numbered, and only the last can go away.
+ * Maps a number to one of n buckets with no table at all: exact shares, and going from n to n + 1 moves 1 / (n + 1) of
+ * the keys, all of them to the new bucket. The price: buckets are numbered, and only the last can go away.
  *
  * Thread and process safety: pure functions, the same answer on every machine (IEEE 754 division and multiplication).
  */
@@ -25,9 +26,10 @@ static inline uint32_t fc_jump(uint64_t key, uint32_t buckets)
 
 #define FC_JUMP_N_MAX 65534u
 
-/* For up to FC_JUMP_N_MAX buckets: `most` different ones, the first being fc_jump's, further ones by the key mixed anew:
- * so each of them also stays where it is when the number of buckets grows, but for what the new bucket takes. Returns how
- * many. All of n buckets take some n ln(n) draws; a bound of 16 n is kept by taking what is left in order. */
+/* For up to FC_JUMP_N_MAX buckets: `most` different ones, the first being fc_jump's, further ones by the key mixed
+ * anew: so each of them also stays where it is when the number of buckets grows, but for what the new bucket takes.
+ * Returns how many. All of n buckets take some n ln(n) draws; a bound of 16 n is kept by taking what is left in order.
+ */
 uint32_t fc_jump_n(uint64_t key, uint32_t buckets, uint32_t *out, uint32_t most);
 
 #endif

@@ -1,12 +1,12 @@
-/* fc/ds/ring.h - the ring of consistent hashing (Karger et al. 1997): nodes put points on a circle, a key belongs to the node
- * of the next point clockwise.
+/* fc/ds/ring.h - the ring of consistent hashing (Karger et al. 1997): nodes put points on a circle, a key belongs to
+ * the node of the next point clockwise.
  *
  * Two ways to place the points:
  *   FC_RING_SIPHASH  64-bit positions, keyed hash of keys and names, `points` x weight points for a node. A node that
  *                    comes or goes moves nothing but its own keys.
- *   FC_RING_KETAMA   libketama's (and uhashring's): MD5, 32-bit positions, names "<node>-<i>", four points of each digest,
- *                    40 x n x weight / sum of weights digests for one of n nodes. For agreeing with memcached clients.
- *                    With unequal weights a node that comes or goes changes the number of everybody's points a little.
+ *   FC_RING_KETAMA   libketama's (and uhashring's): MD5, 32-bit positions, names "<node>-<i>", four points of each
+ * digest, 40 x n x weight / sum of weights digests for one of n nodes. For agreeing with memcached clients. With
+ * unequal weights a node that comes or goes changes the number of everybody's points a little.
  *
  * A ring is made once and only read; another set of nodes is another ring. An index by the top bits of the position
  * leaves one or two points to look at, so finding takes the same time with 10 nodes and 10,000 (a binary search over
@@ -16,8 +16,8 @@
  * deviation): 8 % at 160 points, 3 % at 1,000.
  *
  * Invariants
- *   1. The ring follows from the set of (name, weight), the placement, `points` and the key: not from the order of nodes.
- *      Two nodes with a point at the same position: the name that sorts first (as bytes) has it.
+ *   1. The ring follows from the set of (name, weight), the placement, `points` and the key: not from the order of
+ * nodes. Two nodes with a point at the same position: the name that sorts first (as bytes) has it.
  *   2. fc_ring_find answers a node of the ring; fc_ring_find_n as many different ones as asked for and present.
  *
  * Thread and process safety: a ring is immutable; read it from anywhere.
@@ -26,8 +26,8 @@
 #define FC_DS_RING_H
 
 #include "fc/base/base.h"
-#include "fc/ds/bounded.h"
 #include "fc/base/hash.h"
+#include "fc/ds/bounded.h"
 
 #define FC_RING_NODES_MAX 65534u
 /* 80 MB; 10,000 nodes with 400 points each */
@@ -35,11 +35,7 @@
 #define FC_RING_NAME_MAX 1024u
 #define FC_RING_NONE UINT32_MAX
 
-typedef enum fc_ring_placement {
-    FC_RING_SIPHASH = 0,
-    FC_RING_KETAMA,
-    FC_RING_PLACEMENT_COUNT
-} fc_ring_placement;
+typedef enum fc_ring_placement { FC_RING_SIPHASH = 0, FC_RING_KETAMA, FC_RING_PLACEMENT_COUNT } fc_ring_placement;
 
 typedef struct fc_ring_options {
     fc_ring_placement placement;

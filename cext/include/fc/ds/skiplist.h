@@ -58,14 +58,14 @@ enum {
 /* A process's own view; nothing of it is shared. */
 typedef struct fc_skiplist {
     char *base;
-    uint64_t size; /* bytes at base now */
-    uint64_t max;  /* bytes it may grow to; equal to size in memory of fixed size */
+    uint64_t size;   /* bytes at base now */
+    uint64_t max;    /* bytes it may grow to; equal to size in memory of fixed size */
     uint64_t mapped; /* bytes to unmap on close; 0: the memory is not ours */
 } fc_skiplist;
 
 typedef struct fc_skiplist_item {
-    /* Except in a reader's copy the value begins at a multiple of 8 bytes, behind the key and the zeros that fill its last
-     * 8 bytes, so who knows the key's length finds the key from the value. */
+    /* Except in a reader's copy the value begins at a multiple of 8 bytes, behind the key and the zeros that fill its
+     * last 8 bytes, so who knows the key's length finds the key from the value. */
     fc_slice key, value;
 } fc_skiplist_item;
 
@@ -108,15 +108,16 @@ uint32_t fc_skiplist_writer(const fc_skiplist *l);
  * needs room for the new value beside the old one. Keys in ascending order fill their blocks completely and find
  * everything in the cache: that is how to load in bulk. */
 int fc_skiplist_put(fc_skiplist *l, fc_slice key, fc_slice value);
-/* [owner] The same, but a key that exists is left alone: 0. *found (if not NULL) is what is there then, new or not: who owns
- * a list without removals may keep a pointer to the value and change it in place, by single stores. */
+/* [owner] The same, but a key that exists is left alone: 0. *found (if not NULL) is what is there then, new or not: who
+ * owns a list without removals may keep a pointer to the value and change it in place, by single stores. */
 int fc_skiplist_insert(fc_skiplist *l, fc_slice key, fc_slice value, fc_skiplist_item *found);
-/* [owner] Brings what insertions of these keys will touch into the cache, the misses of all of them side by side: one after the
- * other, in a list much larger than the cache, they are most of what an insertion costs. Up to FC_SKIPLIST_FETCH keys at a time. */
+/* [owner] Brings what insertions of these keys will touch into the cache, the misses of all of them side by side: one
+ * after the other, in a list much larger than the cache, they are most of what an insertion costs. Up to
+ * FC_SKIPLIST_FETCH keys at a time. */
 #define FC_SKIPLIST_FETCH 32u
 void fc_skiplist_fetch(const fc_skiplist *l, const fc_slice *keys, size_t n);
-/* [owner] A word that stands for an item in the list (not a reader's copy) until it is removed or replaced, and the item
- * again: for who keeps an index of another kind to the same items. */
+/* [owner] A word that stands for an item in the list (not a reader's copy) until it is removed or replaced, and the
+ * item again: for who keeps an index of another kind to the same items. */
 uint32_t fc_skiplist_ref(const fc_skiplist *l, const fc_skiplist_item *item);
 void fc_skiplist_entry(const fc_skiplist *l, uint32_t ref, fc_skiplist_item *item);
 /* [owner] 1: removed; 0: there was none. *removed (if not NULL) stays readable until the next put or insert. */

@@ -1,12 +1,13 @@
 /* fc/ds/wheel.h - a hierarchical timer wheel: O(1) set and cancel, pure (now comes in as an argument).
  *
- * Time is counted in ticks of whatever length the owner likes (a millisecond in fc/net/loop.h). Eleven levels of 64 slots cover
- * all of 64 bits, so no deadline is too far. A timer sits on the level of the highest 6-bit group in which its deadline
- * differs from the wheel's time, so it is moved at most once per level on its way down (Varghese & Lauck 1987, scheme 7).
- * One bitmap word per level finds the next occupied slot without scanning.
+ * Time is counted in ticks of whatever length the owner likes (a millisecond in fc/net/loop.h). Eleven levels of 64
+ * slots cover all of 64 bits, so no deadline is too far. A timer sits on the level of the highest 6-bit group in which
+ * its deadline differs from the wheel's time, so it is moved at most once per level on its way down (Varghese & Lauck
+ * 1987, scheme 7). One bitmap word per level finds the next occupied slot without scanning.
  *
  * Invariants
- *  1. A timer never fires before its deadline; it fires in the first fc_wheel_advance (or fc_wheel_pop) with now >= deadline.
+ *  1. A timer never fires before its deadline; it fires in the first fc_wheel_advance (or fc_wheel_pop) with now >=
+ * deadline.
  *  2. Timers fire in order of their deadlines, those of one tick in the order they were set.
  *  3. Which list holds a timer is a function of its deadline and the wheel's time alone.
  *  4. fc_timer is embedded in its owner; a zeroed timer is idle; an owner cancels it before it dies.
@@ -39,8 +40,8 @@ typedef struct fc_wheel {
 } fc_wheel;
 
 void fc_wheel_init(fc_wheel *w, uint64_t now);
-/* (Re)arm at `at`; a deadline that is not in the future fires at the next tick: a callback that arms itself for now does
- * not keep fc_wheel_advance for ever. */
+/* (Re)arm at `at`; a deadline that is not in the future fires at the next tick: a callback that arms itself for now
+ * does not keep fc_wheel_advance for ever. */
 void fc_wheel_set(fc_wheel *w, fc_timer *t, uint64_t at);
 /* (Re)arm at `at`; a deadline that is not in the future counts as now and is due at once. For owners that call
  * fc_wheel_pop and so decide themselves when they have had enough. */

@@ -74,18 +74,18 @@ typedef struct fc_available_options {
     uint64_t id; /* of this node */
     fc_available_space spaces[FC_AVAILABLE_SPACES];
     uint32_t spaces_count;
-    fc_hash_key secret;      /* the same on all nodes; another one later costs the next start a rewrite */
+    fc_hash_key secret; /* the same on all nodes; another one later costs the next start a rewrite */
     /* Nodes whose `secret` is this one take part in reads and writes, but not in anti-entropy. Zeros: there is none. */
     fc_hash_key alternate_secret;
-    bool memory;             /* changes count when they are in memory, not on the disk */
-    uint32_t answer_ms;      /* that others have to answer; 0: 2,000 */
-    uint32_t compare_ms;     /* between two comparisons of a part with a node; 0: 5,000 */
-    uint32_t ahead_ms;       /* how far a client's timestamp may be ahead, and the delay after a start; 0: 500 */
-    uint64_t hint_bytes;     /* for each node that is away; 0: 64 MB */
-    uint64_t hint_age_ms;    /* 0: an hour */
-    uint32_t value_bytes;    /* of a value with what belongs to it; 0: 4 MB, and no more than the log takes */
-    uint32_t commands_max;   /* under way; 0: 65,536 */
-    uint64_t seed;           /* of this start's actor: another each time; 0: the system's random source */
+    bool memory;                   /* changes count when they are in memory, not on the disk */
+    uint32_t answer_ms;            /* that others have to answer; 0: 2,000 */
+    uint32_t compare_ms;           /* between two comparisons of a part with a node; 0: 5,000 */
+    uint32_t ahead_ms;             /* how far a client's timestamp may be ahead, and the delay after a start; 0: 500 */
+    uint64_t hint_bytes;           /* for each node that is away; 0: 64 MB */
+    uint64_t hint_age_ms;          /* 0: an hour */
+    uint32_t value_bytes;          /* of a value with what belongs to it; 0: 4 MB, and no more than the log takes */
+    uint32_t commands_max;         /* under way; 0: 65,536 */
+    uint64_t seed;                 /* of this start's actor: another each time; 0: the system's random source */
     const fc_store_options *store; /* NULL: one that takes 48 MB of the disk for its log */
     /* To another node. It may be lost; what arrives does so in order. `text` is good until it returns. */
     void (*send)(void *owner, uint64_t to, fc_slice text);
@@ -104,13 +104,13 @@ typedef struct fc_available_stats {
     uint64_t unknown;          /* writes that too few confirmed */
     uint64_t under_way;
     uint64_t hints, hint_bytes, hints_missed, hints_delivered;
-    uint64_t repairs;          /* replicas that a read found behind */
-    uint64_t comparisons;      /* that came to their end */
-    uint64_t exchanged;        /* keys that came by them and changed something */
-    uint64_t misunderstood;    /* rejected messages, usually because the nodes' settings differ */
-    uint64_t leaving;          /* parts that others have still to take */
-    uint64_t joining;          /* parts that this node does not answer for yet; all, until it knows the nodes */
-    int error;                 /* of the store: nothing can be changed here any more */
+    uint64_t repairs;       /* replicas that a read found behind */
+    uint64_t comparisons;   /* that came to their end */
+    uint64_t exchanged;     /* keys that came by them and changed something */
+    uint64_t misunderstood; /* rejected messages, usually because the nodes' settings differ */
+    uint64_t leaving;       /* parts that others have still to take */
+    uint64_t joining;       /* parts that this node does not answer for yet; all, until it knows the nodes */
+    int error;              /* of the store: nothing can be changed here any more */
 } fc_available_stats;
 
 /* 0, -EINVAL: the options, -ENOMEM, or an error of fc/storage/store.h; `trouble` says more. */

@@ -1,5 +1,5 @@
-/* fc/kv/hashtree.h - where two replicas of a keyspace differ: a hash tree (Merkle, 1987) that is kept up to date by each
- * change.
+/* fc/kv/hashtree.h - where two replicas of a keyspace differ: a hash tree (Merkle, 1987) that is kept up to date by
+ * each change.
  *
  * A key belongs to a leaf by its hash. A node's number is made from all keys and states below it, by exclusive or: a
  * change costs two hashes and one word on each level, whatever the number of keys. Replicas begin at the root and go on

@@ -16,8 +16,8 @@
 #ifndef FC_KV_HINTS_H
 #define FC_KV_HINTS_H
 
-#include "fc/kv/crdt.h"
 #include "fc/base/hash.h"
+#include "fc/kv/crdt.h"
 
 typedef struct fc_hints fc_hints;
 

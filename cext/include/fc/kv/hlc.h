@@ -15,7 +15,7 @@
 
 #include "fc/base/base.h"
 
-#define FC_HLC_MS 65536u /* times of one millisecond */
+#define FC_HLC_MS 65536u            /* times of one millisecond */
 #define FC_HLC_MAX (UINT64_MAX / 2) /* The year 6429. Later times are invalid, so that the clock cannot wrap. */
 #define FC_HLC_LAG (1u << 20)       /* Events by which a clock that is far ahead of the wall clock may trail another. */
 #define FC_HLC_EFUTURE (-1)

@@ -1,13 +1,14 @@
 /* fc/kv/horizon.h - up to which time all replicas of a keyspace know every change: its horizon (causal stability).
  *
- * A replica may forget tombstones (fc/kv/crdt.h) older than that. What it does not have, and what is older, was deleted:
- * so neither a message that was under way for days nor a replica that starts from an old copy brings a deleted key
- * back. No clock decides that, as a grace period would: while one replica is away, the others keep their tombstones.
+ * A replica may forget tombstones (fc/kv/crdt.h) older than that. What it does not have, and what is older, was
+ * deleted: so neither a message that was under way for days nor a replica that starts from an old copy brings a deleted
+ * key back. No clock decides that, as a grace period would: while one replica is away, the others keep their
+ * tombstones.
  *
- * Replicas compare all they have from time to time (fc/kv/hashtree.h). When he is asked to compare, the other takes a time
- * t from his clock, and answers from what he has then; with it come t, fc_horizon_low(h, t) and fc_horizon_of(h, t).
- * When all that differs has been merged, his keys into ours and for ours that he lacks his horizon, our clock observes
- * t, and
+ * Replicas compare all they have from time to time (fc/kv/hashtree.h). When he is asked to compare, the other takes a
+ * time t from his clock, and answers from what he has then; with it come t, fc_horizon_low(h, t) and fc_horizon_of(h,
+ * t). When all that differs has been merged, his keys into ours and for ours that he lacks his horizon, our clock
+ * observes t, and
  *
  *     fc_horizon_compared(h, his id, t, low)
  *

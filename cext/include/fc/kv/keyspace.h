@@ -3,8 +3,8 @@
  *
  * A keyspace is a state machine: it opens no socket and no file, and looks at no clock and no chance. The same commands
  * in the same order with the same fc_call make the same keyspace everywhere, so it can be what a replicated log decides
- * (fc/raft/raft.h), and a test can compare it with a real Redis. Whoever owns it parses requests, orders writes, keeps the
- * log, and sends replies.
+ * (fc/raft/raft.h), and a test can compare it with a real Redis. Whoever owns it parses requests, orders writes, keeps
+ * the log, and sends replies.
  *
  *     const fc_command *c = fc_command_find(args[0]);
  *     const char *wrong = fc_command_check(c, argc);      the error to answer, or NULL
@@ -21,8 +21,8 @@
  *     for good (SPOP) is chosen by a place in an order that all copies share. One thing is the processor's: INCRBYFLOAT
  *     and HINCRBYFLOAT count in its long doubles, as in Redis, so all copies run on one kind (x86-64, or another).
  *  6. Replicas free expired keys at different times. A command is therefore rejected for lack of memory only if the
- *     unexpired keys exceed a limit in fc_call. Their size must depend on the commands alone: a change to the accounting
- *     is a change to the log format.
+ *     unexpired keys exceed a limit in fc_call. Their size must depend on the commands alone: a change to the
+ * accounting is a change to the log format.
  *
  * Time: the keyspace's time is that of the last write, or of fc_keyspace_set_time. Keys that have expired by then are
  * gone for good, even if the time later moves back. A read may be ahead of that time. It treats the keys that expire in
@@ -46,15 +46,16 @@ typedef struct fc_keyspace_options {
 /* Limits on the size of the unexpired keys, in bytes; 0 means none. A command that violates one gets an OOM error. */
 typedef struct fc_memory_limits {
     uint64_t soft; /* A command that GROWS must start at or below this size. */
-    uint64_t hard; /* A command that can add far more than its arguments (SETRANGE, COPY, ...STORE) must stay within it. */
+    uint64_t
+        hard; /* A command that can add far more than its arguments (SETRANGE, COPY, ...STORE) must stay within it. */
 } fc_memory_limits;
 
 /* What a command may know besides its arguments. */
 typedef struct fc_call {
-    uint64_t now_ms; /* since 1970; of a write as the leader stamped it */
-    uint64_t chance; /* for SPOP, RANDOMKEY, SRANDMEMBER ...: the leader's, the same for each copy */
-    uint64_t index;  /* of the log, from 1; grows with each write (those of one transaction may share it) */
-    bool waited;     /* a command that BLOCKS is asked once more: keys of another type than it wants do not count */
+    uint64_t now_ms;   /* since 1970; of a write as the leader stamped it */
+    uint64_t chance;   /* for SPOP, RANDOMKEY, SRANDMEMBER ...: the leader's, the same for each copy */
+    uint64_t index;    /* of the log, from 1; grows with each write (those of one transaction may share it) */
+    bool waited;       /* a command that BLOCKS is asked once more: keys of another type than it wants do not count */
     uint64_t clock_ms; /* Of a read: the current time for TTL replies and key listings, if it is later than now_ms. */
     fc_memory_limits memory;
 } fc_call;
@@ -62,13 +63,13 @@ typedef struct fc_call {
 #define FC_STRING_MAX (512u << 20) /* bytes of a string value (Redis: proto-max-bulk-len) */
 
 enum { /* fc_command.flags */
-    FC_COMMAND_READS = 1,
-    FC_COMMAND_WRITES = 2,
-    FC_COMMAND_GROWS = 4,   /* to be refused when memory is full */
-    FC_COMMAND_BLOCKS = 8,  /* may have to wait: see fc_keyspace_ops */
-    FC_COMMAND_ALL = 16,    /* of the whole keyspace: has no keys (DBSIZE, SCAN, FLUSHALL) */
-    FC_COMMAND_COSTLY = 32, /* a write whose work is bounded neither by its arguments nor by what it removes */
-    FC_COMMAND_SCRIPT = 128, /* Uses the server's Lua interpreter. No command of the keyspace does. */
+       FC_COMMAND_READS = 1,
+       FC_COMMAND_WRITES = 2,
+       FC_COMMAND_GROWS = 4,    /* to be refused when memory is full */
+       FC_COMMAND_BLOCKS = 8,   /* may have to wait: see fc_keyspace_ops */
+       FC_COMMAND_ALL = 16,     /* of the whole keyspace: has no keys (DBSIZE, SCAN, FLUSHALL) */
+       FC_COMMAND_COSTLY = 32,  /* a write whose work is bounded neither by its arguments nor by what it removes */
+       FC_COMMAND_SCRIPT = 128, /* Uses the server's Lua interpreter. No command of the keyspace does. */
 };
 
 typedef struct fc_command {
@@ -82,7 +83,7 @@ typedef struct fc_command {
     const char *group;   /* string, hash, list, set, sorted-set, stream, generic */
     const char *since;   /* of Redis; fastcore's own: "fastcore" */
     int16_t count_at;    /* the argument that says how many keys follow it (ZUNION: 1, ZUNIONSTORE: 2); 0: none does */
-    const char *key_behind; /* a word behind which another key stands (SORT: "store"); NULL: there is none */
+    const char *key_behind;  /* a word behind which another key stands (SORT: "store"); NULL: there is none */
     const char *keys_behind; /* a word behind which keys are the first half (XREAD: "streams"); NULL: there are none */
 } fc_command;
 
@@ -153,8 +154,8 @@ uint32_t fc_keyspace_sweep(fc_keyspace *k, uint64_t now_ms, uint64_t budget_ns);
 /* --- trials ------------------------------------------------------------------------------------------------------- */
 
 /* Starts a trial: commands run as usual until fc_keyspace_trial_rollback reverses all their changes. Meanwhile
- * fc_keyspace_ops.ready is not called, fc_keyspace_sweep does nothing, fc_keyspace_stats_of reports the state before the
- * trial, and no snapshot can begin. REQUIRES: a running snapshot does not advance during the trial. */
+ * fc_keyspace_ops.ready is not called, fc_keyspace_sweep does nothing, fc_keyspace_stats_of reports the state before
+ * the trial, and no snapshot can begin. REQUIRES: a running snapshot does not advance during the trial. */
 void fc_keyspace_trial_begin(fc_keyspace *k);
 /* Restores the exact state before the trial. Does nothing if there is none. */
 void fc_keyspace_trial_rollback(fc_keyspace *k);

@@ -19,7 +19,7 @@ typedef struct fc_kv_snapshot_report {
 } fc_kv_snapshot_report;
 
 typedef struct fc_kv_replay_status {
-    uint64_t applied, keys; /* Write commands so far, and keys. */
+    uint64_t applied, keys;  /* Write commands so far, and keys. */
     uint64_t watch_failures; /* Transactions that were not applied because a watched key had another version. */
 } fc_kv_replay_status;
 

@@ -13,22 +13,23 @@
  *     fc_kvserver_stop(s);                                           everything answered is on the disk
  *     fc_kvserver_free(s);                                           once the loop has run again
  *
- * With `id` this node is one of several (fc/raft/raft_host.h). Their keys belong to groups by slots, as in Redis Cluster, and
- * a group is kept by some of the nodes. One of them leads it, takes its writes, and answers one when most of them have it
- * on their disks; the others send clients to him. Besides the above it takes
+ * With `id` this node is one of several (fc/raft/raft_host.h). Their keys belong to groups by slots, as in Redis
+ * Cluster, and a group is kept by some of the nodes. One of them leads it, takes its writes, and answers one when most
+ * of them have it on their disks; the others send clients to him. Besides the above it takes
  *
  *     fc_kvserver_listen_peers(s, fd);                               other nodes come here
  *     fc_kvserver_peer(s, id, &addr);                                and are to be found there
  *     fc_kvserver_open_group(s, number, founders, count);            this node keeps a copy of a group
  *     fc_kvserver_place(s, places, count);                           and that is where all groups are
  *
- * Who keeps what is decided by the cluster's management (src/apps/fastcore_services/kv/cluster), which has a document that says so. Group 0
- * has no slots: it keeps that document, under the key FC_KV_DOCUMENT.
+ * Who keeps what is decided by the cluster's management (src/apps/fastcore_services/kv/cluster), which has a document
+ * that says so. Group 0 has no slots: it keeps that document, under the key FC_KV_DOCUMENT.
  *
  * Keys under some prefixes can always be written, at any node (fc/kv/available.h). They are in no group.
  *
- * On the disk: `node`, who this is; `available`, a folder for such keys; the log's segments (fc/storage/wal.h); `<group>-<position>.copy`, all that the log had
- * decided for it up to there. A copy is made in pieces between requests, and the log before it is cut.
+ * On the disk: `node`, who this is; `available`, a folder for such keys; the log's segments (fc/storage/wal.h);
+ * `<group>-<position>.copy`, all that the log had decided for it up to there. A copy is made in pieces between
+ * requests, and the log before it is cut.
  *
  * Thread safety: all of it belongs to the loop's thread.
  */
@@ -37,11 +38,11 @@
 
 #include "fc/base/addr.h"
 #include "fc/kv/available.h"
-#include "fc/net/conn.h"
-#include "fc/storage/disk.h"
 #include "fc/kv/keyspace.h"
+#include "fc/net/conn.h"
 #include "fc/net/loop.h"
 #include "fc/raft/raft.h"
+#include "fc/storage/disk.h"
 #include "fc/storage/wal.h"
 
 typedef struct fc_kvserver fc_kvserver;
@@ -50,9 +51,9 @@ typedef struct fc_kvserver fc_kvserver;
  * waits for what it has seen of others' writes; a node that stands alone shows them at once. */
 typedef enum fc_kv_write {
     FC_KV_FLUSHED, /* it is on the disk; among several nodes on those of most that keep the key */
-    FC_KV_QUORUM,  /* most of them have it, and flush it within a second: it survives their processes, not their power */
-    FC_KV_LOCAL,   /* the one who leads has it. If he dies before the others have heard of it, it is lost */
-    FC_KV_MEMORY,  /* of a node that stands alone: there is no log, and a crash loses what came after the last copy */
+    FC_KV_QUORUM, /* most of them have it, and flush it within a second: it survives their processes, not their power */
+    FC_KV_LOCAL,  /* the one who leads has it. If he dies before the others have heard of it, it is lost */
+    FC_KV_MEMORY, /* of a node that stands alone: there is no log, and a crash loses what came after the last copy */
 } fc_kv_write;
 
 /* Among several nodes: what a read may tell. */
@@ -94,8 +95,8 @@ typedef struct fc_kv_settings {
     uint64_t memory_bytes;   /* of keys and values; beyond it what may need more is refused; 0: any */
     uint32_t auth_ms;        /* a client that has not authenticated within this time is closed; 0: never */
     uint32_t idle_ms;        /* clients of whom nothing is heard for so long are closed; 0: never */
-    uint64_t segment_bytes;  /* the log takes room in such pieces, or larger ones if a request may need them; a quarter of
-                              * one may wait for the disk */
+    uint64_t segment_bytes;  /* the log takes room in such pieces, or larger ones if a request may need them; a quarter
+                              * of one may wait for the disk */
     uint64_t copy_log_bytes; /* a copy is made when the log has grown by so much, and by as much as the last copy had */
     uint32_t copy_every_ms;  /* FC_KV_MEMORY: after so long, if anything has changed */
     uint32_t slow_us;        /* commands that took longer are kept for SLOWLOG */
@@ -103,7 +104,8 @@ typedef struct fc_kv_settings {
     bool scripting_disabled;
     uint32_t script_busy_ms;      /* Clients receive BUSY once a script has run this long. 0: they keep waiting. */
     uint64_t script_memory_bytes; /* Limits a script's Lua heap and, separately, the data that it adds. 0: no limit. */
-    /* Holds the entry that is being replayed, and zeros otherwise. In shared memory it outlives a crash. May be NULL. */
+    /* Holds the entry that is being replayed, and zeros otherwise. In shared memory it outlives a crash. May be NULL.
+     */
     volatile fc_kv_entry_id *progress;
     uint16_t port;                     /* that clients are told to come to */
     char host[FC_KV_HOST_MAX];         /* the same; empty: the one they have come to */
@@ -115,14 +117,14 @@ typedef struct fc_kv_settings {
     uint64_t id;                     /* of this node among several, for as long as its folder lives; 0: alone */
     char secret[FC_KV_PASSWORD_MAX]; /* that they share */
     char alternate_secret[FC_KV_PASSWORD_MAX]; /* Also accepted from other nodes, unless it is empty. */
-    fc_securer *outgoing, *incoming; /* under connections to other nodes, and from them; NULL: nothing is */
-    uint32_t linger_ms;              /* of the log (fc/storage/wal.h) */
-    uint32_t stall_ms;               /* a leader whose disk takes so long hands over (fc/raft/raft_host.h) */
-    uint32_t election_ms;            /* without a word of a group's leader for so long, others stand for election */
+    fc_securer *outgoing, *incoming;           /* under connections to other nodes, and from them; NULL: nothing is */
+    uint32_t linger_ms;                        /* of the log (fc/storage/wal.h) */
+    uint32_t stall_ms;                         /* a leader whose disk takes so long hands over (fc/raft/raft_host.h) */
+    uint32_t election_ms; /* without a word of a group's leader for so long, others stand for election */
     fc_kv_read read;
     const fc_kv_rule *rules; /* the first that fits counts; they stay the caller's */
     uint32_t rules_count;
-    const fc_kv_ops *ops;            /* of several nodes */
+    const fc_kv_ops *ops; /* of several nodes */
     void *owner;
 } fc_kv_settings;
 
@@ -139,14 +141,14 @@ typedef struct fc_kv_stats {
     int64_t clock_jump_ms;  /* the last such jump, negative if backwards; 0 if there was none in the last hour */
     int64_t clock_error_ms; /* how far the system clock is ahead of the cluster's time while that is used instead */
     uint64_t slow;          /* commands that SLOWLOG has been told of */
-    int error;      /* writes are refused because of it: -errno, or one of fc/storage/wal.h */
-    int copy_error; /* of the last copy: -errno; the log grows until one succeeds */
+    int error;              /* writes are refused because of it: -errno, or one of fc/storage/wal.h */
+    int copy_error;         /* of the last copy: -errno; the log grows until one succeeds */
     uint32_t groups, leads; /* of slots: that this node keeps, and leads */
     uint32_t leaderless;    /* of all groups: nobody is known to lead them */
     uint32_t connected;     /* other nodes */
-    uint64_t copies_taken; /* from them */
-    bool full;      /* the disk: only what makes room is taken, now or soon */
-    bool ready;     /* commands about any key are answered here, or it is known where */
+    uint64_t copies_taken;  /* from them */
+    bool full;              /* the disk: only what makes room is taken, now or soon */
+    bool ready;             /* commands about any key are answered here, or it is known where */
     fc_available_stats available;
 } fc_kv_stats;
 
@@ -161,8 +163,8 @@ void fc_kvserver_use_one_heap(void);
 int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *trouble, fc_kvserver **out);
 /* From now on it belongs to the loop's thread. 0 or -errno. */
 int fc_kvserver_start(fc_kvserver *s, fc_loop *loop);
-/* Takes connections from a listening socket, which stays the caller's. securer: puts TLS under them (fc/net/tls.h); NULL: they
- * speak plainly. 0 or -errno. */
+/* Takes connections from a listening socket, which stays the caller's. securer: puts TLS under them (fc/net/tls.h);
+ * NULL: they speak plainly. 0 or -errno. */
 int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer);
 /* The same for other nodes. */
 int fc_kvserver_listen_peers(fc_kvserver *s, int fd);
@@ -191,10 +193,11 @@ void fc_kvserver_free(fc_kvserver *s);
 void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text);
 
 /* This node keeps a copy of a group from now on, what the folder has of it included. founders: all members of a new
- * group, the same for each; none: it exists, and its leader will say who else is in it. 0, -EEXIST: it is open, -EINVAL:
- * no such number or too many founders, -ENOMEM. */
+ * group, the same for each; none: it exists, and its leader will say who else is in it. 0, -EEXIST: it is open,
+ * -EINVAL: no such number or too many founders, -ENOMEM. */
 int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *founders, uint32_t count);
-/* Makes this replica ignore an entry. Call it before the group is opened, and on every replica. 0, -EINVAL or -ENOMEM. */
+/* Makes this replica ignore an entry. Call it before the group is opened, and on every replica. 0, -EINVAL or -ENOMEM.
+ */
 int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry);
 /* Makes an open group ignore a member; see fc_raft_group_exclude. 0, -ENOENT or -ENOSPC. */
 int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id);
@@ -235,8 +238,8 @@ typedef struct fc_kv_group {
     bool changing;           /* a change of members is under way */
     uint64_t decided, keys, bytes;
     uint64_t checksum_index, checksum; /* The latest checksum of this replica. Index 0: there is none. */
-    /* Where this node leads: which members, by their places, have answered lately; and which have all but the log's last
-     * moments. */
+    /* Where this node leads: which members, by their places, have answered lately; and which have all but the log's
+     * last moments. */
     uint32_t up, ready;
 } fc_kv_group;
 
@@ -255,7 +258,8 @@ typedef struct fc_kv_call { /* embedded in who calls; ours until it is answered,
 
 /* A command as clients have them, in the keys of this group. Errors are replies. It may be answered from inside. */
 void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uint32_t argc, fc_kv_call *call);
-/* What group 0 has under FC_KV_DOCUMENT here, which may be of the past. Good until the loop goes on. p NULL: nothing. */
+/* What group 0 has under FC_KV_DOCUMENT here, which may be of the past. Good until the loop goes on. p NULL: nothing.
+ */
 fc_slice fc_kvserver_document(fc_kvserver *s);
 
 /* --- backups ------------------------------------------------------------------------------------------------------ */
@@ -265,8 +269,8 @@ typedef struct fc_kv_copy fc_kv_copy;
 
 /* 0 or an error, -EILSEQ: it is damaged. */
 int fc_kv_copy_open(fc_disk *disk, const char *name, fc_kv_copy **out);
-/* Looks at the next piece; command: hears what makes its keys again; NULL: nobody does. 1: there is more; 0: that was all,
- * and sound; or an error as above. */
+/* Looks at the next piece; command: hears what makes its keys again; NULL: nobody does. 1: there is more; 0: that was
+ * all, and sound; or an error as above. */
 int fc_kv_copy_next(fc_kv_copy *c, fc_keyspace_command_fn command, void *owner);
 uint64_t fc_kv_copy_at(const fc_kv_copy *c); /* how many bytes were sound */
 void fc_kv_copy_close(fc_kv_copy *c);

@@ -1,12 +1,13 @@
-/* fc/loadgen/respload.h - load for servers that speak RESP: GETs and SETs of keys drawn at random, to one server or a cluster.
+/* fc/loadgen/respload.h - load for servers that speak RESP: GETs and SETs of keys drawn at random, to one server or a
+ * cluster.
  *
  * Each client has so many requests in flight, and sends the next one when one is answered (closed loop). In a cluster a
  * client has a connection to each node it needs. Who has which slot is told by fc_respload_place, and then by MOVED:
  * the request goes on to where it is sent, and its latency counts from the first attempt.
  *
  * Errors are counted by the first word of the answer, or by what happened to the connection, and never tried again:
- * what became of a write is not known then. The client rests for some milliseconds, so that a server that refuses everything
- * counts as refusing, not as quick.
+ * what became of a write is not known then. The client rests for some milliseconds, so that a server that refuses
+ * everything counts as refusing, not as quick.
  *
  * Invariants
  *  1. A request belongs to the measured part when it was begun in it. Errors count whenever they happen.
@@ -30,14 +31,14 @@ struct sockaddr;
 #define FC_RESPLOAD_WORD_MAX 32u
 
 typedef struct fc_respload_options {
-    uint32_t clients;    /* at least 1 */
-    uint32_t pipeline;   /* requests in flight of each client: 1..FC_RESPLOAD_PIPELINE_MAX */
-    double reads;        /* share of GETs: 0..1 */
-    uint64_t keys;       /* 1..FC_RESPLOAD_KEYS_MAX */
+    uint32_t clients;  /* at least 1 */
+    uint32_t pipeline; /* requests in flight of each client: 1..FC_RESPLOAD_PIPELINE_MAX */
+    double reads;      /* share of GETs: 0..1 */
+    uint64_t keys;     /* 1..FC_RESPLOAD_KEYS_MAX */
     uint32_t value_bytes;
     bool cluster;
-    bool fill;           /* write each key once before the clock starts */
-    fc_slice greeting;   /* what each connection says first, and how many answers that has; copied */
+    bool fill;         /* write each key once before the clock starts */
+    fc_slice greeting; /* what each connection says first, and how many answers that has; copied */
     uint32_t greetings;
     uint64_t seed;
     uint64_t warmup_ns, duration_ns;
@@ -59,15 +60,15 @@ typedef struct fc_respload_error {
 
 typedef struct fc_respload_status {
     fc_respload_phase phase;
-    uint64_t begin_ns, end_ns;    /* of the measured part; end_ns moves with the clock until it is over */
-    uint64_t filled;              /* keys written before it */
-    uint64_t reads, writes;       /* answered without an error */
-    uint64_t missing;             /* reads of keys that are not there */
-    uint64_t redirected;          /* MOVED, in the whole run */
-    uint64_t connections;         /* established in the whole run */
-    uint64_t failed;              /* sum of `errors` */
+    uint64_t begin_ns, end_ns; /* of the measured part; end_ns moves with the clock until it is over */
+    uint64_t filled;           /* keys written before it */
+    uint64_t reads, writes;    /* answered without an error */
+    uint64_t missing;          /* reads of keys that are not there */
+    uint64_t redirected;       /* MOVED, in the whole run */
+    uint64_t connections;      /* established in the whole run */
+    uint64_t failed;           /* sum of `errors` */
     fc_respload_error errors[FC_RESPLOAD_ERRORS_MAX]; /* up to the first without a word; the last one: all others */
-    uint64_t *read_latency, *write_latency; /* cells of FC_RESPLOAD_LATENCY */
+    uint64_t *read_latency, *write_latency;           /* cells of FC_RESPLOAD_LATENCY */
 } fc_respload_status;
 
 typedef struct fc_respload fc_respload;

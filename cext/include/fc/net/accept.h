@@ -23,11 +23,12 @@ typedef enum fc_fd_use { FC_FD_CLIENT = 4, FC_FD_UPSTREAM = 2, FC_FD_ADMIN = 1, 
 /* Return the size of one share at the current limit; at least 1. */
 uint32_t fc_fd_share(void);
 
-/* Return how many clients fit into the current limit; at least 1. If they are `proxied`, each also gets a descriptor for
- * its upstream connection, up to a total of four full-size shares. */
+/* Return how many clients fit into the current limit; at least 1. If they are `proxied`, each also gets a descriptor
+ * for its upstream connection, up to a total of four full-size shares. */
 uint32_t fc_fd_clients_max(bool proxied);
 
-/* Return how many upstream connections a proxy with this many `clients` may use beyond one for each; at least one share. */
+/* Return how many upstream connections a proxy with this many `clients` may use beyond one for each; at least one
+ * share. */
 uint32_t fc_fd_extra_max(uint32_t clients);
 
 /* Return whether the next descriptor that the process opens may be used in this way. */

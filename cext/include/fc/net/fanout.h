@@ -23,31 +23,32 @@
 #ifndef FC_NET_FANOUT_H
 #define FC_NET_FANOUT_H
 
-#include "fc/shm/channels.h"
-#include "fc/net/conn.h"
 #include "fc/base/hist.h"
+#include "fc/net/conn.h"
 #include "fc/proto/ws_reader.h"
+#include "fc/shm/channels.h"
 
 typedef struct fc_fanout fc_fanout;
 typedef struct fc_client fc_client;
 typedef struct fc_topic fc_topic;
 typedef struct fc_subscription fc_subscription;
 
-#define FC_FANOUT_SLOW 3008u    /* close codes of our own making: does not read */
+#define FC_FANOUT_SLOW 3008u /* close codes of our own making: does not read */
 #define FC_FANOUT_NO_PONG 3012u
 #define FC_FANOUT_TRY_LATER 1013u
 
 /* How a kind of clients is kept alive. Outlives its clients. */
 typedef struct fc_client_manner {
-    uint32_t ping_ms;  /* between pings; 0: none are sent */
-    uint32_t pong_ms;  /* for the answer */
-    uint32_t write_ms; /* a client who takes nothing for so long is too slow */
+    uint32_t ping_ms;   /* between pings; 0: none are sent */
+    uint32_t pong_ms;   /* for the answer */
+    uint32_t write_ms;  /* a client who takes nothing for so long is too slow */
     uint32_t queue_max; /* and so is one who has so many bytes to take that were said to him alone */
     /* A text message instead of a Ping frame, for browsers, whose scripts cannot see those; its answer is the same
      * text. */
-    fc_slice ping;     /* empty: Ping frames */
+    fc_slice ping; /* empty: Ping frames */
     /* Total bytes of this process's incomplete messages of more than 64 KB; 0: no limit. Beyond it, the sender of the
-     * oldest one is closed with FC_FANOUT_TRY_LATER if that is older than write_ms, or else the sender of the newest. */
+     * oldest one is closed with FC_FANOUT_TRY_LATER if that is older than write_ms, or else the sender of the newest.
+     */
     uint64_t incomplete_max;
     /* After a reset or a failed write, still deliver the messages that have arrived, and only then close. */
     bool reads_to_end;
@@ -72,17 +73,17 @@ typedef struct fc_fanout_stats {
     uint64_t deliveries; /* records sent to clients */
     uint64_t sends;      /* calls of the kernel for them */
     uint64_t bytes;
-    uint64_t messages;   /* received */
-    uint64_t lagged;     /* times that a client could not take all */
+    uint64_t messages; /* received */
+    uint64_t lagged;   /* times that a client could not take all */
     uint64_t overtaken;
-    uint64_t slow;       /* closed for taking nothing */
-    uint64_t silent;     /* closed for not answering a ping */
-    uint64_t lost;       /* times that this process was overtaken by the ring */
+    uint64_t slow;   /* closed for taking nothing */
+    uint64_t silent; /* closed for not answering a ping */
+    uint64_t lost;   /* times that this process was overtaken by the ring */
     uint32_t clients, lagging, topics, subscriptions;
 } fc_fanout_stats;
 
 typedef struct fc_client_options {
-    uint32_t message_max;            /* bytes of a message received */
+    uint32_t message_max; /* bytes of a message received */
     const fc_client_manner *manner;
     const fc_deflate_params *deflate; /* what was negotiated, or NULL */
     fc_transport *transport;          /* from fc_conn_release, or NULL; taken over with the descriptor */
@@ -100,14 +101,14 @@ struct fc_client {
     fc_fanout *fanout;
     const fc_client_manner *manner;
     fc_subscription *subscriptions;
-    fc_place place;    /* among those who are due something of this turn, or who go on soon */
-    uint64_t due;      /* records of this turn */
-    uint64_t cursor;   /* lagging: from here on */
+    fc_place place;  /* among those who are due something of this turn, or who go on soon */
+    uint64_t due;    /* records of this turn */
+    uint64_t cursor; /* lagging: from here on */
     uint64_t ping_at_ms;
-    uint64_t taken_at_ms;   /* when he last took anything, or began to be offered it */
-    char *rest;             /* received, and not read since he was paused */
+    uint64_t taken_at_ms; /* when he last took anything, or began to be offered it */
+    char *rest;           /* received, and not read since he was paused */
     uint32_t rest_len, rest_at;
-    fc_place incomplete;    /* in the fan-out's list while incomplete_bytes is not 0 */
+    fc_place incomplete; /* in the fan-out's list while incomplete_bytes is not 0 */
     uint64_t incomplete_since_ms;
     uint32_t incomplete_bytes;
     uint16_t code;

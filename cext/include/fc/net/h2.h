@@ -1,28 +1,30 @@
 /* fc/net/h2.h - HTTP/2 (RFC 9113) by nghttp2: one connection that carries many, each of them one exchange.
  *
  * A session stands on an fc_conn. Each of its streams is an fc_transport, and so the ground of an fc_conn of its own
- * (fc_conn_open_over), over which exactly one request and its answer travel as HTTP/1.1 text. What serves HTTP/1.1 serves
- * HTTP/2 with it, in both directions: the deadlines, the watermarks, the one strict parser, the framing that was proven
- * against smuggling. It costs each head one more parse, about 0.2 us.
+ * (fc_conn_open_over), over which exactly one request and its answer travel as HTTP/1.1 text. What serves HTTP/1.1
+ * serves HTTP/2 with it, in both directions: the deadlines, the watermarks, the one strict parser, the framing that was
+ * proven against smuggling. It costs each head one more parse, about 0.2 us.
  *
  *     frames  <->  session (fc_conn, nghttp2)  <->  stream (fc_transport)  <->  fc_conn: HTTP/1.1 text
  *
- *   text towards the owner: what has no length and does not end with its head is chunked; trailers are the trailers of that
- *   coding; cookie crumbs are joined (RFC 9113 8.2.3). A message of type application/grpc is always chunked, because its
- *   status is in its trailers.
- *   text from the owner: Connection and what it frames disappear, chunks become DATA, trailers a HEADERS frame. The end of
- *   the message ends our side of the stream; closing the fc_conn before it resets the stream, closing it after lets go.
+ *   text towards the owner: what has no length and does not end with its head is chunked; trailers are the trailers of
+ * that coding; cookie crumbs are joined (RFC 9113 8.2.3). A message of type application/grpc is always chunked, because
+ * its status is in its trailers. text from the owner: Connection and what it frames disappear, chunks become DATA,
+ * trailers a HEADERS frame. The end of the message ends our side of the stream; closing the fc_conn before it resets
+ * the stream, closing it after lets go.
  *
- * Flow control is joined end to end: a stream's window opens again when its owner has received (fc_conn_recv) what came. The
- * connection's window opens at once, so that one slow stream does not stop the others, until connection_window bytes are
- * held for owners; from then on it, too, waits for them.
+ * Flow control is joined end to end: a stream's window opens again when its owner has received (fc_conn_recv) what
+ * came. The connection's window opens at once, so that one slow stream does not stop the others, until
+ * connection_window bytes are held for owners; from then on it, too, waits for them.
  *
  * Invariants
  *  1. What the session holds for its owners is at most two connection windows, and head_bytes_max for each stream.
- *  2. A peer that only makes work is cut off (GOAWAY ENHANCE_YOUR_CALM): streams a client resets or a peer makes us reset, PING,
- *     SETTINGS, PRIORITY and empty DATA frames draw on one budget that fills at control_rate per second; a header block that
- *     comes in more than twice the bytes a head may have ends the connection, too. The first PING after our DATA is free.
- *  3. Malformed messages (RFC 9113 8.1.1) reset their stream; what nghttp2 lets pass is read once more by fc/proto/http1.h.
+ *  2. A peer that only makes work is cut off (GOAWAY ENHANCE_YOUR_CALM): streams a client resets or a peer makes us
+ * reset, PING, SETTINGS, PRIORITY and empty DATA frames draw on one budget that fills at control_rate per second; a
+ * header block that comes in more than twice the bytes a head may have ends the connection, too. The first PING after
+ * our DATA is free.
+ *  3. Malformed messages (RFC 9113 8.1.1) reset their stream; what nghttp2 lets pass is read once more by
+ * fc/proto/http1.h.
  *  4. Owners are called from tasks of the loop only, never from inside nghttp2 or their own calls.
  *  5. Belongs to its loop.
  */
@@ -40,14 +42,15 @@ typedef struct fc_h2_settings {
     uint32_t connection_window; /* bytes all of them may */
     uint32_t head_bytes_max;
     uint32_t control_burst, control_rate; /* the budget of invariant 2: at most, and per second */
-    uint32_t linger_ms;         /* a peer may take so long for the last bytes of a message whose owner has gone */
+    uint32_t linger_ms; /* a peer may take so long for the last bytes of a message whose owner has gone */
 } fc_h2_settings;
 
 fc_h2_settings fc_h2_settings_default(void);
 
 typedef struct fc_h2_ops {
     /* Servers: a request's head has come. Open an fc_conn over fc_h2_transport(stream); otherwise it is refused
-     * (REFUSED_STREAM: the client may try elsewhere). Called from inside nghttp2: the connection's first event comes later. */
+     * (REFUSED_STREAM: the client may try elsewhere). Called from inside nghttp2: the connection's first event comes
+     * later. */
     int (*opened)(fc_h2 *h2, fc_h2_stream *stream);
     /* The number of streams, or what the peer allows, has changed; or a header block has begun or ended. */
     void (*changed)(fc_h2 *h2);
@@ -63,9 +66,10 @@ typedef struct fc_h2_ops {
 #define FC_H2_PREFACE "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 #define FC_H2_PREFACE_LEN 24u
 
-/* A session on a connection that stays the caller's, whose greeting is queued at once. secure: the scheme of requests is
- * https. NULL: no memory. */
-fc_h2 *fc_h2_new(fc_conn *conn, bool server, bool secure, const fc_h2_settings *settings, const fc_h2_ops *ops, void *owner);
+/* A session on a connection that stays the caller's, whose greeting is queued at once. secure: the scheme of requests
+ * is https. NULL: no memory. */
+fc_h2 *fc_h2_new(fc_conn *conn, bool server, bool secure, const fc_h2_settings *settings, const fc_h2_ops *ops,
+                 void *owner);
 /* Every stream breaks. Before the connection is closed; the memory goes at the end of the batch. */
 void fc_h2_free(fc_h2 *h2);
 void *fc_h2_owner(const fc_h2 *h2);

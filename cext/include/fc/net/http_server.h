@@ -1,18 +1,19 @@
 /* fc/net/http_server.h - the server's side of HTTP/1.1 on a loop: framing, deadlines, pipelining; no opinions.
  *
  * A server accepts connections from listening sockets and turns them into requests for one application: the gateway's
- * proxy engine (C) or the WSGI bridge (Cython). One request is answered at a time per connection, in order; what a client
- * pipelines behind it stays unread, which is the back-pressure.
+ * proxy engine (C) or the WSGI bridge (Cython). One request is answered at a time per connection, in order; what a
+ * client pipelines behind it stays unread, which is the back-pressure.
  *
  *            accept                 head complete              body complete          fc_http_end
- *   (none) ---------> HEAD ----------------------> BODY -----------------> ANSWER ----------------> HEAD | LINGER | closed
- *                      | bad head: refuse                \ no body: straight to ANSWER
+ *   (none) ---------> HEAD ----------------------> BODY -----------------> ANSWER ----------------> HEAD | LINGER |
+ * closed | bad head: refuse                \ no body: straight to ANSWER
  *                      v
- *                     ANSWER, then closed                 fc_http_tunnel: TUNNEL (bytes both ways until either side ends)
+ *                     ANSWER, then closed                 fc_http_tunnel: TUNNEL (bytes both ways until either side
+ * ends)
  *
  * HTTP/2 (settings.h2): a connection on which TLS agreed on it, or whose first bytes are its preface, becomes a session
- * (fc/net/h2.h), and each of its streams a connection of its own here, for one request. The application sees no difference but
- * fc_http_version. A session without streams is idle.
+ * (fc/net/h2.h), and each of its streams a connection of its own here, for one request. The application sees no
+ * difference but fc_http_version. A session without streams is idle.
  *
  * Deadlines, each a setting: a head must be complete within header_timeout_ms of its first byte; an idle connection is
  * closed after idle_timeout_ms; a body must bring something every body_timeout_ms and body_rate_min bytes/s on average;
@@ -30,10 +31,10 @@
 #define FC_NET_HTTP_SERVER_H
 
 #include "fc/base/addr.h"
-#include "fc/proto/chunked.h"
-#include "fc/net/conn.h"
 #include "fc/base/grow.h"
+#include "fc/net/conn.h"
 #include "fc/net/h2.h"
+#include "fc/proto/chunked.h"
 #include "fc/proto/http1.h"
 
 typedef struct fc_http_server fc_http_server;
@@ -41,13 +42,13 @@ typedef struct fc_http_conn fc_http_conn;
 typedef struct fc_http_req fc_http_req;
 
 typedef enum fc_http_failure {
-    FC_HTTP_CLIENT_GONE = 1,  /* reset, or closed in the middle of its body */
-    FC_HTTP_BODY_MALFORMED,   /* chunked coding broken: answer 400 */
-    FC_HTTP_BODY_TOO_LARGE,   /* a chunked body passed body_bytes_max: answer 413 */
-    FC_HTTP_BODY_TIMEOUT,     /* the body came too slowly: answer 408 */
-    FC_HTTP_WRITE_TIMEOUT,    /* the client does not read */
-    FC_HTTP_SHUTDOWN,         /* the server is being stopped */
-    FC_HTTP_NO_MEMORY,        /* the loop's buffers are at their bound */
+    FC_HTTP_CLIENT_GONE = 1, /* reset, or closed in the middle of its body */
+    FC_HTTP_BODY_MALFORMED,  /* chunked coding broken: answer 400 */
+    FC_HTTP_BODY_TOO_LARGE,  /* a chunked body passed body_bytes_max: answer 413 */
+    FC_HTTP_BODY_TIMEOUT,    /* the body came too slowly: answer 408 */
+    FC_HTTP_WRITE_TIMEOUT,   /* the client does not read */
+    FC_HTTP_SHUTDOWN,        /* the server is being stopped */
+    FC_HTTP_NO_MEMORY,       /* the loop's buffers are at their bound */
 } fc_http_failure;
 
 typedef struct fc_http_ops {
@@ -67,20 +68,20 @@ typedef struct fc_http_ops {
 } fc_http_ops;
 
 typedef struct fc_http_settings {
-    fc_http1_limits parse;     /* a head is one block: head_bytes_max is cut to fit */
+    fc_http1_limits parse; /* a head is one block: head_bytes_max is cut to fit */
     uint32_t fields_max;
     uint32_t chunk_ext_max;
     uint32_t trailer_bytes_max;
-    uint64_t body_bytes_max;   /* 0: no limit */
-    uint32_t body_rate_min;    /* bytes/s on average; 0: no minimum */
-    uint32_t requests_max;     /* per connection; 0: no limit */
-    uint32_t connections_max;  /* accepting pauses at this number */
+    uint64_t body_bytes_max;  /* 0: no limit */
+    uint32_t body_rate_min;   /* bytes/s on average; 0: no minimum */
+    uint32_t requests_max;    /* per connection; 0: no limit */
+    uint32_t connections_max; /* accepting pauses at this number */
     uint32_t header_timeout_ms, idle_timeout_ms, body_timeout_ms, write_timeout_ms;
-    uint32_t drain_idle_ms;    /* while draining, idle connections are closed after this long without a request */
+    uint32_t drain_idle_ms; /* while draining, idle connections are closed after this long without a request */
     uint32_t out_high, out_low;
-    uint32_t app_bytes;        /* room for the application in each request */
-    bool h2;                   /* speak HTTP/2 with clients that ask for it */
-    fc_h2_settings streams;    /* how: head_bytes_max and linger_ms follow from what is above */
+    uint32_t app_bytes;     /* room for the application in each request */
+    bool h2;                /* speak HTTP/2 with clients that ask for it */
+    fc_h2_settings streams; /* how: head_bytes_max and linger_ms follow from what is above */
 } fc_http_settings;
 
 /* Settings that are right for most; callers change what they know better. */
@@ -89,8 +90,8 @@ fc_http_settings fc_http_settings_default(void);
 typedef struct fc_http_stats {
     uint64_t accepted, requests, refused, accept_errors;
     uint64_t h2_sessions, h2_failed; /* connections that became sessions; that broke the rules, or a limit of ours */
-    uint32_t open, idle;  /* connections */
-    uint32_t streams;     /* requests of sessions that are open */
+    uint32_t open, idle;             /* connections */
+    uint32_t streams;                /* requests of sessions that are open */
 } fc_http_stats;
 
 struct fc_http_server {
@@ -107,66 +108,75 @@ struct fc_http_server {
     bool admin;
     bool borrows; /* An admin server that uses free client descriptors first, and returns them through fd_pool. */
     fc_fd_pool fd_pool;
-    bool proxies; /* Its clients need upstream connections, so fewer fit into the limit on open files. */
+    bool proxies;     /* Its clients need upstream connections, so fewer fit into the limit on open files. */
     int accept_errno; /* last reason why accepting failed (EMFILE ...), for health; 0 when it works */
     /* Called when the last connection has gone while draining. */
     void (*drained)(fc_http_server *server);
-    /* Optional. Called when a client is cut off because it read nothing for write_timeout_ms, with or without a request. */
+    /* Optional. Called when a client is cut off because it read nothing for write_timeout_ms, with or without a
+     * request. */
     void (*stalled)(fc_http_server *server, const fc_addr *peer);
 };
 
 struct fc_http_req {
     fc_http_conn *conn;
     fc_http_server *server;
-    fc_buf *mem;          /* the block this struct lives in */
-    fc_buf *head_buf;     /* keeps the head's bytes */
-    const char *base;     /* what the head's spans count from */
+    fc_buf *mem;      /* the block this struct lives in */
+    fc_buf *head_buf; /* keeps the head's bytes */
+    const char *base; /* what the head's spans count from */
     fc_http1_head head;
-    uint64_t started_ns;  /* when the head was complete */
-    uint64_t body_in;     /* decoded body bytes received */
-    uint64_t body_left;   /* FC_BODY_LENGTH: still to come */
-    uint64_t bytes_out;   /* head and body bytes queued for the client */
+    uint64_t started_ns; /* when the head was complete */
+    uint64_t body_in;    /* decoded body bytes received */
+    uint64_t body_left;  /* FC_BODY_LENGTH: still to come */
+    uint64_t bytes_out;  /* head and body bytes queued for the client */
     fc_chunked chunked;
     bool body_done;
-    bool continue_sent;   /* an interim 100 has been sent */
+    bool continue_sent; /* an interim 100 has been sent */
     bool ended;
-    bool patient;         /* its body may pause for as long as it likes: of a stream of messages */
+    bool patient; /* its body may pause for as long as it likes: of a stream of messages */
     /* the fields array and then app_bytes of the application follow */
 };
 
-enum fc_http_state { FC_HTTP_HEAD, FC_HTTP_BODY, FC_HTTP_TRAILERS, FC_HTTP_ANSWER, FC_HTTP_TUNNEL, FC_HTTP_LINGER, FC_HTTP_SESSION };
+enum fc_http_state {
+    FC_HTTP_HEAD,
+    FC_HTTP_BODY,
+    FC_HTTP_TRAILERS,
+    FC_HTTP_ANSWER,
+    FC_HTTP_TUNNEL,
+    FC_HTTP_LINGER,
+    FC_HTTP_SESSION
+};
 
 struct fc_http_conn {
     fc_conn conn;
     fc_http_server *server;
     fc_http_conn *next, **link;
     fc_http_req *req;
-    fc_buf *in;           /* received, not yet used: in->data[pos .. in->used) */
+    fc_buf *in; /* received, not yet used: in->data[pos .. in->used) */
     uint32_t pos, last_len;
     uint32_t requests;
     uint64_t read_deadline_ms, write_deadline_ms;
-    uint64_t queued;      /* bytes ever queued: queued - out.bytes have been taken by the kernel */
-    uint64_t write_mark;  /* what had been taken when the write deadline was set */
+    uint64_t queued;        /* bytes ever queued: queued - out.bytes have been taken by the kernel */
+    uint64_t write_mark;    /* what had been taken when the write deadline was set */
     uint64_t body_clock_ms; /* when the body's time began, moved on by the time we paused the client ourselves */
     uint64_t paused_ms;
     uint32_t linger_left;
     uint8_t state;
     bool processing, close_after, eof, idle;
-    bool idle_extended;   /* the idle period has been restarted from the time the last response left */
-    bool secure;          /* the client's bytes came over TLS */
-    bool stream;          /* of a session: one request, and no more */
-    bool extra_stream;    /* The session already had an open stream when this one began. */
-    bool borrowed;        /* An admin connection that holds a client descriptor. */
-    bool owes_header;     /* a session: the rest of a header block */
-    fc_h2 *h2;            /* FC_HTTP_SESSION */
+    bool idle_extended; /* the idle period has been restarted from the time the last response left */
+    bool secure;        /* the client's bytes came over TLS */
+    bool stream;        /* of a session: one request, and no more */
+    bool extra_stream;  /* The session already had an open stream when this one began. */
+    bool borrowed;      /* An admin connection that holds a client descriptor. */
+    bool owes_header;   /* a session: the rest of a header block */
+    fc_h2 *h2;          /* FC_HTTP_SESSION */
     fc_addr peer;
 };
 
 /* --- server ----------------------------------------------------------------------------------------------------- */
 void fc_http_server_init(fc_http_server *server, fc_loop *loop, const fc_http_ops *ops, void *app,
                          const fc_http_settings *settings);
-/* Accept from a listening socket (it must be non-blocking and stays the caller's). securer: puts TLS under what it accepts
- * (fc/net/tls.h), and outlives the server; NULL: plain. 0 or -errno. */
+/* Accept from a listening socket (it must be non-blocking and stays the caller's). securer: puts TLS under what it
+ * accepts (fc/net/tls.h), and outlives the server; NULL: plain. 0 or -errno. */
 int fc_http_server_listen(fc_http_server *server, int fd, fc_securer *securer);
 /* Stop accepting, answer what is under way with Connection: close, let idle connections go. `drained` tells the end. */
 void fc_http_server_drain(fc_http_server *server);

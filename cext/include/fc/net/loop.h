@@ -11,11 +11,11 @@
  * Invariants
  *  1. A loop belongs to the thread and process that made it; make it after fork (epoll sets are shared by fork).
  *     Only fc_loop_post may be called from other threads.
- *  2. Callbacks may close any descriptor and free any object through fc_loop_later; memory an fc_io lives in stays valid
- *     until the current batch of events is over, because later events of the batch may point at it.
+ *  2. Callbacks may close any descriptor and free any object through fc_loop_later; memory an fc_io lives in stays
+ * valid until the current batch of events is over, because later events of the batch may point at it.
  *  3. A callback may switch away to another greenlet (the stack below it is kept), but fc_loop_run is never re-entered.
- *  4. now_ns is refreshed after every event, job and task. Code that runs for an unbounded time within one callback (Python
- *     does), or that is called from outside the loop, must call fc_loop_touch before it uses the loop again.
+ *  4. now_ns is refreshed after every event, job and task. Code that runs for an unbounded time within one callback
+ * (Python does), or that is called from outside the loop, must call fc_loop_touch before it uses the loop again.
  *  5. Timers expire as of the last epoll_wait, so input that arrived during a slow callback is seen before they fire.
  */
 #ifndef FC_NET_LOOP_H
@@ -76,7 +76,7 @@ struct fc_loop {
     bool running, wake_signalled;
     uint64_t now_ns;
     uint64_t polled_ms; /* when epoll_wait last returned */
-    uint64_t armed_ms; /* when timer_fd fires; UINT64_MAX when disarmed */
+    uint64_t armed_ms;  /* when timer_fd fires; UINT64_MAX when disarmed */
     fc_wheel wheel;
     fc_bufpool *bufs;
     fc_timer trim; /* gives unused buffer memory back */
@@ -85,7 +85,7 @@ struct fc_loop {
     pthread_mutex_t jobs_lock;
     fc_job *jobs, **jobs_end;
     fc_fd_pool *fd_pools;
-    uint32_t extra_leases; /* Upstream connections in use that count against fc_fd_extra_max. */
+    uint32_t extra_leases;    /* Upstream connections in use that count against fc_fd_extra_max. */
     uint32_t extra_upstreams; /* Upstreams that have at least one of them. */
     fc_loop_stats stats;
 };
@@ -98,7 +98,8 @@ static inline int fc_loop_fd(const fc_loop *loop) { return loop->epoll_fd; }
 static inline uint64_t fc_loop_now_ms(const fc_loop *loop) { return loop->now_ns / FC_NS_PER_MS; }
 
 /* Handle what is ready. Waits up to timeout_ms for the first event (0 inside another loop), then goes on with fresh
- * batches while there are events and less than budget_ns has passed. Returns the number of events and timers handled. */
+ * batches while there are events and less than budget_ns has passed. Returns the number of events and timers handled.
+ */
 int fc_loop_run(fc_loop *loop, int timeout_ms, uint64_t budget_ns);
 
 /* Refresh now_ns. See invariant 4. */

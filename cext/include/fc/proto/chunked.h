@@ -11,18 +11,18 @@
 #include "fc/base/base.h"
 
 typedef struct fc_chunked {
-    uint64_t left;       /* data bytes left in the current chunk */
-    uint32_t ext_bytes;  /* extension bytes seen in this chunk line; 0 right after a data chunk */
-    uint32_t ext_max;    /* bound on them, per chunk line: a setting with a reason (CVE-2023-39326 class) */
+    uint64_t left;      /* data bytes left in the current chunk */
+    uint32_t ext_bytes; /* extension bytes seen in this chunk line; 0 right after a data chunk */
+    uint32_t ext_max;   /* bound on them, per chunk line: a setting with a reason (CVE-2023-39326 class) */
     uint8_t state;
-    uint8_t digits;      /* of the size so far, leading zeros included: at most 16 */
+    uint8_t digits; /* of the size so far, leading zeros included: at most 16 */
 } fc_chunked;
 
 typedef enum fc_chunk {
     FC_CHUNK_ERROR = -1,
-    FC_CHUNK_MORE = 0,  /* all n bytes used; more are needed */
-    FC_CHUNK_DATA = 1,  /* *data points at decoded bytes inside p; call again with what follows *used */
-    FC_CHUNK_LAST = 2,  /* the zero chunk and its CRLF are behind; the trailer section begins at p + *used */
+    FC_CHUNK_MORE = 0, /* all n bytes used; more are needed */
+    FC_CHUNK_DATA = 1, /* *data points at decoded bytes inside p; call again with what follows *used */
+    FC_CHUNK_LAST = 2, /* the zero chunk and its CRLF are behind; the trailer section begins at p + *used */
 } fc_chunk;
 
 #define FC_CHUNK_EXT_MAX 256 /* default for ext_max: nobody uses extensions; room for a signature is enough */

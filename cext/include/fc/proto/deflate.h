@@ -41,8 +41,8 @@ typedef struct fc_deflate_params {
 
 typedef enum fc_deflate_answer {
     FC_DEFLATE_OK = 0,
-    FC_DEFLATE_BAD = -1,    /* not a DEFLATE stream, or the message is cut off */
-    FC_DEFLATE_BIG = -2,    /* the output is over its bound */
+    FC_DEFLATE_BAD = -1, /* not a DEFLATE stream, or the message is cut off */
+    FC_DEFLATE_BIG = -2, /* the output is over its bound */
     FC_DEFLATE_NOMEM = -3
 } fc_deflate_answer;
 
@@ -60,7 +60,7 @@ typedef struct fc_deflate_options {
     uint8_t mem_level; /* 1 to 9 */
     int8_t level;      /* 0 to 9 */
     bool takeover;
-    bool keep_memory;  /* between messages, when there is no takeover */
+    bool keep_memory; /* between messages, when there is no takeover */
 } fc_deflate_options;
 
 /* zlib's own defaults. */

@@ -31,26 +31,26 @@
 
 typedef enum fc_resp_error {
     FC_RESP_OK = 0,
-    FC_RESP_BAD_TYPE,       /* no type has this byte, or it may not stand here */
-    FC_RESP_BAD_LINE_END,   /* LF without CR, CR without LF, no CR LF behind a blob */
+    FC_RESP_BAD_TYPE,     /* no type has this byte, or it may not stand here */
+    FC_RESP_BAD_LINE_END, /* LF without CR, CR without LF, no CR LF behind a blob */
     FC_RESP_LINE_TOO_LONG,
     FC_RESP_BAD_INTEGER,
     FC_RESP_BAD_LENGTH,
     FC_RESP_BLOB_TOO_LONG,
-    FC_RESP_TOO_MANY,       /* elements of an aggregate */
+    FC_RESP_TOO_MANY, /* elements of an aggregate */
     FC_RESP_TOO_DEEP,
     FC_RESP_BAD_DOUBLE,
     FC_RESP_BAD_BOOLEAN,
     FC_RESP_BAD_NULL,
     FC_RESP_BAD_BIG_NUMBER,
     FC_RESP_BAD_VERBATIM,
-    FC_RESP_BAD_STREAM,     /* '.' where none may be, something else than ';' inside a streamed string */
-    FC_RESP_BAD_ARGUMENT,   /* requests: something else than '$' where an argument begins */
+    FC_RESP_BAD_STREAM,          /* '.' where none may be, something else than ';' inside a streamed string */
+    FC_RESP_BAD_ARGUMENT,        /* requests: something else than '$' where an argument begins */
     FC_RESP_BAD_ARGUMENT_COUNT,  /* or more than args_max; Redis does not distinguish either */
     FC_RESP_BAD_ARGUMENT_LENGTH, /* or more than bulk_max */
     FC_RESP_REQUEST_TOO_LONG,
     FC_RESP_INLINE_TOO_LONG,
-    FC_RESP_BAD_INLINE,     /* unbalanced quotes, a NUL, or inline commands are off */
+    FC_RESP_BAD_INLINE, /* unbalanced quotes, a NUL, or inline commands are off */
     FC_RESP_NO_MEMORY,
     FC_RESP_ERROR_COUNT
 } fc_resp_error;
@@ -66,7 +66,7 @@ const char *fc_resp_error_text(fc_resp_error error);
 #define FC_RESP_ERROR '-'
 #define FC_RESP_INTEGER ':'
 #define FC_RESP_BLOB '$'
-#define FC_RESP_NULL '_'       /* also RESP2's "$-1" and "*-1" */
+#define FC_RESP_NULL '_' /* also RESP2's "$-1" and "*-1" */
 #define FC_RESP_DOUBLE ','
 #define FC_RESP_BOOLEAN '#'
 #define FC_RESP_BIG_NUMBER '('
@@ -76,9 +76,11 @@ const char *fc_resp_error_text(fc_resp_error error);
 #define FC_RESP_MAP '%'
 #define FC_RESP_SET '~'
 #define FC_RESP_PUSH '>'
-#define FC_RESP_ATTRIBUTE '|'  /* pairs like a map's, about the value that follows; not itself an element of anything */
-#define FC_RESP_PART ';'       /* of the string whose token was `streamed`; an empty part ends it */
-#define FC_RESP_END '.'        /* of a streamed aggregate */
+#define FC_RESP_ATTRIBUTE                                                                                       \
+    '|'                  /* pairs like a map's, about the value that follows; not itself an element of anything \
+                          */
+#define FC_RESP_PART ';' /* of the string whose token was `streamed`; an empty part ends it */
+#define FC_RESP_END '.'  /* of a streamed aggregate */
 
 typedef struct fc_resp_token {
     uint8_t type;
@@ -102,8 +104,11 @@ typedef struct fc_resp_limits {
 
 /* blob_max and the depth are Redis' and hiredis' (proto-max-bulk-len; 1,024), elements fit 32 bits as in hiredis, a
  * line is what Redis takes for an inline command. Parts from 16 KB: below it a copy is cheaper than the tokens. */
-#define FC_RESP_LIMITS                                                                                     \
-    ((fc_resp_limits){.blob_max = 512ull << 20, .elements_max = UINT32_MAX, .line_max = 65536u, .depth_max = 1024u, \
+#define FC_RESP_LIMITS                            \
+    ((fc_resp_limits){.blob_max = 512ull << 20,   \
+                      .elements_max = UINT32_MAX, \
+                      .line_max = 65536u,         \
+                      .depth_max = 1024u,         \
                       .parts_min = 16384u})
 
 typedef enum fc_resp_status {
@@ -134,7 +139,7 @@ typedef struct fc_resp_parser {
     uint64_t error_at;  /* offset of the offending byte */
     uint8_t error;      /* fc_resp_error */
     uint8_t state;
-    bool attributed;    /* an attribute waits for its value */
+    bool attributed; /* an attribute waits for its value */
     fc_resp_level few[FC_RESP_LEVELS_INLINE];
 } fc_resp_parser;
 
@@ -172,22 +177,22 @@ typedef struct fc_resp_request_limits {
     ((fc_resp_request_limits){ \
         .args_max = 1u << 20, .bulk_max = 512u << 20, .bytes_max = 1u << 30, .inline_max = 65536u})
 
-#define FC_RESP_ARGS_INLINE 8u   /* most commands */
-#define FC_RESP_ARGS_KEPT 1024u  /* an array of arguments larger than this is given back before the next request */
+#define FC_RESP_ARGS_INLINE 8u  /* most commands */
+#define FC_RESP_ARGS_KEPT 1024u /* an array of arguments larger than this is given back before the next request */
 
 typedef struct fc_resp_request {
     fc_resp_request_limits limits; /* may be changed between requests */
-    const char *base;  /* after a complete request: what args count from. The p given, or own memory (quoted inline) */
+    const char *base; /* after a complete request: what args count from. The p given, or own memory (quoted inline) */
     fc_span *args;
-    uint32_t argc;     /* 0 for an empty line and for "*0": there is nothing to do and nothing to answer */
+    uint32_t argc; /* 0 for an empty line and for "*0": there is nothing to do and nothing to answer */
     uint32_t room;
-    uint32_t left;     /* arguments to come */
-    uint32_t bulk;     /* bytes of the argument whose length has been read */
-    size_t at;         /* position reached in the request in progress */
-    size_t need;       /* after 0: bytes of it without which a further call is in vain; a hint for the next read */
-    size_t error_at;   /* from the first byte of the request */
-    char *text;        /* an inline command without its quotes */
-    uint8_t error;     /* fc_resp_error */
+    uint32_t left;   /* arguments to come */
+    uint32_t bulk;   /* bytes of the argument whose length has been read */
+    size_t at;       /* position reached in the request in progress */
+    size_t need;     /* after 0: bytes of it without which a further call is in vain; a hint for the next read */
+    size_t error_at; /* from the first byte of the request */
+    char *text;      /* an inline command without its quotes */
+    uint8_t error;   /* fc_resp_error */
     uint8_t state;
     fc_span few[FC_RESP_ARGS_INLINE];
 } fc_resp_request;
@@ -258,7 +263,7 @@ char *fc_resp_command_write(char *out, const fc_resp_arg *args, size_t argc); /*
 
 #define FC_RESP_INTEGER_MAX 20 /* characters of an int64_t */
 size_t fc_resp_format_integer(char *out, int64_t v);
-#define FC_RESP_DOUBLE_MAX 32 /* characters of a double as written here */
+#define FC_RESP_DOUBLE_MAX 32                      /* characters of a double as written here */
 size_t fc_resp_format_double(char *out, double v); /* the shortest text that reads back the same */
 
 #endif

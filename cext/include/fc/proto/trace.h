@@ -1,5 +1,5 @@
-/* fc/proto/trace.h - where a request stands in a trace: the W3C Trace Context field `traceparent`, read and written, and the
- * record of a finished exchange.
+/* fc/proto/trace.h - where a request stands in a trace: the W3C Trace Context field `traceparent`, read and written,
+ * and the record of a finished exchange.
  *
  *    00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01
  *    |  trace id                          parent id        flags (1: sampled)
@@ -37,13 +37,13 @@ void fc_trace_id_write(const uint8_t id[16], char *out);
 /* Texts end with 0 and are cut to fit. Times are nanoseconds since 1970. */
 typedef struct fc_trace_span {
     uint8_t trace[16];
-    uint64_t span, parent, client; /* as in fc_trace; client 0: no upstream was asked */
-    uint64_t start_ns, end_ns;     /* of the exchange */
+    uint64_t span, parent, client;  /* as in fc_trace; client 0: no upstream was asked */
+    uint64_t start_ns, end_ns;      /* of the exchange */
     uint64_t asked_ns, answered_ns; /* of the last try at an upstream, and its answer's head; 0: none */
     uint64_t sent_bytes;
-    uint16_t status;               /* 0: none was sent */
-    uint8_t tries;                 /* times the request was sent */
-    char version[3];               /* of HTTP: 1.0, 1.1, 2.0 */
+    uint16_t status; /* 0: none was sent */
+    uint8_t tries;   /* times the request was sent */
+    char version[3]; /* of HTTP: 1.0, 1.1, 2.0 */
     bool secure, cached;
     char method[18], error[32], route[64], upstream[64], endpoint[64], host[64], client_address[46], path[130];
 } fc_trace_span;

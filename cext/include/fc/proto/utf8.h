@@ -19,10 +19,7 @@
 /* 0 at the beginning, and again wherever a character ends. */
 typedef uint8_t fc_utf8;
 
-static inline bool fc_utf8_complete(fc_utf8 state)
-{
-    return state == 0;
-}
+static inline bool fc_utf8_complete(fc_utf8 state) { return state == 0; }
 
 /* Position of the first byte that no valid text could hold there, or n. */
 size_t fc_utf8_check(fc_utf8 *state, const char *p, size_t n);

@@ -57,23 +57,23 @@ typedef enum fc_ws_opcode {
 
 typedef enum fc_ws_error {
     FC_WS_OK = 0,
-    FC_WS_BAD_RSV,             /* a reserved bit without an extension that gives it a meaning */
-    FC_WS_BAD_OPCODE,          /* 3-7, 11-15 */
+    FC_WS_BAD_RSV,    /* a reserved bit without an extension that gives it a meaning */
+    FC_WS_BAD_OPCODE, /* 3-7, 11-15 */
     FC_WS_CONTROL_FRAGMENTED,
     FC_WS_CONTROL_TOO_LONG,
-    FC_WS_NOT_MASKED,          /* a client must */
-    FC_WS_MASKED,              /* a server must not */
-    FC_WS_BAD_LENGTH,          /* not the shortest form, or 2^63 and more */
-    FC_WS_NO_START,            /* a continuation of nothing */
-    FC_WS_NO_END,              /* a new message inside another */
-    FC_WS_BAD_CLOSE_LENGTH,    /* one byte */
-    FC_WS_BAD_CLOSE_CODE,      /* RFC 6455 7.4 and the IANA registry */
-    FC_WS_BAD_REASON,          /* not UTF-8 */
-    FC_WS_BAD_TEXT,            /* not UTF-8 */
-    FC_WS_BAD_DEFLATE,         /* by fc/proto/ws_reader.h: not a DEFLATE stream */
+    FC_WS_NOT_MASKED,       /* a client must */
+    FC_WS_MASKED,           /* a server must not */
+    FC_WS_BAD_LENGTH,       /* not the shortest form, or 2^63 and more */
+    FC_WS_NO_START,         /* a continuation of nothing */
+    FC_WS_NO_END,           /* a new message inside another */
+    FC_WS_BAD_CLOSE_LENGTH, /* one byte */
+    FC_WS_BAD_CLOSE_CODE,   /* RFC 6455 7.4 and the IANA registry */
+    FC_WS_BAD_REASON,       /* not UTF-8 */
+    FC_WS_BAD_TEXT,         /* not UTF-8 */
+    FC_WS_BAD_DEFLATE,      /* by fc/proto/ws_reader.h: not a DEFLATE stream */
     FC_WS_FRAME_TOO_BIG,
     FC_WS_MESSAGE_TOO_BIG,
-    FC_WS_NO_MEMORY,           /* ours, not the peer's */
+    FC_WS_NO_MEMORY, /* ours, not the peer's */
     FC_WS_ERROR_COUNT
 } fc_ws_error;
 
@@ -105,10 +105,10 @@ typedef struct fc_ws_parser {
     uint32_t key;           /* turned to the next payload byte */
     uint8_t masking, level;
     uint8_t state, error;
-    uint8_t opcode;         /* of the frame */
-    uint8_t message;        /* opcode of the open message, or 0 */
+    uint8_t opcode;  /* of the frame */
+    uint8_t message; /* opcode of the open message, or 0 */
     bool deflate, fin, fresh, compressed;
-    fc_utf8 utf8;           /* of text; 0 between messages, for one that ends otherwise is an error */
+    fc_utf8 utf8; /* of text; 0 between messages, for one that ends otherwise is an error */
     uint8_t head_len, control_len;
     uint8_t head[FC_WS_HEAD_MAX];
     char control[FC_WS_CONTROL_MAX];
@@ -124,7 +124,7 @@ typedef enum fc_ws_answer {
 typedef struct fc_ws_event {
     const char *p; /* DATA: in the caller's bytes, as sent. CONTROL: in the parser, unmasked; behind a close code */
     size_t n;
-    uint64_t at;     /* place of p[0] in the stream */
+    uint64_t at; /* place of p[0] in the stream */
     uint64_t frame_at;
     uint32_t key;    /* DATA: mask for p[0..n), 0 without */
     uint16_t code;   /* Close: its code, or FC_WS_NO_CODE */

@@ -33,15 +33,15 @@
 
 typedef enum fc_ws_refusal {
     FC_WS_AGREED = 0,
-    FC_WS_NOT_GET,          /* 405 */
-    FC_WS_OLD_HTTP,         /* below 1.1: 400 */
-    FC_WS_NO_UPGRADE,       /* Upgrade or Connection do not ask for it: 426 */
-    FC_WS_BAD_VERSION,      /* not 13: 426, and Sec-WebSocket-Version: 13 */
-    FC_WS_BAD_KEY,          /* missing, repeated, not 16 bytes in base64: 400 */
-    FC_WS_BAD_PROTOCOLS,    /* not a list of tokens; at a client: not offered, or several */
-    FC_WS_BAD_EXTENSIONS,   /* not a list of extensions; at a client: not offered, or not as offered */
-    FC_WS_BAD_STATUS,       /* at a client: not 101 */
-    FC_WS_BAD_ACCEPT,       /* at a client: missing, repeated, of another key */
+    FC_WS_NOT_GET,        /* 405 */
+    FC_WS_OLD_HTTP,       /* below 1.1: 400 */
+    FC_WS_NO_UPGRADE,     /* Upgrade or Connection do not ask for it: 426 */
+    FC_WS_BAD_VERSION,    /* not 13: 426, and Sec-WebSocket-Version: 13 */
+    FC_WS_BAD_KEY,        /* missing, repeated, not 16 bytes in base64: 400 */
+    FC_WS_BAD_PROTOCOLS,  /* not a list of tokens; at a client: not offered, or several */
+    FC_WS_BAD_EXTENSIONS, /* not a list of extensions; at a client: not offered, or not as offered */
+    FC_WS_BAD_STATUS,     /* at a client: not 101 */
+    FC_WS_BAD_ACCEPT,     /* at a client: missing, repeated, of another key */
     FC_WS_REFUSAL_COUNT
 } fc_ws_refusal;
 
@@ -63,7 +63,7 @@ typedef struct fc_ws_handshake {
     fc_slice key, protocol;    /* protocol.p NULL: none */
     fc_deflate_params deflate; /* if has_deflate */
     bool has_deflate;
-    bool answer_client_bits;   /* the offer allows the answer to name client_max_window_bits */
+    bool answer_client_bits; /* the offer allows the answer to name client_max_window_bits */
     bool upgrade, connection, version;
     uint8_t keys, accepts, versions, protocols; /* fields of that name, up to 2 */
     uint8_t refusal;

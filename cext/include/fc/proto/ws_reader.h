@@ -1,4 +1,5 @@
-/* fc/proto/ws_reader.h - WebSocket messages: frames gathered, compressed ones expanded (fc/proto/websocket.h, fc/proto/deflate.h).
+/* fc/proto/ws_reader.h - WebSocket messages: frames gathered, compressed ones expanded (fc/proto/websocket.h,
+ * fc/proto/deflate.h).
  *
  *     while ((answer = fc_ws_read(&r, p, n, &used, &ev)) > 0) {
  *         ... ev.opcode, ev.p[0..ev.n): a whole message or control frame, unmasked, expanded, checked

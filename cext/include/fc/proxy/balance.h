@@ -1,32 +1,31 @@
 /* fc/proxy/balance.h - which of n weighted targets gets the next request.
  *
  * One object, four policies:
- *   ROUND_ROBIN  smooth weighted, as in nginx: every target gains its weight, the richest is picked and pays the sum. Over
- *                each `sum of weights` picks the shares are exact, and a heavy target's turns are spread out, not in a
- *                row. O(n) additions per pick (1 us at 1,024 targets); an EDF heap would be O(log n) and could not skip
- *                unavailable targets without touching the rest.
- *   LEAST_CONN   fewest requests in flight per weight; among equals smooth round robin.
+ *   ROUND_ROBIN  smooth weighted, as in nginx: every target gains its weight, the richest is picked and pays the sum.
+ * Over each `sum of weights` picks the shares are exact, and a heavy target's turns are spread out, not in a row. O(n)
+ * additions per pick (1 us at 1,024 targets); an EDF heap would be O(log n) and could not skip unavailable targets
+ * without touching the rest. LEAST_CONN   fewest requests in flight per weight; among equals smooth round robin.
  *   P2C_EWMA     two targets at random, the cheaper by latency x (in flight + 1) / weight. Latency is a peak EWMA
  *                (Finagle's): a slower answer counts at once, faster ones pull it down by exp(-elapsed / tau), and so
- *                does silence, so that a target that was slow is tried again. A failure counts as `failed_ns`, otherwise a
- *                target that refuses quickly would look best. A target never measured takes one request at a time.
- *   HASH         consistent hashing of the caller's key_hash. First choice by a Maglev table (Eisenbud et al., NSDI 2016:
- *                one lookup, shares within 1 % or so), further choices by weighted rendezvous over what is available.
- *                A ring of 160 points a target was the alternative: slower (a binary search over 160 n points) and its
- *                shares are off by some 8 %. Weighted rendezvous alone is O(n) for every pick.
- *                A target that becomes unavailable moves only its own keys; one that leaves the configuration moves its
- *                own and under 1 % of the others (0.3 % at 10 targets, 0.9 % at 300; held by
- *                tests/toolkit/unit/test_balance_promises.py). The table costs 128 KB and 3 ms to build at 1,024 targets
- *                (0.3 s if one of them has 65,535 times the weight of the rest).
- *                `load_factor` c > 0 bounds the load (Mirrokni et al. 2018): a target with more than c times its share of
- *                what is in flight is passed over, for the next choice of that key.
+ *                does silence, so that a target that was slow is tried again. A failure counts as `failed_ns`,
+ * otherwise a target that refuses quickly would look best. A target never measured takes one request at a time. HASH
+ * consistent hashing of the caller's key_hash. First choice by a Maglev table (Eisenbud et al., NSDI 2016: one lookup,
+ * shares within 1 % or so), further choices by weighted rendezvous over what is available. A ring of 160 points a
+ * target was the alternative: slower (a binary search over 160 n points) and its shares are off by some 8 %. Weighted
+ * rendezvous alone is O(n) for every pick. A target that becomes unavailable moves only its own keys; one that leaves
+ * the configuration moves its own and under 1 % of the others (0.3 % at 10 targets, 0.9 % at 300; held by
+ *                tests/toolkit/unit/test_balance_promises.py). The table costs 128 KB and 3 ms to build at 1,024
+ * targets (0.3 s if one of them has 65,535 times the weight of the rest). `load_factor` c > 0 bounds the load (Mirrokni
+ * et al. 2018): a target with more than c times its share of what is in flight is passed over, for the next choice of
+ * that key.
  *
- * The caller says what is available with every pick (health, breakers, connection limits, targets this request has tried
- * already); weight 0 is never available. It reports with fc_balancer_started and _finished what became of a pick.
+ * The caller says what is available with every pick (health, breakers, connection limits, targets this request has
+ * tried already); weight 0 is never available. It reports with fc_balancer_started and _finished what became of a pick.
  *
  * Invariants
  *   1. A pick is available and has a weight; -1 is the answer only if no such target exists.
- *   2. No clock, no allocation after fc_balancer_new, randomness from the seed alone: the same calls give the same picks.
+ *   2. No clock, no allocation after fc_balancer_new, randomness from the seed alone: the same calls give the same
+ * picks.
  *   3. In-flight counts are this balancer's own and never go below 0.
  *
  * Thread and process safety: one owner.

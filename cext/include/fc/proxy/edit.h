@@ -1,8 +1,8 @@
-/* fc/proxy/edit.h - what a route changes in heads: fields and query parameters set, added, removed or renamed, with values put
- * together from the request; CORS; and answers that no upstream gives.
+/* fc/proxy/edit.h - what a route changes in heads: fields and query parameters set, added, removed or renamed, with
+ * values put together from the request; CORS; and answers that no upstream gives.
  *
- * Everything here is made once from the settings, never changed, and lives as long as its route table. A route without it
- * pays one test of a NULL pointer for each kind.
+ * Everything here is made once from the settings, never changed, and lives as long as its route table. A route without
+ * it pays one test of a NULL pointer for each kind.
  *
  * Values cannot make lines: literals were checked when they were made, and what comes from a message comes from parsed
  * heads, which hold neither CR, LF nor NUL.
@@ -16,11 +16,11 @@
 
 typedef enum fc_value_kind {
     FC_VALUE_LITERAL,
-    FC_VALUE_PARAM,      /* of the route's template or regex; not in answers */
+    FC_VALUE_PARAM, /* of the route's template or regex; not in answers */
     FC_VALUE_CLIENT_IP,
     FC_VALUE_REQUEST_ID,
     FC_VALUE_SCHEME,
-    FC_VALUE_HOST,       /* as asked for, with its port */
+    FC_VALUE_HOST, /* as asked for, with its port */
     FC_VALUE_METHOD,
     FC_VALUE_PATH,       /* as the client wrote it */
     FC_VALUE_QUERY,      /* all of it, without '?' */
@@ -28,10 +28,10 @@ typedef enum fc_value_kind {
     FC_VALUE_PARAMETER,  /* of the query, as written */
     FC_VALUE_FIELD,      /* of the request */
     FC_VALUE_COOKIE,
-    FC_VALUE_USER,       /* the subject of the credential */
-    FC_VALUE_CLAIM,      /* by the field that tells the upstream about it */
-    FC_VALUE_ENDPOINT,   /* address of the target; in answers */
-    FC_VALUE_STATUS,     /* in answers */
+    FC_VALUE_USER,     /* the subject of the credential */
+    FC_VALUE_CLAIM,    /* by the field that tells the upstream about it */
+    FC_VALUE_ENDPOINT, /* address of the target; in answers */
+    FC_VALUE_STATUS,   /* in answers */
 } fc_value_kind;
 
 typedef struct fc_value_part {
@@ -90,11 +90,11 @@ typedef struct fc_origin {
 typedef struct fc_cors {
     const fc_origin *origins;
     uint32_t origins_len;
-    bool any;          /* every origin; without credentials the answer says "*" */
+    bool any; /* every origin; without credentials the answer says "*" */
     bool credentials;
-    fc_slice methods;  /* "GET, POST"; empty: the one asked for */
-    fc_slice headers;  /* "Content-Type, X-A"; empty: those asked for */
-    fc_slice expose;   /* empty: none beyond the standard's own */
+    fc_slice methods; /* "GET, POST"; empty: the one asked for */
+    fc_slice headers; /* "Content-Type, X-A"; empty: those asked for */
+    fc_slice expose;  /* empty: none beyond the standard's own */
     uint32_t max_age_s;
 } fc_cors;
 
@@ -107,7 +107,7 @@ bool fc_cors_allows(const fc_cors *cors, fc_slice origin);
 
 typedef struct fc_fixed {
     uint16_t status;
-    fc_slice type;     /* Content-Type; empty: none */
+    fc_slice type; /* Content-Type; empty: none */
     fc_slice body;
     fc_value location; /* of a redirect; no parts: none */
 } fc_fixed;

@@ -1,4 +1,5 @@
-/* fc/proxy/freshness.h - what RFC 9111 says of storing and reusing an answer: decisions on facts of heads, no clock, no cache.
+/* fc/proxy/freshness.h - what RFC 9111 says of storing and reusing an answer: decisions on facts of heads, no clock, no
+ * cache.
  *
  * Facts are taken from a parsed head once; times are seconds since 1970 by the wall clock, ages and lifetimes seconds.
  * Wherever a sender contradicts himself or writes what is none, the answer counts as stale (4.2.1), never as fresh.
@@ -48,7 +49,7 @@ typedef struct fc_request_facts {
     fc_cache_control cc;
     bool authorized; /* Authorization is there, or the route asks for credentials */
     bool has_cookie;
-    bool has_identity; /* Another header may identify the user. Set by the caller. */
+    bool has_identity;     /* Another header may identify the user. Set by the caller. */
     bool has_precondition; /* If-Match or If-Unmodified-Since, which only the upstream can evaluate (4.3.2). */
 } fc_request_facts;
 
@@ -56,23 +57,23 @@ void fc_request_facts_of(const fc_http1_head *head, const char *base, fc_request
 
 /* What the operator says about a route. */
 typedef struct fc_cache_policy {
-    uint64_t route_id[2];     /* Part of every key: routes share entries only if this is equal. */
-    uint32_t default_ttl_s;   /* of an answer that does not say; 0: by Last-Modified or not at all */
-    uint32_t heuristic_max_s; /* bound of what Last-Modified suggests (4.2.2); 0: nothing is guessed */
-    uint32_t ttl_max_s;       /* bound of every lifetime; 0: none */
+    uint64_t route_id[2];                    /* Part of every key: routes share entries only if this is equal. */
+    uint32_t default_ttl_s;                  /* of an answer that does not say; 0: by Last-Modified or not at all */
+    uint32_t heuristic_max_s;                /* bound of what Last-Modified suggests (4.2.2); 0: nothing is guessed */
+    uint32_t ttl_max_s;                      /* bound of every lifetime; 0: none */
     uint32_t while_revalidate_s, if_error_s; /* of answers that do not say (RFC 5861) */
-    uint32_t keep_s;          /* how long past its time an answer with a validator is kept to be validated */
-    bool ignore_client;       /* Cache-Control of requests is for other caches */
-    bool store_cookies;       /* answers with Set-Cookie may be stored */
-    bool ignore_cookies;      /* Cookie does not make a request personal. */
-    bool collapse;            /* one request fetches for all */
-    uint32_t wait_ms;         /* how long others wait for it */
-    uint64_t item_max;        /* bytes of a body */
+    uint32_t keep_s;     /* how long past its time an answer with a validator is kept to be validated */
+    bool ignore_client;  /* Cache-Control of requests is for other caches */
+    bool store_cookies;  /* answers with Set-Cookie may be stored */
+    bool ignore_cookies; /* Cookie does not make a request personal. */
+    bool collapse;       /* one request fetches for all */
+    uint32_t wait_ms;    /* how long others wait for it */
+    uint64_t item_max;   /* bytes of a body */
 } fc_cache_policy;
 
-/* Returns whether the upstream declared the response reusable, with a lifetime or `public`, and without revalidation for some
- * time. Any other response may be for one user only, and is therefore neither stored from nor used for a personal request.
- * Revalidation would not make that safe: two users' responses can have the same validators. */
+/* Returns whether the upstream declared the response reusable, with a lifetime or `public`, and without revalidation
+ * for some time. Any other response may be for one user only, and is therefore neither stored from nor used for a
+ * personal request. Revalidation would not make that safe: two users' responses can have the same validators. */
 bool fc_reuse_declared(const fc_reply_facts *reply, const fc_cache_policy *policy);
 /* Returns whether the request carries credentials or cookies that may identify a user. */
 bool fc_request_is_personal(const fc_request_facts *request, const fc_cache_policy *policy);
@@ -87,11 +88,11 @@ uint32_t fc_initial_age(const fc_reply_facts *reply, int64_t now, uint32_t took_
 
 /* What of a stored answer decides about its use. */
 typedef struct fc_stored_facts {
-    uint32_t lifetime, age;   /* age: now */
+    uint32_t lifetime, age; /* age: now */
     uint32_t while_revalidate, if_error;
-    bool must_revalidate;     /* must-revalidate, proxy-revalidate, s-maxage, no-cache (5.2.2) */
-    bool no_cache;            /* always to be validated */
-    bool invalidated;         /* softly: stale whatever its age */
+    bool must_revalidate; /* must-revalidate, proxy-revalidate, s-maxage, no-cache (5.2.2) */
+    bool no_cache;        /* always to be validated */
+    bool invalidated;     /* softly: stale whatever its age */
 } fc_stored_facts;
 
 typedef enum fc_reuse {
@@ -110,12 +111,14 @@ bool fc_may_reuse_on_error(const fc_stored_facts *stored);
 /* Does If-None-Match or If-Modified-Since say that the client has this one? The first wins (13.2.2). */
 bool fc_not_modified(const fc_http1_head *request, const char *base, fc_slice etag, int64_t last_modified);
 
-/* Returns whether a 304 refers to the stored response with these validators (RFC 9111 4.3.4). One without validators does. */
+/* Returns whether a 304 refers to the stored response with these validators (RFC 9111 4.3.4). One without validators
+ * does. */
 bool fc_confirms(const fc_reply_facts *not_modified, fc_slice etag, int64_t last_modified);
 
 typedef enum fc_range_answer { FC_RANGE_NONE, FC_RANGE_PART, FC_RANGE_UNSATISFIABLE } fc_range_answer;
 
-/* One range of bytes of n; several, other units and what is no range are ignored (14.2), as If-Range may ask (13.1.5). */
+/* One range of bytes of n; several, other units and what is no range are ignored (14.2), as If-Range may ask (13.1.5).
+ */
 fc_range_answer fc_range_of(const fc_http1_head *request, const char *base, fc_slice etag, fc_slice last_modified,
                             uint64_t n, uint64_t *from, uint64_t *len);
 

@@ -1,12 +1,12 @@
 /* fc/proxy/health.h - what all workers know together about an upstream and its targets.
  *
- * One cell (two cache lines) for each upstream and each target of it, found by a key in a table in shared memory. The words
- * of a cell are those of fc/proxy/probe.h, fc/proxy/outlier.h, fc/proxy/breaker.h and fc/proxy/retry_budget.h; each is changed by a
- * compare-and-swap of its own, so a process killed anywhere leaves nothing half done and nothing locked. Only claiming a
- * cell takes a lock (a pidlock), when endpoints are set.
+ * One cell (two cache lines) for each upstream and each target of it, found by a key in a table in shared memory. The
+ * words of a cell are those of fc/proxy/probe.h, fc/proxy/outlier.h, fc/proxy/breaker.h and fc/proxy/retry_budget.h;
+ * each is changed by a compare-and-swap of its own, so a process killed anywhere leaves nothing half done and nothing
+ * locked. Only claiming a cell takes a lock (a pidlock), when endpoints are set.
  *
- * What picking asks stands in one cache line: probe, ejection, breaker. A derived word "blocked until" would be one load
- * instead of three from that line, and could be left wrong by a death between two stores.
+ * What picking asks stands in one cache line: probe, ejection, breaker. A derived word "blocked until" would be one
+ * load instead of three from that line, and could be left wrong by a death between two stores.
  *
  * A cell whose user has not touched it for FC_HEALTH_STALE_MS may go to another key: names come and go. Should a worker
  * have slept that long, it finds the key changed at its next touch and claims anew.
@@ -37,7 +37,7 @@ enum {
 };
 
 typedef struct fc_health_cell {
-    uint64_t key;     /* 0: free */
+    uint64_t key; /* 0: free */
     uint64_t seen_ms;
     uint64_t probe, eject, breaker;
     uint64_t lead, due; /* of an upstream: who makes its checks; when shares of failures are looked at next */
@@ -54,9 +54,9 @@ typedef struct fc_health_settings {
     fc_outlier_settings outlier;
     fc_breaker_settings target_breaker, upstream_breaker;
     fc_retry_budget budget;
-    fc_status_set failures;  /* answers that count as failures */
-    uint32_t panic_percent;  /* with a smaller share of targets well than this all are used; 0: never */
-    uint32_t slow_start_ms;  /* a target that comes back gets its full share after this; 0: at once */
+    fc_status_set failures; /* answers that count as failures */
+    uint32_t panic_percent; /* with a smaller share of targets well than this all are used; 0: never */
+    uint32_t slow_start_ms; /* a target that comes back gets its full share after this; 0: at once */
 } fc_health_settings;
 
 /* --- the table ---------------------------------------------------------------------------------------------------- */

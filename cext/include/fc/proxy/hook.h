@@ -1,9 +1,11 @@
-/* fc/proxy/hook.h - functions of the operator's own on the way of a request: calls that wait for an answer from the interpreter.
+/* fc/proxy/hook.h - functions of the operator's own on the way of a request: calls that wait for an answer from the
+ * interpreter.
  *
  * A route may have a function for its requests, and one for the answers of its targets. Such a call carries the head as
- * text and, if the function wants it, the whole body; the exchange is parked until it is settled. Whoever runs the functions
- * takes calls from the line (fc_hooks_take) and settles each exactly once (fc_hooks_settle), whether or not anybody waits for
- * it still. What a function makes of a head is text again, and is read by the strict parser before it is used.
+ * text and, if the function wants it, the whole body; the exchange is parked until it is settled. Whoever runs the
+ * functions takes calls from the line (fc_hooks_take) and settles each exactly once (fc_hooks_settle), whether or not
+ * anybody waits for it still. What a function makes of a head is text again, and is read by the strict parser before it
+ * is used.
  *
  * Invariants
  *  1. Routes without functions cost one comparison, and nothing here runs for them.
@@ -23,7 +25,7 @@ typedef struct fc_hook_call fc_hook_call;
 
 /* What a route asks for. */
 typedef struct fc_route_hooks {
-    int32_t request, response; /* the functions' numbers; -1: none */
+    int32_t request, response;                    /* the functions' numbers; -1: none */
     uint32_t request_body_max, response_body_max; /* bytes they take; 0: heads only */
     bool pass; /* what a function fails to do goes on as it is; otherwise it ends the exchange */
 } fc_route_hooks;
@@ -38,7 +40,7 @@ typedef enum fc_hook_verdict {
 struct fc_hook_call {
     fc_hook_call *next;
     fc_hooks *hooks;
-    void *owner;     /* NULL: nobody waits any more */
+    void *owner;                         /* NULL: nobody waits any more */
     void (*settled)(fc_hook_call *call); /* told once, then the call's memory goes */
     int32_t function;
     bool response, has_body, done;

@@ -1,22 +1,25 @@
-/* fc/proxy/limit.h - what a route's limits are: rates (fc/shm/limiter.h) and requests in flight (fc/shm/inflight.h), each by a key.
+/* fc/proxy/limit.h - what a route's limits are: rates (fc/shm/limiter.h) and requests in flight (fc/shm/inflight.h),
+ * each by a key.
  *
- * A limit counts by any combination of client address, user, route, host, header field, query parameter and cookie, or by
- * nothing, which makes it one for all. A request must be admitted by every limit of its route. One that is refused is
- * charged to none of them. Limits that need the user wait for authentication; the others come before it, so that guessing
- * passwords is limited too.
+ * A limit counts by any combination of client address, user, route, host, header field, query parameter and cookie, or
+ * by nothing, which makes it one for all. A request must be admitted by every limit of its route. One that is refused
+ * is charged to none of them. Limits that need the user wait for authentication; the others come before it, so that
+ * guessing passwords is limited too.
  *
- * Keys. Each part's value is hashed under the table's secret key, and so are the limit's scope and those words together:
- * a value may be as long as a request allows, and nobody can make two keys meet. A field, parameter or cookie that comes
- * several times counts as absent: which of the values the target reads is unknown, and whoever may add a random one would
- * have a fresh limit with every request. Requests without a value share one key, or leaving it out would be a way around.
+ * Keys. Each part's value is hashed under the table's secret key, and so are the limit's scope and those words
+ * together: a value may be as long as a request allows, and nobody can make two keys meet. A field, parameter or cookie
+ * that comes several times counts as absent: which of the values the target reads is unknown, and whoever may add a
+ * random one would have a fresh limit with every request. Requests without a value share one key, or leaving it out
+ * would be a way around.
  *
- * A dry-run limit is looked at after all others have admitted a request. It charges and counts, refuses nobody, and does
- * not appear in fields.
+ * A dry-run limit is looked at after all others have admitted a request. It charges and counts, refuses nobody, and
+ * does not appear in fields.
  *
- * Across machines a rate is decided by Redis, which hands out allowances (fc/shm/allowance.h) of which the requests of this
- * machine are admitted; a request that finds none waits (fc/proxy/quota_line.h). `table` then holds what Redis was last known to
- * say: for the fields, for the policy LOCAL, and for a Redis that has forgotten. The quota's burst is the configured one
- * less what the rate brings in within the lease: units used at a lease's end and new ones then stay within the bound.
+ * Across machines a rate is decided by Redis, which hands out allowances (fc/shm/allowance.h) of which the requests of
+ * this machine are admitted; a request that finds none waits (fc/proxy/quota_line.h). `table` then holds what Redis was
+ * last known to say: for the fields, for the policy LOCAL, and for a Redis that has forgotten. The quota's burst is the
+ * configured one less what the rate brings in within the lease: units used at a lease's end and new ones then stay
+ * within the bound.
  *
  * Thread and process safety: limits are immutable and belong to one process; what they point at is shared.
  */
@@ -24,13 +27,13 @@
 #define FC_PROXY_LIMIT_H
 
 #include "fc/base/addr.h"
+#include "fc/base/text.h"
 #include "fc/shm/allowance.h"
 #include "fc/shm/inflight.h"
 #include "fc/shm/limiter.h"
-#include "fc/base/text.h"
 
-#define FC_LIMITS_MAX 16u      /* of one route: state of all fits a small buffer; nobody has shown more than five */
-#define FC_LIMIT_PARTS_MAX 8u  /* of one key */
+#define FC_LIMITS_MAX 16u     /* of one route: state of all fits a small buffer; nobody has shown more than five */
+#define FC_LIMIT_PARTS_MAX 8u /* of one key */
 #define FC_LIMIT_NAME_MAX 64u
 #define FC_LIMIT_POLICY_MAX 192u
 #define FC_LIMIT_INT_MAX 999999999999999ull /* RFC 9651 3.3.1 */
@@ -63,15 +66,15 @@ typedef struct fc_limit {
     uint32_t parts_len;
     uint8_t ipv4_bits, ipv6_bits;
     bool needs_user, dry_run;
-    bool tells;        /* admitted answers have its fields, too */
-    bool full_refuses; /* when its table has no room */
+    bool tells;             /* admitted answers have its fields, too */
+    bool full_refuses;      /* when its table has no room */
     const fc_hash_key *key; /* the table's secret one */
     fc_limiter *table;      /* a rate; NULL: requests in flight */
     fc_gcra quota;
     uint64_t cost;
-    fc_limiter *allowances;  /* of a rate that several machines share; NULL: `table` decides */
-    fc_slice shared_name;    /* what it is called there: of name, keys and quota */
-    uint64_t lease_ns;       /* how long an allowance lasts; 0: until it has been taken, and of single requests */
+    fc_limiter *allowances; /* of a rate that several machines share; NULL: `table` decides */
+    fc_slice shared_name;   /* what it is called there: of name, keys and quota */
+    uint64_t lease_ns;      /* how long an allowance lasts; 0: until it has been taken, and of single requests */
     fc_limit_gone when_gone;
     fc_inflight *places;
     uint32_t at_once;

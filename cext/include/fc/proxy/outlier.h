@@ -1,4 +1,5 @@
-/* fc/proxy/outlier.h - a target that fails more than it should is left out for a while (outlier ejection, passive health).
+/* fc/proxy/outlier.h - a target that fails more than it should is left out for a while (outlier ejection, passive
+ * health).
  *
  * By failures in a row, as they happen; and by the share of failures in an interval, which finds the target that fails
  * every second request. That share is compared with a fixed bound, not with the other targets' mean and deviation as in
@@ -24,9 +25,9 @@
 #define FC_OUTLIER_FAILURES_MAX 16383u
 
 typedef struct fc_outlier_settings {
-    uint32_t failures;    /* in a row; 0: these do not eject */
-    uint32_t percent;     /* of failures in an interval; 0: this does not eject */
-    uint32_t volume;      /* requests to a target in the interval for that */
+    uint32_t failures; /* in a row; 0: these do not eject */
+    uint32_t percent;  /* of failures in an interval; 0: this does not eject */
+    uint32_t volume;   /* requests to a target in the interval for that */
     uint32_t interval_ms;
     uint32_t eject_ms, eject_max_ms;
     uint32_t max_percent; /* of the targets that may be ejected at one time */
@@ -42,7 +43,8 @@ uint64_t fc_outlier_told(uint64_t word, uint64_t now_ms, bool failed);
 bool fc_outlier_deserves(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
 /* The word of the target ejected now; as it was if it is ejected already. */
 uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
-/* How many of so many targets may be ejected: rounded down, so one of a pair at 50 %, and a lone target only at 100 %. */
+/* How many of so many targets may be ejected: rounded down, so one of a pair at 50 %, and a lone target only at 100 %.
+ */
 uint32_t fc_outlier_places(const fc_outlier_settings *s, uint32_t targets);
 
 /* Counts of an interval in one word: requests in the upper half, failures in the lower. */

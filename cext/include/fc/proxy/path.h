@@ -6,8 +6,8 @@
  *   - then dot segments are removed (5.2.4); ".." above the root stays at the root;
  *   - with FC_PATH_MERGE_SLASHES empty segments go, except a last one (a trailing slash keeps its meaning).
  * "%2F" is never a separator: it stays inside its segment, or the path is refused, by flag.
- * With FC_PATH_KEEP_ESCAPES the remaining segments keep their spelling. The gateway forwards that form; fc/proxy/path_variant.h
- * has the forms that it routes on.
+ * With FC_PATH_KEEP_ESCAPES the remaining segments keep their spelling. The gateway forwards that form;
+ * fc/proxy/path_variant.h has the forms that it routes on.
  *
  * Invariants
  *   1. The result is never longer than the input, so cap == n is always enough.

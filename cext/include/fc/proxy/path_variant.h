@@ -1,8 +1,8 @@
 /* fc/proxy/path_variant.h - the different ways in which upstreams read one request path.
  *
- * The canonical form is nginx's: every escape decoded once, then repeated slashes merged. A variant is a set of the flags
- * below, each of which is one way to deviate from it; variant 0 is the canonical form. The router compares the routes that
- * the variants of a path select (fc/proxy/router.h).
+ * The canonical form is nginx's: every escape decoded once, then repeated slashes merged. A variant is a set of the
+ * flags below, each of which is one way to deviate from it; variant 0 is the canonical form. The router compares the
+ * routes that the variants of a path select (fc/proxy/router.h).
  *
  * Every function requires a path that starts with '/'. Thread and process safety: pure functions.
  */
@@ -15,16 +15,16 @@
 #include "fc/proto/http1.h"
 
 enum {
-    FC_VARIANT_KEEP_SLASH = 0x001,    /* %2F does not separate segments (Express, Rails, Spring); it is written as NUL */
-    FC_VARIANT_KEEP_ESCAPES = 0x002,  /* %61 is not 'a' (Express); such an escape is written as '%' */
-    FC_VARIANT_KEEP_LEADING = 0x004,  /* slashes at the start are not merged (Django) */
-    FC_VARIANT_KEEP_INNER = 0x008,    /* other slashes are not merged (Django, Falcon, Starlette) */
-    FC_VARIANT_AUTHORITY = 0x010,     /* "//a/b" is the path "/b" on the host "a" (URL parsers) */
-    FC_VARIANT_RESOLVE_DOTS = 0x020,  /* dot segments are resolved after decoding (nginx, file servers) */
-    FC_VARIANT_BACKSLASH = 0x040,     /* a backslash is a slash (IIS) */
-    FC_VARIANT_PARAMETERS = 0x080,    /* ';' and the rest of its segment are ignored (Tomcat) */
-    FC_VARIANT_TRIM = 0x100,          /* trailing white space is ignored ('$' matches before a newline in Starlette) */
-    FC_VARIANT_DECODE_TWICE = 0x200,  /* %252F is a slash (a decoding proxy in front of a decoding application) */
+    FC_VARIANT_KEEP_SLASH = 0x001,   /* %2F does not separate segments (Express, Rails, Spring); it is written as NUL */
+    FC_VARIANT_KEEP_ESCAPES = 0x002, /* %61 is not 'a' (Express); such an escape is written as '%' */
+    FC_VARIANT_KEEP_LEADING = 0x004, /* slashes at the start are not merged (Django) */
+    FC_VARIANT_KEEP_INNER = 0x008,   /* other slashes are not merged (Django, Falcon, Starlette) */
+    FC_VARIANT_AUTHORITY = 0x010,    /* "//a/b" is the path "/b" on the host "a" (URL parsers) */
+    FC_VARIANT_RESOLVE_DOTS = 0x020, /* dot segments are resolved after decoding (nginx, file servers) */
+    FC_VARIANT_BACKSLASH = 0x040,    /* a backslash is a slash (IIS) */
+    FC_VARIANT_PARAMETERS = 0x080,   /* ';' and the rest of its segment are ignored (Tomcat) */
+    FC_VARIANT_TRIM = 0x100,         /* trailing white space is ignored ('$' matches before a newline in Starlette) */
+    FC_VARIANT_DECODE_TWICE = 0x200, /* %252F is a slash (a decoding proxy in front of a decoding application) */
 };
 
 /* Return the flags that can make a difference for this path. FC_VARIANT_RESOLVE_DOTS is among them if any variant has a
@@ -34,12 +34,13 @@ uint32_t fc_path_variant_flags(fc_slice path);
 /* Write a variant of the path and return its length. `out` must have room for path.n bytes, and may be path.p. */
 size_t fc_path_variant(fc_slice path, uint32_t variant, char *out);
 
-/* Convert a span of a variant to the span of `path` that it came from. The variant must be 0 or FC_VARIANT_KEEP_SLASH. */
+/* Convert a span of a variant to the span of `path` that it came from. The variant must be 0 or FC_VARIANT_KEEP_SLASH.
+ */
 fc_span fc_path_variant_source(fc_slice path, uint32_t variant, fc_span span);
 
-/* If the canonical form of `path` starts with the whole segments of `prefix`, return the rest of `path` as it is spelled,
- * without the slash that follows the prefix. Otherwise return all of `path` but its first slash. p is NULL if the path
- * ends with the prefix. */
+/* If the canonical form of `path` starts with the whole segments of `prefix`, return the rest of `path` as it is
+ * spelled, without the slash that follows the prefix. Otherwise return all of `path` but its first slash. p is NULL if
+ * the path ends with the prefix. */
 fc_slice fc_path_after_prefix(fc_slice path, fc_slice prefix);
 
 #endif

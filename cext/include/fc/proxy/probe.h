@@ -1,16 +1,14 @@
 /* fc/proxy/probe.h - active health checks: what their results make of a target, and which worker makes them.
  *
- * The first result decides; after that it takes `unhealthy` failures in a row to take a target out, and `healthy` passes in
- * a row to take it back. The state is one word, zero for a target nobody has looked at:
- *   bits  0..1   state
+ * The first result decides; after that it takes `unhealthy` failures in a row to take a target out, and `healthy`
+ * passes in a row to take it back. The state is one word, zero for a target nobody has looked at: bits  0..1   state
  *         2..21  passes (UNHEALTHY) or failures (HEALTHY) in a row
  *        22..63  ms: since when; 0 where the first look found it well
  *
- * Of all workers one makes the checks of an upstream: who holds its lead, a word with pid and time that is renewed while
- * its holder lives. When the time is over, or the holder is known to be dead, another takes it. Two that both believe to
- * hold it for a moment (one was stopped by a signal) do no harm: a target is looked at once more.
- *   bits  0..21  pid
- *        22..63  ms: until
+ * Of all workers one makes the checks of an upstream: who holds its lead, a word with pid and time that is renewed
+ * while its holder lives. When the time is over, or the holder is known to be dead, another takes it. Two that both
+ * believe to hold it for a moment (one was stopped by a signal) do no harm: a target is looked at once more. bits 0..21
+ * pid 22..63  ms: until
  */
 #ifndef FC_PROXY_PROBE_H
 #define FC_PROXY_PROBE_H

@@ -22,22 +22,22 @@
 #ifndef FC_PROXY_PROXY_H
 #define FC_PROXY_PROXY_H
 
-#include "fc/proxy/auth.h"
 #include "fc/base/date.h"
-#include "fc/proxy/edit.h"
-#include "fc/proto/encoder.h"
-#include "fc/proxy/freshness.h"
 #include "fc/base/hist.h"
-#include "fc/proxy/hook.h"
-#include "fc/net/http_server.h"
-#include "fc/proxy/limit.h"
 #include "fc/base/logfile.h"
+#include "fc/net/http_server.h"
+#include "fc/proto/encoder.h"
+#include "fc/proto/trace.h"
+#include "fc/proxy/auth.h"
+#include "fc/proxy/edit.h"
+#include "fc/proxy/freshness.h"
+#include "fc/proxy/hook.h"
+#include "fc/proxy/limit.h"
 #include "fc/proxy/quota_line.h"
-#include "fc/shm/records.h"
 #include "fc/proxy/router.h"
 #include "fc/proxy/status_set.h"
-#include "fc/proto/trace.h"
 #include "fc/proxy/upstream.h"
+#include "fc/shm/records.h"
 
 typedef struct fc_proxy fc_proxy;
 typedef struct fc_route fc_route;
@@ -79,7 +79,8 @@ typedef struct fc_route_auth {
 /* Longest head of a request or an answer, whatever the settings say. */
 #define FC_PROXY_HEAD_BYTES_MAX (60u * 1024u)
 
-/* When a request that reached an endpoint is sent to another one. Connects that fail are no retries: nothing was sent. */
+/* When a request that reached an endpoint is sent to another one. Connects that fail are no retries: nothing was sent.
+ */
 typedef enum fc_retry_on {
     FC_RETRY_RESET = 1,   /* the connection ended before a byte of an answer */
     FC_RETRY_TIMEOUT = 2, /* no first byte within first_byte_ms */
@@ -91,12 +92,12 @@ typedef struct fc_retry_policy {
     bool any_method;        /* also methods that are not idempotent */
 } fc_retry_policy;
 
-/* Shares of a route's traffic. Each has a route of its own, which differs from the one it belongs to in its upstream and
- * what follows from that; the table's router knows nothing of them. */
+/* Shares of a route's traffic. Each has a route of its own, which differs from the one it belongs to in its upstream
+ * and what follows from that; the table's router knows nothing of them. */
 typedef enum fc_split_on {
     FC_SPLIT_RANDOM, /* every request by itself */
     FC_SPLIT_CLIENT_IP,
-    FC_SPLIT_USER,   /* as authentication found out */
+    FC_SPLIT_USER, /* as authentication found out */
     FC_SPLIT_HEADER,
     FC_SPLIT_COOKIE,
     FC_SPLIT_QUERY,
@@ -118,11 +119,11 @@ typedef struct fc_split {
 typedef struct fc_coding_policy {
     const fc_slice *types; /* media types, as in "text/html" or "text/" */
     uint32_t types_len;
-    uint64_t least_bytes;  /* shorter ones, where that is known, are not worth it */
-    uint8_t gzip_level;    /* 0: no gzip */
-    int8_t br_quality;     /* -1: no br */
-    bool unpack_requests;  /* bodies of requests in gzip or br are decoded for the target */
-    bool unpack;           /* what comes in a coding the client does not take is decoded */
+    uint64_t least_bytes; /* shorter ones, where that is known, are not worth it */
+    uint8_t gzip_level;   /* 0: no gzip */
+    int8_t br_quality;    /* -1: no br */
+    bool unpack_requests; /* bodies of requests in gzip or br are decoded for the target */
+    bool unpack;          /* what comes in a coding the client does not take is decoded */
 } fc_coding_policy;
 
 /* Copies of a route's requests go elsewhere as well. */
@@ -137,28 +138,28 @@ struct fc_route {
     fc_upstream *upstream; /* NULL: `fixed` answers, or `split` says who does */
     const fc_fixed *fixed;
     const fc_split *split;
-    const fc_mirror *mirror; /* NULL: none */
-    const fc_route_hooks *hooks; /* NULL: none. REQUIRES: the proxy has hooks; no cache with one for answers */
+    const fc_mirror *mirror;        /* NULL: none */
+    const fc_route_hooks *hooks;    /* NULL: none. REQUIRES: the proxy has hooks; no cache with one for answers */
     const fc_coding_policy *coding; /* NULL: answers are sent as they come */
-    const fc_path_part *parts; /* NULL: the path goes on as it is */
+    const fc_path_part *parts;      /* NULL: the path goes on as it is */
     uint32_t parts_len;
     fc_host_mode host_mode;
     fc_slice host; /* LITERAL */
     fc_hash_on hash_on;
     fc_slice hash_name;
     uint32_t first_byte_ms, between_bytes_ms, total_ms, tunnel_idle_ms; /* 0: no limit */
-    uint64_t body_bytes_max;                            /* 0: the listener's */
+    uint64_t body_bytes_max;                                            /* 0: the listener's */
     uint32_t share_percent; /* of the places an adaptive upstream has, which this route may take */
-    uint32_t attempts; /* times an idempotent request may be sent in all; connects that fail do not count */
+    uint32_t attempts;      /* times an idempotent request may be sent in all; connects that fail do not count */
     fc_retry_policy retry;
     bool log;
-    const fc_route_limits *limits; /* NULL: none */
-    const fc_route_auth *auth; /* NULL: everybody may */
+    const fc_route_limits *limits;                             /* NULL: none */
+    const fc_route_auth *auth;                                 /* NULL: everybody may */
     const fc_edits *request_edits, *query_edits, *reply_edits; /* NULL: none */
     const fc_cache_policy *cache; /* NULL: nothing is stored. REQUIRES: the proxy has a cache */
-    const fc_cors *cors; /* NULL: upstreams say what they like about other origins */
-    /* Metric cells, where the proxy has metrics: answers (1xx .. 5xx, and none sent), and histograms FC_HIST_LATENCY_US of
-     * the whole exchange and of the upstream's share in it. */
+    const fc_cors *cors;          /* NULL: upstreams say what they like about other origins */
+    /* Metric cells, where the proxy has metrics: answers (1xx .. 5xx, and none sent), and histograms FC_HIST_LATENCY_US
+     * of the whole exchange and of the upstream's share in it. */
     uint32_t cells[FC_STATUS_CLASSES];
     uint32_t duration_us, upstream_us;
 };
@@ -183,12 +184,12 @@ struct fc_route_table {
 typedef enum fc_proxy_cell {
     FC_CELL_BYTES_IN,
     FC_CELL_BYTES_OUT,
-    FC_CELL_CONNECTS,          /* upstream connections opened */
-    FC_CELL_REUSES,            /* leases served from the pool */
+    FC_CELL_CONNECTS, /* upstream connections opened */
+    FC_CELL_REUSES,   /* leases served from the pool */
     FC_CELL_STALE_RETRIES,
     FC_CELL_ENDPOINT_RETRIES,
-    FC_CELL_REFUSED,           /* heads that never became requests */
-    FC_CELL_UNROUTED,          /* 404, 405, bad paths */
+    FC_CELL_REFUSED,  /* heads that never became requests */
+    FC_CELL_UNROUTED, /* 404, 405, bad paths */
     FC_CELL_CLIENT_ABORTS,
     FC_CELL_WRITE_TIMEOUTS,    /* clients cut off for not reading */
     FC_CELL_UPSTREAM_FAILURES, /* 502 and 504 of our making, and cut answers */
@@ -198,22 +199,22 @@ typedef enum fc_proxy_cell {
     FC_CELL_CACHE_STALE,       /* hits past their time */
     FC_CELL_CACHE_REVALIDATED, /* hits that the origin confirmed */
     FC_CELL_CACHE_STORED,
-    FC_CELL_CACHE_COLLAPSED,   /* requests that waited for another's answer */
-    FC_CELL_SPANS,             /* sampled exchanges handed to the exporter */
-    FC_CELL_SPANS_DROPPED,     /* and those it was too slow for */
-    FC_CELL_MIRRORS,           /* copies of requests made for other upstreams */
-    FC_CELL_MIRRORS_ANSWERED,  /* those of them that were answered, whatever was said */
-    FC_CELL_MIRRORS_FAILED,    /* that their targets failed */
-    FC_CELL_MIRRORS_DROPPED,   /* that were not sent, or not to the end: too many, too slow, or the client gone */
-    FC_CELL_ENCODED,           /* answers compressed on their way */
-    FC_CELL_UNPACKED,          /* and unpacked */
+    FC_CELL_CACHE_COLLAPSED,  /* requests that waited for another's answer */
+    FC_CELL_SPANS,            /* sampled exchanges handed to the exporter */
+    FC_CELL_SPANS_DROPPED,    /* and those it was too slow for */
+    FC_CELL_MIRRORS,          /* copies of requests made for other upstreams */
+    FC_CELL_MIRRORS_ANSWERED, /* those of them that were answered, whatever was said */
+    FC_CELL_MIRRORS_FAILED,   /* that their targets failed */
+    FC_CELL_MIRRORS_DROPPED,  /* that were not sent, or not to the end: too many, too slow, or the client gone */
+    FC_CELL_ENCODED,          /* answers compressed on their way */
+    FC_CELL_UNPACKED,         /* and unpacked */
     FC_CELL_UNPACKED_REQUESTS,
-    FC_CELL_HOOKS,             /* calls of the operator's own functions */
+    FC_CELL_HOOKS, /* calls of the operator's own functions */
     FC_CELL_COUNT
 } fc_proxy_cell;
 
 typedef struct fc_proxy_metrics {
-    uint64_t *row;                  /* NULL: counted nowhere */
+    uint64_t *row; /* NULL: counted nowhere */
     uint32_t cell[FC_CELL_COUNT];
     uint32_t unrouted[FC_STATUS_CLASSES]; /* as a route's cells, for requests that no route took */
     uint32_t duration_us;                 /* the same of a route's duration_us */
@@ -223,15 +224,15 @@ typedef struct fc_proxy_metrics {
 
 typedef struct fc_proxy_settings {
     fc_http_settings http;
-    const char *name;            /* our pseudonym in Via; a token */
-    const fc_net *trusted;       /* peers whose forwarding fields are believed */
+    const char *name;      /* our pseudonym in Via; a token */
+    const fc_net *trusted; /* peers whose forwarding fields are believed */
     uint32_t trusted_len;
     bool x_forwarded, forwarded; /* which fields we write (RFC 7239 for the second) */
     bool underscores_in_headers; /* forward request headers whose names have punctuation other than '-' */
     uint32_t hops_max;           /* answers 508 when Via names us this often */
     bool log_subject;            /* the log says who asked */
-    uint32_t coders_max;         /* bodies that may be compressed or unpacked at one time; others are sent as they are */
-    double log_sample;           /* share of requests that are logged, 0..1; failures always are */
+    uint32_t coders_max; /* bodies that may be compressed or unpacked at one time; others are sent as they are */
+    double log_sample;   /* share of requests that are logged, 0..1; failures always are */
 } fc_proxy_settings;
 
 /* How exchanges stand in traces (fc/proto/trace.h). */
@@ -248,9 +249,9 @@ struct fc_proxy {
     fc_route_table *table;
     fc_router_scratch *scratch;
     fc_logfile *log;
-    fc_cache *cache;      /* NULL: no route of any table may ask for it */
-    fc_hooks *hooks;      /* NULL: no route of any table may ask for it */
-    fc_auth *auth;        /* NULL: no route of any table may ask for it */
+    fc_cache *cache;       /* NULL: no route of any table may ask for it */
+    fc_hooks *hooks;       /* NULL: no route of any table may ask for it */
+    fc_auth *auth;         /* NULL: no route of any table may ask for it */
     fc_quota_line *quotas; /* NULL: no route of any table may have a limit with allowances */
     fc_proxy_metrics metrics;
     fc_proxy_tracing tracing;
@@ -258,13 +259,13 @@ struct fc_proxy {
     fc_hash_key hash_key; /* for consistent hashing: the same in all workers */
     size_t name_len;
     fc_date date;
-    uint32_t active;      /* exchanges under way */
+    uint32_t active;                 /* exchanges under way */
     struct exchange_mirror *mirrors; /* copies of requests under way */
     uint32_t mirrors_len;
     struct cached_body *downloads; /* Private copies of the large cached bodies that clients are receiving. */
     uint64_t download_bytes;       /* Their total size. */
-    uint32_t coders;      /* bodies that are compressed or unpacked now */
-    uint64_t log_second; /* the second `log_time` stands for */
+    uint32_t coders;               /* bodies that are compressed or unpacked now */
+    uint64_t log_second;           /* the second `log_time` stands for */
     char log_time[19];
     double log_share;
 };

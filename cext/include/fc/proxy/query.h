@@ -1,6 +1,7 @@
 /* fc/proxy/query.h - query strings as upstreams read them: application/x-www-form-urlencoded (WHATWG URL, section 5.1).
  *
- * Route conditions, transforms, credentials and rate-limit keys all split and compare parameters with these functions, so
+ * Route conditions, transforms, credentials and rate-limit keys all split and compare parameters with these functions,
+ * so
  * "%6b" is the name "k" for each of them. '+' is a space, and a '%' without two hex digits stands for itself.
  *
  * Thread and process safety: pure functions.
@@ -12,7 +13,8 @@
 
 #include "fc/base/base.h"
 
-/* Split the first parameter of `query` into its name and value, both still encoded. Returns its length without the '&'. */
+/* Split the first parameter of `query` into its name and value, both still encoded. Returns its length without the '&'.
+ */
 size_t fc_query_parameter(fc_slice query, fc_slice *name, fc_slice *value);
 /* Remove the first parameter from *query and split it in the same way. Returns false if *query is empty. */
 bool fc_query_next(fc_slice *query, fc_slice *name, fc_slice *value);

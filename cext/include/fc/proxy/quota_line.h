@@ -1,13 +1,14 @@
 /* fc/proxy/quota_line.h - requests that wait until it is known whether a limit of several machines admits them.
  *
- * Such a limit is decided elsewhere (Redis), and units it hands out lie in fc/shm/allowance.h. A request that finds none left
- * stands in line with the keys it asks for; whoever asks for them takes the whole line (fc_quota_take), puts what comes
- * into the allowances, and lets the waiting go on (fc_quota_settle): they look there again. While the other side cannot be
- * asked nobody stands in line, and each limit's own policy decides.
+ * Such a limit is decided elsewhere (Redis), and units it hands out lie in fc/shm/allowance.h. A request that finds
+ * none left stands in line with the keys it asks for; whoever asks for them takes the whole line (fc_quota_take), puts
+ * what comes into the allowances, and lets the waiting go on (fc_quota_settle): they look there again. While the other
+ * side cannot be asked nobody stands in line, and each limit's own policy decides.
  *
  * Whether it can be asked is one word of shared memory for all processes of a machine, an epoch that is odd while it is
- * gone. A machine that counts alone must not get units at the same time, or both would be used: what was asked in another
- * epoch is dropped when it comes. [A request that looks at the word and counts while it changes may be one too many.]
+ * gone. A machine that counts alone must not get units at the same time, or both would be used: what was asked in
+ * another epoch is dropped when it comes. [A request that looks at the word and counts while it changes may be one too
+ * many.]
  *
  * Invariants
  *   1. At most waiting_max requests are in line or taken.
@@ -18,9 +19,9 @@
 #ifndef FC_PROXY_QUOTA_LINE_H
 #define FC_PROXY_QUOTA_LINE_H
 
-#include "fc/shm/gcra.h"
 #include "fc/base/grow.h"
 #include "fc/net/loop.h"
+#include "fc/shm/gcra.h"
 
 #define FC_QUOTA_ASKS_MAX 16u /* FC_LIMITS_MAX */
 
@@ -60,7 +61,10 @@ struct fc_quota_line {
 
 void fc_quota_line_init(fc_quota_line *line, fc_loop *loop, uint32_t waiting_max, uint64_t *epoch);
 
-static inline uint64_t fc_quota_epoch(const fc_quota_line *line) { return __atomic_load_n(line->epoch, __ATOMIC_ACQUIRE); }
+static inline uint64_t fc_quota_epoch(const fc_quota_line *line)
+{
+    return __atomic_load_n(line->epoch, __ATOMIC_ACQUIRE);
+}
 static inline bool fc_quota_gone(const fc_quota_line *line) { return fc_quota_epoch(line) & 1; }
 /* The next epoch, if this one is still it. False: another process was quicker. */
 bool fc_quota_turn(fc_quota_line *line, uint64_t epoch);

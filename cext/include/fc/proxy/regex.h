@@ -22,7 +22,8 @@
  *   2. One exec examines at most insts x (n + 1) instructions: each is entered once per position (`steps` counts them).
  *   3. exec does not allocate; the scratch holds all its state.
  *
- * Thread and process safety: a loaded program is read-only and may be shared; a scratch belongs to one caller at a time.
+ * Thread and process safety: a loaded program is read-only and may be shared; a scratch belongs to one caller at a
+ * time.
  */
 #ifndef FC_PROXY_REGEX_H
 #define FC_PROXY_REGEX_H

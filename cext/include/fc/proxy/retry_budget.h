@@ -1,10 +1,9 @@
 /* fc/proxy/retry_budget.h - retries are a share of the requests, so that a failing upstream is not buried under them.
  *
  * A token bucket in one word: every request earns `percent` of a retry, every second `per_second` of them, and a retry
- * spends one. Both are added up over all workers by compare-and-swap, so the bound holds for what the upstream receives:
- * over any time, retries <= burst + percent/100 * requests + per_second * seconds. A new bucket holds one second's worth.
- *   bits  0..21  thousandths of a retry
- *        22..63  ms: when last added to; 0: never used
+ * spends one. Both are added up over all workers by compare-and-swap, so the bound holds for what the upstream
+ * receives: over any time, retries <= burst + percent/100 * requests + per_second * seconds. A new bucket holds one
+ * second's worth. bits  0..21  thousandths of a retry 22..63  ms: when last added to; 0: never used
  */
 #ifndef FC_PROXY_RETRY_BUDGET_H
 #define FC_PROXY_RETRY_BUDGET_H

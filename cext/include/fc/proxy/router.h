@@ -1,7 +1,7 @@
 /* fc/proxy/router.h - which route does a request take: an immutable table, built once, asked for every request.
  *
- * A rule says: hosts, one path rule, methods, header and query conditions, a priority. All of it must hold. Rules go into
- * a builder; fc_router_build freezes them into a table that never changes, so that a reload is a pointer swap and
+ * A rule says: hosts, one path rule, methods, header and query conditions, a priority. All of it must hold. Rules go
+ * into a builder; fc_router_build freezes them into a table that never changes, so that a reload is a pointer swap and
  * requests in flight finish on the table they began with.
  *
  * Precedence, the first difference decides
@@ -13,46 +13,47 @@
  *    4. more conditions (a method set counts as one, each header and query condition as one)
  *    5. a rule that lists HEAD without GET, so that a rule for GET does not hide it
  *    6. the order in which rules were added
- * This is one total order over (rule, host) pairs, fixed when the table is built: each pair is an entry and its place in
- * the order is its rank. Matching means finding the lowest rank that holds; a rule whose conditions fail is passed over.
- * When no rule holds but some failed by the method only, the answer is FC_ROUTER_METHOD with the union of their methods.
+ * This is one total order over (rule, host) pairs, fixed when the table is built: each pair is an entry and its place
+ * in the order is its rank. Matching means finding the lowest rank that holds; a rule whose conditions fail is passed
+ * over. When no rule holds but some failed by the method only, the answer is FC_ROUTER_METHOD with the union of their
+ * methods.
  *
  * Paths. out->path is the path to forward: dot segments are resolved, and everything else keeps the client's spelling.
- * Rules are matched against its canonical form, decoded and with slashes merged (fc/proxy/path_variant.h), and their own paths
- * are converted in the same way. If the path contains %2F, the form in which that stays inside its segment is matched as
- * well, and the rule of higher precedence wins. A %2F in a rule matches in that form only.
- *    exact     /a/b             the same path; a trailing slash matters
- *    prefix    /a               /a, /a/, /a/x, never /ab; a prefix that ends with '/' matches only what is below it
- *    template  /u/{id}/f/{name} a parameter is one whole non-empty segment; {rest*}, last only, is all that follows the
- *                               slash, possibly nothing. Values keep the client's spelling.
- *    regex                      fc/proxy/regex.h, must match the whole path; its groups are parameters
- * Hosts. Letter case, port and one trailing dot do not count. "*.example.com" stands for one label or more.
- * Conditions. A header condition holds when any field of that name satisfies it (FC_COND_ABSENT: when there is none);
- * a query condition likewise over the name=value pairs, compared after decoding %XX and '+'. Regexes match whole values.
- * Methods. A rule for GET also matches HEAD (RFC 9110 9.3.2).
+ * Rules are matched against its canonical form, decoded and with slashes merged (fc/proxy/path_variant.h), and their
+ * own paths are converted in the same way. If the path contains %2F, the form in which that stays inside its segment is
+ * matched as well, and the rule of higher precedence wins. A %2F in a rule matches in that form only. exact     /a/b
+ * the same path; a trailing slash matters prefix    /a               /a, /a/, /a/x, never /ab; a prefix that ends with
+ * '/' matches only what is below it template  /u/{id}/f/{name} a parameter is one whole non-empty segment; {rest*},
+ * last only, is all that follows the slash, possibly nothing. Values keep the client's spelling. regex
+ * fc/proxy/regex.h, must match the whole path; its groups are parameters Hosts. Letter case, port and one trailing dot
+ * do not count. "*.example.com" stands for one label or more. Conditions. A header condition holds when any field of
+ * that name satisfies it (FC_COND_ABSENT: when there is none); a query condition likewise over the name=value pairs,
+ * compared after decoding %XX and '+'. Regexes match whole values. Methods. A rule for GET also matches HEAD (RFC
+ * 9110 9.3.2).
  *
- * Ambiguous requests. An upstream may read a request differently: as another variant of the path, with another value of a
- * repeated header or parameter, or with the method from X-HTTP-Method-Override. A rule's guards are opaque numbers for the
- * protections that it applies. The result is FC_ROUTER_AMBIGUOUS if another reading
+ * Ambiguous requests. An upstream may read a request differently: as another variant of the path, with another value of
+ * a repeated header or parameter, or with the method from X-HTTP-Method-Override. A rule's guards are opaque numbers
+ * for the protections that it applies. The result is FC_ROUTER_AMBIGUOUS if another reading
  *    - could select a rule with a guard that the selected rule lacks, or
  *    - selects another rule, or none, and the path hides a dot segment, as "/a/..%2Fb" does, or
  *    - has a method that no rule allows, or
  *    - cannot be checked, because the path has too many variants for its length.
  * A request with a plain path (fc_path_is_plain) and none of these headers or parameters takes one lookup.
  *
- * Lenient upstreams ignore ASCII letter case and a trailing slash, or let the last parameter be empty. Ordinary requests
- * have such readings, so only access guards count for them. The result is also FC_ROUTER_AMBIGUOUS if a rule of higher
- * precedence matches leniently and has an access guard that the selected rule lacks, unless the selected rule does not
- * forward or was written for this spelling: it names the whole path, or differs from the other rule only in case or a
- * trailing slash. This takes one more lookup, rarely two, in a second table that holds only the rules with access guards.
+ * Lenient upstreams ignore ASCII letter case and a trailing slash, or let the last parameter be empty. Ordinary
+ * requests have such readings, so only access guards count for them. The result is also FC_ROUTER_AMBIGUOUS if a rule
+ * of higher precedence matches leniently and has an access guard that the selected rule lacks, unless the selected rule
+ * does not forward or was written for this spelling: it names the whole path, or differs from the other rule only in
+ * case or a trailing slash. This takes one more lookup, rarely two, in a second table that holds only the rules with
+ * access guards.
  *
  * Cost. Per host level that applies (exact, each wildcard, any) a trie of segments: at most one hash lookup per node
- * visited. A node has at most one literal child that fits and one parameter child, and as the trie is a tree every node is
- * visited at most once, so trying parameters cannot run away. Subtrees whose best rank is worse than what is found already
- * are skipped. A regex sits at the node of the whole segments of its literal beginning, sorted by that: one binary search
- * there finds those worth running. Building computes the most nodes, entries and regexes that any one request can touch
- * and refuses a table above `visits_max`. Segments beyond the deepest rule are not looked at. What 10,000 routes cost more
- * than ten is cache misses (perf/bench_router.py).
+ * visited. A node has at most one literal child that fits and one parameter child, and as the trie is a tree every node
+ * is visited at most once, so trying parameters cannot run away. Subtrees whose best rank is worse than what is found
+ * already are skipped. A regex sits at the node of the whole segments of its literal beginning, sorted by that: one
+ * binary search there finds those worth running. Building computes the most nodes, entries and regexes that any one
+ * request can touch and refuses a table above `visits_max`. Segments beyond the deepest rule are not looked at. What
+ * 10,000 routes cost more than ten is cache misses (perf/bench_router.py).
  *
  * Invariants
  *    1. After fc_router_build nothing in the table changes but its reference count.
@@ -80,11 +81,11 @@
 #define FC_ROUTER_METHODS_MAX 16u /* methods without an fc_http_method, per rule and in one answer */
 
 typedef enum fc_router_kind { /* in order of precedence */
-    FC_ROUTER_EXACT = 0,
-    FC_ROUTER_TEMPLATE,
-    FC_ROUTER_REGEX,
-    FC_ROUTER_PREFIX,
-    FC_ROUTER_KIND_COUNT
+                              FC_ROUTER_EXACT = 0,
+                              FC_ROUTER_TEMPLATE,
+                              FC_ROUTER_REGEX,
+                              FC_ROUTER_PREFIX,
+                              FC_ROUTER_KIND_COUNT
 } fc_router_kind;
 
 typedef enum fc_cond_place { FC_COND_HEADER = 0, FC_COND_QUERY } fc_cond_place;
@@ -132,8 +133,8 @@ typedef struct fc_router_limits {
     ((fc_router_limits){.path_max = 16384, .segments_max = 32, .visits_max = 4096, .bytes_max = (size_t)256 << 20})
 
 typedef struct fc_router_error {
-    char text[240];  /* one sentence */
-    bool pair;       /* two rules collide: first and second are their indexes */
+    char text[240]; /* one sentence */
+    bool pair;      /* two rules collide: first and second are their indexes */
     uint32_t first;
     uint32_t second;
 } fc_router_error;
@@ -161,7 +162,8 @@ fc_router_stats fc_router_get_stats(const fc_router *r);
 
 /* --- matching --------------------------------------------------------------------------------------------------- */
 
-/* The header names of the conditions that were evaluated for a request. Starts zeroed; the names belong to the router. */
+/* The header names of the conditions that were evaluated for a request. Starts zeroed; the names belong to the router.
+ */
 typedef struct fc_router_tested {
     const fc_slice *names[6];
     uint8_t len;
@@ -195,9 +197,9 @@ typedef struct fc_router_param {
 
 typedef enum fc_router_answer {
     FC_ROUTER_FOUND = 0,
-    FC_ROUTER_NONE,     /* 404 */
-    FC_ROUTER_METHOD,   /* 405 with allowed and other_methods */
-    FC_ROUTER_BAD_PATH, /* 400, or 414 for FC_PATH_TOO_LONG: path_error and error_at */
+    FC_ROUTER_NONE,      /* 404 */
+    FC_ROUTER_METHOD,    /* 405 with allowed and other_methods */
+    FC_ROUTER_BAD_PATH,  /* 400, or 414 for FC_PATH_TOO_LONG: path_error and error_at */
     FC_ROUTER_AMBIGUOUS, /* 400 */
 } fc_router_answer;
 
@@ -226,9 +228,9 @@ fc_router_answer fc_router_find(const fc_router *r, const fc_router_request *q, 
                                 fc_router_scratch *s);
 
 /* Return whether it is safe to forward a request that gave `match` with the rewritten path in q->path. It is not if any
- * variant of that path has a dot segment, or leads to a guard that neither the selected rule nor the rule for the path as
- * it is written has: "/users/{id}" with the id "1%2Fkeys" must not get past a rule for "/users/{id}/keys". `match` stays
- * valid. */
+ * variant of that path has a dot segment, or leads to a guard that neither the selected rule nor the rule for the path
+ * as it is written has: "/users/{id}" with the id "1%2Fkeys" must not get past a rule for "/users/{id}/keys". `match`
+ * stays valid. */
 bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, const fc_router_match *match,
                               fc_router_scratch *s);
 

@@ -1,9 +1,9 @@
 /* fc/proxy/upstream.h - where requests go: endpoints, their pooled connections, and who waits for one.
  *
  * An upstream is a named set of endpoints (resolved addresses with weights) behind one balancer. A caller asks for a
- * connection with fc_upstream_acquire and gets, through its callbacks, a connected socket - pooled if one is idle, fresh
- * otherwise - or the reason why there is none. Endpoints may be replaced while traffic flows: connections of those that
- * stay are kept, those of vanished ones are closed as they become idle.
+ * connection with fc_upstream_acquire and gets, through its callbacks, a connected socket - pooled if one is idle,
+ * fresh otherwise - or the reason why there is none. Endpoints may be replaced while traffic flows: connections of
+ * those that stay are kept, those of vanished ones are closed as they become idle.
  *
  * Invariants
  *  1. Per endpoint at most connections_max connections exist (0: no limit); callers beyond it wait, at most pending_max
@@ -12,9 +12,8 @@
  *     dropped and never handed out.
  *  3. A connection that did not end a message exactly at its framing is never pooled (response smuggling).
  *  4. An endpoint that could not be reached is avoided for fail_timeout_ms while others remain.
- *  5. With fc_upstream_watch: what tries came to is shared with the other workers (fc/proxy/health.h), and endpoints that are
- *     ill, ejected or behind an open breaker are left out.
- * Belongs to its loop; every worker has pools of its own.
+ *  5. With fc_upstream_watch: what tries came to is shared with the other workers (fc/proxy/health.h), and endpoints
+ * that are ill, ejected or behind an open breaker are left out. Belongs to its loop; every worker has pools of its own.
  */
 #ifndef FC_PROXY_UPSTREAM_H
 #define FC_PROXY_UPSTREAM_H
@@ -22,9 +21,9 @@
 #include <sys/socket.h>
 
 #include "fc/base/adaptive.h"
-#include "fc/proxy/balance.h"
 #include "fc/net/conn.h"
 #include "fc/net/h2.h"
+#include "fc/proxy/balance.h"
 #include "fc/proxy/health.h"
 
 typedef struct fc_upstream fc_upstream;
@@ -34,12 +33,12 @@ typedef struct fc_lease fc_lease;
 
 typedef struct fc_upstream_settings {
     fc_balance_policy balance;
-    double load_factor;         /* of FC_BALANCE_HASH; 0: none */
-    uint32_t keepalive;         /* idle connections kept per endpoint */
-    uint32_t connections_max;   /* per endpoint; 0: no limit */
-    uint32_t pending_max;       /* callers that may wait for a connection, per upstream */
+    double load_factor;       /* of FC_BALANCE_HASH; 0: none */
+    uint32_t keepalive;       /* idle connections kept per endpoint */
+    uint32_t connections_max; /* per endpoint; 0: no limit */
+    uint32_t pending_max;     /* callers that may wait for a connection, per upstream */
     uint32_t connect_timeout_ms;
-    uint32_t idle_timeout_ms;   /* of a pooled connection */
+    uint32_t idle_timeout_ms; /* of a pooled connection */
     uint32_t fail_timeout_ms;
     uint32_t out_high, out_low; /* request bytes queued per connection */
     fc_securer *securer;        /* TLS under every connection (fc/net/tls.h); outlives the upstream. NULL: plain */
@@ -61,18 +60,18 @@ typedef struct fc_endpoint_spec {
 struct fc_endpoint {
     fc_endpoint_spec spec;
     fc_upstream *upstream;
-    fc_upconn *idle;          /* most recently used first: the rest ages out */
-    struct fc_trunk *trunks;  /* sessions, if its upstream speaks HTTP/2 */
-    struct fc_ping *ping;     /* In flight, or NULL; see fc_lease_report_close. */
+    fc_upconn *idle;         /* most recently used first: the rest ages out */
+    struct fc_trunk *trunks; /* sessions, if its upstream speaks HTTP/2 */
+    struct fc_ping *ping;    /* In flight, or NULL; see fc_lease_report_close. */
     uint32_t idle_count, open, in_use;
-    uint32_t refs;            /* connections, and the upstream's own table while listed */
-    int32_t index;            /* in the balancer; -1 once replaced */
+    uint32_t refs; /* connections, and the upstream's own table while listed */
+    int32_t index; /* in the balancer; -1 once replaced */
     uint64_t down_until_ms;
     uint64_t connects, connect_failures, reuses, requests;
-    fc_health_cell *cell;     /* NULL: its upstream is not watched */
-    uint64_t key;             /* of the cell */
+    fc_health_cell *cell;       /* NULL: its upstream is not watched */
+    uint64_t key;               /* of the cell */
     uint64_t ejections, opened; /* of this worker's doing */
-    fc_health_cell own;       /* where the table had no room */
+    fc_health_cell own;         /* where the table had no room */
 };
 
 /* What an upstream that is watched has besides. */
@@ -81,11 +80,11 @@ typedef struct fc_upstream_health {
     fc_health_table table;
     fc_health_cell *cell, own;
     uint64_t key;
-    uint64_t random;   /* slow start */
+    uint64_t random; /* slow start */
     uint32_t pid;
-    uint64_t opened;   /* times this worker opened the breaker */
-    uint64_t stopped;  /* requests it held back */
-    uint64_t denied;   /* retries the budget did not allow */
+    uint64_t opened;  /* times this worker opened the breaker */
+    uint64_t stopped; /* requests it held back */
+    uint64_t denied;  /* retries the budget did not allow */
 } fc_upstream_health;
 
 typedef struct fc_lease_queue {
@@ -137,33 +136,33 @@ typedef struct fc_lease_ops {
 struct fc_lease {
     const fc_lease_ops *ops;
     fc_upstream *upstream;
-    fc_upconn *conn;     /* NULL while waiting */
-    fc_lease *next, **link; /* in the waiting line; link is NULL elsewhere */
-    fc_lease_queue *queue;  /* Valid while link is set. */
-    uint64_t asked_ms;   /* when it was asked for */
-    uint64_t since_ms;   /* waiting since */
-    uint64_t hash;       /* for consistent hashing */
+    fc_upconn *conn;                      /* NULL while waiting */
+    fc_lease *next, **link;               /* in the waiting line; link is NULL elsewhere */
+    fc_lease_queue *queue;                /* Valid while link is set. */
+    uint64_t asked_ms;                    /* when it was asked for */
+    uint64_t since_ms;                    /* waiting since */
+    uint64_t hash;                        /* for consistent hashing */
     uint64_t tried[FC_BALANCE_WORDS_MAX]; /* endpoints already tried for this request, by index */
-    uint64_t started_ns; /* Since when the attempt has been waiting for the endpoint; 0 while it is not. */
-    uint32_t attempts;   /* connections taken or tried so far */
+    uint64_t started_ns;       /* Since when the attempt has been waiting for the endpoint; 0 while it is not. */
+    uint32_t attempts;         /* connections taken or tried so far */
     uint32_t header_list_size; /* Set by the caller: of its request, estimated as in RFC 9113 6.5.2. */
-    uint32_t extra_among;      /* Set by the caller: 0 for the one lease reserved per client, else the number of clients. */
-    bool is_mirror;            /* Set by the caller: the lease fails with FC_LEASE_BUSY instead of being deferred. */
-    bool fresh;                /* It must not reuse an idle connection. */
-    bool is_extra;             /* Its connection counts in extra_leases. */
-    bool may_have_trailers;    /* Set by the caller. nginx treats HTTP/2 request trailers as a connection error. */
-    uint8_t trials;      /* places of half-open breakers it holds */
-    bool told;           /* what this try came to is known already */
-    const char *trouble; /* why TLS with the endpoint last tried did not stand; static text or NULL */
-    char label[64];      /* of the endpoint last tried, cut to fit; "" before the first */
+    uint32_t extra_among; /* Set by the caller: 0 for the one lease reserved per client, else the number of clients. */
+    bool is_mirror;       /* Set by the caller: the lease fails with FC_LEASE_BUSY instead of being deferred. */
+    bool fresh;           /* It must not reuse an idle connection. */
+    bool is_extra;        /* Its connection counts in extra_leases. */
+    bool may_have_trailers; /* Set by the caller. nginx treats HTTP/2 request trailers as a connection error. */
+    uint8_t trials;         /* places of half-open breakers it holds */
+    bool told;              /* what this try came to is known already */
+    const char *trouble;    /* why TLS with the endpoint last tried did not stand; static text or NULL */
+    char label[64];         /* of the endpoint last tried, cut to fit; "" before the first */
 };
 
 struct fc_upconn {
     fc_conn conn;
     fc_endpoint *endpoint;
-    fc_lease *lease;     /* NULL while idle */
+    fc_lease *lease;         /* NULL while idle */
     fc_upconn *next, **link; /* in the idle list */
-    uint32_t requests;   /* leases so far: > 1 means the connection was pooled */
+    uint32_t requests;       /* leases so far: > 1 means the connection was pooled */
     bool established;
 };
 
@@ -187,7 +186,8 @@ void fc_lease_avoid(fc_lease *lease, bool unreachable);
 /* Could the request go to an endpoint it has not tried yet, besides the one it holds? */
 bool fc_lease_has_other(const fc_lease *lease);
 
-/* --- what workers know together (fc/proxy/health.h) ---------------------------------------------------------------------- */
+/* --- what workers know together (fc/proxy/health.h)
+ * ---------------------------------------------------------------------- */
 
 /* Before the first endpoints are set. The table is copied; its memory must outlive the upstream. 0 or -ENOMEM. */
 int fc_upstream_watch(fc_upstream *u, const fc_health_settings *settings, const fc_health_table *table, uint32_t pid);
@@ -199,8 +199,8 @@ void fc_lease_told_status(fc_lease *lease, uint32_t status);
 /* The endpoint closed the connection or reset the stream without a response. The request may have provoked that, so it
  * counts as a failure only later, if the endpoint does not respond to a ping either. */
 void fc_lease_report_close(fc_lease *lease);
-/* The attempt is waiting for its client. Give up its half-open trials, so that a stalled client cannot hold them, and do
- * not count the time as the endpoint's latency. Both functions REQUIRE a leased connection. */
+/* The attempt is waiting for its client. Give up its half-open trials, so that a stalled client cannot hold them, and
+ * do not count the time as the endpoint's latency. Both functions REQUIRE a leased connection. */
 void fc_lease_suspend(fc_lease *lease);
 /* The attempt is waiting for the endpoint again. It becomes a trial if a half-open breaker has room for one. */
 void fc_lease_resume(fc_lease *lease);

@@ -1,6 +1,6 @@
-/* fc/raft/raft.h - one member of a group that keeps the same log: Raft (Ongaro, "Consensus: Bridging Theory and Practice",
- * 2014) without sockets, files or clocks. Whoever owns a member carries its messages, saves what it asks to have saved,
- * and tells it the time; the same object runs in a server and in a simulator.
+/* fc/raft/raft.h - one member of a group that keeps the same log: Raft (Ongaro, "Consensus: Bridging Theory and
+ * Practice", 2014) without sockets, files or clocks. Whoever owns a member carries its messages, saves what it asks to
+ * have saved, and tells it the time; the same object runs in a server and in a simulator.
  *
  * A turn of the owner:
  *
@@ -21,21 +21,23 @@
  * Reads: the leader confirms that he is still the leader by a round of heartbeats begun after they arrived; one round
  * serves all reads of a turn.
  *
- * Leases: members may have different timeouts, so each heartbeat carries the leader's election_ms. A follower saves that
- * value, then promises in its reply not to vote or campaign for that long, even across a restart. With `lease`, the
- * leader reads without a round while a quorum's promises last. This assumes that no clock runs more than 10% faster.
+ * Leases: members may have different timeouts, so each heartbeat carries the leader's election_ms. A follower saves
+ * that value, then promises in its reply not to vote or campaign for that long, even across a restart. With `lease`,
+ * the leader reads without a round while a quorum's promises last. This assumes that no clock runs more than 10%
+ * faster.
  *
  * Entries may count for a member as soon as his system has them (fc_raft_propose, unflushed): they survive the death of
  * every process, and the loss of power of a minority of machines. Who lost power may have forgotten what he had
- * acknowledged. So he *recovers*: he has no part in elections until a leader has brought him up to all he can have told.
- * If none comes for patience_ms he goes on as he is: most have lost power, and unflushed entries with it, or those who have
- * them stay away. Whoever comes later and has decided what the others lost forgets all, and takes a copy. Groups without
- * such entries know none of this.
+ * acknowledged. So he *recovers*: he has no part in elections until a leader has brought him up to all he can have
+ * told. If none comes for patience_ms he goes on as he is: most have lost power, and unflushed entries with it, or
+ * those who have them stay away. Whoever comes later and has decided what the others lost forgets all, and takes a
+ * copy. Groups without such entries know none of this.
  *
  * Invariants
  *  1. Log indexes begin at 1. Entries up to `base` have been given up; their effect is in what the owner keeps.
  *  2. Nothing is answered that an earlier save does not hold, whatever the order in which later ones fail.
- *  3. A member never votes within promise_ms of its start or of a leader's last message, except in a leadership transfer.
+ *  3. A member never votes within promise_ms of its start or of a leader's last message, except in a leadership
+ * transfer.
  *  4. What is kept for others is bounded: uncommitted entries by uncommitted_max, messages by what the log holds.
  *
  * Thread safety: one owner. Memory: all of the log behind `base`.
@@ -93,7 +95,8 @@ typedef struct fc_raft_state {
     uint64_t term, vote, commit;
     uint64_t base, base_term; /* the last entry that was given up */
     fc_raft_members members;  /* as of `base` */
-    /* The machine's run in which unflushed entries were acknowledged; 1: all such are on the disk; 0: there were none. */
+    /* The machine's run in which unflushed entries were acknowledged; 1: all such are on the disk; 0: there were none.
+     */
     uint64_t boot;
     uint64_t losses; /* how often he may have forgotten some */
     bool recovers;
@@ -137,7 +140,7 @@ typedef struct fc_raft_message {
      * HEARTBEAT, CAMPAIGN: how many losses of yours I know of; refused: you lack some that you may have forgotten. */
     uint64_t hint;
     uint64_t commit, round; /* APPEND_ANSWER: commit is the number of losses. HEARTBEAT of round 0: no answer */
-    fc_slice entries; /* as they came; outgoing ones are in the log: `count` behind index */
+    fc_slice entries;       /* as they came; outgoing ones are in the log: `count` behind index */
     uint32_t count;
     uint8_t kind;
     bool refused;
@@ -202,8 +205,8 @@ bool fc_raft_has_lease(const fc_raft *r, uint64_t now_ms);
 /* Voters and learners from now on. 0 or an error; done when fc_raft_members_of has no OLD_VOTER and is committed. */
 int fc_raft_change(fc_raft *r, const fc_raft_members *wanted);
 const fc_raft_members *fc_raft_members_of(const fc_raft *r);
-/* Hand over to a voter. 0 or an error; given up after election_ms. Nothing is proposed meanwhile, and he is told to lead
- * once all that was is committed: who applies that before he sends the turn's messages leaves nobody in doubt. */
+/* Hand over to a voter. 0 or an error; given up after election_ms. Nothing is proposed meanwhile, and he is told to
+ * lead once all that was is committed: who applies that before he sends the turn's messages leaves nobody in doubt. */
 int fc_raft_transfer(fc_raft *r, uint64_t to);
 /* False: we do not lead, or he is no member. */
 bool fc_raft_peer_of(const fc_raft *r, uint64_t id, fc_raft_peer *peer);
@@ -237,7 +240,8 @@ typedef struct fc_raft_save {
 /* What has changed since the last call. False: nothing, or FC_RAFT_SAVES are under way. Saves are to be written in
  * order; a later one may be given to the disk before an earlier one is done. */
 bool fc_raft_to_save(fc_raft *r, fc_raft_save *save);
-/* The system has this one and all before it: they survive the process. Need not be told of those that are waited for. */
+/* The system has this one and all before it: they survive the process. Need not be told of those that are waited for.
+ */
 void fc_raft_written(fc_raft *r, uint64_t number);
 /* This one and all before it are on the disk. */
 void fc_raft_saved(fc_raft *r, uint64_t number);

@@ -1,5 +1,5 @@
-/* fc/raft/raft_host.h - what members of many groups (fc/raft/raft.h) share in one process: a log with one sync for all, one
- * connection to each other node, and the time.
+/* fc/raft/raft_host.h - what members of many groups (fc/raft/raft.h) share in one process: a log with one sync for all,
+ * one connection to each other node, and the time.
  *
  *     fc_raft_host *h;
  *     int error = fc_raft_host_open(disk, &options, &h);     reads what the log has, in any thread
@@ -18,10 +18,10 @@
  * A copy is all that the entries up to some place did; the owner makes one now and then, puts it on the disk, and says
  * so (fc_raft_group_copied): then the log before it can go. A member who lacks what has gone gets the copy.
  *
- * A proposal counts when most nodes have it on their disks; with FC_RAFT_UNFLUSHED when most have it. That survives the death
- * of every process and the loss of power of a minority of machines (fc/raft/raft.h: of a majority, if one of the others has it
- * and is back within ten elections). An owner may also carry out what he proposes before it is decided: if he loses the lead
- * before it is, he calls fc_raft_group_astray.
+ * A proposal counts when most nodes have it on their disks; with FC_RAFT_UNFLUSHED when most have it. That survives the
+ * death of every process and the loss of power of a minority of machines (fc/raft/raft.h: of a majority, if one of the
+ * others has it and is back within ten elections). An owner may also carry out what he proposes before it is decided:
+ * if he loses the lead before it is, he calls fc_raft_group_astray.
  *
  * Nodes know each other by a secret that both prove to have, each for a fresh number of the other's (handshake.c). That
  * keeps strangers out, not somebody who sits on the wire: against him there is TLS.
@@ -51,11 +51,11 @@ typedef struct fc_raft_host fc_raft_host;
 typedef struct fc_raft_group fc_raft_group;
 
 typedef struct fc_raft_host_options {
-    uint64_t id;                     /* of this node: not 0, for as long as its disk lives */
-    char secret[FC_RAFT_SECRET_MAX]; /* ends with a null byte; whoever has it is a node */
+    uint64_t id;                               /* of this node: not 0, for as long as its disk lives */
+    char secret[FC_RAFT_SECRET_MAX];           /* ends with a null byte; whoever has it is a node */
     char alternate_secret[FC_RAFT_SECRET_MAX]; /* Unless it is empty, peers may prove this one instead. */
-    uint32_t heartbeat_ms;           /* 0: 100 */
-    uint32_t election_ms;            /* 0: 1000 */
+    uint32_t heartbeat_ms;                     /* 0: 100 */
+    uint32_t election_ms;                      /* 0: 1000 */
     uint32_t stall_ms;       /* a leader who waits for his disk for so long hands over, if others do not; 0: 250 */
     bool lease;              /* fc_raft_group_lease; trusts the others' clocks */
     uint64_t boot;           /* above 1, another one after each loss of power; 0: what Linux says */
@@ -108,8 +108,8 @@ typedef struct fc_raft_group_ops {
     int64_t (*copy_read)(void *owner, void *reading, uint64_t offset, char *p, size_t n);
     void (*copy_close)(void *owner, void *reading);
 
-    /* From others, or his own (fc_raft_group_astray): one begins; of one that was under way nothing more comes. 0, or an
-     * error: not this one, not now. Without a byte it is that of a new group: nothing. */
+    /* From others, or his own (fc_raft_group_astray): one begins; of one that was under way nothing more comes. 0, or
+     * an error: not this one, not now. Without a byte it is that of a new group: nothing. */
     int (*take_begin)(void *owner, const fc_raft_copy *copy);
     /* Its next piece; `last`: there are no more, and when the copy is on the disk and ready to be used the owner calls
      * fc_raft_group_restore, from here or later. Bytes that wait for fc_raft_group_taken are bounded. 0 or an error. */
@@ -170,8 +170,8 @@ typedef struct fc_raft_peer_status {
     uint64_t id;
     fc_addr addr;
     bool connected;
-    uint64_t since_ms; /* connected or not, for so long */
-    uint64_t waiting;  /* bytes for him */
+    uint64_t since_ms;        /* connected or not, for so long */
+    uint64_t waiting;         /* bytes for him */
     uint64_t copying, copied; /* group that he is being sent a copy of, 0: none; bytes of it that he has */
     const char *trouble;      /* why he is not connected, for people; NULL: not known */
 } fc_raft_peer_status;
@@ -196,8 +196,8 @@ enum {
     FC_RAFT_UNFLUSHED = 2, /* need not be on the disks to be decided; they follow (log.lazy_ms) */
 };
 
-/* how: of the above. 0 and the entry's index; or an error of fc/raft/raft.h, -ENOSPC: the disk is full and it is not urgent,
- * -EMSGSIZE. */
+/* how: of the above. 0 and the entry's index; or an error of fc/raft/raft.h, -ENOSPC: the disk is full and it is not
+ * urgent, -EMSGSIZE. */
 int fc_raft_group_propose(fc_raft_group *g, const char *p, size_t n, uint32_t how, uint64_t *index);
 
 typedef struct fc_raft_reading { /* embedded in who reads; ours until `done`, which always comes */
@@ -227,10 +227,11 @@ typedef struct fc_raft_group_status {
 fc_raft_group_status fc_raft_group_status_of(const fc_raft_group *g);
 
 /* What the owner has may contain what never was decided. He gets his own newest copy as if it came from another node
- * (ops->take_begin), or an empty one if he never made any, and after fc_raft_group_restore all that was decided since. Until
- * then nothing is decided here and no read is answered. Votes are not touched, as the log is what it was; a group of one goes
- * on in the same way. REQUIRES: copies are made of decided state alone, also those that others get: none is begun while
- * something is carried out that is not decided. After a start there is nothing to do: it begins with the copy. */
+ * (ops->take_begin), or an empty one if he never made any, and after fc_raft_group_restore all that was decided since.
+ * Until then nothing is decided here and no read is answered. Votes are not touched, as the log is what it was; a group
+ * of one goes on in the same way. REQUIRES: copies are made of decided state alone, also those that others get: none is
+ * begun while something is carried out that is not decided. After a start there is nothing to do: it begins with the
+ * copy. */
 void fc_raft_group_astray(fc_raft_group *g);
 
 /* While a group is paused, ops->decided is not called. Replication and elections continue. */

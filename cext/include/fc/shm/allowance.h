@@ -1,9 +1,9 @@
 /* fc/shm/allowance.h - units of a limit that somebody else counts, handed out to this machine until a time.
  *
  * Where several machines share a limit, one place (Redis) decides, and not for each request: it charges some units at
- * once, and this machine's processes use them up here. They lie in a table of their own (fc/shm/limiter.h), whose words are,
- * instead of a state of fc/shm/gcra.h, a time in ns with the low 20 bits replaced: the units left, and whether the other side
- * said no. Such a word is in the past when its allowance is, so the table's rules for room hold as they are.
+ * once, and this machine's processes use them up here. They lie in a table of their own (fc/shm/limiter.h), whose words
+ * are, instead of a state of fc/shm/gcra.h, a time in ns with the low 20 bits replaced: the units left, and whether the
+ * other side said no. Such a word is in the past when its allowance is, so the table's rules for room hold as they are.
  *
  * Invariants
  *   1. Units are used before their time is over, or not at all, and each once.
@@ -20,7 +20,7 @@
 #define FC_ALLOWANCE_UNITS_MAX ((1u << (FC_ALLOWANCE_BITS - 1)) - 1)
 
 typedef enum fc_allowance_answer {
-    FC_ALLOWANCE_NONE,    /* ask for more */
+    FC_ALLOWANCE_NONE, /* ask for more */
     FC_ALLOWANCE_TAKEN,
     FC_ALLOWANCE_REFUSED, /* the other side said no, until *until_ns */
 } fc_allowance_answer;

@@ -1,15 +1,16 @@
 /* fc/shm/cache.h - a cache of bytes by bytes that all worker processes share.
  *
- * Lies in one section of a region (fc/shm/region.h). The memory is cut into shards by the key's hash, a shard into blocks
- * of equal size; an entry is a chain of blocks, so there is no fragmentation between entries and any mixture of sizes
- * fits. Eviction is SIEVE (Zhang et al., "SIEVE is Simpler than LRU", NSDI 2024): a hit sets one byte, a hand sweeps
- * from old to new and takes what was not hit since it last came by. LRU lost: a hit would have to move the entry in a
- * list, which means a lock.
+ * Lies in one section of a region (fc/shm/region.h). The memory is cut into shards by the key's hash, a shard into
+ * blocks of equal size; an entry is a chain of blocks, so there is no fragmentation between entries and any mixture of
+ * sizes fits. Eviction is SIEVE (Zhang et al., "SIEVE is Simpler than LRU", NSDI 2024): a hit sets one byte, a hand
+ * sweeps from old to new and takes what was not hit since it last came by. LRU lost: a hit would have to move the entry
+ * in a list, which means a lock.
  *
  * Every entry belongs to a tenant, and every tenant has its own eviction queue in each shard. A full shard frees an
  * expired entry from the front of any queue, or else evicts from the tenant that occupies the most blocks. One tenant
  * can therefore use all free memory, but cannot displace a smaller tenant. The tenants from FC_CACHE_GUESTS upwards are
- * for writers that can obtain new identities at will: they compete as one against the others, and then among themselves.
+ * for writers that can obtain new identities at will: they compete as one against the others, and then among
+ * themselves.
  *
  *     head         magic, version, options, latest tag generation, epoch (raised by clear), hit and miss counts by CPU
  *     tags         per slot two 64-bit generations
@@ -57,7 +58,7 @@
 #define FC_CACHE_VERSION 2
 #define FC_CACHE_ALIGN 4096 /* of the section */
 #define FC_CACHE_SHARDS_MAX 64
-#define FC_CACHE_TAGS_MAX 255   /* per entry; tags beyond the first 16 take 8 bytes of item_max each */
+#define FC_CACHE_TAGS_MAX 255 /* per entry; tags beyond the first 16 take 8 bytes of item_max each */
 #define FC_CACHE_KEY_MAX 65535
 #define FC_CACHE_INSERTIONS 16  /* in progress in one shard: large values and streams */
 #define FC_CACHE_COPY_MAX 16384 /* 3 us: longer copies are made without the lock */
@@ -90,12 +91,12 @@ typedef struct fc_cache_options {
 typedef struct fc_cache {
     char *base;
     fc_cache_options options;
-    uint32_t blocks, buckets;     /* of each shard */
-    uint32_t item_blocks;         /* most that one entry takes */
+    uint32_t blocks, buckets; /* of each shard */
+    uint32_t item_blocks;     /* most that one entry takes */
     uint32_t block_log2;
-    uint64_t shards_at, stride;   /* first shard, bytes from one to the next */
+    uint64_t shards_at, stride;          /* first shard, bytes from one to the next */
     uint64_t index_at, meta_at, data_at; /* within a shard */
-    uint64_t wait_ns;             /* FC_CACHE_WAIT_NS; the user may change it */
+    uint64_t wait_ns;                    /* FC_CACHE_WAIT_NS; the user may change it */
     uint64_t stuck[FC_CACHE_SHARDS_MAX]; /* lock words waited for in vain */
 } fc_cache;
 
@@ -137,7 +138,7 @@ typedef enum fc_cache_state {
 
 typedef struct fc_cache_item {
     fc_cache_state state;
-    uint32_t flags;       /* the user's word */
+    uint32_t flags; /* the user's word */
     uint32_t meta_len, value_len;
     uint64_t fresh_until, keep_until, stored;
     /* where it lies; not for the user */
@@ -210,13 +211,13 @@ void fc_cache_release(fc_cache *c, uint32_t pid);
 
 typedef struct fc_cache_stats {
     uint64_t hits, misses;
-    uint64_t stored;    /* entries */
-    uint64_t evicted;   /* entries that were still good */
-    uint64_t removed;   /* entries freed after their time */
-    uint64_t repairs;   /* shards computed anew after a death */
-    uint64_t entries;   /* that take room now, among them expired ones nobody came by */
-    uint64_t bytes;     /* in their blocks */
-    uint64_t pending;   /* bytes in blocks of insertions in progress */
+    uint64_t stored;  /* entries */
+    uint64_t evicted; /* entries that were still good */
+    uint64_t removed; /* entries freed after their time */
+    uint64_t repairs; /* shards computed anew after a death */
+    uint64_t entries; /* that take room now, among them expired ones nobody came by */
+    uint64_t bytes;   /* in their blocks */
+    uint64_t pending; /* bytes in blocks of insertions in progress */
     uint64_t capacity;
 } fc_cache_stats;
 

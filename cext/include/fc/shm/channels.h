@@ -2,8 +2,8 @@
  * memory.
  *
  * Who publishes puts the bytes that go to subscribers into the ring once, however many processes and clients listen.
- * Each process that has clients (a reader) follows the ring with a position of its own (fc/net/fanout.h). It is woken only
- * when it has subscribers of the channel and has not been woken already.
+ * Each process that has clients (a reader) follows the ring with a position of its own (fc/net/fanout.h). It is woken
+ * only when it has subscribers of the channel and has not been woken already.
  *
  *     head         magic, version, sizes, key, lock, how far the ring is written
  *     readers      a cache line each: pid, whether it is awake
@@ -11,8 +11,8 @@
  *     ring         records: 32 bytes, the frame, padding to 32
  *
  * A channel with history numbers its publications (offset 1, 2, ...) within an epoch; they are kept in a cache
- * (fc/shm/cache.h) under (channel, epoch, offset). A publication that has gone from there, by age or for want of room, is
- * told from one that never was, so who reads history never gets a part of it for the whole.
+ * (fc/shm/cache.h) under (channel, epoch, offset). A publication that has gone from there, by age or for want of room,
+ * is told from one that never was, so who reads history never gets a part of it for the whole.
  *
  * One ring for all channels, though one for each of several groups would let more processes publish at once: the lock
  * is held for less than a microsecond, and with one position for everything, order is total and a client's place is one
@@ -25,8 +25,8 @@
  *  2. A slot with a bit in `readers` keeps its channel. Other channels can be evicted, and then restart in a new epoch:
  *     first those without unexpired history, then those of the publisher with the most candidate slots, and within each
  *     group the least recently used. A subscription never evicts history from the last quarter of its candidate slots.
- *     Three quarters of the slots can have subscribers at a time, and about half if all other slots hold history; beyond
- *     that, some new channels are rejected.
+ *     Three quarters of the slots can have subscribers at a time, and about half if all other slots hold history;
+ * beyond that, some new channels are rejected.
  *  3. The owner of the lock may die at any instruction. He writes down what becomes of the slot and the ring, then does
  *     it (`intent`); whoever takes the lock next does it again. A publication is there whole, with its offset and its
  *     version, or never was.
@@ -40,8 +40,8 @@
 #ifndef FC_SHM_CHANNELS_H
 #define FC_SHM_CHANNELS_H
 
-#include "fc/shm/cache.h"
 #include "fc/base/grow.h"
+#include "fc/shm/cache.h"
 
 #define FC_CHANNELS_VERSION 1
 #define FC_CHANNELS_READERS 64u
@@ -69,8 +69,8 @@ typedef struct fc_channels {
     char *ring;
     uint64_t mask; /* of the ring */
     uint32_t slots_mask;
-    int32_t reader; /* our place, -1: none */
-    int fd;         /* readable when there is something new for us; -1 without a place */
+    int32_t reader;    /* our place, -1: none */
+    int fd;            /* readable when there is something new for us; -1 without a place */
     fc_cache *history; /* NULL: no channel has any */
 } fc_channels;
 
@@ -85,18 +85,18 @@ typedef struct fc_channels_position {
 typedef struct fc_publication {
     /* The payload: `before`, and if `after` is not empty the digits of the offset and then `after`. */
     fc_slice before, after;
-    uint8_t byte0;          /* of the frame: FC_WS_FIN and an opcode */
-    uint32_t entry_at;      /* history keeps the payload from here */
-    uint32_t entry_tail;    /* to so many bytes before its end */
-    uint32_t history;       /* how many publications are kept; 0: none, and offsets are not counted */
-    uint64_t history_ms;    /* for how long */
-    uint32_t delay_ms;      /* readers may wait so long for others to send with it */
-    uint64_t version;       /* not sent unless above the last one of the same version_epoch; 0: always */
+    uint8_t byte0;       /* of the frame: FC_WS_FIN and an opcode */
+    uint32_t entry_at;   /* history keeps the payload from here */
+    uint32_t entry_tail; /* to so many bytes before its end */
+    uint32_t history;    /* how many publications are kept; 0: none, and offsets are not counted */
+    uint64_t history_ms; /* for how long */
+    uint32_t delay_ms;   /* readers may wait so long for others to send with it */
+    uint64_t version;    /* not sent unless above the last one of the same version_epoch; 0: always */
     uint32_t version_epoch;
-    uint64_t offset;        /* given by somebody else who counts, in `epoch`; 0: the next one */
+    uint64_t offset; /* given by somebody else who counts, in `epoch`; 0: the next one */
     uint32_t epoch;
-    fc_slice publisher;     /* Eviction takes from the publisher that occupies the most. Empty for the server itself. */
-    bool is_anonymous;      /* Anonymous publishers are guest tenants of the cache. */
+    fc_slice publisher; /* Eviction takes from the publisher that occupies the most. Empty for the server itself. */
+    bool is_anonymous;  /* Anonymous publishers are guest tenants of the cache. */
 } fc_publication;
 
 uint64_t fc_channels_size(const fc_channels_options *o);
@@ -123,8 +123,8 @@ int fc_channels_publish(fc_channels *c, fc_slice name, const fc_publication *p, 
                         fc_channels_position *where);
 /* Begin again at offset 0 in a new epoch: what was published cannot be had any more. 0 or an error. */
 int fc_channels_forget(fc_channels *c, fc_slice name, uint64_t now_ms);
-/* Somebody else who counts (publication.offset) says where the channel stands. Subscribers who have got to another place
- * have missed something (ops->gap of fc/net/fanout.h). 0 or an error. */
+/* Somebody else who counts (publication.offset) says where the channel stands. Subscribers who have got to another
+ * place have missed something (ops->gap of fc/net/fanout.h). 0 or an error. */
 int fc_channels_move(fc_channels *c, fc_slice name, uint64_t offset, uint32_t epoch, uint64_t now_ms);
 
 /* The entry of one publication, added to `out`: 1, or 0 when it is gone. */
@@ -134,9 +134,9 @@ int fc_channels_entry(const fc_channels *c, fc_slice name, uint32_t epoch, uint6
 /* --- reading the ring --------------------------------------------------------------------------------------------- */
 
 typedef struct fc_channels_record {
-    uint32_t size;   /* with its head and padding */
-    uint32_t slot;   /* FC_CHANNELS_PADDING: nothing, up to the end of the ring */
-    uint32_t frame;  /* bytes behind the head; 0: it only says that the channel stands at `offset` (fc_channels_move) */
+    uint32_t size;  /* with its head and padding */
+    uint32_t slot;  /* FC_CHANNELS_PADDING: nothing, up to the end of the ring */
+    uint32_t frame; /* bytes behind the head; 0: it only says that the channel stands at `offset` (fc_channels_move) */
     uint32_t epoch;
     uint64_t offset; /* 0 without history */
     uint64_t at_ns;  /* monotonic */

@@ -1,14 +1,15 @@
 /* fc/shm/inflight.h - at most so many at once for each key, counted over all processes, in shared memory.
  *
- * fc/shm/concurrency.h counts one thing and keeps a word for each of its places. Here keys come from strangers and there is
- * no table for each: a place is a word that says whose it is (40 bits of the key's print) and which process holds it (24
- * bits of pid; Linux has at most 2^22). A key's places lie in one bucket, which it shares with other keys.
+ * fc/shm/concurrency.h counts one thing and keeps a word for each of its places. Here keys come from strangers and
+ * there is no table for each: a place is a word that says whose it is (40 bits of the key's print) and which process
+ * holds it (24 bits of pid; Linux has at most 2^22). A key's places lie in one bucket, which it shares with other keys.
  *
- * Taking a place is: count the key's words, swap a free word, count again, and give the word back if there are too many.
+ * Taking a place is: count the key's words, swap a free word, count again, and give the word back if there are too
+ * many.
  *
  * Invariants
- *   1. A key has never more than `limit` holders. [Of limit + 1 holders the one that swapped last counted afterwards, when
- *      all the others' words were there.] Two that meet at the last place may both be refused.
+ *   1. A key has never more than `limit` holders. [Of limit + 1 holders the one that swapped last counted afterwards,
+ * when all the others' words were there.] Two that meet at the last place may both be refused.
  *   2. Every single store leaves the table right: a process killed anywhere leaves words that say whose they were, and
  *      fc_inflight_reclaim frees those of the dead.
  *   3. Nothing waits; no lock after fc_inflight_open. All processes see the same pid namespace.

@@ -1,9 +1,9 @@
 /* fc/shm/limiter.h - a bounded table of rate limiter states, in private or in shared memory, lock-free for all.
  *
- * A key is known by its print, 64 bits of a keyed hash (fc/base/hash.h) that the caller computes under the table's random
- * key: strangers cannot make two keys meet on purpose, and by chance two of a million live keys do with probability
- * 3e-8. An entry is two words of 8 bytes: print and state (fc/shm/gcra.h). 128-bit prints lost: three words are no longer
- * swapped by one instruction, see below.
+ * A key is known by its print, 64 bits of a keyed hash (fc/base/hash.h) that the caller computes under the table's
+ * random key: strangers cannot make two keys meet on purpose, and by chance two of a million live keys do with
+ * probability 3e-8. An entry is two words of 8 bytes: print and state (fc/shm/gcra.h). 128-bit prints lost: three words
+ * are no longer swapped by one instruction, see below.
  *
  *     offset 0    head: magic (stored last), version, lock, keys, hash key
  *            64   serial number of claims
@@ -43,8 +43,8 @@
 #ifndef FC_SHM_LIMITER_H
 #define FC_SHM_LIMITER_H
 
-#include "fc/shm/gcra.h"
 #include "fc/base/hash.h"
+#include "fc/shm/gcra.h"
 
 #define FC_LIMITER_VERSION 1
 #define FC_LIMITER_KEYS_MAX (1ull << 30)
@@ -111,8 +111,8 @@ bool fc_limiter_hit_all(fc_limiter_limit *limits, uint32_t n, uint64_t now_ns);
 void fc_limiter_refund(const fc_limiter *l, const fc_gcra *quota, uint64_t print, uint64_t cost);
 /* Forgets the key's state and frees its entry. True if the state was not in the past. */
 bool fc_limiter_reset(const fc_limiter *l, uint64_t print, uint64_t now_ns);
-/* For words that mean something else (fc/shm/allowance.h), in a table of their own: the key's becomes what `next` makes of it
- * (0: there is none), and `next` may be called again when another was quicker. False: no room for it. */
+/* For words that mean something else (fc/shm/allowance.h), in a table of their own: the key's becomes what `next` makes
+ * of it (0: there is none), and `next` may be called again when another was quicker. False: no room for it. */
 bool fc_limiter_update(fc_limiter *l, uint64_t print, uint64_t now_ns, uint64_t (*next)(uint64_t word, void *ctx),
                        void *ctx);
 /* Looks at the whole table. */

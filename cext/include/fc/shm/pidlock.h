@@ -10,8 +10,8 @@
  * Invariants
  *  1. Data under the lock must make sense after every single store, because the owner may die there: prepare first,
  *     publish by one release store. The lock keeps writers apart; it never protects readers.
- *  2. One thread per process takes locks (in Python: under the GIL). Hence a word holding the caller's own pid was left by
- *     a dead process that had the same pid, and is taken over.
+ *  2. One thread per process takes locks (in Python: under the GIL). Hence a word holding the caller's own pid was left
+ * by a dead process that had the same pid, and is taken over.
  *  3. Waiting is bounded. A live owner that does not let go (stopped by a signal, or a stranger that got a dead owner's
  *     pid) is reported, never waited for beyond the limit.
  *  4. All processes see the same pid namespace.

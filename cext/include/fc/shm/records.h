@@ -1,18 +1,19 @@
 /* fc/shm/records.h - a queue of fixed-size records in shared memory: many processes put, one takes, nobody waits.
  *
- * For what may be lost and must never hold anybody up: spans, samples. When the reader is behind, new records are refused,
- * and whoever refuses counts them. The algorithm is Dmitry Vyukov's bounded queue: every slot has a sequence number that
- * says whose turn it is - the writer's of that number, or the reader's.
+ * For what may be lost and must never hold anybody up: spans, samples. When the reader is behind, new records are
+ * refused, and whoever refuses counts them. The algorithm is Dmitry Vyukov's bounded queue: every slot has a sequence
+ * number that says whose turn it is - the writer's of that number, or the reader's.
  *
  * Invariants
  *   1. A record is read whole or not at all: its slot's number is stored, with release, after its bytes.
- *   2. A writer killed between taking a slot and publishing it leaves a hole. The reader passes over a hole that has not
- *      changed for FC_RECORDS_HOLE_NS. (A writer that was only stopped meanwhile finds that its number has gone and
+ *   2. A writer killed between taking a slot and publishing it leaves a hole. The reader passes over a hole that has
+ * not changed for FC_RECORDS_HOLE_NS. (A writer that was only stopped meanwhile finds that its number has gone and
  *      publishes nothing; its bytes may spoil the one record that took the slot in between.)
  *   3. Reading is under a lock that holds its owner's pid: of two readers one gets nothing, and a dead one is no
  *      obstacle. Its last records may be read twice, never lost.
  *
- * Thread and process safety: fc_records_put by any number of threads and processes, fc_records_take by one thread of each.
+ * Thread and process safety: fc_records_put by any number of threads and processes, fc_records_take by one thread of
+ * each.
  */
 #ifndef FC_SHM_RECORDS_H
 #define FC_SHM_RECORDS_H

@@ -1,8 +1,8 @@
 /* fc/shm/region.h - one piece of shared memory for all workers, cut into named sections.
  *
  * A memfd mapped MAP_SHARED: made before fork, inherited by every worker, carried through exec as a file descriptor
- * number, gone with the last process that holds it. A file under /dev/shm lost: it outlives a crash and needs a name and
- * a cleaner. Pages are committed when first touched, so a generous size costs nothing.
+ * number, gone with the last process that holds it. A file under /dev/shm lost: it outlives a crash and needs a name
+ * and a cleaner. Pages are committed when first touched, so a generous size costs nothing.
  *
  *     offset 0     first cache line: magic, layout version, size, lock, number of sections
  *            64    directory: FC_REGION_SECTIONS entries of 64 bytes (name, offset, size)
@@ -13,8 +13,8 @@
  *
  * Invariants
  *  1. Positions, never pointers: every process may map the region elsewhere.
- *  2. Sections are only ever added. Entry i of the directory is complete and immutable once count > i; the count goes up
- *     by one release store, so a process killed at any instruction before leaves nothing behind, after it everything.
+ *  2. Sections are only ever added. Entry i of the directory is complete and immutable once count > i; the count goes
+ * up by one release store, so a process killed at any instruction before leaves nothing behind, after it everything.
  *  3. There is no allocator state but the directory: free space begins after the last section.
  *  4. A section starts as zero bytes, and a process may die between making it and preparing it. So every tenant treats
  *     zeros as "not prepared yet" and prepares under a lock of its own, publishing last (see fc_metrics_open).

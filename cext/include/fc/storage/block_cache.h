@@ -7,16 +7,16 @@
  * scan reads once passes through the tenth and leaves the rest alone. A hit changes one counter and moves nothing,
  * unlike LRU.
  *
- * A block is found by its number in its file: each file that is open has an array of pointers, one for each block, which
- * costs 8 bytes a block. A hash table would need less where most of a file is not in memory; but its chains are one more
- * wait for memory in every get, of some five, and the fruitless ones wait, too.
+ * A block is found by its number in its file: each file that is open has an array of pointers, one for each block,
+ * which costs 8 bytes a block. A hash table would need less where most of a file is not in memory; but its chains are
+ * one more wait for memory in every get, of some five, and the fruitless ones wait, too.
  *
  * A block is whoever holds a reference's to read; evicting it drops the cache's reference only.
  *
  * Invariants
  *   1. The bytes of the blocks in the cache, their headers and fingerprints included, never exceed `bytes_max`; the
- *      files' arrays come to it. A block larger than a shard's part is not taken. What is evicted while somebody holds it is no
- *      longer the cache's.
+ *      files' arrays come to it. A block larger than a shard's part is not taken. What is evicted while somebody holds
+ * it is no longer the cache's.
  *   2. A block's bytes never change once it has been put into the cache.
  *   3. A file that is closed has no block in the cache.
  *
@@ -35,7 +35,7 @@ typedef struct fc_block {
     struct fc_block **slot;         /* of its file, once it is in the cache */
     uint64_t hash;                  /* of file and number */
     struct fc_block *newer, *older; /* in its queue */
-    uint32_t n;                   /* bytes of data */
+    uint32_t n;                     /* bytes of data */
     uint8_t uses, queue;
     char data[];
 } fc_block;
@@ -50,7 +50,8 @@ typedef struct fc_block_cache_stats {
 /* shards: a power of two, each with a lock of its own; 0: one for every 512 KiB, 16 at most. NULL: no memory, or a size
  * or number that makes no sense. */
 fc_block_cache *fc_block_cache_new(uint64_t bytes_max, unsigned shards);
-/* REQUIRES: no other call goes on or comes; all files are closed. Blocks that are still held live on until they are released. */
+/* REQUIRES: no other call goes on or comes; all files are closed. Blocks that are still held live on until they are
+ * released. */
 void fc_block_cache_free(fc_block_cache *c);
 
 /* A file of so many blocks; NULL without memory. */

@@ -1,4 +1,5 @@
-/* fc/storage/codec.h - lz4 and zstd for blocks, where the machine has them: found at run time, no dependency of the build.
+/* fc/storage/codec.h - lz4 and zstd for blocks, where the machine has them: found at run time, no dependency of the
+ * build.
  *
  * The libraries' stable C interfaces (liblz4.so.1, libzstd.so.1) are looked up by dlopen when a store is opened. A
  * table says for each block how it was compressed, so one that needs a library which is not there is refused with

@@ -1,4 +1,5 @@
-/* fc/storage/compaction.h - which tables to merge next, and merging them: the two halves of compaction, each without a store.
+/* fc/storage/compaction.h - which tables to merge next, and merging them: the two halves of compaction, each without a
+ * store.
  *
  * fc_compaction_pick is a pure function of the tables' metadata, so that what it decides can be tested and simulated.
  * fc_compaction_* walks the inputs in small steps and writes new tables; installing them is the store's.
@@ -45,7 +46,7 @@ typedef struct fc_pick_level {
 typedef struct fc_pick_options {
     unsigned levels;
     uint32_t level0_tables;
-    uint64_t level_bytes;   /* about the size of the first level below level 0 */
+    uint64_t level_bytes; /* about the size of the first level below level 0 */
     uint32_t level_factor;
     uint64_t table_bytes;
     uint64_t now_ms;
@@ -54,10 +55,10 @@ typedef struct fc_pick_options {
 
 typedef enum fc_pick_reason {
     FC_PICK_NOTHING = 0,
-    FC_PICK_SIZE,       /* the level is over its size, or level 0 over its number */
-    FC_PICK_DELETIONS,  /* a table that is mostly deletions or, on the last level, what nobody can see any more */
-    FC_PICK_EXPIRED,    /* a table that is mostly expired */
-    FC_PICK_ASKED,      /* by fc_compaction_pick_range */
+    FC_PICK_SIZE,      /* the level is over its size, or level 0 over its number */
+    FC_PICK_DELETIONS, /* a table that is mostly deletions or, on the last level, what nobody can see any more */
+    FC_PICK_EXPIRED,   /* a table that is mostly expired */
+    FC_PICK_ASKED,     /* by fc_compaction_pick_range */
 } fc_pick_reason;
 
 typedef struct fc_pick {
@@ -65,8 +66,8 @@ typedef struct fc_pick {
     unsigned level, output_level; /* the same on the last level, for a table that is written anew */
     size_t *upper, *lower;        /* ascending indexes into the two levels' tables; freed by fc_pick_free */
     size_t upper_n, lower_n;
-    bool move;             /* nothing to merge: the tables may change their level as they are */
-    uint64_t bytes;        /* of all inputs */
+    bool move;      /* nothing to merge: the tables may change their level as they are */
+    uint64_t bytes; /* of all inputs */
 } fc_pick;
 
 /* The first table of a level below level 0 that reaches to the key or beyond; n when there is none. */
@@ -120,12 +121,13 @@ typedef struct fc_compaction_options {
 /* What a walk leapt over is in none of the counts. */
 typedef struct fc_compaction_counts {
     uint64_t entries_in, entries_out, dropped_old, dropped_deleted, dropped_expired;
-    uint64_t ranges_in, ranges_out; /* those written to two outputs, or cut in pieces, count so often */
+    uint64_t ranges_in, ranges_out;     /* those written to two outputs, or cut in pieces, count so often */
     uint64_t bytes_read, bytes_written; /* read: keys and values; written: of finished tables */
 } fc_compaction_counts;
 
 /* Takes the iterators of the sources, in failure too (NULL: no memory). ranges: all range deletions of the inputs;
- * their bytes stay until close. REQUIRES: every snapshot that is taken later is at least as new as all of the inputs. */
+ * their bytes stay until close. REQUIRES: every snapshot that is taken later is at least as new as all of the inputs.
+ */
 fc_compaction *fc_compaction_open(const fc_source *sources, size_t n, const fc_range *ranges, size_t ranges_n,
                                   const fc_compaction_options *options);
 /* At most about so many bytes of entries: 1, more to do; 0, all outputs are finished and synced (their names are not:

@@ -1,7 +1,7 @@
 /* fc/storage/disk.h - everything the storage engine asks of a disk, behind one small table of functions.
  *
- * The real disk (fc_disk_open) is a directory; the simulated one (fc/storage/disk_sim.h) is memory that loses, tears and reorders
- * what was not synced, so the code above is the same in production and in a seeded test.
+ * The real disk (fc_disk_open) is a directory; the simulated one (fc/storage/disk_sim.h) is memory that loses, tears
+ * and reorders what was not synced, so the code above is the same in production and in a seeded test.
  *
  * Names are relative to the disk's root: "000012.log", or in a folder, "checkpoint/000012.tbl". Offsets and lengths are
  * the caller's: there is no file position.
@@ -36,8 +36,8 @@ typedef struct fc_file fc_file;
 
 enum {
     FC_FILE_READ = 0,
-    FC_FILE_WRITE = 1,     /* an existing file, for reading and writing */
-    FC_FILE_CREATE = 2,    /* a new one; -EEXIST when it is there */
+    FC_FILE_WRITE = 1,  /* an existing file, for reading and writing */
+    FC_FILE_CREATE = 2, /* a new one; -EEXIST when it is there */
 };
 
 /* Called with each name in a folder, in no particular order; a nonzero answer stops. */
@@ -75,7 +75,8 @@ struct fc_file {
     fc_disk *disk;
 };
 
-/* --- disks --------------------------------------------------------------------------------------------------------- */
+/* --- disks ---------------------------------------------------------------------------------------------------------
+ */
 
 /* The directory `path`, made if `create` and absent (its parent's entry is synced). */
 int fc_disk_open(const char *path, bool create, fc_disk **out);
@@ -91,7 +92,8 @@ static inline int fc_disk_file(fc_disk *d, const char *name, int mode, fc_file *
     return d->ops->open(d, name, mode, out);
 }
 
-/* A folder may be renamed, with what is in it. Replaces `to` if it is there: a file a file, a folder an empty one. Durable after fc_disk_sync_dir. */
+/* A folder may be renamed, with what is in it. Replaces `to` if it is there: a file a file, a folder an empty one.
+ * Durable after fc_disk_sync_dir. */
 static inline int fc_disk_rename(fc_disk *d, const char *from, const char *to) { return d->ops->rename(d, from, to); }
 /* A second name for the same bytes. */
 static inline int fc_disk_link(fc_disk *d, const char *from, const char *to) { return d->ops->link(d, from, to); }
@@ -106,21 +108,22 @@ static inline int fc_disk_list(fc_disk *d, const char *dir, fc_disk_name_fn fn, 
     return d->ops->list(d, dir, fn, ctx);
 }
 static inline int fc_disk_sync_dir(fc_disk *d, const char *dir) { return d->ops->sync_dir(d, dir); }
-/* Takes the file `name` for this process alone, made if absent; given back by fc_file_close and by death. -EAGAIN: somebody
- * has it. Two opens in one process exclude each other, too. */
+/* Takes the file `name` for this process alone, made if absent; given back by fc_file_close and by death. -EAGAIN:
+ * somebody has it. Two opens in one process exclude each other, too. */
 static inline int fc_disk_lock(fc_disk *d, const char *name, fc_file **out) { return d->ops->lock(d, name, out); }
 /* What an unprivileged writer may still use, or an error. */
 static inline int64_t fc_disk_free_bytes(fc_disk *d) { return d->ops->free_bytes(d); }
 
-/* --- files --------------------------------------------------------------------------------------------------------- */
+/* --- files ---------------------------------------------------------------------------------------------------------
+ */
 
 /* All n bytes at offset; FC_DISK_SHORT when the file ends before, the bytes before its end then are read. */
 static inline int fc_file_read(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
     return f->disk->ops->read(f, buf, n, offset);
 }
-/* The same without waiting for the disk: -EAGAIN when some of the bytes are not in the kernel's memory, or when the file
- * system cannot tell. Who gets that reads again where it may wait; the kernel may have begun to fetch them. */
+/* The same without waiting for the disk: -EAGAIN when some of the bytes are not in the kernel's memory, or when the
+ * file system cannot tell. Who gets that reads again where it may wait; the kernel may have begun to fetch them. */
 static inline int fc_file_read_now(fc_file *f, void *buf, size_t n, uint64_t offset)
 {
     return f->disk->ops->read_now(f, buf, n, offset);
@@ -130,13 +133,14 @@ static inline int fc_file_write(fc_file *f, const void *buf, size_t n, uint64_t 
 {
     return f->disk->ops->write(f, buf, n, offset);
 }
-/* Makes the file at least `size` bytes long, with zeros from its old end on that are written out and synced: a later write
- * inside changes no metadata, so its sync need not commit a journal. -ENOSPC before any harm is done. */
+/* Makes the file at least `size` bytes long, with zeros from its old end on that are written out and synced: a later
+ * write inside changes no metadata, so its sync need not commit a journal. -ENOSPC before any harm is done. */
 static inline int fc_file_allocate(fc_file *f, uint64_t size) { return f->disk->ops->allocate(f, size); }
 static inline int fc_file_truncate(fc_file *f, uint64_t size) { return f->disk->ops->truncate(f, size); }
-/* Begins to write n bytes at offset to the disk, and waits for those long before them: whoever writes a file from begin to
- * end calls it every FC_DISK_PIECE, so that what a sync beside it (the log's) queues behind is a few pieces and not a whole
- * file. Nothing is durable by it. An error is one of a write: the kernel tells each once, so the sync would not. */
+/* Begins to write n bytes at offset to the disk, and waits for those long before them: whoever writes a file from begin
+ * to end calls it every FC_DISK_PIECE, so that what a sync beside it (the log's) queues behind is a few pieces and not
+ * a whole file. Nothing is durable by it. An error is one of a write: the kernel tells each once, so the sync would
+ * not. */
 static inline int fc_file_write_out(fc_file *f, uint64_t offset, uint64_t n)
 {
     return f->disk->ops->write_out ? f->disk->ops->write_out(f, offset, n) : 0;

@@ -1,22 +1,20 @@
 /* fc/storage/disk_sim.h - a disk in memory that keeps its promises and nothing more.
  *
- * What is written lies in the page cache, where reads see it; a sync carries it to the platter. fc_disk_sim_crash switches
- * the power off: of everything that was not synced, each piece of 512 or 4096 bytes may be there in any of the versions it
- * had since, and each change of a name may be there or not, chosen by the seed. Linux's ext4 loses less than that; what
- * survives here survives there.
+ * What is written lies in the page cache, where reads see it; a sync carries it to the platter. fc_disk_sim_crash
+ * switches the power off: of everything that was not synced, each piece of 512 or 4096 bytes may be there in any of the
+ * versions it had since, and each change of a name may be there or not, chosen by the seed. Linux's ext4 loses less
+ * than that; what survives here survives there.
  *
  * Faults
- *   power     every operation counts one step; at step `crash_at` and after it all answer -EIO until the crash is taken.
- *             Running a workload once for each step crashes it at every kind of step.
- *   sync      fails with -EIO, and the pages are clean all the same: they stay readable, no later sync writes them, and a crash
- *             loses them (what Linux does; Rebello et al., ATC 2020). A failed sync of a folder forgets its changes of names alike.
- *   folder    one whose own name was lost in a crash takes what was in it along.
- *   write     fails with -EIO; any part of it may have been made.
- *   cold      fc_file_read_now answers -EAGAIN, as with a page cache that holds nothing: always, unless `cached_ppm` says
- *             how often it shall find what it wants.
- *   space     beyond `capacity` bytes of file sizes, -ENOSPC.
- *   stall     a sync sleeps: for tests with real threads, of who is kept waiting.
- *   bit flip  fc_disk_sim_flip changes a bit of a file, cached and on the platter.
+ *   power     every operation counts one step; at step `crash_at` and after it all answer -EIO until the crash is
+ * taken. Running a workload once for each step crashes it at every kind of step. sync      fails with -EIO, and the
+ * pages are clean all the same: they stay readable, no later sync writes them, and a crash loses them (what Linux does;
+ * Rebello et al., ATC 2020). A failed sync of a folder forgets its changes of names alike. folder    one whose own name
+ * was lost in a crash takes what was in it along. write     fails with -EIO; any part of it may have been made. cold
+ * fc_file_read_now answers -EAGAIN, as with a page cache that holds nothing: always, unless `cached_ppm` says how often
+ * it shall find what it wants. space     beyond `capacity` bytes of file sizes, -ENOSPC. stall     a sync sleeps: for
+ * tests with real threads, of who is kept waiting. bit flip  fc_disk_sim_flip changes a bit of a file, cached and on
+ * the platter.
  *
  * One seed, one history: chances are drawn from a stream of the disk's own, in the order of operations.
  * Thread safety: as fc/storage/disk.h asks; one lock for everything, not held while a sync stalls.
@@ -33,7 +31,7 @@ typedef struct fc_disk_sim_options {
     uint32_t write_fail_ppm; /* chances in a million for each operation */
     uint32_t sync_fail_ppm;
     uint32_t sync_stall_ms;
-    uint32_t cached_ppm;     /* chance that fc_file_read_now need not wait */
+    uint32_t cached_ppm; /* chance that fc_file_read_now need not wait */
 } fc_disk_sim_options;
 
 typedef struct fc_disk_sim_stats {

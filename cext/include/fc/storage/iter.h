@@ -1,8 +1,8 @@
-/* fc/storage/iter.h - what is walked through in the storage engine, and what is looked up: the shapes that memtables, tables
- * and merges share.
+/* fc/storage/iter.h - what is walked through in the storage engine, and what is looked up: the shapes that memtables,
+ * tables and merges share.
  *
- * An iterator stands on an entry or on none. Entries come in internal key order (fc/storage/ikey.h), every version of every
- * key, deletions included; range deletions are not among them (fc/storage/range_set.h).
+ * An iterator stands on an entry or on none. Entries come in internal key order (fc/storage/ikey.h), every version of
+ * every key, deletions included; range deletions are not among them (fc/storage/range_set.h).
  *
  * Invariants
  *   1. valid says whether it stands on an entry. Then key, tag and value are it, and readable until the next call on
@@ -85,16 +85,17 @@ static inline fc_lookup fc_lookup_of(fc_slice key, uint64_t snapshot, uint64_t n
 enum {
     FC_NOT_HERE = 0, /* ask the next one */
     FC_FOUND = 1,
-    FC_DELETED = 2,  /* deleted, expired, or under a range deletion */
+    FC_DELETED = 2, /* deleted, expired, or under a range deletion */
 };
 
 struct fc_block;
 
 typedef struct fc_found {
-    fc_slice value;         /* without the expiry */
-    uint64_t tag;           /* with FC_FOUND and FC_DELETED, 0 when a range deletion decided */
-    uint64_t expires_ms;    /* 0: never */
-    struct fc_block *block; /* what value lies in, to be given back by fc_block_release (fc/storage/block_cache.h); or NULL */
+    fc_slice value;      /* without the expiry */
+    uint64_t tag;        /* with FC_FOUND and FC_DELETED, 0 when a range deletion decided */
+    uint64_t expires_ms; /* 0: never */
+    struct fc_block
+        *block; /* what value lies in, to be given back by fc_block_release (fc/storage/block_cache.h); or NULL */
 } fc_found;
 
 /* Splits a stored value. False when it is damaged: an expiring one without its expiry. */

@@ -1,4 +1,5 @@
-/* fc/storage/manifest.h - what a store consists of, as a log of changes: which tables on which level, keyspaces, numbers.
+/* fc/storage/manifest.h - what a store consists of, as a log of changes: which tables on which level, keyspaces,
+ * numbers.
  *
  * A manifest is a file "MANIFEST-<number>" of edits. Each edit is one record: it counts wholly or not at all. The first
  * one is the whole state; what follows are changes. The file CURRENT names the manifest that counts, with a checksum;
@@ -7,10 +8,10 @@
  * and none grows without end.
  *
  * A record's checksum is seeded with the manifest's number and the record's place. What had been synced and what had
- * not is told apart as in the log (fc/storage/wal.h): a record says how far back the batch began that it was written in, and a
- * batch begins after a sync. After each sync a seal is written, without a sync of its own: where it is found, the edit
- * before it had been durable. So a damaged record with any valid one of a later batch behind it is corruption; with
- * none, it is an edit that nobody was told is there, and the state before it counts.
+ * not is told apart as in the log (fc/storage/wal.h): a record says how far back the batch began that it was written
+ * in, and a batch begins after a sync. After each sync a seal is written, without a sync of its own: where it is found,
+ * the edit before it had been durable. So a damaged record with any valid one of a later batch behind it is corruption;
+ * with none, it is an edit that nobody was told is there, and the state before it counts.
  *
  * Invariants
  *   1. When fc_manifest_append has answered 0 the edit is there after every crash.

@@ -1,7 +1,9 @@
-/* fc/storage/memtable.h - the newest writes of a store, in memory: ordered, versioned, one writer, readers without locks.
+/* fc/storage/memtable.h - the newest writes of a store, in memory: ordered, versioned, one writer, readers without
+ * locks.
  *
  * Three structures over memory of fixed size:
- *   - the skip list (fc/ds/skiplist.h), of user keys. A key's value there is one word that refers to its newest version;
+ *   - the skip list (fc/ds/skiplist.h), of user keys. A key's value there is one word that refers to its newest
+ * version;
  *   - versions, newest first, each with a link to the next older one and a jump over many (the skew-binary numbering of
  *     Myers, "An applicative random-access stack", 1983), so an old snapshot reads a counter that was written a million
  *     times in some 40 steps. A key written again costs no search of the list and no place in it;
@@ -9,8 +11,8 @@
  * LevelDB's form, a list of internal keys, lost: each version of a key is a place of its own in the list, its tag
  * lengthens the keys that are compared, and it needs an order of its own instead of memcmp.
  *
- * Range deletions are kept aside in sets (fc/storage/range_set.h) of 1, 2, 4... ranges that are merged as a binary counter
- * carries, so that adding one is cheap and a read looks at some log2(n) sets.
+ * Range deletions are kept aside in sets (fc/storage/range_set.h) of 1, 2, 4... ranges that are merged as a binary
+ * counter carries, so that adding one is cheap and a read looks at some log2(n) sets.
  *
  * Invariants
  *   1. Sequence numbers only grow from call to call of fc_memtable_add and fc_memtable_delete_range.
@@ -55,12 +57,13 @@ typedef struct fc_memtable_stats {
 fc_memtable *fc_memtable_new(uint64_t bytes_max, const fc_hash_key *hash_key);
 void fc_memtable_free(fc_memtable *m);
 
-/* [writer] Will so many operations, `ranges` of them range deletions, with so many bytes of keys and values together, all
- * fit? Range deletions are reckoned at their worst, each set of them merged anew. */
+/* [writer] Will so many operations, `ranges` of them range deletions, with so many bytes of keys and values together,
+ * all fit? Range deletions are reckoned at their worst, each set of them merged anew. */
 bool fc_memtable_has_room(const fc_memtable *m, uint64_t operations, uint64_t ranges, uint64_t bytes);
 /* [writer] A version of a key: FC_KEY_VALUE, FC_KEY_EXPIRING (the value with its expiry before it) or FC_KEY_DELETE. */
 int fc_memtable_add(fc_memtable *m, uint64_t seq, fc_key_type type, fc_slice key, fc_slice value);
-/* It will be filled, soon and at once: large pages are asked for, which are slow to come one by one and fast on the whole. */
+/* It will be filled, soon and at once: large pages are asked for, which are slow to come one by one and fast on the
+ * whole. */
 void fc_memtable_expect_much(fc_memtable *m);
 /* [writer] These keys will be added soon: see fc_skiplist_fetch. */
 void fc_memtable_fetch(const fc_memtable *m, const fc_slice *keys, size_t n);

@@ -1,5 +1,5 @@
-/* fc/storage/merge.h - many sources read as one: the tables of a level one after the other, sources merged, and what a snapshot
- * sees of them.
+/* fc/storage/merge.h - many sources read as one: the tables of a level one after the other, sources merged, and what a
+ * snapshot sees of them.
  *
  *   fc_level  tables that do not overlap, as one iterator; a table's iterator is made when it is come to
  *   fc_merge  all entries of several iterators in internal order: what flushes and compactions read
@@ -10,7 +10,8 @@
  *   1. An error of any source ends the walk with that error; nothing is left out in silence.
  *   2. A view shows a key at most once, in ascending (next) or descending (prev) order, and exactly those for which
  *      asking the sources from the newest to the oldest (fc/storage/iter.h, FC_FOUND) finds a value.
- *   3. No two sources hold the same internal key (fc/storage/ikey.h, invariant 1). If they do, it is shown once by a view.
+ *   3. No two sources hold the same internal key (fc/storage/ikey.h, invariant 1). If they do, it is shown once by a
+ * view.
  *   4. After FC_EWOULDREAD or FC_VIEW_ESKIPPED the view knows where it was: next or prev, in the direction it was
  *      going, goes on from there (with the fc_read_options of the sources changed so that they may read).
  *   5. What is walked over inside a range deletion is not read where a source has nothing newer: the source is moved to

@@ -1,10 +1,10 @@
-/* fc/storage/store.h - an ordered key-value store on one disk: keyspaces, atomic batches, snapshots, and what was acknowledged
- * as durable is there after any crash.
+/* fc/storage/store.h - an ordered key-value store on one disk: keyspaces, atomic batches, snapshots, and what was
+ * acknowledged as durable is there after any crash.
  *
- * A log-structured merge tree over the parts of cext/storage/lsm: writes go to the log (fc/storage/wal.h) and a memtable
- * (fc/storage/memtable.h); full memtables are written as tables of level 0 (fc/storage/table.h); compaction merges tables down the
- * levels (fc/storage/compaction.h); the manifest (fc/storage/manifest.h) says which tables count. docs/storage/store.md tells how they
- * work together and why a crash at any moment is survived.
+ * A log-structured merge tree over the parts of cext/storage/lsm: writes go to the log (fc/storage/wal.h) and a
+ * memtable (fc/storage/memtable.h); full memtables are written as tables of level 0 (fc/storage/table.h); compaction
+ * merges tables down the levels (fc/storage/compaction.h); the manifest (fc/storage/manifest.h) says which tables
+ * count. docs/storage/store.md tells how they work together and why a crash at any moment is survived.
  *
  * All keyspaces share one log and one sequence of operations, so a batch may touch several of them and is still atomic.
  * Each has memtables, levels and options of its own.
@@ -16,20 +16,21 @@
  *   1. A batch is there as a whole or not at all: for readers, and after a crash.
  *   2. After fc_wal_wait on the position of a write, it is there after every crash. A crash never brings a deleted key
  *      back, and what survives is a prefix of the writes in their order.
- *   3. A table is installed by the manifest only after (a) the table's bytes and its name are durable and (b) the log is
- *      durable up to the last operation in it: else half a batch could survive.
+ *   3. A table is installed by the manifest only after (a) the table's bytes and its name are durable and (b) the log
+ * is durable up to the last operation in it: else half a batch could survive.
  *   4. Log, tables and manifests are given up only after the manifest edit that makes them superfluous is durable.
  *   5. After a failed write or sync the store is read-only (fc_store_error says why); nothing is tried again. But when
- *      a disk is full, or memory, that is refused which needs it, nothing has changed, and it goes on when there is room.
+ *      a disk is full, or memory, that is refused which needs it, nothing has changed, and it goes on when there is
+ * room.
  *   6. Memory is bounded: by memtables in waiting (FC_STORE_EBUSY beyond, which changes nothing), cache_bytes, and what
  *      open tables keep (fc_table_memory).
  *   7. A writer is slowed by fc_write_result.delay_ns, which the caller spends as its loop likes; no call of the write
  *      path waits for the disk, but a condition (fc_batch_expect) whose key is not in memory.
  *
  * Thread safety: everything may be called from any thread, but fc_store_close, which is the last call, and the calls
- * on one fc_batch, fc_read or fc_scan, which have one user at a time. Locks are taken in this order: manifest, writers',
- * versions' (cext/storage/store/store_internal.h). Without threads (options.threaded false, for simulated disks)
- * fc_store_step does the background's next piece of work.
+ * on one fc_batch, fc_read or fc_scan, which have one user at a time. Locks are taken in this order: manifest,
+ * writers', versions' (cext/storage/store/store_internal.h). Without threads (options.threaded false, for simulated
+ * disks) fc_store_step does the background's next piece of work.
  *
  * Fork: as for the log: a store belongs to the process that opened it, a child must call nothing.
  */
@@ -43,16 +44,16 @@
 typedef struct fc_store fc_store;
 
 enum {
-    FC_STORE_ECORRUPT = -10801,  /* damaged; fc_damage says where */
-    FC_STORE_EFORMAT = -10802,   /* not a store, or of a later version */
-    FC_STORE_ELOCKED = -10803,   /* somebody has it open */
+    FC_STORE_ECORRUPT = -10801, /* damaged; fc_damage says where */
+    FC_STORE_EFORMAT = -10802,  /* not a store, or of a later version */
+    FC_STORE_ELOCKED = -10803,  /* somebody has it open */
     FC_STORE_ECLOSED = -10804,
     FC_STORE_EBUSY = -10805,     /* memtables or the log's buffer are full: fc_store_wait_room, then again */
     FC_STORE_ECONFLICT = -10806, /* an expectation of the batch does not hold */
     FC_STORE_ESIZE = -10807,     /* a key, value or batch larger than allowed */
     FC_STORE_ENOKEYSPACE = -10808,
-    FC_STORE_EMISSING = -10809,  /* there is no store here, and create was not asked for */
-    FC_STORE_EEXISTS = -10810,   /* there is one, or the keyspace or folder is there */
+    FC_STORE_EMISSING = -10809, /* there is no store here, and create was not asked for */
+    FC_STORE_EEXISTS = -10810,  /* there is one, or the keyspace or folder is there */
 };
 
 #define FC_STORE_LEVELS 7u
@@ -63,29 +64,29 @@ enum {
 /* --- options ---------------------------------------------------------------------------------------------------- */
 
 typedef struct fc_store_keyspace_options {
-    uint64_t memtable_bytes;     /* 64 MiB; a full one is written to the disk */
-    uint32_t memtables_max;      /* 4: the one that is written to, and those in waiting */
-    uint64_t table_bytes;        /* 32 MiB: tables of level 1 and below are ended about here */
-    uint32_t level0_tables;      /* 4: with so many, level 0 is merged into level 1 */
-    uint64_t level_bytes;        /* 256 MiB: about the first level below level 0; the last one gives the others theirs */
-    uint32_t level_factor;       /* 10 */
-    uint32_t block_bytes;        /* 8 KiB */
-    uint32_t restart_interval;   /* 16 */
-    uint32_t filter_bits;        /* 10 for each key; 0: none */
-    fc_codec codec;              /* none */
+    uint64_t memtable_bytes;   /* 64 MiB; a full one is written to the disk */
+    uint32_t memtables_max;    /* 4: the one that is written to, and those in waiting */
+    uint64_t table_bytes;      /* 32 MiB: tables of level 1 and below are ended about here */
+    uint32_t level0_tables;    /* 4: with so many, level 0 is merged into level 1 */
+    uint64_t level_bytes;      /* 256 MiB: about the first level below level 0; the last one gives the others theirs */
+    uint32_t level_factor;     /* 10 */
+    uint32_t block_bytes;      /* 8 KiB */
+    uint32_t restart_interval; /* 16 */
+    uint32_t filter_bits;      /* 10 for each key; 0: none */
+    fc_codec codec;            /* none */
 } fc_store_keyspace_options;
 
 extern const fc_store_keyspace_options FC_STORE_KEYSPACE_OPTIONS;
 
 typedef struct fc_store_options {
-    bool create;                 /* true: make the store if there is none */
-    bool must_create;            /* false: refuse if there is one */
-    bool threaded;               /* true */
-    uint64_t cache_bytes;        /* 64 MiB, of blocks, shared by all keyspaces */
-    uint64_t log_bytes_max;      /* 1 GiB: beyond, the keyspace that keeps the oldest log is flushed */
-    fc_wal_options log;          /* its threaded, on_durable and ctx are the store's to set */
+    bool create;                        /* true: make the store if there is none */
+    bool must_create;                   /* false: refuse if there is one */
+    bool threaded;                      /* true */
+    uint64_t cache_bytes;               /* 64 MiB, of blocks, shared by all keyspaces */
+    uint64_t log_bytes_max;             /* 1 GiB: beyond, the keyspace that keeps the oldest log is flushed */
+    fc_wal_options log;                 /* its threaded, on_durable and ctx are the store's to set */
     fc_store_keyspace_options defaults; /* of the keyspace "default", and of those made without options */
-    uint64_t seed;               /* of hash keys, salts and the order of fc_store_step; 0: the system's random source */
+    uint64_t seed; /* of hash keys, salts and the order of fc_store_step; 0: the system's random source */
     uint64_t (*now_ms)(void *ctx); /* since 1970; NULL: the system's clock */
     void *now_ctx;
 } fc_store_options;
@@ -125,14 +126,14 @@ typedef struct fc_batch {
     char *p;
     size_t n, cap;
     uint32_t operations, ranges;
-    uint32_t unbounded;       /* of these ranges, those to the end of all keys */
-    uint32_t keyspace;        /* of the first operation */
-    bool several;             /* there are operations on others */
-    uint64_t data_bytes;      /* of keys and values */
-    char *expected;           /* conditions; not logged */
+    uint32_t unbounded;  /* of these ranges, those to the end of all keys */
+    uint32_t keyspace;   /* of the first operation */
+    bool several;        /* there are operations on others */
+    uint64_t data_bytes; /* of keys and values */
+    char *expected;      /* conditions; not logged */
     size_t expected_n, expected_cap;
     uint32_t expectations;
-    int error;                /* -ENOMEM or FC_STORE_ESIZE: remembered, so that only the write need be looked at */
+    int error; /* -ENOMEM or FC_STORE_ESIZE: remembered, so that only the write need be looked at */
 } fc_batch;
 
 /* expires_ms 0: never. */
@@ -157,10 +158,10 @@ typedef struct fc_batch_item {
 int fc_batch_next(fc_slice batch, size_t *at, fc_batch_item *item);
 
 typedef struct fc_write_result {
-    fc_wal_pos pos;       /* durable when the log is (fc_store_log, fc_wal_wait) */
-    uint64_t version;     /* of the first operation; the next ones count on */
-    uint64_t delay_ns;    /* to spend before the next write: how compaction's debt is paid */
-    uint32_t conflict;    /* with FC_STORE_ECONFLICT: which expectation */
+    fc_wal_pos pos;    /* durable when the log is (fc_store_log, fc_wal_wait) */
+    uint64_t version;  /* of the first operation; the next ones count on */
+    uint64_t delay_ns; /* to spend before the next write: how compaction's debt is paid */
+    uint32_t conflict; /* with FC_STORE_ECONFLICT: which expectation */
 } fc_write_result;
 
 enum {
@@ -197,9 +198,9 @@ typedef struct fc_read {
 } fc_read;
 
 typedef struct fc_value {
-    fc_slice value;         /* readable until fc_value_release, which comes before fc_read_end */
-    uint64_t version;       /* of this value: never 0, grows with every write */
-    uint64_t expires_ms;    /* 0: never */
+    fc_slice value;      /* readable until fc_value_release, which comes before fc_read_end */
+    uint64_t version;    /* of this value: never 0, grows with every write */
+    uint64_t expires_ms; /* 0: never */
     struct fc_block *block;
 } fc_value;
 
@@ -213,16 +214,17 @@ void fc_read_end(fc_read *r);
 typedef struct fc_scan fc_scan;
 
 typedef struct fc_scan_options {
-    const fc_snapshot *snapshot;   /* NULL: as it is now */
+    const fc_snapshot *snapshot; /* NULL: as it is now */
     bool bounded_below, bounded_above;
-    fc_slice lower, upper;         /* [lower, upper); copied */
-    bool fill_cache;               /* true */
-    uint32_t skip_max;             /* entries to pass over in a call before FC_VIEW_ESKIPPED; 0: any number */
+    fc_slice lower, upper; /* [lower, upper); copied */
+    bool fill_cache;       /* true */
+    uint32_t skip_max;     /* entries to pass over in a call before FC_VIEW_ESKIPPED; 0: any number */
 } fc_scan_options;
 
 int fc_scan_open(fc_store *s, uint32_t keyspace, const fc_scan_options *options, fc_scan **out);
 void fc_scan_close(fc_scan *scan);
-/* Whether its calls may read the disk, or shall answer FC_EWOULDREAD and be repeated (invariant 4 of fc/storage/merge.h). */
+/* Whether its calls may read the disk, or shall answer FC_EWOULDREAD and be repeated (invariant 4 of
+ * fc/storage/merge.h). */
 void fc_scan_memory_only(fc_scan *scan, bool memory_only);
 /* Where it stands; its walk is fc_view_first, _last, _seek, _seek_back, _next, _prev (fc/storage/merge.h). */
 fc_view *fc_scan_view(fc_scan *scan);
@@ -247,8 +249,8 @@ typedef struct fc_level_stats {
 typedef struct fc_store_keyspace_stats {
     fc_level_stats levels[FC_STORE_LEVELS];
     uint64_t memtables, memtable_bytes, memtable_entries;
-    uint64_t table_memory;         /* indexes and filters of open tables */
-    uint64_t debt_bytes;           /* what compaction has still to write */
+    uint64_t table_memory; /* indexes and filters of open tables */
+    uint64_t debt_bytes;   /* what compaction has still to write */
     uint64_t flushes, flushed_bytes, compactions, compacted_read_bytes, compacted_written_bytes, moved_tables;
 } fc_store_keyspace_stats;
 

@@ -1,5 +1,5 @@
-/* fc/storage/store_check.h - is everything of a store (fc/storage/store.h) as it was written? And what to do when it is not:
- * fc_store_check looks and reports every damage, fc_store_repair makes the store one that opens again.
+/* fc/storage/store_check.h - is everything of a store (fc/storage/store.h) as it was written? And what to do when it is
+ * not: fc_store_check looks and reports every damage, fc_store_repair makes the store one that opens again.
  *
  * Both go in steps, so that a caller can show how far they are and stop; both hold the store's lock meanwhile, so
  * nobody has it open. docs/storage/operations.md tells operators, and what repair can and cannot bring back.
@@ -77,21 +77,21 @@ typedef struct fc_store_repair fc_store_repair;
 /* Something that could not be brought back. */
 typedef struct fc_store_loss {
     fc_damage damage;
-    uint64_t bytes;    /* of the file, lost */
+    uint64_t bytes; /* of the file, lost */
     uint32_t keyspace;
     bool keyspace_known, from_known, to_known;
-    fc_slice from, to; /* lost keys are not outside [from, to] */
+    fc_slice from, to;  /* lost keys are not outside [from, to] */
     uint64_t first_seq; /* no lost operation is older; 0: not known */
 } fc_store_loss;
 
 typedef struct fc_store_repair_report {
     uint64_t bytes_done, bytes;
     uint64_t tables_sound, tables_salvaged, tables_lost, tables_written;
-    uint64_t entries_salvaged;      /* of damaged tables */
-    uint64_t log_records;           /* read into tables */
-    uint64_t keyspaces_rebuilt;     /* whose tables were all merged anew */
+    uint64_t entries_salvaged;  /* of damaged tables */
+    uint64_t log_records;       /* read into tables */
+    uint64_t keyspaces_rebuilt; /* whose tables were all merged anew */
     uint64_t bytes_lost;
-    bool changed;                   /* false: there was nothing to repair */
+    bool changed; /* false: there was nothing to repair */
     bool manifest_lost, log_replaced;
 } fc_store_repair_report;
 

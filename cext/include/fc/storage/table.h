@@ -1,4 +1,5 @@
-/* fc/storage/table.h - sorted tables: files of internal keys and values, written once from front to back, then only read.
+/* fc/storage/table.h - sorted tables: files of internal keys and values, written once from front to back, then only
+ * read.
  *
  * A table is data blocks, one after the other, then what is needed to find things in them, which a reader keeps in
  * memory: a Bloom filter over user keys, range deletions, properties, an index with one separator for each block, a
@@ -55,14 +56,14 @@ enum {
 #define FC_TABLE_BLOCK_MAX (1u << 20)
 
 typedef struct fc_table_options {
-    uint32_t block_bytes;       /* a data block is ended when it has reached so many, before compression */
-    uint32_t restart_interval;  /* 1 to 128 */
-    uint32_t filter_bits;       /* for each user key; 0: no filter; at most 32. At 10, 1 % of absent keys pass */
-    fc_codec codec;             /* used for a block where it saves an eighth, and when it is there */
-    const fc_codecs *codecs;    /* may be NULL */
-    fc_hash_key hash_key;       /* of the filter: the store's (fc_lookup.hash_key), else every get hashes again */
-    uint64_t id;                /* the table's, say its number */
-    uint32_t owner;             /* whose it is, say its keyspace: for when nothing but the file is left */
+    uint32_t block_bytes;      /* a data block is ended when it has reached so many, before compression */
+    uint32_t restart_interval; /* 1 to 128 */
+    uint32_t filter_bits;      /* for each user key; 0: no filter; at most 32. At 10, 1 % of absent keys pass */
+    fc_codec codec;            /* used for a block where it saves an eighth, and when it is there */
+    const fc_codecs *codecs;   /* may be NULL */
+    fc_hash_key hash_key;      /* of the filter: the store's (fc_lookup.hash_key), else every get hashes again */
+    uint64_t id;               /* the table's, say its number */
+    uint32_t owner;            /* whose it is, say its keyspace: for when nothing but the file is left */
 } fc_table_options;
 
 extern const fc_table_options FC_TABLE_OPTIONS; /* 8 KiB, 16, 10, none, id 0, key 0 */

@@ -38,7 +38,8 @@ typedef struct fc_salvage_sink {
 
 /* The table must be the one with this id: any other's blocks are damage here. Pieces that the disk cannot read are,
  * too. 0, -ENOENT, -ENOMEM. */
-int fc_table_salvage_open(fc_disk *disk, const char *name, uint64_t id, const fc_codecs *codecs, fc_table_salvage **out);
+int fc_table_salvage_open(fc_disk *disk, const char *name, uint64_t id, const fc_codecs *codecs,
+                          fc_table_salvage **out);
 /* About one block: 1, more to do; 0, that was all; or an error (FC_TABLE_ECODEC, -ENOMEM, the sink's). */
 int fc_table_salvage_step(fc_table_salvage *s, const fc_salvage_sink *sink);
 /* Whose table it is; false: the footer is damaged. */

@@ -1,4 +1,5 @@
-/* fc/storage/wal_scan.h - a log looked at without being opened: where is it damaged, and which records are there all the same?
+/* fc/storage/wal_scan.h - a log looked at without being opened: where is it damaged, and which records are there all
+ * the same?
  *
  * For checks and repair. Nothing is written, no lock is taken: the caller sees to it that nobody has the log open. What
  * tells a torn tail from corruption is in fc/storage/wal.h; here the walk goes on behind corruption.
@@ -29,7 +30,8 @@ typedef struct fc_wal_scan_report {
     uint64_t segments, bytes, bytes_done; /* of the files, and of those looked at */
 } fc_wal_scan_report;
 
-/* Find the segments. A log without any ends where a new one begins; the walk reports it as damage if a log had existed. */
+/* Find the segments. A log without any ends where a new one begins; the walk reports it as damage if a log had existed.
+ */
 int fc_wal_scan_open(fc_disk *disk, fc_wal_scan **out);
 /* Looks at the next segment: 1, more to do; 0, that was all; or an error (not damage). */
 int fc_wal_scan_step(fc_wal_scan *s, fc_wal_damage_fn fn, void *ctx);
@@ -40,8 +42,8 @@ const fc_wal_scan_report *fc_wal_scan_get_report(const fc_wal_scan *s);
 void fc_wal_scan_name(const fc_wal_scan *s, size_t i, char out[24]);
 void fc_wal_scan_close(fc_wal_scan *s);
 
-/* Create and sync an empty segment at `position`, a multiple of 8, and replace the state file. Once the caller has removed
- * all other segments, the log begins there. */
+/* Create and sync an empty segment at `position`, a multiple of 8, and replace the state file. Once the caller has
+ * removed all other segments, the log begins there. */
 int fc_wal_begin_at(fc_disk *disk, fc_wal_pos position, uint32_t salt);
 
 #endif

@@ -9,12 +9,13 @@
 
 #include <stdio.h>
 
-#include "test/support/check.h"
 #include "fc/base/clock.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
+#include "fc/storage/disk_sim.h"
+#include "test/support/check.h"
 
-/* --- the contract ---------------------------------------------------------------------------------------------------- */
+/* --- the contract ----------------------------------------------------------------------------------------------------
+ */
 
 static fc_file *made(fc_disk *d, const char *name, const char *text)
 {
@@ -24,10 +25,7 @@ static fc_file *made(fc_disk *d, const char *name, const char *text)
     return f;
 }
 
-static void make(fc_disk *d, const char *name, const char *text)
-{
-    fc_file_close(made(d, name, text));
-}
+static void make(fc_disk *d, const char *name, const char *text) { fc_file_close(made(d, name, text)); }
 
 /* Is the file there, with exactly this in it? */
 static bool holds(fc_disk *d, const char *name, const char *text)
@@ -37,7 +35,8 @@ static bool holds(fc_disk *d, const char *name, const char *text)
     if (fc_disk_file(d, name, FC_FILE_READ, &f) != 0)
         return false;
     int64_t n = fc_file_size(f);
-    bool same = n == (int64_t)strlen(text) && fc_file_read(f, got, (size_t)n, 0) == 0 && memcmp(got, text, (size_t)n) == 0;
+    bool same =
+        n == (int64_t)strlen(text) && fc_file_read(f, got, (size_t)n, 0) == 0 && memcmp(got, text, (size_t)n) == 0;
     fc_file_close(f);
     return same;
 }
@@ -107,7 +106,8 @@ static void test_files(fc_disk *d)
     CHECK(fc_disk_free_bytes(d) > 0);
 }
 
-/* The same bytes at once, or none: a disk may always say that it would have to wait, and one that was told to, does not. */
+/* The same bytes at once, or none: a disk may always say that it would have to wait, and one that was told to, does
+ * not. */
 static void test_read_now(fc_disk *d, bool answers)
 {
     char got[16] = "";
@@ -162,7 +162,8 @@ static void test_names(fc_disk *d)
     longer[sizeof longer - 1] = '\0';
     CHECK(fc_disk_file(d, longer, FC_FILE_CREATE, &f) == -ENAMETOOLONG);
     CHECK(fc_disk_file(d, "", FC_FILE_CREATE, &f) < 0);
-    CHECK(fc_disk_remove(d, "dir/inner") == 0 && fc_disk_remove(d, "dir/three") == 0 && fc_disk_remove(d, "dir/four") == 0);
+    CHECK(fc_disk_remove(d, "dir/inner") == 0 && fc_disk_remove(d, "dir/three") == 0 &&
+          fc_disk_remove(d, "dir/four") == 0);
 }
 
 static void test_folders(fc_disk *d)
@@ -190,7 +191,8 @@ static void test_folders(fc_disk *d)
     make(inner, "three", "3");
     CHECK(fc_disk_link(inner, "three", "four") == 0 && fc_disk_rename(inner, "four", "five") == 0);
     CHECK(holds(d, "empty/five", "3") && fc_disk_sync_dir(inner, "") == 0 && fc_disk_sync_dir(inner, "deep") == 0);
-    CHECK(fc_disk_file(inner, "", FC_FILE_READ, &f) == -ENOENT && fc_disk_file(inner, "x", FC_FILE_READ, &f) == -ENOENT);
+    CHECK(fc_disk_file(inner, "", FC_FILE_READ, &f) == -ENOENT &&
+          fc_disk_file(inner, "x", FC_FILE_READ, &f) == -ENOENT);
     CHECK(fc_disk_lock(inner, "lock", &f) == 0 && fc_disk_lock(d, "empty/lock", &g) == -EAGAIN);
     fc_file_close(f);
     CHECK(fc_disk_make_dir(inner, "dir") == 0 && fc_disk_remove_dir(inner, "dir") == 0);
@@ -286,14 +288,12 @@ static void test_real_disk(void)
     CHECK(system(command) == 0);
 }
 
-/* --- the simulated disk's own promises ------------------------------------------------------------------------------- */
+/* --- the simulated disk's own promises -------------------------------------------------------------------------------
+ */
 
 #define RUNS 300
 
-static fc_disk *sim(uint64_t seed)
-{
-    return fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed});
-}
+static fc_disk *sim(uint64_t seed) { return fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed}); }
 
 /* A file of 16 KiB of 'o', on the platter with its name. */
 static fc_file *settled(fc_disk *d)
@@ -500,7 +500,8 @@ static void test_capacity(void)
     CHECK(fc_file_allocate(g, 401) == -ENOSPC && fc_file_truncate(g, 401) == -ENOSPC && fc_file_size(g) == 0);
     CHECK(fc_file_write(f, bytes, 600, 0) == 0); /* what is there can be written again */
     CHECK(fc_file_allocate(g, 400) == 0 && fc_disk_free_bytes(d) == 0);
-    CHECK(fc_disk_remove(d, "f") == 0 && fc_disk_free_bytes(d) == 0); /* it is open yet, and so is its name on the platter */
+    CHECK(fc_disk_remove(d, "f") == 0 &&
+          fc_disk_free_bytes(d) == 0); /* it is open yet, and so is its name on the platter */
     fc_file_close(f);
     CHECK(fc_disk_sync_dir(d, "") == 0 && fc_disk_free_bytes(d) == 600);
     fc_file_close(g);
@@ -559,10 +560,7 @@ static void test_flips(void)
     fc_disk_close(d);
 }
 
-static void *sync_once(void *ctx)
-{
-    return fc_file_sync(ctx) == 0 ? NULL : ctx;
-}
+static void *sync_once(void *ctx) { return fc_file_sync(ctx) == 0 ? NULL : ctx; }
 
 /* Only the one that syncs is kept waiting. */
 static void test_stalls(void)
@@ -578,7 +576,7 @@ static void test_stalls(void)
         fc_disk_sim_get_stats(d, &stats);
     for (int i = 0; i < 100; i++)
         CHECK(fc_file_read(f, got, 1, 0) == 0);
-    fc_disk_sim_set(d, &(fc_disk_sim_options){.seed = 1}); /* the stall that is under way goes on */
+    fc_disk_sim_set(d, &(fc_disk_sim_options){.seed = 1});  /* the stall that is under way goes on */
     CHECK(fc_monotonic_ns() - began < 2000 * FC_NS_PER_MS); /* The reads finished before the sync could. */
     void *failed;
     pthread_join(thread, &failed);

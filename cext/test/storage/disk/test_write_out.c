@@ -1,4 +1,5 @@
-/* Who writes much beside the log's syncs does it in pieces, and as little as can be: tables, the log's next segments. */
+/* Who writes much beside the log's syncs does it in pieces, and as little as can be: tables, the log's next segments.
+ */
 #include <errno.h>
 #include <pthread.h>
 #include <stdlib.h>
@@ -6,11 +7,11 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "fc/storage/disk_sim.h"
 #include "fc/storage/ikey.h"
 #include "fc/storage/table.h"
 #include "fc/storage/wal.h"
+#include "test/support/check.h"
 
 static const fc_disk_ops *right;
 static fc_disk_ops watching;
@@ -29,7 +30,8 @@ static void done(fc_disk *disk)
     fc_disk_close(disk);
 }
 
-/* --- tables ------------------------------------------------------------------------------------------------------------ */
+/* --- tables
+ * ------------------------------------------------------------------------------------------------------------ */
 
 static uint64_t begun, calls, longest;
 static int answer;
@@ -95,7 +97,8 @@ static void test_a_real_disk_writes_out(void)
     fc_disk_close(disk);
 }
 
-/* --- the log's segments ------------------------------------------------------------------------------------------------ */
+/* --- the log's segments
+ * ------------------------------------------------------------------------------------------------ */
 
 #define SEGMENT 4096u
 
@@ -188,7 +191,8 @@ static void test_a_log_that_is_truncated_as_it_grows(void)
     done(disk);
 }
 
-/* A log that needs a segment while the other thread is making one waits for that, and does not make a second beside it. */
+/* A log that needs a segment while the other thread is making one waits for that, and does not make a second beside it.
+ */
 static void test_a_spare_under_way_is_waited_for(void)
 {
     fc_disk *disk = watched_disk();
@@ -226,7 +230,8 @@ static void test_a_spare_under_way_is_waited_for(void)
     done(disk);
 }
 
-/* --- the log's thread -------------------------------------------------------------------------------------------------- */
+/* --- the log's thread
+ * -------------------------------------------------------------------------------------------------- */
 
 static uint64_t slice_ns(void)
 {

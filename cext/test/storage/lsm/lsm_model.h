@@ -64,8 +64,8 @@ static inline void draw(uint64_t *chance, uint64_t seq, bool ranges)
     uint64_t d = fc_hash_next(chance);
     operation *o = &history[seq];
     *o = (operation){.type = FC_KEY_VALUE, .key = (unsigned)(d >> 8) % KEYS};
-    o->value_n = (size_t)snprintf(o->value, sizeof o->value, "%.*s%lu", (int)(d >> 20) % 9, "________",
-                                  (unsigned long)seq);
+    o->value_n =
+        (size_t)snprintf(o->value, sizeof o->value, "%.*s%lu", (int)(d >> 20) % 9, "________", (unsigned long)seq);
     if (d % 8 == 0) {
         o->type = FC_KEY_DELETE;
         o->value_n = 0;

@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/base/hash.h"
+#include "test/support/check.h"
 
 #define BLOCK 4000u
 

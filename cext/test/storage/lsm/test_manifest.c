@@ -7,9 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
+#include "fc/storage/disk_sim.h"
+#include "test/support/check.h"
 
 /* What a reader saw: FC_EDIT_NUMBER items, whose numbers count 1, 2, 3. `state`: how far the first record goes. */
 typedef struct seen {

@@ -4,8 +4,8 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#include "test/support/check.h"
 #include "lsm_model.h"
+#include "test/support/check.h"
 
 static void check_gets(const fc_memtable *m, uint64_t snapshot)
 {
@@ -303,10 +303,9 @@ static void test_readers(void)
     }
     for (uint64_t seq = 1; seq <= SHARED_WRITES; seq++) {
         uint64_t big_endian = __builtin_bswap64(seq * 7 % SHARED_KEYS), end = __builtin_bswap64(100);
-        int error = seq % 1000 == 0
-                        ? fc_memtable_delete_range(m, seq, (fc_slice){"", 0}, (fc_slice){(char *)&end, 8})
-                        : fc_memtable_add(m, seq, FC_KEY_VALUE, (fc_slice){(char *)&big_endian, 8},
-                                          (fc_slice){(char *)&seq, 8});
+        int error = seq % 1000 == 0 ? fc_memtable_delete_range(m, seq, (fc_slice){"", 0}, (fc_slice){(char *)&end, 8})
+                                    : fc_memtable_add(m, seq, FC_KEY_VALUE, (fc_slice){(char *)&big_endian, 8},
+                                                      (fc_slice){(char *)&seq, 8});
         CHECK(error == 0);
         __atomic_store_n(&visible, seq, __ATOMIC_RELEASE);
     }

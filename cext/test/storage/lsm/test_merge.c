@@ -3,9 +3,9 @@
 
 #include <stdlib.h>
 
-#include "test/support/check.h"
 #include "fc/storage/disk_sim.h"
 #include "lsm_model.h"
+#include "test/support/check.h"
 
 #define NOW 50
 #define LEVEL_MAX 16
@@ -65,8 +65,8 @@ static fc_table *table_of(world *w, const fc_memtable *m, unsigned from, unsigne
 static void build(world *w, uint64_t seed, uint64_t last)
 {
     uint64_t chance = seed, a = last / 4 + seed % (last / 5), b = a + last / 4, c = b + last / 4;
-    *w = (world){.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed}),
-                 .cache = fc_block_cache_new(1 << 17, 1)};
+    *w =
+        (world){.disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = seed}), .cache = fc_block_cache_new(1 << 17, 1)};
     for (uint64_t seq = 1; seq <= last; seq++)
         draw(&chance, seq, seed % 3 != 0);
     fc_memtable *oldest = memtable_of(1, a), *older = memtable_of(a + 1, b), *newer = memtable_of(b + 1, c);

@@ -8,9 +8,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "fc/storage/disk_sim.h"
 #include "storage/lsm/table_format.h"
 #include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 
 #define ENTRIES_MAX 3000
 
@@ -361,8 +361,8 @@ static void test_swapped_blocks(void)
     CHECK(fc_disk_file(disk, "a", FC_FILE_WRITE, &fa) == 0 && fc_disk_file(disk, "b", FC_FILE_WRITE, &fb) == 0);
     CHECK(fc_file_read(fa, a, p.file_bytes, 0) == 0 && fc_file_read(fb, b, p.file_bytes, 0) == 0);
     uint64_t block = p.data_bytes / p.blocks;
-    CHECK(fc_file_write(fa, b, block, 0) == 0);         /* the same bytes, of another table */
-    CHECK(fc_file_write(fb, b, block, block) == 0);     /* of this table, from another place */
+    CHECK(fc_file_write(fa, b, block, 0) == 0);     /* the same bytes, of another table */
+    CHECK(fc_file_write(fb, b, block, block) == 0); /* of this table, from another place */
     fc_lookup first = fc_lookup_of((fc_slice){"00000000", 8}, FC_SEQ_MAX, 0, &o.hash_key);
     fc_lookup second = fc_lookup_of(key_of(&items[p.entries / p.blocks + 1]), FC_SEQ_MAX, 0, &o.hash_key);
     fc_found found;
@@ -377,8 +377,8 @@ static void test_swapped_blocks(void)
     fc_disk_close(disk);
 }
 
-/* A restart that is no entry's beginning, under a checksum that is right: every entry may still be found, by the way this
- * search happens to go, and the next search goes another. */
+/* A restart that is no entry's beginning, under a checksum that is right: every entry may still be found, by the way
+ * this search happens to go, and the next search goes another. */
 static void test_restarts(void)
 {
     for (item_n = 0; item_n < 32; item_n++) {

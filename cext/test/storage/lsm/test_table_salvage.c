@@ -6,19 +6,16 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
+#include "fc/storage/disk_sim.h"
+#include "test/support/check.h"
 
 #define ENTRIES 200u
 #define ID 7u
 #define OWNER 3u
 #define NAME "000007.tbl"
 
-static fc_slice key_of(unsigned i, char out[16])
-{
-    return (fc_slice){out, (size_t)snprintf(out, 16, "key-%05u", i)};
-}
+static fc_slice key_of(unsigned i, char out[16]) { return (fc_slice){out, (size_t)snprintf(out, 16, "key-%05u", i)}; }
 
 static uint64_t make(fc_disk *disk, const fc_codecs *codecs, fc_codec codec)
 {
@@ -34,7 +31,8 @@ static uint64_t make(fc_disk *disk, const fc_codecs *codecs, fc_codec codec)
     for (unsigned i = 0; i < ENTRIES; i++) {
         char key[16], value[64];
         memset(value, (int)i, sizeof value);
-        CHECK(fc_table_add(w, key_of(i, key), fc_tag(1000 + i, FC_KEY_VALUE), (fc_slice){value, i % sizeof value}) == 0);
+        CHECK(fc_table_add(w, key_of(i, key), fc_tag(1000 + i, FC_KEY_VALUE), (fc_slice){value, i % sizeof value}) ==
+              0);
     }
     fc_range r = {{"key-", 4}, {"key-00050", 9}, 900};
     CHECK(fc_table_add_range(w, &r) == 0);

@@ -7,8 +7,8 @@
 
 #include <errno.h>
 
-#include "test/support/disk_watch.h"
 #include "crash_model.h"
+#include "test/support/disk_watch.h"
 
 #define SNAPSHOTS_HELD 3
 #define SCANS_HELD 2
@@ -22,13 +22,13 @@ typedef struct held_snapshot {
 
 typedef struct held_scan {
     fc_scan *scan;
-    cell cells[KEYS];      /* what it shows */
-    uint32_t space, at;    /* at KEYS: on nothing */
+    cell cells[KEYS];   /* what it shows */
+    uint32_t space, at; /* at KEYS: on nothing */
 } held_scan;
 
 typedef struct held_checkpoint {
     char folder[8];
-    bool whole;            /* it was answered */
+    bool whole; /* it was answered */
     state at;
     model_space spaces[SPACES];
 } held_checkpoint;
@@ -39,9 +39,9 @@ typedef struct workload {
     fc_store *store;
     fc_store_options options;
     uint64_t chance;
-    bool faulty;           /* the disk may fail for other reasons than a lost power */
+    bool faulty; /* the disk may fail for other reasons than a lost power */
     bool dead;
-    bool unasked;          /* no flush and no compaction is asked for: full memtables and steps bring them about */
+    bool unasked; /* no flush and no compaction is asked for: full memtables and steps bring them about */
     held_snapshot snapshots[SNAPSHOTS_HELD];
     held_scan scans[SCANS_HELD];
     held_checkpoint checkpoints[CHECKPOINTS];
@@ -77,10 +77,7 @@ static inline fc_store_options work_options(workload *w, uint64_t seed)
     return o;
 }
 
-static inline uint64_t work_draw(workload *w)
-{
-    return fc_hash_next(&w->chance);
-}
+static inline uint64_t work_draw(workload *w) { return fc_hash_next(&w->chance); }
 
 /* True when it was done. */
 static inline bool ok(workload *w, int answer, const char *doing)
@@ -98,10 +95,7 @@ static inline bool ok(workload *w, int answer, const char *doing)
     return false;
 }
 
-static inline void doing(const char *what)
-{
-    watched.doing = what;
-}
+static inline void doing(const char *what) { watched.doing = what; }
 
 /* --- snapshots and scans ---------------------------------------------------------------------------------------- */
 
@@ -115,7 +109,8 @@ static inline void work_snapshot(workload *w)
         memcpy(h->spaces, w->m.spaces, sizeof h->spaces);
         return;
     }
-    ok(w, model_compare(&w->m, w->store, h->snapshot, &h->at, h->spaces, "a snapshot", &w->chance), "reading a snapshot");
+    ok(w, model_compare(&w->m, w->store, h->snapshot, &h->at, h->spaces, "a snapshot", &w->chance),
+       "reading a snapshot");
     if (work_draw(w) % 3 == 0) {
         fc_snapshot_release(h->snapshot);
         h->snapshot = NULL;
@@ -141,7 +136,8 @@ static inline void work_scan_open(workload *w, held_scan *h)
     if (is->there != SPACE_THERE)
         return;
     bool old = snap->snapshot && snap->spaces[h->space].there == SPACE_THERE && snap->spaces[h->space].id == is->id;
-    fc_scan_options how = {.snapshot = old ? snap->snapshot : NULL, .bounded_below = d & 16, .bounded_above = to < KEYS};
+    fc_scan_options how = {
+        .snapshot = old ? snap->snapshot : NULL, .bounded_below = d & 16, .bounded_above = to < KEYS};
     how.lower = model_key(from, low);
     how.upper = model_key(to < KEYS ? to : 0, high);
     how.skip_max = d & 64 ? 3 : 0;

@@ -1,5 +1,5 @@
-/* crash_model.h - what a store must hold: a few keys in a few keyspaces, each batch since the last opening, and how many
- * of them were acknowledged as durable.
+/* crash_model.h - what a store must hold: a few keys in a few keyspaces, each batch since the last opening, and how
+ * many of them were acknowledged as durable.
  *
  * After a crash the store must hold what it held after one of the batches, none that was acknowledged missing
  * (model_recover finds out which). Nothing here stops at the first difference: it is remembered in `wrong`, for a test
@@ -16,7 +16,7 @@
 #include "fc/base/hash.h"
 #include "fc/storage/store.h"
 
-#define SPACES 3u        /* the last one is dropped and made again */
+#define SPACES 3u /* the last one is dropped and made again */
 #define KEYS 64u
 #define VALUE_BYTES 4096u
 #define BATCH_OPS 8u
@@ -33,7 +33,7 @@ typedef struct state {
 } state;
 
 typedef struct model_op {
-    fc_key_type type; /* 0: of a keyspace that has been dropped since */
+    fc_key_type type;                        /* 0: of a keyspace that has been dropped since */
     uint32_t space, key, end, write, length; /* write: the value's number; end KEYS: the end of all keys */
     uint64_t expires_ms;
 } model_op;
@@ -53,15 +53,15 @@ typedef struct model_space {
 } model_space;
 
 typedef struct model {
-    state base, now;      /* before the first of the batches; after the last */
+    state base, now; /* before the first of the batches; after the last */
     model_batch *batches;
     size_t n, room;
-    size_t durable;       /* so many were acknowledged */
-    size_t recovered;     /* so many were there at the last opening */
+    size_t durable;   /* so many were acknowledged */
+    size_t recovered; /* so many were there at the last opening */
     uint32_t writes;
     uint64_t last_version, clock_ms;
     model_space spaces[SPACES];
-    char wrong[256];      /* the first thing that was, or "" */
+    char wrong[256]; /* the first thing that was, or "" */
 } model;
 
 static const char *const SPACE_NAMES[SPACES] = {"default", "second", "passing"};
@@ -96,7 +96,8 @@ static inline uint64_t model_clock(void *ctx)
 
 /* --- keys and values -------------------------------------------------------------------------------------------- */
 
-/* "", then a, a0, a00 to a0000000 (zeros, not digits), b, b0...: in the order of their numbers, prefixes of each other. */
+/* "", then a, a0, a00 to a0000000 (zeros, not digits), b, b0...: in the order of their numbers, prefixes of each other.
+ */
 static inline fc_slice model_key(uint32_t i, char out[16])
 {
     memset(out, 0, 16);
@@ -124,10 +125,7 @@ static inline fc_slice model_value(uint32_t write, uint32_t length, char out[VAL
     return (fc_slice){out, length};
 }
 
-static inline uint64_t model_hash(fc_slice value)
-{
-    return fc_hash(&MODEL_HASH, value.p, value.n);
-}
+static inline uint64_t model_hash(fc_slice value) { return fc_hash(&MODEL_HASH, value.p, value.n); }
 
 /* --- batches ---------------------------------------------------------------------------------------------------- */
 
@@ -192,8 +190,8 @@ static inline void model_apply(state *s, const model_batch *b)
         else if (o->type == FC_KEY_RANGE_DELETE)
             memset(cells + o->key, 0, (o->end - o->key) * sizeof *cells);
         else if (o->type != 0)
-            cells[o->key] = (cell){b->version + i, o->expires_ms,
-                                   model_hash(model_value(o->write, o->length, value)), o->length};
+            cells[o->key] =
+                (cell){b->version + i, o->expires_ms, model_hash(model_value(o->write, o->length, value)), o->length};
     }
 }
 
@@ -314,8 +312,8 @@ static inline int model_get_some(model *m, fc_store *s, uint32_t id, const fc_sn
     return error;
 }
 
-/* Everything in the keyspaces that are there; `at`: what they were when the state was taken (NULL: as they are). 0, or the
- * store's error. */
+/* Everything in the keyspaces that are there; `at`: what they were when the state was taken (NULL: as they are). 0, or
+ * the store's error. */
 static inline int model_compare(model *m, fc_store *s, const fc_snapshot *snapshot, const state *want,
                                 const model_space *at, const char *what, uint64_t *chance)
 {

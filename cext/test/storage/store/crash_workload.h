@@ -102,7 +102,8 @@ static inline void work_turns(workload *w, unsigned turns)
         work_turn(w);
 }
 
-/* Ends with something after which the order of what is durable matters most: batches that nobody waited for, in tables. */
+/* Ends with something after which the order of what is durable matters most: batches that nobody waited for, in tables.
+ */
 static inline void work_last(workload *w)
 {
     if (w->dead || w->store == NULL || w->m.wrong[0])

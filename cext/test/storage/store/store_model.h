@@ -5,9 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/storage/disk_sim.h"
 #include "fc/storage/store.h"
+#include "test/support/check.h"
 
 static uint64_t test_now;
 

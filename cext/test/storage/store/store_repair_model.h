@@ -8,10 +8,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
+#include "fc/storage/disk_sim.h"
 #include "fc/storage/store_check.h"
+#include "test/support/check.h"
 
 #define KEYS 150u
 #define SPACES 2u
@@ -24,7 +24,7 @@ typedef struct model {
     uint32_t under[SPACES][KEYS][ROUNDS_MAX]; /* what a range deletion of the same round has deleted */
     unsigned rounds;
     uint64_t last_version;
-    uint32_t other; /* id of the second keyspace */
+    uint32_t other;             /* id of the second keyspace */
     bool covered[SPACES][KEYS]; /* by a loss that repair told of */
 } model;
 

@@ -5,9 +5,9 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "test/support/check.h"
 #include "fc/storage/disk_sim.h"
 #include "test/storage/lsm/lsm_model.h"
+#include "test/support/check.h"
 
 #define LEVELS 4u
 #define TABLES_MAX 512
@@ -392,10 +392,7 @@ static void test_model(void)
 
 /* --- one thing at a time ------------------------------------------------------------------------------------------ */
 
-static fc_slice nth(unsigned i, char out[16])
-{
-    return (fc_slice){out, (size_t)snprintf(out, 16, "k%06u", i)};
-}
+static fc_slice nth(unsigned i, char out[16]) { return (fc_slice){out, (size_t)snprintf(out, 16, "k%06u", i)}; }
 
 /* A table of keys from..to-1, all at seq. */
 static fc_table *sorted_table(tree *t, unsigned from, unsigned to, uint64_t seq)

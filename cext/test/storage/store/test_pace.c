@@ -24,7 +24,8 @@ int main(void)
         CHECK(pace(0.5 + i / 200.0, 8 + i / 10, 0) >= now[0]); /* the worst of them counts */
     }
     CHECK(before[0] == 1000000 && before[1] == 1000000 && before[2] == 1000000);
-    CHECK(store_pace(KB, &(store_pressure){.log = 0.5}) == 0 && store_pace(KB, &(store_pressure){.log = 0.75}) == 20000);
+    CHECK(store_pace(KB, &(store_pressure){.log = 0.5}) == 0 &&
+          store_pace(KB, &(store_pressure){.log = 0.75}) == 20000);
     CHECK(pace(0.51, 0, 0) > 0 && pace(0.51, 0, 0) < 10000); /* microseconds at first */
     fc_store_keyspace_options o = FC_STORE_KEYSPACE_OPTIONS;
     CHECK(store_pace_round(&o) > 11 * o.level0_tables * o.memtable_bytes);

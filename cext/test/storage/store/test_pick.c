@@ -9,8 +9,8 @@
 
 #define LEVELS 7u
 #define ENTRY_BYTES 100u
-#define FLUSH 1000u      /* entries of a memtable */
-#define TABLE 500u       /* and of a table below level 0 */
+#define FLUSH 1000u /* entries of a memtable */
+#define TABLE 500u  /* and of a table below level 0 */
 #define FACTOR 10u
 #define TABLES_MAX 20000u
 
@@ -235,9 +235,8 @@ static void simulate(const char *name, uint32_t keys, unsigned flushes, double s
     double total = 0;
     for (unsigned l = 1; l < LEVELS; l++)
         total += (double)entries_of(&s, l);
-    printf("pick: %s: written %.1f times, space %.2f, level 0 up to %lu tables, a job up to %.1f MB of %.1f MB;",
-           name, written, total / live, (unsigned long)s.level0_most, (double)s.largest_pick / 1e6,
-           live * ENTRY_BYTES / 1e6);
+    printf("pick: %s: written %.1f times, space %.2f, level 0 up to %lu tables, a job up to %.1f MB of %.1f MB;", name,
+           written, total / live, (unsigned long)s.level0_most, (double)s.largest_pick / 1e6, live * ENTRY_BYTES / 1e6);
     for (unsigned l = 1; l < LEVELS; l++)
         printf(" %.2f", (double)entries_of(&s, l) * ENTRY_BYTES / 1e6);
     printf(" MB\n");
@@ -311,11 +310,11 @@ static const char *picked_range(const small *s, unsigned level, const char *begi
     return text_of(s, error, &p);
 }
 
-#define SAME(text, expected)                                                   \
-    do {                                                                       \
-        const char *got = (text);                                              \
-        CHECK(strcmp(got, expected) == 0);                                     \
-        if (strcmp(got, expected) != 0)                                        \
+#define SAME(text, expected)                                                      \
+    do {                                                                          \
+        const char *got = (text);                                                 \
+        CHECK(strcmp(got, expected) == 0);                                        \
+        if (strcmp(got, expected) != 0)                                           \
             fprintf(stderr, "    got \"%s\" instead of \"%s\"\n", got, expected); \
     } while (0)
 

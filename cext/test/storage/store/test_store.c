@@ -3,9 +3,9 @@
 
 #include <errno.h>
 
-#include "test/support/check.h"
 #include "fc/base/hash.h"
 #include "store_model.h"
+#include "test/support/check.h"
 
 static int write_some(fc_store *s, model *m, uint64_t *chance, fc_write_result *result)
 {

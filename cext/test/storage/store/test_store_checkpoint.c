@@ -2,9 +2,9 @@
 #include <errno.h>
 #include <stdio.h>
 
-#include "test/support/check.h"
 #include "fc/storage/store.h"
 #include "store_model.h"
+#include "test/support/check.h"
 
 static void write_random(fc_store *s, model *m, uint64_t *chance, unsigned times)
 {

@@ -3,10 +3,10 @@
 #include <errno.h>
 #include <pthread.h>
 
-#include "test/support/check.h"
 #include "fc/base/hash.h"
 #include "fc/storage/store.h"
 #include "store_model.h"
+#include "test/support/check.h"
 
 #define HELD 3
 #define WRITES 1500

@@ -1,12 +1,12 @@
-/* The store on a disk that loses power at every step, fails and fills up: what was acknowledged is there, as a prefix of
- * what was written, compared with the model.
+/* The store on a disk that loses power at every step, fails and fills up: what was acknowledged is there, as a prefix
+ * of what was written, compared with the model.
  *
  *   FASTCORE_CRASH_RUNS=5000                             so many runs
  *   FASTCORE_CRASH_SEED=7 FASTCORE_CRASH_STEP=123        that one alone, as the message of a failure says
  *   FASTCORE_CRASH_SEED=7 FASTCORE_CRASH_DISK=full       on a disk that is full, or failing
  */
-#include "test/support/check.h"
 #include "crash_workload.h"
+#include "test/support/check.h"
 
 #define RUNS 1000
 #define LIVES 3

@@ -1,10 +1,10 @@
-/* A bit is flipped in a file of a store that was closed: opening refuses, or reading answers the error, or verifying the
- * tables does; or it was a bit that nothing is kept in, and all is as it was. Never other data.
+/* A bit is flipped in a file of a store that was closed: opening refuses, or reading answers the error, or verifying
+ * the tables does; or it was a bit that nothing is kept in, and all is as it was. Never other data.
  *
  * FASTCORE_FLIPS=2000: so many flips.
  */
-#include "test/support/check.h"
 #include "crash_workload.h"
+#include "test/support/check.h"
 
 #define FLIPS 150
 #define FILES_MAX 256
@@ -23,10 +23,7 @@ static int collect(void *ctx, const char *name)
     return 0;
 }
 
-static int by_name(const void *a, const void *b)
-{
-    return strcmp(a, b);
-}
+static int by_name(const void *a, const void *b) { return strcmp(a, b); }
 
 static unsigned long refused[WATCH_WHATS], errors[WATCH_WHATS], verified[WATCH_WHATS], unseen[WATCH_WHATS];
 
@@ -113,14 +110,14 @@ static void flip(uint64_t number)
     } else {
         int answer = what == WATCH_TABLE ? verify(w->disk, name) : 0;
         (answer == FC_TABLE_ECORRUPT ? verified : unseen)[what]++;
-        /* Zeros behind the log's end and segments kept for later; the seal that ends a manifest (or the log); a table that
-         * did not count any more, and is gone now. */
+        /* Zeros behind the log's end and segments kept for later; the seal that ends a manifest (or the log); a table
+         * that did not count any more, and is gone now. */
         CHECK(answer == FC_TABLE_ECORRUPT || what == WATCH_LOG || what == WATCH_MANIFEST || answer == -ENOENT);
     }
     CHECK(w->m.wrong[0] == '\0' && check_failed == 0);
     if (w->m.wrong[0] || check_failed)
-        fprintf(stderr, "flip %lu, of bit %lu in %s: %s (open %d)\n", (unsigned long)number, (unsigned long)bit, name, w->m.wrong,
-                error);
+        fprintf(stderr, "flip %lu, of bit %lu in %s: %s (open %d)\n", (unsigned long)number, (unsigned long)bit, name,
+                w->m.wrong, error);
     w->dead = true;
     work_free(w);
 }

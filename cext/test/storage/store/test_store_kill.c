@@ -1,5 +1,6 @@
-/* kill -9 on a real disk: a child writes numbered batches and says through shared memory which are durable; it is killed at a
- * random moment, and what is found is what the store held after one of its batches, none that was durable missing.
+/* kill -9 on a real disk: a child writes numbered batches and says through shared memory which are durable; it is
+ * killed at a random moment, and what is found is what the store held after one of its batches, none that was durable
+ * missing.
  *
  * FASTCORE_KILLS=200: so many kills. They happen to one store, which grows old.
  */
@@ -11,8 +12,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "test/support/check.h"
 #include "crash_model.h"
+#include "test/support/check.h"
 
 #define KILLS 10
 #define BATCHES_MAX 100000u /* of a child: it is killed long before */
@@ -42,8 +43,8 @@ static fc_store_options options_of(model *m, bool threaded)
     return o;
 }
 
-/* The n-th batch ever, 1 the first; the same in every process. Its first operation sets a key that all of them do, so that no two
- * leave the same. */
+/* The n-th batch ever, 1 the first; the same in every process. Its first operation sets a key that all of them do, so
+ * that no two leave the same. */
 static void batch_of(model *m, uint64_t n, model_batch *b)
 {
     uint64_t chance = n;
@@ -84,7 +85,8 @@ static int child(const char *path, model *m, uint64_t begin, report *r)
 }
 
 /* The child's versions are not known here when it dies: they count operations, from where the store had come to. */
-static void open_and_compare(const char *path, model *m, uint64_t done, const report *r, uint64_t version, uint64_t *there)
+static void open_and_compare(const char *path, model *m, uint64_t done, const report *r, uint64_t version,
+                             uint64_t *there)
 {
     fc_disk *disk;
     fc_store *s;
@@ -167,7 +169,8 @@ int main(void)
         if (pid == 0)
             _exit(child(path, &m, done + 1, r));
         /* The moment is counted in batches, and then a little later: while something is written or tidied. */
-        while (__atomic_load_n(&r->tried, __ATOMIC_ACQUIRE) < until && __atomic_load_n(&r->error, __ATOMIC_ACQUIRE) == 0)
+        while (__atomic_load_n(&r->tried, __ATOMIC_ACQUIRE) < until &&
+               __atomic_load_n(&r->error, __ATOMIC_ACQUIRE) == 0)
             usleep(100);
         usleep(fc_hash_next(&chance) % 3000);
         kill(pid, SIGKILL);

@@ -3,9 +3,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "test/support/check.h"
 #include "fc/storage/store.h"
 #include "store_model.h"
+#include "test/support/check.h"
 
 static fc_slice text(const char *s) { return (fc_slice){s, strlen(s)}; }
 

@@ -3,9 +3,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "test/support/check.h"
 #include "fc/storage/store.h"
 #include "store_model.h"
+#include "test/support/check.h"
 
 static int put_bytes(fc_store *s, uint32_t keyspace, unsigned key, size_t n, unsigned flags, fc_write_result *result)
 {

@@ -2,9 +2,9 @@
  * merged and the store opened anew is drawn for each set of options apart. */
 #include <stdlib.h>
 
-#include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 #include "crash_model.h"
+#include "fc/storage/disk_sim.h"
+#include "test/support/check.h"
 
 #define OPERATIONS 1200
 #define SEEDS 3
@@ -29,10 +29,7 @@ typedef struct trial {
     model_space spaces[SNAPSHOTS][SPACES];
 } trial;
 
-static void answer(trial *t, uint64_t word)
-{
-    t->trace = fc_hash_mix(t->trace * 31 + word);
-}
+static void answer(trial *t, uint64_t word) { t->trace = fc_hash_mix(t->trace * 31 + word); }
 
 static void right(trial *t, int error, const char *what)
 {
@@ -235,12 +232,12 @@ int main(void)
     const option_set base = {"small", k, 262144, 65536, 262144, false, true};
     option_set sets[32];
     size_t n = 0;
-#define SET(text, ...)                   \
-    do {                                 \
-        option_set *s = &sets[n++];      \
-        *s = base;                       \
-        s->name = text;                  \
-        __VA_ARGS__;                     \
+#define SET(text, ...)              \
+    do {                            \
+        option_set *s = &sets[n++]; \
+        *s = base;                  \
+        s->name = text;             \
+        __VA_ARGS__;                \
     } while (0)
     SET("small", (void)0);
     SET("as it comes", s->keyspace = FC_STORE_KEYSPACE_OPTIONS);

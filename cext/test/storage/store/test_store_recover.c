@@ -6,8 +6,8 @@
 #include <stdlib.h>
 
 #include "storage/store/store_internal.h"
-#include "test/support/check.h"
 #include "store_model.h"
+#include "test/support/check.h"
 
 static fc_disk *sim(void) { return fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1}); }
 

@@ -180,8 +180,8 @@ static bool is_kept(fc_disk *disk, const char *name)
     return l.n > 0;
 }
 
-/* A table, the log and sometimes the manifest are damaged, power goes at that step of the repair (0: never), and the next
- * repair does it. Returns how many steps the first one took. */
+/* A table, the log and sometimes the manifest are damaged, power goes at that step of the repair (0: never), and the
+ * next repair does it. Returns how many steps the first one took. */
 static uint64_t crash_at(uint64_t at, uint64_t seed, bool manifest)
 {
     model m;

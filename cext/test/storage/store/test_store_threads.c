@@ -4,9 +4,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/storage/disk_sim.h"
 #include "fc/storage/store.h"
+#include "test/support/check.h"
 
 #define WRITERS 3
 #define READERS 2
@@ -218,7 +218,10 @@ static void test_all_at_once(uint64_t crash_at)
     CHECK(fc_store_keyspace(w.store, (fc_slice){"second", 6}, NULL, true, &w.second) == 0);
     for (unsigned i = 0; i < FC_ARRAY_LEN(actors); i++) {
         actors[i] = (actor){.w = &w, .number = i};
-        pthread_create(&threads[i], NULL, i < WRITERS ? write_rounds : i < WRITERS + READERS ? read_rounds : disturb,
+        pthread_create(&threads[i], NULL,
+                       i < WRITERS             ? write_rounds
+                       : i < WRITERS + READERS ? read_rounds
+                                               : disturb,
                        &actors[i]);
     }
     for (unsigned i = 0; i < FC_ARRAY_LEN(actors); i++) {

@@ -1,8 +1,9 @@
-/* Safety steps left out one at a time (fc/base/unsafe.h): each must be caught by the crashes that find nothing otherwise. */
+/* Safety steps left out one at a time (fc/base/unsafe.h): each must be caught by the crashes that find nothing
+ * otherwise. */
 #include "fc/base/unsafe.h"
 
-#include "test/support/check.h"
 #include "crash_workload.h"
+#include "test/support/check.h"
 
 #define SEEDS 2000 /* tried until it is caught */
 #define TURNS 160
@@ -37,7 +38,8 @@ static bool caught(uint64_t seed, char what[256])
         work_open(w);
         work_turns(w, TURNS);
         work_last(w);
-        work_crash(w, &(fc_disk_sim_options){.seed = seed + life, .crash_at = life < 2 ? 1 + fc_hash_next(&chance) % 400 : 0});
+        work_crash(
+            w, &(fc_disk_sim_options){.seed = seed + life, .crash_at = life < 2 ? 1 + fc_hash_next(&chance) % 400 : 0});
     }
     bool was = w->m.wrong[0] != '\0';
     memcpy(what, w->m.wrong, sizeof w->m.wrong);

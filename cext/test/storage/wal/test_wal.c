@@ -9,9 +9,9 @@
 
 #include <stdio.h>
 
-#include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
+#include "fc/storage/disk_sim.h"
+#include "test/support/check.h"
 
 #define RECORDS_MAX 400
 #define OVERSIZE_MAX 9000 /* more than two segments */
@@ -19,8 +19,8 @@
 typedef struct model {
     uint64_t pos[RECORDS_MAX];
     uint32_t length[RECORDS_MAX];
-    size_t n;        /* appended */
-    size_t first;    /* asked to be truncated before */
+    size_t n;     /* appended */
+    size_t first; /* asked to be truncated before */
     uint64_t durable;
     bool oversize; /* Some records are larger than a segment. */
 } model;
@@ -74,8 +74,8 @@ static void work(fc_wal *w, model *m, uint64_t *chance, int turns)
     m->durable = fc_wal_durable(w);
 }
 
-/* Every durable record from m->first on is there, in order and whole, and nothing that was not appended; those that were not
- * durable may be there, from the first on without a gap. Records appended later take up where the log ends. */
+/* Every durable record from m->first on is there, in order and whole, and nothing that was not appended; those that
+ * were not durable may be there, from the first on without a gap. Records appended later take up where the log ends. */
 static void compare(fc_wal *w, model *m)
 {
     fc_wal_reader *r;
@@ -290,7 +290,8 @@ static void test_bounds(void)
     fc_disk_close(disk);
 }
 
-/* --- with its threads, on a real disk ----------------------------------------------------------------------------------- */
+/* --- with its threads, on a real disk
+ * ----------------------------------------------------------------------------------- */
 
 typedef struct appender {
     fc_wal *log;

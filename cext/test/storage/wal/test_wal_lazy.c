@@ -1,10 +1,10 @@
 /* Records that are written at once and synced later: what waits for whom, and what a loss of power leaves of them. */
 #include <semaphore.h>
 
-#include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
+#include "fc/storage/disk_sim.h"
 #include "fc/storage/wal.h"
+#include "test/support/check.h"
 
 #define RECORDS 60
 

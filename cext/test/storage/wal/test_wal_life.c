@@ -12,9 +12,9 @@
 
 #include <stdio.h>
 
+#include "fc/storage/disk_sim.h"
 #include "storage/wal/wal_internal.h"
 #include "test/support/check.h"
-#include "fc/storage/disk_sim.h"
 
 static fc_wal_options small(void)
 {
@@ -65,7 +65,8 @@ static void test_truncation_beside_a_reader(void)
     CHECK(fc_wal_open(disk, &options, &w) == 0);
     CHECK(append(w, 1200, false, &last) == 0 && fc_wal_wait(w, last) == 0);
     CHECK(fc_wal_reader_open(w, 0, &r) == 0);
-    CHECK(fc_wal_reader_next(r, &record) == 1); /* all there is: the next one is read from the file when it is another's */
+    CHECK(fc_wal_reader_next(r, &record) ==
+          1); /* all there is: the next one is read from the file when it is another's */
     for (int i = 0; i < 30; i++) {
         fc_wal_pos pos;
         CHECK(append(w, 1200, false, &pos) == 0);
@@ -158,7 +159,8 @@ static void test_a_log_from_before_the_crash(void)
     fc_disk_close(disk);
 }
 
-/* --- full disks ---------------------------------------------------------------------------------------------------------- */
+/* --- full disks
+ * ---------------------------------------------------------------------------------------------------------- */
 
 static fc_wal *full(fc_disk *disk)
 {
@@ -267,7 +269,8 @@ static void test_no_room_at_all(void)
     fc_disk_close(disk);
 }
 
-/* --- waiting ------------------------------------------------------------------------------------------------------------- */
+/* --- waiting
+ * ------------------------------------------------------------------------------------------------------------- */
 
 static void test_watches(void)
 {
@@ -325,12 +328,10 @@ static void *wait_for(void *ctx)
     return NULL;
 }
 
-static void *stop_too(void *ctx)
-{
-    return fc_wal_stop(ctx) == 0 ? NULL : ctx;
-}
+static void *stop_too(void *ctx) { return fc_wal_stop(ctx) == 0 ? NULL : ctx; }
 
-/* Whoever waits when the log is stopped gets an answer: all of them that it is durable, for that is what stopping does. */
+/* Whoever waits when the log is stopped gets an answer: all of them that it is durable, for that is what stopping does.
+ */
 static void test_stop_while_others_wait(void)
 {
     enum { WAITERS = 8 };
@@ -370,7 +371,8 @@ static void test_stop_while_others_wait(void)
     fc_disk_close(disk);
 }
 
-/* --- holding ------------------------------------------------------------------------------------------------------------- */
+/* --- holding
+ * ------------------------------------------------------------------------------------------------------------- */
 
 static uint64_t batches(fc_wal *w)
 {
@@ -433,7 +435,8 @@ static void test_waiting_while_held(void)
     fc_disk_close(disk);
 }
 
-/* --- who else ------------------------------------------------------------------------------------------------------------- */
+/* --- who else
+ * ------------------------------------------------------------------------------------------------------------- */
 
 static void test_one_at_a_time(void)
 {
@@ -490,10 +493,7 @@ static unsigned open_descriptors(void)
 
 static volatile sig_atomic_t caught;
 
-static void catch(int number)
-{
-    caught = number;
-}
+static void catch(int number) { caught = number; }
 
 /* However many segments there are, only the last ones are open; and signals are not for the log's threads. */
 static void test_on_a_real_disk(void)

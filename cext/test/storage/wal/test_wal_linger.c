@@ -3,9 +3,9 @@
 #include <sched.h>
 #include <stdlib.h>
 
-#include "test/support/check.h"
 #include "fc/storage/disk_sim.h"
 #include "fc/storage/wal.h"
+#include "test/support/check.h"
 
 #define SYNC_MS 100u
 #define ROUNDS 8u
@@ -29,7 +29,10 @@ static void *write_rounds(void *w)
 int main(void)
 {
     fc_disk *disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = 1});
-    fc_wal_options o = {.segment_bytes = 4096, .record_bytes_max = 1500, .buffer_bytes_max = 16384, .threaded = true,
+    fc_wal_options o = {.segment_bytes = 4096,
+                        .record_bytes_max = 1500,
+                        .buffer_bytes_max = 16384,
+                        .threaded = true,
                         .linger_ms = 3600 * 1000};
     fc_wal *w;
     CHECK(fc_wal_open(disk, &o, &w) == 0);

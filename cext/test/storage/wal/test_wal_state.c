@@ -2,10 +2,10 @@
 #include <errno.h>
 #include <string.h>
 
-#include "storage/wal/wal_state.h"
-#include "test/support/check.h"
 #include "fc/storage/disk_sim.h"
 #include "fc/storage/wal_scan.h"
+#include "storage/wal/wal_state.h"
+#include "test/support/check.h"
 
 #define SEGMENT 4096u
 #define PAYLOAD 1000u

@@ -3,11 +3,11 @@
 #include <pthread.h>
 #include <string.h>
 
-#include "test/support/check.h"
 #include "fc/base/clock.h"
-#include "fc/storage/disk_sim.h"
 #include "fc/base/hash.h"
+#include "fc/storage/disk_sim.h"
 #include "fc/storage/wal.h"
+#include "test/support/check.h"
 
 static const fc_wal_options OPTIONS = {
     .segment_bytes = 16384, .record_bytes_max = 1500, .buffer_bytes_max = 8192, .lazy_ms = 1000000, .salt_seed = 1};
