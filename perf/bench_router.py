@@ -13,7 +13,7 @@ costs some 20,000 ns.
 import random
 from collections.abc import Callable
 
-from fastcore.router import Router, RouterBuilder
+from fastcore.proxy.router import Router, RouterBuilder
 
 ROUNDS = 9
 Shape = Callable[[int], tuple[dict, tuple]]

@@ -12,7 +12,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from fastcore import respload
+from fastcore._internal import respload
 from fastcore_services.progress import readable_bytes
 from perf.loadlib import ROOT, SOURCES, Service, cpu_seconds, fastcore_command, free_port, kill, running
 

@@ -3,10 +3,10 @@ cimport cython
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore.channels cimport Channels, fc_channels, fc_channels_position
-from fastcore.cnet cimport fc_conn, fc_loop, fc_transport
+from fastcore._internal.cnet cimport fc_conn, fc_loop, fc_transport
 from fastcore.reactor cimport Reactor
 from fastcore.sharedcache cimport fc_slice
-from fastcore.wshandshake cimport fc_deflate_params
+from fastcore.websocket.handshake cimport fc_deflate_params
 
 
 cdef extern from "fc/net/fanout.h" nogil:

@@ -7,7 +7,7 @@ from typing_extensions import Buffer
 from fastcore.channels import Channels, Position
 from fastcore.metrics import Histogram
 from fastcore.reactor import Reactor, Transport
-from fastcore.wshandshake import Deflate
+from fastcore.websocket.handshake import Deflate
 
 __all__ = ["NO_PONG", "SLOW", "Client", "Fanout", "Manner"]
 

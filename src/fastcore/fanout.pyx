@@ -7,7 +7,7 @@
         def overtaken(self): ...                 # he was too slow and has missed something
         def closed(self, code): ...              # over
 
-    client = Client(fanout, sock, Session(), Manner())   # after the handshake: fastcore.wshandshake
+    client = Client(fanout, sock, Session(), Manner())   # after the handshake: fastcore.websocket.handshake
     assert client.session.client is client
     where = client.enter("news")
     client.follow(where.slot, where.ring)
@@ -36,7 +36,7 @@ from fastcore.channels cimport (
 from fastcore.metrics cimport Histogram
 from fastcore.reactor cimport Transport
 from fastcore.websocket cimport fc_ws_code_valid
-from fastcore.wshandshake cimport Deflate
+from fastcore.websocket.handshake cimport Deflate
 
 __all__ = ["NO_PONG", "SLOW", "Client", "Fanout", "Manner"]
 

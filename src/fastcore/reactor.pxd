@@ -1,7 +1,7 @@
 # What other Cython modules need of the reactor: the loop it drives, and connections to subclass or embed.
 from libc.stdint cimport uint32_t, uint64_t
 
-from fastcore.cnet cimport fc_conn, fc_io, fc_loop, fc_timer, fc_transport
+from fastcore._internal.cnet cimport fc_conn, fc_io, fc_loop, fc_timer, fc_transport
 from fastcore.tls cimport Context
 
 

@@ -22,7 +22,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.stdint cimport uint32_t, uint64_t
 
-from fastcore.cnet cimport *
+from fastcore._internal.cnet cimport *
 
 __all__ = ["Connection", "Protocol", "Reactor", "Server", "Timer", "Transport", "WriteState", "connection_limit",
            "descriptor_share"]

@@ -1,7 +1,7 @@
 from libc.stddef cimport size_t
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
-from fastcore.cnet cimport fc_securer
+from fastcore._internal.cnet cimport fc_securer
 
 
 cdef extern from "fc/net/tls.h" nogil:

@@ -12,7 +12,7 @@ from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 
-from fastcore.plainjson import has_shape
+from fastcore._internal.plainjson import has_shape
 from fastcore.tasks.converters import derive_converter, type_name
 from fastcore.tasks.values import ValuePathError, to_json
 

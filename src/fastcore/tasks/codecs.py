@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import msgpack
 import msgspec
 
-from fastcore.plainjson import MAX_DEPTH, TAG, is_plain
+from fastcore._internal.plainjson import MAX_DEPTH, TAG, is_plain
 from fastcore.tasks.converters import Converter, UnsupportedValueError, type_name
 from fastcore.tasks.masking import MASKED, SECRET_PREFIX
 from fastcore.tasks.registry import TypeRegistry

@@ -7,8 +7,8 @@ from typing import Any, Literal, TypedDict
 
 from msgspec import Struct
 
-from fastcore.limiter_quota import Quota
-from fastcore.plainjson import is_plain
+from fastcore._internal.plainjson import is_plain
+from fastcore.limiter.quota import Quota
 from fastcore.tasks.backoff import Backoff, read_backoff
 
 YEAR = 366 * 86_400

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from fastcore.plainjson import TAG, are_plain, have_shapes
+from fastcore._internal.plainjson import TAG, are_plain, have_shapes
 from fastcore.tasks.annotations import Check, compile_check, convert, resolve, shape_of
 from fastcore.tasks.codecs import CODEC_TAG, Decoder, Encoder
 from fastcore.tasks.received import Received

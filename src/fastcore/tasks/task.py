@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
 
 import msgspec
 
-from fastcore.plainjson import have_plain_shapes
+from fastcore._internal.plainjson import have_plain_shapes
 from fastcore.tasks.flow import Draft
 from fastcore.tasks.handle import Handle, Handles
 from fastcore.tasks.job import Job, new_enqueue_token, new_jid, time_text

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from fastcore import directories, lsm, wal
-from fastcore.kvserver import Node
+from fastcore._internal.kvserver import Node
 from fastcore_services.cli import main
 from fastcore_services.exits import CONFIG, UNAVAILABLE, USAGE
 from fastcore_services.kv.cluster import record, state

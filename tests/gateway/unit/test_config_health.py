@@ -2,7 +2,7 @@
 
 import pytest
 
-from fastcore.resilience import Breaker, Health, Outlier, Retry, RetryBudget
+from fastcore.proxy.resilience import Breaker, Health, Outlier, Retry, RetryBudget
 from fastcore_services.gateway.compiled import no_turn
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_health import numbers

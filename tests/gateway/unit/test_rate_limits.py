@@ -6,9 +6,9 @@ import falcon.testing
 import pytest
 
 from fastcore.limiter import Quota
-from fastcore.limiter_http import Policy, ratelimit_policy
+from fastcore.limiter.headers import Policy, ratelimit_policy
 from fastcore.metrics import Metrics
-from fastcore.proxylimits import AT_ONCE_MAX, CAPACITY_MAX, LIMITS_MAX, PARTS_MAX, Limit, Limits
+from fastcore.proxy.limits import AT_ONCE_MAX, CAPACITY_MAX, LIMITS_MAX, PARTS_MAX, Limit, Limits
 from fastcore.shm import Region
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.control import create_app

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore import respload
+from fastcore._internal import respload
 from fastcore_services.cli import main
 from fastcore_services.exits import FAILED, OK, UNAVAILABLE, USAGE
 from tests.support.kv.cluster import KvCluster

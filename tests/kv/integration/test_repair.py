@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from fastcore import lsm
-from fastcore.kvserver import Node
+from fastcore._internal.kvserver import Node
 from fastcore_services.kv.repair.directory import PENDING, RepairError
 from fastcore_services.kv.repair.procedures import Options, repair
 from fastcore_services.kv.repair.replay import UNAPPLIABLE_MAX

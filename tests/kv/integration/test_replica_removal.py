@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.kvserver import Node
+from fastcore._internal.kvserver import Node
 from fastcore.reactor import Reactor
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.service import open_node

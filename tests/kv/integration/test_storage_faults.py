@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from fastcore.kvserver import Node
+from fastcore._internal.kvserver import Node
 from fastcore_services.cli import main
 from fastcore_services.exits import UNAVAILABLE
 from tests.support.kv.cluster import single_node_cluster

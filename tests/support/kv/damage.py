@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
+from fastcore._internal.kvserver import LogScan, Replay
 from fastcore.disk import Disk
 from fastcore.hashing import crc32c, crc32c_mask
-from fastcore.kvserver import LogScan, Replay
 from fastcore.wal import Log
 from fastcore_services.kv.repair.directory import RepairError
 from fastcore_services.kv.repair.procedures import Options, repair

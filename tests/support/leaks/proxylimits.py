@@ -1,6 +1,6 @@
 from contextlib import suppress
 
-from fastcore.proxylimits import Limit, Limits
+from fastcore.proxy.limits import Limit, Limits
 from fastcore.shm import Region
 from tests.support.leaks.table import operation
 

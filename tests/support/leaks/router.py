@@ -1,7 +1,8 @@
 from contextlib import suppress
 
-from fastcore import path, regex
-from fastcore.router import RouterBuilder
+from fastcore._internal import regex
+from fastcore.proxy import path
+from fastcore.proxy.router import RouterBuilder
 from tests.support.leaks.table import operation
 
 

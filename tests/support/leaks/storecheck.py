@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from fastcore.disk import SimDisk
 from fastcore.lsm import LockedError, MissingError, Store
-from fastcore.storecheck import repair, verify
+from fastcore.lsm.integrity import repair, verify
 from tests.support.leaks.table import operation
 
 SMALL = {"segment_bytes": 4096, "memtable_bytes": 65536, "table_bytes": 16384, "block_bytes": 512, "cache_bytes": 65536}

@@ -12,8 +12,8 @@ from collections.abc import Callable
 
 import pytest
 
-from fastcore.concurrency import ConcurrencyLimiter
 from fastcore.limiter import RateLimiter
+from fastcore.limiter.concurrency import ConcurrencyLimiter
 from fastcore.shm import Region
 from tests.support.endurance import SOAK_SECONDS, SOAK_TIMEOUT
 from tests.support.seeds import SEED

@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from fastcore.limiter import Quota, RateLimiter, RateLimits
-from fastcore.limiter_redis import RedisRateLimiter, RedisRateLimits
+from fastcore.limiter.redis import RedisRateLimiter, RedisRateLimits
 from fastcore.shm import Region
 from tests.support.models.limiter import NS, Model
 from tests.support.redis_server import RedisServer
@@ -350,7 +350,7 @@ def test_greenlets_wait_side_by_side(lost: RedisServer) -> None:
     script = f"""
 import gevent.monkey; gevent.monkey.patch_all()
 import gevent, time
-from fastcore.limiter_redis import RedisRateLimiter
+from fastcore.limiter.redis import RedisRateLimiter
 limiter = RedisRateLimiter.connect({lost.url!r}, 2, 3600, policy="fail_closed", timeout=1.0)
 turns = 0
 def count():

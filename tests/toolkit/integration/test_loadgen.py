@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from fastcore.loadgen import Generator, Unreachable, run
+from fastcore._internal.loadgen import Generator, Unreachable, run
 from fastcore_services.cli import main
 from tests.support.ports import free_ports
 

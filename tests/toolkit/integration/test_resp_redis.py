@@ -13,7 +13,7 @@ import redis
 from redis._parsers.hiredis import _HiredisParser
 
 from fastcore import resp
-from fastcore.resp_redis import Connection, Packer, Parser
+from fastcore.resp.redis import Connection, Packer, Parser
 from tests.support.redis_server import RedisServer
 
 Connect = Callable[..., redis.Redis]

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from fastcore.lsm import Store
-from fastcore.storecheck import verify
+from fastcore.lsm.integrity import verify
 from tests.support.endurance import seeds
 from tests.support.power import FILE_SYSTEMS, Client, Load, PowerDisk
 

@@ -5,8 +5,8 @@ from collections import Counter
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from fastcore.balance import Balancer
 from fastcore.hashing import hash64
+from fastcore.proxy.balance import Balancer
 
 KEYS = [hash64(b"key %d" % i) for i in range(20_000)]
 weights = st.lists(st.integers(1, 12), min_size=1, max_size=12)

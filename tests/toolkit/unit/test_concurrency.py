@@ -1,4 +1,4 @@
-"""fastcore.concurrency in one process; over killed ones it is tests/toolkit/integration/test_limiter_processes.py's."""
+"""fastcore.limiter.concurrency in one process; over killed ones it is tests/toolkit/integration/test_limiter_processes.py's."""
 
 import gc
 import math
@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from fastcore.concurrency import PLACES, AdaptiveLimiter, ConcurrencyLimiter, LimitExceeded
+from fastcore.limiter.concurrency import PLACES, AdaptiveLimiter, ConcurrencyLimiter, LimitExceeded
 from fastcore.shm import Region, RegionError
 
 

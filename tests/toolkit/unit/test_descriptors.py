@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore import descriptors
+from fastcore._internal import descriptors
 
 HUGE = 1_073_741_816
 

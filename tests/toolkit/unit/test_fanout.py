@@ -14,7 +14,7 @@ from fastcore.channels import Channels
 from fastcore.fanout import NO_PONG, SLOW, Client, Fanout, Manner
 from fastcore.reactor import Reactor
 from fastcore.websocket import Binary, Close, Deflate, Encoder, FrameParser, Ping, Pong, Text
-from fastcore.wshandshake import server_handshake
+from fastcore.websocket.handshake import server_handshake
 
 QUIET = Manner(ping=0)
 REACTOR = Reactor()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore.filewatch import FolderWatch
+from fastcore._internal.filewatch import FolderWatch
 
 
 def told(watch: FolderWatch) -> set[str] | None:

@@ -14,7 +14,7 @@ from gevent.event import Event
 from gevent.pool import Pool
 
 from fastcore.cache import LRUCache, TTLCache
-from fastcore.flight import Flights
+from fastcore.cache.singleflight import Flights
 from tests.support.endurance import SOAK_SECONDS
 
 N = 16
@@ -162,7 +162,7 @@ def test_the_main_thread_waits_interruptibly():
     """Ctrl-C reaches a thread that sleeps on the native lock."""
     script = """
 import signal, threading
-from fastcore.flight import Flights
+from fastcore.cache.singleflight import Flights
 flights, begun, go = Flights(), threading.Event(), threading.Event()
 thread = threading.Thread(target=flights.run, args=("a", lambda: (begun.set(), go.wait(10))))
 thread.start()

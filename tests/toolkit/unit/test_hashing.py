@@ -10,7 +10,6 @@ import zlib
 import pytest
 
 from fastcore import hashing
-from fastcore.balance import Balancer
 from fastcore.hashing import (
     BoundedLoad,
     Jump,
@@ -28,6 +27,7 @@ from fastcore.hashing import (
     random_key,
     siphash13,
 )
+from fastcore.proxy.balance import Balancer
 from tests.support.endurance import NOT_SANITIZED, resident
 from tests.support.models import hashing as model
 

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from fastcore.limiter import Gcra, Quota, RateLimiter
-from fastcore.limiter_http import Policy, headers, ratelimit, ratelimit_policy, retry_after
+from fastcore.limiter.headers import Policy, headers, ratelimit, ratelimit_policy, retry_after
 
 
 def parsed(field: str) -> list[tuple[str, dict[str, object]]]:

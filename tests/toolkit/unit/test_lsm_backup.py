@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from fastcore import storebackup
 from fastcore.lsm import CorruptionError, ExistsError, FormatError, LockedError, MissingError, Store, StoreError
-from fastcore.storebackup import backup, backups, purge, restore
-from fastcore.storecheck import repair, verify
+from fastcore.lsm import backups as storebackup
+from fastcore.lsm.backups import backup, backups, purge, restore
+from fastcore.lsm.integrity import repair, verify
 from tests.support.small_disk import SmallDisk
 
 OPTIONS = {"memtable_bytes": 256 << 10, "segment_bytes": 1 << 20}

@@ -8,7 +8,7 @@ import pytest
 from fastcore import lsm
 from fastcore.disk import SimDisk
 from fastcore.lsm import LockedError, MissingError, Store
-from fastcore.storecheck import repair, verify
+from fastcore.lsm.integrity import repair, verify
 
 OPTIONS = {"memtable_bytes": 128 << 10, "segment_bytes": 64 << 10, "ballast": False, "block_bytes": 1024}
 

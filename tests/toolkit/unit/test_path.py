@@ -1,6 +1,6 @@
 import pytest
 
-from fastcore.path import normalise
+from fastcore.proxy.path import normalise
 
 
 @pytest.mark.parametrize(

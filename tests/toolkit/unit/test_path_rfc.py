@@ -6,7 +6,7 @@ from urllib.parse import unquote_to_bytes
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fastcore.path import normalise
+from fastcore.proxy.path import normalise
 
 UNRESERVED = re.compile(rb"[A-Za-z0-9._~-]")
 parts = st.sampled_from(

@@ -8,7 +8,7 @@ import re2
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from fastcore import pikevm, regex
+from fastcore._internal import pikevm, regex
 
 # A drawn pattern is (text, can match nothing, loops over something that can match nothing).
 ATOMS = [

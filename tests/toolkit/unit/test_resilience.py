@@ -6,8 +6,8 @@ import os
 import pytest
 
 from fastcore.proxy import HEALTH_SECTION, Endpoint, Proxy
+from fastcore.proxy.resilience import Breaker, Health, Outlier, RetryBudget
 from fastcore.reactor import Reactor
-from fastcore.resilience import Breaker, Health, Outlier, RetryBudget
 from fastcore.shm import Region, RegionError
 
 TARGETS = [Endpoint(("127.0.0.1", 1)), Endpoint(("::1", 2)), Endpoint("/run/a.sock")]

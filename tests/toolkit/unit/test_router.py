@@ -2,8 +2,8 @@ import gc
 
 import pytest
 
-from fastcore import regex
-from fastcore.router import Router, RouterBuilder
+from fastcore._internal import regex
+from fastcore.proxy.router import Router, RouterBuilder
 
 
 def table(*rules, **limits):

@@ -7,8 +7,8 @@ from urllib.parse import unquote_plus
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from fastcore import regex
-from fastcore.router import RouterBuilder
+from fastcore._internal import regex
+from fastcore.proxy.router import RouterBuilder
 
 KINDS = ["path", "template", "regex", "prefix"]  # in order of precedence
 

@@ -5,8 +5,8 @@ import pytest
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.trace import SpanKind, StatusCode
 
+from fastcore.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region, RegionError
-from fastcore.spans import Span, SpanQueue
 from fastcore_services.gateway.span_exporter import readable
 
 SPAN = Span(

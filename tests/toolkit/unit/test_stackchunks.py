@@ -6,7 +6,7 @@ import sys
 # A process of its own: the allocator stays replaced for the life of the interpreter.
 SCRIPT = """
 import greenlet
-from fastcore import stackchunks
+from fastcore._internal import stackchunks
 
 def deep(n):
     return n if n == 0 else 1 + deep(n - 1)

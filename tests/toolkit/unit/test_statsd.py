@@ -1,4 +1,4 @@
-"""fastcore.statsd: what is due between two snapshots, and datagrams as a server receives them."""
+"""fastcore.metrics.statsd: what is due between two snapshots, and datagrams as a server receives them."""
 
 import os
 import socket
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from fastcore.metrics import Metrics
-from fastcore.statsd import Flusher, Line, lines
+from fastcore.metrics.statsd import Flusher, Line, lines
 
 
 @pytest.fixture

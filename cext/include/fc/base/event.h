@@ -1,7 +1,8 @@
 /* fc/base/event.h - log events from C code.
  *
- * Events wait in a bounded queue until the host program takes them and logs them (fastcore.kvserver.take_events), so
- * reporting one never performs I/O and never needs the GIL. Report state changes, not individual requests.
+ * Events wait in a bounded queue until the host program takes them and logs them
+ * (fastcore._internal.kvserver.take_events), so reporting one never performs I/O and never needs the GIL. Report state
+ * changes, not individual requests.
  *
  *     fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP, "lost the connection to node %" PRIu64, id);
  *     fc_event_log(FC_EVENT_INFO, sh->number, "installed a snapshot (index %" PRIu64 ")", index);

@@ -104,7 +104,7 @@ uint64_t fc_limit_print(const fc_limit *limit, const uint64_t *hashes);
 
 /* RateLimit-Policy and RateLimit lines with CRLF (draft-ietf-httpapi-ratelimit-headers-11) for those uses that are not
  * dry runs and, without `all`, whose limit tells; nothing when there are none. The values are those of
- * fastcore.limiter_http, whose texts say what the numbers mean. */
+ * fastcore.limiter.headers, whose texts say what the numbers mean. */
 void fc_limit_put_fields(fc_text *out, const fc_limit_use *uses, uint32_t n, bool all);
 /* Bytes that fc_limit_put_fields may need. */
 size_t fc_limit_fields_room(uint32_t n);

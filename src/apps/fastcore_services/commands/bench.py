@@ -11,7 +11,7 @@ from fastcore_services.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, USAGE, Co
 from fastcore_services.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
-    from fastcore.loadgen import Report
+    from fastcore._internal.loadgen import Report
 
 EXAMPLES = """\
   fastcore bench http://127.0.0.1:8080/              64 connections for 10 s, as fast as they are answered
@@ -87,7 +87,7 @@ def read_body(text: str) -> bytes:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    from fastcore import loadgen  # compiled, and only this command needs it
+    from fastcore._internal import loadgen  # compiled, and only this command needs it
 
     body = read_body(arguments.body)
     seconds = arguments.duration / 1000 if arguments.duration else None if arguments.requests else 10.0

@@ -13,7 +13,7 @@ from fastcore_services.commands.kv_files import read_secret
 from fastcore_services.exits import FAILED, OK, UNAVAILABLE, USAGE, CommandError
 
 if TYPE_CHECKING:
-    from fastcore.respload import Report
+    from fastcore._internal.respload import Report
 
 PASSWORD_VARIABLE = "REDISCLI_AUTH"  # noqa: S105  its name; redis-cli reads it too
 EXAMPLES = """\
@@ -58,7 +58,7 @@ def share(text: str) -> float:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    from fastcore import respload  # compiled, and only this command needs it
+    from fastcore._internal import respload  # compiled, and only this command needs it
 
     on_terminal = sys.stderr.isatty()
     try:

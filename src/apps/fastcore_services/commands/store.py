@@ -16,7 +16,7 @@ from fastcore_services.progress import Progress, readable_bytes
 
 if TYPE_CHECKING:
     from fastcore.lsm import KeyspaceStats, Store, StoreStats
-    from fastcore.storecheck import CheckReport, RepairReport
+    from fastcore.lsm.integrity import CheckReport, RepairReport
 
 EXIT_STATUSES = "exit status: 0 all is well; 1 damage was found; 2 invalid arguments, not a store, locked, or disk full"
 
@@ -139,7 +139,7 @@ damage: the store removes them when it is opened."""
 
 
 def _verify(arguments: argparse.Namespace) -> int:
-    from fastcore.storecheck import verify
+    from fastcore.lsm.integrity import verify
 
     with Progress("verify") as progress:
         report = verify(arguments.dir, progress=progress)
@@ -202,7 +202,7 @@ A deletion that is lost may bring an older value back. Nothing is changed in a s
 
 
 def _repair(arguments: argparse.Namespace) -> int:
-    from fastcore.storecheck import repair
+    from fastcore.lsm.integrity import repair
 
     if advice := _advise_kv_repair(arguments.dir):
         raise CommandError(f"{arguments.dir}: {advice}", USAGE)
@@ -398,7 +398,7 @@ def _add_backup(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") 
 
 
 def _backup(arguments: argparse.Namespace) -> int:
-    from fastcore.storebackup import backup, backups, purge
+    from fastcore.lsm.backups import backup, backups, purge
 
     if arguments.list:
         for made in backups(arguments.backups):
@@ -432,7 +432,7 @@ Every block is checked first, unless --no-verify is given."""
 
 
 def _restore(arguments: argparse.Namespace) -> int:
-    from fastcore.storebackup import restore
+    from fastcore.lsm.backups import restore
 
     with Progress("restore") as progress:
         made = restore(

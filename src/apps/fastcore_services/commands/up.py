@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from fastcore import logstream
-from fastcore.descriptors import INHERITED_FILES_MAX, raise_file_limit
+from fastcore._internal.descriptors import INHERITED_FILES_MAX, raise_file_limit
 from fastcore_services import listening, supervisor
 from fastcore_services.commands.common import add_service_flags, command, flags, refuse_database_directory
 from fastcore_services.commands.up_files import Files

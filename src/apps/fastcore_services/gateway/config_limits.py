@@ -9,8 +9,8 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field
 
-from fastcore.limiter_quota import Quota
-from fastcore.proxylimits import (
+from fastcore.limiter.quota import Quota
+from fastcore.proxy.limits import (
     AT_ONCE_MAX,
     CAPACITY,
     CAPACITY_MAX,

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import gevent
 
 from fastcore.proxy import Endpoint, Upstream
-from fastcore.resilience import Breaker, Health, Outlier, RetryBudget
+from fastcore.proxy.resilience import Breaker, Health, Outlier, RetryBudget
 from fastcore_services import background
 from fastcore_services.gateway import config_health as model
 from fastcore_services.gateway.config_model import Upstream as UpstreamModel

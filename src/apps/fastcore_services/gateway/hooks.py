@@ -12,7 +12,7 @@ import gevent.event
 import gevent.lock
 
 from fastcore import proxy as engine
-from fastcore.descriptors import raise_file_limit
+from fastcore._internal.descriptors import raise_file_limit
 from fastcore.hooks import Answer, Request, Response
 from fastcore.metrics import Metrics
 from fastcore.proxy import HookCall, Proxy, RouteHooks

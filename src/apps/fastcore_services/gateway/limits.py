@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from fastcore.metrics import Metrics
-from fastcore.proxylimits import OUTCOMES, Limits
+from fastcore.proxy.limits import OUTCOMES, Limits
 from fastcore.shm import Region
 from fastcore_services import masking
 from fastcore_services.gateway.config_model import Gateway

@@ -6,7 +6,7 @@ sentence for the person who wrote it.
 
 import re
 
-from fastcore import regex
+from fastcore._internal import regex
 
 _PARAMETER = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 _BRACES = re.compile(r"\{([^{}]*)\}")

@@ -18,10 +18,10 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from fastcore.cache import LRUCache
-from fastcore.limiter_redis import GONE
+from fastcore.limiter.redis import GONE
 from fastcore.metrics import Metrics
 from fastcore.proxy import Proxy
-from fastcore.proxylimits import CAPACITY, Question, QuotaLine
+from fastcore.proxy.limits import CAPACITY, Question, QuotaLine
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
 from fastcore_services import background

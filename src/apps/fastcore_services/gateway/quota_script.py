@@ -1,7 +1,7 @@
 """The script by which Redis counts limits that machines share: one key a call, many units at once.
 
 It is a GCRA (cext/include/fc/shm/gcra.h) in Redis's own time. The state of a key is "seconds:nanoseconds", the time at
-which nothing is used any more, and expires then. Times are pairs, as in fastcore.limiter_redis: Lua has only doubles.
+which nothing is used any more, and expires then. Times are pairs, as in fastcore.limiter.redis: Lua has only doubles.
 An "r" behind them says that somebody has reset the key: what machines remember of before does not count then.
 
 A machine tells what it last knew the key had used. A Redis that has lost its memory goes on from there, and one that

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 
-from fastcore import regex
-from fastcore.router import VISIBLE, Router
+from fastcore._internal import regex
+from fastcore.proxy.router import VISIBLE, Router
 from fastcore_services.gateway.config_model import Condition, Route
 
 _WORD = "q7zx0probe"

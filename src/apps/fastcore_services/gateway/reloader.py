@@ -21,7 +21,7 @@ import gevent.lock
 from gevent.socket import wait_read
 
 from fastcore import durable
-from fastcore.filewatch import FolderWatch
+from fastcore._internal.filewatch import FolderWatch
 from fastcore.metrics import Metrics
 from fastcore.shm import RegionError
 from fastcore_services import background, listening

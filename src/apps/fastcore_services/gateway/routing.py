@@ -8,13 +8,13 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from fastcore import regex
+from fastcore._internal import regex
 from fastcore.proxy import Edit, Literal, Mirror, Parameter, Part, Split, Tail, Upstream
 from fastcore.proxy import Route as EngineRoute
 from fastcore.proxy import RouteAuth as EngineAuth
 from fastcore.proxy import RouteHooks as EngineHooks
-from fastcore.resilience import Retry
-from fastcore.router import RouterBuilder
+from fastcore.proxy.resilience import Retry
+from fastcore.proxy.router import RouterBuilder
 from fastcore_services import masking
 from fastcore_services.gateway.caching import route_id
 from fastcore_services.gateway.config_auth import RouteAuth

@@ -26,7 +26,7 @@ from fastcore_services.settings_file import read_settings
 from fastcore_services.shared_region import size_region
 from fastcore_services.yaml_source import Path
 
-SPAN_BYTES = 8 << 20  # for the queue of fastcore.spans
+SPAN_BYTES = 8 << 20  # for the queue of fastcore.proxy.spans
 
 CONFIG_VARIABLE = "FASTCORE_GATEWAY_CONFIG"
 

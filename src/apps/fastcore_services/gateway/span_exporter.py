@@ -22,8 +22,8 @@ from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
 
 from fastcore import __version__, logstream
+from fastcore.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region
-from fastcore.spans import Span, SpanQueue
 from fastcore_services import masking
 
 BATCH = 512

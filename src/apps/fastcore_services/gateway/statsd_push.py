@@ -5,7 +5,7 @@ import logging
 import gevent
 
 from fastcore.metrics import Metrics
-from fastcore.statsd import Flusher
+from fastcore.metrics.statsd import Flusher
 from fastcore_services import background
 from fastcore_services.gateway.config_statsd import Statsd
 from fastcore_services.threads import in_thread

@@ -10,8 +10,8 @@ from gevent import subprocess
 
 from fastcore.metrics import Metrics
 from fastcore.proxy import Proxy
+from fastcore.proxy.spans import SpanQueue
 from fastcore.shm import Region, RegionError
-from fastcore.spans import SpanQueue
 from fastcore_services import background
 from fastcore_services.gateway.config_tracing import Tracing
 from fastcore_services.helper_process import helper_command, helper_environment

@@ -7,7 +7,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from fastcore.kvserver import Node
+from fastcore._internal.kvserver import Node
 from fastcore_services.kv.cluster import record, transport
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.bootstrap import BootstrapPlan, bootstrap_directories

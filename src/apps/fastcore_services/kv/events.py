@@ -7,7 +7,7 @@ from itertools import groupby
 
 import gevent
 
-from fastcore.kvserver import set_fatal_log, take_events
+from fastcore._internal.kvserver import set_fatal_log, take_events
 
 log = logging.getLogger("fastcore.kv")
 

@@ -4,7 +4,7 @@ import logging
 import time
 from collections import Counter
 
-from fastcore.kvserver import Node
+from fastcore._internal.kvserver import Node
 from fastcore.metrics import Metrics
 from fastcore_services.history import Columns
 from fastcore_services.kv.cluster.running import Running

@@ -13,7 +13,7 @@ import gevent
 from gunicorn.arbiter import Arbiter
 
 from fastcore import durable
-from fastcore.kvserver import Node, use_one_heap
+from fastcore._internal.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
 from fastcore_services import background, listening

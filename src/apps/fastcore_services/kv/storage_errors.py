@@ -6,7 +6,7 @@ import os
 
 import gevent
 
-from fastcore.kvserver import Node
+from fastcore._internal.kvserver import Node
 
 log = logging.getLogger("fastcore.kv")
 

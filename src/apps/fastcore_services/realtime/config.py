@@ -34,8 +34,8 @@ def _power_of_two(value: int) -> int:
 
 
 def _pattern(value: str) -> str:
-    """Matched in time that grows with the name's length alone, whatever the expression (fastcore.regex)."""
-    from fastcore.regex import compile
+    """Matched in time that grows with the name's length alone, whatever the expression (fastcore._internal.regex)."""
+    from fastcore._internal.regex import compile
 
     compile(value)
     return value

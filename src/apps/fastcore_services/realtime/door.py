@@ -5,7 +5,7 @@ from typing import Any
 
 from fastcore.fanout import Client, Fanout, Manner
 from fastcore.limiter import RateLimiter
-from fastcore.wshandshake import Deflate, HandshakeError, server_handshake
+from fastcore.websocket.handshake import Deflate, HandshakeError, server_handshake
 from fastcore_services.realtime.config import Realtime
 
 FIELDS = {

@@ -4,8 +4,8 @@ import functools
 from typing import Any
 
 from fastcore import channels
+from fastcore._internal.descriptors import raise_file_limit
 from fastcore.cpus import available_cpus
-from fastcore.descriptors import raise_file_limit
 from fastcore.reactor import connection_limit, descriptor_share
 from fastcore_services.gunicorn_app import service_options
 from fastcore_services.plan import Plan, values_of

@@ -15,8 +15,8 @@ import gevent
 from gunicorn.arbiter import Arbiter
 from gunicorn.workers.ggevent import GeventWorker
 
-from fastcore import stackchunks
-from fastcore.descriptors import RejectionReporter
+from fastcore._internal import stackchunks
+from fastcore._internal.descriptors import RejectionReporter
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
 from fastcore_services import background, masking

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from fastcore import logstream
+from fastcore._internal.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
 from fastcore.cpus import available_cpus
-from fastcore.descriptors import HOW_TO_RAISE, INHERITED_FILES_MAX, describe_file_limit, raise_file_limit
 from fastcore.tasks.worker import messages
 from fastcore.tasks.worker.scaler import Scaler
 from fastcore.tasks.worker.settings import Settings

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore import durable
-from fastcore.kvcopy import Copy
+from fastcore._internal.kvsnapshot import Copy
 
 FORMAT = 1
 LIST = "backup.json"

@@ -3,8 +3,8 @@
 import errno
 from pathlib import Path
 
+from fastcore._internal.kvsnapshot import Copy
 from fastcore.hashing import crc16_slot
-from fastcore.kvcopy import Copy
 from fastcore.resp import ReplyError, RequestReader
 from fastcore_services.kv.backups import available
 from fastcore_services.kv.backups.calling import PASSING, SLOTS, Place, Store

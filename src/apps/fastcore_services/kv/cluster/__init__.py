@@ -18,7 +18,7 @@ checksums   compares replicas
 register    how the document is changed
 heard       what nodes say of themselves
 messages    all that they tell each other
-host        what an agent stands on: fastcore.kvserver.Node
+host        what an agent stands on: fastcore._internal.kvserver.Node
 
 membership  SWIM: who seems to be up, and where
 rumours     what members tell each other about members

@@ -1,4 +1,4 @@
-"""What the cluster needs of `fastcore.kvserver.Node`: many raft groups in a process, and texts to other nodes.
+"""What the cluster needs of `fastcore._internal.kvserver.Node`: many raft groups in a process, and texts to other nodes.
 
 Everything returns at once, and what is called back comes from the event loop: it must not wait.
 """

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import msgspec
 
-from fastcore import lsm, storecheck
-from fastcore.kvserver import LogScan, RaftJournal
+from fastcore import lsm
+from fastcore._internal.kvserver import LogScan, RaftJournal
+from fastcore.lsm import integrity
 from fastcore_services.kv.cluster import record, state
 from fastcore_services.kv.cluster.record import CLUSTER_NAME_PREFIX, Record
 from fastcore_services.kv.cluster.state import META, EntryId
@@ -111,7 +112,7 @@ class Diagnosis:
             problems = ["the store of leaderless keys is missing"] * (self.path / directory.LEADERLESS_MARKER).exists()
         else:
             try:
-                found = storecheck.verify(store).problems
+                found = integrity.verify(store).problems
             except lsm.FormatError:
                 raise RepairError(OTHER_FORMAT) from None
             problems = [f"{store.name}/{p.file}, byte {p.offset}: {p.what}" for p in found if p.kind != "leftover"]

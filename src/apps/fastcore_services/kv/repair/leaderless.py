@@ -11,8 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from fastcore import lsm, storecheck
-from fastcore.kvserver import crdt_is_permanent, crdt_merge
+from fastcore import lsm
+from fastcore._internal.kvserver import crdt_is_permanent, crdt_merge
+from fastcore.lsm import integrity
 from fastcore_services.kv.repair.diagnosis import Diagnosis
 from fastcore_services.kv.repair.directory import LEADERLESS, RepairError
 
@@ -54,7 +55,7 @@ def rebuild(sources: Sequence[Diagnosis], staged: Path, keep_horizons: bool = Tr
             copy = shutil.copytree(source.path / LEADERLESS, staged / f"source-{number}")
             stack.callback(shutil.rmtree, copy)
             if source.leaderless_damaged:
-                storecheck.repair(copy)
+                integrity.repair(copy)
             replicas.append(Replica(stack.enter_context(_open(copy)), keep_horizons and not source.leaderless_damaged))
         merged = stack.enter_context(_open(staged / LEADERLESS))
         for prefix in sorted({name for replica in replicas for name in replica.store.keyspaces()} - {"default"}):

@@ -14,7 +14,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from fastcore import durable
-from fastcore.kvserver import Replay, create_log
+from fastcore._internal.kvserver import Replay, create_log
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.cluster.bootstrap import new_cluster_id
 from fastcore_services.kv.cluster.record import Record

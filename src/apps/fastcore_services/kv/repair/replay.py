@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from fastcore.kvserver import Replay
+from fastcore._internal.kvserver import Replay
 from fastcore_services.kv.repair.directory import RepairError
 
 Entry = tuple[int, int, bytes]

@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-from fastcore import regex
+from fastcore._internal import regex
 from fastcore_services.realtime.config import ChannelOptions, Realtime
 from fastcore_services.realtime.core.codes import BAD_REQUEST, LIMIT_EXCEEDED, UNKNOWN_CHANNEL, Refused
 

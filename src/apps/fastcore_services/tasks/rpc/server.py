@@ -10,7 +10,7 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
-from fastcore.descriptors import raise_file_limit
+from fastcore._internal.descriptors import raise_file_limit
 from fastcore.tasks.address import read_address
 from fastcore_services import background
 from fastcore_services.tasks.rpc.admin import Admin

@@ -1,0 +1,1 @@
+"""Modules that only the toolkit and the services use. They can change in any release."""

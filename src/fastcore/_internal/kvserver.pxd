@@ -1,0 +1,245 @@
+# The key-value store's server (fc/kv/kvserver.h) for other compiled modules.
+from libc.stdint cimport int8_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+
+from fastcore._internal.cnet cimport fc_loop, fc_securer
+from fastcore.disk cimport Disk, fc_disk
+from fastcore.reactor cimport Reactor
+from fastcore.tls cimport Context
+from fastcore.wal cimport fc_wal_report
+
+
+cdef extern from "fc/base/addr.h" nogil:
+    ctypedef struct fc_addr:
+        uint16_t port
+        uint8_t is_ip
+
+    bint fc_addr_parse(const char *p, size_t n, fc_addr *out)
+
+
+cdef extern from "fc/kv/keyspace.h" nogil:
+    ctypedef struct fc_keyspace_stats:
+        uint64_t keys, expires, bytes, hits, misses, expired
+
+
+cdef extern from "fc/base/base.h" nogil:
+    ctypedef struct fc_slice:
+        const char *p
+        size_t n
+
+
+cdef extern from "fc/base/event.h" nogil:
+    enum:
+        FC_EVENT_NO_GROUP
+        FC_EVENT_QUEUE_MAX
+
+    ctypedef struct fc_event:
+        int level
+        int64_t group
+        uint64_t dropped
+        const char *text
+
+    bint fc_event_take(fc_event *event)
+    void fc_fatal_set_fd(int fd)
+    void fc_fatal_set_writer(ssize_t (*writer)(int fd, const void *text, size_t n) noexcept nogil)
+
+
+cdef extern from "fc/raft/raft.h" nogil:
+    enum:
+        FC_RAFT_ENOTLEADER
+        FC_RAFT_EMEMBERS
+        FC_RAFT_EUNKNOWN
+        FC_RAFT_VOTER
+        FC_RAFT_OLD_VOTER
+        FC_RAFT_LEARNER
+
+    ctypedef struct fc_raft_member:
+        uint64_t id
+        uint8_t role
+
+    ctypedef struct fc_raft_members:
+        uint32_t len
+        fc_raft_member *all
+
+
+cdef extern from "fc/kv/crdt.h" nogil:
+    ctypedef enum fc_crdt_kind:
+        FC_CRDT_REGISTER
+        FC_CRDT_SIBLINGS
+        FC_CRDT_SET
+        FC_CRDT_COUNTER
+
+
+cdef extern from "fc/kv/quorum.h" nogil:
+    ctypedef struct fc_quorum:
+        uint8_t n, r, w
+
+
+cdef extern from "fc/kv/available.h" nogil:
+    enum:
+        FC_AVAILABLE_SPACES
+        FC_AVAILABLE_PREFIX
+        FC_AVAILABLE_NODES
+
+    ctypedef struct fc_available_space:
+        char *prefix
+        fc_crdt_kind kind
+        fc_quorum quorum
+        uint32_t siblings_max
+
+    ctypedef struct fc_available_node:
+        uint64_t id
+        bint leaves
+
+    ctypedef struct fc_available_stats:
+        uint64_t keys, commands, errors, forwarded, unknown, hints, hint_bytes, hints_missed, hints_delivered
+        uint64_t repairs, comparisons, exchanged, misunderstood, leaving, joining
+        int error
+
+
+cdef extern from "fc/kv/kvserver.h" nogil:
+    enum:
+        FC_KV_PASSWORD_MAX
+        FC_KV_GROUPS_MAX
+        FC_KV_HOLDERS_MAX
+        FC_KV_HOST_MAX
+
+    ctypedef struct fc_kv_ops:
+        void (*told)(void *owner, uint64_t from_, fc_slice text) noexcept
+        void (*document)(void *owner) noexcept
+
+    ctypedef struct fc_kv_place:
+        uint32_t number
+        uint16_t first, last
+        uint64_t *holders
+        uint32_t holders_count
+
+    ctypedef struct fc_kv_group:
+        uint32_t number
+        uint64_t leader, term
+        fc_raft_members members
+        bint changing
+        uint64_t decided, keys, bytes, checksum_index, checksum
+        uint32_t up, ready
+
+    ctypedef struct fc_kv_call:
+        void (*answered)(fc_kv_call *call, fc_slice reply) noexcept
+
+    ctypedef struct fc_kvserver:
+        pass
+
+    ctypedef enum fc_kv_write:
+        FC_KV_FLUSHED
+        FC_KV_QUORUM
+        FC_KV_LOCAL
+        FC_KV_MEMORY
+
+    ctypedef enum fc_kv_read:
+        FC_KV_LINEARIZABLE
+        FC_KV_LEASE
+        FC_KV_SESSION
+        FC_KV_ANY
+
+    ctypedef struct fc_kv_rule:
+        const char *prefix
+        int8_t read, write
+
+    ctypedef struct fc_kv_entry_id:
+        uint64_t group, position, term
+
+    ctypedef struct fc_kv_settings:
+        fc_kv_entry_id *progress
+        fc_kv_write write
+        uint32_t clients_max, request_bytes
+        uint64_t output_bytes, memory_bytes
+        uint32_t auth_ms, idle_ms
+        uint64_t segment_bytes, copy_log_bytes
+        uint32_t copy_every_ms, slow_us, slow_kept
+        bint scripting_disabled
+        uint32_t script_busy_ms
+        uint64_t script_memory_bytes
+        uint16_t port
+        char *host
+        char *password
+        fc_available_space *spaces
+        uint32_t spaces_count
+        uint64_t id
+        char *secret
+        char *alternate_secret
+        fc_securer *outgoing
+        fc_securer *incoming
+        uint32_t linger_ms, stall_ms, election_ms
+        fc_kv_read read
+        const fc_kv_rule *rules
+        uint32_t rules_count
+        const fc_kv_ops *ops
+        void *owner
+
+    ctypedef struct fc_kv_stats:
+        uint64_t connections, refused, too_slow, timed_out, commands, errors, entries, bytes_in, bytes_out
+        uint64_t published, copies, copy_bytes, last_copy_ms
+        uint32_t clients, blocked, subscribers
+        fc_keyspace_stats keyspace
+        uint64_t log_bytes, syncs, sync_ns, waiting, peers_waiting, http_requests, slow, clock_jumps
+        int64_t clock_jump_ms, clock_error_ms
+        int error, copy_error
+        uint32_t groups, leads, leaderless, connected
+        uint64_t copies_taken
+        bint full, ready
+        fc_available_stats available
+
+    ctypedef struct fc_kv_trouble:
+        char *text
+
+    void fc_kvserver_use_one_heap()
+    int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *trouble, fc_kvserver **out)
+    int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
+    int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
+    int fc_kvserver_listen_peers(fc_kvserver *s, int fd)
+    void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
+    void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bint wrong)
+    bint fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
+    int fc_kvserver_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr)
+    void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id)
+    void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text)
+    int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *founders, uint32_t count)
+    void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
+    uint32_t fc_kvserver_next_kept(const fc_kvserver *s, uint32_t from_)
+    int fc_kvserver_place(fc_kvserver *s, const fc_kv_place *places, uint32_t count)
+    ctypedef struct fc_kv_prefix:
+        char prefix[64]
+        uint32_t r, w
+        char error[512]
+    int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
+    int fc_kvserver_share(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
+    bint fc_kvserver_next_group(fc_kvserver *s, uint32_t from_, fc_kv_group *group)
+    int fc_kvserver_change(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
+    int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
+    int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id)
+    int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
+    int fc_kvserver_transfer(fc_kvserver *s, uint32_t number, uint64_t to)
+    void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uint32_t argc, fc_kv_call *call)
+    fc_slice fc_kvserver_document(fc_kvserver *s)
+    void fc_kvserver_drain(fc_kvserver *s)
+    bint fc_kvserver_quiet(const fc_kvserver *s)
+    int fc_kvserver_stop(fc_kvserver *s)
+    void fc_kvserver_free(fc_kvserver *s)
+    fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
+    void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out)
+    const char *fc_kvserver_node(const fc_kvserver *s)
+
+
+cdef class Node:
+    cdef fc_kvserver *s
+    cdef Disk disk
+    cdef Reactor reactor      # once started
+    cdef list sockets
+    cdef list contexts        # of TLS
+    cdef fc_kv_rule *rules
+    cdef list prefixes        # that the rules point into
+    cdef bint stopped
+    cdef object told          # callable, or None
+    cdef object changed       # the same
+
+    cdef fc_kvserver *use(self) except NULL
+    cdef fc_kvserver *started(self) except NULL
+    cdef int keep_rules(self, rules) except -1

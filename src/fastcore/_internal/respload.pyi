@@ -1,0 +1,60 @@
+from collections.abc import Callable
+from typing import Final, Literal, TypedDict, type_check_only
+
+from fastcore._internal.loadgen import Unreachable as Unreachable
+
+__all__ = ["Unreachable", "run"]
+
+SLICE: Final[float]
+QUANTILES: Final[dict[str, float]]
+
+@type_check_only
+class _Reads(TypedDict):
+    answered: int
+    missing: int
+    latency_us: dict[str, float] | None
+
+@type_check_only
+class _Writes(TypedDict):
+    answered: int
+    latency_us: dict[str, float] | None
+
+@type_check_only
+class Report(TypedDict):
+    """Reads and writes that were begun in the measured part; the rest is of the whole run.
+
+    Latency in microseconds: mean, p50, p99, p99.9."""
+
+    seconds: float
+    rate: float
+    """Answered a second."""
+    reads: _Reads
+    writes: _Writes
+    failed: int
+    errors: dict[str, int]
+    """By the first word of the answer, as in OOM, or what happened: unreachable, closed, timeout."""
+    redirected: int
+    """Times MOVED was followed."""
+    connections: int
+    cpu_seconds: float
+    """What the load itself has cost, in this process."""
+    interrupted: bool
+
+def run(
+    host: str,
+    port: int,
+    *,
+    cluster: bool = False,
+    clients: int = 64,
+    pipeline: int = 1,
+    reads: float = 0.9,
+    keys: int = 100_000,
+    value_bytes: int = 100,
+    fill: bool = True,
+    duration: float = 10.0,
+    warmup: float = 0.5,
+    timeout: float = 10.0,
+    user: str = "",
+    password: str = "",
+    progress: Callable[[Literal["fill", "run"], float, int, int], object] | None = None,
+) -> Report: ...

@@ -1,0 +1,1 @@
+from fastcore.cache._cache cimport *

@@ -1,0 +1,1 @@
+from fastcore.limiter._limiter cimport *

@@ -1,0 +1,1 @@
+from fastcore.lsm._lsm cimport *

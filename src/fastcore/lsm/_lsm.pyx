@@ -1,0 +1,51 @@
+# cython: binding=False, embedsignature=True, embedsignature.format=clinic
+# Plain C methods, as in fastcore.cache: the interpreter calls those by the shortest way, which is a third of a get that
+# finds its key in memory.
+
+"""The implementation of `fastcore.lsm`. Import these names from that package."""
+
+import errno
+import itertools
+import os
+import shutil
+import weakref
+from collections import namedtuple
+from types import GenericAlias
+
+from greenlet import getcurrent
+
+from fastcore import directories, durable
+from fastcore.lsm.memtable import Memtable, MemtableFullError, MemtableScan
+from fastcore.wal import LogError
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.exc cimport PyErr_CheckSignals
+from cpython.list cimport PyList_GET_SIZE
+from libc.math cimport ceil
+from libc.stdlib cimport calloc, free, realloc
+from libc.string cimport memcmp, memcpy, memset
+
+cimport cython
+
+from fastcore.disk cimport SimDisk
+from fastcore.lsm.memtable cimport (FC_EWOULDREAD, FC_FOUND, FC_KEY_DELETE, FC_KEY_RANGE_DELETE, FC_KEY_VALUE, FC_VIEW_ESKIPPED,
+                                bounds_of, bytes_of, fc_view_first, fc_view_last, fc_view_next, fc_view_prev, fc_view_seek,
+                                fc_view_seek_back, prefix_end)
+from fastcore.wal cimport (current_hub, fc_wal_end, fc_wal_hold, fc_wal_release, fc_wal_write, off_the_hub, report_of,
+                           warn_of_torn_tail)
+
+__all__ = ["CacheStats", "ClosedError", "ConflictError", "CorruptionError", "DiskFullError", "Entry", "ExistsError", "ForkedError",
+           "FormatError", "Iterator", "Keyspace", "KeyspaceError", "KeyspaceStats", "LevelStats", "LockedError", "Memtable",
+           "MemtableFullError", "MemtableScan", "MissingError", "ReadOnlyError", "Reader", "Snapshot", "Store", "StoreError",
+           "StoreStats", "TooLargeError", "WriteBatch", "Writer",
+           "backups", "purge", "repair", "restore", "verify"]
+
+include "errors.pxi"
+include "wait.pxi"
+include "read.pxi"
+include "iterator.pxi"
+include "batch.pxi"
+include "write.pxi"
+include "stats.pxi"
+include "store.pxi"
+include "operations.pxi"

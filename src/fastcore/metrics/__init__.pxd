@@ -1,0 +1,1 @@
+from fastcore.metrics._metrics cimport *

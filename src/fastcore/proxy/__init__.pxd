@@ -1,0 +1,1 @@
+from fastcore.proxy._proxy cimport *

@@ -1,0 +1,1 @@
+from fastcore.resp._resp cimport *

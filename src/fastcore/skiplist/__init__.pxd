@@ -1,0 +1,1 @@
+from fastcore.skiplist._skiplist cimport *

@@ -1,0 +1,1 @@
+from fastcore.websocket._websocket cimport *

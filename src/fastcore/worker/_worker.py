@@ -1,0 +1,500 @@
+"""The implementation of `fastcore.worker`. Import these names from that package."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import ipaddress
+import logging
+import mmap
+import os
+import signal
+import socket
+import stat
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+
+import gevent
+import gevent.event
+from gunicorn import SERVER_SOFTWARE
+from gunicorn.config import Config
+from gunicorn.http.wsgi import WSGIErrorsWrapper, base_environ
+from gunicorn.workers.ggevent import GeventWorker
+
+from fastcore import logstream
+from fastcore._internal import stackchunks
+from fastcore._internal.descriptors import RejectionReporter, raise_file_limit
+from fastcore.metrics import SLOTS_MAX, Metrics
+from fastcore.reactor import Reactor
+from fastcore.shm import DEFAULT_SIZE, Region, RegionError
+from fastcore.worker.handoff import Succession
+from fastcore.wsgi import FileWrapper, WSGIServer
+
+if TYPE_CHECKING:
+    from fastcore.tls import ServerContext
+
+__all__ = ["FastcoreWorker", "Service"]
+
+REGION_FD = "FASTCORE_REGION_FD"
+#: How large the region is made. Pages nobody has touched cost nothing.
+REGION_BYTES = "FASTCORE_REGION_BYTES"
+#: How many processes may count there at a time; in a reload they are twice as many as there are workers.
+REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
+#: Seconds for which a client may send no part of a request body, or read no part of a response. 0 means no limit.
+#: gunicorn's `timeout` is not used, because it is the worker's heartbeat.
+BODY_TIMEOUT = "FASTCORE_BODY_TIMEOUT"
+WRITE_TIMEOUT = "FASTCORE_WRITE_TIMEOUT"
+CLIENT_TIMEOUT_SECONDS = 60.0  # as nginx's client_body_timeout and send_timeout
+SERVICE_POLL = 0.02  # seconds between looks at a draining service that reports by return value
+SUCCESSOR_POLL = 0.02  # seconds between looks whether a successor serves
+
+
+class Service(Protocol):
+    """A data plane on raw sockets, as the attribute `fastcore_service` of what gunicorn loads."""
+
+    succeeds: bool
+    """Its successor can start only when it has ended, as with a file that has one opener: in a reload it does not wait
+    until the next one serves, and connections wait in the kernel's queue."""
+
+    def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
+        """Begin to serve on those of the listeners it wants, and return them."""
+
+    def drain(self) -> None:
+        """Stop accepting, and finish the work in flight. Unless `succeeds` is set, the listeners are closed next."""
+
+    def drained(self) -> bool:
+        """Has everything been finished?"""
+
+    def stop(self) -> None:
+        """The last call, drained or not: close connections that are left, write logs out."""
+
+    def reopen_logs(self) -> None:
+        """Log files have been rotated."""
+
+
+class FastcoreWorker(GeventWorker):  # type: ignore[misc]  # gunicorn is untyped
+    """GeventWorker whose connections live on the C reactor."""
+
+    region: ClassVar[Region]
+    metrics: ClassVar[Metrics]
+    succession: ClassVar[Succession]
+    _next_fork_is_worker: ClassVar[bool] = False
+    _stopped_while_booting: ClassVar[bool] = False
+    alive: bool
+
+    # --- in the master ---
+
+    @classmethod
+    def setup(cls) -> None:
+        """Make the shared region, or take over the one a previous master left us. gunicorn calls this for every look at
+        its worker_class setting, the first time before it forks."""
+        if hasattr(FastcoreWorker, "region"):
+            return
+        logstream.install()
+        cls.use_region(_inherited_region())
+        _let_booting_workers_stop()
+
+    @classmethod
+    def use_region(cls, existing: Region | None) -> None:
+        """Set `region`, `metrics` and `succession`. Without an existing region, create one."""
+        FastcoreWorker.region = existing or Region(int(os.environ.get(REGION_BYTES, DEFAULT_SIZE)))
+        processes = None if existing else int(os.environ.get(REGION_PROCESSES, SLOTS_MAX))
+        FastcoreWorker.metrics = Metrics(FastcoreWorker.region, slots_max=processes)
+        FastcoreWorker.succession = Succession(FastcoreWorker.region)
+
+    @classmethod
+    def check_config(cls, cfg: Config, log: Any) -> None:
+        """Refuse at start-up what this worker cannot do; gunicorn calls it in the master."""
+        if cfg.is_ssl:
+            log.error(
+                "FastcoreWorker does not speak TLS yet: remove certfile and keyfile, terminate TLS in front of it, "
+                "or use the worker class 'gevent'"
+            )
+            sys.exit(1)
+
+    def __init__(self, age: int, ppid: int, sockets: Any, app: Any, timeout: float, cfg: Config, log: Any) -> None:
+        super().__init__(age, ppid, sockets, app, timeout, cfg, log)
+        # Here and not in setup(): the master makes a worker for each fork, with the settings of the day.
+        _first_worker_of(cfg)
+        self.generation = FastcoreWorker.succession.current()
+        self.prepare()
+        FastcoreWorker._next_fork_is_worker = True
+
+    def prepare(self) -> None:
+        """Initialize the attributes that GeventWorker lacks."""
+        self._told_to_stop = 0
+        self._abort_start: Callable[[], None] | None = None
+        self.reactor: Reactor | None = None
+        self.server: WSGIServer | None = None
+        self.service: Service | None = None
+        #: A service's `start` may set this, to serve the WSGI application over TLS on the listeners it leaves.
+        self.tls: ServerContext | None = None
+        self._stopping = gevent.event.Event()
+        self._started = mmap.mmap(-1, 1)  # The master and the worker share this flag across the fork.
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the worker has begun to accept connections."""
+        return bool(self._started[0])
+
+    # --- in the worker ---
+
+    def init_process(self) -> None:
+        logstream.install()  # before gunicorn drops privileges
+        FastcoreWorker.metrics.claim()
+        stackchunks.install()
+        super().init_process()
+
+    def init_signals(self) -> None:
+        super().init_signals()
+        logstream.install()  # gunicorn has replaced the handler of SIGABRT.
+        if FastcoreWorker._stopped_while_booting:
+            sys.exit(0)
+        # A signal writes to this pipe: the hub wakes up and handles it at once instead of at the next heartbeat.
+        self._signal_watcher = gevent.get_hub().loop.io(self.PIPE[0], 1)
+        self._signal_watcher.start(self._on_signal)
+
+    def _on_signal(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            os.read(self.PIPE[0], 4096)
+        self._look()
+
+    def _look(self) -> None:
+        if not self.alive:
+            self._stopping.set()
+
+    def handle_exit(self, sig: int, frame: Any) -> None:
+        self._told_to_stop += 1
+        super().handle_exit(sig, frame)
+        if self._abort_start is not None:
+            self._abort_start()
+
+    def handle_quit(self, sig: int, frame: Any) -> None:
+        if self._abort_start is not None:
+            self._abort_start()
+        super().handle_quit(sig, frame)
+
+    @contextlib.contextmanager
+    def interruptible(self, before_exit: Callable[[], None] = lambda: None) -> Iterator[None]:
+        """Make a stop signal end the process at once, without cleanup, during a long step of a service's `start`.
+
+        The step must be safe against a crash, as replaying a log or waiting for a lock is.
+        """
+
+        def abort() -> None:
+            before_exit()
+            os._exit(0)
+
+        self._abort_start = abort
+        try:
+            if not self.alive:
+                abort()
+            yield
+        finally:
+            self._abort_start = None
+
+    def handle_usr1(self, sig: int, frame: Any) -> None:
+        super().handle_usr1(sig, frame)
+        if self.service is not None:
+            gevent.spawn(self.service.reopen_logs)
+
+    def run(self) -> None:
+        """Serve until told to stop, then drain; returns as soon as nothing is left to do."""
+        gc.collect()
+        gc.freeze()  # what importing left lives as long as we do: 10 MB that the collector need not look through again
+        self.reactor = Reactor()
+        self.reactor.start()
+        listeners: list[socket.socket] = list(self.sockets)
+        self.service = getattr(self.wsgi, "fastcore_service", None)
+        # A plain WSGI application may use select(2), which needs low descriptors. Its limit is raised only on request.
+        if self.service is not None or self.cfg.worker_connections > self.cfg.settings["worker_connections"].default:
+            raise_file_limit()
+        rejections = RejectionReporter(self.reactor, self.metrics, self.log.error_log)
+        taken = self.service.start(self, self.reactor, listeners) if self.service is not None else []
+        ours = [listener for listener in listeners if listener not in taken]
+        if self.service is not None:
+            for listener in ours:
+                _restrict_to_owner(listener, self.log)
+        if ours:
+            self.server = wsgi_server(self, self.reactor)
+            for listener in ours:
+                self.server.listen(listener, self.tls, admin=self.service is not None)
+        logstream.publish_drops(self.metrics)
+        self._announce_start()
+        self._serve_until_stopped(rejections)
+        until = time.monotonic() + self.cfg.graceful_timeout
+        try:
+            self._await_successor(until)
+            self._drain(until)
+        finally:
+            if self.service is not None:
+                self.service.stop()
+            logstream.publish_drops(self.metrics)
+
+    def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
+        while self.alive:
+            self.notify()
+            rejections.report()
+            logstream.publish_drops(self.metrics)
+            self._stopping.wait(1.0)
+
+    def _announce_start(self) -> None:
+        self._started[0] = 1
+        FastcoreWorker.succession.serves(self.generation)
+
+    def _await_successor(self, until: float) -> None:
+        """Serve on while the reload that replaces us has nobody who does. No longer than half the time left, so that
+        requests can still finish; a second signal means the whole service stops."""
+        if self.service is not None and self.service.succeeds:
+            return
+        until -= (until - time.monotonic()) / 2
+        while FastcoreWorker.succession.awaited(self.generation):
+            if self._told_to_stop > 1 or time.monotonic() > until:
+                return
+            self.notify()
+            gevent.sleep(SUCCESSOR_POLL)
+
+    def _drain(self, until: float) -> None:
+        idle = gevent.event.Event()
+        if self.server is not None:
+            self.server.drain(idle.set)
+        if self.service is not None:
+            self.service.drain()
+        if self.service is None or not self.service.succeeds:
+            # Otherwise an address removed by a reload would stay taken, and queue connections that nobody accepts.
+            for listener in self.sockets:
+                listener.close()
+        while (left := until - time.monotonic()) > 0:
+            self.notify()
+            waiting_for_service = self.service is not None and not self.service.drained()
+            if not waiting_for_service and (self.server is None or idle.is_set()):
+                return
+            if waiting_for_service:
+                gevent.sleep(SERVICE_POLL)
+            else:
+                idle.wait(min(left, 1.0))
+        self.log.warning("Worker graceful timeout (pid:%s)", self.pid)
+        if self.server is not None:
+            self.server.stop()
+            gevent.sleep(0)  # applications that wait for their client hear that it is over
+
+    def limit_reached(self) -> None:
+        """max_requests have been taken: finish, and let the master start another worker."""
+        if self.alive:
+            self.log.info("Autorestarting worker after current request.")
+            self.alive = False
+            self._look()
+
+
+# --- gunicorn's settings ----------------------------------------------------------------------------------------------
+
+
+def wsgi_server(worker: FastcoreWorker, reactor: Reactor, application: Callable[..., Any] | None = None) -> WSGIServer:
+    """The WSGI server that gunicorn's settings describe. application: instead of the one that gunicorn loaded, for a
+    service with one of its own on other listeners."""
+    cfg = worker.cfg
+
+    def trusted(address: str) -> bool:
+        ip = ipaddress.ip_address(address)
+        # On a dual-stack listener, gunicorn's own workers match an IPv4 peer by its IPv4-mapped address.
+        mapped = ipaddress.ip_address(f"::ffff:{ip}") if ip.version == 4 else ip
+        networks = cfg.forwarded_allow_networks()
+        return "*" in cfg.forwarded_allow_ips or any(ip in network or mapped in network for network in networks)
+
+    environ = base_environ(cfg)
+    environ.update({"wsgi.multithread": True, "wsgi.file_wrapper": FileWrapper, "SERVER_SOFTWARE": SERVER_SOFTWARE})
+    environ["wsgi.errors"] = ErrorStream(cfg)
+    before, after = request_hooks(worker)
+    return WSGIServer(
+        reactor,
+        application or worker.wsgi,
+        environ=environ,
+        limit_request_line=cfg.limit_request_line,
+        limit_request_fields=cfg.limit_request_fields,
+        limit_request_field_size=cfg.limit_request_field_size,
+        connections_max=cfg.worker_connections,
+        keepalive=cfg.keepalive,
+        body_timeout=_client_timeout(BODY_TIMEOUT),
+        write_timeout=_client_timeout(WRITE_TIMEOUT),
+        sendfile=cfg.sendfile is not False,
+        any_method=cfg.permit_unconventional_http_method,
+        secure_scheme_headers=cfg.secure_scheme_headers,
+        forwarder_headers=cfg.forwarder_headers,
+        header_map=cfg.header_map,
+        trusted=trusted,
+        script_name=os.environ.get("SCRIPT_NAME", ""),
+        max_requests=worker.max_requests if cfg.max_requests > 0 else 0,
+        limit_reached=worker.limit_reached,
+        before=before,
+        after=after,
+        error_log=worker.log.error_log,
+    )
+
+
+def _client_timeout(variable: str) -> float:
+    """Return the seconds that an environment variable sets. Raises ValueError."""
+    text = os.environ.get(variable)
+    with contextlib.suppress(ValueError):
+        if (seconds := CLIENT_TIMEOUT_SECONDS if text is None else float(text)) >= 0:
+            return seconds
+    raise ValueError(f"{variable} must be a number of seconds, or 0 for no limit, not {text!r}")
+
+
+class ErrorStream(WSGIErrorsWrapper):  # type: ignore[misc]
+    """`wsgi.errors`. It looks up the error log's streams for each write, because USR1 closes and replaces them."""
+
+    def __init__(self, cfg: Config) -> None:
+        self._has_file = cfg.errorlog != "-"
+
+    @property
+    def streams(self) -> list[Any]:
+        handlers = logging.getLogger("gunicorn.error").handlers
+        streams = [getattr(handler, "stream", None) for handler in handlers]
+        return list(filter(None, streams if self._has_file else [sys.stderr, *streams[1:]]))
+
+
+class RequestView:
+    """What gunicorn's hooks and access log want to know of a request, read from its environ."""
+
+    def __init__(self, environ: dict[str, Any]) -> None:
+        self.environ = environ
+        self.method: str = environ["REQUEST_METHOD"]
+        self.uri: str = environ["RAW_URI"]
+        self.path: str = environ["PATH_INFO"]
+        self.query: str = environ["QUERY_STRING"]
+        self.scheme: str = environ["wsgi.url_scheme"]
+        self.version = (1, 1) if environ["SERVER_PROTOCOL"] == "HTTP/1.1" else (1, 0)
+        self.peer_addr = self.remote_addr = (environ["REMOTE_ADDR"], environ.get("REMOTE_PORT"))
+
+    @property
+    def headers(self) -> list[tuple[str, str]]:
+        """(NAME, value) pairs, in no particular order."""
+        pairs = [(key[5:].replace("_", "-"), value) for key, value in self.environ.items() if key.startswith("HTTP_")]
+        without_prefix = [key for key in ("CONTENT_TYPE", "CONTENT_LENGTH") if key in self.environ]
+        return pairs + [(key.replace("_", "-"), self.environ[key]) for key in without_prefix]
+
+
+class ResponseView:
+    """The same of an answer."""
+
+    def __init__(self, status: str, headers: Sequence[tuple[str, str]], sent: int) -> None:
+        self.status = status
+        self.status_code = int(status[:3])
+        self.headers = headers
+        self.sent = sent
+        self.response_length = sent
+
+
+def request_hooks(
+    worker: FastcoreWorker,
+) -> tuple[Callable[..., None] | None, Callable[..., None] | None]:
+    """Calls to make before and after each request: only what the settings ask for, so that others pay nothing."""
+    cfg, log = worker.cfg, worker.log
+    has_pre = cfg.settings["pre_request"].get() is not cfg.settings["pre_request"].default
+    has_post = cfg.settings["post_request"].get() is not cfg.settings["post_request"].default
+    logs = log.access_log_enabled
+
+    def before(environ: dict[str, Any]) -> None:
+        cfg.pre_request(worker, RequestView(environ))
+
+    def after(environ: dict[str, Any], status: str, headers: list[tuple[str, str]], sent: int, seconds: float) -> None:
+        request, response = RequestView(environ), ResponseView(status, headers, sent)
+        if logs:
+            log.access(response, request, environ, timedelta(seconds=seconds))
+        if has_post:
+            cfg.post_request(worker, request, environ, response)
+
+    return before if has_pre else None, after if has_post or logs else None
+
+
+def _restrict_to_owner(listener: socket.socket, log: Any) -> None:
+    """Change the mode of a Unix socket to 0600 if every user may connect to it, which is gunicorn's default."""
+    name = listener.getsockname()
+    if not isinstance(name, str):
+        return
+    try:
+        if not Path(name).stat().st_mode & stat.S_IWOTH:
+            return
+        Path(name).chmod(0o600)
+    except OSError as error:
+        log.warning("cannot restrict the admin socket %s to its owner: %s", name, error.strerror)
+        return
+    listener.setblocking(False)
+    with contextlib.suppress(OSError):
+        while True:  # Any user may have opened the connections that are already waiting.
+            listener.accept()[0].close()
+
+
+def _let_booting_workers_stop() -> None:
+    """Make each new worker record a stop signal that arrives before `init_signals`, which then exits.
+
+    A new worker inherits the master's handlers, which only queue the signal for a loop that does not run in the worker.
+    The signal would be lost, and a reload or shutdown would wait for the graceful timeout.
+    """
+    stop_signals = (signal.SIGTERM, signal.SIGQUIT, signal.SIGINT)
+    saved_masks = []
+
+    def block() -> None:
+        # Python discards the signals that a child receives before `fork` returns, unless they are blocked.
+        if FastcoreWorker._next_fork_is_worker:
+            FastcoreWorker._next_fork_is_worker = False
+            saved_masks.append(signal.pthread_sigmask(signal.SIG_BLOCK, stop_signals))
+
+    def unblock() -> None:
+        if saved_masks:
+            signal.pthread_sigmask(signal.SIG_SETMASK, saved_masks.pop())
+
+    def record(number: int, frame: object) -> None:
+        # SystemExit would be ignored here if the signal interrupted a finalizer or a weak reference's callback.
+        FastcoreWorker._stopped_while_booting = True
+
+    def install_handlers() -> None:
+        if saved_masks:
+            for number in stop_signals:
+                signal.signal(number, record)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=install_handlers)
+
+
+def _inherited_region() -> Region | None:
+    number = os.environ.pop(REGION_FD, None)
+    if number is None:
+        return None
+    try:
+        region = Region.attach(int(number))
+        region.set_inheritable(False)
+    except (RegionError, OSError, ValueError) as error:
+        print(f"fastcore: fresh shared memory, for the inherited region is of no use: {error}", file=sys.stderr)
+        return None
+    return region
+
+
+def _first_worker_of(cfg: Config) -> None:
+    """In the master. Each start and each reload has settings of its own: with them begins a generation of workers, and
+    two of the hooks get what the shared region needs; the user's own run as before."""
+    if getattr(cfg, "_fastcore_seen", False):
+        return
+    cfg._fastcore_seen = True
+    FastcoreWorker.succession.begin()
+    child_exit, pre_exec = cfg.child_exit, cfg.pre_exec
+
+    def release(server: Any, worker: Any) -> None:
+        """What a dead worker held is free again."""
+        FastcoreWorker.metrics.release(worker.pid)
+        FastcoreWorker.region.release(worker.pid)
+        child_exit(server, worker)
+
+    def hand_over(server: Any) -> None:
+        """USR2: we are the fork that becomes the new master, and env_orig is what it will find in its environment."""
+        FastcoreWorker.region.set_inheritable(True)
+        server.cfg.env_orig[REGION_FD] = str(FastcoreWorker.region.fd)
+        pre_exec(server)
+        logstream.drain()
+
+    cfg.set("child_exit", release)
+    cfg.set("pre_exec", hand_over)
