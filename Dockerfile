@@ -1,6 +1,6 @@
 # One image for every service: `docker run IMAGE gateway -c /etc/fastcore/gateway.yaml`.
 FROM python:3.11-slim-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev zlib1g-dev libssl-dev libnghttp2-dev libbrotli-dev liblua5.1-0-dev \
+RUN apt-get update && apt-get install -y --no-install-recommends gcc make libc6-dev zlib1g-dev libssl-dev libnghttp2-dev libbrotli-dev liblua5.1-0-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .

@@ -14,7 +14,7 @@ MODULES ?=
 # The exact versions of all Python packages. `make CONSTRAINTS=` takes the newest that pyproject.toml allows instead.
 CONSTRAINTS ?= constraints.txt
 PIP_INSTALL = $(PY) -m pip install -q --disable-pip-version-check --no-compile
-COMPILE = $(PY) setup.py -q build_clib -b build/cext/release build_ext --inplace
+COMPILE = $(PY) setup.py -q build_ext --inplace --build-temp build/cext/release
 
 C_FILES := $(shell find cext -name '*.[ch]' -not -path 'cext/test/*' -not -path 'cext/fuzz/*')
 CYTHON_FILES := $(shell find src -name '*.pyx' -o -name '*.px[di]')
@@ -110,7 +110,7 @@ bench: dev $(VENV)/.installed-bench ## measure against the peers; prints `what |
 
 annotate: build ## Cython's annotated HTML beside each .pyx: yellow lines enter Python
 	FASTCORE_ANNOTATE=1 FASTCORE_MODULES=$(MODULES) $(COMPILE)
-	@ls src/fastcore/*.html
+	@find src/fastcore -name '*.html'
 
 cover: dev ## line coverage: coverage.py for Python, gcov over the C tests for cext
 	$(PY) -m coverage run -m pytest $(IN_PROCESS_TESTS)
@@ -158,7 +158,7 @@ $(VENV)/.installed-bench: $(VENV)/.installed-test
 	$(call install-requirements,bench)
 
 # A build of some modules leaves no stamp, so that the next complete build still compiles the others.
-build/extensions.stamp: $(VENV)/.installed-build setup.py $(C_FILES) $(CYTHON_FILES)
+build/extensions.stamp: $(VENV)/.installed-build setup.py cext/Makefile $(C_FILES) $(CYTHON_FILES)
 	@$(if $(MODULES),,PYTHON=$(PY) tools/system-packages build)
 	@FASTCORE_BUILD=full FASTCORE_MODULES=$(MODULES) $(COMPILE)
 	@$(if $(MODULES),,touch $@)

@@ -1,7 +1,7 @@
-"""The compiled parts of fastcore, and nothing else: metadata lives in pyproject.toml.
+"""Builds the compiled modules. The package metadata is in pyproject.toml.
 
-`cext/` is built once as a static library (setuptools' own build_clib) and linked into each Cython module that uses it.
-Each module gets its own copy of the few functions it calls; that is safe because floor 1 keeps no global state.
+Cython translates the modules to C, cext/Makefile compiles them and the static C library, and setuptools links them.
+Each module contains its own copy of the library functions that it calls, so modules do not share C global variables.
 
 FASTCORE_BUILD=toolkit                builds only the toolkit modules that need no system library (see `make toolkit`)
 FASTCORE_MODULES=cache,limiter        builds only these modules and the ones they import
@@ -14,17 +14,15 @@ FASTCORE_ANNOTATE=1                   writes Cython's annotated HTML beside each
 import functools
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sysconfig
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from distutils.ccompiler import CCompiler
 from pathlib import Path
 from typing import NamedTuple
 
 from setuptools import Extension, setup
-from setuptools.command.build_clib import build_clib
 from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 
@@ -49,8 +47,7 @@ CFLAGS = [
 LDFLAGS: list[str] = []
 if SANITIZE:
     CFLAGS = [flag for flag in CFLAGS if flag != "-O2"] + ["-O1", f"-fsanitize={SANITIZE}", "-fno-sanitize-recover=all"]
-    # greenlet moves stacks away and back, and marks that were left on the stack would be another greenlet's. What lies
-    # on stacks is watched by the C tests.
+    # greenlet swaps stack contents, so ASan would apply one greenlet's redzones to another. The C tests check stacks.
     CFLAGS.append("--param=asan-stack=0")
     LDFLAGS = [f"-fsanitize={SANITIZE}"]
 if COVERAGE:
@@ -58,12 +55,12 @@ if COVERAGE:
     LDFLAGS += ["--coverage"]
 
 # The code that Cython generates is not free of these warnings. The last one appears with Python 3.15.
-CYTHON_CFLAGS = [*CFLAGS, "-Wno-unused-function", "-Wno-unused-parameter", "-Wno-missing-field-initializers"]
+CYTHON_CFLAGS = ["-Wno-unused-function", "-Wno-unused-parameter", "-Wno-missing-field-initializers"]
 # Cython marks its module initialisation code with this macro. That code runs once, and optimising it takes about a
 # tenth of the compile time. clang ignores the attribute.
 CYTHON_CFLAGS += ['-DCYTHON_SMALL_CODE=__attribute__((cold, optimize("O0")))', "-Wno-attributes"]
 # These modules configure code in the C library, which does the per-request work. At -O1 they compile 40% faster.
-CONFIGURING_MODULES = {"disk", "filewatch", "kvcopy", "kvserver", "loadgen", "proxy", "proxylimits", "respload", "tls"}
+CONFIGURING_MODULES = {"disk", "filewatch", "kvserver", "kvsnapshot", "limits", "loadgen", "proxy", "respload", "tls"}
 
 
 class SystemLibrary(NamedTuple):
@@ -78,14 +75,14 @@ class SystemLibrary(NamedTuple):
 
 SYSTEM_LIBRARIES = [
     SystemLibrary("zlib1g-dev", "zlib.h", ("z",), {"fanout", "proxy", "websocket"}),
-    SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"kvcopy", "kvserver", "tls"}),
+    SystemLibrary("libssl-dev", "openssl/ssl.h", ("ssl", "crypto"), {"kvserver", "kvsnapshot", "tls"}),
     SystemLibrary("libnghttp2-dev", "nghttp2/nghttp2.h", ("nghttp2",), {"proxy", "wsgi"}),
     SystemLibrary("libbrotli-dev", "brotli/encode.h", ("brotlienc", "brotlidec"), {"proxy"}),
     SystemLibrary("liblua5.1-0-dev", "lua5.1/lua.h", ("lua5.1",), {"kvserver"}),
 ]
 
-# The toolkit's modules, and the hot handlers of the services, which lie where they are used.
-PYX = [*sorted(Path("src/fastcore").glob("*.pyx")), *sorted(Path("src/apps").rglob("*.pyx"))]
+# The Cython modules by short name. The main module of a package, such as cache/_cache.pyx, has the package's name.
+PYX = {pyx.stem.lstrip("_"): pyx for pyx in sorted(Path("src").rglob("*.pyx"))}
 # Cython generates this module. It holds the support code (function objects, argument parsing, memoryviews) that would
 # otherwise be compiled into every module again.
 CYTHON_SUPPORT = "fastcore._cython_support"
@@ -94,17 +91,20 @@ CYTHON_SUPPORT_SOURCE = Path("build/cython/_cython_support.c")
 
 def find_imports(modules: set[str]) -> set[str]:
     """Return `modules` and the compiled modules that they import or cimport, directly or not."""
-    found, pending = set(), set(modules)
+    found, pending = set(), {PYX[name].with_suffix("") for name in modules}
     while pending:
-        name = pending.pop()
-        found.add(name)
-        stem = next((pyx for pyx in PYX if pyx.stem == name), Path("src/fastcore", name))
-        files = [stem.with_suffix(suffix) for suffix in (".pyx", ".pxd", ".py")]
+        stem = pending.pop()
+        found.add(stem)
+        files = [stem / "__init__.py", *(stem.with_suffix(suffix) for suffix in (".pyx", ".pxd", ".py"))]
         text = "\n".join(file.read_text() for file in files if file.exists())
         for included in re.findall(r'^include "(.+)"', text, re.MULTILINE):
             text += "\n" + stem.with_name(included).read_text()
-        pending |= set(re.findall(r"^ *(?:from|c?import) fastcore(?:\.| c?import )(\w+)", text, re.MULTILINE)) - found
-    return found & {pyx.stem for pyx in PYX}
+        imports = re.findall(r"^ *(?:from|c?import) (fastcore[\w.]*)(?: c?import (\w+))?", text, re.MULTILINE)
+        pending |= {Path("src", *module.split("."), name) for module, name in imports}
+        if stem.parent.name != "src":
+            pending.add(stem.parent)  # Importing a module also imports its package.
+        pending -= found
+    return {name for name, pyx in PYX.items() if pyx.with_suffix("") in found}
 
 
 def find_libraries(modules: set[str]) -> list[SystemLibrary]:
@@ -116,9 +116,9 @@ def select_modules() -> set[str]:
     """Return the modules that FASTCORE_BUILD and FASTCORE_MODULES select. Exit if either has an invalid value."""
     build = os.environ.get("FASTCORE_BUILD") or "full"
     if build == "full":
-        available = {pyx.stem for pyx in PYX}
+        available = set(PYX)
     elif build == "toolkit":
-        toolkit = [pyx.stem for pyx in PYX if pyx.parent.name == "fastcore"]
+        toolkit = [name for name, pyx in PYX.items() if pyx.is_relative_to("src/fastcore")]
         available = {name for name in toolkit if not find_libraries(find_imports({name}))}
     else:
         raise SystemExit(f"error: FASTCORE_BUILD must be 'full' or 'toolkit', not {build!r}")
@@ -186,7 +186,7 @@ def remove_incompatible_modules() -> None:
     from Cython import __version__
 
     if CYTHON_SUPPORT_SOURCE.exists() and f"Cython {__version__} " not in CYTHON_SUPPORT_SOURCE.read_text()[:100]:
-        for pyx in PYX:
+        for pyx in PYX.values():
             pyx.with_suffix(sysconfig.get_config_var("EXT_SUFFIX")).unlink(missing_ok=True)
 
 
@@ -202,14 +202,14 @@ def translate(extensions: list[Extension]) -> None:
         nthreads=JOBS,
         quiet=True,
         annotate=ANNOTATE,
-        force=ANNOTATE or None,  # an up-to-date .c would be left alone, and no page written
+        force=ANNOTATE or None,  # Cython writes no HTML for a module that is up to date.
         compiler_directives={
             "language_level": 3,
             "boundscheck": False,
             "wraparound": False,
             "initializedcheck": False,
             "cdivision": True,
-            "auto_pickle": False,  # nothing here is made of plain values; refusing beats half a copy
+            "auto_pickle": False,  # The objects own C state, which automatic pickling would omit.
             "linetrace": COVERAGE,
         },
     )
@@ -218,61 +218,34 @@ def translate(extensions: list[Extension]) -> None:
         vars(extension).update(vars(by_name[extension.name]))
 
 
-def is_stale(obj: Path, recipe: str) -> bool:
-    """Whether an object is missing, was made by another command, or is older than a file the compiler read for it."""
-    try:
-        _, _, read = obj.with_suffix(".d").read_text().partition(":")
-        made = obj.stat().st_mtime_ns
-        newer = any(Path(file).stat().st_mtime_ns > made for file in read.replace("\\\n", " ").split())
-        return newer or obj.with_suffix(".recipe").read_text() != recipe
-    except OSError:
-        return True
-
-
-def compile_stale(compiler: CCompiler) -> CCompiler:
-    """Makes a compiler compile what is stale only, and that side by side. setuptools by itself compiles all files of a
-    library when one has changed, one after the other, and an extension when any header has."""
-    compile_one = compiler._compile
-
-    def compile_if_stale(obj, src, ext, cc_args, extra_postargs, pp_opts):
-        target = Path(obj)
-        recipe = " ".join(map(str, [*compiler.compiler_so, *cc_args, src, *extra_postargs]))
-        if is_stale(target, recipe):
-            postargs = [*extra_postargs, "-MMD", "-MF", str(target.with_suffix(".d"))]
-            compile_one(obj, src, ext, cc_args, postargs, pp_opts)
-            target.with_suffix(".recipe").write_text(recipe)
-
-    def compile_all(sources, output_dir=None, macros=None, include_dirs=None, debug=False, extra_preargs=None,
-                    extra_postargs=None, depends=None):  # fmt: skip
-        _, objects, postargs, pp_opts, build = compiler._setup_compile(
-            output_dir, macros, include_dirs, sources, depends, extra_postargs
-        )
-        cc_args = compiler._get_cc_args(pp_opts, debug, extra_preargs)
-        with ThreadPoolExecutor(JOBS) as pool:
-            list(pool.map(lambda obj: compile_if_stale(obj, *build[obj], cc_args, postargs, pp_opts), build))
-        return objects
-
-    compiler.compile = compile_all
-    return compiler
-
-
-class BuildClib(build_clib):
-    def build_libraries(self, libraries) -> None:
-        absent = check_headers(self.compiler, LIBRARIES)
-        compile_stale(self.compiler)
-        for name, info in libraries:
-            sources = omit_sources(info["sources"], absent)
-            print(f"Building the C library ({len(sources)} files)", flush=True)
-            objects = self.compiler.compile(
-                sources, self.build_temp, include_dirs=info["include_dirs"], extra_postargs=info["cflags"]
-            )
-            archive = Path(self.build_clib, self.compiler.library_filename(name))
-            members = archive.with_suffix(".members")
-            listed = "\n".join(objects)
-            if not members.exists() or members.read_text() != listed:
-                archive.unlink(missing_ok=True)  # `ar r` would keep the object of a file that no longer exists
-            self.compiler.create_static_lib(objects, name, output_dir=self.build_clib)
-            members.write_text(listed)
+def compile_objects(compiler: CCompiler, directory: Path, sources: list[str], extensions: list[Extension]) -> None:
+    """Compile the C library and the translated `extensions` in `directory`. Afterwards they only need to be linked."""
+    if not shutil.which("make"):
+        raise SystemExit("error: the build requires GNU make. On Debian or Ubuntu:\n    sudo apt-get install make")
+    includes = [f"-I{Path(include).absolute()}" for include in compiler.include_dirs]
+    # The longest module starts first, so that no CPU is idle at the end.
+    generated = sorted((Path(ext.sources[0]) for ext in extensions), key=lambda file: -file.stat().st_size)
+    variables = {
+        "VARIANT": "python",
+        "OUT": os.path.relpath(directory, "cext"),
+        "COMPILE": shlex.join([*compiler.compiler_so, *CFLAGS, "-Iinclude", "-I."]),
+        "MODULE_FLAGS": shlex.join([*CYTHON_CFLAGS, *includes]),
+        "SOURCES": " ".join(os.path.relpath(source, "cext") for source in sources),
+        "MODULE_SOURCES": " ".join(map(str, generated)),
+        "O1_SOURCES": " ".join(str(PYX[name].with_suffix(".c")) for name in CONFIGURING_MODULES),
+    }
+    # Every object depends on this file, so that a different compiler or flag rebuilds it.
+    flags, text = directory / "flags", f"{variables['COMPILE']} {variables['MODULE_FLAGS']}"
+    if not flags.exists() or flags.read_text() != text:
+        directory.mkdir(parents=True, exist_ok=True)
+        flags.write_text(text)
+    command = ["make", "-s", f"-j{JOBS}", "-C", "cext", "modules", *map("=".join, variables.items())]
+    if subprocess.run(command, env={**os.environ, "MAKEFLAGS": ""}).returncode:
+        raise SystemExit("error: the C compiler failed; see its messages above")
+    for ext in extensions:
+        module = directory / "modules" / Path(ext.sources[0]).with_suffix(".o")
+        ext.sources = []
+        ext.extra_objects = ext.depends = [str(module), str(directory / "libfastcore.a")]
 
 
 class BuildPy(build_py):
@@ -291,44 +264,23 @@ class BuildExt(build_ext):
     def finalize_options(self) -> None:
         super().finalize_options()
         self.parallel = self.parallel or JOBS
-
-    def run(self) -> None:
-        """build_ext links the static library but, called by itself (--inplace), does not build it."""
-        if self.extensions:
-            self.run_command("build_clib")
-            if self.inplace:
-                remove_incompatible_modules()
-            print(f"Running Cython ({len(self.extensions)} modules)", flush=True)
-            translate(self.extensions)
-        super().run()
+        self.replaces_in_place = self.inplace  # setuptools clears `inplace` while it builds.
 
     def build_extensions(self) -> None:
-        compile_stale(self.compiler)
-        self.extensions.sort(key=lambda ext: -Path(ext.sources[0]).stat().st_size)  # the longest first
-        self._finished, self._progress_lock = 0, threading.Lock()
+        sources = omit_sources(C_SOURCES, check_headers(self.compiler, LIBRARIES))
+        if self.replaces_in_place:
+            remove_incompatible_modules()
+        print(f"Running Cython ({len(self.extensions)} modules)", flush=True)
+        translate(self.extensions)
+        print(f"Compiling the modules and the C library ({len(sources)} files)", flush=True)
+        compile_objects(self.compiler, Path(self.build_temp), sources, self.extensions)
         super().build_extensions()
-
-    def build_extension(self, ext) -> None:
-        """setuptools links again for a newer object only; a newer library counts as well."""
-        archive = Path(self.get_finalized_command("build_clib").build_clib, "libfastcore.a")
-        target = Path(self.get_ext_fullpath(ext.name))
-        if target.exists() and target.stat().st_mtime_ns < archive.stat().st_mtime_ns:
-            target.unlink()
-        previous = target.stat().st_mtime_ns if target.exists() else None
-        super().build_extension(ext)
-        with self._progress_lock:
-            self._finished += 1
-            if target.stat().st_mtime_ns != previous:
-                print(f"[{self._finished}/{len(self.extensions)}] {ext.name}", flush=True)
 
 
 MODULES = select_modules()
 LIBRARIES = find_libraries(MODULES)
 C_SOURCES = sorted(str(path) for path in Path("cext").rglob("*.c") if path.parts[1] not in ("test", "fuzz"))
-C_HEADERS = sorted(map(str, Path("cext").rglob("*.h")))
 
-# These are link arguments because those come last. build_ext puts the static library after `libraries`, so --as-needed
-# would drop a library that only the static library calls.
 LINK_ARGS = [*LDFLAGS, "-Wl,--as-needed", "-lpthread", "-lm"]
 LINK_ARGS += [f"-l{name}" for library in LIBRARIES for name in library.link_names]
 
@@ -336,29 +288,13 @@ EXTENSIONS = [
     Extension(
         ".".join(part for part in pyx.with_suffix("").parts[1:] if part != "apps"),
         [str(pyx)],
-        include_dirs=["cext/include"],
-        depends=[*C_HEADERS, "setup.py"],
-        extra_compile_args=[*CYTHON_CFLAGS, *(["-O1"] if pyx.stem in CONFIGURING_MODULES else [])],
         extra_link_args=LINK_ARGS,
     )
-    for pyx in PYX
-    if pyx.stem in MODULES
+    for name, pyx in PYX.items()
+    if name in MODULES
 ]
 if EXTENSIONS:
-    EXTENSIONS.append(
-        Extension(
-            CYTHON_SUPPORT,
-            [str(CYTHON_SUPPORT_SOURCE)],
-            depends=["setup.py"],
-            extra_compile_args=CYTHON_CFLAGS,
-            extra_link_args=LDFLAGS,
-        )
-    )
-C_LIBRARY = {"sources": C_SOURCES, "include_dirs": ["cext/include", "cext"], "cflags": [*CFLAGS, "-fPIC"]}
+    EXTENSIONS.append(Extension(CYTHON_SUPPORT, [str(CYTHON_SUPPORT_SOURCE)], extra_link_args=LDFLAGS))
 
 if __name__ == "__main__":
-    setup(
-        cmdclass={"build_clib": BuildClib, "build_ext": BuildExt, "build_py": BuildPy},
-        libraries=[("fastcore", C_LIBRARY)] if EXTENSIONS else [],
-        ext_modules=EXTENSIONS,
-    )
+    setup(cmdclass={"build_ext": BuildExt, "build_py": BuildPy}, ext_modules=EXTENSIONS)

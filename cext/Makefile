@@ -40,8 +40,8 @@ FLAGS_fuzz := -O1 -fsanitize=fuzzer-no-link,address,undefined -fno-sanitize-reco
 COMPILE = $(CC_$(VARIANT)) -std=gnu11 -D_GNU_SOURCE -g -fno-omit-frame-pointer -Iinclude -I. -Wall -Wextra -Werror $(FLAGS_$(VARIANT))
 LIBS := -lpthread -lm -lz -lssl -lcrypto -lnghttp2 -lbrotlienc -lbrotlidec -llua5.1
 
-SOURCES := $(shell find . -name '*.c' -not -path './test/*' -not -path './fuzz/*' | sort)
-OBJECTS := $(SOURCES:./%.c=$(OUT)/%.o)
+SOURCES := $(shell find . -name '*.c' -not -path './test/*' -not -path './fuzz/*' -printf '%P\n' | sort)
+OBJECTS := $(SOURCES:%.c=$(OUT)/%.o)
 UNSAFE_SOURCES := $(shell find test -name 'test_unsafe_*.c' | sort)
 TEST_SOURCES := $(filter-out $(UNSAFE_SOURCES),$(shell find test -name 'test_*.c' | sort))
 ifeq ($(VARIANT),unsafe)
@@ -60,8 +60,8 @@ REPLAYS := $(if $(filter asan,$(VARIANT)),$(FUZZERS:fuzz_%=replay_%))
 # The simulations start first, so that no CPU is idle while the last of them finishes.
 RUNS := $(addprefix run-,$(filter $(SIMULATIONS),$(TESTS)) $(filter-out $(SIMULATIONS),$(TESTS)) $(REPLAYS))
 
-.PHONY: check check-unit $(RUNS) fuzzers fuzz fuzz-binaries cover-report
-.SECONDARY:
+.PHONY: modules check check-unit $(RUNS) fuzzers fuzz fuzz-binaries cover-report
+.PRECIOUS: $(OUT)/%.o
 
 ifeq ($(strip $(CC_$(VARIANT))),)
 check:
@@ -84,12 +84,22 @@ $(OUT)/%.o: %.c
 	@mkdir -p $(@D)
 	@$(COMPILE) -MMD -MP -c $< -o $@
 
-# setup.py builds the release library. Other variants delete the archive first: `ar r` keeps objects of deleted files.
-ifneq ($(VARIANT),release)
-$(OUT)/libfastcore.a: $(OBJECTS)
+# setup.py runs this target with Python's compiler and flags. MODULE_SOURCES are the files that Cython generated.
+ifeq ($(VARIANT),python)
+modules: $(MODULE_SOURCES:%.c=$(OUT)/modules/%.o) $(OUT)/libfastcore.a
+$(OBJECTS): $(OUT)/flags
+$(OUT)/modules/%.o: ../%.c $(OUT)/flags
 	@mkdir -p $(@D)
+	@$(COMPILE) $(MODULE_FLAGS) $(if $(filter $*.c,$(O1_SOURCES)),-O1) -MMD -MP -c $< -o $@
+	@echo "Compiled $*"
+endif
+
+# The release variant uses the library that setup.py built. The archive also depends on the source directories, and is
+# created from scratch, so that it never keeps the object of a deleted file.
+ifneq ($(VARIANT),release)
+$(OUT)/libfastcore.a: $(OBJECTS) $(sort $(dir $(SOURCES)))
 	@rm -f $@
-	@ar rcs $@ $^
+	@$(AR) rcs $@ $(OBJECTS)
 endif
 
 test_object = $(patsubst %.c,$(OUT)/%.o,$(filter %/$(1).c,$(TEST_SOURCES)))
@@ -123,9 +133,9 @@ fuzz: fuzzers
 	done
 
 cover-report:
-	@for source in $(SOURCES:./%=%); do \
+	@for source in $(SOURCES); do \
 	    gcov -n -o $(BUILD)/cover/$$(dirname $$source) $(BUILD)/cover/$${source%.c}.o 2>/dev/null \
 	        | awk -v file="cext/$$source" '/^File/ { mine = index($$0, "\047'"$$source"'\047") } /^Lines executed/ && mine { sub("Lines executed:", ""); printf "%-40s %s\n", file, $$0; mine = 0 }'; \
 	done
 
--include $(wildcard $(OUT)/*/*.d $(OUT)/*/*/*.d $(OUT)/*/*/*/*.d)
+-include $(shell find $(OUT) -name '*.d' 2>/dev/null)
