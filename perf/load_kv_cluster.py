@@ -30,7 +30,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
-from fastcore_services.commands.kv_cluster import write_settings
+from fastcore_services.cli.kv.cluster import write_settings
 from fastcore_services.kv.config import checked
 from perf import loadlib
 from perf.loadlib import ROOT, SOURCES, Row, Service, fastcore_command, free_port, version

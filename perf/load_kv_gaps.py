@@ -31,9 +31,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from fastcore_services.commands.kv_cluster import write_settings
-from fastcore_services.commands.kv_files import free_ports
-from fastcore_services.commands.kv_files import write_settings as write_file
+from fastcore_services.cli.kv.cluster import write_settings
+from fastcore_services.cli.kv.files import free_ports
+from fastcore_services.cli.kv.files import write_settings as write_file
 from fastcore_services.kv.config import Kv, checked
 from perf import loadlib
 from perf.kv_writers import Broken, Caller, Writers
@@ -59,7 +59,7 @@ class Node:
         environ = {"LD_PRELOAD": str(self._shim), "FASTCORE_FAILING_DISK": str(self.broken)}
         with self._file.with_suffix(".log").open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "fastcore_services.cli", "kv", "-c", str(self._file)],
+                [sys.executable, "-m", "fastcore_services.cli.main", "kv", "-c", str(self._file)],
                 env={**os.environ, **SOURCES, **environ},
                 stdout=log,
                 stderr=log,

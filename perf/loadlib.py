@@ -165,7 +165,7 @@ def workplace() -> Iterator[Path]:
 def fastcore_command() -> list[str]:
     """The installed command beside this Python, or the sources."""
     installed = Path(sys.executable).with_name("fastcore")
-    return [str(installed)] if installed.exists() else [sys.executable, "-m", "fastcore_services.cli"]
+    return [str(installed)] if installed.exists() else [sys.executable, "-m", "fastcore_services.cli.main"]
 
 
 def on_load_core(command: Sequence[str]) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.exits import UNAVAILABLE
+from fastcore_services.common.runtime.exits import UNAVAILABLE
 from tests.support.installation import Installation, build_environ, hide_headers, run_checked
 from tests.support.processes import ROOT
 

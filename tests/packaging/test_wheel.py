@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.cli import COMMANDS
+from fastcore_services.cli.main import COMMANDS
 from tests.support.installation import SERVICE_CHECKS, Installation
 from tests.support.processes import ROOT
 
@@ -41,7 +41,9 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
         "fastcore_services/demo/page/frame.html",
         "fastcore_services/cli.py",
     } <= names
-    assert {f"fastcore/include/fc/{header.parent.name}/{header.name}" for header in ROOT.glob("cext/include/fc/*/*.h")} <= names
+    assert {
+        f"fastcore/include/fc/{header.parent.name}/{header.name}" for header in ROOT.glob("cext/include/fc/*/*.h")
+    } <= names
     assert {f"fastcore/{pxd.name}" for pxd in ROOT.glob("src/fastcore/*.pxd")} <= names
     assert any(name.endswith("/LICENSE") for name in names)
     for pyx in ROOT.glob("src/fastcore/*.pyx"):
@@ -55,7 +57,7 @@ def test_it_installs_and_runs_without_a_compiler(installed: Installation, tmp_pa
     bare = {"PATH": str(installed.home / "bin"), "HOME": str(tmp_path), "CC": "/nonexistent"}
     modules = [
         "fastcore",
-        "fastcore_services.cli",
+        "fastcore_services.cli.main",
         *(f"fastcore.{pyx.stem}" for pyx in ROOT.glob("src/fastcore/*.pyx")),
     ]
     imported = installed.run(

@@ -33,7 +33,7 @@ class ServiceProcess:
             self.start()
 
     def command_line(self) -> list[str]:
-        return [sys.executable, "-m", "fastcore_services.cli", self._command, "-c", str(self.file)]
+        return [sys.executable, "-m", "fastcore_services.cli.main", self._command, "-c", str(self.file)]
 
     def launch(self) -> None:
         """Start the process without waiting until it is ready."""

@@ -6,8 +6,8 @@ from tests.support.ports import free_ports
 
 SCRIPT = """
 import sys
-from fastcore_services import cli
-from fastcore_services.commands import up
+from fastcore_services.cli import main as cli
+from fastcore_services.cli.commands import up
 up.Places.__new__.__defaults__ = tuple(up.Address("127.0.0.1", port) for port in {ports})
 sys.exit(cli.main())
 """

@@ -6,7 +6,7 @@ from typing import Any, Generic, Literal, NamedTuple, Self, TypeVar, final, over
 from typing_extensions import Buffer, disjoint_base
 
 from fastcore.disk import Disk
-from fastcore.lsm.backups import Backup
+from fastcore.lsm.backup import Backup
 from fastcore.lsm.integrity import CheckReport, RepairReport
 from fastcore.lsm.memtable import Memtable as Memtable
 from fastcore.lsm.memtable import MemtableFullError as MemtableFullError

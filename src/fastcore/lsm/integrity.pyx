@@ -130,7 +130,7 @@ cdef object error_of(int error, object place):
     if error == FC_STORE_EMISSING:
         return lsm.MissingError(errno.ENOENT, text, place)
     if error == FC_STORE_EFORMAT or error == FC_WAL_EFORMAT:
-        return lsm.FormatError(errno.EBADMSG, f"{text}; {lsm.FORMAT_ADVICE}", place)
+        return lsm.FormatError(errno.EBADMSG, f"{text}; {lsm._lsm.FORMAT_ADVICE}", place)
     if error == FC_TABLE_ECODEC:
         return lsm.StoreError(errno.ENOTSUP, text, place)
     if error == -errno.ENOSPC:

@@ -13,19 +13,19 @@ def repair(where, *, progress=None):
 
 
 def backups(path):
-    """The backups in a folder: fastcore.lsm.backups.Backup, the oldest first."""
-    from fastcore.lsm import backups as storebackup
-    return storebackup.backups(path)
+    """The backups in a folder: fastcore.lsm.backup.Backup, the oldest first."""
+    from fastcore.lsm import backup
+    return backup.backups(path)
 
 
 def restore(path, target, number=None, *, bint verify=True, progress=None):
     """Make a store at target of a backup in the folder path, of the newest unless a number is given. See
-    fastcore.lsm.backups."""
-    from fastcore.lsm import backups as storebackup
-    return off_the_hub(True, lambda: storebackup.restore(path, target, number, verify=verify, progress=progress))
+    fastcore.lsm.backup."""
+    from fastcore.lsm import backup
+    return off_the_hub(True, lambda: backup.restore(path, target, number, verify=verify, progress=progress))
 
 
 def purge(path, *, keep):
     """Remove all but the newest backups of a folder; the numbers of those that are gone."""
-    from fastcore.lsm import backups as storebackup
-    return off_the_hub(True, lambda: storebackup.purge(path, keep=keep))
+    from fastcore.lsm import backup
+    return off_the_hub(True, lambda: backup.purge(path, keep=keep))

@@ -244,12 +244,12 @@ cdef class Store(Writer):
 
     def backup(self, path, *, progress=None):
         """Back up everything that has been written so far into the folder path, which is this store's alone and may be on any
-        filesystem; tables that are there from earlier ones are not copied again. A fastcore.lsm.backups.Backup.
+        filesystem; tables that are there from earlier ones are not copied again. A fastcore.lsm.backup.Backup.
 
         progress: called with bytes copied and bytes to copy, from gevent's pool of threads where that runs a hub."""
-        from fastcore.lsm import backups
+        from fastcore.lsm import backup
         self.core.use()
-        return off_the_hub(self.core.threaded, lambda: backups.backup(self, path, progress=progress))
+        return off_the_hub(self.core.threaded, lambda: backup.backup(self, path, progress=progress))
 
     def verify(self, *, progress=None):
         """Look at every block of the tables there are now, while the store works on: a fastcore.lsm.integrity.CheckReport."""

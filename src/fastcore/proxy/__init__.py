@@ -13,7 +13,9 @@ requests stays in C (cext/proxy). The gateway is this engine with a configuratio
 from fastcore.proxy._proxy import (
     BALANCE,
     CELLS,
+    HEALTH_SECTION,
     REASONS,
+    VALUE_PARTS,
     Adaptive,
     Authenticator,
     CachePolicy,
@@ -43,7 +45,9 @@ from fastcore.proxy._proxy import (
 __all__ = [
     "BALANCE",
     "CELLS",
+    "HEALTH_SECTION",
     "REASONS",
+    "VALUE_PARTS",
     "Adaptive",
     "Authenticator",
     "CachePolicy",

@@ -16,7 +16,9 @@ from fastcore.tls import Context
 __all__ = [
     "BALANCE",
     "CELLS",
+    "HEALTH_SECTION",
     "REASONS",
+    "VALUE_PARTS",
     "Adaptive",
     "Authenticator",
     "CachePolicy",

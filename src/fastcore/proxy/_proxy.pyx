@@ -40,7 +40,9 @@ from fastcore.tls cimport Context
 from fastcore.proxy.resilience import Retry
 from fastcore.shm import RegionError
 
-__all__ = ["BALANCE", "CELLS", "REASONS", "Adaptive", "Authenticator", "CachePolicy", "Coding", "Cors", "Credential", "Edit", "Endpoint", "Fixed", "HookCall", "Hooks", "Http2", "Literal", "Mirror",
+__all__ = [
+    "HEALTH_SECTION",
+    "VALUE_PARTS","BALANCE", "CELLS", "REASONS", "Adaptive", "Authenticator", "CachePolicy", "Coding", "Cors", "Credential", "Edit", "Endpoint", "Fixed", "HookCall", "Hooks", "Http2", "Literal", "Mirror",
            "Parameter", "Part", "Proxy", "Route", "RouteAuth", "RouteHooks", "Split", "Tail", "Upstream", "pack_verdict"]
 
 

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.container_init import CONTROL_SIGNALS, STOP_SIGNALS
+from fastcore_services.cli.container_init import CONTROL_SIGNALS, STOP_SIGNALS
 from tests.support.container import FASTCORE, Container
 
 PRELUDE = """
 import os, signal, subprocess, sys
-from fastcore_services.container_init import run_under_init
+from fastcore_services.cli.container_init import run_under_init
 run_under_init()
 """
 REPORT_SIGNALS = """
@@ -128,7 +128,10 @@ def test_socket_activation_is_passed_on(container: Container) -> None:
         pytest.param([FASTCORE, "worker", "app:app"], signal.SIGTERM, id="script-term"),
         pytest.param([FASTCORE, "up"], signal.SIGINT, id="script-int", marks=pytest.mark.full),
         pytest.param(
-            [sys.executable, "-m", "fastcore_services.cli", "kv"], signal.SIGTERM, id="module", marks=pytest.mark.full
+            [sys.executable, "-m", "fastcore_services.cli.main", "kv"],
+            signal.SIGTERM,
+            id="module",
+            marks=pytest.mark.full,
         ),
         pytest.param(
             [Path(FASTCORE).with_name("gunicorn"), "-k", "gevent", "--preload", "fastcore_services.gateway:app"],

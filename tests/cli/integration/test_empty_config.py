@@ -10,7 +10,7 @@ import pytest
 from tests.support.stock_gunicorn import gunicorn_command
 from tests.support.waiting import SECONDS
 
-FASTCORE = [sys.executable, "-m", "fastcore_services.cli"]
+FASTCORE = [sys.executable, "-m", "fastcore_services.cli.main"]
 SERVICES = ["gateway", "tasks", "realtime", "kv"]
 
 

@@ -12,8 +12,8 @@ import redis
 
 from fastcore import directories, lsm, wal
 from fastcore._internal.kvserver import Node
-from fastcore_services.cli import main
-from fastcore_services.exits import CONFIG, UNAVAILABLE, USAGE
+from fastcore_services.cli.main import main
+from fastcore_services.common.runtime.exits import CONFIG, UNAVAILABLE, USAGE
 from fastcore_services.kv.cluster import record, state
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.realtime.collab.store import Store as DocumentStore

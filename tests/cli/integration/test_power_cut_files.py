@@ -27,7 +27,7 @@ from tests.support.waiting import SECONDS, eventually
 
 pytestmark = pytest.mark.full
 
-FASTCORE = [sys.executable, "-m", "fastcore_services.cli"]
+FASTCORE = [sys.executable, "-m", "fastcore_services.cli.main"]
 SMALL_KV = {"FASTCORE_KV_LIMITS": "{request: 1MB, segment: 4MB}", "FASTCORE_KV_GROUPS": "1"}
 ONLY_XFS = pytest.mark.parametrize("disk", ["xfs"], indirect=True)  # It loses more than ext4.
 EDITOR_UPDATE = """
@@ -71,7 +71,7 @@ class Node(ServiceProcess):
 
     def __init__(self, directory: Path, *command: object):
         self.port, control, self.peer = ports = free_ports(3)
-        script = f"from fastcore_services import cli; from fastcore_services.commands import kv_setup; kv_setup.PORTS = {tuple(ports)}; exit(cli.main())"
+        script = f"from fastcore_services import cli; from fastcore_services.cli.commands import kv_setup; kv_setup.PORTS = {tuple(ports)}; exit(cli.main())"
         words = [sys.executable, "-c", script, "kv", *map(str, command), "--dir", str(directory)]
         subprocess.run(words, check=True, env=os.environ | SMALL_KV, timeout=SECONDS)
         super().__init__("kv", directory / "kv.yaml", control, SMALL_KV, start=False)
@@ -120,7 +120,7 @@ def test_secrets_and_settings_of_up_survive(disk: PowerDisk) -> None:
     """Only the files are written here, because the syncs of the services would commit the whole journal."""
     script = """
 import sys, pathlib
-from fastcore_services.commands.up_files import Files
+from fastcore_services.cli.commands.up_files import Files
 files = Files(pathlib.Path(sys.argv[1]))
 with files.lock():
     files.realtime("127.0.0.1:1", "127.0.0.1:2")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.exits import CONFIG, UNAVAILABLE
+from fastcore_services.common.runtime.exits import CONFIG, UNAVAILABLE
 from tests.support.ports import free_ports
 from tests.support.processes import children
 from tests.support.service_process import ServiceProcess
@@ -23,7 +23,7 @@ def write_settings(file: Path, more: str) -> int:
 
 
 def run(service: str, file: Path, before: str = "pass") -> subprocess.CompletedProcess[str]:
-    program = f"import sys; {before}; from fastcore_services.cli import main; sys.exit(main())"
+    program = f"import sys; {before}; from fastcore_services.cli.main import main; sys.exit(main())"
     command = [sys.executable, "-c", program, service, "-c", str(file)]
     return subprocess.run(command, capture_output=True, text=True, timeout=SECONDS)
 

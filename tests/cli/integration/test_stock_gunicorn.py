@@ -16,7 +16,7 @@ from pathlib import Path
 import jwt
 import pytest
 
-from fastcore_services.process_folder import is_alive
+from fastcore_services.common.runtime.process_directory import is_alive
 from tests.support.ports import free_ports
 from tests.support.realtime.process import KEY, OPEN, Client
 from tests.support.stock_gunicorn import StockGunicorn, gunicorn_command
@@ -407,7 +407,7 @@ def test_job_enqueued_before_a_reload_runs_after_it(start: Start, tmp_path: Path
     (tmp_path / "jobs_app.py").write_text(
         "from fastcore.tasks import App\napp = App()\n@app.task(name='add')\ndef add(a, b):\n    return a + b\n"
     )
-    command = [sys.executable, "-m", "fastcore_services.cli", "worker", "jobs_app:app", "--pool", "threads"]
+    command = [sys.executable, "-m", "fastcore_services.cli.main", "worker", "jobs_app:app", "--pool", "threads"]
     environment = {**os.environ, "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{port}"}
     with subprocess.Popen(command, cwd=tmp_path, env=environment) as worker:
         try:

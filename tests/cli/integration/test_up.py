@@ -101,7 +101,7 @@ def test_second_up_in_the_same_directory_fails_without_writing(up: Up, same_addr
     before = config_files()
     front, control = (f"127.0.0.1:{port}" for port in free_ports(2))
     flags = ["--listen", up.front.removeprefix("http://") if same_address else front, "--control", control]
-    command = [sys.executable, "-m", "fastcore_services.cli", "up", *flags]
+    command = [sys.executable, "-m", "fastcore_services.cli.main", "up", *flags]
     second = subprocess.run(command, cwd=up.folder, capture_output=True, text=True, timeout=SECONDS)
     assert second.returncode == 69 and "--var" in second.stderr, second.stderr
     assert config_files() == before
@@ -110,7 +110,7 @@ def test_second_up_in_the_same_directory_fails_without_writing(up: Up, same_addr
 
 @pytest.mark.parametrize("name", ["FASTCORE_TASKS_TLS", "FASTCORE_KV_CONTROL_TLS_KEY", "FASTCORE_REALTIME_TLS_KEY"])
 def test_tls_for_a_child_service_is_rejected(tmp_path: Path, name: str) -> None:
-    command = [sys.executable, "-m", "fastcore_services.cli", "up"]
+    command = [sys.executable, "-m", "fastcore_services.cli.main", "up"]
     environment = {**os.environ, name: "server.pem"}
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=SECONDS)
     assert ran.returncode == 78 and f"{name} must not be set" in ran.stderr, ran.stderr

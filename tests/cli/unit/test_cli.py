@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from fastcore import __version__
-from fastcore_services import listening
-from fastcore_services.cli import main
-from fastcore_services.commands import up
-from fastcore_services.commands.up_files import Files
-from fastcore_services.exits import CommandError
+from fastcore_services.cli.commands import up
+from fastcore_services.cli.commands.up_files import Files
+from fastcore_services.cli.main import main
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime.exits import CommandError
 from fastcore_services.gateway.config_model import Gateway
-from fastcore_services.units import Address
 from tests.support.ports import free_ports
 
 GOOD = 'upstreams: {hello: {targets: ["127.0.0.1:9100"]}}\nroutes: [{path: /, upstream: hello}]\n'
@@ -205,43 +205,43 @@ class TestProbe:
     def test_free_addresses_stay_free(self) -> None:
         [port] = free_ports(1)
         for _ in range(2):
-            listening.probe([Address("127.0.0.1", port)])
+            listeners.probe([Address("127.0.0.1", port)])
 
     def test_two_addresses_that_cannot_be_held_together(self) -> None:
         [port] = free_ports(1)
         with pytest.raises(CommandError, match="is taken"):
-            listening.probe([Address("127.0.0.1", port), Address("0.0.0.0", port)])
+            listeners.probe([Address("127.0.0.1", port), Address("0.0.0.0", port)])
 
     def test_an_address_of_another_machine(self) -> None:
         with pytest.raises(CommandError, match="no such address") as error:
-            listening.probe([Address("192.0.2.1", 65000)])
+            listeners.probe([Address("192.0.2.1", 65000)])
         assert error.value.status == 69
 
     def test_an_unknown_name(self, monkeypatch: pytest.MonkeyPatch) -> None:
         with pytest.raises(CommandError, match="cannot be resolved"):
-            raise listening.explained(Address("nowhere.invalid", 80), socket.gaierror(-2, "Name or service not known"))
+            raise listeners.explained(Address("nowhere.invalid", 80), socket.gaierror(-2, "Name or service not known"))
 
     def test_no_permission(self) -> None:
-        low = listening.explained(Address("127.0.0.1", 80), PermissionError(13, "Permission denied"))
+        low = listeners.explained(Address("127.0.0.1", 80), PermissionError(13, "Permission denied"))
         assert "ports below 1024" in str(low)
         assert low.status == 77
 
     def test_a_unix_socket(self, tmp_path: Path) -> None:
         path = tmp_path / "s"
         address = Address("", 0, str(path))
-        listening.probe([address])
+        listeners.probe([address])
         with socket.socket(socket.AF_UNIX) as taken:
             taken.bind(str(path))
             taken.listen()
             with pytest.raises(CommandError, match=rf"is taken by .*pid {os.getpid()}"):
-                listening.probe([address])
-        listening.probe([address])  # the file is still there, but nobody listens
+                listeners.probe([address])
+        listeners.probe([address])  # the file is still there, but nobody listens
         path.unlink()
         path.write_text("precious")
         with pytest.raises(CommandError, match="no socket is in the way"):
-            listening.probe([address])
+            listeners.probe([address])
         with pytest.raises(CommandError, match="its folder does not exist"):
-            listening.probe([Address("", 0, str(tmp_path / "none" / "s"))])
+            listeners.probe([Address("", 0, str(tmp_path / "none" / "s"))])
 
 
 def test_what_up_says_to_try() -> None:
@@ -296,7 +296,7 @@ def test_up_refuses_a_modified_config_that_exposes_the_task_routes(
 
 
 def test_closed_standard_descriptors_are_opened_on_the_null_device() -> None:
-    script = "import os, sys; from fastcore_services.cli import main; main(); sys.stdout.flush(); "
+    script = "import os, sys; from fastcore_services.cli.main import main; main(); sys.stdout.flush(); "
     script += "print(*(os.readlink(f'/proc/self/fd/{fd}') for fd in (0, 1)), file=sys.stderr)"
     command = ["sh", "-c", '"$@" <&- >&-', "sh", sys.executable, "-c", script, "check"]
     assert subprocess.run(command, capture_output=True, text=True).stderr.endswith("/dev/null /dev/null\n")
@@ -315,6 +315,6 @@ def test_secrets_that_up_makes_outlive_it(tmp_path: Path) -> None:
 
 def test_the_command_is_installed() -> None:
     out = subprocess.run(
-        [sys.executable, "-m", "fastcore_services.cli", "--version"], capture_output=True, text=True, check=True
+        [sys.executable, "-m", "fastcore_services.cli.main", "--version"], capture_output=True, text=True, check=True
     )
     assert out.stdout == f"fastcore {__version__}\n"

@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.cli import main
-from fastcore_services.commands import kv_cluster
-from fastcore_services.commands.up_files import Files
-from fastcore_services.config_damage import END_MARKER, find_damage
-from fastcore_services.exits import CONFIG, CommandError
+from fastcore_services.cli.commands.up_files import Files
+from fastcore_services.cli.kv import cluster
+from fastcore_services.cli.main import main
+from fastcore_services.common.config.damage import END_MARKER, find_damage
+from fastcore_services.common.config.referenced_files import BYTES_MAX
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.exits import CONFIG, CommandError
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.config import checked
-from fastcore_services.named_files import BYTES_MAX
-from fastcore_services.units import Address
 from tests.support.ports import free_ports
 
 SERVICES = ["gateway", "tasks", "realtime", "kv"]
@@ -28,7 +28,7 @@ ADDRESS, CONTROL = Address("127.0.0.1", 1), Address("127.0.0.1", 2)
 @pytest.fixture(autouse=True)
 def private_defaults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("fastcore_services.commands.kv_setup.PORTS", tuple(free_ports(3)))
+    monkeypatch.setattr("fastcore_services.cli.kv.setup.PORTS", tuple(free_ports(3)))
 
 
 def check(service: str, text: str) -> int:
@@ -66,7 +66,7 @@ def test_every_truncation_of_a_generated_file_is_detected(tmp_path: Path) -> Non
     files = Files(tmp_path)
     assert main(["kv", "init", "--dir", "node"]) == 0
     generated = [files.kv(ADDRESS, CONTROL), files.realtime(ADDRESS, CONTROL), files.gateway(ADDRESS, CONTROL, None)]
-    for file in [*generated, "node/kv.yaml", *kv_cluster.write_settings(Path("cluster"), 1)]:
+    for file in [*generated, "node/kv.yaml", *cluster.write_settings(Path("cluster"), 1)]:
         text = Path(file).read_text().rstrip()
         assert find_damage(text) is None
         assert all(find_damage(text[:length]) for length in range(len(text)))
@@ -113,7 +113,7 @@ def test_interrupted_kv_setup_is_completed_by_running_it_again(nodes: int) -> No
 
         def set_up(directory: Path = directory) -> None:
             if nodes > 1:
-                kv_cluster.write_settings(directory, nodes)
+                cluster.write_settings(directory, nodes)
             elif not (directory / "kv.yaml").exists():
                 assert main(["kv", "init", "--dir", str(directory)]) == 0
 

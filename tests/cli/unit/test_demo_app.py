@@ -7,7 +7,7 @@ import sys
 import falcon.testing
 import pytest
 
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from fastcore_services.demo.app import create_app
 from fastcore_services.demo.settings import Settings
 

@@ -10,7 +10,7 @@ import pytest
 
 from fastcore import lsm
 from fastcore.hashing import crc32c, crc32c_mask
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 
 OPTIONS = {"segment_bytes": 65536, "ballast": False}
 CONTENT = {b"key%04d" % i: b"v" * 100 for i in range(300)}
@@ -100,7 +100,7 @@ def test_store_is_readable_after_installing_its_compression_library(
     unloadable.touch()
 
     def run(*words: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "fastcore_services.cli", "store", *words]
+        command = [sys.executable, "-m", "fastcore_services.cli.main", "store", *words]
         environment = {**os.environ, "LD_LIBRARY_PATH": str(tmp_path)}
         return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
 

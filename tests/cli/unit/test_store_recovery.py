@@ -14,7 +14,7 @@ import pytest
 
 from fastcore import lsm, wal
 from fastcore.disk import Disk, SimDisk
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from tests.support.forks import child
 from tests.support.log_damage import flip_bit_in
 from tests.support.toolkit.lsm_stores import SMALL
@@ -187,7 +187,9 @@ def test_both_steps_that_verify_prints_work(path: Path, tmp_path: Path, capsys: 
     restore, repair = (line.split(":", 1)[1] for line in capsys.readouterr().out.splitlines()[-2:])
 
     restore = restore.replace("BACKUPS", "backups").replace("NEW_DIR", "restored")
-    script = f'fastcore() {{ {shlex.quote(sys.executable)} -m fastcore_services.cli "$@"; }}; {restore} && {repair}'
+    script = (
+        f'fastcore() {{ {shlex.quote(sys.executable)} -m fastcore_services.cli.main "$@"; }}; {restore} && {repair}'
+    )
     subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True)
     assert read(tmp_path / "restored") == FLUSHED | LOGGED
     assert read(path).items() >= LOGGED.items()

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.commands.up_files import Files
-from fastcore_services.exits import CommandError
-from fastcore_services.supervisor import POLL_SECONDS, Child, run
-from fastcore_services.units import Address
+from fastcore_services.cli.commands.up_files import Files
+from fastcore_services.cli.supervisor import POLL_SECONDS, Child, run
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.exits import CommandError
 
 LISTENER = """
 import os, signal, socket, sys, time

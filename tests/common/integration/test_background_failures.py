@@ -14,7 +14,8 @@ from tests.support.waiting import eventually
 
 PROGRAM = """\
 import os, pkgutil, sys
-from fastcore_services import background, cli
+from fastcore_services.common.runtime import background
+from fastcore_services.cli import main as cli
 owner, name = pkgutil.resolve_name({owner!r}), {name!r}
 original = getattr(owner, name)
 def failing(*args):

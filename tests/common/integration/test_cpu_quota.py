@@ -67,7 +67,15 @@ def test_automatic_worker_count_follows_the_quota_at_start_and_reload(quota: Quo
 
 def test_task_worker_starts_one_process_per_cpu_of_the_quota(quota: Quota, tmp_path: Path) -> None:
     log = tmp_path / "log"
-    command = [sys.executable, "-m", "fastcore_services.cli", "worker", APP, "--broker", f"unix://{tmp_path}/absent"]
+    command = [
+        sys.executable,
+        "-m",
+        "fastcore_services.cli.main",
+        "worker",
+        APP,
+        "--broker",
+        f"unix://{tmp_path}/absent",
+    ]
     with log.open("w") as output, subprocess.Popen([*quota.prefix, *command], stderr=output) as worker:
         try:
             eventually(lambda: "absent" in log.read_text(), "a child has tried to reach the broker")

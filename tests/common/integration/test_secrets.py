@@ -106,7 +106,7 @@ def assert_private(directory: Path) -> None:
 
 
 def fastcore(*arguments: Any) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "fastcore_services.cli", *map(str, arguments)]
+    command = [sys.executable, "-m", "fastcore_services.cli.main", *map(str, arguments)]
     return subprocess.run(command, capture_output=True, text=True, timeout=SECONDS, check=False)
 
 
@@ -270,7 +270,9 @@ def test_kv_data_and_backups_are_private(stack: contextlib.ExitStack, tmp_path: 
 def test_admin_unix_socket_is_private(stack: contextlib.ExitStack, tmp_path: Path) -> None:
     admin, data = tmp_path / "admin.sock", tmp_path / "data.sock"
     options = ["--listen", f"unix:{data}", "--control", f"unix:{admin}", "--data", str(tmp_path / "data")]
-    process = stack.enter_context(subprocess.Popen([sys.executable, "-m", "fastcore_services.cli", "tasks", *options]))
+    process = stack.enter_context(
+        subprocess.Popen([sys.executable, "-m", "fastcore_services.cli.main", "tasks", *options])
+    )
     stack.callback(process.terminate)
     eventually(lambda: admin.exists() and stat.S_IMODE(admin.stat().st_mode) == 0o600, "the socket is private")
     assert data.stat().st_mode & stat.S_IWOTH

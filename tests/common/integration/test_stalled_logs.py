@@ -27,7 +27,7 @@ from tests.support.tasks.broker_process import Peer
 from tests.support.up_command import up_command
 from tests.support.waiting import SECONDS, eventually
 
-FASTCORE = [sys.executable, "-m", "fastcore_services.cli"]
+FASTCORE = [sys.executable, "-m", "fastcore_services.cli.main"]
 SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", 0))
 OVERFLOW = 5  # floods that exceed both buffers
 MEMORY_GROWTH_MAX = 8 << 20

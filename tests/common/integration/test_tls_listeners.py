@@ -163,7 +163,7 @@ def test_kv_status_uses_https(pki: Pki) -> None:
     node = SecureService("kv", pki, cluster)
 
     def status(*options: object) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "fastcore_services.cli", "kv", "status", *map(str, options)]
+        command = [sys.executable, "-m", "fastcore_services.cli.main", "kv", "status", *map(str, options)]
         return subprocess.run(command, capture_output=True, text=True, timeout=SECONDS)
 
     try:

@@ -10,8 +10,8 @@ import gevent
 import pytest
 
 from fastcore import durable
-from fastcore_services import audit
-from fastcore_services.threads import in_thread
+from fastcore_services.common.control import audit
+from fastcore_services.common.runtime.threads import in_thread
 from tests.support.waiting import SECONDS
 
 

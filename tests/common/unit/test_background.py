@@ -7,7 +7,7 @@ import gevent
 import pytest
 
 import fastcore_services
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 
 STARTERS = {"spawn", "spawn_later", "Thread", "Greenlet"}
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from fastcore_services.reference import MODELS, reference, replaced
+from fastcore_services.cli.settings_reference import MODELS, reference, replaced
 from tests.support.processes import ROOT
 
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("src/apps/fastcore_services/**/*.md")])
@@ -68,7 +68,7 @@ def test_the_settings_reference_is_current(service: str) -> None:
     place = f"docs/{service}/configuration.md"
     document = (ROOT / place).read_text()
     assert replaced(document, reference(MODELS[service])) == document, (
-        f"run: python -m fastcore_services.reference {place}"
+        f"run: python -m fastcore_services.cli.settings_reference {place}"
     )
 
 

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import pytest
 from gunicorn.arbiter import Arbiter
 
-from fastcore_services.listening import assign
-from fastcore_services.units import parse_address
+from fastcore_services.common.config.units import parse_address
+from fastcore_services.common.runtime.listeners import assign
 
 
 def listener(text: str) -> Any:

@@ -8,11 +8,11 @@ import sys
 import falcon.testing
 import pytest
 
-from fastcore_services.control_guard import DataPlaneAuth, Guard
+from fastcore_services.common.config.masking import MASK, mask_text
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.control.guard import DataPlaneAuth, Guard
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.privileged_settings import PRIVILEGED_KEY, TokenRequiredError, check_unprivileged
-from fastcore_services.masking import MASK, mask_text
-from fastcore_services.units import Address
 from tests.support.waiting import SECONDS
 
 
@@ -86,7 +86,7 @@ def test_secret_that_yaml_reads_as_null_is_rejected(service: str, key: str, valu
 def test_tracebacks_are_masked() -> None:
     program = """\
 import logging, threading, gevent
-from fastcore_services import masking
+from fastcore_services.common.config import masking
 masking.mask_logs()
 masking.mask_greenlet_errors()
 def fail(argument=None):

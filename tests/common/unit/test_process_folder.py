@@ -8,7 +8,7 @@ import pytest
 
 PROGRAM = """
 import contextlib, os
-from fastcore_services.process_folder import process_folder
+from fastcore_services.common.runtime.process_directory import process_folder
 os.chmod(".", 0)
 with contextlib.suppress(OSError):  # Root would ignore the mode.
     os.seteuid(65534)

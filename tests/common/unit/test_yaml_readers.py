@@ -7,7 +7,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from ruamel.yaml import YAML
 
-from fastcore_services.yaml_source import Bounds, _parse_in_python, parse
+from fastcore_services.common.config.yaml_source import Bounds, _parse_in_python, parse
 
 LINES = """\
 listen: ["127.0.0.1:8080", '[::1]:8080']  # a comment

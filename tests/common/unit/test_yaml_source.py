@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from ruamel.yaml import YAML
 
-from fastcore_services.yaml_source import Bounds, Position, dotted, parse, plain_scalar
+from fastcore_services.common.config.yaml_source import Bounds, Position, dotted, parse, plain_scalar
 
 USUAL = Bounds()
 

@@ -95,7 +95,7 @@ def test_out_of_descriptors(start_gateway: Start, make_upstream: Make) -> None:
 
 def command(file: Path) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
-        [sys.executable, "-m", "fastcore_services.cli", "gateway", "-c", str(file)],
+        [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(file)],
         capture_output=True,
         text=True,
         timeout=SECONDS,

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
+from fastcore_services.common.runtime.process_directory import memory_directory
 from fastcore_services.gateway.history import PREFIX
-from fastcore_services.process_folder import memory_directory
 from tests.support.gateway.config_api import control, post, put
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import Wire, answer, get
@@ -457,7 +457,7 @@ def test_the_folder_of_the_history(
     again.stop()
     folder.chmod(0o755)
     refused = subprocess.run(
-        [sys.executable, "-m", "fastcore_services.cli", "gateway", "-c", str(again.file)],
+        [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(again.file)],
         capture_output=True,
         text=True,
     )

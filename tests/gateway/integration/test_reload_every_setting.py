@@ -55,7 +55,7 @@ SHORT = {
 #: gevent searches all installed packages for plugins 25 times in each new worker, which would triple this test's time.
 LAUNCHER = (
     "import runpy, gevent.events as events; events.notify_and_call_entry_points = events.notify; "
-    "runpy.run_module('fastcore_services.cli', run_name='__main__')"
+    "runpy.run_module('fastcore_services.cli.main', run_name='__main__')"
 )
 
 Settings = dict[str, Any]

@@ -42,7 +42,7 @@ class Load:
     @staticmethod
     def _start(url: str, *options: str) -> "subprocess.Popen[str]":
         return subprocess.Popen(
-            [sys.executable, "-m", "fastcore_services.cli", "bench", url, "-d", "3600", "--json", *options],
+            [sys.executable, "-m", "fastcore_services.cli.main", "bench", url, "-d", "3600", "--json", *options],
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,

@@ -18,8 +18,8 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 
+from fastcore_services.common.runtime.process_directory import is_alive
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.process_folder import is_alive
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import answer, get
 from tests.support.ports import free_ports

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.tokens import jwk as keys
-from fastcore_services.tokens.jwk import ALGORITHMS
-from fastcore_services.tokens.jws import parse
+from fastcore_services.common.jwt import jwk as keys
+from fastcore_services.common.jwt.jwk import ALGORITHMS
+from fastcore_services.common.jwt.jws import parse
 from tests.support.gateway.verifiers import judge, reason
 from tests.support.tokens import SECRET, b64, claims, jwk, pem, private, raw, rsa_key, token
 

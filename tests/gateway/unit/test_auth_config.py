@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
+from fastcore_services.common.jwt.config import static_keys
 from fastcore_services.gateway.auth import credential, scope_numbers
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.tokens.config import static_keys
 from tests.support.tokens import SECRET, b64, jwk, pem, private, rsa_key
 
 ROUTES = "upstreams: {u: {targets: ['127.0.0.1:1']}}\nroutes:\n"

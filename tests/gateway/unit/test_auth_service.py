@@ -16,12 +16,12 @@ import pytest
 from fastcore.metrics import Metrics
 from fastcore.proxy import REASONS
 from fastcore.shm import Region
+from fastcore_services.common.jwt.jws import Refused
 from fastcore_services.gateway import auth
 from fastcore_services.gateway.auth import AuthService
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.judges import KeysNeeded, subject_bytes
 from fastcore_services.gateway.revocations import Full, tag, token_tag
-from fastcore_services.tokens.jws import Refused
 from tests.support.gateway.locked_table import LockedTable
 
 DIGEST = hashlib.sha256(b"key").hexdigest()

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from fastcore_services.common.jwt.jws import Refused
 from fastcore_services.gateway.config_auth import ApiKeys
 from fastcore_services.gateway.judges import ApiKeyJudge, header_lines, subject_bytes
-from fastcore_services.tokens.jws import Refused
 from tests.support.gateway.verifiers import accepted, judge, reason
 from tests.support.tokens import ISSUER, NOW, claims, raw, token
 

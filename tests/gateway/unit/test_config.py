@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_services.common.config.loader import described
+from fastcore_services.common.config.settings_file import FileError
+from fastcore_services.common.config.units import Address
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_model import Gateway, Route
-from fastcore_services.settings import described
-from fastcore_services.settings_file import FileError
-from fastcore_services.units import Address
 
 SMALLEST = """\
 listen: ["127.0.0.1:8080"]

@@ -9,10 +9,10 @@ from prometheus_client import parser as classic
 from prometheus_client.openmetrics import parser as openmetrics
 
 from fastcore.wsgi import ClientDisconnected
+from fastcore_services.common.config.loader import Loaded
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.control import create_app
-from fastcore_services.settings import Loaded
 from tests.support.gateway.control_stubs import ControlOnly, FixedConfiguration
 
 TEXT = """\

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_services.common.config.loader import InvalidSettings
 from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn
 from fastcore_services.gateway.compiler import answer
 from fastcore_services.gateway.config_live import at_start_only
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.history import History
-from fastcore_services.settings import InvalidSettings
 from tests.support.forks import forked
 
 TEXT = """\

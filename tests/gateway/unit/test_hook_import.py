@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from fastcore_services.common.runtime.process_directory import is_alive
 from fastcore_services.gateway import hook_import
-from fastcore_services.process_folder import is_alive
 from tests.support.waiting import eventually
 
 

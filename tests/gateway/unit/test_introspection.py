@@ -9,9 +9,9 @@ import gevent
 import gevent.event
 import pytest
 
+from fastcore_services.common.jwt.jws import Refused
 from fastcore_services.gateway.config_auth import Introspection
 from fastcore_services.gateway.introspection import Introspector
-from fastcore_services.tokens.jws import Refused
 from tests.support.tokens import NOW
 
 

@@ -8,9 +8,9 @@ import gevent
 import gevent.event
 import pytest
 
-from fastcore_services.tokens.issuer_http import BYTES_MAX, fetcher
-from fastcore_services.tokens.jwk import Key, parse_set
-from fastcore_services.tokens.jwks import RemoteKeys
+from fastcore_services.common.jwt.issuer_http import BYTES_MAX, fetcher
+from fastcore_services.common.jwt.jwk import Key, parse_set
+from fastcore_services.common.jwt.jwks import RemoteKeys
 from tests.support.tokens import jwk, private, rsa_key
 
 
@@ -127,7 +127,7 @@ def test_keys_are_fetched_again_and_sooner_after_a_failure(issuer: Issuer, monke
             done.clear()
             gevent.event.Event().wait()
 
-    monkeypatch.setattr("fastcore_services.tokens.jwks.gevent.sleep", sleep)
+    monkeypatch.setattr("fastcore_services.common.jwt.jwks.gevent.sleep", sleep)
     keys = issuer.keys()
     keys.start()
     assert done.wait(5)

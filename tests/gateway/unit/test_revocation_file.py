@@ -11,10 +11,10 @@ from typing import Any, BinaryIO
 import pytest
 
 from fastcore import durable
+from fastcore_services.common.config.loader import InvalidSettings
 from fastcore_services.gateway import revocation_file
 from fastcore_services.gateway.compiled import compile_text
 from fastcore_services.gateway.revocation_file import Line, RevocationFile
-from fastcore_services.settings import InvalidSettings
 
 
 @pytest.fixture

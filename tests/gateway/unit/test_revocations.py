@@ -38,8 +38,8 @@ def test_a_subject_is_revoked_for_what_was_issued_before() -> None:
 
 def test_another_signature_does_not_make_another_token() -> None:
     """(r, n - s) is as valid as (r, s): the holder of a revoked token could go on with it."""
-    from fastcore_services.tokens import jwk
-    from fastcore_services.tokens.jws import parse
+    from fastcore_services.common.jwt import jwk
+    from fastcore_services.common.jwt.jws import parse
     from tests.support.gateway.verifiers import judge, reason
 
     first = token("ES256")

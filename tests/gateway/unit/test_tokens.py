@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.tokens import jwk as keys
-from fastcore_services.tokens.jwk import ALGORITHMS
+from fastcore_services.common.jwt import jwk as keys
+from fastcore_services.common.jwt.jwk import ALGORITHMS
 from tests.support.gateway.verifiers import accepted, judge, reason
 from tests.support.tokens import SECRET, b64, claims, pem, private, raw, sign, token
 

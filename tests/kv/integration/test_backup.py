@@ -35,7 +35,7 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
 
 def fastcore(*words: Any) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(
-        [sys.executable, "-m", "fastcore_services.cli", "kv", *map(str, words)],
+        [sys.executable, "-m", "fastcore_services.cli.main", "kv", *map(str, words)],
         capture_output=True,
         text=True,
         timeout=120,

@@ -13,7 +13,7 @@ import pytest
 import redis
 from msgspec.structs import replace
 
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.clustered import identity
 from fastcore_services.kv.config import load_settings
@@ -195,7 +195,7 @@ def test_wiped_first_node_acknowledges_nothing_and_rejoins(tmp_path: Path, monke
 
     def add_node(*arguments: str) -> KvProcess:
         folder = tmp_path / str(len(nodes))
-        monkeypatch.setattr("fastcore_services.commands.kv_setup.PORTS", tuple(free_ports(3)))
+        monkeypatch.setattr("fastcore_services.cli.kv.setup.PORTS", tuple(free_ports(3)))
         assert main(["kv", *arguments, "--dir", str(folder)]) == 0
         lines = (folder / "kv.yaml").read_text().splitlines(keepends=True)
         own = "".join(line for line in lines if not line.startswith(("listen", "control", "data")))

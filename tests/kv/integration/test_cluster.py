@@ -14,7 +14,7 @@ import pytest
 import redis
 from redis.cluster import RedisCluster
 
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from fastcore_services.kv.backups.calling import Store
 from fastcore_services.kv.cluster import record
 from tests.support.kv.cluster import Follower, KvCluster

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from tests.support.fake_clock import FakeClock
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess

@@ -9,7 +9,7 @@ import gevent
 import pytest
 from gevent.pywsgi import WSGIServer
 
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from fastcore_services.kv.config import checked, load_settings
 from fastcore_services.kv.control import create_app
 from fastcore_services.kv.service import KvService
@@ -20,7 +20,7 @@ from tests.support.ports import free_ports
 @pytest.fixture(autouse=True)
 def private_default_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep `kv init` and `kv join` from probing the real default ports, which `fastcore up` uses in another test."""
-    monkeypatch.setattr("fastcore_services.commands.kv_setup.PORTS", tuple(free_ports(3)))
+    monkeypatch.setattr("fastcore_services.cli.kv.setup.PORTS", tuple(free_ports(3)))
 
 
 @pytest.fixture(scope="module")

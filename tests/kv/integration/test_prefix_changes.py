@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import redis
 
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually

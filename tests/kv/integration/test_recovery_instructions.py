@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import redis
 
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from tests.support.kv.cluster import single_node_cluster
 from tests.support.kv.damage import contents, failed_start, flip_byte, kv_command
 from tests.support.kv.process import KvProcess

@@ -90,7 +90,7 @@ def test_clients_by_tls(kv: KvProcess, tmp_path: Path) -> None:
         [
             sys.executable,
             "-m",
-            "fastcore_services.cli",
+            "fastcore_services.cli.main",
             "kv",
             "backup",
             tmp_path / "backup",

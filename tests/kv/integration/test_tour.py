@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from tests.support.tour import Tour
 
 

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from fastcore_services.commands.kv_status import assess, lines
+from fastcore_services.cli.kv.status import assess, lines
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
 from fastcore_services.kv.trouble import of_cluster, of_node
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.cli import COMMANDS
+from fastcore_services.cli.main import COMMANDS
 from tests.support.installation import SERVICE_CHECKS, Installation, request
 from tests.support.ports import free_ports
 from tests.support.processes import ROOT

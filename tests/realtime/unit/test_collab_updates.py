@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from fastcore_services import time_slice
+from fastcore_services.common.runtime import time_slice
 from fastcore_services.realtime.collab.compaction import compact
 from fastcore_services.realtime.collab.document import Change, Document
 from fastcore_services.realtime.collab.protocol import Malformed, block, number

@@ -5,7 +5,7 @@ import math
 import pytest
 
 from fastcore.metrics import Metrics
-from fastcore_services.history import History
+from fastcore_services.common.control.history import History
 from fastcore_services.realtime import figures
 from fastcore_services.realtime.figures import CHARTED, Figures, Rates
 

@@ -7,7 +7,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from fastcore_services.commands.up_files import NAMESPACES
+from fastcore_services.cli.commands.up_files import NAMESPACES
 from tests.support.ports import free_ports
 from tests.support.realtime.process import KEY, RealtimeProcess
 from tests.support.waiting import SECONDS, eventually
@@ -28,7 +28,14 @@ class DemoProcess:
         self._log = (folder / "demo.log").open("w+")
         self._process = subprocess.Popen(
             [
-                *(sys.executable, "-m", "fastcore_services.cli", "demo", "--listen", self.url.removeprefix("http://")),
+                *(
+                    sys.executable,
+                    "-m",
+                    "fastcore_services.cli.main",
+                    "demo",
+                    "--listen",
+                    self.url.removeprefix("http://"),
+                ),
                 *("--realtime", f"http://127.0.0.1:{self.backend.port}"),
             ],
             env={

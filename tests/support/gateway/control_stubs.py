@@ -7,11 +7,11 @@ from typing import Any
 
 from fastcore import __version__
 from fastcore.metrics import Metrics
+from fastcore_services.common.config.loader import Loaded, described
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.history import Entry
 from fastcore_services.gateway.limits import plain_limits
 from fastcore_services.gateway.routing import plain_routes
-from fastcore_services.settings import Loaded, described
 
 
 class ControlOnly:

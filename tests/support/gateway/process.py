@@ -71,7 +71,7 @@ class Gateway:
         self.access: list[dict[str, Any]] = []
         self._changed = threading.Condition()
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "fastcore_services.cli", "gateway", "-c", str(self.file)],
+            [sys.executable, "-m", "fastcore_services.cli.main", "gateway", "-c", str(self.file)],
             env=_environment(),
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

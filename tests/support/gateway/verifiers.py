@@ -2,10 +2,10 @@
 
 from typing import Any
 
+from fastcore_services.common.jwt import jwk as keys
+from fastcore_services.common.jwt.jws import Refused
 from fastcore_services.gateway.config_auth import Jwt
 from fastcore_services.gateway.judges import Judgement, JwtJudge, KeysNeeded, StaticKeys
-from fastcore_services.tokens import jwk as keys
-from fastcore_services.tokens.jws import Refused
 from tests.support.tokens import AUDIENCE, ISSUER, NOW, SECRET
 
 

@@ -17,8 +17,8 @@ from typing import Any
 import msgspec
 import redis
 
-from fastcore_services.commands.kv_verify import collect_checksums
-from fastcore_services.exits import CommandError
+from fastcore_services.cli.kv.verify import collect_checksums
+from fastcore_services.common.runtime.exits import CommandError
 from tests.support.kv import chaos_leaderless as available
 from tests.support.kv.chaos_clients import KEYS, Caller, Client, judge, read
 from tests.support.kv.hosts import Fault, Host, cut, join, make_hosts, together

@@ -8,7 +8,7 @@ from typing import Any
 
 import redis
 
-from fastcore_services.commands.kv_files import bootstrap_nodes
+from fastcore_services.cli.kv.files import bootstrap_nodes
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.kv.cluster.state import Node
 from tests.support.kv.process import KvProcess

@@ -62,7 +62,7 @@ def fail_second_replay(directory: Path, marker: bytes) -> None:
 
 def kv_command(*arguments: object) -> subprocess.CompletedProcess[str]:
     """Run `fastcore kv ...`. The result's `stdout` includes standard error."""
-    command = [sys.executable, "-m", "fastcore_services.cli", "kv", *map(str, arguments)]
+    command = [sys.executable, "-m", "fastcore_services.cli.main", "kv", *map(str, arguments)]
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
 
 

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import redis
 
-from fastcore_services.commands.kv_control import Control
-from fastcore_services.commands.kv_files import bootstrap_nodes
+from fastcore_services.cli.kv.control import Control
+from fastcore_services.cli.kv.files import bootstrap_nodes
 from tests.support.fake_clock import FakeClock
 from tests.support.waiting import SECONDS
 
@@ -86,7 +86,7 @@ class Host:
                     self.name,
                     sys.executable,
                     "-m",
-                    "fastcore_services.cli",
+                    "fastcore_services.cli.main",
                     "kv",
                     "-c",
                     str(self.file),

@@ -162,7 +162,15 @@ class RpcServer:
     def __init__(self, *words: str, **environment: str):
         [self.port] = free_ports(1)
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "fastcore_services.cli", "tasks-grpc", "--listen", f"127.0.0.1:{self.port}", *words],
+            [
+                sys.executable,
+                "-m",
+                "fastcore_services.cli.main",
+                "tasks-grpc",
+                "--listen",
+                f"127.0.0.1:{self.port}",
+                *words,
+            ],
             env={**os.environ, **environment},
         )
 

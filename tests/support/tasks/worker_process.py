@@ -24,7 +24,7 @@ class WorkerProcess:
             [
                 sys.executable,
                 "-c",
-                f"{before}; import fastcore_services.cli, sys; sys.exit(fastcore_services.cli.main())",
+                f"{before}; import fastcore_services.cli.main, sys; sys.exit(fastcore_services.cli.main.main())",
                 "worker",
                 app,
                 *flags,

@@ -189,7 +189,7 @@ def fastcore(broker: BrokerProcess, *words: str) -> "subprocess.CompletedProcess
         "FASTCORE_TASKS_URL": f"tcp://127.0.0.1:{broker.port}",
     }
     return subprocess.run(
-        [sys.executable, "-m", "fastcore_services.cli", *words], env=environ, capture_output=True, text=True
+        [sys.executable, "-m", "fastcore_services.cli.main", *words], env=environ, capture_output=True, text=True
     )
 
 

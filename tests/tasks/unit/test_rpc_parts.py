@@ -29,7 +29,7 @@ def test_the_descriptors_are_those_of_the_proto(tmp_path: Path) -> None:
 
 
 def test_the_command_prints_the_proto() -> None:
-    command = [sys.executable, "-m", "fastcore_services.cli", "tasks-grpc", "--proto"]
+    command = [sys.executable, "-m", "fastcore_services.cli.main", "tasks-grpc", "--proto"]
     done = subprocess.run(
         command,
         capture_output=True,

@@ -15,9 +15,9 @@ from fastcore.tasks.worker.ledger import END, FREE, PARKED, PLACES, RUNNING, Led
 from fastcore.tasks.worker.pace import AHEAD_MOST, AHEAD_SECONDS, Pace
 from fastcore.tasks.worker.scaler import Scale
 from fastcore.tasks.worker.settings import Group, Settings
-from fastcore_services.cli import main, parser
-from fastcore_services.commands.worker import settings
-from fastcore_services.exits import CommandError
+from fastcore_services.cli.commands.worker import settings
+from fastcore_services.cli.main import main, parser
+from fastcore_services.common.runtime.exits import CommandError
 
 
 def read(*words: str) -> Settings:

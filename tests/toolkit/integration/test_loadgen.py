@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from fastcore._internal.loadgen import Generator, Unreachable, run
-from fastcore_services.cli import main
+from fastcore_services.cli.main import main
 from tests.support.ports import free_ports
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
@@ -574,7 +574,7 @@ class TestCommand:
             command = [
                 sys.executable,
                 "-m",
-                "fastcore_services.cli",
+                "fastcore_services.cli.main",
                 "bench",
                 server.url,
                 "-d",

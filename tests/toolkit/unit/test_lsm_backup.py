@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from fastcore.lsm import CorruptionError, ExistsError, FormatError, LockedError, MissingError, Store, StoreError
-from fastcore.lsm import backups as storebackup
-from fastcore.lsm.backups import backup, backups, purge, restore
+from fastcore.lsm import backup as storebackup
+from fastcore.lsm.backup import backup, backups, purge, restore
 from fastcore.lsm.integrity import repair, verify
 from tests.support.small_disk import SmallDisk
 

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 import falcon
 from msgspec import Meta, Struct
 
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.demo.backend import Backend, BackendError
 from fastcore_services.demo.bodies import read
 from fastcore_services.demo.windows import Summary, Window, Windows

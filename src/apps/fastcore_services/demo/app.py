@@ -6,7 +6,7 @@ from typing import Any
 
 import falcon
 
-from fastcore_services import problems
+from fastcore_services.common.control import problems
 from fastcore_services.demo import chat, pages
 from fastcore_services.demo.arrivals import Bytes, Echo, Slow
 from fastcore_services.demo.backend import Backend, BackendError

@@ -17,9 +17,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from fastcore import durable
-from fastcore_services.container_init import run_under_init
+from fastcore_services.cli.container_init import run_under_init
+from fastcore_services.common.runtime.exits import FAILED, OK
 from fastcore_services.demo import modules
-from fastcore_services.exits import FAILED, OK
 
 DEFAULT_REGISTRY = "https://registry.npmjs.org"
 TIMEOUT_SECONDS = 10  # for each connect and read

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import falcon
 
-from fastcore_services import pages
+from fastcore_services.common.ui import pages
 from fastcore_services.demo import modules
 from fastcore_services.demo.settings import Settings
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from math import pi, sin
 
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.demo.analytics import View
 
 PAGES = "/", "/shoes", "/search", "/hats", "/basket", "/coats", "/checkout", "/socks", "/about", "/returns", "/jobs"

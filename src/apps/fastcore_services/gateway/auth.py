@@ -24,7 +24,14 @@ from fastcore.proxy import Authenticator, Credential, Proxy
 from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
-from fastcore_services import background
+from fastcore_services.common.config.referenced_files import said
+from fastcore_services.common.jwt import jwk
+from fastcore_services.common.jwt.config import static_keys
+from fastcore_services.common.jwt.issuer_http import fetcher
+from fastcore_services.common.jwt.jwks import RemoteKeys
+from fastcore_services.common.jwt.jws import Refused, json_object, numeric_date, parse
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.bystander import Bystander
 from fastcore_services.gateway.certificate_judge import CertificateJudge
 from fastcore_services.gateway.config_auth import Jwt, Provider, RouteAuth
@@ -35,13 +42,6 @@ from fastcore_services.gateway.revocation_file import RevocationFile
 from fastcore_services.gateway.revocations import ALL_PROVIDERS, INDEX_MEMORY, MEMORY, Revocations, tag, token_tag
 from fastcore_services.gateway.turns import Turns
 from fastcore_services.gateway.verdicts import Verdict, Verdicts
-from fastcore_services.named_files import said
-from fastcore_services.threads import in_thread
-from fastcore_services.tokens import jwk
-from fastcore_services.tokens.config import static_keys
-from fastcore_services.tokens.issuer_http import fetcher
-from fastcore_services.tokens.jwks import RemoteKeys
-from fastcore_services.tokens.jws import Refused, json_object, numeric_date, parse
 
 log = logging.getLogger("fastcore.gateway")
 

@@ -14,7 +14,7 @@ from typing import Generic, TypeVar
 import gevent
 from gevent.monkey import get_original
 
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 
 Question = TypeVar("Question")
 Answer = TypeVar("Answer")

@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from fastcore_services.common.jwt.jws import Refused
 from fastcore_services.gateway.config_tls import CertificateAuth
 from fastcore_services.gateway.judges import Judgement
-from fastcore_services.tokens.jws import Refused
 
 
 class CertificateJudge:

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from pathlib import Path as FilePath
 from typing import Any
 
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.referenced_files import syncing_reads
+from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_model import Gateway, Route
 from fastcore_services.gateway.revocation_file import RevocationFile
-from fastcore_services.named_files import syncing_reads
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.yaml_source import Path
 
 PROTOCOL = 5
 

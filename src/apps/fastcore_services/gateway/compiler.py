@@ -17,13 +17,13 @@ import gevent.lock
 from gevent import subprocess
 
 from fastcore import logstream
-from fastcore_services import masking
-from fastcore_services.config_damage import is_empty
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.damage import is_empty
+from fastcore_services.common.config.loader import InvalidSettings, described
+from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
 from fastcore_services.gateway.compiled import PROTOCOL, Compiled, Flags, compile_text
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.privileged_settings import check_unprivileged
-from fastcore_services.helper_process import helper_command, helper_environment
-from fastcore_services.settings import InvalidSettings, described
 
 ANSWER_SECONDS = 60.0
 IDLE_SECONDS = 30.0

@@ -11,9 +11,13 @@ from typing import Any, TypeVar
 
 from pydantic import ValidationError
 
-from fastcore_services.addresses import check_addresses
-from fastcore_services.config_base import NULL_SECRET, Finding, Section, listed
-from fastcore_services.config_tls import check_control_tls
+from fastcore_services.common.config.addresses import check_addresses
+from fastcore_services.common.config.base import NULL_SECRET, Finding, Section, listed
+from fastcore_services.common.config.loader import Loaded, load
+from fastcore_services.common.config.settings_file import read_settings, read_token
+from fastcore_services.common.config.tls import check_control_tls
+from fastcore_services.common.config.units import Address, parse_address
+from fastcore_services.common.config.yaml_source import Path, Problem
 from fastcore_services.gateway import config_checks as checks
 from fastcore_services.gateway import provider_keys
 from fastcore_services.gateway.config_auth import Auth, Provider
@@ -26,10 +30,6 @@ from fastcore_services.gateway.config_model import Gateway, Route, Upstream
 from fastcore_services.gateway.config_tls import GatewayTls, check_gateway_tls
 from fastcore_services.gateway.config_tracing import check_tracing
 from fastcore_services.gateway.routing import check_table
-from fastcore_services.settings import Loaded, load
-from fastcore_services.settings_file import read_settings, read_token
-from fastcore_services.units import Address, parse_address
-from fastcore_services.yaml_source import Path, Problem
 
 Kind = TypeVar("Kind", bound=Section)
 

@@ -9,11 +9,11 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 
 from fastcore.hooks import fold_header_name
-from fastcore_services import masking
-from fastcore_services.config_base import FieldToken, Listed, Name, Section
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.base import FieldToken, Listed, Name, Section
+from fastcore_services.common.config.units import Size, Timeout, Whole
+from fastcore_services.common.jwt.config import KeySources, issuer_url
 from fastcore_services.gateway.config_tls import CertificateAuth
-from fastcore_services.tokens.config import KeySources, issuer_url
-from fastcore_services.units import Size, Timeout, Whole
 
 SCOPES_MAX = 64  # different ones that routes ask for: a verdict has one bit for each
 

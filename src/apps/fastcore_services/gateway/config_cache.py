@@ -6,9 +6,9 @@ from typing import Annotated
 from pydantic import BeforeValidator, Field
 
 from fastcore.proxy import CachePolicy
-from fastcore_services.config_base import Finding, Section
-from fastcore_services.units import Duration, Size
-from fastcore_services.yaml_source import Path
+from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.units import Duration, Size
+from fastcore_services.common.config.yaml_source import Path
 
 
 class Cache(Section):

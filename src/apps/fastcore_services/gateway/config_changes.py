@@ -11,12 +11,12 @@ from pydantic import AfterValidator, BeforeValidator, Field, PrivateAttr
 from fastcore import proxy as engine
 from fastcore.hooks import fold_header_name
 from fastcore.proxy import VALUE_PARTS, Edit, Fixed, Part
-from fastcore_services import masking
-from fastcore_services.config_base import FieldToken, Finding, Listed, Section, short_for
-from fastcore_services.named_files import read, said
-from fastcore_services.secret_references import expand_references
-from fastcore_services.units import Duration, Whole
-from fastcore_services.yaml_source import Path
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, short_for
+from fastcore_services.common.config.referenced_files import read, said
+from fastcore_services.common.config.secret_references import expand_references
+from fastcore_services.common.config.units import Duration, Whole
+from fastcore_services.common.config.yaml_source import Path
 
 EDITS_MAX = 64
 BODY_BYTES_MAX = 256 * 1024

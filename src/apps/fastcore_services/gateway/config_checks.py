@@ -10,7 +10,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from fastcore.proxy import Part
-from fastcore_services.config_base import Finding
+from fastcore_services.common.config.base import Finding
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config_auth import Provider
 from fastcore_services.gateway.config_changes import check_changes, check_cors, check_parts, check_respond, parts_of
 from fastcore_services.gateway.config_compress import check_compress
@@ -19,8 +21,6 @@ from fastcore_services.gateway.config_json import check_json
 from fastcore_services.gateway.config_model import Condition, Route, Upstream
 from fastcore_services.gateway.config_tls import check_upstream_tls
 from fastcore_services.gateway.patterns import regex_parameters, rewrite_parameters, template_parameters
-from fastcore_services.units import Address
-from fastcore_services.yaml_source import Path
 
 MATCHERS = ("path", "exact", "template", "regex")
 #: What happens on the way to an upstream and back.

@@ -6,9 +6,9 @@ from typing import Annotated
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from fastcore.proxy import Coding
-from fastcore_services.config_base import Finding, Listed, Section
-from fastcore_services.units import Size, Whole
-from fastcore_services.yaml_source import Path
+from fastcore_services.common.config.base import Finding, Listed, Section
+from fastcore_services.common.config.units import Size, Whole
+from fastcore_services.common.config.yaml_source import Path
 
 #: What is text, and not small already.
 TYPES = (

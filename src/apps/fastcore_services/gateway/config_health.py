@@ -10,10 +10,10 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from fastcore.proxy import Adaptive as EngineAdaptive
-from fastcore_services import masking
-from fastcore_services.config_base import Finding, Listed, Section
-from fastcore_services.units import Duration, Timeout, Whole
-from fastcore_services.yaml_source import Path
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.base import Finding, Listed, Section
+from fastcore_services.common.config.units import Duration, Timeout, Whole
+from fastcore_services.common.config.yaml_source import Path
 
 _STATUS = re.compile(r"[1-5](xx|[0-9]{2})")
 _REQUEST_PATH = re.compile(r"/[\x21-\x22\x24-\x7e]*")  # visible characters, no fragment

@@ -6,10 +6,10 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field
 
-from fastcore_services.config_base import Finding, Section
+from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.units import Size, Timeout
+from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.hook_import import find_import_errors
-from fastcore_services.units import Size, Timeout
-from fastcore_services.yaml_source import Path
 
 _PLACE = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*")
 BODY_MAX = 64 << 20

@@ -5,8 +5,8 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
-from fastcore_services.config_base import Finding, Section
-from fastcore_services.units import Size, Whole
+from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.units import Size, Whole
 
 WINDOW_MAX = (1 << 31) - 1  # RFC 9113, section 6.9.1
 

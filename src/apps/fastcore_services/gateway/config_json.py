@@ -6,11 +6,11 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field
 
-from fastcore_services import masking
-from fastcore_services.config_base import Finding, Listed, Section
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.base import Finding, Listed, Section
+from fastcore_services.common.config.units import Size
+from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.config_hooks import BODY_MAX
-from fastcore_services.units import Size
-from fastcore_services.yaml_source import Path
 
 
 def _pointer(value: str) -> str:

@@ -20,9 +20,9 @@ from fastcore.proxy.limits import (
     SOURCES,
     Limit,
 )
-from fastcore_services.config_base import Finding, Listed, Section, field_token
-from fastcore_services.units import Duration, Whole
-from fastcore_services.yaml_source import Path
+from fastcore_services.common.config.base import Finding, Listed, Section, field_token
+from fastcore_services.common.config.units import Duration, Whole
+from fastcore_services.common.config.yaml_source import Path
 
 
 def _source(value: str) -> str:

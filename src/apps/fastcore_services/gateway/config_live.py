@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from fastcore_services.config_base import Section
+from fastcore_services.common.config.base import Section
 from fastcore_services.gateway.config_model import Gateway
 
 #: What a worker puts in force while it serves. Whatever is not named here needs new workers, or a new start.

@@ -2,7 +2,7 @@
 reference in docs/gateway/configuration.md is written from these docstrings.
 
 Models are frozen. Durations are milliseconds and sizes bytes once loaded. What needs more than one key to decide is in
-`config_checks`; how values are layered, and where errors stand, is in `fastcore_services.settings`.
+`config_checks`; how values are layered, and where errors stand, is in `fastcore_services.common.config.loader`.
 """
 
 import re
@@ -20,9 +20,10 @@ from pydantic import (
     WithJsonSchema,
 )
 
-from fastcore_services import masking
-from fastcore_services.config_base import FieldToken, Listed, Name, Section, field_token, short_for
-from fastcore_services.config_tls import ClientTlsOrTrue, Tls
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.base import FieldToken, Listed, Name, Section, field_token, short_for
+from fastcore_services.common.config.tls import ClientTlsOrTrue, Tls
+from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole, is_host_name
 from fastcore_services.gateway.config_auth import Auth, RouteAuthOrName
 from fastcore_services.gateway.config_cache import Cache, RouteCacheOrTrue
 from fastcore_services.gateway.config_changes import (
@@ -53,7 +54,6 @@ from fastcore_services.gateway.config_statsd import Statsd
 from fastcore_services.gateway.config_tls import GatewayTls
 from fastcore_services.gateway.config_tracing import Tracing
 from fastcore_services.gateway.patterns import regex_parameters, rewrite_parameters, template_parameters
-from fastcore_services.units import Address, Duration, Size, SocketAddress, Timeout, Whole, is_host_name
 
 Network = IPv4Network | IPv6Network
 

@@ -4,8 +4,8 @@ from typing import Annotated
 
 from pydantic import Field
 
-from fastcore_services.config_base import RedisUrl, Section
-from fastcore_services.units import Duration, Whole
+from fastcore_services.common.config.base import RedisUrl, Section
+from fastcore_services.common.config.units import Duration, Whole
 
 
 class Redis(Section):

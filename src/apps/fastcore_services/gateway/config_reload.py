@@ -4,8 +4,8 @@ from typing import Annotated
 
 from pydantic import Field
 
-from fastcore_services.config_base import Section
-from fastcore_services.units import Whole
+from fastcore_services.common.config.base import Section
+from fastcore_services.common.config.units import Whole
 
 
 class Reload(Section):

@@ -4,8 +4,8 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from fastcore_services.config_base import Section
-from fastcore_services.units import Address, SocketAddress, Timeout
+from fastcore_services.common.config.base import Section
+from fastcore_services.common.config.units import Address, SocketAddress, Timeout
 
 
 def _port(value: Address) -> Address:

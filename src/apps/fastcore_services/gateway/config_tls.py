@@ -6,10 +6,10 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from fastcore.tls import ClientContext
-from fastcore_services.config_base import Finding, Listed, Section
-from fastcore_services.config_tls import ClientTls, Tls, check_client_tls, check_tls
-from fastcore_services.named_files import read, said
-from fastcore_services.units import SocketAddress
+from fastcore_services.common.config.base import Finding, Listed, Section
+from fastcore_services.common.config.referenced_files import read, said
+from fastcore_services.common.config.tls import ClientTls, Tls, check_client_tls, check_tls
+from fastcore_services.common.config.units import SocketAddress
 
 
 class GatewayTls(Tls):

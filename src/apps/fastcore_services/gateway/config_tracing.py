@@ -6,10 +6,10 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field, SecretStr
 
-from fastcore_services import masking
-from fastcore_services.config_base import FieldToken, Finding, Section, split_url
-from fastcore_services.secret_references import expand_references
-from fastcore_services.units import Timeout
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.base import FieldToken, Finding, Section, split_url
+from fastcore_services.common.config.secret_references import expand_references
+from fastcore_services.common.config.units import Timeout
 
 LIBRARY = "opentelemetry.exporter.otlp.proto.http"
 

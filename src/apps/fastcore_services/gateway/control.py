@@ -13,13 +13,13 @@ from typing import Any, Protocol
 
 import falcon
 
-from fastcore_services import control_plane
-from fastcore_services.audit import AuditTrail, details
+from fastcore_services.common.control import app
+from fastcore_services.common.control.audit import AuditTrail, details
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.control_auth import AuthViews, Revoker
 from fastcore_services.gateway.control_cache import CacheViews, Store
 from fastcore_services.gateway.control_config import Configuration, ConfigViews
-from fastcore_services.openapi import Endpoint
 
 RESET = {
     "type": "object",
@@ -85,7 +85,7 @@ class Service(Revoker, Store, Protocol):
 
 
 def create_app(service: Service, configuration: Configuration) -> "falcon.App[Any, Any]":
-    return control_plane.create_app(
+    return app.create_app(
         "fastcore gateway: control plane",
         Plane(service, configuration),
         _Control(service, configuration).endpoints,

@@ -5,10 +5,10 @@ from typing import Any, Protocol
 
 import falcon
 
-from fastcore_services.audit import details
+from fastcore_services.common.config.units import parse_duration
+from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.revocations import Busy, Full
-from fastcore_services.openapi import Endpoint
-from fastcore_services.units import parse_duration
 
 LONGEST = 16_384  # of a token, as in requests
 

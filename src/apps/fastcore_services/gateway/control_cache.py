@@ -4,8 +4,8 @@ from typing import Any, Protocol
 
 import falcon
 
-from fastcore_services.audit import details
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.openapi import Endpoint
 
 PURGE = {
     "type": "object",

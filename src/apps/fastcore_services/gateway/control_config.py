@@ -7,12 +7,12 @@ from typing import Any, Protocol, TypeVar
 
 import falcon
 
-from fastcore_services.audit import details
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.yaml_source import Bounds
+from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.history import Entry, NeedsReloadError, Overtaken
 from fastcore_services.gateway.privileged_settings import TokenRequiredError
-from fastcore_services.openapi import Endpoint
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.yaml_source import Bounds
 
 YAML_TYPES = ("application/yaml", "application/x-yaml", "text/yaml", falcon.MEDIA_JSON)
 ROLLBACK = {

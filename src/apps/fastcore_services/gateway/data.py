@@ -18,7 +18,11 @@ from fastcore.reactor import Reactor
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region, RegionError
 from fastcore.worker import FastcoreWorker
-from fastcore_services import background, listening, masking
+from fastcore_services.common.config import masking
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime import listeners as listening
+from fastcore_services.common.runtime.threads import in_thread
+from fastcore_services.common.runtime.tls import control_context
 from fastcore_services.gateway.auth import AuthService
 from fastcore_services.gateway.caching import open_cache, purge, statistics
 from fastcore_services.gateway.compiled import Turn, no_turn
@@ -32,8 +36,6 @@ from fastcore_services.gateway.statsd_push import StatsdPush
 from fastcore_services.gateway.tls import ServerSide
 from fastcore_services.gateway.tracing import Tracer
 from fastcore_services.gateway.upstream_set import UpstreamSet
-from fastcore_services.threads import in_thread
-from fastcore_services.tls import control_context
 
 if TYPE_CHECKING:
     from fastcore_services.gateway.quota_keeper import QuotaKeeper

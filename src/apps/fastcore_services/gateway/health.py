@@ -13,7 +13,7 @@ import gevent
 
 from fastcore.proxy import Endpoint, Upstream
 from fastcore.proxy.resilience import Breaker, Health, Outlier, RetryBudget
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.gateway import config_health as model
 from fastcore_services.gateway.config_model import Upstream as UpstreamModel
 from fastcore_services.gateway.health_look import CheckFailed, look

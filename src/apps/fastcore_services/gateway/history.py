@@ -28,8 +28,8 @@ from pathlib import Path
 from typing import IO
 
 from fastcore import durable
+from fastcore_services.common.runtime.process_directory import is_alive, memory_directory, process_folder, start_ticks
 from fastcore_services.gateway.compiled import PROTOCOL, Compiled
-from fastcore_services.process_folder import is_alive, memory_directory, process_folder, start_ticks
 
 log = logging.getLogger("fastcore.gateway")
 

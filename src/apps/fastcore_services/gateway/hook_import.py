@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from fastcore import logstream
-from fastcore_services.helper_process import helper_command, helper_environment
+from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
 
 IMPORT_SECONDS = 20  # less than the 30 s that gunicorn gives a worker to start
 

@@ -17,7 +17,7 @@ from fastcore.hooks import Answer, Request, Response
 from fastcore.metrics import Metrics
 from fastcore.proxy import HookCall, Proxy, RouteHooks
 from fastcore.reactor import Reactor
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config_hooks import Hooks, HookSettings
 from fastcore_services.gateway.config_json import JsonChanges
 from fastcore_services.gateway.config_model import Route

@@ -6,10 +6,10 @@ from urllib.parse import quote_plus, urlencode
 
 import gevent.lock
 
+from fastcore_services.common.jwt.issuer_http import Ask, asker
+from fastcore_services.common.jwt.jws import Refused, json_object, numeric_date
 from fastcore_services.gateway.config_auth import Introspection
 from fastcore_services.gateway.judges import Judgement, meant_for, scopes_of
-from fastcore_services.tokens.issuer_http import Ask, asker
-from fastcore_services.tokens.jws import Refused, json_object, numeric_date
 
 
 class Introspector:

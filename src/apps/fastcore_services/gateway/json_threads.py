@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from gevent.threadpool import ThreadPool
 
-from fastcore_services.threads import in_thread_of
+from fastcore_services.common.runtime.threads import in_thread_of
 
 INLINE_BYTES_MAX = 1 << 10
 SMALL_BYTES_MAX = 64 << 10

@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from fastcore_services.common.jwt.jwk import Key, KeySet
+from fastcore_services.common.jwt.jws import Refused, Token, numeric_date, parse
 from fastcore_services.gateway.config_auth import ApiKey, ApiKeys, Jwt
-from fastcore_services.tokens.jwk import Key, KeySet
-from fastcore_services.tokens.jws import Refused, Token, numeric_date, parse
 
 SUBJECT_BYTES_MAX = 256
 FIELDS_BYTES_MAX = 2048  # of header lines for the target

@@ -11,7 +11,7 @@ from typing import Any
 from fastcore.metrics import Metrics
 from fastcore.proxy.limits import OUTCOMES, Limits
 from fastcore.shm import Region
-from fastcore_services import masking
+from fastcore_services.common.config import masking
 from fastcore_services.gateway.config_model import Gateway
 from fastcore_services.gateway.routing import limits_of, route_name
 

@@ -9,10 +9,10 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from fastcore_services import yaml_source
-from fastcore_services.secret_references import has_references
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.yaml_source import Path, dotted
+from fastcore_services.common.config import yaml_source
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.secret_references import has_references
+from fastcore_services.common.config.yaml_source import Path, dotted
 
 PRIVILEGED_KEY = re.compile(
     r"(.*_)?(file|env|folder|directory)|key|certificate|revocations|on_request|on_response|control_token"

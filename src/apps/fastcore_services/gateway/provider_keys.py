@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator, Mapping
 
-from fastcore_services.config_base import Finding
+from fastcore_services.common.config.base import Finding
+from fastcore_services.common.config.referenced_files import find_problem, said
+from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.common.jwt.config import check_sources, file_or_variable
 from fastcore_services.gateway.config_auth import SCOPES_MAX, Auth, Introspection, Provider, RouteAuth
-from fastcore_services.named_files import find_problem, said
-from fastcore_services.tokens.config import check_sources, file_or_variable
-from fastcore_services.yaml_source import Path
 
 
 def check_provider(name: str, provider: Provider, environ: Mapping[str, str]) -> Iterator[Finding]:

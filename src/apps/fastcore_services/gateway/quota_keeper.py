@@ -24,7 +24,7 @@ from fastcore.proxy import Proxy
 from fastcore.proxy.limits import CAPACITY, Question, QuotaLine
 from fastcore.reactor import Reactor
 from fastcore.shm import Region
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config_redis import Redis
 from fastcore_services.gateway.quota_script import NS, forget, grant
 

@@ -24,9 +24,14 @@ from fastcore import durable
 from fastcore._internal.filewatch import FolderWatch
 from fastcore.metrics import Metrics
 from fastcore.shm import RegionError
-from fastcore_services import background, listening
-from fastcore_services.config_damage import EMPTY_CONFIG, is_empty
-from fastcore_services.exits import CommandError
+from fastcore_services.common.config.damage import EMPTY_CONFIG, is_empty
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.referenced_files import place_of, sync_files
+from fastcore_services.common.config.settings_file import FileError, read_settings
+from fastcore_services.common.runtime import background, listeners
+from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.runtime.plan import values_of, verify_unchanged
+from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.compiled import Compiled, verify_revocations_move
 from fastcore_services.gateway.compiler import Compiler
 from fastcore_services.gateway.config_live import RESTART_ONLY, at_start_only
@@ -35,11 +40,6 @@ from fastcore_services.gateway.data import PREFIX, DataPlane
 from fastcore_services.gateway.history import Entry, NeedsReloadError, Overtaken
 from fastcore_services.gateway.origin import Origin
 from fastcore_services.gateway.turns import Turns
-from fastcore_services.named_files import place_of, sync_files
-from fastcore_services.plan import values_of, verify_unchanged
-from fastcore_services.settings import InvalidSettings
-from fastcore_services.settings_file import FileError, read_settings
-from fastcore_services.threads import in_thread
 
 log = logging.getLogger("fastcore.gateway")
 
@@ -198,7 +198,7 @@ class Reloader:
                 )
             _verify_master_can_be_signalled(needs)
             try:
-                listening.probe_added(new.addresses(), old.addresses())
+                listeners.probe_added(new.addresses(), old.addresses())
             except CommandError as error:
                 raise InvalidSettings(str(error)) from None
         return needs

@@ -13,9 +13,9 @@ import gevent
 import gevent.event
 
 from fastcore.proxy import Endpoint
-from fastcore_services import background
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime import background
 from fastcore_services.gateway.config_model import Upstream
-from fastcore_services.units import Address
 
 log = logging.getLogger("fastcore.gateway")
 

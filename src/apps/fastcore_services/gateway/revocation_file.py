@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from fastcore import durable
-from fastcore_services.named_files import read_prefix, said
+from fastcore_services.common.config.referenced_files import read_prefix, said
 
 log = logging.getLogger("fastcore.gateway")
 

@@ -15,14 +15,14 @@ from fastcore.proxy import RouteAuth as EngineAuth
 from fastcore.proxy import RouteHooks as EngineHooks
 from fastcore.proxy.resilience import Retry
 from fastcore.proxy.router import RouterBuilder
-from fastcore_services import masking
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.gateway.caching import route_id
 from fastcore_services.gateway.config_auth import RouteAuth
 from fastcore_services.gateway.config_changes import edits_of
 from fastcore_services.gateway.config_health import Retries, failure_numbers
 from fastcore_services.gateway.config_model import Condition, Gateway, Rewrite, Route
 from fastcore_services.gateway.reachability import find_shadows
-from fastcore_services.yaml_source import Path
 
 Piece = Literal | Parameter | Tail
 

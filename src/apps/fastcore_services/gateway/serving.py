@@ -8,6 +8,15 @@ from typing import Any
 
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit
+from fastcore_services.common.config.loader import InvalidSettings, Loaded
+from fastcore_services.common.config.referenced_files import place_of, said
+from fastcore_services.common.config.settings_file import read_settings
+from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.common.runtime.gunicorn_app import service_options
+from fastcore_services.common.runtime.plan import Plan, values_of
+from fastcore_services.common.runtime.resource_limits import ResourceLimits
+from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.runtime.shared_region import size_region
 from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn, verify_revocations_move
 from fastcore_services.gateway.config import load_settings
 from fastcore_services.gateway.config_live import RESTART_ONLY
@@ -16,15 +25,6 @@ from fastcore_services.gateway.history import History, private_history
 from fastcore_services.gateway.hook_import import forget_imports
 from fastcore_services.gateway.origin import Origin
 from fastcore_services.gateway.service import GatewayApp
-from fastcore_services.gunicorn_app import service_options
-from fastcore_services.named_files import place_of, said
-from fastcore_services.plan import Plan, values_of
-from fastcore_services.resource_limits import ResourceLimits
-from fastcore_services.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.settings import InvalidSettings, Loaded
-from fastcore_services.settings_file import read_settings
-from fastcore_services.shared_region import size_region
-from fastcore_services.yaml_source import Path
 
 SPAN_BYTES = 8 << 20  # for the queue of fastcore.proxy.spans
 

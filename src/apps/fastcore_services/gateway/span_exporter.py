@@ -24,7 +24,7 @@ from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, Trace
 from fastcore import __version__, logstream
 from fastcore.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region
-from fastcore_services import masking
+from fastcore_services.common.config import masking
 
 BATCH = 512
 SCOPE = InstrumentationScope("fastcore.gateway", __version__)

@@ -6,9 +6,9 @@ import gevent
 
 from fastcore.metrics import Metrics
 from fastcore.metrics.statsd import Flusher
-from fastcore_services import background
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.gateway.config_statsd import Statsd
-from fastcore_services.threads import in_thread
 
 log = logging.getLogger("fastcore.gateway")
 

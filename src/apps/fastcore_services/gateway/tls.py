@@ -5,8 +5,8 @@ from typing import Any
 from fastcore.metrics import Gauge, Metrics
 from fastcore.shm import Region
 from fastcore.tls import certificate_end
-from fastcore_services.config_tls import ClientTls, Tls
-from fastcore_services.tls import TlsWatcher
+from fastcore_services.common.config.tls import ClientTls, Tls
+from fastcore_services.common.runtime.tls import TlsWatcher
 
 
 class ServerSide(TlsWatcher):

@@ -12,9 +12,9 @@ from fastcore.metrics import Metrics
 from fastcore.proxy import Proxy
 from fastcore.proxy.spans import SpanQueue
 from fastcore.shm import Region, RegionError
-from fastcore_services import background
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
 from fastcore_services.gateway.config_tracing import Tracing
-from fastcore_services.helper_process import helper_command, helper_environment
 
 log = logging.getLogger("fastcore.gateway")
 

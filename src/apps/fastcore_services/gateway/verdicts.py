@@ -10,10 +10,10 @@ from dataclasses import dataclass
 
 from fastcore import proxy as engine
 from fastcore.sharedcache import SharedCache
+from fastcore_services.common.jwt.jws import Refused
 from fastcore_services.gateway.config_auth import Provider
 from fastcore_services.gateway.judges import Judge, Judgement, KeysNeeded, header_lines, subject_bytes
 from fastcore_services.gateway.revocations import ALL_PROVIDERS, Revocations, tag, token_tag
-from fastcore_services.tokens.jws import Refused
 
 
 @dataclass(frozen=True, slots=True)

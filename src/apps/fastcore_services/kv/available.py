@@ -5,8 +5,8 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field
 
-from fastcore_services.config_base import Finding, Section
-from fastcore_services.units import Whole
+from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.units import Whole
 
 SPACES_MAX = 16
 REPLICAS_MAX = 32

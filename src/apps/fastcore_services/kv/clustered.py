@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from fastcore._internal.kvserver import Node
+from fastcore_services.common.config.units import Address
 from fastcore_services.kv.cluster import record, transport
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.bootstrap import BootstrapPlan, bootstrap_directories
@@ -17,7 +18,6 @@ from fastcore_services.kv.cluster.state import Leaderless
 from fastcore_services.kv.cluster.state import Node as Described
 from fastcore_services.kv.cluster.strain import Figures
 from fastcore_services.kv.config import Kv
-from fastcore_services.units import Address
 
 
 def identity(settings: Kv) -> Record:

@@ -6,16 +6,16 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, SecretStr
 
-from fastcore_services.addresses import check_addresses, collide
-from fastcore_services.config_base import Finding, Listed, Section
-from fastcore_services.config_tls import Tls, check_control_tls, check_tls
+from fastcore_services.common.config.addresses import check_addresses, collide
+from fastcore_services.common.config.base import Finding, Listed, Section
+from fastcore_services.common.config.service_settings import Flags as Flags
+from fastcore_services.common.config.service_settings import ServiceSettings
+from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
+from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.kv.available import SPACES_MAX, Available, check_spaces
 from fastcore_services.kv.cluster.state import GROUPS_MAX, REPLICAS_MAX
 from fastcore_services.kv.peer_tls import PeerTls, check_peer_tls
 from fastcore_services.kv.peers import PeerAddress
-from fastcore_services.service_settings import Flags as Flags
-from fastcore_services.service_settings import ServiceSettings
-from fastcore_services.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 
 PREFIX = "FASTCORE_KV_"
 CONFIG_VARIABLE = "FASTCORE_KV_CONFIG"

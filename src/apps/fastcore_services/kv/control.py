@@ -4,14 +4,15 @@ from typing import TYPE_CHECKING, Any
 
 import falcon
 
-from fastcore_services import control_plane, pages
-from fastcore_services.control_guard import data_plane_auth
+from fastcore_services.common.control import app
+from fastcore_services.common.control.guard import data_plane_auth
+from fastcore_services.common.control.statistics import statistics
+from fastcore_services.common.ui import pages
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.control_cluster import ClusterViews
 from fastcore_services.kv.control_node import NodeViews
 from fastcore_services.kv.figures import CHARTED
 from fastcore_services.kv.trouble import has_failed
-from fastcore_services.statistics import statistics
 
 if TYPE_CHECKING:
     from fastcore_services.kv.service import KvService
@@ -24,7 +25,7 @@ STATISTICS = (
 
 
 def create_app(service: "KvService") -> "falcon.App[Any, Any]":
-    return control_plane.create_app(
+    return app.create_app(
         "fastcore kv: control plane",
         Plane(service),
         [

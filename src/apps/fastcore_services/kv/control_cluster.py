@@ -8,12 +8,12 @@ import gevent
 import msgspec
 from msgspec import Struct
 
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, PeersMissingError
 from fastcore_services.kv.cluster.commands import Command, Drain, Fail, Remove, Replicate, Resume
 from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.cluster.state import Replicas
 from fastcore_services.kv.cluster.view import ClusterView, view
-from fastcore_services.openapi import Endpoint
 
 if TYPE_CHECKING:
     from fastcore_services.kv.service import KvService

@@ -8,11 +8,11 @@ import falcon
 import msgspec
 from msgspec import Struct
 
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.kv import trouble
 from fastcore_services.kv.asking import NAME, Unanswered, ask
 from fastcore_services.kv.cluster.view import view
 from fastcore_services.kv.trouble import Trouble
-from fastcore_services.openapi import Endpoint
 
 if TYPE_CHECKING:
     from fastcore_services.kv.service import KvService

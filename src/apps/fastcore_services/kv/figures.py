@@ -6,7 +6,7 @@ from collections import Counter
 
 from fastcore._internal.kvserver import Node
 from fastcore.metrics import Metrics
-from fastcore_services.history import Columns
+from fastcore_services.common.control.history import Columns
 from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.cluster.view import find_degraded_groups, view
 from fastcore_services.kv.config import Limits

@@ -5,9 +5,9 @@ from typing import Any
 
 from fastcore.shm import Region
 from fastcore.tls import ClientContext
-from fastcore_services.config_base import Finding
-from fastcore_services.config_tls import Tls, check_tls
-from fastcore_services.tls import TlsWatcher
+from fastcore_services.common.config.base import Finding
+from fastcore_services.common.config.tls import Tls, check_tls
+from fastcore_services.common.runtime.tls import TlsWatcher
 
 
 class PeerTls(Tls):

@@ -16,9 +16,13 @@ from fastcore import durable
 from fastcore._internal.kvserver import Node, use_one_heap
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
-from fastcore_services import background, listening
-from fastcore_services.disk_space import log_disk_space
-from fastcore_services.history import History
+from fastcore_services.common.control.history import History
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime import listeners as listening
+from fastcore_services.common.runtime.disk_space import log_disk_space
+from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
+from fastcore_services.common.runtime.threads import in_thread
+from fastcore_services.common.runtime.tls import control_context, watched_context
 from fastcore_services.kv.apply_monitor import ApplyMonitor
 from fastcore_services.kv.cluster.running import Running
 from fastcore_services.kv.clustered import client_address, identity, part
@@ -30,9 +34,6 @@ from fastcore_services.kv.loading import send_clients_away
 from fastcore_services.kv.peer_tls import PeerTlsWatcher
 from fastcore_services.kv.repair.directory import check_no_pending_repair, repair_command
 from fastcore_services.kv.storage_errors import log_storage_errors
-from fastcore_services.service_app import DIRECTORY_IN_USE, ServiceApp
-from fastcore_services.threads import in_thread
-from fastcore_services.tls import control_context, watched_context
 
 log = logging.getLogger("fastcore.kv")
 

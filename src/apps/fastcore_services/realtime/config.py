@@ -5,17 +5,17 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 
-from fastcore_services.addresses import check_addresses
-from fastcore_services.config_base import Finding, Listed, Name, Section, short_for
-from fastcore_services.config_tls import Tls, check_control_tls, check_tls
+from fastcore_services.common.config.addresses import check_addresses
+from fastcore_services.common.config.base import Finding, Listed, Name, Section, short_for
+from fastcore_services.common.config.service_settings import Flags as Flags
+from fastcore_services.common.config.service_settings import ServiceSettings
+from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
+from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
+from fastcore_services.common.config.yaml_source import Path
+from fastcore_services.common.jwt.config import KeySources, check_sources
 from fastcore_services.realtime.config_collab import Collab, check_collab
 from fastcore_services.realtime.config_redis import Redis, check_redis
 from fastcore_services.realtime.config_webhooks import Webhooks, check_webhooks
-from fastcore_services.service_settings import Flags as Flags
-from fastcore_services.service_settings import ServiceSettings
-from fastcore_services.tokens.config import KeySources, check_sources
-from fastcore_services.units import Address, Duration, Size, SocketAddress, Timeout, Whole
-from fastcore_services.yaml_source import Path
 
 PREFIX = "FASTCORE_REALTIME_"
 CONFIG_VARIABLE = "FASTCORE_REALTIME_CONFIG"

@@ -6,9 +6,9 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from fastcore_services.config_base import Finding, Section
-from fastcore_services.units import Duration, Size, Whole
-from fastcore_services.yaml_source import Path
+from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.units import Duration, Size, Whole
+from fastcore_services.common.config.yaml_source import Path
 
 Access = Literal["none", "read", "write"]
 DAY = 24 * 3600 * 1000  # milliseconds

@@ -5,9 +5,9 @@ from typing import Annotated
 
 from pydantic import Field
 
-from fastcore_services.config_base import Finding, Listed, RedisUrl, Section
-from fastcore_services.units import Timeout, Whole
-from fastcore_services.yaml_source import Path
+from fastcore_services.common.config.base import Finding, Listed, RedisUrl, Section
+from fastcore_services.common.config.units import Timeout, Whole
+from fastcore_services.common.config.yaml_source import Path
 
 
 class Redis(Section):

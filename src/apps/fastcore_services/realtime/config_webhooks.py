@@ -5,10 +5,10 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from fastcore_services import masking
-from fastcore_services.config_base import FieldToken, Finding, Listed, Section, short_for, split_url
-from fastcore_services.units import Timeout, Whole
-from fastcore_services.yaml_source import Path
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.base import FieldToken, Finding, Listed, Section, short_for, split_url
+from fastcore_services.common.config.units import Timeout, Whole
+from fastcore_services.common.config.yaml_source import Path
 
 
 def _url(value: str) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from fastcore.channels import Channels
 from fastcore.fanout import Fanout
 from fastcore.metrics import Counter, Histogram, Metrics
-from fastcore_services.history import Columns
+from fastcore_services.common.control.history import Columns
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.rules import parts
 

@@ -14,9 +14,12 @@ from fastcore.channels import Channels
 from fastcore.fanout import Fanout
 from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker, wsgi_server
-from fastcore_services import background, listening
-from fastcore_services.disk_space import log_disk_space
-from fastcore_services.history import History
+from fastcore_services.common.control.history import History
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime import listeners as listening
+from fastcore_services.common.runtime.disk_space import log_disk_space
+from fastcore_services.common.runtime.service_app import ServiceApp
+from fastcore_services.common.runtime.tls import HTTP1, control_context, watched_context
 from fastcore_services.realtime.collab.rooms import Rooms
 from fastcore_services.realtime.config import WORKERS_MAX, Flags, Realtime
 from fastcore_services.realtime.control import create_app
@@ -27,8 +30,6 @@ from fastcore_services.realtime.embedded import EmbeddedEngine, IdempotencyKeys,
 from fastcore_services.realtime.engine import Engine
 from fastcore_services.realtime.figures import CHARTED, Figures
 from fastcore_services.realtime.front import Front
-from fastcore_services.service_app import ServiceApp
-from fastcore_services.tls import HTTP1, control_context, watched_context
 
 log = logging.getLogger("fastcore.realtime")
 

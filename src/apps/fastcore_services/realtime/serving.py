@@ -7,13 +7,13 @@ from fastcore import channels
 from fastcore._internal.descriptors import raise_file_limit
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit, descriptor_share
-from fastcore_services.gunicorn_app import service_options
-from fastcore_services.plan import Plan, values_of
+from fastcore_services.common.runtime.gunicorn_app import service_options
+from fastcore_services.common.runtime.plan import Plan, values_of
+from fastcore_services.common.runtime.resource_limits import ResourceLimits
+from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.runtime.shared_region import size_region
 from fastcore_services.realtime.config import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
-from fastcore_services.resource_limits import ResourceLimits
-from fastcore_services.service_descriptor import Launch, ServiceDescriptor
-from fastcore_services.shared_region import size_region
 
 WEBHOOK_SHARES = 2  # The shares that the gateway uses for its upstream connections.
 RESTART_ONLY = [f"memory.{name}" for name in Memory.model_fields]

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from fastcore.cache import LRUCache
+from fastcore_services.common.jwt.config import static_keys
+from fastcore_services.common.jwt.issuer_http import fetcher
+from fastcore_services.common.jwt.jwk import Key, KeySet, parse_set
+from fastcore_services.common.jwt.jwks import RemoteKeys
+from fastcore_services.common.jwt.jws import Refused, Token, numeric_date, parse
 from fastcore_services.realtime.config import Tokens
 from fastcore_services.realtime.core.claims import check_not_expired
-from fastcore_services.tokens.config import static_keys
-from fastcore_services.tokens.issuer_http import fetcher
-from fastcore_services.tokens.jwk import Key, KeySet, parse_set
-from fastcore_services.tokens.jwks import RemoteKeys
-from fastcore_services.tokens.jws import Refused, Token, numeric_date, parse
 
 REMEMBERED = 16_384
 

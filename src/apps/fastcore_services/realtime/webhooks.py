@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import gevent.lock
 import msgspec
 
-from fastcore_services import bounded_http
+from fastcore_services.common.runtime import http_client
 from fastcore_services.realtime.config_webhooks import Webhook, Webhooks
 from fastcore_services.realtime.core import claims, permits
 from fastcore_services.realtime.core.claims import Grant, Identity
@@ -62,7 +62,7 @@ class Asker:
         """Fields of a client's handshake that questions about him take along."""
         self._places = gevent.lock.BoundedSemaphore(settings.at_once)
         self._waiting = 0
-        self._openers = {webhook.url: bounded_http.opener(webhook.url) for webhook in used}
+        self._openers = {webhook.url: http_client.opener(webhook.url) for webhook in used}
 
     def needed_later(self, headers: Mapping[str, str]) -> Mapping[str, str]:
         """Once a client is connected. With many clients the others would take much room."""
@@ -117,7 +117,7 @@ class Asker:
             raise Refused(TOO_MANY_REQUESTS)
         try:
             seconds = max(0.001, late - time.monotonic())
-            return bounded_http.read(self._openers[webhook.url], request, seconds, ANSWER_MAX)
+            return http_client.read(self._openers[webhook.url], request, seconds, ANSWER_MAX)
         except (OSError, ValueError) as error:
             log.error("webhook %s: %s", webhook.url, error)
             raise Refused(INTERNAL) from None

@@ -7,13 +7,13 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field, SecretStr
 
-from fastcore_services.addresses import check_addresses, collide
-from fastcore_services.config_base import Finding, Listed, Section, check_url_syntax, short_for
-from fastcore_services.config_tls import Tls, check_control_tls, check_tls
-from fastcore_services.service_settings import Flags as Flags
-from fastcore_services.service_settings import ServiceSettings
+from fastcore_services.common.config.addresses import check_addresses, collide
+from fastcore_services.common.config.base import Finding, Listed, Section, check_url_syntax, short_for
+from fastcore_services.common.config.service_settings import Flags as Flags
+from fastcore_services.common.config.service_settings import ServiceSettings
+from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
+from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
-from fastcore_services.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 
 PREFIX = "FASTCORE_TASKS_"
 CONFIG_VARIABLE = "FASTCORE_TASKS_CONFIG"

@@ -11,9 +11,12 @@ from gunicorn.arbiter import Arbiter
 from fastcore import durable, lsm
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker, wsgi_server
-from fastcore_services import background, listening
-from fastcore_services.disk_space import log_disk_space
-from fastcore_services.service_app import DIRECTORY_IN_USE, ServiceApp
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime import listeners as listening
+from fastcore_services.common.runtime.disk_space import log_disk_space
+from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
+from fastcore_services.common.runtime.threads import in_thread
+from fastcore_services.common.runtime.tls import control_context, watched_context
 from fastcore_services.tasks.config import Flags, Tasks
 from fastcore_services.tasks.control import create_app
 from fastcore_services.tasks.control.history import History
@@ -22,8 +25,6 @@ from fastcore_services.tasks.embedded import EmbeddedStore
 from fastcore_services.tasks.figures import Figures
 from fastcore_services.tasks.rpc.process import GrpcProcess
 from fastcore_services.tasks.store import JobStore, Rules, StoreFailed
-from fastcore_services.threads import in_thread
-from fastcore_services.tls import control_context, watched_context
 
 log = logging.getLogger("fastcore.tasks")
 

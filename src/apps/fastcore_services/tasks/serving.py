@@ -5,10 +5,10 @@ from typing import Any
 
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit
-from fastcore_services.gunicorn_app import service_options
-from fastcore_services.plan import Plan
-from fastcore_services.resource_limits import ResourceLimits
-from fastcore_services.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.runtime.gunicorn_app import service_options
+from fastcore_services.common.runtime.plan import Plan
+from fastcore_services.common.runtime.resource_limits import ResourceLimits
+from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.tasks.config import Tasks, checked
 from fastcore_services.tasks.service import TasksApp
 

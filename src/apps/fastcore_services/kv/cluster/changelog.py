@@ -3,10 +3,10 @@
 from collections.abc import Collection, Iterator, Mapping
 from logging import INFO, WARNING
 
+from fastcore_services.common.config.units import Address
 from fastcore_services.kv.cluster.clocks import SKEW_MAX, describe_offset
 from fastcore_services.kv.cluster.state import Cluster, Group, Node
 from fastcore_services.kv.events import Event
-from fastcore_services.units import Address
 
 
 def describe_metadata(old: Cluster | None, new: Cluster) -> Iterator[Event]:

@@ -11,7 +11,9 @@ import gevent
 from gevent import socket
 from gevent.event import AsyncResult, Event
 
-from fastcore_services import background, units
+from fastcore_services.common.config import units
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.kv.cluster.agent import BUSY, CALM, Agent
 from fastcore_services.kv.cluster.bootstrap import PeersMissingError
 from fastcore_services.kv.cluster.changelog import describe_liveness, describe_metadata, describe_skew
@@ -28,7 +30,6 @@ from fastcore_services.kv.cluster.sealing import Datagram, Greeting
 from fastcore_services.kv.cluster.strain import Figures, Strain
 from fastcore_services.kv.cluster.transport import Gossip
 from fastcore_services.kv.events import log_events
-from fastcore_services.threads import in_thread
 
 log = logging.getLogger("fastcore.kv.cluster")
 

@@ -11,11 +11,11 @@ import gevent
 from gevent import socket
 from gevent.pool import Pool
 
-from fastcore_services import background
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.kv.cluster.membership import Action, Address, Changed, Membership, Message, Send
 from fastcore_services.kv.cluster.sealing import Datagram, Greeting, seal, unseal
 from fastcore_services.kv.cluster.state import NODES_MAX
-from fastcore_services.time_slice import TimeSlice
 
 TICK = 0.1
 SECRET_MIN = 16

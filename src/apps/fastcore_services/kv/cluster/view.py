@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
+from fastcore_services.common.config.units import Address
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.checksums import Mismatch, reported
 from fastcore_services.kv.cluster.foreign import ForeignNode
@@ -11,7 +12,6 @@ from fastcore_services.kv.cluster.messages import Lead, Word
 from fastcore_services.kv.cluster.prefixes import reconcile_prefixes
 from fastcore_services.kv.cluster.rumours import Rumour
 from fastcore_services.kv.cluster.state import META, Cluster, Group, Node
-from fastcore_services.units import Address
 
 LAG_MAX = 256
 """Log entries that a healthy replica may lack."""

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from fastcore import durable
 from fastcore._internal.kvserver import Replay, create_log
+from fastcore_services.cli.progress import readable_bytes
 from fastcore_services.kv.cluster import record
 from fastcore_services.kv.cluster.bootstrap import new_cluster_id
 from fastcore_services.kv.cluster.record import Record
@@ -24,7 +25,6 @@ from fastcore_services.kv.repair import directory, leaderless
 from fastcore_services.kv.repair.diagnosis import Diagnosis, truncated
 from fastcore_services.kv.repair.directory import RepairError, repair_command
 from fastcore_services.kv.repair.replay import Outcome, replay
-from fastcore_services.progress import readable_bytes
 
 FIRST_INDEX = 2
 """A new Raft group starts at index 1, so a snapshot must be later."""

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import falcon
 
-from fastcore_services import openapi, problems
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.control import openapi, problems
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.realtime.api.methods import Method, Methods
 
 if TYPE_CHECKING:

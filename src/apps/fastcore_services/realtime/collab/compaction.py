@@ -10,6 +10,7 @@ Compaction makes only the three changes that every Yjs client also makes to its 
 
 from typing import NamedTuple
 
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab import delete_set
 from fastcore_services.realtime.collab.document import Document, History
 from fastcore_services.realtime.collab.protocol import Malformed, Reader
@@ -26,7 +27,6 @@ from fastcore_services.realtime.collab.structs import (
     slice_content,
 )
 from fastcore_services.realtime.collab.update import Run, encode_update
-from fastcore_services.time_slice import checkpoint
 
 
 class Compacted(NamedTuple):

@@ -8,8 +8,8 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, CLOCK_MAX, Malformed, Reader, number
-from fastcore_services.time_slice import checkpoint
 
 UNSORTED_MAX = 10_000  # Sorting cannot yield to the event loop. Yjs and Yrs send sorted ranges.
 

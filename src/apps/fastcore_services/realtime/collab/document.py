@@ -14,13 +14,13 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from typing import NamedTuple, TypeVar
 
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab import delete_set
 from fastcore_services.realtime.collab.delete_set import DeleteSet
 from fastcore_services.realtime.collab.protocol import Malformed, Reader, number
 from fastcore_services.realtime.collab.structs import GC, ID, Header, read_header
 from fastcore_services.realtime.collab.update import Run, Update, encode_update, parse_update
 from fastcore_services.realtime.collab.values import check_depth
-from fastcore_services.time_slice import checkpoint
 
 # A struct's parent is one of these, or the ID of a nested type packed as `History.serial << 32 | clock`.
 _ROOT, _COLLECTED = 0, 1

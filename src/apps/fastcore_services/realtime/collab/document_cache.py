@@ -20,6 +20,7 @@ from gevent.lock import Semaphore
 from gevent.pool import Group
 from gevent.threadpool import ThreadPool
 
+from fastcore_services.common.runtime.threads import in_thread_of
 from fastcore_services.realtime.collab.compaction import compact
 from fastcore_services.realtime.collab.document import Change, Document
 from fastcore_services.realtime.collab.log_sync import LogSync
@@ -28,7 +29,6 @@ from fastcore_services.realtime.collab.room_locks import RoomLocks
 from fastcore_services.realtime.collab.store import LOG_FILE, Full, Log, Room, Store
 from fastcore_services.realtime.collab.update import Update, parse_state_vector, parse_update
 from fastcore_services.realtime.config_collab import Collab
-from fastcore_services.threads import in_thread_of
 
 log = logging.getLogger("fastcore.realtime")
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import gevent
 
 from fastcore.fanout import Client
+from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.collab import awareness
 from fastcore_services.realtime.collab.awareness import read_editor_entries
 from fastcore_services.realtime.collab.document_cache import UnreadableDocumentError
@@ -27,7 +28,6 @@ from fastcore_services.realtime.collab.store import Full
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import Farewell
 from fastcore_services.realtime.core.permits import Permit
-from fastcore_services.time_slice import TimeSlice
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.collab.room import Room

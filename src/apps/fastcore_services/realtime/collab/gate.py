@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Mapping
 from urllib.parse import parse_qs
 
+from fastcore_services.common.jwt.jws import Refused as BadToken
 from fastcore_services.realtime.collab.editor import BUSY, FORBIDDEN, LONG_NAME, MALFORMED, UNAUTHORIZED
 from fastcore_services.realtime.config_collab import Collab
 from fastcore_services.realtime.core import permits
@@ -11,7 +12,6 @@ from fastcore_services.realtime.core.codes import Dismissed, Refused
 from fastcore_services.realtime.core.permits import Permit
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.webhooks import question
-from fastcore_services.tokens.jws import Refused as BadToken
 
 OVER = "the token has expired"
 

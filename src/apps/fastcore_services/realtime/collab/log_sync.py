@@ -15,7 +15,7 @@ from gevent.lock import Semaphore
 from gevent.threadpool import ThreadPool
 
 from fastcore import durable
-from fastcore_services.threads import in_thread_of
+from fastcore_services.common.runtime.threads import in_thread_of
 
 log = logging.getLogger("fastcore.realtime")
 

@@ -11,7 +11,7 @@ import gevent
 
 from fastcore.channels import ChannelsError
 from fastcore.fanout import Client, Manner
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.realtime.collab.document_cache import DELETION_HEADROOM, DocumentCache
 from fastcore_services.realtime.collab.editor import BUSY, FAILED, FORBIDDEN, REMOVED, UNAUTHORIZED, Editor, refuse
 from fastcore_services.realtime.collab.gate import OVER, Denied, Gate

@@ -9,9 +9,9 @@ from array import array
 from collections.abc import Callable
 from typing import NamedTuple
 
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab.protocol import Malformed, Reader, block, number
 from fastcore_services.realtime.collab.values import check_json, skip_subdocument_options, skip_value
-from fastcore_services.time_slice import checkpoint
 
 GC, DELETED, JSON, BINARY, STRING, EMBED, FORMAT, TYPE, ANY, SUBDOCUMENT, SKIP = range(11)
 _KIND_MASK, _HAS_KEY, _HAS_RIGHT_ORIGIN, _HAS_ORIGIN = 0x1F, 0x20, 0x40, 0x80

@@ -5,10 +5,10 @@ from bisect import bisect_right
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab.delete_set import DeleteSet, encode_delete_set, read_delete_set
 from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, CLOCK_MAX, Malformed, Reader, number
 from fastcore_services.realtime.collab.structs import SKIP, encode_struct, read_header, skip_content, slice_content
-from fastcore_services.time_slice import checkpoint
 
 
 class Run:

@@ -5,8 +5,8 @@ Values are never decoded into objects. Both scanners are iterative and yield to 
 
 import re
 
+from fastcore_services.common.runtime.time_slice import checkpoint
 from fastcore_services.realtime.collab.protocol import Malformed, Reader
-from fastcore_services.time_slice import checkpoint
 
 DEPTH_MAX = 1000  # Yjs clients recurse into nested values and types, and overflow their stack at a few thousand levels.
 

@@ -4,15 +4,16 @@ from typing import TYPE_CHECKING, Any
 
 import falcon
 
-from fastcore_services import control_plane, openapi, pages
-from fastcore_services.audit import AuditTrail
-from fastcore_services.control_guard import DataPlaneAuth, data_plane_auth
+from fastcore_services.common.control import app, openapi
+from fastcore_services.common.control.audit import AuditTrail
+from fastcore_services.common.control.guard import DataPlaneAuth, data_plane_auth
+from fastcore_services.common.control.statistics import statistics
+from fastcore_services.common.ui import pages
 from fastcore_services.realtime.config import Realtime, load_settings
 from fastcore_services.realtime.control.asking import Workers
 from fastcore_services.realtime.control.channels import ChannelViews
 from fastcore_services.realtime.control.clients import ClientViews
 from fastcore_services.realtime.figures import CHARTED
-from fastcore_services.statistics import statistics
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.service import RealtimeService
@@ -26,7 +27,7 @@ STATISTICS = (
 
 def create_app(service: "RealtimeService") -> "falcon.App[Any, Any]":
     workers = Workers(service)
-    return control_plane.create_app(
+    return app.create_app(
         "fastcore realtime: control plane",
         Plane(service, workers),
         [

@@ -6,9 +6,9 @@ import falcon
 import msgspec
 from msgspec import Struct
 
-from fastcore_services import masking
-from fastcore_services.audit import details
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.config import masking
+from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.realtime.control.asking import PAGING, Workers, limit_of, link_next, only
 from fastcore_services.realtime.core.codes import Refused
 from fastcore_services.realtime.core.messages import one_line

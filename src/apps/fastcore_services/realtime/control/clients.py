@@ -5,8 +5,8 @@ from typing import Any
 import falcon
 from msgspec import Struct
 
-from fastcore_services.audit import details
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.realtime.control.asking import PAGING, Workers, limit_of, link_next, only
 from fastcore_services.realtime.core.codes import FORCE_DISCONNECT
 

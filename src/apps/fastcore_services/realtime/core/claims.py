@@ -7,11 +7,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from fastcore_services.common.jwt.jws import Refused as BadToken
+from fastcore_services.common.jwt.jws import numeric_date
 from fastcore_services.realtime.config import ChannelOptions
 from fastcore_services.realtime.core.codes import EXPIRED, Refused
 from fastcore_services.realtime.core.messages import encode, one_line
-from fastcore_services.tokens.jws import Refused as BadToken
-from fastcore_services.tokens.jws import numeric_date
 
 OVERRIDES = ("presence", "join_leave", "force_recovery", "force_positioning", "force_push_join_leave")
 Said = Mapping[str, Any]

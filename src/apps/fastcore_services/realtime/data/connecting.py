@@ -4,6 +4,7 @@ import time
 from typing import TYPE_CHECKING
 
 from fastcore import __version__
+from fastcore_services.common.jwt.jws import Refused as BadToken
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.claims import Grant, Identity, identity
 from fastcore_services.realtime.core.codes import Dismissed, Refused
@@ -20,7 +21,6 @@ from fastcore_services.realtime.core.messages import (
 )
 from fastcore_services.realtime.data import subscribing
 from fastcore_services.realtime.webhooks import question
-from fastcore_services.tokens.jws import Refused as BadToken
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.session import Session

@@ -18,7 +18,7 @@ import msgspec
 
 from fastcore.fanout import Fanout, Manner
 from fastcore.limiter import RateLimiter
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.realtime.config import Realtime
 from fastcore_services.realtime.core.codes import SHUTDOWN, STALE, Farewell
 from fastcore_services.realtime.core.rules import Rules

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import gevent
 
 from fastcore.fanout import Client
+from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import Dismissed, Farewell, Refused
 from fastcore_services.realtime.core.messages import (
@@ -26,7 +27,6 @@ from fastcore_services.realtime.core.messages import (
 from fastcore_services.realtime.data import connecting, questions, subscribing
 from fastcore_services.realtime.data.subscription import Subscription
 from fastcore_services.realtime.engine import EngineFailed, Place
-from fastcore_services.time_slice import TimeSlice
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node

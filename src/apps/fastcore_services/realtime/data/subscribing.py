@@ -4,6 +4,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
+from fastcore_services.common.jwt.jws import Refused as BadToken
 from fastcore_services.realtime.config import ChannelOptions
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.claims import Grant, channel_token
@@ -24,7 +25,6 @@ from fastcore_services.realtime.data import connecting
 from fastcore_services.realtime.data.subscription import Subscription, joins_channel
 from fastcore_services.realtime.engine import EngineFailed, Place
 from fastcore_services.realtime.webhooks import question
-from fastcore_services.tokens.jws import Refused as BadToken
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node

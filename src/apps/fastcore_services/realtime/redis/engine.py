@@ -8,7 +8,7 @@ import gevent.queue
 
 from fastcore.channels import ChannelsError
 from fastcore.fanout import Client, Fanout
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.realtime.config import ChannelOptions
 from fastcore_services.realtime.config_redis import Redis
 from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts

@@ -24,7 +24,7 @@ from redis.retry import Retry
 
 from fastcore.resp import PushNotification
 from fastcore.resp.redis import Packer, Parser
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.realtime.engine import EngineAway, EngineFailed
 from fastcore_services.realtime.redis.scripts import SCRIPTS
 

@@ -11,7 +11,7 @@ import gevent
 import gevent.event
 
 from fastcore.skiplist import SkipListFull
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.realtime.embedded.presence import Presence
 from fastcore_services.realtime.engine import EngineFailed, Gone
 from fastcore_services.realtime.redis import scripts

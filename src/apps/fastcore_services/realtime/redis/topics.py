@@ -15,7 +15,7 @@ import redis
 
 from fastcore.channels import ChannelsError
 from fastcore.fanout import Fanout
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.realtime.config_redis import Redis
 from fastcore_services.realtime.core.messages import push
 from fastcore_services.realtime.engine import EngineAway, EngineFailed

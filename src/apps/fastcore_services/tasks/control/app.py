@@ -6,9 +6,11 @@ import falcon
 import msgspec
 
 from fastcore.tasks.masking import mask_secrets
-from fastcore_services import control_plane, openapi, pages
-from fastcore_services.audit import AuditTrail
-from fastcore_services.control_guard import data_plane_auth
+from fastcore_services.common.control import app as control_plane
+from fastcore_services.common.control import openapi
+from fastcore_services.common.control.audit import AuditTrail
+from fastcore_services.common.control.guard import data_plane_auth
+from fastcore_services.common.ui import pages
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.control.access import Access, describe_failure
 from fastcore_services.tasks.control.batches import BatchViews

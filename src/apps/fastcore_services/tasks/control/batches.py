@@ -3,7 +3,7 @@
 import falcon
 from msgspec import UNSET, Struct, UnsetType
 
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, known, sent
 from fastcore_services.tasks.control.job_documents import SentJob, check_sent_job
 from fastcore_services.tasks.core.groups import Group

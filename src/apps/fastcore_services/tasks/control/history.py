@@ -11,7 +11,7 @@ import gevent
 from msgspec import Struct
 
 from fastcore.metrics import HistogramValue
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.tasks.demand import Demand
 from fastcore_services.tasks.store import JobStore, QueueFigures, StoreFailed
 

@@ -7,8 +7,8 @@ import falcon
 import msgspec
 from msgspec import Struct
 
-from fastcore_services.audit import details
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.access import SECONDS, Access, known, pieces, sent
 from fastcore_services.tasks.control.job_documents import describe_deferral
 from fastcore_services.tasks.control.jobs import filter_of, page_of

@@ -7,7 +7,7 @@ import falcon
 import msgspec
 from msgspec import Raw
 
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, body, only, pieces, refusal
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_documents import (

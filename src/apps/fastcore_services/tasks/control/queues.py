@@ -4,8 +4,8 @@ import falcon
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
-from fastcore_services.audit import details
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.control.audit import details
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, known, pieces, sent
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.data.faktory import QueueLimit

@@ -5,7 +5,7 @@ import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from fastcore.tasks.masking import MASKED, mask_secrets
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.access import Access, known, refusal, sent
 from fastcore_services.tasks.control.idempotency import identify_job
 from fastcore_services.tasks.control.job_documents import check_sent_job

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 import falcon
 from msgspec import Struct
 
-from fastcore_services.openapi import Endpoint
+from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.tasks.control.access import known, only
 from fastcore_services.tasks.control.history import Figures, Span
 from fastcore_services.tasks.core.times import text_of

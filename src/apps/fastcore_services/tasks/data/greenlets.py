@@ -14,7 +14,8 @@ import gevent
 import gevent.event
 import gevent.pool
 
-from fastcore_services import background
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.time_slice import TimeSlice
 from fastcore_services.tasks.core.reports import Released, Report
 from fastcore_services.tasks.data import wire
 from fastcore_services.tasks.data.answers import Later, leases_in
@@ -22,7 +23,6 @@ from fastcore_services.tasks.data.commands import Commands
 from fastcore_services.tasks.data.parking import Parked, Parking
 from fastcore_services.tasks.data.peer import Peer
 from fastcore_services.tasks.store import DATABASE_UNAVAILABLE, JobStore, StoreFailed
-from fastcore_services.time_slice import TimeSlice
 
 log = logging.getLogger("fastcore.tasks")
 

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 import gevent
 
 from fastcore.reactor import Connection, Protocol, WriteState
+from fastcore_services.common.runtime.time_slice import yield_to_loop
 from fastcore_services.tasks.core.job import to_json
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import wire
 from fastcore_services.tasks.data.wire import Lines
-from fastcore_services.time_slice import yield_to_loop
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.data.server import TaskServer

@@ -13,7 +13,8 @@ import gevent
 import gevent.event
 import gevent.lock
 
-from fastcore_services import background
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.time_slice import yield_to_loop
 from fastcore_services.tasks.core.workers import Worker
 from fastcore_services.tasks.data import wire
 from fastcore_services.tasks.data.answers import Answer, Later, leases_in
@@ -21,7 +22,6 @@ from fastcore_services.tasks.data.commands import ALIKE, Commands
 from fastcore_services.tasks.data.parking import Parked, Parking
 from fastcore_services.tasks.data.peer import Peer
 from fastcore_services.tasks.store import LocalStore, Refused, StoreFailed
-from fastcore_services.time_slice import yield_to_loop
 
 FETCH = b"FETCH"
 FULL_MS = 1000  # after which it is tried again to write what was due on a full disk

@@ -16,7 +16,7 @@ import psycopg
 from msgspec import Struct
 from psycopg import sql
 
-from fastcore_services import background
+from fastcore_services.common.runtime import background
 from fastcore_services.tasks.postgres.connections import Connections, Row
 from fastcore_services.tasks.postgres.membership import Membership
 from fastcore_services.tasks.store import StoreFailed

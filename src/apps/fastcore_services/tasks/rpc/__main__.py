@@ -8,7 +8,7 @@ import signal
 import sys
 
 from fastcore import logstream
-from fastcore_services import masking
+from fastcore_services.common.config import masking
 from fastcore_services.tasks.rpc.server import Server
 from fastcore_services.tasks.rpc.server_config import ServerSettings
 

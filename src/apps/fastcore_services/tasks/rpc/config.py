@@ -6,10 +6,10 @@ from typing import Annotated
 
 from pydantic import Field
 
-from fastcore_services.config_base import Finding, Listed, Section
-from fastcore_services.config_tls import Tls, check_tls
-from fastcore_services.units import Size, SocketAddress, Whole
-from fastcore_services.yaml_source import Path
+from fastcore_services.common.config.base import Finding, Listed, Section
+from fastcore_services.common.config.tls import Tls, check_tls
+from fastcore_services.common.config.units import Size, SocketAddress, Whole
+from fastcore_services.common.config.yaml_source import Path
 
 LIBRARIES = ("grpc", "grpc_health", "grpc_reflection", "google.rpc")
 

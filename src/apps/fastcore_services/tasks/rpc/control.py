@@ -8,12 +8,12 @@ from urllib.parse import parse_qs, quote, urlencode, urlsplit
 
 import msgspec
 
-from fastcore_services.config_tls import ClientTls
-from fastcore_services.control_client import connect
-from fastcore_services.control_guard import bearer_header
+from fastcore_services.cli.control_client import connect
+from fastcore_services.common.config.tls import ClientTls
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.control.guard import bearer_header
 from fastcore_services.tasks.rpc.messages import pb
 from fastcore_services.tasks.rpc.refusals import Refused
-from fastcore_services.units import Address
 
 SECONDS = 30.0
 REASONS = {400: pb.REASON_INVALID, 404: pb.REASON_NOT_FOUND, 409: pb.REASON_STALE, 507: pb.REASON_FULL}

@@ -18,9 +18,9 @@ from gevent import subprocess
 
 from fastcore.metrics import Metrics
 from fastcore.wsgi import WSGIServer
-from fastcore_services import background
-from fastcore_services.helper_process import helper_command, helper_environment
-from fastcore_services.process_folder import process_folder
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
+from fastcore_services.common.runtime.process_directory import process_folder
 from fastcore_services.tasks.config import Tasks
 
 log = logging.getLogger("fastcore.tasks")

@@ -12,7 +12,8 @@ from grpc_reflection.v1alpha import reflection
 
 from fastcore._internal.descriptors import raise_file_limit
 from fastcore.tasks.address import read_address
-from fastcore_services import background
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime import background
 from fastcore_services.tasks.rpc.admin import Admin
 from fastcore_services.tasks.rpc.authentication import Authenticator
 from fastcore_services.tasks.rpc.broker import Broker
@@ -24,7 +25,6 @@ from fastcore_services.tasks.rpc.queue import Queue
 from fastcore_services.tasks.rpc.refusals import Refused
 from fastcore_services.tasks.rpc.server_config import ServerSettings
 from fastcore_services.tasks.rpc.tls import credentials
-from fastcore_services.units import Address
 
 log = logging.getLogger("fastcore.tasks.grpc")
 

@@ -7,14 +7,14 @@ from typing import Annotated, Any
 from pydantic import Field, SecretStr
 
 from fastcore.tasks.address import read_address
-from fastcore_services.config_base import Finding, Listed
-from fastcore_services.config_tls import ClientTlsOrTrue, check_client_tls
-from fastcore_services.named_files import said, syncing_reads
-from fastcore_services.settings import InvalidSettings, load
-from fastcore_services.settings_file import read_settings, read_token
+from fastcore_services.common.config.base import Finding, Listed
+from fastcore_services.common.config.loader import InvalidSettings, load
+from fastcore_services.common.config.referenced_files import said, syncing_reads
+from fastcore_services.common.config.settings_file import read_settings, read_token
+from fastcore_services.common.config.tls import ClientTlsOrTrue, check_client_tls
+from fastcore_services.common.config.units import Address, Size, SocketAddress, Timeout
+from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.tasks.rpc.config import Grpc, check_grpc
-from fastcore_services.units import Address, Size, SocketAddress, Timeout
-from fastcore_services.yaml_source import Path
 
 PREFIX = "FASTCORE_TASKS_GRPC_"
 

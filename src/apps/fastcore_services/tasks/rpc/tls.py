@@ -5,8 +5,8 @@ import logging
 import grpc
 
 from fastcore.tls import ServerContext
-from fastcore_services.config_tls import Tls
-from fastcore_services.named_files import place_of, said, syncing_reads
+from fastcore_services.common.config.referenced_files import place_of, said, syncing_reads
+from fastcore_services.common.config.tls import Tls
 
 log = logging.getLogger("fastcore.tasks.grpc")
 

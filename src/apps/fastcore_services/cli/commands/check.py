@@ -1,0 +1,98 @@
+"""`fastcore check`: is this settings file right? Says everything that is not, with its line."""
+
+import argparse
+import importlib
+import json
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+from fastcore_services.cli.commands.common import command
+from fastcore_services.common.config.loader import Loaded
+from fastcore_services.common.config.settings_file import FileError, file_error
+from fastcore_services.common.runtime.exits import CONFIG, OK, USAGE, CommandError
+
+COUNTED = {"gateway": ("routes", "upstreams"), "tasks": (), "realtime": ("namespaces",), "kv": ()}
+"""By service, what of its file is worth a number."""
+EXAMPLES = """\
+  fastcore check -c gateway.yaml             gateway.yaml:7:21: routes[0].upstream: no upstream is called 'helo'; ...
+  fastcore check -c realtime.yaml --service realtime     the file of another service
+  fastcore check --schema > gateway.schema.json    for editors: # yaml-language-server: $schema=gateway.schema.json"""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "check", "Check a settings file and print every error with its line.", EXAMPLES)
+    parser.add_argument("-c", "--config", metavar="FILE", help="the file (or environment FASTCORE_<SERVICE>_CONFIG)")
+    parser.add_argument(
+        "--service", choices=COUNTED, help="the service that the file configures (gateway, or detected)"
+    )
+    parser.add_argument("--schema", action="store_true", help="print the JSON Schema of the file instead")
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    service = arguments.service or "gateway"
+    if arguments.schema:
+        json.dump(schema(service), sys.stdout, indent=2)
+        print()
+        return OK
+    file = arguments.config or os.environ.get(f"FASTCORE_{service.upper()}_CONFIG")
+    if not file:
+        raise CommandError("name the file: fastcore check -c FILE", USAGE)
+    loaded = _load(service, file)
+    detected = hint = ""
+    if loaded.settings is None and arguments.service is None:
+        candidates = _better_matches(loaded, file)
+        valid = [name for name, other in candidates.items() if other.settings is not None]
+        # A broken gateway file must not pass as another service's, so detection needs a top-level key that the gateway
+        # does not have, and no sign that the file is meant for the gateway.
+        is_for_gateway = not arguments.config or "gateway" in Path(file).name.lower()
+        if len(valid) == 1 and _unknown_keys(loaded) and not is_for_gateway:
+            [service] = valid
+            loaded, detected = candidates[service], f" as a {service} config"
+        elif candidates:
+            options = " or ".join(f"--service {name}" for name in candidates)
+            hint = f" as a gateway config; if it is for another service, use {options}"
+    for warning in loaded.warnings:
+        print(f"warning: {warning}", file=sys.stderr)
+    if loaded.settings is None:
+        for problem in loaded.problems:
+            print(problem, file=sys.stderr)
+        count = len(loaded.problems)
+        raise CommandError(f"{file}: {count} error{'s' if count != 1 else ''}{hint}", CONFIG)
+    counts = ", ".join(f"{len(getattr(loaded.settings, name))} {name}" for name in COUNTED[service])
+    print(f"{file}: ok{detected}" + (f" ({counts})" if counts else ""))
+    return OK
+
+
+def _load(service: str, file: str) -> Loaded[Any]:
+    try:
+        loaded: Loaded[Any] = importlib.import_module(f"fastcore_services.{service}.config").load_settings(file)
+    except FileError as error:
+        raise file_error(error) from None
+    return loaded
+
+
+def _unknown_keys(loaded: Loaded[Any]) -> int:
+    """Count the top-level keys that the service does not have."""
+    return len(loaded.data.keys() - loaded.model.model_fields.keys())
+
+
+def _better_matches(gateway: Loaded[Any], file: str) -> dict[str, Loaded[Any]]:
+    """Return the services that match `file` best, or none if the gateway matches it equally well."""
+
+    def mismatch(loaded: Loaded[Any]) -> tuple[int, int]:
+        return _unknown_keys(loaded), len(loaded.problems)
+
+    others = {name: _load(name, file) for name in COUNTED if name != "gateway"}
+    best = min(map(mismatch, others.values()))
+    return {name: loaded for name, loaded in others.items() if mismatch(loaded) == best < mismatch(gateway)}
+
+
+def schema(service: str) -> dict[str, object]:
+    """JSON Schema (2020-12) of the service's file."""
+    from fastcore_services.cli.settings_reference import MODELS
+
+    described = MODELS[service].model_json_schema(mode="validation")
+    return {"$schema": "https://json-schema.org/draft/2020-12/schema", **described}

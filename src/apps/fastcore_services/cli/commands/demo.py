@@ -1,0 +1,85 @@
+"""`fastcore demo`: the demo application alone, as `fastcore up` puts it behind the gateway."""
+
+import argparse
+import functools
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from fastcore_services.cli.commands.common import command
+from fastcore_services.common.config.units import parse_address
+from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime.exits import NO_INPUT, OK, USAGE, CommandError
+from fastcore_services.common.runtime.gunicorn_app import WORKER_CLASS, ServiceApplication, heartbeat_directory
+from fastcore_services.common.runtime.plan import Plan
+from fastcore_services.demo import modules
+from fastcore_services.demo.settings import Settings, of_environment
+
+EXAMPLES = """\
+  fastcore demo --listen 127.0.0.1:9100
+  fastcore demo --realtime http://127.0.0.1:8000     chat, editor and analytics with `fastcore realtime` there
+
+environment:
+  FASTCORE_REALTIME_API_KEY          its api_key, by which this application publishes
+  FASTCORE_REALTIME_TOKEN_SECRET     its HS256 key, with which this one says who its users are
+  FASTCORE_REALTIME_URL              the backend, if pages reach it at the address they come from (behind a gateway)
+  FASTCORE_DEMO_MODULES              as --modules, also for `fastcore up`; an empty value selects the CDN
+
+To use the demos offline, download their npm packages once: python -m fastcore_services.demo.download"""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "demo", "Run the demo application (Falcon, served by FastcoreWorker).", EXAMPLES)
+    parser.add_argument("--listen", metavar="ADDRESS", default="127.0.0.1:9100", help="host:port (127.0.0.1:9100)")
+    parser.add_argument("--realtime", metavar="URL", help="the real-time backend, which pages connect to directly")
+    parser.add_argument(
+        "--modules",
+        metavar="DIR",
+        type=Path,
+        help="serve third-party scripts from this node_modules directory (the downloaded packages, or else a CDN)",
+    )
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    try:
+        address = parse_address(arguments.listen)
+    except ValueError as error:
+        raise CommandError(f"--listen: {error}", USAGE) from None
+    settings = _settings(arguments)
+    if not listeners.is_inherited():
+        listeners.probe([address])
+    options = {
+        "bind": [str(address)],
+        "workers": 1,
+        "worker_class": WORKER_CLASS,
+        "proc_name": "fastcore demo",
+        "control_socket_disable": True,
+        "worker_tmp_dir": heartbeat_directory(),
+    }
+    ServiceApplication(lambda: Plan(options, functools.partial(_load, settings))).run()
+    return OK
+
+
+def _settings(arguments: argparse.Namespace) -> Settings:
+    settings = of_environment(os.environ)
+    if arguments.realtime:
+        url = arguments.realtime.rstrip("/")
+        if not url.startswith(("http://", "https://")):
+            raise CommandError(f"--realtime: {url!r} is no URL: write http://127.0.0.1:8000", USAGE)
+        settings = replace(settings, api=url, connect=url)
+    if arguments.modules:
+        settings = replace(settings, modules=arguments.modules)
+    if settings.modules is not None:
+        try:
+            modules.read(settings.modules)
+        except OSError as error:
+            needed = " ".join(modules.ENTRIES)
+            raise CommandError(f"--modules: no {error.filename}; npm install {needed}", NO_INPUT) from None
+    return settings
+
+
+def _load(settings: Settings) -> object:
+    from fastcore_services.demo.app import create_app  # in the worker, after gevent has patched it
+
+    return create_app(settings)

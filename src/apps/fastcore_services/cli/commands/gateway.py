@@ -1,0 +1,25 @@
+"""`fastcore gateway`: the API gateway in the foreground."""
+
+import argparse
+
+from fastcore_services.cli.commands.common import add_service_flags, command, flags
+from fastcore_services.cli.commands.service import run_service
+from fastcore_services.gateway.serving import CONFIG_VARIABLE, SERVICE
+
+EXAMPLES = """\
+  fastcore gateway -c gateway.yaml                 listen where the file says, or on 127.0.0.1:8080
+  fastcore gateway -c gateway.yaml --workers 4 --listen :80 --listen [::1]:8080
+  FASTCORE_GATEWAY_TIMEOUTS_CONNECT=1s fastcore gateway -c gateway.yaml
+
+  kill -HUP <pid>   read the file again, new workers, no request lost     kill -TERM <pid>   finish and stop
+  kill -USR2 <pid>  start a new version beside the old one"""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "gateway", "Run the API gateway.", EXAMPLES)
+    add_service_flags(parser, CONFIG_VARIABLE)
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    return run_service(SERVICE, arguments.config, flags(arguments))

@@ -1,0 +1,67 @@
+"""`fastcore kv`: a node of the key-value store in the foreground."""
+
+import argparse
+
+from fastcore_services.cli.commands.common import command, flags
+from fastcore_services.cli.commands.service import run_service
+from fastcore_services.cli.kv import backup as kv_backup
+from fastcore_services.cli.kv import bench as kv_bench
+from fastcore_services.cli.kv import bootstrap as kv_bootstrap
+from fastcore_services.cli.kv import cluster as kv_cluster
+from fastcore_services.cli.kv import remove as kv_remove
+from fastcore_services.cli.kv import repair as kv_repair
+from fastcore_services.cli.kv import setup as kv_setup
+from fastcore_services.cli.kv import status as kv_status
+from fastcore_services.cli.kv import verify as kv_verify
+from fastcore_services.kv.config import CONFIG_VARIABLE
+from fastcore_services.kv.serving import SERVICE
+
+EXAMPLES = """\
+  fastcore kv                              keys in var/kv, for Redis clients on 127.0.0.1:6380
+  fastcore kv --data /srv/kv               keys elsewhere
+  fastcore kv --write memory               answers writes at once: a crash loses what came after the last copy
+  fastcore kv cluster --nodes 3            a cluster on this machine, to try
+  fastcore kv init --host 10.0.0.1         the first node of one on several machines; others `join` it
+  fastcore kv bootstrap -c kv.yaml         once, to create a cluster from the running nodes in `peers`
+  fastcore kv bench                        how much it can do
+  fastcore kv backup DIR                   all keys of a running node or cluster; `restore` brings them back
+  fastcore kv repair --data /srv/kv        recover a stopped node that no longer starts
+  fastcore kv -c kv.yaml --listen :6380    for other machines: needs `password_file` in the file
+
+  redis-cli -p 6380 set greeting hello     curl 127.0.0.1:6381/status
+  kill -TERM <pid>                         stop; what was answered is on the disk"""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "kv", "Run the key-value store, which Redis clients can talk to.", EXAMPLES)
+    parser.add_argument("-c", "--config", metavar="FILE", help=f"settings in YAML (or environment {CONFIG_VARIABLE})")
+    parser.add_argument("--data", metavar="DIR", help="where the keys are (var/kv)")
+    parser.add_argument(
+        "--write", choices=["flushed", "quorum", "local", "memory"], help="when a write is answered (flushed)"
+    )
+    parser.add_argument(
+        "--listen", metavar="ADDRESS", action="append", help="host:port, [ipv6]:port or unix:/path; may be repeated"
+    )
+    parser.add_argument("--control", metavar="ADDRESS", help="address of health, metrics and settings")
+    parser.add_argument(
+        "--read", choices=["linearizable", "lease", "session", "any"], help="what a leader in a cluster does first"
+    )
+    parser.set_defaults(run=run)
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND")
+    kv_setup.add(commands)
+    kv_bootstrap.add(commands)
+    kv_status.add(commands)
+    kv_verify.add(commands)
+    kv_repair.add(commands)
+    kv_remove.add(commands)
+    kv_cluster.add(commands)
+    kv_bench.add(commands)
+    kv_backup.add(commands)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    given = dict(flags(arguments))
+    for name in ("data", "write", "read"):
+        if (value := getattr(arguments, name)) is not None:
+            given[(name,)] = (f"--{name}", value)
+    return run_service(SERVICE, arguments.config, given)

@@ -1,0 +1,62 @@
+"""`fastcore tasks-grpc`: the task queue's gRPC server by itself, in front of a broker elsewhere."""
+
+import argparse
+import os
+import sys
+
+from fastcore import logstream
+from fastcore_services.cli.commands.common import command, flags
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.settings_file import FileError, file_error
+from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, CommandError
+
+EXAMPLES = """\
+  fastcore tasks-grpc --proto > fastcore_tasks_v1.proto      what clients are made of
+  fastcore tasks --grpc 127.0.0.1:7421                       a broker that speaks gRPC needs none of the rest
+  fastcore tasks-grpc --broker tcp://10.0.0.5:7419           for this machine
+  FASTCORE_TASKS_URL=tls://:PASSWORD@queue.example:7419 fastcore tasks-grpc --listen :7421"""
+CONFIG_VARIABLE = "FASTCORE_TASKS_GRPC_CONFIG"
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "tasks-grpc", "Speak gRPC for a task queue that runs elsewhere.", EXAMPLES)
+    parser.add_argument("-c", "--config", metavar="FILE", help=f"settings in YAML (or environment {CONFIG_VARIABLE})")
+    parser.add_argument("--broker", metavar="URL", help="tcp://host:7419, tls:// or unix:// (FASTCORE_TASKS_URL)")
+    parser.add_argument(
+        "--listen", metavar="ADDRESS", action="append", help="host:port (127.0.0.1:7421); may be repeated"
+    )
+    parser.add_argument("--control", metavar="ADDRESS", help="the broker's control plane (port 7420 there)")
+    parser.add_argument("--proto", action="store_true", help="print the .proto instead")
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    masking.mask_logs()
+    from fastcore_services.tasks.rpc import PROTO
+
+    if arguments.proto:
+        sys.stdout.write(PROTO.read_text())
+        return OK
+    # Only here: neither gRPC nor the SDK is anything to the other commands.
+    from fastcore_services.tasks.rpc.server_config import checked
+
+    given = dict(flags(arguments))
+    if arguments.broker is not None:
+        given[("broker",)] = ("--broker", arguments.broker)
+    try:
+        settings = checked(arguments.config or os.environ.get(CONFIG_VARIABLE), given)
+    except FileError as error:
+        raise file_error(error) from None
+    except InvalidSettings as error:
+        raise CommandError(str(error), CONFIG) from None
+    listeners.probe(settings.listen)
+    from fastcore_services.tasks.rpc.server import serve
+
+    logstream.install()
+    try:
+        serve(settings)
+    except OSError as error:
+        raise CommandError(str(error), UNAVAILABLE) from None
+    return OK

@@ -1,0 +1,169 @@
+"""What `fastcore up` writes under var/: settings that people can read, copy and reload, and the secrets they name."""
+
+import fcntl
+import json
+import secrets
+from pathlib import Path
+from typing import BinaryIO
+
+from fastcore import durable
+from fastcore_services.common.config.damage import is_blank, with_end_marker
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
+
+ORIGINAL_SUFFIX = ".generated"  # The unmodified text of a generated file.
+TASK_ROUTES = """\
+  # Jobs are taken and shown here. What operators do with the queue is done at its own address.
+  - {name: enqueue, exact: /tasks/jobs, methods: [POST], upstream: tasks, rewrite: {strip_prefix: /tasks}}
+  - {name: job, template: "/tasks/jobs/{jid}", methods: [GET], upstream: tasks, rewrite: {strip_prefix: /tasks}}
+"""
+REALTIME_ROUTES = """\
+  # WebSocket clients. The API that publishes (/api/) is for backends, which reach it directly.
+  - {name: connection, path: /connection/, upstream: realtime}
+  - {name: collab, path: /collab/, upstream: realtime}
+"""
+NAMESPACES = """\
+namespaces:
+  # chat:lobby: who is there, who comes and goes, and what was said while somebody was away. Only the application
+  # publishes there: it knows who says what.
+  chat:
+    presence: true
+    join_leave: true
+    history_size: 500
+    history_ttl: 24h
+    allow_recovery: true
+    allow_subscribe_for_client: true
+    allow_presence_for_subscriber: true
+    allow_history_for_subscriber: true
+  # stats:shop: who comes gets the latest figures at once
+  stats:
+    history_size: 300
+    history_ttl: 1h
+    force_recovery: true
+    force_recovery_mode: cache
+    allow_subscribe_for_client: true
+    allow_history_for_subscriber: true
+"""
+
+
+class Files:
+    """Raises CommandError where it may not write."""
+
+    def __init__(self, folder: Path):
+        self.folder = folder
+        self.api_key, self.token_secret = folder / "realtime-api.secret", folder / "realtime-tokens.secret"
+
+    def lock(self) -> BinaryIO:
+        """Lock the directory until the returned file is closed here and in every process that inherited it.
+
+        A running gateway reloads its config file, so a second `fastcore up` must not write to the same directory.
+        """
+        path = self.folder / "up.lock"
+        try:
+            durable.make_directory(self.folder, 0o777)
+            file = path.open("ab")  # Not durable: a lock file.
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError:
+                file.close()
+                raise
+        except BlockingIOError:
+            raise CommandError(
+                f"directory {self.folder} is in use by another `fastcore up` or its services: stop them, "
+                "or run a second instance with its own --var, --listen and --control",
+                UNAVAILABLE,
+            ) from None
+        except OSError as error:
+            raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
+        return file
+
+    def find_modified_gateway(self) -> str | None:
+        """Return the gateway's config file if it has been modified since it was generated."""
+        path = self.folder / "gateway.yaml"
+        return str(path) if _is_modified(path) else None
+
+    def gateway(self, demo: Address, realtime: Address, tasks: Address | None) -> str:
+        """tasks: where the task queue takes jobs by HTTP, if the gateway is to do so as well."""
+        return self._write(
+            "gateway",
+            "upstreams:\n"
+            f'  demo: {{targets: ["{demo}"], balance: round_robin}}\n'
+            f'  realtime: {{targets: ["{realtime}"]}}\n'
+            + (f'  tasks: {{targets: ["{tasks}"]}}\n' if tasks else "")
+            + "routes:\n"
+            + (TASK_ROUTES if tasks else "")
+            + REALTIME_ROUTES
+            + "  - {name: demo, path: /, upstream: demo}\n",
+        )
+
+    def realtime(self, listen: Address, control: Address) -> str:
+        for secret in (self.api_key, self.token_secret):
+            self._keep_secret(secret)
+        return self._write(
+            "realtime",
+            f'listen: ["{listen}"]\n'
+            f'control: "{control}"\n'
+            f"api_key_file: {json.dumps(str(self.api_key))}\n"
+            f"tokens: {{keys: [{{alg: HS256, file: {json.dumps(str(self.token_secret))}}}]}}\n"
+            f"collab: {{folder: {json.dumps(str(self.folder / 'collab'))}, clients: write}}\n" + NAMESPACES,
+        )
+
+    def kv(self, listen: Address, control: Address) -> str:
+        return self._write(
+            "kv",
+            f'listen: ["{listen}"]\n'
+            f'control: "{control}"\n'
+            f"data: {json.dumps(str(self.folder / 'kv'))}\n"
+            "# 48 MB of the disk to begin with, and not 192\n"
+            "limits: {request: 4MB, segment: 16MB}\n",
+        )
+
+    def _write(self, service: str, settings: str) -> str:
+        path = self.folder / f"{service}.yaml"
+        is_gateway = service == "gateway"
+        advice = "unless it has been modified" if is_gateway else f"so edit a copy and run `fastcore {service} -c COPY`"
+        text = with_end_marker(f"# Written by `fastcore up` at each start, {advice}.\n{settings}").encode()
+        try:
+            durable.make_directory(self.folder, 0o777)
+            if is_gateway:
+                _write_unless_modified(path, text)
+            else:
+                durable.write(path, text, 0o666)
+        except OSError as error:
+            raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
+        return str(path)
+
+    def _keep_secret(self, path: Path) -> None:
+        """Create a secret unless it exists, so that tokens stay valid across restarts."""
+        try:
+            durable.make_directory(self.folder, 0o777)
+            durable.create(path, secrets.token_urlsafe(32).encode())
+            if is_blank(path.read_bytes()):
+                raise CommandError(f"{path}: the file is empty; restore it, or delete it to get a new secret", CONFIG)
+        except OSError as error:
+            raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
+
+
+def _is_modified(path: Path) -> bool:
+    try:
+        return path.read_bytes() != path.with_suffix(ORIGINAL_SUFFIX).read_bytes()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    except OSError as error:
+        raise CommandError(f"{error.filename}: {error.strerror}", NO_PERMISSION) from None
+
+
+def _write_unless_modified(path: Path, text: bytes) -> None:
+    """Write a generated file, but keep changes from an editor or `PUT /config`, which may have protected a route."""
+    original = path.with_suffix(ORIGINAL_SUFFIX)
+    if not _is_modified(path):
+        durable.remove(original)  # After a crash between the two writes, the file must not appear modified.
+        durable.write(path, text, 0o666)
+        durable.write(original, text, 0o666)
+    elif original.read_bytes() != text:
+        raise CommandError(
+            f"{path} has been modified, and it was generated for other addresses than this start would use. "
+            "Move it away to get a new one, or review its upstreams and its /tasks routes, which must not be public, "
+            f"and run `fastcore up -c {path}`",
+            CONFIG,
+        )

@@ -1,0 +1,103 @@
+"""What commands ask a running node's control plane."""
+
+import argparse
+import http.client
+import json
+import os
+import ssl
+from contextlib import closing
+from typing import Any
+
+import msgspec
+
+from fastcore_services.cli.commands.common import flags
+from fastcore_services.cli.control_client import connect, pinned_context
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.referenced_files import said
+from fastcore_services.common.config.settings_file import FileError, file_error
+from fastcore_services.common.config.tls import Tls
+from fastcore_services.common.control.guard import bearer_header
+from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, UNAVAILABLE, CommandError
+from fastcore_services.kv.cluster.view import ClusterView
+from fastcore_services.kv.config import CONFIG_VARIABLE, checked
+
+SECONDS = 15.0
+"""More than a node waits for the others."""
+
+
+def add_node_flags(parser: argparse.ArgumentParser) -> None:
+    """Which node to ask. Suppressed defaults: `fastcore kv` has these flags as well, and they may stand there."""
+    parser.add_argument(
+        "-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help="the settings of any node of the cluster"
+    )
+    parser.add_argument(
+        "--control",
+        metavar="ADDRESS",
+        default=argparse.SUPPRESS,
+        help="or its control plane's address (127.0.0.1:6381)",
+    )
+    parser.add_argument("--tls", action="store_true", help="use HTTPS (the default if the settings have control_tls)")
+    parser.add_argument(
+        "--ca", metavar="FILE", help="PEM file of trusted CAs (the certificate in the settings, or the system's CAs)"
+    )
+    parser.add_argument("--cert", metavar="FILE", help="PEM file with a client certificate and its key")
+
+
+class Control:
+    """The control plane that the settings name."""
+
+    def __init__(self, arguments: argparse.Namespace):
+        try:
+            settings = checked(arguments.config or os.environ.get(CONFIG_VARIABLE), flags(arguments)).settings
+        except FileError as error:
+            raise file_error(error) from None
+        except InvalidSettings as error:
+            raise CommandError(str(error), CONFIG) from None
+        assert settings is not None
+        self._address = settings.control
+        self._token = settings.control_token or settings.password
+        try:
+            self._tls = _tls_context(arguments, settings.control_tls)
+        except (OSError, ValueError) as error:
+            raise CommandError(f"cannot load the TLS certificates: {said(error)}", NO_INPUT) from None
+
+    def cluster(self) -> ClusterView:
+        return msgspec.convert(self.ask("GET", "/cluster"), ClusterView, str_keys=True)
+
+    def ask(self, method: str, path: str, sent: Any = None) -> Any:
+        """The answer's document. Raises CommandError with what the node says."""
+        headers = {"Content-Type": "application/json", "Host": "localhost"}
+        if self._token:
+            headers["Authorization"] = bearer_header(self._token.get_secret_value())
+        try:
+            with closing(connect(self._address, SECONDS, self._tls)) as connection:
+                connection.request(method, path, json.dumps(sent or {}) if method == "POST" else None, headers)
+                answer = connection.getresponse()
+                body = answer.read()
+        except (OSError, http.client.HTTPException) as error:
+            reason = getattr(error, "strerror", None) or error
+            raise CommandError(
+                f"{self._address}: {reason}: does a node run there? Name it by -c", UNAVAILABLE
+            ) from None
+        if answer.status == 400 and b"HTTPS" in body and self._tls is None:
+            raise CommandError(f"{self._address} requires HTTPS: use -c, --tls or --ca", UNAVAILABLE)
+        document = json.loads(body) if "json" in (answer.getheader("Content-Type") or "") else {}
+        if answer.status == 404 and path in ("/cluster", "/cluster/bootstrap"):
+            raise CommandError(f"{self._address}: this node is standalone", FAILED)
+        if answer.status >= 400:
+            detail = document.get("detail") or f"{self._address}: {answer.status} {answer.reason}"
+            raise CommandError(detail, UNAVAILABLE if answer.status == 503 else FAILED)
+        return document
+
+
+def _tls_context(arguments: argparse.Namespace, server: Tls | None) -> ssl.SSLContext | None:
+    """Return the context that the flags ask for. The node's own certificate stands in for flags that are missing."""
+    if server is None and not (arguments.tls or arguments.ca or arguments.cert):
+        return None
+    context = pinned_context(server) if server and not arguments.ca else ssl.create_default_context(cafile=arguments.ca)
+    if arguments.cert:
+        context.load_cert_chain(arguments.cert)
+    elif server and server.requires_client_certificate():
+        own = server.all_certificates()[0]
+        context.load_cert_chain(own.file, own.key)
+    return context

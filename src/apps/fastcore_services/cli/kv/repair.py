@@ -1,0 +1,125 @@
+"""`fastcore kv repair`: make a stopped node's data directory usable again."""
+
+import argparse
+import os
+import re
+from pathlib import Path
+
+from fastcore_services.cli.commands.common import command
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.settings_file import FileError, file_error
+from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, OK, USAGE, CommandError
+from fastcore_services.kv.cluster.state import EntryId
+from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked
+
+EXAMPLES = """\
+  fastcore kv repair --data /srv/kv --dry-run        name the problems and what would be lost; exit with 1 if any
+  fastcore kv repair --data /srv/kv                  repair them
+  fastcore kv repair -c kv.yaml --replace            discard this replica; the node gets the data from the others
+  fastcore kv repair -c kv.yaml --skip-entry 3:97:2  run on every node, if an entry crashes all replicas
+  fastcore kv repair -c kv.yaml --force-new-cluster  run on one survivor, if the majority is lost for good
+  fastcore kv repair -c kv.yaml --force-new-cluster --merge /mnt/kv2 --merge /mnt/kv3
+                                                     also use the replicas of other survivors
+
+The node must be stopped. Replaced files are kept in repair-backup-N in the data directory. If a repair is interrupted,
+run it again. See docs/kv/repair.md."""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "repair", "Repair the data directory of a stopped node.", EXAMPLES)
+    # `fastcore kv` has these two flags as well, and they may be given there.
+    parser.add_argument("-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help="the node's settings")
+    parser.add_argument("--data", metavar="DIR", default=argparse.SUPPRESS, help="its data directory (var/kv)")
+    parser.add_argument("--dry-run", action="store_true", help="change nothing")
+    parser.add_argument(
+        "--entry-timeout",
+        type=_parse_seconds,
+        default=20.0,
+        metavar="SECONDS",
+        help="CPU time after which a log entry counts as hanging (20)",
+    )
+    method = parser.add_mutually_exclusive_group()
+    method.add_argument("--truncate", action="store_true", help="standalone: also discard all writes after a lost one")
+    method.add_argument("--replace", action="store_true", help="cluster: discard the data and rejoin as a new member")
+    method.add_argument(
+        "--skip-entry",
+        type=_parse_entry,
+        action="append",
+        default=[],
+        metavar="GROUP:INDEX:TERM",
+        help="cluster: skip an entry once all of its replicas request it; may be repeated",
+    )
+    method.add_argument(
+        "--force-new-cluster",
+        action="store_true",
+        help="cluster: make this node the only member of a new cluster; acknowledged writes may be lost",
+    )
+    parser.add_argument(
+        "--merge",
+        type=Path,
+        action="append",
+        default=[],
+        metavar="DIR",
+        help="with --force-new-cluster: also read another survivor's data directory; may be repeated",
+    )
+    parser.add_argument(
+        "--allow-empty-groups",
+        action="store_true",
+        help="with --force-new-cluster: give up the keys of groups that have no surviving replica",
+    )
+    parser.set_defaults(run=run)
+
+
+def _parse_seconds(text: str) -> float:
+    if not 0.001 <= (seconds := float(text)) <= 86_400:
+        raise argparse.ArgumentTypeError(f"must be between 0.001 and 86400, not {text}")
+    return seconds
+
+
+def _parse_entry(text: str) -> EntryId:
+    if not (match := re.fullmatch(r"(\d{1,4}):(\d{1,15}):(\d{1,15})", text)):
+        raise argparse.ArgumentTypeError(f"must be GROUP:INDEX:TERM, not {text!r}")
+    return int(match[1]), int(match[2]), int(match[3])
+
+
+def run(arguments: argparse.Namespace) -> int:
+    from fastcore_services.kv.repair.directory import RepairError
+    from fastcore_services.kv.repair.procedures import Options, repair
+
+    if (arguments.merge or arguments.allow_empty_groups) and not arguments.force_new_cluster:
+        raise CommandError("--merge and --allow-empty-groups require --force-new-cluster", USAGE)
+    settings = None if arguments.data else _load_settings(arguments.config)
+    path = Path(settings.data if settings else arguments.data)
+    for given in path, *arguments.merge:
+        if not given.is_dir():
+            raise CommandError(f"{given}: no such directory", NO_INPUT)
+    options = Options(
+        arguments.dry_run,
+        arguments.truncate,
+        arguments.replace,
+        arguments.force_new_cluster,
+        arguments.skip_entry,
+        arguments.entry_timeout,
+        list(dict.fromkeys(other.resolve() for other in arguments.merge)),
+        arguments.allow_empty_groups,
+        has_cluster_settings=bool(settings and settings.is_clustered),
+    )
+    try:
+        needed = repair(path, options, lambda line: print(line, flush=True))
+    except RepairError as error:
+        raise CommandError(f"{path}: {error}", FAILED) from None
+    except OSError as error:
+        message = f"{error.filename or path}: {error.strerror or error}. Remove the cause and run the repair again"
+        raise CommandError(message, FAILED) from None
+    return FAILED if needed and arguments.dry_run else OK
+
+
+def _load_settings(file: str | None) -> Kv:
+    try:
+        settings = checked(file or os.environ.get(CONFIG_VARIABLE), {}).settings
+    except FileError as error:
+        raise file_error(error) from None
+    except InvalidSettings as error:
+        raise CommandError(str(error), CONFIG) from None
+    assert settings is not None
+    return settings

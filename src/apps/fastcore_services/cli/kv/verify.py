@@ -1,0 +1,75 @@
+"""`fastcore kv verify`: compare the checksums of all replicas now."""
+
+import argparse
+import time
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from fastcore_services.cli.commands.common import command
+from fastcore_services.cli.kv.control import Control, add_node_flags
+from fastcore_services.common.runtime.exits import FAILED, OK, UNAVAILABLE, CommandError
+from fastcore_services.kv.cluster.checksums import ADVICE, Mismatch
+from fastcore_services.kv.cluster.view import ClusterView
+
+POLL_SECONDS = 0.1
+RETRY_SECONDS = 3.0
+"""A replica skips a request while it writes a snapshot. The delay doubles, so that large groups can finish."""
+EXAMPLES = """\
+  fastcore kv verify                     the cluster of the node on this machine
+  fastcore kv verify -c kv.yaml --json   print every replica's checksum
+
+The replicas of a group compute a checksum of their keys at the same log index, while they serve clients.
+Exit status: 0 if all replicas match, 1 if some differ, 69 if some did not report in time."""
+
+Results = dict[int, tuple[int, dict[int, str]]]
+"""By group: the log index, and each node's checksum."""
+
+
+def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    parser = command(subparsers, "verify", "Check that all replicas hold the same data.", EXAMPLES)
+    add_node_flags(parser)
+    parser.add_argument("--timeout", type=float, default=60.0, metavar="SECONDS", help="how long to wait (60)")
+    parser.add_argument("--json", action="store_true", help="print the checksums as JSON")
+    parser.set_defaults(run=run)
+
+
+def run(arguments: argparse.Namespace) -> int:
+    control = Control(arguments)
+    control.cluster()  # Fails with a clear message for a standalone node.
+    results, missing = collect_checksums(control.ask, arguments.timeout)
+    mismatches = [Mismatch(number, *result) for number, result in results.items() if len(set(result[1].values())) > 1]
+    if arguments.json:
+        groups = [{"group": i, "index": index, "checksums": values} for i, (index, values) in sorted(results.items())]
+        print(msgspec.json.encode(groups).decode())
+    elif mismatches:
+        print(*(f"Replicas differ in {mismatch.describe()}" for mismatch in mismatches), ADVICE, sep="\n")
+    elif not missing:
+        print(f"All replicas of {len(results)} groups match.")
+    if missing and not mismatches:
+        message = f"not all replicas of {len(missing)} group(s) reported a checksum in time: see `fastcore kv status`"
+        raise CommandError(message, UNAVAILABLE)
+    return FAILED if mismatches else OK
+
+
+def collect_checksums(call: Callable[..., Any], timeout: float) -> tuple[Results, list[int]]:
+    """Request new checksums from a control plane. Return the complete results and the groups that have none."""
+    applied = call("POST", "/cluster/checksums", {})["applied"]
+    pending = {int(number): index for number, index in applied.items()}
+    results: Results = {}
+    seen: dict[tuple[int, int], dict[int, str]] = {}  # Nodes report the same checksum at different times.
+    started, retry_after = time.monotonic(), RETRY_SECONDS
+    while pending and (elapsed := time.monotonic() - started) < timeout:
+        time.sleep(POLL_SECONDS)
+        for group in msgspec.convert(call("GET", "/cluster"), ClusterView, str_keys=True).groups:
+            for node, (index, value) in group.checksums.items():
+                values = seen.setdefault((group.number, index), {})
+                values[node] = value
+                if index > pending.get(group.number, index) and values.keys() >= {*group.voters, *group.learners}:
+                    results[group.number] = index, values
+                    del pending[group.number]
+        if pending and elapsed > retry_after:
+            retry_after *= 2
+            call("POST", "/cluster/checksums", {"groups": list(pending)})
+    return results, sorted(pending)

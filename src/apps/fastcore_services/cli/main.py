@@ -1,0 +1,118 @@
+"""The `fastcore` command: reads the command line, runs the sub-command, turns its errors into one sentence."""
+
+import argparse
+import importlib
+import importlib.util
+import logging
+import os
+import signal
+import sys
+from collections.abc import Sequence
+
+from fastcore import __version__
+from fastcore_services.cli.container_init import discard_signal, run_under_init
+from fastcore_services.common.runtime.exits import EXIT_STATUSES, FAILED, UNAVAILABLE, CommandError
+
+EPILOG = f"""\
+first steps:
+  fastcore up                            see it work: the gateway in front of a demo application
+  fastcore check -c gateway.yaml         is my settings file right?
+  fastcore gateway -c gateway.yaml       run it
+  fastcore tasks --data DIR              run the task queue
+  fastcore worker MODULE:APP             run its jobs
+  fastcore realtime -c realtime.yaml     run the WebSocket backend
+  fastcore kv --data DIR                 run the key-value store, for Redis clients
+  fastcore store verify DIR              is an embedded store sound?
+
+Every setting is also an environment variable, as in FASTCORE_GATEWAY_WORKERS=4;
+a flag wins over the environment, the environment over the file, the file over the default.
+
+{EXIT_STATUSES}"""
+
+PARTIAL_BUILD = (
+    "this command needs a full build, but only toolkit modules are installed; "
+    "reinstall without FASTCORE_BUILD and FASTCORE_MODULES, or run `make build`"
+)
+
+COMMANDS = (
+    "gateway",
+    "tasks",
+    "tasks-grpc",
+    "worker",
+    "realtime",
+    "kv",
+    "up",
+    "check",
+    "api-key",
+    "bench",
+    "demo",
+    "store",
+)
+
+
+def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
+    """words: of the command line. Only the command that they name is imported: all take 0.8 s and 30 MB, some 0.1 s."""
+    made = argparse.ArgumentParser(
+        prog="fastcore",
+        description="API gateway, task queue, real-time backend and key-value store for Python teams.",
+        epilog=EPILOG,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    made.add_argument("--version", action="version", version=f"fastcore {__version__}")
+    subparsers = made.add_subparsers(metavar="COMMAND", required=True)
+    is_named = bool(words) and words[0] in COMMANDS
+    for name in words[:1] if is_named else COMMANDS:
+        try:
+            importlib.import_module(f"fastcore_services.cli.commands.{name.replace('-', '_')}").add(subparsers)
+        except ImportError as error:
+            if is_named or not _is_caused_by_partial_build(error):
+                raise
+            subparsers.add_parser(name, help="not available in a toolkit-only build")
+    return made
+
+
+def _is_caused_by_partial_build(error: ImportError) -> bool:
+    # Every service needs the reactor, and a toolkit-only build does not have it.
+    return (error.name or "").startswith("fastcore") and not importlib.util.find_spec("fastcore.reactor")
+
+
+def _open_missing_standard_streams() -> None:
+    """Open /dev/null for each closed standard stream, or log lines would go to the next file or socket opened."""
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            # Not durable: the null device. It gets the lowest free descriptor, which is the missing one.
+            stream = os.fdopen(os.open(os.devnull, os.O_RDWR), mode, errors="backslashreplace", closefd=False)
+            os.set_inheritable(stream.fileno(), True)
+            setattr(sys, name, stream)
+            setattr(sys, f"__{name}__", stream)
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the command and return its exit status. Without `argv`, this is the entry point of the process."""
+    if argv is None:
+        run_under_init()
+        _open_missing_standard_streams()
+        discard_signal(signal.SIGUSR1)  # Log rotation must not kill a command that is starting or has no log file.
+    logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
+    words = sys.argv[1:] if argv is None else argv
+    try:
+        arguments = parser(words).parse_args(words)
+        status: int = arguments.run(arguments)
+    except CommandError as error:
+        print(f"fastcore: {error}", file=sys.stderr)
+        return error.status
+    except ImportError as error:
+        if not _is_caused_by_partial_build(error):
+            raise
+        print(f"fastcore: {PARTIAL_BUILD} ({error})", file=sys.stderr)
+        return UNAVAILABLE
+    except BrokenPipeError:  # `fastcore check --schema | head`
+        sys.stderr.close()
+        return FAILED
+    except KeyboardInterrupt:
+        return 130
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""Code that all four services share. It imports none of them."""

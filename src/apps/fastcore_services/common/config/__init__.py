@@ -1,0 +1,1 @@
+"""Loading and validation of settings from files, the environment and flags."""

@@ -1,0 +1,121 @@
+"""What the models of all services share."""
+
+import ast
+import importlib.util
+import inspect
+import itertools
+import re
+import textwrap
+from collections.abc import Iterator
+from typing import Annotated, Any
+from urllib.parse import SplitResult, urlsplit
+
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, GetJsonSchemaHandler, SecretStr
+
+from fastcore_services.common.config.yaml_source import Path
+
+#: Where something is wrong, and what.
+Finding = tuple[Path, str]
+
+NULL_SECRET = "has no value; remove the key, or quote a value that starts with # or &"  # noqa: S105 (a message)
+
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+_TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+
+
+class Section(BaseModel):
+    """A mapping in the file: unknown keys are errors, values do not change after loading."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    @classmethod
+    def __get_pydantic_json_schema__(cls, core_schema: Any, handler: GetJsonSchemaHandler) -> dict[str, Any]:
+        # pydantic's `use_attribute_docstrings` gives the same result, but parses the source at every start-up.
+        schema = handler(core_schema)
+        properties = handler.resolve_ref_schema(schema).get("properties", {})
+        for base in reversed(cls.__mro__[: cls.__mro__.index(Section)]):
+            for name, text in _attribute_docstrings(base):
+                if (key := cls.model_fields[name].alias or name) in properties:
+                    properties[key]["description"] = text
+        return schema
+
+    # Pickled, equal settings are equal bytes in every process (see `compiled`), though sets have another order in each.
+    def __getstate__(self) -> dict[Any, Any]:
+        state = super().__getstate__()
+        return {**state, "__pydantic_fields_set__": sorted(state["__pydantic_fields_set__"])}
+
+    def __setstate__(self, state: dict[Any, Any]) -> None:
+        super().__setstate__({**state, "__pydantic_fields_set__": set(state["__pydantic_fields_set__"])})
+
+
+def _attribute_docstrings(model: type[BaseModel]) -> Iterator[tuple[str, str]]:
+    """Yield the name and docstring of each field that `model` itself declares with a docstring."""
+    (definition,) = ast.parse(textwrap.dedent(inspect.getsource(model))).body
+    assert isinstance(definition, ast.ClassDef)
+    for pair in itertools.pairwise(definition.body):
+        match pair:
+            case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(text))):
+                if name in model.model_fields:
+                    yield name, inspect.cleandoc(text)
+
+
+def listed(value: Any) -> Any:
+    """One value may stand for a list of one; a string from the environment separates by commas."""
+    return [part.strip() for part in value.split(",")] if isinstance(value, str) else value
+
+
+def field_token(value: str) -> str:
+    if not _TOKEN.fullmatch(value):
+        raise ValueError(f"{value!r} is no token: letters, digits and !#$%&'*+-.^_`|~ (RFC 9110, section 5.6.2)")
+    return value
+
+
+def short_for(key: str) -> BeforeValidator:
+    """A plain string instead of a mapping sets this one key of it."""
+    return BeforeValidator(lambda value: {key: value} if isinstance(value, str) else value)
+
+
+def _plain_name(value: str) -> str:
+    if not _NAME.fullmatch(value):
+        raise ValueError(f"{value!r} is no name: 1 to 64 letters, digits, '_', '-', '.', the first a letter or digit")
+    return value
+
+
+def check_url_syntax(url: str) -> None:
+    """Raise ValueError, without quoting `url`, if a character in it should have been percent-encoded.
+
+    A parser would take part of such a password for the host, port or path, and show it in its error messages.
+    """
+    rest = re.sub(r"(?<=[?&])(\w+=)[^&]*", r"\1", url.partition("://")[2])  # Query values may contain "@".
+    if re.search(r"\s|%(?![0-9a-fA-F]{2})|%00", url) or re.search(r"[/?#@].*@", rest):
+        raise ValueError("spaces, and the characters % @ / ? # in a user name or password, must be percent-encoded")
+
+
+def split_url(url: str) -> SplitResult:
+    """Parse a URL that may contain secrets. Raises ValueError, without quoting it."""
+    try:
+        parts = urlsplit(url)
+        parts.port  # noqa: B018 (validates the port)
+    except ValueError:
+        raise ValueError("the URL's host or port is invalid; a password in it must be percent-encoded") from None
+    if not url.isprintable() or " " in url or '"' in url.partition("?")[2]:  # Masking in logs would end there.
+        raise ValueError("spaces and control characters in a URL, and quotes in its query, must be percent-encoded")
+    return parts
+
+
+def _redis_url(value: SecretStr) -> SecretStr:
+    scheme, _, rest = value.get_secret_value().partition("://")
+    if scheme not in ("redis", "rediss", "unix") or not rest:
+        raise ValueError("write redis://HOST:PORT/0, rediss://USER:PASSWORD@HOST:PORT/0 (TLS) or unix:///PATH")
+    split_url(value.get_secret_value())
+    if scheme != "unix":
+        check_url_syntax(value.get_secret_value())
+    if importlib.util.find_spec("redis") is None:
+        raise ValueError("the package redis is not installed: pip install 'fastcore-services[redis]'")
+    return value
+
+
+Name = Annotated[str, AfterValidator(_plain_name)]
+FieldToken = Annotated[str, AfterValidator(field_token)]
+Listed = BeforeValidator(listed)
+RedisUrl = Annotated[SecretStr, AfterValidator(_redis_url)]

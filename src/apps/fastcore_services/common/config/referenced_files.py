@@ -1,0 +1,86 @@
+"""Files the settings name: keys, certificates, answers. They are read whole, so they have a bound."""
+
+import contextlib
+import os
+from collections.abc import Iterable, Iterator
+from contextvars import ContextVar
+from pathlib import Path
+
+from fastcore import durable
+from fastcore_services.common.config.damage import EMPTY_FILE, is_blank
+
+BYTES_MAX = 1 << 20
+
+_to_sync: ContextVar[set[str] | None] = ContextVar("to_sync", default=None)
+
+
+@contextlib.contextmanager
+def syncing_reads() -> Iterator[None]:
+    """Sync every file that the block reads through this module, unless it raises an exception. See `sync_files`."""
+    files: set[str] = set()
+    token = _to_sync.set(files)
+    try:
+        yield
+    finally:
+        _to_sync.reset(token)
+    sync_files(files)
+
+
+def sync_files(files: Iterable[str]) -> None:
+    """Sync files that are about to be applied, so that a power cut cannot bring back their previous versions.
+
+    Editors and deployment tools rarely do this. The directories and symbolic links that lead to a file are synced too.
+    Errors are ignored, because the files can be on read-only media.
+    """
+    pending, seen = list(map(Path, files)), set()
+    while pending:
+        with contextlib.suppress(OSError):
+            path = pending.pop().absolute()
+            if path in seen:
+                continue
+            seen.add(path)
+            pending.append(path.parent)
+            if (path.is_file() or path.is_dir()) and os.access(path, os.R_OK):
+                if path.is_symlink():
+                    pending.append(path.parent / path.readlink())
+                durable.sync(path)
+
+
+def read_prefix(file: str, size: int) -> bytes:
+    """Return up to `size` bytes from the start of a file. Raises OSError."""
+    if (files := _to_sync.get()) is not None:
+        files.add(file)
+    with Path(file).open("rb") as stream:
+        return stream.read(size)
+
+
+def read(file: str, *, allow_empty: bool = False) -> bytes:
+    """Return the contents of a file. Raises ValueError if it is too long or empty, and OSError."""
+    data = read_prefix(file, BYTES_MAX + 1)
+    if len(data) > BYTES_MAX:
+        raise ValueError(f"{file}: longer than {BYTES_MAX} bytes")
+    if not allow_empty and is_blank(data):
+        raise ValueError(f"{file}: {EMPTY_FILE}")
+    return data
+
+
+def find_problem(file: str) -> str | None:
+    """Return an error message if a file that a library is going to open later is unreadable or empty."""
+    try:
+        return f"{file}: {EMPTY_FILE}" if is_blank(read_prefix(file, BYTES_MAX)) else None
+    except (OSError, ValueError) as error:
+        return said(error)
+
+
+def said(error: OSError | ValueError) -> str:
+    """For people, with the file's name."""
+    return f"{error.filename}: {error.strerror}" if isinstance(error, OSError) and error.strerror else str(error)
+
+
+def place_of(file: str) -> str:
+    """What tells that a file is another one, or was written again; empty where there is none."""
+    try:
+        found = os.stat(file)  # noqa: PTH116 (of what a link leads to)
+    except OSError:
+        return ""
+    return f"{found.st_dev} {found.st_ino} {found.st_mtime_ns} {found.st_size}"

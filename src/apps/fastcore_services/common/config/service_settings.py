@@ -1,0 +1,72 @@
+"""A service's settings from its file, the environment and the command line: checked across keys too, and with the
+secrets that stand in files of their own."""
+
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Generic, TypeVar
+
+from fastcore_services.common.config.base import NULL_SECRET, Finding, Section
+from fastcore_services.common.config.loader import InvalidSettings, Loaded, load
+from fastcore_services.common.config.settings_file import read_settings, read_token
+from fastcore_services.common.config.yaml_source import Path
+
+Model = TypeVar("Model", bound=Section)
+Flags = Mapping[Path, tuple[str, Any]]
+
+
+class ServiceSettings(Generic[Model]):
+    """findings: what is wrong though each key is right by itself; told the settings and the environment. secrets: names
+    of settings that may stand in the file which `<name>_file` names."""
+
+    def __init__(
+        self,
+        model: type[Model],
+        prefix: str,
+        findings: Callable[[Model, Mapping[str, str]], Iterator[Finding]],
+        secrets: Sequence[str],
+    ):
+        self._model, self._prefix, self._findings, self._secrets = model, prefix, findings, secrets
+
+    def load(
+        self,
+        file: str | None = None,
+        *,
+        text: str | None = None,
+        environ: Mapping[str, str] | None = None,
+        flags: Flags | None = None,
+    ) -> Loaded[Model]:
+        """Reads, layers, validates and cross-checks. Raises FileError when the file cannot be read, nothing else."""
+        environment = os.environ if environ is None else environ
+        if text is None:
+            text = read_settings(file) if file else ""
+        name = file or ("<text>" if text else "")
+        loaded = load(self._model, self._prefix, text=text, file=name, environ=environment, flags=flags)
+        if settings := loaded.settings:
+            loaded.settings = self._with_secrets(loaded, settings)
+            for path, message in (*self._check_secrets(settings), *self._findings(loaded.settings, environment)):
+                loaded.problems.append(loaded.problem(path, message))
+        if loaded.problems:
+            loaded.settings = None
+        return loaded
+
+    def checked(self, file: str | None, flags: Flags | None = None) -> Loaded[Model]:
+        """Settings without problems. Raises InvalidSettings with every problem on a line of its own, or FileError."""
+        loaded = self.load(file, flags=flags)
+        if loaded.problems:
+            raise InvalidSettings.of(loaded.problems)
+        return loaded
+
+    def _check_secrets(self, settings: Model) -> Iterator[Finding]:
+        for name in self._secrets:
+            secret, file = getattr(settings, name), getattr(settings, f"{name}_file")
+            if secret is not None and not secret.get_secret_value():
+                yield (name,), "an empty one protects nothing"
+            if secret is None and file is None and name in settings.model_fields_set:
+                yield (name,), NULL_SECRET
+            if secret is not None and file is not None:
+                yield (f"{name}_file",), f"{name} and {name}_file exclude each other"
+
+    def _with_secrets(self, loaded: Loaded[Model], settings: Model) -> Model:
+        files = {name: getattr(settings, f"{name}_file") for name in self._secrets}
+        found = {name: read_token(loaded, file, f"{name}_file") for name, file in files.items() if file is not None}
+        return settings.model_copy(update=found)

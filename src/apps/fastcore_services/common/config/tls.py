@@ -1,0 +1,169 @@
+"""The TLS settings that all services share: `Tls` for every listener, `ClientTls` for outgoing connections.
+
+The files that they name are read and tried when the settings are loaded, so a service that starts can also serve.
+"""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+from pydantic import AfterValidator, BeforeValidator, Field
+
+from fastcore.tls import ServerContext
+from fastcore_services.common.config.base import Finding, Section
+from fastcore_services.common.config.referenced_files import read, said
+from fastcore_services.common.config.units import Address, Timeout, Whole, is_host_name
+from fastcore_services.common.config.yaml_source import Path
+
+if TYPE_CHECKING:
+    import ssl
+
+HOURS_MAX = 168  # RFC 8446, section 4.6.1, limits a ticket's lifetime to a week
+
+Version = Literal["1.2", "1.3"]
+
+
+class Certificate(Section):
+    file: str
+    """PEM file with the certificate, followed by its intermediate certificates."""
+    key: str
+    """PEM file with its unencrypted private key."""
+
+
+class ClientCertificates(Section):
+    ca_file: str
+    """PEM file with the CAs that may sign client certificates."""
+    required: bool = True
+    """false also accepts clients without a certificate. In the gateway, an auth provider with `certificates` can
+    then require one for some routes."""
+    depth: Annotated[int, Field(ge=1, le=16), Whole] = 4
+    """Maximum number of intermediate certificates between a client's certificate and a CA."""
+
+
+class Tls(Section):
+    certificate: str | None = None
+    """PEM file with the certificate, followed by its intermediate certificates."""
+    key: str | None = None
+    """PEM file with the unencrypted private key of `certificate`."""
+    certificates: Annotated[tuple[Certificate, ...], Field(max_length=1000)] = ()
+    """Certificates that are selected by server name (SNI). The default is `certificate`, or else the first."""
+    ca_file: str | None = None
+    """Require client certificates signed by a CA in this PEM file. Short for `client_certificates: {ca_file: ...}`."""
+    client_certificates: ClientCertificates | None = None
+    """Ask clients for a certificate (mutual TLS)."""
+    minimum_version: Version = "1.2"
+    """Oldest TLS version that is accepted."""
+    ciphers: str | None = None
+    """TLS 1.2 cipher suites in OpenSSL's format. The default allows those with forward secrecy and AEAD."""
+    session_tickets: bool = True
+    """Let returning clients resume their session, in any worker."""
+    ticket_hours: Annotated[int, Field(ge=1, le=HOURS_MAX), Whole] = 12
+    """How long one key issues tickets. Tickets are accepted for twice that time."""
+    reload_every: Timeout = 5_000
+    """How often the files are checked for changes. New connections use the changed files."""
+
+    def all_certificates(self) -> tuple[Certificate, ...]:
+        """Return the server's certificates, the default one first."""
+        if self.certificate is None or self.key is None:
+            return self.certificates
+        return (Certificate(file=self.certificate, key=self.key), *self.certificates)
+
+    def client_auth(self) -> ClientCertificates | None:
+        """Return how client certificates are verified, whichever way it was written."""
+        return self.client_certificates if self.ca_file is None else ClientCertificates(ca_file=self.ca_file)
+
+    def requires_client_certificate(self) -> bool:
+        clients = self.client_auth()
+        return clients is not None and clients.required
+
+    def files(self) -> list[str]:
+        """Return every file that the settings name."""
+        named = [name for item in self.all_certificates() for name in (item.file, item.key)]
+        return [*named, clients.ca_file] if (clients := self.client_auth()) else named
+
+    def context_settings(self) -> dict[str, Any]:
+        """Read the files and return arguments for fastcore.tls.ServerContext. Raises ValueError and OSError."""
+        clients = self.client_auth()
+        return {
+            "certificates": [(read(item.file), read(item.key)) for item in self.all_certificates()],
+            "minimum": self.minimum_version,
+            "ciphers": self.ciphers,
+            "client_certificates": "off" if clients is None else "required" if clients.required else "optional",
+            "client_authorities": read(clients.ca_file) if clients else None,
+            "depth": clients.depth if clients else 8,
+            "ticket_hours": self.ticket_hours,
+        }
+
+
+def _host_or_address(value: str) -> str:
+    if not is_host_name(value) and ":" not in value:
+        raise ValueError(f"{value!r} is neither a name nor an address")
+    return value
+
+
+class ClientTls(Section):
+    server_name: Annotated[str, AfterValidator(_host_or_address)] | None = None
+    """The name that the server's certificate must have, also sent as SNI. The default is the host of its address."""
+    ca_file: str | None = None
+    """PEM file with the CAs that may sign the server's certificate. The default is the system's trust store."""
+    verify: bool = True
+    """false accepts any certificate, so anyone on the path can read and change the traffic."""
+    certificate: Certificate | None = None
+    """The client certificate, for servers that ask for one."""
+    minimum_version: Version = "1.2"
+    """Oldest TLS version that is accepted."""
+    ciphers: str | None = None
+    """TLS 1.2 cipher suites in OpenSSL's format."""
+
+    def ssl_context(self) -> "ssl.SSLContext":
+        """Return a standard library context with these settings, apart from `server_name`. Raises OSError."""
+        import ssl  # The master must not import it, because workers let gevent patch it first.
+
+        context = ssl.create_default_context(cafile=self.ca_file)
+        if not self.verify:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        if self.minimum_version == "1.3":
+            context.minimum_version = ssl.TLSVersion.TLSv1_3
+        if self.ciphers:
+            context.set_ciphers(self.ciphers)
+        if self.certificate:
+            context.load_cert_chain(self.certificate.file, self.certificate.key)
+        return context
+
+
+ClientTlsOrTrue = Annotated[ClientTls, BeforeValidator(lambda value: {} if value is True else value)]
+
+
+def check_tls(tls: Tls | None, place: Path) -> Iterator[Finding]:
+    """Yield the first problem of the section at `place`, including its files."""
+    if tls is None:
+        return
+    if (tls.certificate is None) != (tls.key is None):
+        yield place, f"required key {'key' if tls.key is None else 'certificate'} is missing"
+    elif not tls.all_certificates():
+        yield place, "required key certificate is missing: set `certificate` and `key`, or `certificates`"
+    elif tls.ca_file is not None and tls.client_certificates is not None:
+        yield (*place, "ca_file"), "ca_file and client_certificates must not both be set"
+    else:
+        at = place
+        try:
+            for index, item in enumerate(tls.certificates):
+                at = (*place, "certificates", index)
+                ServerContext([(read(item.file), read(item.key))])
+            at = place
+            ServerContext(**tls.context_settings())
+        except (OSError, ValueError) as error:
+            yield at, said(error).removeprefix("certificate 1: ")
+
+
+def check_control_tls(tls: Tls | None, control: Address) -> Iterator[Finding]:
+    """Yield the problems of a service's `control_tls`."""
+    if tls is not None and control.path:
+        yield ("control_tls",), f"control_tls requires a TCP address, but control is {control}"
+    yield from check_tls(tls, ("control_tls",))
+
+
+def check_client_tls(tls: ClientTls, place: Path) -> Iterator[Finding]:
+    """Yield the settings of the section at `place` that contradict each other."""
+    if not tls.verify and (tls.ca_file is not None or tls.server_name is not None):
+        yield (*place, "verify"), "ca_file and server_name have no effect with verify: false"

@@ -1,0 +1,104 @@
+"""Who changed what through a control plane: one JSON object a line, written before the change is answered.
+
+    {"time": "2026-01-31T23:59:59.123Z", "by": "192.0.2.7", "method": "PUT", "path": "/config", "status": 200,
+     "number": 12, ...}
+
+Requests that were refused stand there as well, with the status they got. What else a line tells, handlers put into
+`details(req)`; secrets are none of it.
+"""
+
+import json
+import logging
+import os
+import select
+from collections.abc import Collection
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import falcon
+import gevent
+import gevent.lock
+import gevent.pool
+
+from fastcore import durable
+from fastcore_services.common.runtime.threads import in_thread
+
+log = logging.getLogger("fastcore.audit")
+
+READING = ("GET", "HEAD", "OPTIONS")
+WAIT_SECONDS = 5.0  # How long a response waits for its entry to be synced.
+
+
+def details(req: falcon.Request) -> dict[str, Any]:
+    """What the line of this request will tell besides; to be filled."""
+    if "audit" not in req.context:
+        req.context.audit = {}
+    found: dict[str, Any] = req.context.audit
+    return found
+
+
+class AuditTrail:
+    """Falcon middleware that records changes. It must be the outermost, so that it also sees refused requests.
+
+    An entry that cannot be written in time is logged as an error instead, because the change has already been made.
+
+    Args:
+        path: `-` for the process log, `off`, or a file. The file is opened for each entry, so it can be rotated.
+        but: The URI templates of data requests, which are not recorded.
+    """
+
+    def __init__(self, path: str, but: Collection[str] = ()):
+        self._path, self._but = path, but
+        self._writing = gevent.lock.Semaphore()  # A hung disk must not occupy the whole thread pool.
+        self._overdue = gevent.pool.Group()
+
+    def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
+        if req.method in READING or self._path == "off" or req.uri_template in self._but:
+            return
+        entry = {
+            "time": datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+            "by": req.env.get("REMOTE_ADDR") or "unix",
+            "method": req.method,
+            "path": req.path,
+            "status": falcon.http_status_to_code(resp.status),
+            **details(req),
+        }
+        line = json.dumps(entry, default=str)
+        if self._path == "-":
+            log.info("%s", line)
+        elif problem := self._write_with_deadline(line):
+            log.error("audit_log: %s: %s; the entry is logged here instead: %s", self._path, problem, line)
+
+    def _write_with_deadline(self, line: str) -> str | None:
+        """Return the reason if the line was not written. No write starts while another is overdue."""
+        if not self._overdue:
+            writer: gevent.Greenlet[..., Any] = gevent.spawn(self._write, line)
+            writer.join(WAIT_SECONDS)
+            if writer.ready():
+                problem: str | None = writer.get()
+                return problem
+            self._overdue.add(writer)
+        return f"a write has taken more than {WAIT_SECONDS:g} seconds"
+
+    def _write(self, line: str) -> str | None:
+        try:
+            with self._writing:
+                in_thread(_append, Path(self._path), line.encode())
+        except OSError as error:
+            return error.strerror or str(error)
+        return None
+
+
+def _append(path: Path, line: bytes) -> None:
+    if path.is_file() or not path.exists():
+        durable.append_line(path, line)
+        return
+    if len(line) >= select.PIPE_BUF:  # A partial write would corrupt the next entry.
+        raise OSError("the entry is too long for an atomic write")
+    fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)  # Not durable: a pipe or a device.
+    try:
+        if os.write(fd, line + b"\n") <= len(line):
+            raise OSError("the device accepted only a part of the entry")
+    finally:
+        os.close(fd)

@@ -1,0 +1,133 @@
+"""Access control for the admin ports of all services.
+
+1. With a token configured, everything but the probes and the static web UI needs it (`Authorization: Bearer`).
+2. Without one, only peers on this machine are served, whatever address the server is bound to. If the data plane
+   requires credentials, local peers cannot bypass them: everything but monitoring needs the data plane's password.
+3. On a loopback address the Host header must name this machine. A page that rebinds its DNS name to 127.0.0.1 reaches
+   us from the user's own browser, but sends its own name.
+4. Browsers may not send changes on behalf of other origins. `openapi` also refuses requests that need no preflight.
+"""
+
+import hmac
+import ipaddress
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Any
+
+import falcon
+from pydantic import SecretStr
+
+from fastcore_services.common.config.tls import Tls
+from fastcore_services.common.config.units import Address
+
+SECURITY_HEADERS = {
+    "X-Content-Type-Options": "nosniff",
+    "X-Frame-Options": "DENY",
+    "Referrer-Policy": "no-referrer",
+    "Cache-Control": "no-store",
+}
+NOTHING_MAY_LOAD = "default-src 'none'; frame-ancestors 'none'"
+LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
+MONITORING_PATHS = frozenset({"/metrics", "/status", "/statistics", "/config", "/openapi.json"})
+"""GET on these paths shows neither client data nor secrets."""
+
+
+@dataclass(frozen=True, slots=True)
+class DataPlaneAuth:
+    """States that a service's clients must authenticate."""
+
+    password: SecretStr | None
+    """Stands in for a missing `control_token`. None if clients only use credentials such as JWTs or certificates."""
+
+
+def data_plane_auth(password: SecretStr | None, tls: Tls | None) -> DataPlaneAuth | None:
+    """Return what clients need on a data plane with these settings, or None if it is open."""
+    return DataPlaneAuth(password) if password or (tls and tls.requires_client_certificate()) else None
+
+
+class Guard:
+    """Falcon middleware. `open_paths` need no token: they hold nothing secret."""
+
+    def __init__(
+        self,
+        token: str | None,
+        address: Address,
+        hosts: Collection[str],
+        open_paths: Collection[str],
+        data_plane: DataPlaneAuth | None = None,
+    ):
+        self._token, self._data_plane = token or None, data_plane
+        self._local = address.is_loopback
+        self._hosts = LOCAL_NAMES | {host.lower() for host in hosts} | ({address.host} if address.host else set())
+        self._open = frozenset(open_paths)
+
+    def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
+        if self._local and not self._names_us(req):
+            raise falcon.HTTPError(
+                421, description="the Host header does not name this control plane; see control_hosts"
+            )
+        is_read = req.method in ("GET", "HEAD")
+        if not is_read and req.get_header("Sec-Fetch-Site") in ("cross-site", "same-site"):
+            raise falcon.HTTPForbidden(description="pages of other origins must not send changes to this port")
+        if self._token is None:
+            if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
+                raise falcon.HTTPForbidden(description="without control_token only this machine is answered")
+            if self._data_plane and req.path not in self._open and not (is_read and req.path in MONITORING_PATHS):
+                _require_password(req, self._data_plane.password)
+        elif req.path not in self._open and not self.is_authorized(req):
+            raise falcon.HTTPUnauthorized(
+                description="send Authorization: Bearer <control_token>", challenges=["Bearer"]
+            )
+
+    def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
+        for name, value in SECURITY_HEADERS.items():
+            resp.set_header(name, value)
+        if resp.get_header("Content-Security-Policy") is None:
+            resp.set_header("Content-Security-Policy", NOTHING_MAY_LOAD)
+
+    def is_authorized(self, req: falcon.Request) -> bool:
+        """True when no token is needed or this request carries it."""
+        return self._token is None or _has_bearer_token(req, self._token)
+
+    def _names_us(self, req: falcon.Request) -> bool:
+        return host_name(req.get_header("Host") or "") in self._hosts
+
+
+def _require_password(req: falcon.Request, password: SecretStr | None) -> None:
+    if password is None:
+        raise falcon.HTTPForbidden(description="clients must authenticate, so this endpoint requires a control_token")
+    if not _has_bearer_token(req, password.get_secret_value()):
+        raise falcon.HTTPUnauthorized(
+            description="no control_token is set; send the service's password or API key as Authorization: Bearer",
+            challenges=["Bearer"],
+        )
+
+
+def _has_bearer_token(req: falcon.Request, token: str) -> bool:
+    scheme, _, given = (req.auth or "").partition(" ")
+    # WSGI decoded the header as Latin-1, so these are the bytes that were sent.
+    return scheme.lower() == "bearer" and hmac.compare_digest(given.encode("latin-1").strip(), token.encode().strip())
+
+
+def bearer_header(token: str) -> str:
+    """Return the value of an Authorization header for `http.client`, which encodes headers as Latin-1."""
+    return f"Bearer {token.encode().strip().decode('latin-1')}"
+
+
+def host_name(authority: str) -> str:
+    """The name in a Host header, lower case, without port and brackets."""
+    if authority.startswith("["):
+        return authority[1:].partition("]")[0].lower()
+    return authority.rpartition(":")[0].lower() if ":" in authority else authority.lower()
+
+
+def is_local_peer(peer: Any) -> bool:
+    """True for loopback addresses and for unix sockets, whose peer has no address."""
+    if not peer:
+        return True
+    try:
+        address = ipaddress.ip_address(peer)
+    except ValueError:
+        return False
+    mapped = getattr(address, "ipv4_mapped", None)
+    return (mapped or address).is_loopback

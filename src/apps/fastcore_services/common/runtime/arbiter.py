@@ -1,0 +1,220 @@
+"""The master process of the `fastcore` command: gunicorn's arbiter with a reload that can be rolled back.
+
+gunicorn's own reload closes every listener, stops the old workers at once, and exits if an address cannot be bound or a
+new worker fails to start. Here, HUP binds only the added addresses and starts the new workers beside the old ones. The
+reload is committed when all of them serve, and rolled back if one of them exits first.
+"""
+
+import contextlib
+import logging
+import signal
+import sys
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from gunicorn.arbiter import Arbiter
+from gunicorn.errors import HaltServer
+from gunicorn.pidfile import Pidfile
+from gunicorn.sock import close_sockets
+
+from fastcore_services.cli.container_init import remove_stale_pid_file
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.runtime import listeners as listening
+from fastcore_services.common.runtime.exits import UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
+
+if TYPE_CHECKING:
+    from fastcore_services.common.runtime.gunicorn_app import ServiceApplication
+
+BOOT_ERROR_SUFFIX = f"exited with code {Arbiter.WORKER_BOOT_ERROR}."
+RELOAD_POLL_SECONDS = 0.02
+
+log = logging.getLogger("fastcore")
+
+
+@dataclass
+class PendingReload:
+    """A reload whose workers are not all serving yet, and the state that a rollback restores."""
+
+    plan: Plan
+    cfg: Any
+    num_workers: int
+    listeners: list[Any]
+    pidfile: Any
+    old_workers: set[int]
+    new_workers: set[int] = field(default_factory=set)
+    deferred_signals: set[int] = field(default_factory=set)
+
+
+class ServiceArbiter(Arbiter):  # type: ignore[misc]
+    """gunicorn's master. A reload either takes effect or leaves the previous settings serving."""
+
+    app: "ServiceApplication"
+    LISTENERS: list[Any]
+    num_workers: int
+    pidfile: Any
+
+    def __init__(self, app: "ServiceApplication"):
+        self._pending: PendingReload | None = None
+        self._draining: set[int] = set()
+        super().__init__(app)
+
+    def start(self) -> None:
+        # A worker that cannot start logs the cause itself. gunicorn's own exit code would only confuse.
+        self.log.error_log.addFilter(lambda record: not record.getMessage().endswith(BOOT_ERROR_SUFFIX))
+        remove_stale_pid_file(self.cfg.pidfile)
+        super().start()
+        self.app.plan.log_limits()
+
+    def halt(self, reason: str | None = None, exit_status: int = 0) -> None:
+        if exit_status != self.WORKER_BOOT_ERROR:
+            super().halt(reason, exit_status)
+        with contextlib.suppress(SystemExit, HaltServer):
+            super().halt()
+        sys.exit(UNAVAILABLE)
+
+    def stop(self, graceful: bool = True) -> None:
+        if self._pending is not None:
+            self._abandon_generation(self._pending)
+        super().stop(graceful)
+
+    def handle_ttin(self) -> None:
+        if self.app.single_worker:  # A second worker would fail to lock the data directory, and stop the master.
+            log.warning("TTIN ignored: this service supports only one worker")
+        else:
+            super().handle_ttin()
+
+    def handle_usr2(self) -> None:
+        if self._pending is not None:
+            self._pending.deferred_signals.add(signal.SIGUSR2)
+        else:
+            super().handle_usr2()
+
+    def wait_for_signals(self, timeout: float = 1.0) -> Any:
+        return super().wait_for_signals(timeout if self._pending is None else RELOAD_POLL_SECONDS)
+
+    def reload(self) -> None:
+        """Start the workers of a reload. `manage_workers` later commits it or rolls it back."""
+        if self._pending is not None:
+            self._pending.deferred_signals.add(signal.SIGHUP)
+            return
+        old_workers = set(self.WORKERS) - self._draining
+        pending = PendingReload(self.app.plan, self.cfg, self.num_workers, self.LISTENERS, self.pidfile, old_workers)
+        self._pending = pending
+        try:
+            self._switch_plan(pending.plan)
+            for _ in range(self.num_workers):
+                pending.new_workers.add(self.spawn_worker())
+        except Exception as error:
+            if not isinstance(error, START_ERRORS):
+                log.exception("unexpected error in a reload")
+            self._roll_back(pending, str(error))
+            return
+        if pending.plan.exclusive and self.app.plan.exclusive:
+            self._drain(old_workers)
+
+    def reap_workers(self) -> None:
+        """Reap exited workers. If one belongs to a reload, its failure to start does not stop the master."""
+        workers = dict(self.WORKERS)
+        try:
+            super().reap_workers()
+        except HaltServer:
+            expendable = self._draining | (self._pending.new_workers if self._pending else set())
+            if not (exited := expendable & (workers.keys() - self.WORKERS.keys())):
+                raise
+            for pid in exited:
+                workers[pid].tmp.close()
+            self.reap_workers()
+
+    def manage_workers(self) -> None:
+        """Finish a pending reload if its outcome is known, and otherwise maintain the number of serving workers."""
+        if pending := self._pending:
+            if not pending.new_workers <= self.WORKERS.keys():
+                self._roll_back(pending, WORKER_FAILED)
+            elif all(self.WORKERS[pid].has_started for pid in pending.new_workers):
+                self._commit(pending)
+            else:
+                return
+        # gunicorn would count draining workers, and stop the oldest workers if there were too many.
+        draining = {pid: self.WORKERS.pop(pid) for pid in self._draining if pid in self.WORKERS}
+        self._draining = set(draining)
+        try:
+            super().manage_workers()
+        finally:
+            self.WORKERS.update(draining)
+
+    def _switch_plan(self, running: Plan) -> None:
+        """Load the settings, and acquire the listeners and the pid file that they add. Releases nothing."""
+        plan = self.app.make_plan()
+        verify_unchanged(running.restart_only, plan.restart_only)
+        if self.systemd and set(plan.addresses) != set(running.addresses):
+            raise InvalidSettings("changing an address needs a restart, because the sockets come from systemd")
+        listening.probe_added(
+            [*plan.addresses, *plan.added_helper_addresses(running.helper_addresses)], running.addresses
+        )
+        self.app.use_plan(plan)
+        self.setup(self.app)
+
+        held = listening.assign(self.LISTENERS, running.addresses)
+        removed = [listener for listener, address in held.items() if address not in plan.addresses]
+        self.LISTENERS = [listener for listener in self.LISTENERS if listener not in removed]
+
+        def close_removed(arbiter: Arbiter, worker: Any) -> None:
+            for listener in removed:
+                listener.close()
+
+        self.cfg.set("post_fork", close_removed)
+        for address in plan.addresses:
+            if address not in running.addresses:
+                self.LISTENERS.append(listening.bind(address, self.cfg.umask))
+
+        if self.cfg.pidfile != running.options.get("pidfile"):
+            self.pidfile = Pidfile(self.cfg.pidfile) if self.cfg.pidfile else None
+            try:
+                if self.pidfile is not None:
+                    self.pidfile.create(self.pid)
+            except (OSError, RuntimeError) as error:
+                raise CommandError(f"pid_file: {error}") from None
+
+    def _commit(self, pending: PendingReload) -> None:
+        try:
+            self.app.plan.on_commit()
+        except START_ERRORS as error:
+            self._roll_back(pending, str(error))
+            return
+        self._finish(pending, pending.old_workers, pending.listeners, pending.pidfile)
+        self.app.plan.log_limits()
+        log.info("reload complete; listening at %s", ", ".join(map(str, self.app.plan.addresses)))
+
+    def _abandon_generation(self, pending: PendingReload) -> None:
+        """Let the old workers stop without waiting for this reload's workers to serve."""
+        if pending.new_workers:
+            succession = self.worker_class.succession
+            succession.serves(succession.current())
+
+    def _roll_back(self, pending: PendingReload, reason: str) -> None:
+        listeners, pidfile = self.LISTENERS, self.pidfile
+        self.app.plan, self.app.cfg = pending.plan, pending.cfg
+        self.setup(self.app)
+        self.num_workers, self.LISTENERS, self.pidfile = pending.num_workers, pending.listeners, pending.pidfile
+        self._abandon_generation(pending)
+        self._finish(pending, pending.new_workers, listeners, pidfile)
+        pending.plan.refuse_reload(reason)
+
+    def _finish(self, pending: PendingReload, workers: set[int], listeners: list[Any], pidfile: Any) -> None:
+        """End a reload. Stop `workers`, and release those of the other arguments that are no longer in use."""
+        self._drain(workers)
+        for listener in listeners:
+            if listener not in self.LISTENERS:
+                with contextlib.suppress(OSError):  # The file of a Unix socket may have been deleted.
+                    close_sockets([listener], unlink=self.reexec_pid == self.master_pid == 0)
+        if pidfile is not None and pidfile is not self.pidfile:
+            pidfile.unlink()
+        self._pending = None
+        for number in sorted(pending.deferred_signals):
+            self.SIG_QUEUE.put_nowait(number)
+
+    def _drain(self, workers: set[int]) -> None:
+        for pid in (workers & self.WORKERS.keys()) - self._draining:
+            self._draining.add(pid)
+            self.kill_worker(pid, signal.SIGTERM)

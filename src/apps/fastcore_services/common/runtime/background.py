@@ -1,0 +1,92 @@
+"""Supervision of long-lived greenlets and threads. Every background loop of a service starts through this module.
+
+A loop that raises is never lost silently. Use `spawn` if the loop can simply start again, and `spawn_critical` if its
+failure may have lost work that clients are waiting for. A loop that returns, or is killed, has ended on purpose.
+"""
+
+import logging
+import os
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import gevent
+
+from fastcore import logstream
+from fastcore_services.common.runtime.exits import FAILED
+
+if TYPE_CHECKING:
+    import asyncio
+
+log = logging.getLogger("fastcore")
+
+RESTART_DELAY = 1.0  # seconds
+STABLE_SECONDS = 10.0  # A restarted loop that has run for this long has recovered.
+CRASH_LOOP_FAILURES = 3
+_INTENDED = (gevent.GreenletExit, SystemExit, KeyboardInterrupt)
+
+_crash_loops: dict[str, float] = {}
+"""The time of the last failure of each loop that keeps failing, by name."""
+
+
+def spawn(loop: Callable[..., object], *args: Any) -> "gevent.Greenlet[..., None]":
+    """Start a greenlet that calls `run_restarting`."""
+    return gevent.spawn(run_restarting, loop, *args)
+
+
+def spawn_critical(loop: Callable[..., object], *args: Any) -> "gevent.Greenlet[..., None]":
+    """Start a greenlet that calls `run_critical`."""
+    return gevent.spawn(run_critical, loop, *args)
+
+
+def run_restarting(loop: Callable[..., object], *args: Any) -> None:
+    """Call `loop` until it returns. Log each failure; repeated failures also appear in `failures`."""
+    consecutive = 0
+    while True:
+        started = time.monotonic()
+        try:
+            loop(*args)
+        except _INTENDED:
+            raise
+        except BaseException:  # gevent.Timeout is not an Exception.
+            log.exception("background task %s failed; restarting it in %g s", loop.__qualname__, RESTART_DELAY)
+        else:
+            return
+        consecutive = consecutive + 1 if time.monotonic() - started < STABLE_SECONDS else 1
+        if consecutive >= CRASH_LOOP_FAILURES:
+            _crash_loops[loop.__qualname__] = time.monotonic()
+        gevent.sleep(RESTART_DELAY)
+
+
+def run_critical(loop: Callable[..., object], *args: Any) -> None:
+    """Call `loop`, and end the process if it raises."""
+    try:
+        loop(*args)
+    except _INTENDED:
+        raise
+    except BaseException as error:
+        _exit_after_failure(loop.__qualname__, error)
+
+
+def exit_if_failed(task: "asyncio.Task[Any]") -> None:
+    """End the process if `task` has raised. Use it as the done callback of a critical asyncio task."""
+    if not task.cancelled() and (error := task.exception()) is not None:
+        _exit_after_failure(repr(task.get_coro()), error)
+
+
+def _exit_after_failure(name: str, error: BaseException) -> NoReturn:
+    """Log `error` and end the process, which its parent then replaces.
+
+    There is no orderly shutdown, because that may depend on the failed task. The stores are safe against crashes.
+    """
+    try:
+        log.critical("critical background task %s failed; process %d exits", name, os.getpid(), exc_info=error)
+        logstream.drain()
+    finally:
+        os._exit(FAILED)
+
+
+def failures() -> list[str]:
+    """Return a reason for a failed readiness check for each loop of this process that keeps failing."""
+    since = time.monotonic() - RESTART_DELAY - STABLE_SECONDS
+    return [f"background task {name} keeps failing; see the log" for name, at in _crash_loops.items() if at > since]

@@ -1,0 +1,71 @@
+"""gunicorn as a library: one application class for every service of the `fastcore` command.
+
+A service supplies a function that reads its settings and returns a `Plan`. HUP calls it again; see `arbiter`.
+"""
+
+import gc
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from gunicorn.app.base import BaseApplication
+
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.arbiter import ServiceArbiter
+from fastcore_services.common.runtime.listeners import BACKLOG
+from fastcore_services.common.runtime.plan import Plan
+from fastcore_services.common.runtime.process_directory import memory_directory
+
+WORKER_CLASS = "fastcore.worker.FastcoreWorker"
+
+
+def heartbeat_directory() -> str | None:
+    """Return gunicorn's `worker_tmp_dir`. On a disk that stalls, the master would kill a healthy worker."""
+    return str(directory) if (directory := memory_directory()) else None
+
+
+def service_options(
+    name: str, addresses: Iterable[Address], *, workers: int, connections: int, drain_ms: int, pid_file: str | None
+) -> dict[str, Any]:
+    """gunicorn's settings, as all services have them."""
+    return {
+        "bind": [str(address) for address in addresses],
+        "workers": workers,
+        "worker_class": WORKER_CLASS,
+        "worker_connections": connections,
+        "graceful_timeout": -(-drain_ms // 1000),
+        "backlog": BACKLOG,
+        "pidfile": pid_file,
+        "proc_name": f"fastcore {name}",
+        # One default control socket for all of a user's gunicorns: a second service would take the first one's away.
+        "control_socket_disable": True,
+        "worker_tmp_dir": heartbeat_directory(),
+    }
+
+
+class ServiceApplication(BaseApplication):  # type: ignore[misc]
+    """Runs `plan()`; on HUP runs it again. The callable and its settings reach the workers through fork."""
+
+    def __init__(self, plan: Callable[[], Plan], *, single_worker: bool = False):
+        self.single_worker = single_worker
+        self.make_plan = plan
+        self.plan = plan()
+        super().__init__()
+
+    def load_config(self) -> None:
+        for name, value in self.plan.options.items():
+            self.cfg.set(name, value)
+
+    def load(self) -> Any:
+        return self.plan.load()
+
+    def use_plan(self, plan: Plan) -> None:
+        """Replace `plan` and `cfg`. Unlike gunicorn's `reload`, this raises instead of exiting on an invalid option."""
+        self.plan = plan
+        self.load_default_config()
+        self.load_config()
+
+    def run(self) -> None:
+        # Everything imported so far lives as long as the process. Without this, each new worker's first garbage
+        # collection would traverse those objects and thereby copy the pages that it shares with the master.
+        gc.freeze()
+        ServiceArbiter(self).run()

@@ -1,0 +1,206 @@
+"""Verifies a service's addresses before it starts, and assigns gunicorn's listeners to them afterwards.
+
+Probing first turns a taken port into one clear message; gunicorn would retry for five seconds and exit with status 1.
+The probe closes its sockets, because handing them over as fd:// would break USR2, and HUP with changed addresses.
+"""
+
+import contextlib
+import errno
+import itertools
+import logging
+import os
+import socket
+import sys
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any
+
+from gunicorn.arbiter import Arbiter
+from gunicorn.config import Config
+from gunicorn.sock import create_sockets
+
+from fastcore_services.common.config.addresses import collide
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.exits import NO_INPUT, NO_PERMISSION, UNAVAILABLE, CommandError
+
+BACKLOG = 4096  # new connections that may queue while every worker is busy; the kernel cuts it to net.core.somaxconn
+
+log = logging.getLogger("fastcore")
+
+
+def probe(addresses: Iterable[Address]) -> None:
+    """Raises CommandError unless all `addresses` could be listened on together, right now, by this process."""
+    held: list[socket.socket] = []
+    try:
+        for address in addresses:
+            if address.path:
+                _probe_path(address)
+            else:
+                held.append(_bound(address))
+    finally:
+        for listener in held:
+            listener.close()
+
+
+def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:
+    """Raise CommandError unless a running service that listens on `held` can bind the rest of `wanted`."""
+    added = [address for address in wanted if address not in held]
+    try:
+        probe(added)
+    except CommandError:
+        for new, old in itertools.product(added, held):
+            if collide(new, old):
+                message = f"changing {old} to {new} needs a restart, because the addresses overlap"
+                raise CommandError(message, UNAVAILABLE) from None
+        raise
+
+
+def bind(address: Address, umask: int) -> Any:
+    """Return a gunicorn listener with the same options as those bound at start. Raises CommandError."""
+    cfg = Config()
+    owner = {"user": os.geteuid(), "group": os.getegid()}  # of a Unix socket; the default is the master's user
+    for name, value in {"bind": [str(address)], "backlog": BACKLOG, "umask": umask, **owner}.items():
+        cfg.set(name, value)
+    try:
+        (listener,) = create_sockets(cfg, log)
+    except SystemExit:  # gunicorn has logged the reason.
+        raise CommandError(f"cannot listen on {address}", UNAVAILABLE) from None
+    return listener
+
+
+def is_inherited() -> bool:
+    """True when sockets come from a master being upgraded (USR2) or from systemd: the addresses are rightly taken."""
+    return "GUNICORN_FD" in os.environ or os.environ.get("LISTEN_PID") == str(os.getpid())
+
+
+def _bound(address: Address) -> socket.socket:
+    listener = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET, socket.SOCK_STREAM)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind((address.host, address.port))
+        listener.listen(1)  # two sockets with SO_REUSEADDR may both bind; only one may listen
+    except OSError as error:
+        listener.close()
+        raise explained(address, error) from None
+    return listener
+
+
+def _probe_path(address: Address) -> None:
+    """A socket file nobody listens on is a leftover and gunicorn replaces it; one with a listener is taken."""
+    path = Path(address.path)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+        if client.connect_ex(str(path)) == 0:
+            raise explained(address, OSError(errno.EADDRINUSE, ""))
+    try:
+        if path.exists() and not path.is_socket():
+            raise CommandError(f"{address}: a file that is no socket is in the way", UNAVAILABLE)
+        if not path.parent.is_dir():
+            raise explained(address, OSError(errno.ENOENT, ""))
+    except PermissionError as error:
+        raise explained(address, error) from None
+    if not os.access(path.parent, os.W_OK | os.X_OK):
+        raise explained(address, OSError(errno.EACCES, ""))
+
+
+def explained(address: Address, error: OSError) -> CommandError:
+    """The error of a bind in words and with its exit status."""
+    if isinstance(error, socket.gaierror):
+        return CommandError(f"{address}: the host name cannot be resolved ({error.strerror})", UNAVAILABLE)
+    match error.errno:
+        case errno.EADDRINUSE:
+            return CommandError(
+                f"{address} is taken{_by_whom(address)}: stop it or choose another address", UNAVAILABLE
+            )
+        case errno.EACCES | errno.EPERM if not address.path and address.port < 1024:
+            needed = "ports below 1024 need root, CAP_NET_BIND_SERVICE or a lower net.ipv4.ip_unprivileged_port_start"
+            return CommandError(f"no permission to listen on {address}: {needed}", NO_PERMISSION)
+        case errno.EACCES | errno.EPERM:
+            return CommandError(f"no permission to listen on {address}", NO_PERMISSION)
+        case errno.EADDRNOTAVAIL:
+            return CommandError(f"{address}: this machine has no such address", UNAVAILABLE)
+        case errno.ENOENT:
+            return CommandError(f"{address}: its folder does not exist", NO_INPUT)
+    return CommandError(f"cannot listen on {address}: {error.strerror}", UNAVAILABLE)
+
+
+def _by_whom(address: Address) -> str:
+    """' by nginx (pid 42)' if /proc lets us see it, else ''."""
+    inodes = _listening_inodes(address)
+    for process in Path("/proc").glob("[0-9]*") if inodes else ():
+        try:
+            for entry in (process / "fd").iterdir():
+                link = str(entry.readlink())
+                if link.startswith("socket:[") and link[8:-1] in inodes:
+                    return f" by {(process / 'comm').read_text().strip()} (pid {process.name})"
+        except OSError:
+            continue
+    return ""
+
+
+def is_listening(address: Address, inode: int) -> bool:
+    """Return whether any process still holds the listener on `address` that had this inode."""
+    return str(inode) in _listening_inodes(address)
+
+
+def _listening_inodes(address: Address) -> set[str]:
+    """Inodes of sockets that listen on this port or path. In /proc/net/tcp state 0A is LISTEN; see proc(5)."""
+    inodes = set()
+    for table in ("unix",) if address.path else ("tcp", "tcp6"):
+        try:
+            lines = (Path("/proc/net") / table).read_text().splitlines()[1:]
+        except OSError:
+            continue
+        for columns in map(str.split, lines):
+            if address.path:
+                if columns[-1] == address.path:
+                    inodes.add(columns[6])
+            elif columns[3] == "0A" and int(columns[1].rpartition(":")[2], 16) == address.port:
+                inodes.add(columns[9])
+    return inodes
+
+
+def bound_address(listener: socket.socket) -> Address:
+    """Return the address that a listener is bound to. An abstract Unix socket has a path that starts with `@`."""
+    name = listener.getsockname()
+    if isinstance(name, bytes):
+        return Address("", 0, f"@{os.fsdecode(name[1:])}")
+    return Address("", 0, str(Path(name).absolute())) if isinstance(name, str) else Address(name[0], name[1])
+
+
+def assign(listeners: Iterable[socket.socket], addresses: Iterable[Address]) -> dict[socket.socket, Address]:
+    """Return the configured address that each listener serves. Stops the service if a listener serves none.
+
+    Listeners and settings can disagree when the sockets come from systemd or from a master that is being upgraded.
+    """
+    unused = {bound_address(listener): listener for listener in listeners}
+    assigned = {}
+    unmatched = []
+    for address in addresses:
+        if listener := unused.pop(address, None):
+            assigned[listener] = address
+        else:
+            unmatched.append(address)
+    for address in sorted(unmatched, key=lambda address: not address.is_loopback):
+        if substitute := _find_substitute(address, unused):
+            assigned[unused.pop(substitute)] = address
+        else:
+            log.error("%s is not served: systemd or the previous master passed no socket for it", address)
+    if unused:
+        log.critical(
+            "systemd or the previous master passed a socket that the settings do not name: %s",
+            ", ".join(map(str, unused)),
+        )
+        sys.exit(Arbiter.WORKER_BOOT_ERROR)
+    return assigned
+
+
+def _find_substitute(address: Address, bound: Iterable[Address]) -> Address | None:
+    """Return the bound address for a setting that is spelled differently, such as a host name or another wildcard."""
+    candidates = [other for other in bound if address.port and other.port == address.port]
+    if address.is_loopback:  # Such an address needs no credentials, so a public socket must not serve it.
+        candidates = [other for other in candidates if other.is_loopback]
+    if len(candidates) > 1:
+        with contextlib.suppress(OSError):
+            host = socket.gethostbyname(address.host)
+            candidates.sort(key=lambda other: other.host != host)
+    return candidates[0] if candidates else None

@@ -1,0 +1,70 @@
+"""What a master needs to know to start the workers of a service, and to replace them in a reload."""
+
+import functools
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from fastcore_services.common.config.addresses import collide
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.settings_file import FileError
+from fastcore_services.common.config.units import Address, parse_address
+from fastcore_services.common.runtime.exits import CommandError
+
+START_ERRORS = (InvalidSettings, FileError, CommandError)
+"""The expected reasons for which a start or a reload is refused."""
+WORKER_FAILED = "a worker failed to start with the new settings; see the server log for the cause"
+
+log = logging.getLogger("fastcore")
+
+
+def _ignore(*arguments: object) -> None:
+    """The default of a callback. A lambda could not be pickled."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """How to run a service with one version of its settings."""
+
+    options: Mapping[str, Any]
+    """gunicorn's settings."""
+    load: Callable[[], Any]
+    """Returns the WSGI callable. Each worker calls it after the fork."""
+    log_limits: Callable[[], None] = _ignore
+    """Logs the chosen limits. Called once, when the plan becomes active."""
+    restart_only: Mapping[str, Any] = field(default_factory=dict)
+    """The values of the settings that a reload cannot change, by dotted name."""
+    helper_addresses: Sequence[Address] = ()
+    """The addresses that the service's helper processes bind for themselves."""
+    exclusive: bool = False
+    """The worker locks a data directory, so its successor can start only after it has stopped."""
+    on_commit: Callable[[], None] = _ignore
+    """Called when a reload to this plan has succeeded. May raise InvalidSettings."""
+    on_refusal: Callable[[str], None] = _ignore
+    """Called with the reason when this plan stays active because a reload was refused."""
+
+    @property
+    def addresses(self) -> list[Address]:
+        """The addresses that the workers listen on."""
+        return [parse_address(address) for address in self.options["bind"]]
+
+    def added_helper_addresses(self, running: Sequence[Address]) -> list[Address]:
+        """Return the helper addresses that must be free now. Running helpers release theirs before new ones start."""
+        return [new for new in self.helper_addresses if not any(collide(new, old) for old in running)]
+
+    def refuse_reload(self, reason: str) -> None:
+        """Report that this plan stays active."""
+        log.error("reload refused, the running settings stay:\n%s", reason)
+        self.on_refusal(reason)
+
+
+def values_of(settings: object, names: Iterable[str]) -> dict[str, Any]:
+    """Return the values of the settings with these dotted names."""
+    return {name: functools.reduce(getattr, name.split("."), settings) for name in names}
+
+
+def verify_unchanged(running: Mapping[str, Any], new: Mapping[str, Any]) -> None:
+    """Raise InvalidSettings if a restart-only setting has different values in `running` and `new`."""
+    if changed := [name for name in new if name in running and new[name] != running[name]]:
+        raise InvalidSettings(f"changing {', '.join(changed)} needs a restart")

@@ -1,0 +1,55 @@
+"""The description of a service that both the `fastcore` command and stock gunicorn start it from."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Generic, Literal
+
+from fastcore_services.common.config.loader import Loaded
+from fastcore_services.common.config.referenced_files import syncing_reads
+from fastcore_services.common.config.service_settings import Flags, Model
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.plan import Plan
+from fastcore_services.common.runtime.resource_limits import require_file_limit
+
+
+@dataclass(frozen=True, slots=True)
+class Launch:
+    """One start or reload of a service."""
+
+    file: str | None = None
+    """The config file."""
+    flags: Flags = field(default_factory=dict)
+    """The settings that the command line overrides."""
+    is_reload: bool = False
+    directory: Path | None = None
+    """A private directory that lives as long as the master. None if the calling process is the master."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceDescriptor(Generic[Model]):
+    """How to configure and run one service."""
+
+    name: str
+    load_settings: Callable[[str | None, Flags | None], Loaded[Model]]
+    """Loads the settings from a file and flags. Raises InvalidSettings or FileError."""
+    addresses: Callable[[Model], Sequence[Address]]
+    """Returns the addresses that must be free for a start, including those of helper processes."""
+    make_plan: Callable[[Launch], Plan]
+    """Loads the settings and prepares what the workers share. The result can be pickled. Raises likewise."""
+    http_setting: Literal["listen", "control"]
+    """The setting that gunicorn's `--bind` replaces."""
+    single_worker: bool = False
+    connections_setting: tuple[str, ...] = ("limits", "connections")
+    """The setting that gunicorn's `--worker-connections` replaces."""
+
+    @property
+    def config_variable(self) -> str:
+        """The environment variable that names the config file."""
+        return f"FASTCORE_{self.name.upper()}_CONFIG"
+
+    def plan(self, launch: Launch) -> Plan:
+        """Raise the limit on open files, call `make_plan` and sync the files that it has read."""
+        require_file_limit(self.name)
+        with syncing_reads():
+            return self.make_plan(launch)

@@ -1,0 +1,112 @@
+"""The TLS context of a listener, reloaded when its files change."""
+
+import logging
+import os
+from collections.abc import Sequence
+from typing import Any
+
+import gevent
+
+from fastcore.sharedcache import SharedCache
+from fastcore.shm import Region
+from fastcore.tls import ServerContext
+from fastcore_services.common.config.referenced_files import place_of, said, syncing_reads
+from fastcore_services.common.config.tls import Tls
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.threads import in_thread
+
+log = logging.getLogger("fastcore")
+
+SECRET_BYTES = 32
+HTTP1 = ("http/1.1",)
+
+
+class TlsWatcher:
+    """Keeps `context` current for the life of a worker. Established connections keep their certificate.
+
+    Args:
+        name: The setting's name, for the log. Listeners with different names do not resume each other's sessions.
+        protocols: The ALPN protocols, in order of preference.
+
+    Raises:
+        OSError, ValueError: The files cannot be used.
+    """
+
+    def __init__(self, settings: Tls, region: Region, name: str = "tls", protocols: Sequence[str] = ()):
+        self.settings, self._name, self._protocols = settings, name, protocols
+        self._secret = _ticket_secret(region, name)
+        self.failing = False
+        """Whether the last attempt to reload failed."""
+        self._versions = self._file_versions()
+        arguments = self._read(settings)
+        self.context = ServerContext(**arguments)
+        self.loaded(settings, arguments)
+        self._greenlet = background.spawn(self._watch)
+
+    def stop(self) -> None:
+        self._greenlet.kill(block=False)
+
+    def follow(self, settings: Tls) -> None:
+        """Use `settings` for new connections. If they cannot be used, log that and keep the current ones."""
+        if settings != self.settings:
+            before, self.settings = self.settings, settings
+            if not self._reload():
+                self.settings = before
+
+    def loaded(self, settings: Tls, arguments: dict[str, Any]) -> None:
+        """Do nothing. Subclasses override this to learn the arguments of each new context."""
+
+    @syncing_reads()
+    def _read(self, settings: Tls) -> dict[str, Any]:
+        secret = self._secret if settings.session_tickets else None
+        return {**settings.context_settings(), "alpn": self._protocols, "ticket_secret": secret}
+
+    def _file_versions(self) -> list[str]:
+        return [place_of(file) for file in self.settings.files()]
+
+    def _watch(self) -> None:
+        while True:
+            gevent.sleep(self.settings.reload_every / 1000)
+            versions = in_thread(self._file_versions)
+            # A failure is retried, because its cause (file permissions, no descriptors) may not change the files.
+            if versions != self._versions or self.failing:
+                changed, self._versions = versions != self._versions, versions
+                self._reload(quiet=not changed)
+
+    def _reload(self, quiet: bool = False) -> bool:
+        settings = self.settings
+        try:
+            arguments = in_thread(self._read, settings)
+            if settings is not self.settings:  # `follow` ran meanwhile, and loads the newer settings itself.
+                return True
+            self.context.replace(**arguments)
+            self.loaded(settings, arguments)
+        except (OSError, ValueError) as error:
+            if not quiet:
+                log.error("%s: %s; the certificates that were loaded stay in use", self._name, said(error))
+            self.failing = True
+            return False
+        self.failing = False
+        log.info("%s: certificates loaded again", self._name)
+        return True
+
+
+def watched_context(
+    settings: Tls | None, region: Region, name: str = "tls", protocols: Sequence[str] = ()
+) -> ServerContext | None:
+    """Return the context of a new TlsWatcher, or None without settings."""
+    return None if settings is None else TlsWatcher(settings, region, name, protocols).context
+
+
+def control_context(settings: Tls | None, region: Region) -> ServerContext | None:
+    """Return the context for a service's `control_tls`."""
+    return watched_context(settings, region, "control_tls", HTTP1)
+
+
+def _ticket_secret(region: Region, name: str) -> bytes:
+    """Return a secret that all workers of the region share, including those of an upgrade."""
+    table = SharedCache(region, section="tls", capacity=1 << 18, tag_slots=1, shards=1)
+    table.add(name.encode(), os.urandom(SECRET_BYTES))
+    secret = table.get(name.encode())
+    assert secret is not None
+    return secret

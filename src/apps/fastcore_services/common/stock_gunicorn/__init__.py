@@ -1,0 +1,27 @@
+"""Runs a service under an unmodified `gunicorn -k gevent`. See docs/gunicorn.md.
+
+Under the `fastcore` command, the gunicorn master reads the settings, creates the shared memory region and binds every
+address. A stock master does none of this, and without `--preload` it never imports our code. The work is therefore
+divided as follows:
+
+    entry_point   the `app` object that gunicorn imports; it takes over the gevent worker's main loop
+    worker        that main loop; the first worker after a start or reload does the master's work for the others
+    fd_store      a small process that holds the result for as long as the master lives
+    master        with `--preload`, keeps the master from exiting when its own options cannot be reloaded
+"""
+
+import importlib
+import signal
+import sys
+
+from fastcore_services.cli.container_init import run_under_init
+
+
+def load_app(package: str) -> object:
+    """Import the service in `package` and return its `app` object."""
+    # Only a master that preloads has no signal handlers yet. As PID 1, it would miss a TERM during the imports.
+    if "gunicorn.arbiter" in sys.modules and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        run_under_init()
+    from fastcore_services.common.stock_gunicorn.entry_point import entry_point
+
+    return entry_point(importlib.import_module(f"{package}.serving").SERVICE)

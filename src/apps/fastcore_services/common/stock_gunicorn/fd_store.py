@@ -1,0 +1,161 @@
+"""A process that holds file descriptors and one message for a gunicorn master, like systemd's descriptor store.
+
+Shared memory and listening sockets must outlive each worker, so that rate limits survive a reload and clients queue
+instead of being refused. The fd store holds them and exits when the master does. It serves one connection at a time,
+which makes a connection a lock among the workers.
+
+The fd store listens on an abstract Unix socket (unix(7)), so no file is left behind. Abstract sockets have no
+permissions; both sides therefore verify that the peer runs as the same user before they exchange anything.
+"""
+
+import contextlib
+import errno
+import os
+import pickle
+import shutil
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple, Self
+
+from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
+from fastcore_services.common.runtime.process_directory import hold_folder, is_alive, start_ticks
+
+DESCRIPTORS_MAX = 253  # SCM_MAX_FD in the kernel
+POLL_SECONDS = 0.05
+LOCK_SECONDS = 120.0  # A stuck worker must not lock the others out forever.
+HEADER = struct.Struct("=qQ")  # the sender's process ID and the length of the message
+CREDENTIALS = struct.Struct("=iII")  # struct ucred
+
+
+class StoreContents(NamedTuple):
+    """What the fd store holds. It does not interpret `data`, and it removes `directory` when it exits."""
+
+    data: bytes = b""
+    directory: str = ""
+    descriptors: Sequence[int] = ()
+
+
+class StoreLock:
+    """Exclusive access to the fd store of the master process `master`. Starts an fd store if none is running.
+
+    Attributes:
+        contents: What the fd store held when the lock was taken. The descriptors belong to the caller.
+        store_pid: The store's process ID.
+
+    Raises:
+        OSError: The fd store cannot be started, has died, or belongs to another user.
+    """
+
+    def __init__(self, master: int):
+        self._socket = _connect(master)
+        try:
+            _verify_peer(self._socket)
+            self.store_pid, self.contents = _receive(self._socket)
+        except BaseException:
+            self._socket.close()
+            raise
+
+    def replace(self, contents: StoreContents) -> None:
+        """Replace what the fd store holds, at most once. The caller keeps its own descriptors."""
+        _send(self._socket, contents)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._socket.close()
+
+
+def _connect(master: int) -> socket.socket:
+    # Containers can share a network namespace, and process IDs are reused, so the ID alone is not unique.
+    name = f"\0fastcore-fd-store-{Path('/proc/self/ns/pid').stat().st_ino}-{master}-{start_ticks(master)}"
+    deadline = time.monotonic() + LOCK_SECONDS
+    while time.monotonic() < deadline:
+        client = socket.socket(socket.AF_UNIX)
+        if client.connect_ex(name) == 0:
+            return client
+        client.close()
+        _start_store(name, master)
+    raise TimeoutError(errno.ETIMEDOUT, f"the fd store process does not accept connections at @{name[1:]}")
+
+
+def _start_store(name: str, master: int) -> None:
+    with socket.socket(socket.AF_UNIX) as listener:
+        try:
+            listener.bind(name)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            time.sleep(POLL_SECONDS)  # Another worker is starting the fd store.
+            return
+        listener.listen(socket.SOMAXCONN)
+        command = helper_command(__name__, str(listener.fileno()), str(master))
+        subprocess.Popen(command, env=helper_environment(), stdin=subprocess.DEVNULL, pass_fds=[listener.fileno()])
+
+
+def _verify_peer(connection: socket.socket) -> None:
+    _, user, _ = CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
+    if user != os.geteuid():
+        raise PermissionError(errno.EPERM, f"the fd store's socket is held by user {user}, not by user {os.geteuid()}")
+
+
+def _send(connection: socket.socket, contents: StoreContents) -> None:
+    message = pickle.dumps((contents.data, contents.directory))
+    socket.send_fds(connection, [HEADER.pack(os.getpid(), len(message))], contents.descriptors)
+    connection.sendall(message)
+
+
+def _receive(connection: socket.socket) -> tuple[int, StoreContents]:
+    """Return the sender's process ID and its contents. Raises ConnectionError if the peer closes early."""
+    header, descriptors, _, _ = socket.recv_fds(connection, HEADER.size, DESCRIPTORS_MAX)
+    try:
+        for descriptor in descriptors:
+            os.set_inheritable(descriptor, False)
+        if len(header) == HEADER.size:
+            sender, length = HEADER.unpack(header)
+            with connection.makefile("rb") as stream:
+                message = stream.read(length)
+            if len(message) == length:
+                data, directory = pickle.loads(message)  # noqa: S301 (the peer runs as our user)
+                return sender, StoreContents(data, directory, descriptors)
+        raise ConnectionResetError(errno.ECONNRESET, "the connection to the fd store process was closed")
+    except BaseException:
+        _close(descriptors)
+        raise
+
+
+def _close(descriptors: Sequence[int]) -> None:
+    for descriptor in descriptors:
+        os.close(descriptor)
+
+
+def _serve(listener: socket.socket, master: int) -> None:
+    # Terminals and systemd signal every process of a service. The fd store must stay until the workers have drained.
+    for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, signal.SIG_IGN)
+    listener.settimeout(POLL_SECONDS)
+    held = StoreContents()
+    while is_alive(master):
+        # This also covers the accept timeout, and a worker that releases its lock without storing anything.
+        with contextlib.suppress(OSError), listener.accept()[0] as connection:
+            connection.settimeout(LOCK_SECONDS)
+            _verify_peer(connection)
+            _send(connection, held)
+            _, replacement = _receive(connection)
+            _close(held.descriptors)
+            previous, held = held, replacement
+            if held.directory not in ("", previous.directory):
+                hold_folder(Path(held.directory))
+    _close(held.descriptors)
+    if held.directory:
+        shutil.rmtree(held.directory, ignore_errors=True)
+
+
+if __name__ == "__main__":
+    _serve(socket.socket(fileno=int(sys.argv[1])), int(sys.argv[2]))

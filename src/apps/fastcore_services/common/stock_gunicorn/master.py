@@ -1,0 +1,69 @@
+"""Wraps the reload of a stock gunicorn master. Only `--preload` lets our code run in that process.
+
+gunicorn exits if its config file has an error. If `bind` has changed, it closes every listener and then exits unless it
+can bind them all, which fails for any address that the old workers still hold.
+"""
+
+import contextlib
+from typing import Any
+
+from gunicorn.arbiter import Arbiter
+from gunicorn.config import Config
+from gunicorn.sock import create_sockets
+
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime import listeners
+from fastcore_services.common.runtime.exits import CommandError
+
+
+class NewWorkersExitedError(Exception):
+    """Ends gunicorn's wait for the old workers, which stay after a refused reload."""
+
+
+def reload_master(master: Any) -> None:
+    """Run `Arbiter.reload`, or log why gunicorn's new options cannot be used and change nothing."""
+    try:
+        master.app.reload()
+        if master.app.cfg.address != master.cfg.address:
+            _change_listeners(master, master.app.cfg)
+    except (Exception, SystemExit) as error:
+        reason = "gunicorn cannot use its options; see above" if isinstance(error, SystemExit) else error
+        master.log.error("reload refused, the running settings stay:\n%s", reason)
+        return
+    finally:
+        master.app.cfg = master.cfg
+    last_age = master.worker_age
+
+    def reap_workers() -> None:
+        Arbiter.reap_workers(master)
+        if all(worker.age <= last_age for worker in master.WORKERS.values()):
+            raise NewWorkersExitedError
+
+    master.reap_workers = reap_workers
+    try:
+        with contextlib.suppress(NewWorkersExitedError):
+            Arbiter.reload(master)
+    finally:
+        del master.reap_workers
+
+
+def _change_listeners(master: Any, new: Config) -> None:
+    """Bind the added addresses and close the removed ones, so that gunicorn finds `bind` unchanged. Modifies `new`."""
+    bind, wanted = new.bind, new.address
+    if master.systemd or any(isinstance(address, int) for address in (*wanted, *master.cfg.address)):
+        raise CommandError("changing bind needs a restart, because the sockets are inherited")
+    if not new.reuse_port:  # Otherwise each worker binds for itself.
+        held = {listener.cfg_addr: listener for listener in master.LISTENERS}
+        listeners.probe_added(map(_to_address, wanted), list(map(_to_address, held)))
+        added = {address: text for address, text in zip(wanted, bind, strict=True) if address not in held}
+        new.set("bind", list(added.values()))
+        held.update(zip(added, create_sockets(new, master.log), strict=True))
+        master.LISTENERS = [held.pop(address) for address in dict.fromkeys(wanted)]
+        for removed in held.values():
+            removed.close()
+        master.log.info("Listening at: %s", ",".join(map(str, master.LISTENERS)))
+    master.cfg.set("bind", bind)
+
+
+def _to_address(address: str | tuple[Any, ...]) -> Address:
+    return Address("", 0, address) if isinstance(address, str) else Address(address[0], address[1])

@@ -1,0 +1,72 @@
+"""Translates gunicorn's options into a service's settings, and rejects the combinations that cannot work."""
+
+import functools
+import logging
+import math
+from collections.abc import Sequence
+from typing import Any
+
+from gunicorn.config import Config
+
+from fastcore_services.common.config.loader import InvalidSettings, Loaded
+from fastcore_services.common.config.service_settings import Flags
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
+
+log = logging.getLogger("fastcore")
+
+
+def load_settings(
+    service: ServiceDescriptor[Any], file: str | None, cfg: Config, bound: Sequence[Address]
+) -> tuple[Loaded[Any], Flags]:
+    """Load the service's settings, with gunicorn's options taking the place of command-line flags.
+
+    Returns:
+        The valid settings and the flags that produced them.
+
+    Raises:
+        InvalidSettings: A setting is wrong, or gunicorn has an option that the service cannot honour.
+        FileError: The config file cannot be read.
+    """
+    _reject_unsupported(service, cfg, bound)
+    addresses = [str(address) for address in bound]
+    flags: dict[Any, tuple[str, Any]] = {
+        (service.http_setting,): ("--bind", addresses if service.http_setting == "listen" else addresses[0])
+    }
+    if not service.single_worker:
+        flags[("workers",)] = ("--workers", cfg.workers)
+    if cfg.worker_connections != cfg.settings["worker_connections"].default:
+        flags[service.connections_setting] = ("--worker-connections", cfg.worker_connections)
+    loaded = service.load_settings(file, flags)
+    if loaded.settings is not None and math.ceil(loaded.settings.timeouts.drain / 1000) > cfg.graceful_timeout:
+        # The master kills a worker after this time, so the service must plan its drain within it.
+        flags[("timeouts", "drain")] = ("--graceful-timeout", f"{max(1, cfg.graceful_timeout * 1000)}ms")
+        loaded = service.load_settings(file, flags)
+    if loaded.settings is not None and loaded.settings.pid_file is not None:
+        raise InvalidSettings.of([loaded.problem(("pid_file",), "not supported under gunicorn; use its --pid option")])
+    for path, (option, value) in flags.items():
+        if path in loaded.document.positions and functools.reduce(dict.get, path, loaded.document.data) != value:
+            log.warning("%s: gunicorn's %s overrides the setting %s", file, option, ".".join(path))
+    for warning in loaded.warnings:
+        log.warning("%s", warning)
+    return loaded, flags
+
+
+def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Sequence[Address]) -> None:
+    if service.single_worker and cfg.workers != 1:
+        raise InvalidSettings(
+            f"--workers {cfg.workers}: the {service.name} service supports only one worker per data directory or "
+            "broker; use --workers 1, and start more instances to scale out"
+        )
+    if service.http_setting == "control" and len(bound) != 1:
+        raise InvalidSettings(f"--bind: the {service.name} service has one HTTP address, but {len(bound)} were given")
+    if any(address.path.startswith("@") for address in bound):
+        raise InvalidSettings("--bind: abstract Unix sockets are not supported; use a path")
+    if cfg.is_ssl:
+        raise InvalidSettings("--certfile and --keyfile are not supported; configure TLS in the service's settings")
+    if cfg.proxy_protocol not in (False, "off"):
+        raise InvalidSettings("--proxy-protocol is not supported")
+    if cfg.max_requests:
+        raise InvalidSettings("--max-requests is not supported, because requests on the data plane are not counted")
+    if cfg.protocol != "http":
+        raise InvalidSettings(f"--protocol {cfg.protocol} is not supported")

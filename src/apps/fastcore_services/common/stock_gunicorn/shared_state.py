@@ -1,0 +1,170 @@
+"""What the workers of one stock gunicorn master share, and how the first worker of a generation prepares it."""
+
+import logging
+import os
+import pickle
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Self
+
+from gunicorn.config import Config
+
+from fastcore_services.common.config.units import Address, parse_address
+from fastcore_services.common.runtime import listeners as listening
+from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.runtime.plan import WORKER_FAILED, Plan, verify_unchanged
+from fastcore_services.common.runtime.process_directory import is_alive
+from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
+from fastcore_services.common.stock_gunicorn.fd_store import StoreContents
+from fastcore_services.common.stock_gunicorn.options import load_settings
+
+log = logging.getLogger("fastcore")
+
+BIND_SECONDS = 3.0  # The workers and the fd store of a killed master take up to a second to notice.
+
+
+@dataclass
+class SharedState:
+    """The state that the fd store holds. A generation is the set of workers forked between two reloads."""
+
+    directory: str = ""
+    """A private directory that is removed when the master exits."""
+    reloads: int = -1
+    """How many reloads the master had done when it forked the newest generation."""
+    plan: bytes = b""
+    """The running `Plan`. It stays pickled because a reload may bring new code."""
+    pending_plan: bytes = b""
+    """The `Plan` of the newest generation, until one of its workers has started or has failed to start."""
+    workers: list[int] = field(default_factory=list)
+    """The process IDs of the newest generation. After a refused reload, the previous workers belong to it."""
+    previous_workers: list[int] = field(default_factory=list)
+    """The process IDs of the workers that keep serving if the pending reload is refused."""
+    helper_addresses: Sequence[Address] = ()
+    """`Plan.helper_addresses` of the running plan."""
+    restart_only: Mapping[str, Any] = field(default_factory=dict)
+    """`Plan.restart_only` of the running plan."""
+    failed: bool = False
+    """A worker has reported that the service cannot start, and the master is shutting down."""
+    region: int | None = None
+    """The descriptor of the shared memory region."""
+    listeners: dict[str, int] = field(default_factory=dict)
+    """The descriptors of the listeners that gunicorn does not own, by address."""
+    borrowed: set[str] = field(default_factory=set)
+    """Those of their addresses that belong to a previous `--bind`."""
+
+    @classmethod
+    def from_contents(cls, contents: StoreContents) -> Self:
+        if not contents.data:
+            return cls()
+        state = cls(**pickle.loads(contents.data))  # noqa: S301 (the fd store runs as our user)
+        received = iter(contents.descriptors)
+        state.listeners = {address: next(received) for address in state.listeners}
+        state.region = next(received, None)
+        return state
+
+    def to_contents(self) -> StoreContents:
+        return StoreContents(pickle.dumps(vars(self)), self.directory, self.descriptors())
+
+    def descriptors(self) -> list[int]:
+        return [*self.listeners.values(), *([] if self.region is None else [self.region])]
+
+    def close(self) -> None:
+        """Close this process's copies of the descriptors."""
+        for descriptor in self.descriptors():
+            os.close(descriptor)
+
+    def load_plan(self) -> Plan:
+        """Return the plan of the newest generation."""
+        plan: Plan = pickle.loads(self.pending_plan or self.plan)  # noqa: S301
+        return plan
+
+    def begin_generation(self, reloads: int, bound: Sequence[Address]) -> None:
+        """Start the list of workers again. `bound` holds the addresses that gunicorn listens on."""
+        # Workers that outlasted a change of --bind would hold the previous address, and gunicorn could not revert it.
+        may_stay = self.plan and not self.pending_plan and set(bound) <= set(self.load_plan().addresses)
+        self.previous_workers = self.workers if may_stay else []
+        self.reloads, self.workers = reloads, []
+
+    def forget_dead_workers(self, reloads: int) -> None:
+        """Remove the workers that have exited. If one has died during reload number `reloads`, roll that back."""
+        if self.pending_plan and reloads == self.reloads and not all(map(is_alive, self.workers)):
+            self.roll_back(WORKER_FAILED)
+        self.workers = [pid for pid in self.workers if is_alive(pid)]
+
+    def configure(self, service: ServiceDescriptor[Any], cfg: Config, bound: Sequence[Address]) -> None:
+        """Read the settings, and bind the addresses that are new. After an error, the running plan stays.
+
+        Args:
+            bound: The addresses that gunicorn listens on.
+
+        Raises:
+            InvalidSettings, FileError: The settings are wrong or cannot be read.
+            CommandError: An address cannot be bound.
+        """
+        file = os.environ.get(service.config_variable)
+        loaded, flags = load_settings(service, file, cfg, bound)
+        held = [*map(parse_address, self.listeners), *bound]
+        if not self.plan:
+            _wait_until_free([address for address in service.addresses(loaded.settings) if address not in held])
+        plan = service.plan(Launch(file, flags, is_reload=bool(self.plan), directory=Path(self.directory)))
+        if self.plan:
+            verify_unchanged(self.restart_only, plan.restart_only)
+            listening.probe_added([*plan.addresses, *plan.added_helper_addresses(self.helper_addresses)], held)
+        for address in plan.addresses:
+            if address not in held:
+                self._bind(address, cfg)
+        self.pending_plan = pickle.dumps(plan)
+        if not self.plan:
+            self.commit()
+            plan.log_limits()
+
+    def commit(self) -> None:
+        """Make the pending plan the running one."""
+        plan = self.load_plan()
+        self.plan, self.pending_plan, self.previous_workers = self.pending_plan, b"", []
+        self.helper_addresses, self.restart_only = plan.helper_addresses, plan.restart_only
+        self.close_unused_listeners()
+
+    def roll_back(self, reason: str) -> None:
+        """Discard the pending plan and the listeners that were bound for it, and report the refused reload."""
+        self.pending_plan = b""
+        self.workers, self.previous_workers = [pid for pid in self.previous_workers if is_alive(pid)], []
+        self.close_unused_listeners()
+        self.load_plan().refuse_reload(reason)
+
+    def close_unused_listeners(self) -> None:
+        """Close the listeners that the newest generation does not serve."""
+        for address in self.listeners.keys() - set(self.load_plan().options["bind"]):
+            os.close(self.listeners.pop(address))
+
+    def bind_missing(self, cfg: Config, bound: Sequence[Address]) -> None:
+        """Bind the running addresses that gunicorn gave up in a refused reload. Raises CommandError if one is taken."""
+        for address in self.load_plan().addresses:
+            if str(address) not in self.listeners and address not in bound:
+                listening.probe([address])
+                self._bind(address, cfg)
+                self.borrowed.add(str(address))
+
+    def return_borrowed(self) -> None:
+        """Close the listeners of `bind_missing`, so that gunicorn can bind their addresses again."""
+        for address in self.borrowed & self.listeners.keys():
+            os.close(self.listeners.pop(address))
+        self.borrowed = set()
+
+    def _bind(self, address: Address, cfg: Config) -> None:
+        descriptor = self.listeners[str(address)] = listening.bind(address, cfg.umask).sock.detach()
+        os.set_inheritable(descriptor, False)
+        log.info("Also listening at: %s", address)
+
+
+def _wait_until_free(addresses: Sequence[Address]) -> None:
+    deadline = time.monotonic() + BIND_SECONDS
+    while True:
+        try:
+            return listening.probe(addresses)
+        except CommandError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.1)

@@ -1,0 +1,354 @@
+"""Turns a running stock gevent worker into a `FastcoreWorker` that serves one of our services."""
+
+import contextlib
+import fcntl
+import logging
+import os
+import socket
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import gevent
+from gunicorn.arbiter import Arbiter
+from gunicorn.workers.ggevent import GeventWorker
+
+from fastcore._internal import stackchunks
+from fastcore._internal.descriptors import RejectionReporter
+from fastcore.shm import Region, RegionError
+from fastcore.worker import FastcoreWorker
+from fastcore_services.common.config import masking
+from fastcore_services.common.config.units import Address
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.runtime.listeners import bound_address, is_listening
+from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED
+from fastcore_services.common.runtime.process_directory import (
+    is_alive,
+    memory_directory,
+    process_folder,
+    process_stat,
+    start_ticks,
+)
+from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
+from fastcore_services.common.stock_gunicorn.fd_store import StoreLock
+from fastcore_services.common.stock_gunicorn.shared_state import SharedState
+
+log = logging.getLogger("fastcore")
+
+STORE_POLL_SECONDS = 1.0
+MASTER_POLL_SECONDS = 0.25
+RELOAD_POLL_SECONDS = 0.05
+RESTORE_SECONDS = 10.0  # How long a new worker waits for a running one to refill a killed fd store.
+FORK_SECONDS = 5.0  # A reload forks the new workers and stops the old ones within this time.
+
+
+class StockWorker(FastcoreWorker):
+    """A `FastcoreWorker` that gets its settings, shared memory and extra listeners from the fd store."""
+
+    _state: SharedState
+    _store_pid: int
+    _reloads: int
+    _worker_count: int
+
+    @classmethod
+    def take_over(cls, worker: GeventWorker, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
+        """Serve until gunicorn stops `worker`. The master's numbers of `reloads` and `workers` are as of the fork."""
+        masking.mask_logs()
+        masking.mask_greenlet_errors()
+        logging.basicConfig(level=worker.log.error_log.level, handlers=worker.log.error_log.handlers)
+        # gunicorn and the user's hooks hold references to this object, so it changes class instead of being replaced.
+        worker.__class__ = cls
+        worker.sockets = [_vacate_standard_descriptor(listener) for listener in worker.sockets]
+        worker.prepare()
+        worker.init_signals()
+        worker._serve(service, reloads, workers)
+
+    def _serve(self, service: ServiceDescriptor[Any], reloads: int, workers: int) -> None:
+        self._reloads, self._worker_count = reloads, workers
+        try:
+            if not self._join(service, reloads):
+                return
+        except OSError as error:
+            log.critical("the %s service cannot start: its fd store process failed: %s", service.name, error)
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)
+        try:
+            self._run_plan()
+        except BaseException:
+            if self.has_started or not self._state.pending_plan:
+                raise
+            self._abandon_reload()
+        self.metrics.release(os.getpid())  # A stock master has no child_exit hook of ours to do this.
+
+    def _run_plan(self) -> None:
+        plan = self._state.load_plan()
+        self._state.close_unused_listeners()
+        listeners = {str(bound_address(listener)): listener for listener in self.sockets}
+        listeners |= {address: socket.socket(fileno=fd) for address, fd in self._state.listeners.items()}
+        self.sockets: list[socket.socket] = [listeners.pop(address) for address in plan.options["bind"]]
+        for unserved in listeners.values():  # A refused reload has changed --bind.
+            with unserved:
+                inode = os.fstat(unserved.fileno()).st_ino
+                background.spawn(self._watch_master_listener, bound_address(unserved), inode)
+        for name in ("worker_connections", "graceful_timeout"):
+            self.cfg.set(name, plan.options[name])
+        self.metrics.claim()
+        stackchunks.install()
+        self.wsgi = plan.load()
+        self.run()
+
+    @contextlib.contextmanager
+    def _edit_state(self) -> Iterator[SharedState]:
+        """Lock the fd store, and store the changes made to its state."""
+        with StoreLock(self.ppid) as lock, contextlib.closing(SharedState.from_contents(lock.contents)) as state:
+            yield state
+            lock.replace(state.to_contents())
+
+    def _announce_start(self) -> None:
+        """Commit the reload if this is the first of its workers to start."""
+        if started := self._state.pending_plan:
+            with self._edit_state() as state:
+                if state.pending_plan == started:
+                    plan = state.load_plan()
+                    plan.on_commit()
+                    state.commit()
+                    plan.log_limits()
+                elif state.plan and state.plan != started:  # Another worker has rolled it back.
+                    self.alive = False
+            self._state.commit()
+        if self.alive:
+            super()._announce_start()
+
+    def _abandon_reload(self) -> None:
+        """Roll back the reload whose settings this worker failed to start with."""
+        if not isinstance(sys.exception(), SystemExit):  # Otherwise the service has logged the cause.
+            log.error("cannot start with the new settings: %r", sys.exception())
+        with self._edit_state() as state:
+            if state.pending_plan == self._state.pending_plan:
+                state.roll_back(WORKER_FAILED)
+
+    def _watch_master_listener(self, address: Address, inode: int) -> None:
+        """Stop once the master closes the listener that nobody serves, which means that --bind has changed again.
+
+        The master may want its previous address back. It exits unless it can bind it within five seconds.
+        """
+        while not self._stopping.wait(MASTER_POLL_SECONDS):
+            if not is_listening(address, inode):
+                with self._edit_state() as state:
+                    state.return_borrowed()
+                self.alive = False
+                self._stopping.set()
+
+    def _join(self, service: ServiceDescriptor[Any], reloads: int) -> bool:
+        """Join this worker's generation, beginning it if necessary. Return False if the worker must stop instead."""
+        announced = ""
+        restore_deadline = time.monotonic() + RESTORE_SECONDS
+        while self.alive:
+            with StoreLock(self.ppid) as lock:
+                state = SharedState.from_contents(lock.contents)
+                state.forget_dead_workers(reloads)
+                if reloads < state.reloads:  # A later reload has already replaced this worker.
+                    return False
+                if state.failed:
+                    obstacle = ""  # Another worker has logged the error.
+                elif not state.plan and time.monotonic() < restore_deadline and self._may_have_predecessor():
+                    obstacle = "the fd store is empty; waiting for a running worker to restore it"
+                else:
+                    if reloads > state.reloads:
+                        self._begin_generation(lock, state, service, reloads)
+                    if len(state.workers) >= self._worker_count:  # The reload was refused, and the old workers stay.
+                        lock.replace(state.to_contents())
+                        return False
+                    obstacle = self._try_to_enter(state, service)
+                    lock.replace(state.to_contents())
+                    if not obstacle:
+                        self._state, self._store_pid = state, lock.store_pid
+                        return True
+            state.close()
+            if obstacle and obstacle != announced:
+                log.warning("worker %d stays idle: %s", self.pid, announced := obstacle)
+            self.notify()
+            self._stopping.wait(STORE_POLL_SECONDS)
+        return False
+
+    def _may_have_predecessor(self) -> bool:
+        """Return whether an older worker may be serving. It would hold the addresses and the running settings."""
+        is_initial = self._reloads == 0 and self.age <= self.cfg.workers
+        return not is_initial and any(started <= start_ticks(os.getpid()) for started in self._siblings().values())
+
+    def _try_to_enter(self, state: SharedState, service: ServiceDescriptor[Any]) -> str:
+        """Add this worker to `state`. Return the reason if it must wait, and otherwise an empty string."""
+        if service.single_worker and state.workers:
+            return f"the {service.name} service supports only one worker"
+        try:
+            state.bind_missing(self.cfg, [bound_address(listener) for listener in self.sockets])
+        except CommandError:
+            return "the reload that changed --bind was refused, and the previous address is not free yet"
+        self._map_region(state)
+        self.generation = self.succession.current() if state.workers else self.succession.begin()
+        state.workers.append(os.getpid())
+        return ""
+
+    def _begin_generation(
+        self, lock: StoreLock, state: SharedState, service: ServiceDescriptor[Any], reloads: int
+    ) -> None:
+        if not state.directory:
+            state.directory = str(process_folder("fastcore-gunicorn-", memory_directory(), owner=self.ppid))
+            _inherit_from_previous_master(state)
+        bound = [bound_address(listener) for listener in self.sockets]
+        state.begin_generation(reloads, bound)
+        try:
+            state.configure(service, self.cfg, bound)
+        except Exception as error:
+            if not isinstance(error, START_ERRORS):
+                log.exception("unexpected error while reading the settings")
+            if state.plan:
+                state.roll_back(str(error))
+                return
+            log.critical("the %s service cannot start:\n%s", service.name, error)
+            # The other workers wait to be stopped. A second boot error would crash the master during its shutdown.
+            state.failed = True
+            lock.replace(state.to_contents())
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)
+
+    def _map_region(self, state: SharedState) -> None:
+        existing = None
+        if state.region is not None:
+            try:
+                existing = Region.attach(state.region)
+            except RegionError as error:  # An upgrade has changed the layout.
+                log.warning("starting with empty shared memory: %s", error)
+                os.close(state.region)
+        self.use_region(existing)
+        state.region = self.region.fd
+
+    def _watch_store(self) -> None:
+        while not self._stopping.wait(STORE_POLL_SECONDS):
+            if is_alive(self._store_pid) and self.succession.current() == self.generation:
+                continue
+            if self._refresh_state().reloads > self._reloads:  # The TERM of a reload was lost during the fork.
+                self.alive = False
+                self._stopping.set()
+
+    def _refresh_state(self) -> SharedState:
+        """Return the current state, whose descriptors must not be used. Restore it if the fd store was killed.
+
+        Without the restored state, the next worker could not bind the addresses that this one holds.
+        """
+        try:
+            with StoreLock(self.ppid) as lock:
+                self._store_pid = lock.store_pid
+                state = SharedState.from_contents(lock.contents)
+                state.close()
+                if state.plan:
+                    return state
+                lock.replace(self._state.to_contents())
+                log.warning("the fd store process died; process %d replaces it", self._store_pid)
+        except OSError as error:
+            if is_alive(self.ppid):
+                log.error("the fd store process died and could not be replaced: %s", error)
+        return self._state
+
+    def _serve_until_stopped(self, rejections: RejectionReporter) -> None:
+        """Serve until TERM, unless it comes from a reload that is then refused.
+
+        gunicorn sends TERM before any worker has read the new settings. If the new workers exit, it is content with
+        the old ones.
+        """
+        while True:
+            watcher = background.spawn(self._watch_store)
+            super()._serve_until_stopped(rejections)
+            self._stopping.set()
+            watcher.join()
+            reloads = self._reloads
+            if not self.has_started or not self._await_refusal():
+                return
+            self.alive = True
+            self._stopping.clear()
+            self._told_to_stop = max(0, self._told_to_stop - (self._reloads - reloads))  # Each reload sent one TERM.
+            if self._told_to_stop:
+                self.alive = False
+            self.generation = self.succession.current()
+            self.succession.serves(self.generation)
+
+    def _await_refusal(self) -> bool:
+        """Wait for the outcome of the reload that is replacing this worker. Return True if there was a refusal."""
+        successors = self._find_successors()
+        while True:
+            is_starting = any(is_alive(pid) and not self._is_new_master(pid) for pid in successors)
+            if not is_alive(self._store_pid):
+                self._refresh_state()
+            try:
+                with self._edit_state() as state:
+                    if (is_refused := self._check_refusal(state, is_starting)) is not None:
+                        return is_refused
+            except OSError:  # The fd store has died, perhaps with the master.
+                return False
+            self.notify()
+            gevent.sleep(RELOAD_POLL_SECONDS)
+
+    def _check_refusal(self, state: SharedState, is_starting: bool) -> bool | None:
+        """Return None while the outcome is open. If this worker must stop, remove it from `state` and return False.
+
+        Args:
+            is_starting: The master has just forked a worker that may not have read the settings yet.
+        """
+        if reloads := max(0, state.reloads - self._reloads):
+            state.forget_dead_workers(state.reloads)
+            if self.pid in state.workers:
+                self._reloads = self._state.reloads = state.reloads
+                self._state.workers = state.workers
+                return True
+            is_starting = self.pid in state.previous_workers and not (self.service and self.service.succeeds)
+        # Any further TERM means that the master is stopping, or has stopped waiting.
+        if is_starting and self._told_to_stop <= max(1, reloads):
+            return None
+        for workers in (state.workers, state.previous_workers):
+            if self.pid in workers:
+                workers.remove(self.pid)
+        return False
+
+    def _find_successors(self) -> list[int]:
+        """Return the workers that the master has just forked. A stock master does not announce a reload."""
+        known = {*self._refresh_state().workers, *self._state.workers, self._store_pid}
+        recently = (time.clock_gettime(time.CLOCK_BOOTTIME) - FORK_SECONDS) * os.sysconf("SC_CLK_TCK")
+        since = max(recently, start_ticks(os.getpid()))
+        return [pid for pid, started in self._siblings().items() if pid not in known and started >= since]
+
+    def _is_new_master(self, pid: int) -> bool:
+        """Return whether a child of the master is the new master of a USR2 upgrade, and not a worker."""
+        with contextlib.suppress(OSError):
+            return b"GUNICORN_PID=%d" % self.ppid in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+        return False
+
+    def _siblings(self) -> dict[int, int]:
+        """Return the start time, in clock ticks, of each of the master's other children."""
+        found = {}
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                pid = int(process.name)
+                if int(process_stat(pid)[1]) == self.ppid and pid != os.getpid() and is_alive(pid):
+                    found[pid] = start_ticks(pid)
+        return found
+
+
+def _vacate_standard_descriptor(listener: socket.socket) -> socket.socket:
+    """Move a listener off descriptors 0 to 2, which gevent makes blocking whenever it starts a subprocess."""
+    if listener.fileno() > 2:
+        return listener
+    moved = socket.socket(fileno=fcntl.fcntl(listener, fcntl.F_DUPFD_CLOEXEC, 3))
+    # Not durable: the null device.
+    with Path(os.devnull).open("r+b") as null:
+        os.dup2(null.fileno(), listener.detach())
+    return moved
+
+
+def _inherit_from_previous_master(state: SharedState) -> None:
+    """After USR2, share the memory and the listeners of the master that is being replaced."""
+    previous = os.environ.get("GUNICORN_PID")
+    if previous is not None and is_alive(int(previous)):
+        with StoreLock(int(previous)) as lock:
+            inherited = SharedState.from_contents(lock.contents)
+        state.region, state.listeners = inherited.region, inherited.listeners

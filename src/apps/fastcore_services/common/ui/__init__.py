@@ -1,0 +1,1 @@
+"""The shell and the shared components of the web UIs."""
