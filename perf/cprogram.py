@@ -31,7 +31,19 @@ def built(name: str, *sources: str, flags: Sequence[str | Path] = ()) -> Iterato
         files += found
     with tempfile.TemporaryDirectory() as folder:
         program = Path(folder, name)
-        command = ["cc", *CFLAGS, "-I", ROOT / "cext/include", "-I", ROOT / "cext", *flags, *files, *LIBRARIES, "-o", program]
+        command = [
+            "cc",
+            *CFLAGS,
+            "-I",
+            ROOT / "cext/include",
+            "-I",
+            ROOT / "cext",
+            *flags,
+            *files,
+            *LIBRARIES,
+            "-o",
+            program,
+        ]
         subprocess.run(command, check=True)
         yield program
 

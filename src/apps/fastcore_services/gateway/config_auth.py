@@ -77,6 +77,8 @@ class Jwt(KeySources):
 
 
 class Introspection(Section):
+    renamed_keys = {"authorities": "ca_file"}
+
     url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl]
     """The authorization server's introspection endpoint. https; http on this machine only."""
     client_id: Annotated[str, Field(min_length=1)]

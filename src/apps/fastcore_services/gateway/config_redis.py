@@ -9,6 +9,8 @@ from fastcore_services.common.config.units import Duration, Whole
 
 
 class Redis(Section):
+    renamed_keys = {"authorities": "ca_file"}
+
     url: RedisUrl
     """`redis://HOST:PORT/0`, `rediss://USER:PASSWORD@HOST:PORT/0` (TLS, verified) or `unix:///PATH`. Redis 6.2
     or newer."""

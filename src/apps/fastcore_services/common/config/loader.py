@@ -21,7 +21,6 @@ from fastcore_services.common.config.yaml_source import Document, Path, Position
 Model = TypeVar("Model", bound=BaseModel)
 
 SHOWN_MAX = 100  # of the problems of one file: a template gone wrong has thousands
-RENAMED = {"authorities": "ca_file"}  # Former keys, so that the error can name the new one.
 
 
 class InvalidSettings(Exception):
@@ -143,10 +142,12 @@ def _put(data: dict[str, Any], path: Path, value: Any) -> None:
 
 def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, str]) -> None:
     names = {prefix + "_".join(map(str, path)).upper(): path for path in setting_paths(loaded.model)}
+    # A former variable sets its former key, so that validation reports the replacement.
+    former = {prefix + "_".join(map(str, path)).upper(): path for path in setting_paths(loaded.model, former=True)}
     for name, value in sorted(environ.items()):
         if not name.startswith(prefix):
             continue
-        path = names.get(name)
+        path = names.get(name) or former.get(name)
         if path is None:
             if name == f"{prefix}CONFIG":  # names the file, so it cannot be in it
                 continue
@@ -166,13 +167,22 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
         _put(loaded.data, path, parsed)
 
 
-def setting_paths(model: type[BaseModel], path: Path = ()) -> Iterator[Path]:
-    """Paths of all settings that have one place: sections are entered, lists and named groups are not."""
-    for name, info in model.model_fields.items():
-        here = (*path, name)
-        yield here
-        if isinstance(info.annotation, type) and issubclass(info.annotation, BaseModel):
-            yield from setting_paths(info.annotation, here)
+def setting_paths(model: type[BaseModel], path: Path = (), *, former: bool = False) -> Iterator[Path]:
+    """Yield the path of every setting that is not inside a list or a mapping with user-defined keys.
+
+    With `former`, also yield the paths that the settings had before they were renamed.
+    """
+    keys = {name: name for name in model.model_fields} | (_renamed_keys(model) if former else {})
+    for key, name in keys.items():
+        yield (*path, key)
+        section = model.model_fields[name].annotation
+        if isinstance(section, type) and issubclass(section, BaseModel):
+            yield from setting_paths(section, (*path, key), former=former)
+
+
+def _renamed_keys(model: type[BaseModel]) -> dict[str, str]:
+    """Return the `renamed_keys` of `model` and of its base classes."""
+    return {old: new for base in model.__mro__ for old, new in vars(base).get("renamed_keys", {}).items()}
 
 
 def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
@@ -207,8 +217,8 @@ def _explained(loaded: Loaded[Any], error: ValidationError) -> Iterator[Problem]
 
 def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
     names = list(known.model_fields) if known else []
-    if RENAMED.get(key) in names:
-        return f"this key has been renamed to {RENAMED[key]}"
+    if known and (replacement := _renamed_keys(known).get(key)):
+        return f"this key has been renamed to {replacement}"
     close = difflib.get_close_matches(key, names, 1)
     return f"unknown key; did you mean {close[0]}?" if close else f"unknown key (known here: {', '.join(names)})"
 

@@ -30,6 +30,8 @@ class Certificate(Section):
 
 
 class ClientCertificates(Section):
+    renamed_keys = {"authorities": "ca_file"}
+
     ca_file: str
     """PEM file with the CAs that may sign client certificates."""
     required: bool = True
@@ -40,6 +42,8 @@ class ClientCertificates(Section):
 
 
 class Tls(Section):
+    renamed_keys = {"authorities": "ca_file"}
+
     certificate: str | None = None
     """PEM file with the certificate, followed by its intermediate certificates."""
     key: str | None = None
@@ -101,6 +105,8 @@ def _host_or_address(value: str) -> str:
 
 
 class ClientTls(Section):
+    renamed_keys = {"authorities": "ca_file"}
+
     server_name: Annotated[str, AfterValidator(_host_or_address)] | None = None
     """The name that the server's certificate must have, also sent as SNI. The default is the host of its address."""
     ca_file: str | None = None
