@@ -1,6 +1,6 @@
 /* Keys that can always be written: what commands answer, and what becomes of the keys of nodes that are cut off, that
  * come and go, and whose disk is an old copy. */
-#include "available_world.h"
+#include "available_sim.h"
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 

@@ -3,7 +3,7 @@
  * FASTCORE_SOAK_SECONDS=n: for so long. */
 #include <time.h>
 
-#include "crdt_world.h"
+#include "crdt_sim.h"
 
 static void begin(uint64_t seed)
 {

@@ -2,7 +2,7 @@
  * must catch each. FASTCORE_UNSAFE_STEP=N tries one alone. */
 #include "fc/base/unsafe.h"
 
-#include "raft_world.h"
+#include "raft_sim.h"
 #include "test/support/check.h"
 
 #define SEEDS 40000 /* tried until it is caught */

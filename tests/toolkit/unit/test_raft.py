@@ -1,4 +1,4 @@
-"""fastcore.raft from Python: members that carry messages by hand. What can go wrong is cext/test/raft/test_raft_world.c's."""
+"""fastcore.raft from Python: members that carry messages by hand. What can go wrong is cext/test/raft/test_raft_sim.c's."""
 
 import pytest
 

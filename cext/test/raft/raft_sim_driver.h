@@ -1,8 +1,8 @@
 /* raft_world_owner.h - what owners of raft members do at the end of a turn, and whether clients were told the truth. */
-#ifndef FC_TEST_RAFT_RAFT_WORLD_OWNER_H
-#define FC_TEST_RAFT_RAFT_WORLD_OWNER_H
+#ifndef FC_TEST_RAFT_RAFT_SIM_DRIVER_H
+#define FC_TEST_RAFT_RAFT_SIM_DRIVER_H
 
-#include "raft_world_disk.h"
+#include "raft_sim_disk.h"
 
 static uint64_t clock_of(const world *w, uint32_t id) { return w->now * w->nodes[id].clock_rate / 1000 + id * 100000; }
 

@@ -6,10 +6,10 @@
  *   one leader a term; what is applied at an index is the same everywhere, for ever; what a client was told is written
  *   is there; a read that begins after something was told sees it.
  */
-#ifndef FC_TEST_RAFT_RAFT_WORLD_H
-#define FC_TEST_RAFT_RAFT_WORLD_H
+#ifndef FC_TEST_RAFT_RAFT_SIM_H
+#define FC_TEST_RAFT_RAFT_SIM_H
 
-#include "raft_world_fate.h"
+#include "raft_sim_faults.h"
 
 /* --- events that happen to them ----------------------------------------------------------------------------------- */
 

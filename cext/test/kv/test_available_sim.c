@@ -2,7 +2,7 @@
  * equal, no increment is lost, and what was deleted stays away. FASTCORE_SOAK_SECONDS=n: for so long. */
 #include <time.h>
 
-#include "available_world.h"
+#include "available_sim.h"
 
 #define COUNTERS 8u
 

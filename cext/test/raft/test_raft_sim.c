@@ -1,5 +1,5 @@
 /* The replicated log under everything that goes wrong: FASTCORE_RAFT_SEEDS=FIRST-LAST runs others, or one again. */
-#include "raft_world.h"
+#include "raft_sim.h"
 #include "test/support/check.h"
 
 int main(void)

@@ -1,7 +1,7 @@
 /* available_world.h - nodes with available keys in one process: simulated disks whose power goes, and a network that
  * loses, delays and is cut. Two runs of a seed are the same. */
-#ifndef FC_TEST_KV_AVAILABLE_WORLD_H
-#define FC_TEST_KV_AVAILABLE_WORLD_H
+#ifndef FC_TEST_KV_AVAILABLE_SIM_H
+#define FC_TEST_KV_AVAILABLE_SIM_H
 
 #include <stdio.h>
 

@@ -1,6 +1,6 @@
 /* raft_world_state.h - what a world of raft members consists of, and what is to happen in it. */
-#ifndef FC_TEST_RAFT_RAFT_WORLD_STATE_H
-#define FC_TEST_RAFT_RAFT_WORLD_STATE_H
+#ifndef FC_TEST_RAFT_RAFT_SIM_STATE_H
+#define FC_TEST_RAFT_RAFT_SIM_STATE_H
 
 #include <stdarg.h>
 #include <stdio.h>

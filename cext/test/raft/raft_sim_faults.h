@@ -1,8 +1,8 @@
 /* raft_world_fate.h - what clients want, and what goes wrong in a world of raft members. */
-#ifndef FC_TEST_RAFT_RAFT_WORLD_FATE_H
-#define FC_TEST_RAFT_RAFT_WORLD_FATE_H
+#ifndef FC_TEST_RAFT_RAFT_SIM_FAULTS_H
+#define FC_TEST_RAFT_RAFT_SIM_FAULTS_H
 
-#include "raft_world_owner.h"
+#include "raft_sim_driver.h"
 
 static void one_client(world *w)
 {

@@ -1,8 +1,8 @@
 /* raft_world_disk.h - disks of a world of raft members: what is written, what is flushed, and what a crash leaves. */
-#ifndef FC_TEST_RAFT_RAFT_WORLD_DISK_H
-#define FC_TEST_RAFT_RAFT_WORLD_DISK_H
+#ifndef FC_TEST_RAFT_RAFT_SIM_DISK_H
+#define FC_TEST_RAFT_RAFT_SIM_DISK_H
 
-#include "raft_world_state.h"
+#include "raft_sim_state.h"
 
 #define LAZY_MS 1000u /* until what nobody waits for is flushed */
 

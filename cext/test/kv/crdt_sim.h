@@ -1,7 +1,7 @@
 /* crdt_world.h - replicas of an available keyspace, a network that loses, doubles, reorders and delays their messages,
  * and a model that knows what each replica has heard of. */
-#ifndef FC_TEST_KV_CRDT_WORLD_H
-#define FC_TEST_KV_CRDT_WORLD_H
+#ifndef FC_TEST_KV_CRDT_SIM_H
+#define FC_TEST_KV_CRDT_SIM_H
 
 #include "fc/base/hash.h"
 #include "fc/kv/crdt.h"
