@@ -12,8 +12,8 @@ import msgspec
 
 from fastcore_services.tasks.core.job import read_job
 from fastcore_services.tasks.core.reports import Done, Report
-from fastcore_services.tasks.postgres import PostgresStore
-from fastcore_services.tasks.postgres.store import now_ms
+from fastcore_services.tasks.store.postgres import PostgresStore
+from fastcore_services.tasks.store.postgres.store import now_ms
 
 AHEAD = 2000  # jobs that may wait. Nobody polls: that cost a third of what was measured
 

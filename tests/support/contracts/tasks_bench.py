@@ -10,8 +10,8 @@ import pytest
 from fastcore_services.tasks.core.job import Job, read_job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.postgres.sessions import reconnect_ms
-from fastcore_services.tasks.store import Filter, JobStore, Refused, Rules, State
+from fastcore_services.tasks.store.interface import Filter, JobStore, Refused, Rules, State
+from fastcore_services.tasks.store.postgres.sessions import reconnect_ms
 
 NOW = 1_800_000_000_000
 S = 1000  # a second

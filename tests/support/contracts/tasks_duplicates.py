@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.store import Refused
+from fastcore_services.tasks.store.interface import Refused
 from tests.support.contracts.tasks_bench import Bench, Contract, Open, S
 
 

@@ -9,8 +9,8 @@ import pytest
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.reports import Done
-from fastcore_services.tasks.core.times import text_of
-from fastcore_services.tasks.store import Refused
+from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.store.interface import Refused
 from tests.support.contracts.tasks_bench import NOW, Bench, Contract, S
 
 

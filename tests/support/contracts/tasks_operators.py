@@ -1,8 +1,8 @@
 """What operators see, and what they change by hand."""
 
 from fastcore_services.tasks.core.reports import Done, Failed
-from fastcore_services.tasks.core.times import text_of
-from fastcore_services.tasks.store import Filter, State
+from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.store.interface import Filter, State
 from tests.support.contracts.tasks_bench import NOW, Bench, Contract, S
 
 

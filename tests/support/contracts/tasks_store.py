@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
-from fastcore_services.tasks.core.times import text_of
-from fastcore_services.tasks.store import Refused
+from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.store.interface import Refused
 from tests.support.contracts.tasks_bench import NOW, Bench, Contract, Open, S
 from tests.support.contracts.tasks_duplicates import Duplicates
 from tests.support.contracts.tasks_limits import Limits

@@ -13,10 +13,10 @@ from fastcore_services.tasks.control.history import History
 from fastcore_services.tasks.core.job import read_job
 from fastcore_services.tasks.core.reports import Done, Failed, Report
 from fastcore_services.tasks.data.server import TaskServer
-from fastcore_services.tasks.embedded import EmbeddedStore
-from fastcore_services.tasks.figures import Figures
+from fastcore_services.tasks.metrics import Figures
 from fastcore_services.tasks.service import TaskService
-from fastcore_services.tasks.store import Rules
+from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.interface import Rules
 
 NOW = 1_800_000_000_000  # 2027-01-15T08:00:00Z
 

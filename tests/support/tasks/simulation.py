@@ -18,10 +18,10 @@ from fastcore.disk import SimDisk
 from fastcore.lsm import StoreError
 from fastcore.reactor import WriteState
 from fastcore_services.tasks.core.cron import Schedule
-from fastcore_services.tasks.data.peer import Peer
+from fastcore_services.tasks.data.connection import Peer
 from fastcore_services.tasks.data.server import TaskServer
-from fastcore_services.tasks.embedded import EmbeddedStore
-from fastcore_services.tasks.store import Filter, Rules
+from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.interface import Filter, Rules
 from tests.support.models.tasks_clients import Client, Producer, Worker, pausing
 from tests.support.models.tasks_history import Recorder, Verdict, check, read
 

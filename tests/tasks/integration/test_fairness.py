@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.tasks.data.wire import password_hash
+from fastcore_services.tasks.data.protocol import password_hash
 from tests.support.ports import free_ports
 from tests.support.processes import stopped_children
 from tests.support.tasks.broker_process import BrokerProcess, Peer

@@ -4,9 +4,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from fastcore_services.tasks.postgres import PostgresStore
-from fastcore_services.tasks.postgres.membership import Membership
-from fastcore_services.tasks.store import JobStore, Rules
+from fastcore_services.tasks.store.interface import JobStore, Rules
+from fastcore_services.tasks.store.postgres import PostgresStore
+from fastcore_services.tasks.store.postgres.membership import Membership
 from tests.support.contracts.tasks_bench import Open
 from tests.support.contracts.tasks_store import StoreContract
 from tests.support.postgres_server import Pooler, PostgresServer

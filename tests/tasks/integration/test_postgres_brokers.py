@@ -12,9 +12,9 @@ import pytest
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
 from fastcore_services.tasks.core.limits import Limit
-from fastcore_services.tasks.postgres import PostgresStore
-from fastcore_services.tasks.postgres.membership import Membership
-from fastcore_services.tasks.store import JobStore, Refused, Rules
+from fastcore_services.tasks.store.interface import JobStore, Refused, Rules
+from fastcore_services.tasks.store.postgres import PostgresStore
+from fastcore_services.tasks.store.postgres.membership import Membership
 from tests.support.contracts.tasks_bench import Bench, S
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import SECONDS, eventually

@@ -11,10 +11,10 @@ import pytest
 
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.postgres import PostgresStore, lanes
-from fastcore_services.tasks.postgres.turn import Turn
-from fastcore_services.tasks.postgres.turns import Turns
-from fastcore_services.tasks.store import StoreFailed, Track
+from fastcore_services.tasks.store.interface import StoreFailed, Track
+from fastcore_services.tasks.store.postgres import PostgresStore, lanes
+from fastcore_services.tasks.store.postgres.committer import Turns
+from fastcore_services.tasks.store.postgres.transaction import Turn
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.control_plane import ControlPlane

@@ -14,11 +14,11 @@ import msgspec
 import pytest
 
 from fastcore_services.tasks.core.cron import Schedule
-from fastcore_services.tasks.postgres import PostgresStore
-from fastcore_services.tasks.postgres.connections import Missed
-from fastcore_services.tasks.postgres.membership import Membership
-from fastcore_services.tasks.postgres.store import now_ms
-from fastcore_services.tasks.store import StoreFailed
+from fastcore_services.tasks.store.interface import StoreFailed
+from fastcore_services.tasks.store.postgres import PostgresStore
+from fastcore_services.tasks.store.postgres.membership import Membership
+from fastcore_services.tasks.store.postgres.pool import Missed
+from fastcore_services.tasks.store.postgres.store import now_ms
 from tests.support.contracts.tasks_bench import Bench, S
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT

@@ -6,8 +6,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from fastcore_services.tasks.postgres import PostgresStore, migrations
-from fastcore_services.tasks.postgres.connections import Connections
+from fastcore_services.tasks.store.postgres import PostgresStore, migrations
+from fastcore_services.tasks.store.postgres.pool import Connections
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually

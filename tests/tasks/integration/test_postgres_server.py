@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from fastcore_services.tasks.core.job import read_job
-from fastcore_services.tasks.postgres import PostgresStore, migrations
-from fastcore_services.tasks.postgres.connections import Connections
-from fastcore_services.tasks.postgres.migrations import known_migrations
-from fastcore_services.tasks.postgres.rows import encode_job
-from fastcore_services.tasks.store import StoreFailed
+from fastcore_services.tasks.store.interface import StoreFailed
+from fastcore_services.tasks.store.postgres import PostgresStore, migrations
+from fastcore_services.tasks.store.postgres.migrations import known_migrations
+from fastcore_services.tasks.store.postgres.pool import Connections
+from fastcore_services.tasks.store.postgres.rows import encode_job
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer
 from tests.support.waiting import eventually

@@ -35,8 +35,8 @@ from fastcore.tasks import (
 from fastcore.tasks.client import Client
 from fastcore.tasks.context import runs
 from fastcore.tasks.testing import work
-from fastcore_services.tasks.postgres import PostgresStore
-from fastcore_services.tasks.store import Filter
+from fastcore_services.tasks.store.interface import Filter
+from fastcore_services.tasks.store.postgres import PostgresStore
 from tests.support.postgres_server import PostgresServer
 from tests.support.processes import ROOT
 from tests.support.tasks.broker_process import BrokerProcess, Peer

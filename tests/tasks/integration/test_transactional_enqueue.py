@@ -16,8 +16,8 @@ from psycopg.rows import dict_row
 from fastcore.tasks import App, TasksError, Unavailable
 from fastcore.tasks.client import Client
 from fastcore.tasks.testing import work
-from fastcore_services.tasks.postgres import PostgresStore, migrations
-from fastcore_services.tasks.postgres.connections import Connections
+from fastcore_services.tasks.store.postgres import PostgresStore, migrations
+from fastcore_services.tasks.store.postgres.pool import Connections
 from fastcore_services.tasks.testing import Broker
 from tests.support.contracts.tasks_bench import Bench
 from tests.support.postgres_server import PostgresServer

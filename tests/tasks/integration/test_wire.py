@@ -15,7 +15,7 @@ import pytest
 import trustme
 
 from fastcore.tasks.client import Client
-from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.core.timestamps import text_of
 from tests.support.fragmenting import OVER_TLS, Pki, fragmented
 from tests.support.postgres_server import PostgresServer
 from tests.support.tasks.broker_process import BrokerProcess, Peer

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from fastcore_services.tasks.control import access, job_changes
+from fastcore_services.tasks.control import job_actions, store_access
 from tests.support.tasks.control_plane import NOW, ControlPlane
 
 
@@ -112,7 +112,7 @@ def test_a_search_goes_on_in_pieces(plane: ControlPlane, monkeypatch: pytest.Mon
         plane.push(f"j{number}")
     plane.push("last", jobtype="rare")
     assert jids(plane, "/jobs?state=ready&jobtype=rare") == ["last"]
-    monkeypatch.setattr(access, "SECONDS", 1e-9)
+    monkeypatch.setattr(store_access, "SECONDS", 1e-9)
     answer = plane.ask("GET", "/jobs?state=ready&jobtype=rare")
     assert answer.json == [] and "after=" in answer.headers["link"]
 
@@ -180,8 +180,8 @@ def test_dead_jobs_are_replayed_and_purged_by_filter(plane: ControlPlane, monkey
         plane.bury(f"b{number}", jobtype="b", queue="q")
     chosen: dict[str, Any] = {"state": "dead", "jobtype": "a"}
     assert plane.ask("POST", "/bulk/retry", {**chosen, "jids": ["a1", "b1"]}).json == {"changed": 1, "after": None}
-    monkeypatch.setattr(access, "SECONDS", 1e-9)
-    monkeypatch.setattr(job_changes, "AT_ONCE", 3)
+    monkeypatch.setattr(store_access, "SECONDS", 1e-9)
+    monkeypatch.setattr(job_actions, "AT_ONCE", 3)
     first = plane.ask("POST", "/bulk/retry", chosen).json
     assert first["changed"] == 3 and first["after"]
     second = plane.ask("POST", "/bulk/retry", {**chosen, "after": first["after"]}).json

@@ -1,7 +1,7 @@
 """What the broker makes of a look at its queues once a second."""
 
-from fastcore_services.tasks.demand import Demand
-from fastcore_services.tasks.store import QueueFigures
+from fastcore_services.tasks.autoscaling import Demand
+from fastcore_services.tasks.store.interface import QueueFigures
 
 NOW = 1_800_000_000_000
 

@@ -8,7 +8,7 @@ import pytest
 
 from fastcore.tasks import App, IdInUse, Job, ManyRefused, Refused, Snooze, chain, chord, current, group
 from fastcore_services.tasks.control import idempotency
-from fastcore_services.tasks.store import StoreFailed
+from fastcore_services.tasks.store.interface import StoreFailed
 from fastcore_services.tasks.testing import Broker
 from tests.support.tasks.control_plane import ControlPlane
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from fastcore.disk import SimDisk
-from fastcore_services.tasks.embedded import EmbeddedStore
-from fastcore_services.tasks.embedded.waiting import QUEUES_MAX
-from fastcore_services.tasks.store import JobStore, Rules, StoreFailed
+from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.embedded.queue_index import QUEUES_MAX
+from fastcore_services.tasks.store.interface import JobStore, Rules, StoreFailed
 from tests.support.contracts.tasks_bench import NOW, Bench, S
 
 

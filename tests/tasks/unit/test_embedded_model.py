@@ -10,9 +10,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.core.job import read_job
 from fastcore_services.tasks.core.reports import Done, Failed, Released, Report
-from fastcore_services.tasks.core.times import text_of
-from fastcore_services.tasks.embedded import EmbeddedStore
-from fastcore_services.tasks.store import Filter, Rules
+from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.interface import Filter, Rules
 
 NOW = 1_800_000_000_000
 JIDS = [f"j{n}" for n in range(8)]

@@ -12,8 +12,8 @@ import pytest
 from fastcore.disk import SimDisk
 from fastcore.lsm import DiskFullError
 from fastcore_services.tasks.core.reports import Done, Report
-from fastcore_services.tasks.embedded import EmbeddedStore
-from fastcore_services.tasks.store import Refused
+from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.interface import Refused
 from tests.support.endurance import repeatable, seeds
 from tests.support.tasks.simulation import FAULTS, NOW, Simulation
 

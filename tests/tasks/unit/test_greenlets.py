@@ -9,11 +9,11 @@ import gevent.event
 import pytest
 
 from fastcore_services.tasks.core.reports import Released, Report
-from fastcore_services.tasks.data import wire
-from fastcore_services.tasks.data.answers import Later
-from fastcore_services.tasks.data.greenlets import Greenlets
+from fastcore_services.tasks.data import protocol
+from fastcore_services.tasks.data.greenlet_executor import Greenlets
+from fastcore_services.tasks.data.replies import Later
 
-JOB = wire.bulk(b'{"jid":"a","jobtype":"t","args":[],"custom":{"fencing_token":7}}')
+JOB = protocol.bulk(b'{"jid":"a","jobtype":"t","args":[],"custom":{"fencing_token":7}}')
 
 
 class Asking:

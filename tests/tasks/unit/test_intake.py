@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from fastcore.disk import SimDisk
 from fastcore_services.tasks.core.job import BadJob, Job, read_job
-from fastcore_services.tasks.embedded import EmbeddedStore
+from fastcore_services.tasks.store.embedded import EmbeddedStore
 
 NOW = 1_800_000_000_000
 

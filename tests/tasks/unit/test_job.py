@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from fastcore_services.tasks.core import chains, retry
 from fastcore_services.tasks.core.job import BadJob, Custom, Failure, Job, likeness, policy, read_job
 from fastcore_services.tasks.core.nesting import NESTING_MAX
-from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.core.timestamps import text_of
 
 NOW = 1_800_000_000_000
 

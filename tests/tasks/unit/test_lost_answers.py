@@ -13,11 +13,11 @@ from fastcore.disk import SimDisk
 from fastcore_services.tasks.core.cron import Schedule
 from fastcore_services.tasks.core.reports import Done, Report
 from fastcore_services.tasks.core.workers import Worker
-from fastcore_services.tasks.data.commands import Commands
+from fastcore_services.tasks.data.dispatch import Commands
+from fastcore_services.tasks.data.inline_executor import FULL_MS, Turns
 from fastcore_services.tasks.data.server import TaskServer
-from fastcore_services.tasks.data.turns import FULL_MS, Turns
-from fastcore_services.tasks.embedded import EmbeddedStore
-from fastcore_services.tasks.store import Refused
+from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.interface import Refused
 from tests.support.tasks.simulation import Line
 
 NOW = 1_800_000_000_000

@@ -12,7 +12,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 from fastcore_services.tasks.config import load_settings
 from fastcore_services.tasks.rpc import DESCRIPTORS, PROTO
-from fastcore_services.tasks.rpc.frames import filled
+from fastcore_services.tasks.rpc.chunking import filled
 from fastcore_services.tasks.rpc.inbox import BYTES_MAX, Inbox
 from fastcore_services.tasks.rpc.process import server_settings
 from tests.support.processes import ROOT

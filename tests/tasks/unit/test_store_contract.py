@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from fastcore.disk import SimDisk
-from fastcore_services.tasks.embedded import EmbeddedStore
-from fastcore_services.tasks.store import JobStore, Rules
+from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.interface import JobStore, Rules
 from tests.support.contracts.tasks_bench import Open
 from tests.support.contracts.tasks_store import StoreContract
 

@@ -7,8 +7,8 @@ from typing import Any
 import gevent
 import gevent.event
 
-from fastcore_services.tasks.data.answers import Later
-from fastcore_services.tasks.data.turns import Turns
+from fastcore_services.tasks.data.inline_executor import Turns
+from fastcore_services.tasks.data.replies import Later
 
 HOUR = 3600.0
 

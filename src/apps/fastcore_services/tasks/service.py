@@ -21,10 +21,10 @@ from fastcore_services.tasks.config import Flags, Tasks
 from fastcore_services.tasks.control import create_app
 from fastcore_services.tasks.control.history import History
 from fastcore_services.tasks.data.server import TaskServer, now_ms
-from fastcore_services.tasks.embedded import EmbeddedStore
-from fastcore_services.tasks.figures import Figures
+from fastcore_services.tasks.metrics import Figures
 from fastcore_services.tasks.rpc.process import GrpcProcess
-from fastcore_services.tasks.store import JobStore, Rules, StoreFailed
+from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.interface import JobStore, Rules, StoreFailed
 
 log = logging.getLogger("fastcore.tasks")
 
@@ -83,7 +83,7 @@ class TaskService:
         settings = self.settings
         try:
             if settings.store is not None:
-                from fastcore_services.tasks.postgres import PostgresStore  # psycopg is an extra
+                from fastcore_services.tasks.store.postgres import PostgresStore  # psycopg is an extra
 
                 return PostgresStore(settings.store.get_secret_value(), rules, schema=settings.store_schema)
             in_thread(durable.make_directory, settings.data)

@@ -19,12 +19,12 @@ from fastcore.tasks.testing import work
 from fastcore.tasks.values import to_json
 from fastcore.tasks.verbs import Track, Verbs, from_json
 from fastcore_services.tasks.core.job import Job
-from fastcore_services.tasks.data.answers import Later
-from fastcore_services.tasks.data.commands import BEAT_MOST, Commands
-from fastcore_services.tasks.data.peer import Peer
+from fastcore_services.tasks.data.connection import Peer
+from fastcore_services.tasks.data.dispatch import BEAT_MOST, Commands
+from fastcore_services.tasks.data.replies import Later
 from fastcore_services.tasks.data.server import TaskServer
-from fastcore_services.tasks.embedded import EmbeddedStore
-from fastcore_services.tasks.store import Filter, State
+from fastcore_services.tasks.store.embedded import EmbeddedStore
+from fastcore_services.tasks.store.interface import Filter, State
 
 log = logging.getLogger("fastcore.tasks")
 

@@ -12,14 +12,14 @@ from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import data_plane_auth
 from fastcore_services.common.ui import pages
 from fastcore_services.tasks.config import load_settings
-from fastcore_services.tasks.control.access import Access, describe_failure
 from fastcore_services.tasks.control.batches import BatchViews
 from fastcore_services.tasks.control.idempotency import Idempotency
-from fastcore_services.tasks.control.job_changes import ChangeViews
+from fastcore_services.tasks.control.job_actions import ChangeViews
 from fastcore_services.tasks.control.jobs import JobViews
 from fastcore_services.tasks.control.queues import QueueViews
 from fastcore_services.tasks.control.schedules import ScheduleViews
 from fastcore_services.tasks.control.statistics import StatisticsViews
+from fastcore_services.tasks.control.store_access import Access, describe_failure
 from fastcore_services.tasks.control.workers import WorkerViews
 
 if TYPE_CHECKING:

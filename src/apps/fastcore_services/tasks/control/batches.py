@@ -4,12 +4,12 @@ import falcon
 from msgspec import UNSET, Struct, UnsetType
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.access import Access, known, sent
-from fastcore_services.tasks.control.job_documents import SentJob, check_sent_job
+from fastcore_services.tasks.control.job_schemas import SentJob, check_sent_job
+from fastcore_services.tasks.control.store_access import Access, known, sent
 from fastcore_services.tasks.core.groups import Group
-from fastcore_services.tasks.data.extensions import Batch, new_group
-from fastcore_services.tasks.data.wire import BadRequest
-from fastcore_services.tasks.store import JobStore
+from fastcore_services.tasks.data.extension_commands import Batch, new_group
+from fastcore_services.tasks.data.protocol import BadRequest
+from fastcore_services.tasks.store.interface import JobStore
 
 
 class SentBatch(Struct):

@@ -12,8 +12,8 @@ from msgspec import Struct
 
 from fastcore.metrics import HistogramValue
 from fastcore_services.common.runtime import background
-from fastcore_services.tasks.demand import Demand
-from fastcore_services.tasks.store import JobStore, QueueFigures, StoreFailed
+from fastcore_services.tasks.autoscaling import Demand
+from fastcore_services.tasks.store.interface import JobStore, QueueFigures, StoreFailed
 
 QUEUES_MAX = 100  # that are remembered one by one; a day of one takes some 100 KB
 BUSY = 0.02  # the part of its time that the broker may spend with looking: the more queues, the more rarely

@@ -17,7 +17,7 @@ from msgspec import Raw, Struct
 
 from fastcore.tasks.job import new_jid
 from fastcore_services.common.control.openapi import Endpoint, Handler
-from fastcore_services.tasks.control.access import Access, body
+from fastcore_services.tasks.control.store_access import Access, body
 from fastcore_services.tasks.core.job import to_json
 
 HEADER = "Idempotency-Key"

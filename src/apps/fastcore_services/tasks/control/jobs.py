@@ -8,9 +8,8 @@ import msgspec
 from msgspec import Raw
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.access import Access, body, only, pieces, refusal
 from fastcore_services.tasks.control.idempotency import identify_job
-from fastcore_services.tasks.control.job_documents import (
+from fastcore_services.tasks.control.job_schemas import (
     ListedJob,
     SentJob,
     Taken,
@@ -20,9 +19,10 @@ from fastcore_services.tasks.control.job_documents import (
     listed_job,
     whole_job,
 )
+from fastcore_services.tasks.control.store_access import Access, body, only, pieces, refusal
 from fastcore_services.tasks.core.job import BadJob, Job, read_job
-from fastcore_services.tasks.duplicates import DUPLICATE
-from fastcore_services.tasks.store import STATES, Filter, JobStore, Page, State, Track
+from fastcore_services.tasks.store.duplicates import DUPLICATE
+from fastcore_services.tasks.store.interface import STATES, Filter, JobStore, Page, State, Track
 
 JOBS_MAX = 1000  # listed or sent at one time
 SENT_BYTES = 16 << 20

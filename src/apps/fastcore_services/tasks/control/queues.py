@@ -6,11 +6,11 @@ from msgspec import UNSET, Struct, UnsetType
 
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.access import Access, known, pieces, sent
+from fastcore_services.tasks.control.store_access import Access, known, pieces, sent
 from fastcore_services.tasks.core.limits import Limit
-from fastcore_services.tasks.data.faktory import QueueLimit
-from fastcore_services.tasks.figures import fetching
-from fastcore_services.tasks.store import Filter, JobStore, State
+from fastcore_services.tasks.data.faktory_commands import QueueLimit
+from fastcore_services.tasks.metrics import fetching
+from fastcore_services.tasks.store.interface import Filter, JobStore, State
 
 AT_ONCE = 50  # jobs that are taken away while the broker does nothing else
 LINES: tuple[State, ...] = ("ready", "scheduled")

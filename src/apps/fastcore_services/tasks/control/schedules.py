@@ -6,13 +6,13 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 
 from fastcore.tasks.masking import MASKED, mask_secrets
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.access import Access, known, refusal, sent
 from fastcore_services.tasks.control.idempotency import identify_job
-from fastcore_services.tasks.control.job_documents import check_sent_job
+from fastcore_services.tasks.control.job_schemas import check_sent_job
+from fastcore_services.tasks.control.store_access import Access, known, refusal, sent
 from fastcore_services.tasks.core.cron import Schedule as Kept
 from fastcore_services.tasks.core.job import read_job, to_json
-from fastcore_services.tasks.core.times import text_of
-from fastcore_services.tasks.store import JobStore
+from fastcore_services.tasks.core.timestamps import text_of
+from fastcore_services.tasks.store.interface import JobStore
 
 
 class Schedule(Struct, kw_only=True, forbid_unknown_fields=True):

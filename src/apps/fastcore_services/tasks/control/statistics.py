@@ -6,9 +6,9 @@ import falcon
 from msgspec import Struct
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.access import known, only
 from fastcore_services.tasks.control.history import Figures, Span
-from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.control.store_access import known, only
+from fastcore_services.tasks.core.timestamps import text_of
 
 if TYPE_CHECKING:
     from fastcore_services.tasks.service import TaskService

@@ -6,8 +6,8 @@ import falcon
 from msgspec import Struct
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.tasks.control.access import Access, known
-from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.control.store_access import Access, known
+from fastcore_services.tasks.core.timestamps import text_of
 from fastcore_services.tasks.core.workers import Worker as Known
 
 

@@ -5,7 +5,7 @@ from typing import Any
 from msgspec import Struct
 
 from fastcore_services.tasks.core.chains import step_ids
-from fastcore_services.tasks.core.times import text_of
+from fastcore_services.tasks.core.timestamps import text_of
 
 
 class Group(Struct, array_like=True):

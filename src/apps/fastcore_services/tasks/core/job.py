@@ -16,7 +16,7 @@ from fastcore_services.tasks.core.chains import following, step_ids
 from fastcore_services.tasks.core.limits import Limit
 from fastcore_services.tasks.core.nesting import TOO_DEEP, is_too_deep
 from fastcore_services.tasks.core.retry import Backoff
-from fastcore_services.tasks.core.times import ms_of, text_of
+from fastcore_services.tasks.core.timestamps import ms_of, text_of
 
 NAME_MAX = 255  # bytes of a jid, jobtype or queue
 PRIORITY = 128

@@ -9,12 +9,12 @@ import gevent.lock
 
 from fastcore.reactor import Reactor, Server
 from fastcore.tls import ServerContext
-from fastcore_services.tasks.data.commands import Commands
-from fastcore_services.tasks.data.greenlets import Greenlets
-from fastcore_services.tasks.data.peer import Peer
-from fastcore_services.tasks.data.turns import Turns
-from fastcore_services.tasks.demand import Demand
-from fastcore_services.tasks.store import JobStore, LocalStore
+from fastcore_services.tasks.autoscaling import Demand
+from fastcore_services.tasks.data.connection import Peer
+from fastcore_services.tasks.data.dispatch import Commands
+from fastcore_services.tasks.data.greenlet_executor import Greenlets
+from fastcore_services.tasks.data.inline_executor import Turns
+from fastcore_services.tasks.store.interface import JobStore, LocalStore
 
 REJECTION = b"-UNAVAILABLE too many connections\r\n"
 

@@ -8,8 +8,8 @@ from typing import Any
 import grpc
 import grpc.aio
 
+from fastcore_services.tasks.rpc.errors import Refused, abort
 from fastcore_services.tasks.rpc.messages import pb
-from fastcore_services.tasks.rpc.refusals import Refused, abort
 
 PUBLIC_PREFIXES = ("/grpc.health.v1.", "/grpc.reflection.")
 ADMIN_PREFIX = f"/{pb.services['Admin'].full_name}/"

@@ -3,7 +3,7 @@
 import time
 from typing import Any
 
-from fastcore_services.tasks.core.times import text_of, time_after
+from fastcore_services.tasks.core.timestamps import text_of, time_after
 from fastcore_services.tasks.rpc.values import json_of, seconds_of
 
 

@@ -14,15 +14,15 @@ from fastcore._internal.descriptors import raise_file_limit
 from fastcore.tasks.address import read_address
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime import background
-from fastcore_services.tasks.rpc.admin import Admin
+from fastcore_services.tasks.rpc.admin_service import Admin
 from fastcore_services.tasks.rpc.authentication import Authenticator
-from fastcore_services.tasks.rpc.broker import Broker
-from fastcore_services.tasks.rpc.control import Control
-from fastcore_services.tasks.rpc.link import Place
+from fastcore_services.tasks.rpc.broker_client import Broker
+from fastcore_services.tasks.rpc.connection import Place
+from fastcore_services.tasks.rpc.control_client import Control
+from fastcore_services.tasks.rpc.errors import Refused
+from fastcore_services.tasks.rpc.handlers import handler_of
 from fastcore_services.tasks.rpc.messages import pb
-from fastcore_services.tasks.rpc.methods import handler_of
-from fastcore_services.tasks.rpc.queue import Queue
-from fastcore_services.tasks.rpc.refusals import Refused
+from fastcore_services.tasks.rpc.queue_service import Queue
 from fastcore_services.tasks.rpc.server_config import ServerSettings
 from fastcore_services.tasks.rpc.tls import credentials
 

@@ -8,10 +8,10 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 from msgspec import Raw
 
-from fastcore_services.tasks.core.times import ms_of, text_of
-from fastcore_services.tasks.data.wire import BadRequest, utf8
+from fastcore_services.tasks.core.timestamps import ms_of, text_of
+from fastcore_services.tasks.data.protocol import BadRequest, utf8
+from fastcore_services.tasks.rpc.errors import Refused
 from fastcore_services.tasks.rpc.messages import pb
-from fastcore_services.tasks.rpc.refusals import Refused
 
 EXACT_MAX = (1 << 53) - 1  # beyond it a double stands for several integers
 

@@ -1,3 +1,0 @@
-"""Jobs in a directory of one broker: an ordered store on the disk, and where each waiting job is in memory."""
-
-from fastcore_services.tasks.embedded.store import EmbeddedStore as EmbeddedStore

@@ -1,0 +1,178 @@
+"""The service Queue: each call is a request or two to the broker, and the stream has a class of its own."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import grpc
+import msgspec
+from msgspec import Raw, Struct
+
+from fastcore.tasks.job import new_enqueue_token, new_jid
+from fastcore_services.tasks.rpc.broker_client import Broker
+from fastcore_services.tasks.rpc.chunking import filled
+from fastcore_services.tasks.rpc.connection import SECONDS
+from fastcore_services.tasks.rpc.errors import Refused
+from fastcore_services.tasks.rpc.job_info import Failure
+from fastcore_services.tasks.rpc.jobs import sent
+from fastcore_services.tasks.rpc.messages import pb
+from fastcore_services.tasks.rpc.values import invalid, moment_of, seconds_of
+from fastcore_services.tasks.rpc.work_stream import Stream
+
+STATES = {
+    "pending": pb.JOB_STATE_PENDING,
+    "enqueued": pb.JOB_STATE_READY,
+    "scheduled": pb.JOB_STATE_SCHEDULED,
+    "failed": pb.JOB_STATE_RETRYING,
+    "working": pb.JOB_STATE_RUNNING,
+    "dead": pb.JOB_STATE_DEAD,
+    "success": pb.JOB_STATE_SUCCEEDED,
+    "cancelled": pb.JOB_STATE_CANCELLED,
+}
+ENDED = ("dead", "success", "cancelled", "unknown")
+OUTCOMES = {
+    "cancelled": pb.CancelResponse.OUTCOME_CANCELLED,
+    "told": pb.CancelResponse.OUTCOME_TOLD,
+    "unknown": pb.CancelResponse.OUTCOME_UNKNOWN,
+}
+
+to_json = msgspec.json.encode
+
+
+class Track(Struct):
+    state: str
+    percent: int | None = None
+    desc: str | None = None
+    updated_at: str | None = None
+    result: Raw = Raw()
+    failure: Failure | None = None
+
+
+_read_track = msgspec.json.Decoder(Track).decode
+
+
+class Batch(Struct):
+    total: int
+    pending: int
+    failed: int
+    created_at: str
+    description: str
+    complete_st: str
+    success_st: str
+
+
+def _push_text(job: Any, jid: str) -> bytes:
+    """Return the job's JSON. A chosen id gets a token, because the request is resent if the connection breaks."""
+    members = sent(job, jid)
+    if job.id:
+        members["custom"] = new_enqueue_token(2 * SECONDS) | members.get("custom", {})
+    return to_json(members)
+
+
+class Queue:
+    def __init__(self, broker: Broker):
+        self._broker = broker
+        self.streams: set[Stream] = set()
+
+    async def enqueue(self, request: Any) -> Any:
+        jid = request.job.id or new_jid()
+        reply = await self._broker.ask("PUSH", _push_text(request.job, jid))
+        return pb.EnqueueResponse(id=jid, duplicate=reply == b"DUPLICATE" and bool(request.job.id))
+
+    async def enqueue_many(self, request: Any) -> Any:
+        ids = [job.id or new_jid() for job in request.jobs]
+        first: dict[str, int] = {}  # Replies are keyed by id, so only the first job with each id is sent.
+        texts: list[bytes] = []
+        refusals: dict[str, Refused] = {}
+        existing: set[str] = set()
+        for index, (job, jid) in enumerate(zip(request.jobs, ids, strict=True)):
+            try:
+                if first.setdefault(jid, index) == index:
+                    texts.append(self._broker.place.fitting(_push_text(job, jid)))
+            except Refused as refused:
+                refusals[jid] = refused
+        for some in filled(texts, self._broker.place.room, len):
+            replies = await self._broker.ask_for(dict[str, str], "PUSHB", b"[%b]" % b",".join(some))
+            existing.update(jid for jid, reply in replies.items() if reply.startswith("DUPLICATE "))
+            refusals.update({jid: Refused.of(reply) for jid, reply in replies.items() if jid not in existing})
+        duplicates = [
+            index
+            for index, job in enumerate(request.jobs)
+            if job.id and job.id not in refusals and (job.id in existing or first[job.id] != index)
+        ]
+        told = [refused.told(jid) for jid, refused in refusals.items()]
+        return pb.EnqueueManyResponse(ids=ids, refused=told, duplicates=duplicates)
+
+    async def cancel(self, request: Any) -> Any:
+        done = await self._broker.ask_for(dict[str, str], "CANCEL", to_json(list(request.ids)))
+        return pb.CancelResponse(outcomes={jid: OUTCOMES[what] for jid, what in done.items()})
+
+    async def get_job(self, request: Any) -> Any:
+        jid = request.id
+        track = await self._broker.ask_for(Track, "TRACK", b"GET " + jid.encode())
+        if request.HasField("wait") and track.state not in ENDED:
+            try:
+                async with asyncio.timeout(seconds_of(request.wait)):
+                    while track.state not in ENDED:
+                        track = _read_track(await self._broker.wait_for_end(jid))
+            except TimeoutError:
+                track = await self._broker.ask_for(Track, "TRACK", b"GET " + jid.encode())
+        if track.state == "unknown":
+            raise Refused(pb.REASON_NOT_FOUND, f"{jid} never came, or has ended and was not tracked")
+        return pb.GetJobResponse(
+            id=jid,
+            state=STATES[track.state],
+            percent=track.percent,
+            description=track.desc or "",
+            updated_at=moment_of(track.updated_at) if track.updated_at else None,
+            result=bytes(track.result),
+            failure=None if track.failure is None else track.failure.told(),
+        )
+
+    async def work(self, requests: AsyncIterator[Any], context: "grpc.aio.ServicerContext") -> None:
+        first = await anext(requests, None)
+        if first is None:
+            return
+        if not first.HasField("worker"):
+            raise invalid("the first message says who works: worker")
+        stream = Stream(self._broker.place, first.worker, context)
+        self.streams.add(stream)
+        try:
+            await stream.run(first, requests)
+        finally:
+            self.streams.remove(stream)
+
+    # --- batches ---
+
+    async def create_batch(self, request: Any) -> Any:
+        told: dict[str, Any] = {"description": request.description}
+        for name in ("complete", "success"):
+            if request.HasField(name):
+                told[name] = sent(getattr(request, name), getattr(request, name).id)
+        bid = await self._broker.ask("BATCH", b"NEW " + to_json(told))
+        return pb.CreateBatchResponse(id=bid.decode())
+
+    async def open_batch(self, request: Any) -> Any:
+        await self._status(request.id)
+        await self._broker.ask("BATCH", b"OPEN " + request.id.encode(), plain=pb.REASON_OVER)
+        return pb.OpenBatchResponse()
+
+    async def commit_batch(self, request: Any) -> Any:
+        await self._broker.ask("BATCH", b"COMMIT " + request.id.encode(), plain=pb.REASON_NOT_FOUND)
+        return pb.CommitBatchResponse()
+
+    async def get_batch(self, request: Any) -> Any:
+        batch = await self._status(request.id)
+        return pb.GetBatchResponse(
+            id=request.id,
+            description=batch.description,
+            created_at=moment_of(batch.created_at),
+            total=batch.total,
+            pending=batch.pending,
+            failed=batch.failed,
+            complete_enqueued=bool(batch.complete_st),
+            success_enqueued=bool(batch.success_st),
+        )
+
+    async def _status(self, bid: str) -> Batch:
+        return await self._broker.ask_for(Batch, "BATCH", b"STATUS " + bid.encode(), plain=pb.REASON_NOT_FOUND)

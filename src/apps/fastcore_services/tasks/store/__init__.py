@@ -1,0 +1,1 @@
+"""Job stores: the common interface and its embedded and PostgreSQL implementations."""

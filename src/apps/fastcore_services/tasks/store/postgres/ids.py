@@ -1,0 +1,96 @@
+"""Job ids that are in use, and the records of idempotency keys."""
+
+import time
+from collections.abc import Sequence
+
+from fastcore_services.tasks.core.job import Job
+from fastcore_services.tasks.store.duplicates import Receipt, judge_push
+from fastcore_services.tasks.store.interface import Refused
+from fastcore_services.tasks.store.postgres.job_counts import SHARE
+from fastcore_services.tasks.store.postgres.pool import Connections
+from fastcore_services.tasks.store.postgres.rows import Found, Lookup
+
+PRUNE_MAX = 10_000  # rows of each table in one statement
+
+
+class Ids:
+    def __init__(self, db: Connections):
+        self._db, self._lookup = db, Lookup(db)
+        self.suspected: set[str] = set()
+        """The ids of workflow steps that the database has just found in use. Other steps need no lookup."""
+        self.receipts = 0
+        """The number of receipts and idempotency records at the last `count_receipts`."""
+        self._count_at = 0
+
+    def count_receipts(self, now: int) -> None:
+        """Update `receipts`, unless counting has used up its share of the time."""
+        if now >= self._count_at:
+            started = time.monotonic()
+            [(self.receipts,)] = self._db.run(_COUNT, {"now": now})
+            self._count_at = now + round((time.monotonic() - started) * 1000 / SHARE)
+
+    def holders(self, jobs: Sequence[Job], now: int) -> dict[str, Found | Receipt]:
+        """Return what holds the ids of these jobs. Rows are read first, because a row can turn into a receipt."""
+        found: dict[str, Found | Receipt] = {**self._lookup([job.jid for job in jobs])}
+        others = {job.jid: job for job in jobs if job.jid not in found and job.options.uses_receipts}
+        if others:
+            query = "SELECT jid, token, blocks_until, until FROM fastcore.receipts WHERE jid = ANY (%s)"
+            for jid, *columns in self._db.run(query, (list(others),)):
+                if (receipt := Receipt(*columns)).applies_to(others[jid].options, now):
+                    found[jid] = receipt
+        return found
+
+    def holder_of_step(self, job: Job, now: int) -> Job | Receipt | None:
+        if job.jid not in self.suspected:
+            return None
+        self.suspected.discard(job.jid)
+        holder = self.holders([job], now).get(job.jid)
+        return holder.job if isinstance(holder, Found) else holder
+
+    @staticmethod
+    def judge(job: Job, holder: Found | Receipt | None, was_resent: bool = False) -> Refused | None:
+        """Return the reply to a push. `was_resent`: this broker may have sent the insertion twice."""
+        if not isinstance(holder, Found):
+            return judge_push(job, holder)
+        if was_resent and (holder.job.enqueued, holder.job.members) == (job.enqueued, job.members):
+            return None
+        return judge_push(job, holder.job, holder.is_leased)
+
+    def swap_idempotency_record(
+        self, key: str, expected: bytes | None, record: bytes | None, until: int, now: int
+    ) -> bytes | None:
+        """Implement `JobStore.swap_idempotency_record`."""
+        values = {"key": key, "expected": expected, "record": record, "until": until, "now": now}
+        if record is None:
+            self._db.run("DELETE FROM fastcore.idempotency_keys WHERE key = %(key)s AND record = %(expected)s", values)
+        elif self._db.run(_INSERT if expected is None else _UPDATE, values):
+            return record
+        return self.idempotency_record(key, now)
+
+    def idempotency_record(self, key: str, now: int) -> bytes | None:
+        rows = self._db.run("SELECT record FROM fastcore.idempotency_keys WHERE key = %s AND until > %s", (key, now))
+        return rows[0][0] if rows else None
+
+    def prune(self, now: int) -> bool:
+        """Delete expired rows, and return whether more may remain."""
+        return max(len(self._db.run(query, {"now": now, "most": PRUNE_MAX})) for query in _PRUNE) == PRUNE_MAX
+
+
+_COUNT = (
+    "SELECT (SELECT count(*) FROM fastcore.receipts WHERE until > %(now)s)"
+    " + (SELECT count(*) FROM fastcore.idempotency_keys WHERE until > %(now)s)"
+)
+_INSERT = (
+    "INSERT INTO fastcore.idempotency_keys AS k VALUES (%(key)s, %(until)s, %(record)s) ON CONFLICT (key)"
+    " DO UPDATE SET until = excluded.until, record = excluded.record WHERE k.until <= %(now)s RETURNING 1"
+)
+_UPDATE = (
+    "UPDATE fastcore.idempotency_keys SET until = %(until)s, record = %(record)s"
+    " WHERE key = %(key)s AND record = %(expected)s RETURNING 1"
+)
+_PRUNE = (
+    "DELETE FROM fastcore.receipts WHERE until <= %(now)s AND jid = ANY (ARRAY("
+    "SELECT jid FROM fastcore.receipts WHERE until <= %(now)s LIMIT %(most)s)) RETURNING 1",
+    "DELETE FROM fastcore.idempotency_keys WHERE until <= %(now)s AND key = ANY (ARRAY("
+    "SELECT key FROM fastcore.idempotency_keys WHERE until <= %(now)s LIMIT %(most)s)) RETURNING 1",
+)

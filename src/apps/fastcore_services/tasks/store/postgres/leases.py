@@ -1,0 +1,144 @@
+"""Ends leases that no worker reports on: those of dead workers, expired ones, and those whose fetch reply was lost.
+
+A lease is a job's row in the database. It belongs to a worker, and any broker can end it.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
+from itertools import islice
+
+from fastcore_services.tasks.core import reports
+from fastcore_services.tasks.core.job import RESERVE_RANGE
+from fastcore_services.tasks.store.counters import Counts
+from fastcore_services.tasks.store.postgres.committer import Turns
+from fastcore_services.tasks.store.postgres.membership import Membership
+from fastcore_services.tasks.store.postgres.pool import Connections, Missed
+from fastcore_services.tasks.store.postgres.rows import TAKEN, Found, Lookup
+from fastcore_services.tasks.store.postgres.transaction import Turn
+
+BATCH_JOBS = 200  # Per transaction. Each job may have a megabyte.
+PASS_JOBS = 5000  # Per call, because the leader must renew its membership in between.
+AUDIT_MS = RESERVE_RANGE[0] * 1000 // 3
+"""The interval of `audit`, and the age of the leases that it examines. Each gets a timer before it can expire."""
+
+Tokens = dict[str, int]
+"""Leases, as the fencing token for each jid."""
+
+
+class Leases:
+    def __init__(self, db: Connections, turns: Turns, lookup: Lookup, membership: Membership, metrics: Counts):
+        self._db, self._turns, self._lookup, self._membership, self._metrics = db, turns, lookup, membership, metrics
+
+    def release(self, leases: Tokens, now: int) -> None:
+        """Requeue the jobs without counting a failure."""
+        self._end(leases, now, lambda turn, row: turn.released(row, 0))
+
+    def release_unheld(self, wid: str, holds: Collection[str], now: int, epoch: int = 0, departs: bool = False) -> bool:
+        """Requeue the worker's jobs that are not in `holds`. Return False, and do nothing, if `epoch` is outdated."""
+        [(last_token,)] = self._db.run("SELECT fastcore.fence(%s, %s, %s)", (wid, epoch, departs))
+        if last_token is None:
+            return False
+        rows = self._db.run(
+            "SELECT jid, token FROM fastcore.leases() WHERE worker = %s AND token <= %s", (wid, last_token)
+        )
+        self.release({jid: token for jid, token in rows if jid not in holds}, now)
+        return True
+
+    def set_timers(self, ends: list[tuple[Found, int]], *, replace: bool) -> None:
+        """Set when each lease expires. Unless `replace` is true, a lease keeps the timer that it has."""
+        self._db.run(
+            "INSERT INTO fastcore.lease_timers AS t SELECT * FROM unnest(%s::text[], %s::bigint[], %s::bigint[])"
+            " ON CONFLICT (jid) DO UPDATE SET token = excluded.token, until = excluded.until"
+            " WHERE t.token < excluded.token OR (t.token = excluded.token AND %s)",
+            ([row.job.jid for row, _ in ends], [row.token for row, _ in ends], [end for _, end in ends], replace),
+        )
+
+    # --- the leader's maintenance ---
+
+    def expire_workers(self, now: int) -> int | None:
+        """Requeue the jobs of workers that have timed out. Return when the next worker may time out."""
+        at = self._membership.at(now)
+        [(expires,)] = self._db.run("SELECT min(expires) FROM fastcore.worker_expiries")
+        if expires is None or expires > at:
+            return None if expires is None else now + expires - at
+        self._membership.follow_clock()
+        if self._membership.at(now) != at:
+            return now
+        rows = self._db.run(
+            "SELECT jid, token FROM fastcore.leases()"
+            " WHERE worker IN (SELECT wid FROM fastcore.worker_expiries WHERE expires <= %s) LIMIT %s",
+            (at, PASS_JOBS),
+        )
+        self._end(dict(rows), now, _lose, self._metrics.lost)
+        if len(rows) < PASS_JOBS:
+            self._db.run("SELECT fastcore.prune_workers(%s)", (at,))
+        return now
+
+    def expire_reservations(self, now: int) -> bool:
+        """Fail the jobs that have exceeded `reserve_for`. Return whether there may be more."""
+        rows = self._db.run("SELECT jid, token FROM fastcore.lease_timers WHERE until <= %s LIMIT %s", (now, PASS_JOBS))
+        if rows:
+            self._end(
+                dict(rows),
+                now,
+                lambda turn, row: turn.failed(row, reports.overdue(row.job)),
+                self._metrics.failed,
+            )
+            self._db.run(
+                "DELETE FROM fastcore.lease_timers WHERE jid = ANY (%s) AND until <= %s",
+                ([jid for jid, _ in rows], now),
+            )
+        return len(rows) == PASS_JOBS
+
+    def audit(self, now: int) -> bool:
+        """Give timers to long-running leases, and end those that no worker can have. Return whether there are more."""
+        rows = self._db.run(
+            "SELECT jid, token, worker IN (SELECT wid FROM fastcore.sessions) FROM fastcore.leases() l"
+            " WHERE claimed <= %s AND (worker NOT IN (SELECT wid FROM fastcore.sessions)"
+            " OR NOT EXISTS (SELECT FROM fastcore.lease_timers t WHERE t.jid = l.jid AND t.token = l.token)) LIMIT %s",
+            (now - AUDIT_MS, PASS_JOBS),
+        )
+        abandoned = {jid: token for jid, token, has_session in rows if not has_session}
+        for batch in _batches({jid: token for jid, token, has_session in rows if has_session}):
+            current = self._current(batch)
+            # In this state, the broker stopped before it had checked the job's limits and replied.
+            abandoned |= {row.job.jid: row.token for row in current if row.state == TAKEN}
+            self.set_timers([(row, row.reserved_until) for row in current if row.is_leased], replace=False)
+        self._end(abandoned, now, _lose, self._metrics.lost)
+        self._db.run("SELECT fastcore.prune_workers(%s)", (self._membership.at(now) - AUDIT_MS,))
+        return len(rows) == PASS_JOBS
+
+    def _current(self, leases: Tokens) -> list[Found]:
+        """Return the rows of the leases that have not ended."""
+        rows = self._lookup(list(leases)).values()
+        return [row for row in rows if row.token == leases[row.job.jid] and (row.is_leased or row.state == TAKEN)]
+
+    def _end(
+        self, leases: Tokens, now: int, end: Callable[[Turn, Found], object], counter: Counter[str] | None = None
+    ) -> None:
+        """Apply `end` to each lease that is still current, and count those jobs in `counter` by queue."""
+        for batch in _batches(leases):
+            while True:
+                turn, rows = self._turns.new(now), self._current(batch)
+                for row in rows:
+                    end(turn, row)
+                try:
+                    self._turns.commit(turn)
+                except Missed:
+                    continue
+                break
+            if counter is not None:
+                counter.update(row.job.queue for row in rows if row.is_leased)
+
+
+def _lose(turn: Turn, row: Found) -> None:
+    if row.state == TAKEN:  # The worker never received it.
+        turn.released(row, 0)
+    else:
+        turn.failed(row, reports.lost(row.worker))
+
+
+def _batches(leases: Tokens) -> Iterator[Tokens]:
+    items = iter(sorted(leases.items(), key=lambda lease: lease[1]))
+    while batch := dict(islice(items, BATCH_JOBS)):
+        yield batch

@@ -1,0 +1,376 @@
+-- Report pushes whose id is in use, and remember ids and idempotency keys after their jobs have ended.
+
+CREATE TABLE fastcore.receipts (  -- fastcore_services.tasks.store.duplicates.Receipt
+    jid text COLLATE "C" PRIMARY KEY,
+    token text NOT NULL,
+    blocks_until bigint NOT NULL,
+    until bigint NOT NULL
+);
+CREATE INDEX ON fastcore.receipts (until);
+
+CREATE TABLE fastcore.idempotency_keys (
+    key text COLLATE "C" PRIMARY KEY,
+    until bigint NOT NULL,
+    record bytea NOT NULL
+);
+CREATE INDEX ON fastcore.idempotency_keys (until);
+
+-- Return the jids to which a receipt applies, as `Receipt.applies_to` decides it.
+CREATE FUNCTION fastcore.with_receipts(guards json) RETURNS text[]
+LANGUAGE sql
+SET jit = off SET enable_seqscan = off
+AS $$
+    SELECT ARRAY(SELECT g.jid FROM json_to_recordset(guards) AS g (jid text, token text, now bigint) WHERE (
+        SELECT g.now < r.blocks_until OR (g.now < r.until AND r.token = g.token)
+        FROM fastcore.receipts r WHERE r.jid = g.jid))
+$$;
+
+DROP FUNCTION fastcore.change;
+
+-- Apply a change atomically. If a precondition does not hold, the call fails with FC001 and the detail names it. Pushes
+-- may be refused individually.
+CREATE FUNCTION fastcore.change(
+    terms json DEFAULT NULL,    -- broker, term: it leads
+    ticks json DEFAULT NULL,    -- name, was, last: of schedules
+    starts json DEFAULT NULL,   -- name, was, starts, until, since: of limits; was: the version
+    calls json DEFAULT NULL,    -- bid, was, complete, success: a group to which no member comes any more; states of its
+                                -- callbacks, decided on what it was: total, ended, done, and those states
+    taken_in json DEFAULT NULL, -- xid, id: from the inbox
+    seen json DEFAULT NULL,     -- a snapshot: nothing is left in the inbox of what it shows
+    results json DEFAULT NULL,  -- bid, member, result
+    ends json DEFAULT NULL,     -- jid, was, token: gone
+    moves json DEFAULT NULL,    -- jid, was, token, state, run_at, failed, job: null changes nothing
+    frees json DEFAULT NULL,    -- key, jid: others may be like it
+    counts json DEFAULT NULL,   -- bid, ended, done: so many more members of a group
+    rules json DEFAULT NULL,    -- name, rule: of limits
+    members json DEFAULT NULL,  -- jid, bid, follows: of pushes; follows: nobody is there to be refused
+    uniques json DEFAULT NULL,  -- jid, key, now, until, follows: of pushes
+    guards json DEFAULT NULL,   -- jid, token, now: pushes to which receipts apply
+    pushes json DEFAULT NULL,   -- jid, lane, run_at, state, limited, job
+    steps json DEFAULT NULL,    -- the jids of pushes that must not be refused; if one is in use or its batch is closed,
+                                -- the detail is "id JID"
+    receipts json DEFAULT NULL, -- jid, token, blocks_until, until: of jobs that have ended
+    tracks json DEFAULT NULL,   -- jid, until, told: of jobs that have ended
+    OUT refused json,           -- jid, code, by
+    OUT changed_limits json
+)
+LANGUAGE plpgsql
+SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+AS $$
+#variable_conflict use_column
+DECLARE
+    one record;
+    missed text[] := '{}';
+    called text[] := '{}';
+    may_be_over boolean;
+    changed text[] := '{}';
+    out text[] := '{}';      -- jids of those that are refused
+    refusals json[];
+    holder text;
+    is_below boolean;
+    come text[];
+    taken text[] := '{}';    -- jids that are in use
+BEGIN
+    IF moves IS NOT NULL OR pushes IS NOT NULL THEN
+        PERFORM pg_advisory_xact_lock_shared(fastcore.barrier(), 0);
+    END IF;
+
+    -- Conditions. What several brokers may want at a time is taken in one order, or they would wait for each other.
+
+    IF terms IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(terms) AS t (broker integer, term bigint) LOOP
+            PERFORM FROM fastcore.leader WHERE broker = one.broker AND term = one.term FOR SHARE;
+            IF NOT FOUND THEN
+                missed := missed || 'term'::text;
+            END IF;
+        END LOOP;
+    END IF;
+    IF ticks IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(ticks) AS t (name text, was bigint, last bigint) ORDER BY name LOOP
+            UPDATE fastcore.schedules SET last = one.last WHERE name = one.name AND last = one.was;
+            IF NOT FOUND THEN
+                missed := missed || ('tick ' || one.name);
+            END IF;
+        END LOOP;
+    END IF;
+    IF starts IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(starts)
+            AS t (name text, was bigint, starts text, until bigint, since bigint) ORDER BY name
+        LOOP
+            UPDATE fastcore.limits
+            SET starts = one.starts, until = one.until, since = one.since, version = version + 1
+            WHERE name = one.name AND version = one.was;
+            IF NOT FOUND THEN
+                missed := missed || ('limit ' || one.name);
+            END IF;
+        END LOOP;
+    END IF;
+    IF calls IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(calls) AS t (bid text, was text[], complete text, success text)
+            ORDER BY bid
+        LOOP
+            UPDATE fastcore.groups SET committed = true, complete_state = one.complete, success_state = one.success
+            WHERE bid = one.bid
+                AND ARRAY[total::text, ended::text, done::text, complete_state, success_state] = one.was;
+            IF NOT FOUND THEN
+                missed := missed || ('group ' || one.bid);
+            END IF;
+            called := called || one.bid;
+        END LOOP;
+    END IF;
+    IF taken_in IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(taken_in) AS t (xid xid8, id bigint) LOOP
+            DELETE FROM fastcore.inbox WHERE xid = one.xid AND id = one.id;
+            IF NOT FOUND THEN
+                missed := missed || ('inbox ' || one.id);
+            END IF;
+        END LOOP;
+    END IF;
+    IF seen IS NOT NULL THEN
+        UPDATE fastcore.inbox_seen SET snapshot = (seen ->> 0)::pg_snapshot;
+    END IF;
+
+    -- Jobs that are there.
+
+    IF results IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(results) AS t (bid text, member bigint, result text) LOOP
+            INSERT INTO fastcore.results (bid, member, result)
+            SELECT one.bid, one.member, one.result FROM fastcore.groups WHERE bid = one.bid AND gathers
+            ON CONFLICT (bid, member) DO UPDATE SET result = excluded.result;
+        END LOOP;
+    END IF;
+    IF ends IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(ends) AS t (jid text, was "char", token bigint) LOOP
+            DELETE FROM fastcore.jobs WHERE jid = one.jid AND state = one.was AND token = one.token;
+            IF NOT FOUND THEN
+                missed := missed || one.jid;
+            END IF;
+        END LOOP;
+    END IF;
+    IF moves IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(moves)
+            AS t (jid text, was "char", token bigint, state "char", run_at bigint, failed boolean, job text)
+        LOOP
+            UPDATE fastcore.jobs j SET
+                state = one.state,
+                job = coalesce(decode(one.job, 'base64'), j.job),
+                failed = coalesce(one.failed, j.failed),
+                run_at = greatest(
+                    coalesce(one.run_at, j.run_at), CASE one.state WHEN 'w' THEN fastcore.floor_of(j.lane) END),
+                broker = CASE WHEN one.state IN ('l', 'c') THEN j.broker END,
+                worker = CASE WHEN one.state IN ('l', 'c') THEN j.worker END
+            WHERE j.jid = one.jid AND j.state = one.was AND j.token = one.token;
+            IF NOT FOUND THEN
+                missed := missed || one.jid;
+            ELSIF one.state = 'c' THEN
+                INSERT INTO fastcore.cancelled (jid) VALUES (one.jid) ON CONFLICT DO NOTHING;
+            END IF;
+        END LOOP;
+    END IF;
+    IF counts IS NOT NULL THEN
+        FOR one IN SELECT bid, sum(ended) AS ended, sum(done) AS done
+            FROM json_to_recordset(counts) AS t (bid text, ended integer, done integer) GROUP BY bid ORDER BY bid
+        LOOP
+            UPDATE fastcore.groups SET ended = ended + one.ended, done = done + one.done WHERE bid = one.bid
+            RETURNING committed AND ended >= total AND success_state = '' INTO may_be_over;
+            IF may_be_over AND one.bid <> ALL (called) THEN  -- callbacks come with the end of the last member, or never
+                missed := missed || ('group ' || one.bid);
+            END IF;
+        END LOOP;
+    END IF;
+    IF cardinality(missed) > 0 THEN
+        RAISE EXCEPTION 'something has changed meanwhile' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
+    END IF;
+    IF frees IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(frees) AS t (key text, jid text) ORDER BY key LOOP
+            DELETE FROM fastcore.unique_keys WHERE key = decode(one.key, 'base64') AND jid = one.jid;
+        END LOOP;
+    END IF;
+
+    -- Jobs that come.
+
+    IF rules IS NOT NULL THEN
+        FOR one IN SELECT DISTINCT ON (name) *
+            FROM ROWS FROM (json_to_recordset(rules) AS (name text, rule text)) WITH ORDINALITY AS t (name, rule, place)
+            ORDER BY name, place DESC
+        LOOP
+            INSERT INTO fastcore.limits AS l (name, rule) VALUES (one.name, one.rule)
+            ON CONFLICT (name) DO UPDATE SET rule = excluded.rule WHERE l.rule <> excluded.rule;
+            IF FOUND THEN
+                changed := changed || one.name;
+            END IF;
+        END LOOP;
+    END IF;
+    IF guards IS NOT NULL THEN
+        taken := fastcore.with_receipts(guards);
+        out := taken;
+    END IF;
+    IF members IS NOT NULL THEN
+        FOR one IN SELECT bid, array_agg(jid) AS jids
+            FROM json_to_recordset(members) AS t (jid text, bid text, follows boolean)
+            WHERE follows IS NOT TRUE GROUP BY bid ORDER BY bid
+        LOOP
+            PERFORM FROM fastcore.groups WHERE bid = one.bid AND NOT committed FOR UPDATE;
+            IF NOT FOUND THEN
+                FOREACH holder IN ARRAY one.jids LOOP
+                    IF holder <> ALL (out) AND NOT EXISTS (SELECT FROM fastcore.jobs WHERE jid = holder) THEN
+                        out := out || holder;
+                        refusals := refusals || json_build_object('jid', holder, 'code', 'ERR', 'by', one.bid);
+                        taken := taken || ARRAY(SELECT s FROM json_array_elements_text(steps) s WHERE s = holder);
+                    END IF;
+                END LOOP;
+            END IF;
+        END LOOP;
+    END IF;
+    IF uniques IS NOT NULL THEN
+        FOR one IN SELECT *
+            FROM ROWS FROM (
+                json_to_recordset(uniques) AS (jid text, key text, now bigint, until bigint, follows boolean)
+            ) WITH ORDINALITY AS t (jid, key, now, until, follows, place)
+            ORDER BY key, place
+        LOOP
+            CONTINUE WHEN one.jid = ANY (out) OR EXISTS (SELECT FROM fastcore.jobs WHERE jid = one.jid);
+            INSERT INTO fastcore.unique_keys AS u (key, jid, until)
+            VALUES (decode(one.key, 'base64'), one.jid, one.until)
+            ON CONFLICT (key) DO UPDATE SET jid = excluded.jid, until = excluded.until WHERE u.until <= one.now;
+            CONTINUE WHEN FOUND;
+            SELECT jid INTO holder FROM fastcore.unique_keys WHERE key = decode(one.key, 'base64');
+            -- The one like it has ended since; or it has come since, and what follows another was to be dead.
+            IF holder IS NULL OR (one.follows AND holder <> one.jid) THEN
+                RAISE EXCEPTION 'something has changed meanwhile'
+                USING ERRCODE = 'FC001', DETAIL = json_build_array(one.jid);
+            END IF;
+            out := out || one.jid;
+            IF holder = one.jid THEN  -- It has ended, and has `unique_until: end`.
+                taken := taken || one.jid;
+            ELSE
+                refusals := refusals || json_build_object('jid', one.jid, 'code', 'NOTUNIQUE', 'by', holder);
+            END IF;
+        END LOOP;
+    END IF;
+    IF pushes IS NOT NULL THEN
+        is_below := (SELECT bool_or(run_at < fastcore.floor_of(lane)) FROM (
+            SELECT lane, min(run_at) AS run_at FROM json_to_recordset(pushes) AS t (lane integer, run_at bigint)
+            GROUP BY lane
+        ) earliest);
+        WITH new AS (
+            INSERT INTO fastcore.jobs (id, run_at, lane, state, jid, limited, job)
+            SELECT nextval('fastcore.arrivals'),
+                CASE WHEN is_below THEN greatest(t.run_at, fastcore.floor_of(t.lane)) ELSE t.run_at END, t.lane,
+                CASE WHEN t.limited IS NOT NULL AND EXISTS (
+                    SELECT FROM fastcore.jobs p WHERE p.limited = t.limited AND p.state = 'p' AND p.lane = t.lane
+                ) THEN 'p' ELSE t.state END,
+                t.jid, t.limited, decode(t.job, 'base64')
+            FROM json_to_recordset(pushes)
+                AS t (jid text, lane integer, run_at bigint, state "char", limited text, job text)
+            WHERE t.jid <> ALL (out)
+            ON CONFLICT (jid) DO NOTHING RETURNING jid
+        ) SELECT array_agg(jid) INTO come FROM new;
+        IF coalesce(cardinality(come), 0) < json_array_length(pushes) THEN
+            taken := taken || ARRAY(
+                SELECT t.jid FROM json_to_recordset(pushes) AS t (jid text) EXCEPT SELECT unnest(come || out));
+        END IF;
+    END IF;
+    IF guards IS NOT NULL THEN  -- A job may have ended between the first check and the insertion.
+        missed := ARRAY(SELECT unnest(fastcore.with_receipts(guards)) INTERSECT SELECT unnest(come));
+    END IF;
+    IF cardinality(taken) > 0 THEN
+        missed := missed || ARRAY(SELECT 'id ' || f FROM json_array_elements_text(steps) f WHERE f = ANY (taken));
+        refusals := refusals || ARRAY(SELECT json_build_object('jid', t, 'code', 'TAKEN', 'by', '') FROM unnest(taken) t);
+    END IF;
+    IF cardinality(missed) > 0 THEN
+        RAISE EXCEPTION 'something has changed meanwhile' USING ERRCODE = 'FC001', DETAIL = array_to_json(missed);
+    END IF;
+    IF receipts IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(receipts) AS t (jid text, token text, blocks_until bigint, until bigint)
+            ORDER BY jid
+        LOOP
+            INSERT INTO fastcore.receipts VALUES (one.jid, one.token, one.blocks_until, one.until)
+            ON CONFLICT (jid) DO UPDATE SET token = one.token, blocks_until = one.blocks_until, until = one.until;
+        END LOOP;
+    END IF;
+    IF members IS NOT NULL AND come IS NOT NULL THEN
+        FOR one IN SELECT bid, count(DISTINCT jid) AS new FROM json_to_recordset(members) AS t (jid text, bid text)
+            WHERE jid = ANY (come) GROUP BY bid ORDER BY bid
+        LOOP
+            UPDATE fastcore.groups SET total = total + one.new WHERE bid = one.bid;
+        END LOOP;
+    END IF;
+    IF tracks IS NOT NULL THEN
+        FOR one IN SELECT * FROM json_to_recordset(tracks) AS t (jid text, until bigint, told text) ORDER BY jid LOOP
+            INSERT INTO fastcore.tracks (jid, until, ended, told) VALUES (one.jid, one.until, true, one.told)
+            ON CONFLICT (jid) DO UPDATE SET until = excluded.until, ended = true, told = excluded.told;
+        END LOOP;
+    END IF;
+    refused := array_to_json(refusals);
+    changed_limits := CASE WHEN cardinality(changed) > 0 THEN array_to_json(changed) END;
+END $$;
+
+-- The unique index makes concurrent transactions that push one id wait for each other, so only one of them creates it.
+ALTER TABLE fastcore.inbox ADD jid text COLLATE "C" UNIQUE;
+
+ALTER FUNCTION fastcore.push(text[]) RENAME TO push_before;
+
+-- For applications: enqueue jobs (JSON, as for PUSH) if and only if the calling transaction commits. Returns 'created'
+-- or 'duplicate' for each job. The caller needs EXECUTE on this function and no other privilege.
+CREATE FUNCTION fastcore.push(jobs text[]) RETURNS text[]
+LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET jit = off SET enable_seqscan = off
+AS $$
+DECLARE
+    text_of_one text;
+    one json;
+    a_jid text;
+    is_new boolean;
+    holder "char";
+    outcomes text[] := '{}';
+BEGIN
+    FOREACH text_of_one IN ARRAY jobs LOOP
+        -- PostgreSQL cannot parse a string that contains a NUL, not even to skip it.
+        one := replace(text_of_one, '\u0000', '\u0001')::json;
+        a_jid := left(one ->> 'jid', 256);  -- A longer one is dead-lettered by the broker.
+        IF json_typeof(one) <> 'object' OR coalesce(a_jid, '') = '' OR coalesce(one ->> 'jobtype', '') = ''
+            OR json_typeof(one -> 'args') IS DISTINCT FROM 'array'
+        THEN
+            RAISE EXCEPTION 'a job is an object with jid, jobtype and args, an array: %', left(text_of_one, 200)
+            USING ERRCODE = 'invalid_parameter_value';
+        END IF;
+        -- An id moves from the inbox to the jobs and then to the receipts, so they are checked in this order.
+        INSERT INTO fastcore.inbox (jid, job) VALUES (a_jid, text_of_one) ON CONFLICT (jid) DO NOTHING;
+        is_new := FOUND;
+        IF is_new THEN
+            SELECT state INTO holder FROM fastcore.jobs WHERE jid = a_jid;
+            IF holder = 'd' THEN
+                RAISE EXCEPTION 'job % is dead; retry it, or delete it before you reuse its id', a_jid
+                USING ERRCODE = 'unique_violation';
+            END IF;
+            is_new := holder IS NULL AND NOT (
+                coalesce(one #>> '{custom,dedupe_for}', one #>> '{custom,enqueue_token}') IS NOT NULL AND EXISTS (
+                    SELECT FROM fastcore.receipts
+                    WHERE jid = a_jid AND blocks_until > extract(epoch FROM clock_timestamp()) * 1000));
+            IF NOT is_new THEN
+                DELETE FROM fastcore.inbox WHERE jid = a_jid;
+            END IF;
+        END IF;
+        IF NOT is_new AND one #>> '{custom,bid}' IS NOT NULL THEN
+            RAISE EXCEPTION 'the id % is in use, so this job cannot join a batch; use another id', a_jid
+            USING ERRCODE = 'unique_violation';
+        END IF;
+        outcomes := outcomes || CASE WHEN is_new THEN 'created' ELSE 'duplicate' END;
+    END LOOP;
+    RETURN outcomes;
+END $$;
+
+-- A function's return type cannot be changed, so the new function takes over the privileges of the old one.
+REVOKE EXECUTE ON FUNCTION fastcore.push(text[]) FROM PUBLIC;
+DO $$
+DECLARE
+    acl record;
+BEGIN
+    FOR acl IN SELECT a.* FROM pg_proc p, aclexplode(p.proacl) a WHERE p.oid = 'fastcore.push_before'::regproc LOOP
+        EXECUTE format('GRANT EXECUTE ON FUNCTION fastcore.push(text[]) TO %s %s',
+            CASE acl.grantee WHEN 0 THEN 'PUBLIC' ELSE acl.grantee::regrole::text END,
+            CASE WHEN acl.is_grantable THEN 'WITH GRANT OPTION' END);
+    END LOOP;
+END $$;
+DROP FUNCTION fastcore.push_before;

@@ -1,0 +1,183 @@
+"""Workers' heartbeats and state, which all brokers share through the database.
+
+Each broker records a session for every worker that is connected to it. A worker is alive while any of its sessions is,
+so its connections may reach any brokers, and a broker that stops takes no worker with it.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+from fastcore_services.tasks.core.nesting import is_too_deep
+from fastcore_services.tasks.core.workers import Worker
+from fastcore_services.tasks.store.postgres.batching import Combiner
+from fastcore_services.tasks.store.postgres.membership import Membership
+from fastcore_services.tasks.store.postgres.pool import Connections
+
+FLUSH_MS = 250
+"""The delay before a request other than HELLO and BEAT is recorded as a heartbeat."""
+RESOLUTION = 60
+"""Such requests are recorded at most this many times per worker timeout."""
+RECONNECT_MS_MIN = 5000
+HELLO_BYTES_MAX = 4096
+
+_encode = msgspec.json.Encoder().encode
+
+
+class Info(Struct):
+    """The part of a session that only operators read."""
+
+    started: int
+    connections: int = 0
+    rss_kb: int = 0
+    hello: dict[str, Any] = {}
+    queues: list[str] = []
+
+
+_decode_info = msgspec.json.Decoder(Info).decode
+
+
+def reconnect_ms(timeout: int) -> int:
+    """Return how long a session lasts after the client has closed its last connection.
+
+    A proxy may have closed it, and a busy worker reconnects only with its next heartbeat. With the default timeouts,
+    this is longer than the heartbeat interval of both Faktory's clients and ours.
+    """
+    return min(timeout, max(RECONNECT_MS_MIN, timeout // 3))
+
+
+def _is_small(hello: dict[str, Any]) -> bool:
+    """Return whether `hello` is safe to include in a statement that all workers' heartbeats share."""
+    text = _encode(hello)
+    return len(text) <= HELLO_BYTES_MAX and not is_too_deep(text)
+
+
+class Sessions:
+    def __init__(self, db: Connections, membership: Membership):
+        self._db, self._membership = db, membership
+        self._connected: dict[str, Worker] = {}
+        self._unrecorded: dict[str, Worker] = {}
+        self._greeted: set[str] = set()
+        self._disconnected: set[str] = set()
+        self._write = Combiner(self._write_unrecorded)
+        self.flush_at: int | None = None
+
+    def connect(self, wid: str, hello: dict[str, Any], timeout: int, now: int) -> Worker:
+        """Count a new connection."""
+        worker = self._connected.setdefault(wid, Worker(wid, timeout, now, started=now))
+        described: dict[str, Any] = {name: hello[name] for name in ("hostname", "pid", "labels") if name in hello}
+        worker.hello = described if _is_small(described) else {}
+        worker.timeout, worker.recorded = timeout, 0
+        worker.connections += 1
+        self._greeted.add(wid)
+        self._disconnected.discard(wid)
+        self.touch(worker, now, force=True)
+        return worker
+
+    def disconnect(self, worker: Worker, now: int) -> None:
+        """Count a closed connection. The last one shortens the session to `reconnect_ms`."""
+        worker.connections -= 1
+        if self._connected.get(worker.wid) is worker:
+            self.touch(worker, now, force=True)
+            if worker.connections <= 0:
+                del self._connected[worker.wid]
+                self._disconnected.add(worker.wid)
+
+    def touch(self, worker: Worker, now: int, *, force: bool = False) -> None:
+        """Note a request of the worker. `force` has the next flush record it, however recent the last record is."""
+        worker.seen = now
+        if (force or now - worker.recorded >= worker.timeout // RESOLUTION) and self._connected.get(
+            worker.wid
+        ) is worker:
+            self._schedule(worker, now)
+
+    def beat(self, worker: Worker, now: int) -> None:
+        """Record a heartbeat now, and refresh the worker's state. The worker need not be connected to this broker."""
+        worker.seen = now
+        self._disconnected.discard(worker.wid)
+        self._schedule(worker, now)
+        self.flush()
+
+    def _schedule(self, worker: Worker, now: int) -> None:
+        self._unrecorded[worker.wid] = worker
+        if self.flush_at is None:
+            self.flush_at = now + FLUSH_MS
+
+    def flush(self) -> None:
+        """Record all noted requests. Raises StoreFailed, and then keeps them for the next call."""
+        self._write(None)
+
+    def _write_unrecorded(self, callers: list[None]) -> Sequence[None]:
+        self._membership.follow_clock_if_set()
+        workers, greeted, disconnected, flush_at = self._unrecorded, self._greeted, self._disconnected, self.flush_at
+        if not workers:
+            return callers
+        self._unrecorded, self._greeted, self._disconnected, self.flush_at = {}, set(), set(), None
+        beats = {wid: self._session(worker, wid in greeted, wid in disconnected) for wid, worker in workers.items()}
+        try:
+            rows = self._db.run(
+                "SELECT * FROM fastcore.heartbeat(%s, %s)", (self._membership.id, _encode([*beats.values()]).decode())
+            )
+        except BaseException:
+            self._greeted |= greeted
+            self._disconnected |= disconnected - self._unrecorded.keys()
+            self._unrecorded, self.flush_at = workers | self._unrecorded, flush_at
+            raise
+        for wid, state, cancelled in rows:
+            worker = workers[wid]
+            worker.recorded, worker.state, worker.cancelled = beats[wid]["seen"], state, set(cancelled)
+        return callers
+
+    def _session(self, worker: Worker, greeted: bool, disconnected: bool) -> dict[str, Any]:
+        hello = worker.hello
+        queues = list(worker.queues)
+        lifetime = reconnect_ms(worker.timeout) if disconnected else worker.timeout
+        return {
+            "wid": worker.wid,
+            "seen": worker.seen,
+            "timeout": worker.timeout,
+            "expires": self._membership.at(worker.seen) + lifetime,
+            "process": _encode([hello.get("hostname"), hello["pid"]]).decode() if "pid" in hello else None,
+            "info": _encode(Info(worker.started, worker.connections, worker.rss_kb, hello, queues)).decode(),
+            "greeted": greeted,
+        }
+
+    def signal(self, wid: str, state: str) -> None:
+        """Set the state of a worker that has a session. "terminate" is final."""
+        self.flush()
+        self._db.run(
+            "INSERT INTO fastcore.workers AS w (wid, state, process)"
+            " SELECT wid, %s, process FROM fastcore.sessions WHERE wid = %s ORDER BY seen DESC LIMIT 1"
+            " ON CONFLICT (wid) DO UPDATE SET state = excluded.state, process = excluded.process"
+            " WHERE w.state <> 'terminate'",
+            (state, wid),
+        )
+
+    def find(self, wid: str, now: int) -> Worker | None:
+        """Return the worker if it is connected to this broker, or alive according to the database."""
+        worker = self._connected.get(wid)
+        if worker is None and (worker := next((one for one in self.alive(now) if one.wid == wid), None)):
+            worker.connections = 0  # It has none to this broker.
+        return worker
+
+    def alive(self, now: int) -> list[Worker]:
+        """Return the living workers of all brokers, without their jobs."""
+        self.flush()
+        rows = self._db.run(
+            "SELECT wid, s.timeout, s.seen, s.info, coalesce(w.state, ''), b.id IS NOT NULL"
+            " FROM fastcore.sessions s JOIN fastcore.worker_expiries e USING (wid)"
+            " LEFT JOIN fastcore.workers w USING (wid) LEFT JOIN fastcore.brokers b ON b.id = s.broker"
+            " WHERE e.expires > %s AND w.departed IS NOT TRUE ORDER BY wid, s.seen DESC",
+            (self._membership.at(now),),
+        )
+        workers: dict[str, Worker] = {}
+        for wid, timeout, seen, text, state, is_broker_alive in rows:
+            info = _decode_info(text)
+            worker = workers.setdefault(wid, Worker(wid, timeout, seen, started=info.started, state=state))
+            worker.started = min(worker.started, info.started)
+            worker.hello, worker.rss_kb = worker.hello or info.hello, worker.rss_kb or info.rss_kb
+            worker.connections += info.connections if is_broker_alive else 0
+            worker.queues.update(info.queues)
+        return list(workers.values())
