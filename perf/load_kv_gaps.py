@@ -32,8 +32,8 @@ from pathlib import Path
 from typing import Any
 
 from fastcore_services.cli.kv.cluster import write_settings
-from fastcore_services.cli.kv.files import free_ports
-from fastcore_services.cli.kv.files import write_settings as write_file
+from fastcore_services.cli.kv.node_directory import free_ports
+from fastcore_services.cli.kv.node_directory import write_settings as write_file
 from fastcore_services.kv.config import Kv, checked
 from perf import loadlib
 from perf.kv_writers import Broken, Caller, Writers

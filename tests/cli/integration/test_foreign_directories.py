@@ -14,8 +14,9 @@ from fastcore import directories, lsm, wal
 from fastcore._internal.kvserver import Node
 from fastcore_services.cli.main import main
 from fastcore_services.common.runtime.exits import CONFIG, UNAVAILABLE, USAGE
-from fastcore_services.kv.cluster import record, state
+from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
+from fastcore_services.kv.cluster.metadata import state
 from fastcore_services.realtime.collab.store import Store as DocumentStore
 from fastcore_services.realtime.config_collab import CollabLimits
 from tests.support.foreign_directories import fingerprint, make_leveldb
@@ -110,7 +111,7 @@ def test_node_leaves_log_of_another_program_untouched(tmp_path: Path) -> None:
     with wal.Log(tmp_path, segment_bytes=1 << 16) as log:
         log.append(b"an event")
     before = fingerprint(tmp_path)
-    for use in (lambda path: Node(path, **SMALL_NODE), record.load):
+    for use in (lambda path: Node(path, **SMALL_NODE), node_record.load):
         with pytest.raises(OSError, match="contains a fastcore write-ahead log"):
             use(tmp_path)
     assert fingerprint(tmp_path) == before

@@ -16,7 +16,7 @@ from fastcore_services.common.config.damage import END_MARKER, find_damage
 from fastcore_services.common.config.referenced_files import BYTES_MAX
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import CONFIG, CommandError
-from fastcore_services.kv.cluster import record
+from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.config import checked
 from tests.support.ports import free_ports
 
@@ -119,7 +119,7 @@ def test_interrupted_kv_setup_is_completed_by_running_it_again(nodes: int) -> No
 
         is_finished = run_until_sync(set_up, step)
         assert run_until_sync(set_up, -1)
-        records = [record.load(Path(checked(str(file)).settings.data)) for file in directory.glob("*.yaml")]
+        records = [node_record.load(Path(checked(str(file)).settings.data)) for file in directory.glob("*.yaml")]
         assert len(records) == nodes and len({each.cluster_id for each in records}) == 1
         assert all(each.cluster for each in records)
         if is_finished:

@@ -15,7 +15,7 @@ from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
 from fastcore.tasks.client import Client
-from fastcore_services.kv.backups.calling import Connection
+from fastcore_services.kv.backup.client import Connection
 from tests.support.fragmenting import Pki
 from tests.support.gateway import http2_frames
 from tests.support.gateway.process import Gateway

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import redis
 
-from fastcore_services.kv.backups.calling import Store
-from fastcore_services.kv.backups.restoring import restore
+from fastcore_services.kv.backup.client import Store
+from fastcore_services.kv.backup.restore import restore
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 

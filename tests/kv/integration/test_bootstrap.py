@@ -14,8 +14,8 @@ import redis
 from msgspec.structs import replace
 
 from fastcore_services.cli.main import main
-from fastcore_services.kv.cluster import record
-from fastcore_services.kv.clustered import identity
+from fastcore_services.kv.cluster import node_record
+from fastcore_services.kv.cluster.startup import identity
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.service import open_node
 from tests.support.kv.cluster import KvCluster, single_node_cluster
@@ -93,7 +93,7 @@ def test_bootstrap_that_timed_out_can_be_repeated(make_cluster: Callable[..., Kv
     node = cluster.nodes[1]
     node.launch()
     assert_is_waiting(node)
-    obstacle = node.data / record.NAME
+    obstacle = node.data / node_record.NAME
     obstacle.unlink(missing_ok=True)
     obstacle.mkdir()  # The node cannot store the cluster ID.
     assert bootstrap(node, "--wait", "5") != 0
@@ -249,16 +249,16 @@ def test_cluster_survives_new_addresses_of_all_nodes(make_cluster: Callable[...,
 
 
 def without_cluster_id(data: Path) -> None:
-    stored = json.loads((data / record.NAME).read_text())
+    stored = json.loads((data / node_record.NAME).read_text())
     del stored["cluster_id"]
-    (data / record.NAME).write_text(json.dumps(stored))
+    (data / node_record.NAME).write_text(json.dumps(stored))
 
 
 DAMAGE: dict[str, tuple[Callable[[Path], object], str]] = {
     "older format": (without_cluster_id, "older format without a cluster ID.*fastcore kv backup"),
-    "no record": (lambda data: (data / record.NAME).unlink(), "cluster.json is missing"),
-    "corrupt record": (lambda data: (data / record.NAME).write_text("{"), "is corrupt"),
-    "only the record": (lambda data: (data / record.SERVER_ID_FILE).unlink(), "data has been lost"),
+    "no record": (lambda data: (data / node_record.NAME).unlink(), "cluster.json is missing"),
+    "corrupt record": (lambda data: (data / node_record.NAME).write_text("{"), "is corrupt"),
+    "only the record": (lambda data: (data / node_record.SERVER_ID_FILE).unlink(), "data has been lost"),
 }
 
 
@@ -268,8 +268,8 @@ def test_unusable_directory_is_refused_untouched(tmp_path: Path, damage: str) ->
     text = f"data: {data}\npeer_secret: a secret of all nodes\n{single_node_cluster(data, 1)}"
     settings = load_settings(text=text, environ={}).settings
     assert settings is not None
-    record.save(data, replace(identity(settings), joined=True))
-    (data / record.SERVER_ID_FILE).write_text("1".zfill(40))
+    node_record.save(data, replace(identity(settings), joined=True))
+    (data / node_record.SERVER_ID_FILE).write_text("1".zfill(40))
     cause, reason = DAMAGE[damage]
     cause(data)
     before = {file: file.read_bytes() for file in data.iterdir()}

@@ -15,8 +15,8 @@ import redis
 from redis.cluster import RedisCluster
 
 from fastcore_services.cli.main import main
-from fastcore_services.kv.backups.calling import Store
-from fastcore_services.kv.cluster import record
+from fastcore_services.kv.backup.client import Store
+from fastcore_services.kv.cluster import node_record
 from tests.support.kv.cluster import Follower, KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.models.linearizable import Operation, wrong_keys
@@ -282,7 +282,7 @@ def test_a_node_that_loads_sends_clients_away(tmp_path: Path) -> None:
     """Its first file is a pipe here, so it reads for as long as we like."""
     node = KvCluster(tmp_path, 1, "replicas: 1\n").nodes[1]
     node.stop()
-    file = node.data / record.NAME
+    file = node.data / node_record.NAME
     file.rename(kept := tmp_path / "kept")
     os.mkfifo(file)
 

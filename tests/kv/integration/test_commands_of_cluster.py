@@ -11,7 +11,7 @@ from gevent.pywsgi import WSGIServer
 
 from fastcore_services.cli.main import main
 from fastcore_services.kv.config import checked, load_settings
-from fastcore_services.kv.control import create_app
+from fastcore_services.kv.control.app import create_app
 from fastcore_services.kv.service import KvService
 from tests.support.models.kv_live import SECRET, Live
 from tests.support.ports import free_ports

@@ -9,11 +9,11 @@ from gevent import socket
 from gevent.event import Event
 from gevent.queue import Queue
 
-from fastcore_services.kv.cluster.calling import call
-from fastcore_services.kv.cluster.membership import STOCK, Changed, Membership
-from fastcore_services.kv.cluster.rumours import ALIVE, LEFT, Profile
-from fastcore_services.kv.cluster.sealing import MAC, mac
-from fastcore_services.kv.cluster.transport import Gossip, bound
+from fastcore_services.kv.cluster.gossip.authentication import MAC, mac
+from fastcore_services.kv.cluster.gossip.membership import STOCK, Changed, Membership
+from fastcore_services.kv.cluster.gossip.transport import Gossip, bound
+from fastcore_services.kv.cluster.gossip.updates import ALIVE, LEFT, Profile
+from fastcore_services.kv.cluster.probe import call
 
 QUICK = STOCK._replace(interval=0.1, timeout=0.05)
 SECRET = b"sixteen bytes or more"
@@ -90,7 +90,7 @@ def test_names_that_nobody_knows(started, monkeypatch):
     def unknown(*_args: object, **_kwargs: object) -> None:
         raise socket.gaierror("unknown")
 
-    monkeypatch.setattr("fastcore_services.kv.cluster.transport.socket.getaddrinfo", unknown)
+    monkeypatch.setattr("fastcore_services.kv.cluster.gossip.transport.socket.getaddrinfo", unknown)
     member.member.seeds = [("nowhere", 1)]
     with gevent.Timeout(20):
         while not member.unsent:

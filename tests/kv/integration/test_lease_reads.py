@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import redis
 
-from fastcore_services.cli.kv.files import bootstrap_nodes
+from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
 from tests.support.relay import Relay

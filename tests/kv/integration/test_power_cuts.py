@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from fastcore_services.kv.cluster.copies import LOG_GAP
+from fastcore_services.kv.cluster.replicas import LOG_GAP
 from tests.support.endurance import seeds
 from tests.support.kv.power_cluster import PowerCluster, PowerNode, Writer
 from tests.support.power import FILE_SYSTEMS, Load

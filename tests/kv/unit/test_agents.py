@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan, PeersMissingError
-from fastcore_services.kv.cluster.commands import Command, Drain, Fail, Remove, Replicate
-from fastcore_services.kv.cluster.record import Record
-from fastcore_services.kv.cluster.state import META, Node
+from fastcore_services.kv.cluster.metadata.commands import Command, Drain, Fail, Remove, Replicate
+from fastcore_services.kv.cluster.metadata.state import META, Node
+from fastcore_services.kv.cluster.node_record import Record
 from tests.support.models.kv_world import World
 
 

@@ -9,7 +9,7 @@ import pytest
 from fastcore.keyspace import Keyspace
 from fastcore_services.kv.cluster.checksums import Checksums
 from fastcore_services.kv.cluster.messages import Copy, Lead, Word
-from fastcore_services.kv.cluster.state import Cluster, Group
+from fastcore_services.kv.cluster.metadata.state import Cluster, Group
 from tests.support.kv.collection_commands import CollectionCommands
 from tests.support.kv.key_commands import KeyCommands
 from tests.support.seeds import SEED

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fastcore_services.kv.cluster.clocks import Clocks
+from fastcore_services.kv.cluster.clock_skew import Clocks
 from fastcore_services.kv.cluster.messages import Word
 
 

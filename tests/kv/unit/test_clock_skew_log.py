@@ -1,6 +1,6 @@
 """The log reports each change in the state of a node's clock once."""
 
-from fastcore_services.kv.cluster.changelog import describe_skew
+from fastcore_services.kv.cluster.metadata.changelog import describe_skew
 
 
 def test_skew_is_logged_when_it_starts_reverses_and_ends() -> None:

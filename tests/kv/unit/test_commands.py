@@ -4,10 +4,20 @@ import msgspec
 import pytest
 
 from fastcore.hashing import crc16_slot
-from fastcore_services.kv.cluster import commands
-from fastcore_services.kv.cluster.commands import Assign, Drain, Fail, Join, Move, Refused, Remove, SkipEntry, apply
-from fastcore_services.kv.cluster.placement import found
-from fastcore_services.kv.cluster.state import SLOTS, Cluster, Group, Node
+from fastcore_services.kv.cluster.metadata import commands
+from fastcore_services.kv.cluster.metadata.commands import (
+    Assign,
+    Drain,
+    Fail,
+    Join,
+    Move,
+    Refused,
+    Remove,
+    SkipEntry,
+    apply,
+)
+from fastcore_services.kv.cluster.metadata.state import SLOTS, Cluster, Group, Node
+from fastcore_services.kv.cluster.placement.targets import found
 
 NODES = [Node(i, f"10.0.0.{i}", 6382, home=f"disk{i}") for i in (1, 2, 3)]
 

@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 
 from fastcore_services.kv.cluster.agent import Agent
-from fastcore_services.kv.cluster.foreign import ForeignNode
-from fastcore_services.kv.cluster.record import Record
-from fastcore_services.kv.cluster.state import Cluster, Node
+from fastcore_services.kv.cluster.foreign_nodes import ForeignNode
+from fastcore_services.kv.cluster.metadata.state import Cluster, Node
+from fastcore_services.kv.cluster.node_record import Record
 
 
 @pytest.mark.parametrize("members_up", [0, 1, 2])  # A node that is shutting down does not count itself.

@@ -7,8 +7,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.kv.cluster.membership import STOCK, Ack, Changed, Membership, Ping, Send
-from fastcore_services.kv.cluster.rumours import ALIVE, DEAD, LEFT, SUSPECT, WITNESSES, Profile, Rumour, Rumours, agreed
+from fastcore_services.kv.cluster.gossip.membership import STOCK, Ack, Changed, Membership, Ping, Send
+from fastcore_services.kv.cluster.gossip.updates import (
+    ALIVE,
+    DEAD,
+    LEFT,
+    SUSPECT,
+    WITNESSES,
+    Profile,
+    Rumour,
+    Rumours,
+    agreed,
+)
 from tests.support.models.gossip_network import Network
 
 PLAIN = STOCK._replace(health_max=0, doubt=1, step_max=1e9)

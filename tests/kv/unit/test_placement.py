@@ -8,11 +8,21 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from fastcore_services.kv.cluster import commands, state
-from fastcore_services.kv.cluster.commands import Assign, Drain, Fail, Join, Move, Remove, Replicate, Resume, apply
-from fastcore_services.kv.cluster.placement import fair_shares, found, goals, zone_limit
-from fastcore_services.kv.cluster.plan import Pace, Report, decide, next_move
-from fastcore_services.kv.cluster.state import Cluster, Group, Node
+from fastcore_services.kv.cluster.metadata import commands, state
+from fastcore_services.kv.cluster.metadata.commands import (
+    Assign,
+    Drain,
+    Fail,
+    Join,
+    Move,
+    Remove,
+    Replicate,
+    Resume,
+    apply,
+)
+from fastcore_services.kv.cluster.metadata.state import Cluster, Group, Node
+from fastcore_services.kv.cluster.placement.planner import Pace, Report, decide, next_move
+from fastcore_services.kv.cluster.placement.targets import fair_shares, found, goals, zone_limit
 
 
 def node(number: int, zone: int = 0, weight: float = 1) -> Node:

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from fastcore_services.kv.cluster.metadata.state import Cluster, Leaderless, Node
 from fastcore_services.kv.cluster.prefixes import PrefixPolicy, reconcile_prefixes
-from fastcore_services.kv.cluster.state import Cluster, Leaderless, Node
 
 REGISTER = Leaderless("a:", "register", 3, 1, 1)
 

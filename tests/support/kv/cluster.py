@@ -8,9 +8,9 @@ from typing import Any
 
 import redis
 
-from fastcore_services.cli.kv.files import bootstrap_nodes
+from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
-from fastcore_services.kv.cluster.state import Node
+from fastcore_services.kv.cluster.metadata.state import Node
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.waiting import eventually

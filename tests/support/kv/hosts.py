@@ -17,8 +17,8 @@ from pathlib import Path
 
 import redis
 
-from fastcore_services.cli.kv.control import Control
-from fastcore_services.cli.kv.files import bootstrap_nodes
+from fastcore_services.cli.kv.control_client import Control
+from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from tests.support.fake_clock import FakeClock
 from tests.support.waiting import SECONDS
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import redis
 
-from fastcore_services.cli.kv.files import bootstrap_nodes
+from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from tests.support.kv.process import KvProcess
 from tests.support.ports import free_ports
 from tests.support.power import FILE_SYSTEMS, Client, PowerDisk

@@ -1,12 +1,12 @@
-"""Members of a cluster (fastcore_services.kv.cluster.membership) in a simulated network: one seed, one course of events."""
+"""Members of a cluster (fastcore_services.kv.cluster.gossip.membership) in a simulated network: one seed, one course of events."""
 
 import heapq
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from random import Random
 
-from fastcore_services.kv.cluster.membership import STOCK, Changed, Membership, Message, Options, Send
-from fastcore_services.kv.cluster.rumours import ALIVE, DEAD, SUSPECT, Profile, Rumour
+from fastcore_services.kv.cluster.gossip.membership import STOCK, Changed, Membership, Message, Options, Send
+from fastcore_services.kv.cluster.gossip.updates import ALIVE, DEAD, SUSPECT, Profile, Rumour
 
 TICK = 0.1
 INBOX = 500

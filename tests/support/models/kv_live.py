@@ -8,13 +8,13 @@ from pathlib import Path
 import gevent
 from gevent.event import Event
 
-from fastcore_services.kv.cluster import record
+from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
-from fastcore_services.kv.cluster.running import Running
-from fastcore_services.kv.cluster.state import Node
-from fastcore_services.kv.cluster.strain import Figures
-from fastcore_services.kv.cluster.transport import bound
+from fastcore_services.kv.cluster.gossip.node_load import Figures
+from fastcore_services.kv.cluster.gossip.transport import bound
+from fastcore_services.kv.cluster.metadata.state import Node
+from fastcore_services.kv.cluster.runtime import Running
 from tests.support.models.kv_world import Host, World
 from tests.support.ports import free_ports
 
@@ -40,8 +40,8 @@ class Live:
 
     def start(self, name: str, port: int, *seeds: int) -> Running:
         folder = self.folder / name
-        known = record.load(folder) or record.begin(folder, 0)
-        (folder / record.SERVER_ID_FILE).touch()
+        known = node_record.load(folder) or node_record.begin(folder, 0)
+        (folder / node_record.SERVER_ID_FILE).touch()
         host = Host(self.world, known.node)
         sock = bound("127.0.0.1", port)
         agent = Agent(host, Node(known.node, "localhost", sock.getsockname()[1], f"{name}:6380"), known, None)

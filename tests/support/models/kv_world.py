@@ -10,14 +10,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from fastcore_services.kv.cluster import state
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan
 from fastcore_services.kv.cluster.host import Member
-from fastcore_services.kv.cluster.placement import goals
-from fastcore_services.kv.cluster.plan import Pace
-from fastcore_services.kv.cluster.record import Record
-from fastcore_services.kv.cluster.state import META, Cluster, Node
+from fastcore_services.kv.cluster.metadata import state
+from fastcore_services.kv.cluster.metadata.state import META, Cluster, Node
+from fastcore_services.kv.cluster.node_record import Record
+from fastcore_services.kv.cluster.placement.planner import Pace
+from fastcore_services.kv.cluster.placement.targets import goals
 
 BEAT = 0.1
 """Seconds; then a leader hears of its members, or others choose another."""

@@ -24,14 +24,14 @@ from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, Servi
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context
 from fastcore_services.kv.apply_monitor import ApplyMonitor
-from fastcore_services.kv.cluster.running import Running
-from fastcore_services.kv.clustered import client_address, identity, part
+from fastcore_services.kv.cluster.runtime import Running
+from fastcore_services.kv.cluster.startup import client_address, identity, part
 from fastcore_services.kv.config import Flags, Kv
-from fastcore_services.kv.control import create_app
+from fastcore_services.kv.config.peer_tls import PeerTlsWatcher
+from fastcore_services.kv.control.app import create_app
 from fastcore_services.kv.events import flush_events, forward_events
-from fastcore_services.kv.figures import CHARTED, Figures
 from fastcore_services.kv.loading import send_clients_away
-from fastcore_services.kv.peer_tls import PeerTlsWatcher
+from fastcore_services.kv.metrics import CHARTED, Figures
 from fastcore_services.kv.repair.directory import check_no_pending_repair, repair_command
 from fastcore_services.kv.storage_errors import log_storage_errors
 

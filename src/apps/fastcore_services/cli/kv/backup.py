@@ -13,7 +13,7 @@ from fastcore_services.cli.progress import Progress, readable_bytes
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, CommandError
 
 if TYPE_CHECKING:
-    from fastcore_services.kv.backups.calling import Store
+    from fastcore_services.kv.backup.client import Store
 
 BACKUP = """\
   fastcore kv backup /mnt/backups/monday                       of the node on this machine, or its whole cluster
@@ -52,8 +52,8 @@ def _add_common(parser: argparse.ArgumentParser, folder: str) -> None:
 
 
 def backup(arguments: argparse.Namespace) -> int:
-    from fastcore_services.kv.backups.folder import verify
-    from fastcore_services.kv.backups.making import make
+    from fastcore_services.kv.backup.create import make
+    from fastcore_services.kv.backup.manifest import verify
 
     with _explained(), Progress("verify" if arguments.verify else "backup") as progress:
         if arguments.verify:
@@ -66,7 +66,7 @@ def backup(arguments: argparse.Namespace) -> int:
 
 
 def restore(arguments: argparse.Namespace) -> int:
-    from fastcore_services.kv.backups.restoring import restore as bring_back
+    from fastcore_services.kv.backup.restore import restore as bring_back
 
     with _explained(), Progress("restore") as progress, _store(arguments) as store:
         made = bring_back(Path(arguments.dir), store, progress)
@@ -76,7 +76,7 @@ def restore(arguments: argparse.Namespace) -> int:
 
 @contextmanager
 def _store(arguments: argparse.Namespace) -> "Iterator[Store]":
-    from fastcore_services.kv.backups.calling import Store
+    from fastcore_services.kv.backup.client import Store
 
     place = (arguments.host, arguments.port)
     secret, tls = password(arguments.password_file), _tls(arguments)

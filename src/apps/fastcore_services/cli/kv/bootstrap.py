@@ -4,7 +4,7 @@ import argparse
 import time
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.control import Control, add_node_flags
+from fastcore_services.cli.kv.control_client import Control, add_node_flags
 from fastcore_services.common.runtime.exits import OK, UNAVAILABLE, CommandError
 
 RETRY_SECONDS = 0.25

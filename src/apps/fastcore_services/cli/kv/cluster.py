@@ -8,7 +8,7 @@ from typing import Any
 from fastcore import logstream
 from fastcore_services.cli import supervisor
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.files import PEERS_SECRET, create_cluster, free_ports, preparing, write_secret
+from fastcore_services.cli.kv.node_directory import PEERS_SECRET, create_cluster, free_ports, preparing, write_secret
 from fastcore_services.cli.supervisor import Child
 from fastcore_services.common.config.loader import InvalidSettings
 from fastcore_services.common.runtime import listeners

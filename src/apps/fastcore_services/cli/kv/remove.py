@@ -5,7 +5,7 @@ import sys
 import time
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.control import Control, add_node_flags
+from fastcore_services.cli.kv.control_client import Control, add_node_flags
 from fastcore_services.cli.kv.status import find
 from fastcore_services.common.runtime.exits import FAILED, OK, CommandError
 from fastcore_services.kv.cluster.view import NodeView

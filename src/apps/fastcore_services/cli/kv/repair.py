@@ -9,7 +9,7 @@ from fastcore_services.cli.commands.common import command
 from fastcore_services.common.config.loader import InvalidSettings
 from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, OK, USAGE, CommandError
-from fastcore_services.kv.cluster.state import EntryId
+from fastcore_services.kv.cluster.metadata.state import EntryId
 from fastcore_services.kv.config import CONFIG_VARIABLE, Kv, checked
 
 EXAMPLES = """\

@@ -12,7 +12,7 @@ from typing import Any
 
 from fastcore import directories
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.files import (
+from fastcore_services.cli.kv.node_directory import (
     CLIENTS_SECRET,
     PEERS_SECRET,
     create_cluster,
@@ -24,7 +24,7 @@ from fastcore_services.cli.kv.files import (
 )
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
-from fastcore_services.kv.cluster.calling import call
+from fastcore_services.kv.cluster.probe import call
 from fastcore_services.kv.config import SECRET_MIN
 
 FOLDER = "var/kv-node"

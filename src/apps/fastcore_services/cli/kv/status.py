@@ -8,11 +8,11 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.control import Control, add_node_flags
+from fastcore_services.cli.kv.control_client import Control, add_node_flags
 from fastcore_services.cli.progress import readable_bytes
 from fastcore_services.common.runtime.exits import FAILED, OK
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
-from fastcore_services.kv.trouble import of_cluster
+from fastcore_services.kv.control.diagnostics import of_cluster
 
 WATCH_SECONDS = 1.0
 LINES_MAX = 10

@@ -17,14 +17,12 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from fastcore_services.kv.cluster import messages, state
+from fastcore_services.kv.cluster import messages
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan, new_cluster_id
 from fastcore_services.kv.cluster.checksums import Checksums
-from fastcore_services.kv.cluster.clocks import Clocks
-from fastcore_services.kv.cluster.commands import Command, Join
-from fastcore_services.kv.cluster.copies import Copies
-from fastcore_services.kv.cluster.foreign import ForeignNodes
-from fastcore_services.kv.cluster.heard import Heard
+from fastcore_services.kv.cluster.clock_skew import Clocks
+from fastcore_services.kv.cluster.entry_skipping import EXCLUDED, agreed_skips, describe_pending, pending_skips
+from fastcore_services.kv.cluster.foreign_nodes import ForeignNodes
 from fastcore_services.kv.cluster.host import Host
 from fastcore_services.kv.cluster.messages import (
     Answer,
@@ -36,11 +34,14 @@ from fastcore_services.kv.cluster.messages import (
     Message,
     Word,
 )
-from fastcore_services.kv.cluster.plan import STOCK, Pace, decide
-from fastcore_services.kv.cluster.record import Record, new_node_id
-from fastcore_services.kv.cluster.register import PATIENCE, Answered, Register
-from fastcore_services.kv.cluster.skipping import EXCLUDED, agreed_skips, describe_pending, pending_skips
-from fastcore_services.kv.cluster.state import META, Cluster, Node
+from fastcore_services.kv.cluster.metadata import state
+from fastcore_services.kv.cluster.metadata.commands import Command, Join
+from fastcore_services.kv.cluster.metadata.state import META, Cluster, Node
+from fastcore_services.kv.cluster.metadata.writer import PATIENCE, Answered, Register
+from fastcore_services.kv.cluster.node_record import Record, new_node_id
+from fastcore_services.kv.cluster.placement.planner import STOCK, Pace, decide
+from fastcore_services.kv.cluster.replicas import Copies
+from fastcore_services.kv.cluster.reports import Heard
 
 log = logging.getLogger("fastcore.kv.cluster")
 

@@ -18,10 +18,10 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from fastcore import directories, durable
-from fastcore_services.kv.cluster import record
+from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.messages import Word
-from fastcore_services.kv.cluster.placement import found
-from fastcore_services.kv.cluster.state import Cluster, Node
+from fastcore_services.kv.cluster.metadata.state import Cluster, Node
+from fastcore_services.kv.cluster.placement.targets import found
 
 
 class BootstrapError(Exception):
@@ -79,9 +79,9 @@ def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int
     for directory in nodes:
         if directories.identify(directory) is not None:
             raise OSError(errno.ENOTEMPTY, "the data directory of a new cluster must be empty", str(directory))
-    homes = {directory: replace(node, home=record.new_home()) for directory, node in nodes.items()}
+    homes = {directory: replace(node, home=node_record.new_home()) for directory, node in nodes.items()}
     cluster, cluster_id = found(list(homes.values()), groups=groups, replicas=replicas), new_cluster_id()
     for directory, node in homes.items():
         durable.make_directory(directory)
-        record.save(directory, record.Record(node.id, node.home, cluster=cluster, cluster_id=cluster_id))
+        node_record.save(directory, node_record.Record(node.id, node.home, cluster=cluster, cluster_id=cluster_id))
     return cluster_id

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from fastcore_services.kv.cluster.host import Host
 from fastcore_services.kv.cluster.messages import Word
-from fastcore_services.kv.cluster.state import Cluster
+from fastcore_services.kv.cluster.metadata.state import Cluster
 
 log = logging.getLogger("fastcore.kv.cluster")
 

@@ -3,8 +3,8 @@
 import msgspec
 from msgspec import Struct
 
-from fastcore_services.kv.cluster.commands import Command
-from fastcore_services.kv.cluster.state import EntryId, Node
+from fastcore_services.kv.cluster.metadata.commands import Command
+from fastcore_services.kv.cluster.metadata.state import EntryId, Node
 
 
 class Copy(Struct, frozen=True, array_like=True):

@@ -9,7 +9,7 @@ Nodes that differ only in `r` and `w` all use the largest values.
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from fastcore_services.kv.cluster.state import Cluster, Leaderless, Node
+from fastcore_services.kv.cluster.metadata.state import Cluster, Leaderless, Node
 
 
 class PrefixPolicy(NamedTuple):

@@ -7,11 +7,11 @@ from msgspec import Struct
 from fastcore_services.common.config.units import Address
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.checksums import Mismatch, reported
-from fastcore_services.kv.cluster.foreign import ForeignNode
+from fastcore_services.kv.cluster.foreign_nodes import ForeignNode
+from fastcore_services.kv.cluster.gossip.updates import Rumour
 from fastcore_services.kv.cluster.messages import Lead, Word
+from fastcore_services.kv.cluster.metadata.state import META, Cluster, Group, Node
 from fastcore_services.kv.cluster.prefixes import reconcile_prefixes
-from fastcore_services.kv.cluster.rumours import Rumour
-from fastcore_services.kv.cluster.state import META, Cluster, Group, Node
 
 LAG_MAX = 256
 """Log entries that a healthy replica may lack."""

@@ -14,9 +14,10 @@ import msgspec
 from fastcore import lsm
 from fastcore._internal.kvserver import LogScan, RaftJournal
 from fastcore.lsm import integrity
-from fastcore_services.kv.cluster import record, state
-from fastcore_services.kv.cluster.record import CLUSTER_NAME_PREFIX, Record
-from fastcore_services.kv.cluster.state import META, EntryId
+from fastcore_services.kv.cluster import node_record
+from fastcore_services.kv.cluster.metadata import state
+from fastcore_services.kv.cluster.metadata.state import META, EntryId
+from fastcore_services.kv.cluster.node_record import CLUSTER_NAME_PREFIX, Record
 from fastcore_services.kv.repair import directory
 from fastcore_services.kv.repair.directory import RepairError
 from fastcore_services.kv.repair.replay import Entry, Outcome, Source, describe_commands, replay
@@ -43,11 +44,13 @@ class Diagnosis:
         self.unappliable: dict[EntryId, str] = {}
         self.sources: dict[int, Source] = {}
         self.outcomes: dict[int, Outcome] = {}
-        self.node_name = record.read_node_name(path)
-        self.is_clustered = (path / record.NAME).exists() or (self.node_name or b"").startswith(CLUSTER_NAME_PREFIX)
+        self.node_name = node_record.read_node_name(path)
+        self.is_clustered = (path / node_record.NAME).exists() or (self.node_name or b"").startswith(
+            CLUSTER_NAME_PREFIX
+        )
         self.record = self._read_record() if self.is_clustered else None
         if self.node_name is None and (not self.record or self.record.joined):
-            self.damage.append(f"the file `{record.SERVER_ID_FILE}` is missing or damaged")
+            self.damage.append(f"the file `{node_record.SERVER_ID_FILE}` is missing or damaged")
         try:
             self._scan_log()
             self._find_sources()
@@ -90,9 +93,9 @@ class Diagnosis:
 
     def _read_record(self) -> Record | None:
         try:
-            found = msgspec.json.decode((self.path / record.NAME).read_bytes(), type=Record)
+            found = msgspec.json.decode((self.path / node_record.NAME).read_bytes(), type=Record)
         except (FileNotFoundError, msgspec.DecodeError):
-            self.damage.append(f"{record.NAME} is missing or damaged")
+            self.damage.append(f"{node_record.NAME} is missing or damaged")
             return None
         if found.cluster and not found.cluster_id:
             raise RepairError(OTHER_FORMAT)
@@ -129,7 +132,7 @@ class Diagnosis:
                 self.damage.append(f"the snapshot {match[1]}-*.copy is missing")
         if not self.is_clustered:
             if snapshots.keys() - {0}:
-                raise RepairError(f"the directory has snapshots of a cluster, but no {record.NAME}")
+                raise RepairError(f"the directory has snapshots of a cluster, but no {node_record.NAME}")
             file, position = snapshots.get(0, (None, 0))
             self.sources[0] = Source(0, file, position, functools.partial(self._read_standalone_log, position))
             return

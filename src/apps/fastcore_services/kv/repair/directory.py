@@ -17,7 +17,7 @@ from pathlib import Path
 
 from fastcore import directories, durable
 from fastcore.disk import Disk
-from fastcore_services.kv.cluster import record
+from fastcore_services.kv.cluster import node_record
 
 STAGING, PENDING, MANIFEST = "repair.staging", "repair.pending", "manifest.json"
 BACKUP = "repair-backup-"
@@ -52,7 +52,7 @@ def names_matching(path: Path, pattern: re.Pattern[str]) -> list[re.Match[str]]:
 def data_files(path: Path) -> list[str]:
     """Return the names of the log, the snapshots and the node's identity."""
     names = [match[0] for pattern in (SEGMENT, SNAPSHOT, SNAPSHOT_MARKER) for match in names_matching(path, pattern)]
-    fixed = ("wal.state", record.SERVER_ID_FILE, record.NAME, *PREALLOCATED)
+    fixed = ("wal.state", node_record.SERVER_ID_FILE, node_record.NAME, *PREALLOCATED)
     return names + [name for name in fixed if (path / name).exists()]
 
 

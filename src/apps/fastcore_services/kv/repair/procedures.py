@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from fastcore import durable
 from fastcore._internal.kvserver import Replay, create_log
 from fastcore_services.cli.progress import readable_bytes
-from fastcore_services.kv.cluster import record
+from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.bootstrap import new_cluster_id
-from fastcore_services.kv.cluster.record import Record
-from fastcore_services.kv.cluster.state import META, SLOTS, Cluster, EntryId, Group
+from fastcore_services.kv.cluster.metadata.state import META, SLOTS, Cluster, EntryId, Group
+from fastcore_services.kv.cluster.node_record import Record
 from fastcore_services.kv.events import format_ranges
 from fastcore_services.kv.repair import directory, leaderless
 from fastcore_services.kv.repair.diagnosis import Diagnosis, truncated
@@ -122,7 +122,7 @@ def _open_survivor(path: Path, found: Diagnosis) -> Iterator[Diagnosis]:
 def _choose(found: Diagnosis, survivors: Sequence[Diagnosis], options: Options) -> Plan | None:
     if not found.is_clustered:
         if options.has_cluster_settings and found.node_name:
-            raise RepairError(record.STANDALONE)
+            raise RepairError(node_record.STANDALONE)
         if options.replace or options.force_new_cluster or options.skip_entries:
             raise RepairError("--replace, --skip-entry and --force-new-cluster require a cluster node's directory")
         return _rebuild_standalone(found, options.truncate) if found.damage or found.unappliable else None
@@ -207,7 +207,7 @@ def _rebuild_standalone(found: Diagnosis, truncate: bool) -> Plan:
         end = create_log(staged, (max(found.log.beyond, source.position) + 8) // 8 * 8)
         if replay(source, found.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
             raise RepairError("another entry failed on the second replay; run the repair again")
-        durable.write(staged / record.SERVER_ID_FILE, found.node_name or secrets.token_hex(20).encode())
+        durable.write(staged / node_record.SERVER_ID_FILE, found.node_name or secrets.token_hex(20).encode())
         leaderless.rebuild(_leaderless_sources(found), staged)
 
     return Plan([*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."], _replaced_files(found), stage)
@@ -241,8 +241,8 @@ def _rebuild_groups(
             if replay(origin.sources[number], found.timeout, skip, save).unappliable:
                 raise RepairError("another entry failed on the second replay; run the repair again")
         create_log(staged, 0)
-        durable.write(staged / record.SERVER_ID_FILE, b"%040x" % identity.node)
-        record.save(staged, replace(identity, unappliable=()))
+        durable.write(staged / node_record.SERVER_ID_FILE, b"%040x" % identity.node)
+        node_record.save(staged, replace(identity, unappliable=()))
         leaderless.rebuild(sources, staged)
 
     keys = sum(origin.outcomes[number].keys for number, origin in replayed.items())
@@ -389,4 +389,4 @@ def _skip_entries(found: Diagnosis, entries: Collection[EntryId]) -> Plan | None
         "LOST: all commands of the skipped entries.",
         "Repair: request to skip them. Their groups stay closed until every replica has made the same request.",
     ]
-    return Plan(description, [record.NAME], lambda staged: record.save(staged, updated))
+    return Plan(description, [node_record.NAME], lambda staged: node_record.save(staged, updated))

@@ -1,0 +1,128 @@
+"""The folder of a node: settings, secrets and keys, as `fastcore kv init`, `join` and `cluster` write it."""
+
+import fcntl
+import json
+import os
+import secrets
+import socket
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from fastcore import durable
+from fastcore_services.cli.commands.common import refuse_database_directory
+from fastcore_services.common.config.damage import with_end_marker
+from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.referenced_files import read, said
+from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, CommandError
+from fastcore_services.kv.cluster import node_record
+from fastcore_services.kv.cluster.startup import bootstrap_local
+from fastcore_services.kv.config import checked
+
+PEERS_SECRET = "peers.secret"  # noqa: S105  names of files
+CLIENTS_SECRET = "clients.secret"  # noqa: S105
+STAGED = ".staged"
+COMMENT = "# Written by `fastcore kv`; all keys: docs/kv/configuration.md\n"
+
+
+@contextmanager
+def preparing(directory: Path, configs: str, data: str) -> Iterator[None]:
+    """Create and lock the directory of new nodes, and finish or undo an interrupted `create_cluster`.
+
+    Args:
+        configs: A glob pattern for the nodes' config files.
+        data: A glob pattern for their data directories.
+
+    Raises:
+        CommandError: A file operation failed, here or in the block.
+    """
+    try:
+        refuse_database_directory(directory)
+        durable.make_directory(directory)
+        with ExitStack() as stack:
+            lock = os.open(directory, os.O_RDONLY)
+            stack.callback(os.close, lock)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            _recover(directory, configs, data)
+            yield
+    except OSError as error:
+        raise CommandError(said(error), CONFIG) from None
+
+
+def _recover(directory: Path, configs: str, data: str) -> None:
+    staged = list(directory.glob(f".{configs}{STAGED}"))
+    if any(directory.glob(configs)):
+        for file in staged:
+            if (config := directory / file.stem.removeprefix(".")).exists():
+                durable.remove(file)
+            else:
+                durable.rename(file, config)
+    elif staged:
+        for file in directory.glob(f"{data}/{node_record.NAME}"):
+            if not file.with_name(node_record.SERVER_ID_FILE).exists():  # No node has ever run here.
+                durable.remove(file)
+        for file in staged:
+            durable.remove(file)
+
+
+def write_settings(file: Path, settings: Mapping[str, Any]) -> None:
+    """Write a config file. The values are in JSON, which is valid YAML."""
+    lines = "".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items())
+    durable.write(file, with_end_marker(COMMENT + lines).encode(), 0o666)
+
+
+def bootstrap_nodes(files: Sequence[Path]) -> str:
+    """Create a cluster from the nodes with these new settings files, and return its ID."""
+    try:
+        return bootstrap_local([settings for file in files if (settings := checked(str(file)).settings)])
+    except InvalidSettings as error:
+        raise CommandError(str(error), CONFIG) from None
+
+
+def create_cluster(nodes: Mapping[Path, Mapping[str, Any]]) -> str:
+    """Write each node's config file, bootstrap the cluster and return its ID. Call it inside `preparing`.
+
+    The config files get their names last, so no node can start before all data directories are complete.
+    """
+    staged = {file: file.with_name(f".{file.name}{STAGED}") for file in nodes}
+    for file, settings in nodes.items():
+        write_settings(staged[file], settings)
+    cluster_id = bootstrap_nodes(list(staged.values()))
+    for file in nodes:
+        durable.rename(staged[file], file)
+    return cluster_id
+
+
+def write_secret(file: Path, secret: str = "") -> Path:
+    """Write `secret`, or else a random one, and return the absolute path. Only its owner can read a new file."""
+    durable.write(file, f"{secret or secrets.token_urlsafe(32)}\n".encode())
+    return file.resolve()
+
+
+def read_secret(file: Path) -> str:
+    """Return the secret in a file. Raises CommandError if the file is unreadable or empty."""
+    try:
+        return read(str(file)).decode().strip()
+    except UnicodeDecodeError:
+        raise CommandError(f"{file}: a secret must be UTF-8 text", CONFIG) from None
+    except OSError as error:
+        raise CommandError(said(error), NO_INPUT) from None
+    except ValueError as error:
+        raise CommandError(str(error), CONFIG) from None
+
+
+def free_ports(host: str, count: int, usual: tuple[int, ...] = ()) -> list[int]:
+    """Ports that are free now: the usual ones if all of them are."""
+    for wanted in (usual, (0,) * count):
+        with ExitStack() as held:
+            try:
+                return [held.enter_context(_listening(host, port)).getsockname()[1] for port in wanted or (0,) * count]
+            except OSError:
+                continue
+    raise OSError(f"{host}: no free ports")
+
+
+def _listening(host: str, port: int) -> socket.socket:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.create_server((host, port), family=family)

@@ -1,0 +1,46 @@
+"""Agreement on skipping a log entry that no replica can apply.
+
+`fastcore kv repair --skip-entry` checks that a stopped replica has not applied the entry, and adds it to the node's
+record. The node then keeps that group closed and announces its request. Once all of the group's replicas request the
+same, the entry is added to the cluster metadata, and each replica skips it from then on, including future ones.
+
+A failed member is not waited for, but it may have applied the entry. The same metadata change excludes it from the
+group: the other replicas ignore it from the moment they reopen, so it can neither lead nor send them a snapshot. It
+deletes its replica when it receives the metadata, and stays failed until it is replaced.
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+
+from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.metadata.commands import SkipEntry
+from fastcore_services.kv.cluster.metadata.state import Cluster, EntryId
+
+EXCLUDED = (
+    "the other replicas skipped a log entry that this node may have applied. Stop it, run "
+    "`fastcore kv repair --replace` with its settings, and start it again"
+)
+
+
+def pending_skips(cluster: Cluster, requested: Collection[EntryId]) -> tuple[EntryId, ...]:
+    """Return the requested entries that are not in the metadata yet."""
+    return tuple(entry for entry in requested if entry[1:] not in cluster.groups[entry[0]].skipped)
+
+
+def describe_pending(cluster: Cluster | None, requested: Collection[EntryId]) -> str:
+    """Return what the node is waiting for, or "" if nothing."""
+    for group, index, term in pending_skips(cluster, requested) if cluster else ():
+        return (
+            f"group {group} stays closed until `fastcore kv repair --skip-entry {group}:{index}:{term}` has been run "
+            "on all of its replicas"
+        )
+    return ""
+
+
+def agreed_skips(cluster: Cluster, words: Mapping[int, Word]) -> Iterator[SkipEntry]:
+    """Yield the entries that a majority of the voters, and all replicas on nodes that have not failed, request."""
+    for entry in pending_skips(cluster, sorted({entry for word in words.values() for entry in word.unappliable})):
+        group = cluster.groups[entry[0]]
+        agreeing = {node for node, word in words.items() if entry in word.unappliable}
+        has_majority = 2 * len(agreeing.intersection(group.voters)) > len(group.voters)
+        if has_majority and all(node in agreeing or cluster.nodes[node].failed for node in group.members):
+            yield SkipEntry(*entry, tuple(sorted(agreeing)))

@@ -1,0 +1,55 @@
+"""Gossip datagrams: 16 bytes of HMAC-SHA256 under the peer secret, then the cluster ID and message in MessagePack.
+
+Authentication involves no timestamps, so it does not depend on the nodes' clocks.
+"""
+
+import hmac
+from collections.abc import Iterable
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta, Struct
+
+from fastcore_services.kv.cluster.gossip.membership import Message
+
+MAC = 16
+
+
+class Greeting(Struct, tag=5, frozen=True, array_like=True):
+    """A member's response to a datagram without its cluster's ID. For a node without a cluster it is an invitation."""
+
+    sender: int
+    members_up: int
+    home: str
+    """The data directory that the cluster has on record for the recipient's node ID, if any."""
+    is_final: bool = False
+    """It responds to another greeting, and gets no response."""
+
+
+class Datagram(Struct, frozen=True, array_like=True):
+    cluster_id: Annotated[str, Meta(pattern=r"^([0-9a-f]{32})?\Z")]
+    """Empty if the sender has no cluster."""
+    message: Message | Greeting
+
+
+_decode = msgspec.msgpack.Decoder(Datagram).decode
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def mac(secret: bytes, body: bytes) -> bytes:
+    return hmac.digest(secret, body, "sha256")[:MAC]
+
+
+def seal(secret: bytes, datagram: Datagram) -> bytes:
+    body = _encode(datagram)
+    return mac(secret, body) + body
+
+
+def unseal(secrets: Iterable[bytes], packet: bytes) -> Datagram | None:
+    """Return the datagram, or None if it is not authentic or malformed. Only authentic packets are parsed."""
+    if not any(hmac.compare_digest(packet[:MAC], mac(secret, packet[MAC:])) for secret in secrets):
+        return None
+    try:
+        return _decode(packet[MAC:])
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None

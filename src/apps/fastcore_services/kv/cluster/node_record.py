@@ -1,0 +1,111 @@
+"""The file `cluster.json` in a data directory: the node's identity, its cluster ID and the latest cluster metadata."""
+
+import errno
+import re
+import secrets
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from fastcore import directories, durable
+from fastcore_services.kv.cluster.metadata.state import Cluster, EntryId, NodeId
+
+NAME = "cluster.json"
+SERVER_ID_FILE = "node"
+"""The C server writes its node ID to this file when it first opens the directory."""
+CLUSTER_NAME_PREFIX = b"0" * 24
+"""The `node` file of a cluster node is its ID, padded with zeros. That of a standalone node is random."""
+STANDALONE = (
+    "this directory belongs to a standalone node, but the settings are those of a cluster node. To move its keys, "
+    "start it without `peers` and `join`, run `fastcore kv backup`, and run `fastcore kv restore` against a cluster "
+    "with new directories"
+)
+IDS = range(100_000, 1_000_000)
+"""Drawn by who joins: short, as people type them. If one is taken the cluster refuses it, before it holds anything."""
+
+
+class Record(Struct, frozen=True, omit_defaults=True):
+    node: NodeId
+    home: str
+    """state.Node.home"""
+    joined: bool = False
+    """A document has named this node. If later ones do not, it has been removed."""
+    cluster: Cluster | None = None
+    cluster_id: str = ""
+    """Random, created at bootstrap, and verified by peers. It is provisional until the node has joined."""
+    alias: int = 0
+    """state.Node.alias"""
+    unappliable: tuple[EntryId, ...] = ()
+    """Log entries that the operator has asked to skip; see skipping.py."""
+    supersedes: tuple[str, ...] = ()
+    """The IDs of the clusters that this node has left with `fastcore kv repair --force-new-cluster`."""
+
+
+_decode = msgspec.json.Decoder(Record).decode
+
+
+def load(folder: Path) -> Record | None:
+    """Return the record of a data directory, or None if the directory is new. Never modifies the directory.
+
+    Raises:
+        OSError: The directory cannot be used by a cluster node. EILSEQ means that `fastcore kv repair` can help.
+    """
+    directories.require(folder, directories.Format.KV)
+    was_opened = (folder / SERVER_ID_FILE).exists()
+    try:
+        record = _decode((folder / NAME).read_bytes())
+    except FileNotFoundError:
+        if not was_opened:
+            return None
+        name = read_node_name(folder)
+        if name and not name.startswith(CLUSTER_NAME_PREFIX):
+            raise OSError(errno.EINVAL, STANDALONE) from None
+        raise OSError(errno.EILSEQ, f"{NAME} is missing, so this directory is incomplete") from None
+    except msgspec.DecodeError as error:
+        raise OSError(errno.EILSEQ, f"{NAME} is corrupt ({error})") from None
+    if record.cluster and not record.cluster_id:
+        raise OSError(
+            errno.EINVAL,
+            "this directory has an older format without a cluster ID. Start the cluster with the version that wrote it "
+            "and run `fastcore kv backup`; then bootstrap a cluster in empty directories and run `fastcore kv restore`",
+        )
+    if record.joined and not was_opened:
+        raise OSError(errno.EILSEQ, f"the file `{SERVER_ID_FILE}` is missing, so data has been lost")
+    return record
+
+
+def read_node_name(folder: Path) -> bytes | None:
+    """Return the contents of the `node` file, or None if it is missing or damaged."""
+    file = folder / SERVER_ID_FILE
+    match = re.fullmatch(rb"[0-9a-f]{40}", file.read_bytes()) if file.is_file() else None
+    return match[0] if match else None
+
+
+def new_home() -> str:
+    """Return a random ID for a data directory."""
+    return secrets.token_hex(8)
+
+
+def new_node_id() -> int:
+    """Return a random ID for a node that joins a cluster."""
+    return secrets.choice(IDS)
+
+
+def begin(folder: Path, node: int) -> Record:
+    """Create the record of a new directory. If `node` is 0, the node gets a random ID."""
+    record = Record(node or new_node_id(), new_home())
+    durable.make_directory(folder)
+    save(folder, record)
+    return record
+
+
+def save_with_new_node_id(folder: Path, record: Record) -> None:
+    """Save the record of a node that has never joined a cluster, and let the C server reopen it under the new ID."""
+    durable.remove(folder / SERVER_ID_FILE)
+    save(folder, record)
+
+
+def save(folder: Path, record: Record) -> None:
+    """Replace the record atomically, and block until it is on disk. Raises OSError."""
+    durable.write(folder / NAME, msgspec.json.encode(record))

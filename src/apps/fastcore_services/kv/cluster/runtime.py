@@ -1,0 +1,272 @@
+"""An agent at work: its greenlets, its file, its connections, and what gossip tells it."""
+
+import contextlib
+import logging
+import random
+import time
+from collections.abc import Callable, Collection, Sequence
+from pathlib import Path
+
+import gevent
+from gevent import socket
+from gevent.event import AsyncResult, Event
+
+from fastcore_services.common.config import units
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.threads import in_thread
+from fastcore_services.kv.cluster.agent import BUSY, CALM, Agent
+from fastcore_services.kv.cluster.bootstrap import PeersMissingError
+from fastcore_services.kv.cluster.foreign_nodes import ForeignNode
+from fastcore_services.kv.cluster.gossip.authentication import Datagram, Greeting
+from fastcore_services.kv.cluster.gossip.membership import Address, Membership, Ping
+from fastcore_services.kv.cluster.gossip.node_load import Figures, Strain
+from fastcore_services.kv.cluster.gossip.transport import Gossip
+from fastcore_services.kv.cluster.gossip.updates import ALIVE, LEFT, Profile, Rumour
+from fastcore_services.kv.cluster.host import Host
+from fastcore_services.kv.cluster.metadata.changelog import describe_liveness, describe_metadata, describe_skew
+from fastcore_services.kv.cluster.metadata.commands import Command
+from fastcore_services.kv.cluster.node_record import Record, save, save_with_new_node_id
+from fastcore_services.kv.cluster.prefixes import PrefixPolicy, reconcile_prefixes
+from fastcore_services.kv.cluster.reports import FRESH
+from fastcore_services.kv.cluster.resolver import Links
+from fastcore_services.kv.events import log_events
+
+log = logging.getLogger("fastcore.kv.cluster")
+
+ANSWER_SECONDS = 10.0
+"""More than an agent waits for another."""
+
+
+class Running:
+    """folder: where the agent's record is kept. gossip: a socket for it (transport.bound). seeds: where others may be,
+    besides those that the agent knows. figures: of this process and its disk. stall: as for `Strain`.
+    restart: Called when the node has taken a new ID, and must be opened again."""
+
+    def __init__(
+        self,
+        host: Host,
+        agent: Agent,
+        folder: Path,
+        gossip: socket.socket,
+        secrets: Sequence[bytes],
+        seeds: Collection[Address],
+        figures: Callable[[], Figures],
+        stall: float,
+        restart: Callable[[], None],
+    ):
+        self.agent = agent
+        self._folder, self._figures, self._restart = folder, figures, restart
+        self._seeds = set(seeds) - {(agent.me.host, agent.me.port)}
+        self._gossip = Gossip(gossip, self._create_member(), secrets, on_outsider=self._on_outsider)
+        self._links = Links(host)
+        self._host = host
+        self._sharing: set[tuple[int, bool]] = set()
+        self._policies: list[PrefixPolicy] = []
+        self._strain = Strain(time.monotonic(), figures(), stall)
+        self._wake = Event()
+        self._left = False
+        self._started = time.monotonic()
+        self._down: set[int] = set()
+        self._skewed: dict[int, float] = {}
+        self._logged_trouble = ""
+        self._greenlets: list[gevent.Greenlet[[], None]] = []
+
+    def start(self) -> None:
+        """What the record says is there when it returns: groups are open, and clients can be told who has what."""
+        self._apply_cluster_id()
+        self.agent.turn(time.monotonic())
+        self._apply_prefixes()
+        self._gossip.start()
+        self._greenlets = [background.spawn(self._run), background.spawn(self._links.run)]
+
+    def retire(self) -> None:
+        """This node is to lead nothing any more."""
+        if not self._left:
+            self._left = True
+            self._gossip.leave()
+
+    def stop(self) -> None:
+        gevent.killall(self._greenlets)
+        self._gossip.stop()
+
+    def told(self, sender: int, text: bytes) -> None:
+        """By another node; from the event loop."""
+        if self.agent.told(sender, text):
+            self._wake.set()
+
+    def ask(self, command: Command) -> tuple[int, str]:
+        """Waits for what becomes of it: register.Answered. Raises gevent.Timeout."""
+        result: AsyncResult[tuple[int, str]] = AsyncResult()
+        self.agent.ask(command, lambda epoch, refused: result.set((epoch, refused)))
+        answer = result.get(timeout=ANSWER_SECONDS)
+        assert answer is not None
+        return answer
+
+    def bootstrap(self) -> str:
+        """Create the cluster, and return its ID once this node has stored it.
+
+        Raises:
+            BootstrapError: The cluster cannot be created, or not yet.
+        """
+        agent, deadline = self.agent, time.monotonic() + ANSWER_SECONDS
+        agent.bootstrap()
+        self._wake.set()
+        while not agent.record.cluster_id:
+            if time.monotonic() > deadline:
+                raise PeersMissingError("the bootstrap did not finish in time; it is safe to try again")
+            gevent.sleep(BUSY)
+            if not (agent.unsaved or agent.record).cluster_id:
+                with contextlib.suppress(PeersMissingError):  # Peers disconnect when they learn the new cluster ID.
+                    agent.bootstrap()
+        return agent.record.cluster_id
+
+    @property
+    def members(self) -> dict[int, Rumour]:
+        """What gossip believes of each node."""
+        return self._gossip.member.members
+
+    # --- cluster ID --------------------------------------------------------------------------------------------------
+
+    def _create_member(self) -> Membership:
+        return Membership(self.agent.me.id, self._profile(), random.Random(), incarnation=int(time.time()))  # noqa: S311
+
+    def _apply_cluster_id(self) -> None:
+        """Make connections and gossip verify the record's cluster ID, and forget what was heard without it."""
+        cluster_id = self.agent.record.cluster_id
+        if cluster_id != self._gossip.cluster_id:
+            log.info("node %d: the cluster ID is %s", self.agent.me.id, cluster_id)
+            self._host.set_cluster_id(cluster_id)
+            self._gossip.cluster_id, self._gossip.member = cluster_id, self._create_member()
+        known = {(node.host, node.port) for node in self.agent.known_nodes()}
+        self._gossip.member.seeds = self._seeds | known
+
+    def _on_outsider(self, datagram: Datagram, source: Address) -> None:
+        agent, message = self.agent, datagram.message
+        if agent.record.joined:
+            self._greet(datagram, source)
+        elif datagram.cluster_id and isinstance(message, Greeting):
+            agent.accept_invitation(datagram.cluster_id, message.home)
+            self._wake.set()
+        elif datagram.cluster_id and not self._seeds:
+            # The settings of a cluster's first node name no other node, so it asks any member that contacts it.
+            self._gossip.send(source, Ping(agent.me.id, 0, [], 0))
+
+    def _greet(self, datagram: Datagram, source: Address) -> None:
+        """Tell an outsider which cluster this is, and report it if it is a member of another one."""
+        agent, message = self.agent, datagram.message
+        if agent.cluster is None or agent.is_out:
+            return
+        if isinstance(message, Greeting):
+            node = ForeignNode(message.sender, str(units.Address(*source)), datagram.cluster_id, message.members_up)
+            if agent.foreign.add(node, time.monotonic()):
+                self._wake.set()
+                log.error(
+                    "refusing node %d at %s: it belongs to cluster %s, and this node to cluster %s",
+                    *(node.id, node.address, node.cluster_id, agent.record.cluster_id),
+                )
+            if message.is_final:
+                return
+        known, members_up = agent.cluster.nodes.get(message.sender), sum(one.up for one in self.members.values())
+        home = known.home if known else ""
+        self._gossip.send(source, Greeting(agent.me.id, members_up, home, isinstance(message, Greeting)))
+
+    # --- each turn ---------------------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        while self.agent.record.node == self.agent.me.id:
+            pause = CALM
+            try:
+                pause = self._turn()
+            except OSError as error:
+                log.error("%s: %s", self._folder, error.strerror or error)
+            except Exception:  # whatever it is, the others go on needing this node
+                log.exception("the agent of the cluster")
+            until = time.monotonic() + pause
+            if not self._wake.wait(pause):
+                self._strain.woke(time.monotonic() - until)
+            self._wake.clear()
+
+    def _turn(self) -> float:
+        agent, now = self.agent, time.monotonic()
+        if agent.unsaved and agent.unsaved.node != agent.me.id:
+            self._change_node_id(agent.unsaved)
+            return 0
+        if record := agent.unsaved:
+            in_thread(save, self._folder, record)
+            if record.cluster:
+                log_events(describe_metadata(agent.cluster, record.cluster))
+            agent.saved(record)
+        self._apply_cluster_id()
+        alive = {one.node for one in self.members.values() if one.state == ALIVE and one.profile.joined}
+        unfit = {one.node for one in self.members.values() if one.state == LEFT or one.profile.stalled}
+        pause = agent.turn(now, alive, unfit)
+        self._host.set_wrong_cluster(bool(agent.explain_mismatch()))
+        self._links.aim(self._places())
+        self._apply_prefixes()
+        self._share()
+        self._log_liveness(now)
+        self._log_trouble()
+        log_events(describe_skew(self._skewed, agent.clocks.estimate_offsets(agent.heard.words(now))))
+        if agent.is_out:
+            self.retire()
+        if self._strain.is_due(now):
+            self._strain.look(now, self._figures())
+        self._gossip.member.tell(self._profile(self._strain.load, self._strain.is_stalled(now)))
+        return pause
+
+    def _change_node_id(self, record: Record) -> None:
+        in_thread(save_with_new_node_id, self._folder, record)
+        self.agent.saved(record)
+        log.warning(
+            "this data directory is not that of node %d in cluster %s; restarting to join as the new node %d",
+            *(self.agent.me.id, record.cluster_id, record.node),
+        )
+        self._restart()
+
+    def _log_trouble(self) -> None:
+        trouble = self.agent.trouble()
+        if trouble and trouble != self._logged_trouble:
+            log.warning("%s", trouble)
+        self._logged_trouble = trouble
+
+    def _log_liveness(self, now: float) -> None:
+        agent = self.agent
+        if agent.cluster is not None and not agent.is_out and now >= self._started + FRESH:
+            down = {node for node in agent.cluster.nodes if agent.heard.silence(node, now) >= FRESH}
+            log_events(describe_liveness(self._down, down, agent.cluster))
+            self._down = down
+
+    def _apply_prefixes(self) -> None:
+        policies = list(reconcile_prefixes(self.agent.cluster, self.agent.me))
+        if policies == self._policies:
+            return
+        self._host.set_prefixes(policies)
+        for policy in policies:
+            if policy.refusal and policy not in self._policies:
+                log.warning("refusing keys: %s", policy.refusal)
+        self._policies = policies
+
+    def _share(self) -> None:
+        """A node that is silent keeps its share until it is removed: it may have what nobody else has."""
+        cluster = self.agent.cluster if self.agent.record.joined else None
+        sharing = {(node.id, node.draining) for node in cluster.nodes.values()} if cluster else set()
+        if sharing != self._sharing:
+            self._sharing = sharing
+            self._host.share(sharing)
+
+    def _profile(self, load: int = 0, stalled: bool = False) -> Profile:
+        return Profile(self.agent.me.host, self.agent.me.port, not self.agent.trouble(), load, stalled)
+
+    def _places(self) -> dict[int, Address]:
+        """Where the other nodes are: as they say themselves, else as the document has it."""
+        agent = self.agent
+        if agent.is_out:
+            return {}
+        known = {node.id: (node.host, node.port) for node in agent.known_nodes()}
+        heard = {
+            node: (one.profile.host, one.profile.port)
+            for node, one in self.members.items()
+            if one.up and (node in known or agent.cluster is None)
+        }
+        own = agent.me.host, agent.me.port
+        return {node: place for node, place in (known | heard).items() if node != agent.me.id and place != own}

@@ -1,0 +1,90 @@
+"""From settings to this node's part in a cluster."""
+
+import errno
+import os
+import signal
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from fastcore._internal.kvserver import Node
+from fastcore_services.common.config.units import Address
+from fastcore_services.kv.cluster import node_record
+from fastcore_services.kv.cluster.agent import Agent
+from fastcore_services.kv.cluster.bootstrap import BootstrapPlan, bootstrap_directories
+from fastcore_services.kv.cluster.gossip import transport
+from fastcore_services.kv.cluster.gossip.node_load import Figures
+from fastcore_services.kv.cluster.metadata.state import Leaderless
+from fastcore_services.kv.cluster.metadata.state import Node as Described
+from fastcore_services.kv.cluster.node_record import Record
+from fastcore_services.kv.cluster.runtime import Running
+from fastcore_services.kv.config import Kv
+
+
+def identity(settings: Kv) -> Record:
+    """Who the node in this directory is; a new one becomes somebody. Blocks for the disk. Raises OSError."""
+    folder = Path(settings.data)
+    known = node_record.load(folder) or node_record.begin(folder, settings.node)
+    number = known.alias or known.node
+    if settings.node not in (0, number):
+        raise OSError(errno.EINVAL, f"this is the directory of node {number}, not {settings.node}")
+    return known
+
+
+def peer_address(settings: Kv) -> Address:
+    """Where other nodes find this one."""
+    named = next((peer.address for peer in settings.peers if peer.node == settings.node), settings.peer_listen)
+    return settings.peer_announce or named
+
+
+def client_address(settings: Kv) -> Address:
+    """Where clients are sent to. No host: where they have come to."""
+    port = next((address.port for address in settings.listen if not address.path), 0)
+    return settings.announce or Address(peer_address(settings).host if settings.is_clustered else "", port)
+
+
+def describe_node(settings: Kv) -> Described:
+    """Return this node's entry for the cluster metadata, without the identity of its data directory."""
+    at, clients = peer_address(settings), str(client_address(settings))
+    available = tuple(Leaderless(one.prefix, one.kind, one.n, one.r, one.w) for one in settings.available)
+    return Described(
+        settings.node,
+        at.host,
+        at.port,
+        clients=clients,
+        zone=settings.zone,
+        weight=settings.weight,
+        available=available,
+    )
+
+
+def bootstrap_local(nodes: Sequence[Kv]) -> str:
+    """Bootstrap a cluster whose nodes are all on this machine and have never run. Return its ID. Raises OSError."""
+    directories = {Path(settings.data): describe_node(settings) for settings in nodes}
+    return bootstrap_directories(directories, nodes[0].groups, nodes[0].replicas)
+
+
+def part(settings: Kv, node: Node) -> Running:
+    """REQUIRES: `node` has the directory. Raises OSError."""
+    assert settings.peer_secret is not None
+    peers = [Described(peer.node, peer.address.host, peer.address.port) for peer in settings.peers]
+    plan = BootstrapPlan(peers, settings.groups, settings.replicas) if peers else None
+    seeds = [*settings.join, *(peer.address for peer in settings.peers if peer.node != settings.node)]
+
+    def figures() -> Figures:
+        stats = node.stats()
+        return Figures(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9)
+
+    agent = Agent(node, describe_node(settings), identity(settings), plan)
+    agent.checksums.interval = settings.checksum_interval / 1000
+    return Running(
+        node,
+        agent,
+        Path(settings.data),
+        transport.bound(settings.peer_listen.host, settings.peer_listen.port),
+        [one.get_secret_value().encode() for one in (settings.peer_secret, settings.peer_secret_alternate) if one],
+        [(address.host, address.port) for address in seeds],
+        figures,
+        settings.timeouts.stall / 1000,
+        restart=lambda: os.kill(os.getpid(), signal.SIGTERM),  # gunicorn's master replaces the worker.
+    )
