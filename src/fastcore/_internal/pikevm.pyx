@@ -1,4 +1,4 @@
-"""Runs the programs that fastcore._internal.regex makes (cext/proxy/regex.c)."""
+"""Runs the programs that fastcore._internal.regex makes (cext/proxy/router/regex.c)."""
 
 cimport cython
 from libc.stdlib cimport free, malloc

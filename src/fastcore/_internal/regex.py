@@ -1,6 +1,6 @@
 """Regular expressions in linear time over bytes, for patterns that come from a configuration.
 
-`compile` turns a pattern into a program for the Pike VM of cext/proxy/regex.c. The syntax and its meaning are those of
+`compile` turns a pattern into a program for the Pike VM of cext/proxy/router/regex.c. The syntax and its meaning are those of
 Python's `re` on bytes (ASCII classes; leftmost match, greedy and lazy quantifiers): CPython's own parser reads the
 pattern and only the tree it gives is translated here, so there is no second idea of what a pattern means. What cannot
 run in linear time is refused: backreferences, lookaround, atomic groups, possessive quantifiers, conditional groups.

@@ -44,7 +44,7 @@ cdef extern from "fc/shm/allowance.h" nogil:
     void fc_allowance_refuse(fc_limiter *l, uint64_t key, uint64_t now_ns, uint64_t until_ns)
 
 
-cdef extern from "fc/proxy/quota_line.h" nogil:
+cdef extern from "fc/proxy/quota_queue.h" nogil:
     ctypedef struct fc_grow:
         char *p
         size_t len

@@ -1,4 +1,4 @@
-"""Request paths in their one normal spelling (cext/proxy/path.c)."""
+"""Request paths in their one normal spelling (cext/proxy/router/path.c)."""
 
 from libc.stddef cimport size_t
 from libc.stdint cimport uint32_t

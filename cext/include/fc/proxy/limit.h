@@ -16,9 +16,9 @@
  * does not appear in fields.
  *
  * Across machines a rate is decided by Redis, which hands out allowances (fc/shm/allowance.h) of which the requests of
- * this machine are admitted; a request that finds none waits (fc/proxy/quota_line.h). `table` then holds what Redis was
- * last known to say: for the fields, for the policy LOCAL, and for a Redis that has forgotten. The quota's burst is the
- * configured one less what the rate brings in within the lease: units used at a lease's end and new ones then stay
+ * this machine are admitted; a request that finds none waits (fc/proxy/quota_queue.h). `table` then holds what Redis
+ * was last known to say: for the fields, for the policy LOCAL, and for a Redis that has forgotten. The quota's burst is
+ * the configured one less what the rate brings in within the lease: units used at a lease's end and new ones then stay
  * within the bound.
  *
  * Thread and process safety: limits are immutable and belong to one process; what they point at is shared.

@@ -33,7 +33,7 @@
 #include "fc/proxy/freshness.h"
 #include "fc/proxy/hook.h"
 #include "fc/proxy/limit.h"
-#include "fc/proxy/quota_line.h"
+#include "fc/proxy/quota_queue.h"
 #include "fc/proxy/router.h"
 #include "fc/proxy/status_set.h"
 #include "fc/proxy/upstream.h"

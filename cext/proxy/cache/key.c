@@ -1,0 +1,441 @@
+/* Cache keys and tags.
+ *
+ * A key decides which requests share a response, so it separates whatever an upstream might tell apart. A tag decides
+ * what a purge reaches, so it joins all spellings of a URL, on all routes. Storing, purging and invalidation after
+ * unsafe methods all take their tags from canonical_url. */
+#include <strings.h>
+
+#include "fc/proto/utf8.h"
+#include "fc/proxy/path.h"
+#include "internal.h"
+#include "proxy/exchange.h"
+
+static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
+
+static bool starts_with(fc_slice s, const char *text)
+{
+    return s.n >= strlen(text) && strncasecmp(s.p, text, strlen(text)) == 0;
+}
+
+static bool named(fc_slice name, const char *text) { return name.n == strlen(text) && starts_with(name, text); }
+
+static bool equal(fc_slice a, fc_slice b) { return a.n == b.n && strncasecmp(a.p, b.p, a.n) == 0; }
+
+static fc_slice skip(fc_slice s, size_t n) { return (fc_slice){s.p + n, s.n - n}; }
+
+/* Removes and returns the text before the first of `stops`, which stays in `rest`. */
+static fc_slice take_until(fc_slice *rest, const char *stops)
+{
+    fc_slice taken = {rest->p, 0};
+    while (taken.n < rest->n && !strchr(stops, rest->p[taken.n]))
+        taken.n++;
+    *rest = skip(*rest, taken.n);
+    return taken;
+}
+
+/* Removes the first member from a list and returns it without surrounding whitespace. */
+static fc_slice take_member(fc_slice *list, const char *separators)
+{
+    fc_slice member = take_until(list, separators);
+    *list = skip(*list, list->n > 0);
+    while (member.n && (*member.p == ' ' || *member.p == '\t'))
+        member = skip(member, 1);
+    while (member.n && (member.p[member.n - 1] == ' ' || member.p[member.n - 1] == '\t'))
+        member.n--;
+    return member;
+}
+
+/* --- keys -------------------------------------------------------------------------------------------------------- */
+
+bool cached_route_transforms(const fc_route *route)
+{
+    return route->request_edits || route->query_edits || route->hooks;
+}
+
+/* Appends the headers from which an upstream learns the requested URL. It builds links and redirects from them without
+ * naming them in Vary. The client's address is left out. */
+static void put_origin_headers(fc_text *out, const char *base, const fc_http1_head *head)
+{
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        const fc_http1_field *f = &head->fields[i];
+        fc_slice name = at(base, f->name), value = at(base, f->value);
+        if (f->id == FC_FIELD_FORWARDED) {
+            while (value.n) {
+                fc_slice pair = take_member(&value, ",;");
+                if (!starts_with(pair, "for=") && !starts_with(pair, "by=")) {
+                    FC_TEXT_LIT(out, "\n;");
+                    fc_text_slice(out, pair);
+                }
+            }
+        } else if (f->id == FC_FIELD_HOST || (f->id != FC_FIELD_X_FORWARDED_FOR && starts_with(name, "X-Forwarded-"))) {
+            FC_TEXT_LIT(out, "\n");
+            fc_text_lower(out, name);
+            FC_TEXT_LIT(out, ":");
+            fc_text_slice(out, value);
+        }
+    }
+}
+
+bool cached_primary_key(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    const fc_http_req *req = ex->req;
+    bool transforms = cached_route_transforms(ex->route);
+    char room[3 * CACHED_URL_MAX];
+    fc_text out = fc_text_at(room, sizeof room);
+    fc_text_put(&out, (const char *)ex->route->cache->route_id, sizeof ex->route->cache->route_id);
+    /* The public URL. Without transforms, it and the route determine the forwarded target and Host. */
+    fc_text_slice(&out, exchange_scheme(req));
+    FC_TEXT_LIT(&out, " ");
+    /* The host is forwarded in lower case, but a transform can copy the client's spelling. */
+    (transforms ? fc_text_slice : fc_text_lower)(&out, fc_http_slice(req, req->head.authority));
+    FC_TEXT_LIT(&out, " ");
+    fc_text_slice(&out, fc_http_slice(req, req->head.target));
+    if (transforms) {
+        FC_TEXT_LIT(&out, " ");
+        fc_text_slice(&out, at(use->forwarded_base, use->forwarded->target));
+        put_origin_headers(&out, use->forwarded_base, use->forwarded);
+    }
+    if (exchange_believes(req)) {
+        /* These define the public URL even if a transform removes them; Connection can keep some from the upstream. */
+        FC_TEXT_LIT(&out, "\r");
+        put_origin_headers(&out, req->base, &req->head);
+        if (req->head.connection_names && !transforms) {
+            FC_TEXT_LIT(&out, "\r");
+            put_origin_headers(&out, use->forwarded_base, use->forwarded);
+        }
+    }
+    fc_hash128(&proxy_of(req)->cache->options.key, room, fc_text_len(&out), use->primary);
+    return !out.overflow;
+}
+
+/* Mixes `text` into `sum`. `kind` keeps different sequences of the same texts apart. */
+static void mix(const fc_cache *cache, uint64_t sum[2], uint64_t kind, fc_slice text)
+{
+    uint64_t words[5] = {sum[0], sum[1], kind};
+    fc_hash128(&cache->options.key, text.p, text.n, &words[3]);
+    fc_hash128(&cache->options.key, words, sizeof words, sum);
+}
+
+/* Mixes in the value of each header called `wanted`, using `kind` and `kind + 1`. Returns whether there was one. */
+static bool mix_header(fc_exchange *ex, uint64_t kind, const char *base, const fc_http1_head *head, fc_slice wanted)
+{
+    bool found = false;
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        fc_slice name = at(base, head->fields[i].name);
+        if (!fc_header_name_same(name, wanted))
+            continue;
+        /* Some upstreams read X_Name as X-Name and others ignore it, so it selects a variant of its own. */
+        mix(proxy_of(ex->req)->cache, ex->cache->key, kind + !equal(name, wanted), at(base, head->fields[i].value));
+        found = true;
+    }
+    return found;
+}
+
+static bool edits_read_header(const fc_edits *edits, fc_slice name)
+{
+    for (uint32_t i = 0; edits && i < edits->len; i++) {
+        const fc_value *value = &edits->edits[i].value;
+        for (uint32_t k = 0; k < value->parts_len; k++)
+            if (value->parts[k].kind == FC_VALUE_FIELD && equal(value->parts[k].text, name))
+                return true;
+    }
+    return false;
+}
+
+/* Returns whether the client's header may reach the upstream in another form, as a token does in the identity headers
+ * that replace it. The upstream's `Vary: Authorization` then refers to a header that it did not receive. */
+static bool route_consumes_header(const fc_exchange *ex, fc_slice name, bool forwarded)
+{
+    const fc_route *route = ex->route;
+    fc_http_field id = fc_http_field_id(name.p, name.n);
+    if (route->auth && exchange_withholds(ex, id, name))
+        return true;
+    if (!cached_route_transforms(route))
+        return false;
+    if (id == FC_FIELD_COOKIE)
+        return !route->cache->ignore_cookies;
+    return id == FC_FIELD_AUTHORIZATION || (route->hooks && !forwarded) ||
+           edits_read_header(route->request_edits, name) || exchange_request_header_fate(route, name) == FC_FATE_RENAME;
+}
+
+void cached_variant_key(fc_exchange *ex, fc_slice names)
+{
+    cached_use *use = ex->cache;
+    memcpy(use->key, use->primary, sizeof use->key);
+    mix(proxy_of(ex->req)->cache, use->key, 0, names);
+    for (uint64_t kind = 4; names.n; kind += 4) {
+        fc_slice name = take_member(&names, "\n");
+        bool forwarded = mix_header(ex, kind, use->forwarded_base, use->forwarded, name);
+        if (route_consumes_header(ex, name, forwarded))
+            mix_header(ex, kind + 2, ex->req->base, &ex->req->head, name);
+    }
+}
+
+/* --- canonical URLs ---------------------------------------------------------------------------------------------- */
+
+typedef struct url_parts {
+    fc_slice scheme, authority, path, query;
+    fc_slice prefix; /* The start of the path, which a proxy has removed. */
+} url_parts;
+
+typedef struct canonical {
+    size_t path_at, query_at, len;
+    char text[CACHED_URL_MAX];
+} canonical;
+
+/* Appends `s` without escapes. '+' means "%2B" in a path and "%20" in a query, so all three become a space. */
+static void put_decoded(fc_text *out, fc_slice s)
+{
+    const char *end = out->p + fc_query_decode(s, out->p, (size_t)(out->end - out->p));
+    for (; out->p < end; out->p++)
+        if (*out->p == '+')
+            *out->p = ' ';
+    out->overflow |= out->p == out->end;
+}
+
+static void put_host(fc_text *out, fc_slice authority)
+{
+    const char *colon =
+        authority.n && authority.p[authority.n - 1] != ']' ? memrchr(authority.p, ':', authority.n) : NULL;
+    fc_slice host = {authority.p, colon ? (size_t)(colon - authority.p) : authority.n};
+    host.n -= host.n && host.p[host.n - 1] == '.';
+    fc_text_lower(out, host);
+}
+
+static bool is_credential(const fc_route_table *table, fc_slice name)
+{
+    for (uint32_t i = 0; table && i < table->secret_parameters_len; i++)
+        if (fc_query_equals(name, table->secret_parameters[i]))
+            return true;
+    return false;
+}
+
+/* Writes the one spelling of a URL: lower-case host, and no dot segments, repeated slashes, escapes or API keys. Scheme
+ * and port are left out, because a proxy may change them without telling us. This joins URLs that differ, which only
+ * makes a purge reach more. Returns false if the path is malformed or the URL too long. */
+static bool canonical_url(const fc_route_table *table, url_parts parts, canonical *url)
+{
+    char normal[CACHED_URL_MAX];
+    fc_slice path = parts.path.n ? parts.path : (fc_slice){"/", 1};
+    size_t n;
+    fc_path_result result = fc_path_normalise(path.p, path.n, FC_PATH_MERGE_SLASHES, normal, sizeof normal, &n);
+    if (result < 0)
+        return false;
+    fc_text out = fc_text_at(url->text, sizeof url->text);
+    put_host(&out, parts.authority);
+    url->path_at = fc_text_len(&out);
+    for (fc_slice rest = parts.prefix; rest.n;) {
+        fc_slice segment = take_member(&rest, "/");
+        fc_text_put(&out, "/", segment.n > 0);
+        put_decoded(&out, segment);
+    }
+    put_decoded(&out, result == FC_PATH_SAME ? path : (fc_slice){normal, n});
+    url->query_at = fc_text_len(&out);
+    for (const char *separator = "?"; parts.query.n;) {
+        fc_slice parameter = take_member(&parts.query, "&"), value = parameter;
+        if (is_credential(table, take_until(&value, "=")))
+            continue;
+        fc_text_put(&out, separator, 1);
+        put_decoded(&out, parameter);
+        separator = "&";
+    }
+    url->len = fc_text_len(&out);
+    return !out.overflow;
+}
+
+/* Splits a URI reference (RFC 3986 appendix B). Absent parts are empty, and the fragment is dropped. */
+static url_parts split_reference(fc_slice text)
+{
+    url_parts parts = {0};
+    fc_slice rest = text, scheme = take_until(&rest, ":/?#");
+    if (starts_with(rest, ":")) {
+        parts.scheme = scheme;
+        text = skip(rest, 1);
+    }
+    if (starts_with(text, "//")) {
+        text = skip(text, 2);
+        parts.authority = take_until(&text, "/?#");
+    }
+    parts.path = take_until(&text, "?#");
+    if (starts_with(text, "?")) {
+        text = skip(text, 1);
+        parts.query = take_until(&text, "#");
+    }
+    return parts;
+}
+
+static url_parts received_url(const fc_http_req *req)
+{
+    return (url_parts){.authority = fc_http_slice(req, req->head.authority),
+                       .path = fc_http_slice(req, req->head.path),
+                       .query = fc_http_slice(req, req->head.query)};
+}
+
+static fc_slice unquoted(fc_slice s) { return s.n >= 2 && s.p[0] == '"' ? (fc_slice){s.p + 1, s.n - 2} : s; }
+
+/* Returns the URL that the client requested, with the host and prefix that a trusted proxy reports. The first value of
+ * a header is the one closest to the client, and X-Forwarded-* wins over Forwarded. */
+static url_parts public_url(const fc_http_req *req)
+{
+    url_parts url = received_url(req);
+    if (!exchange_believes(req))
+        return url;
+    fc_slice list = exchange_field(req, (fc_slice){"Forwarded", 9});
+    for (fc_slice element = list.n ? take_member(&list, ",") : list; element.n;) {
+        fc_slice pair = take_member(&element, ";");
+        if (starts_with(pair, "host="))
+            url.authority = unquoted(skip(pair, 5));
+    }
+    if ((list = exchange_field(req, (fc_slice){"X-Forwarded-Prefix", 18})).n)
+        url.prefix = take_member(&list, ",");
+    if ((list = exchange_field(req, (fc_slice){"X-Forwarded-Host", 16})).n)
+        url.authority = take_member(&list, ",");
+    return url;
+}
+
+/* --- tags -------------------------------------------------------------------------------------------------------- */
+
+typedef struct tag {
+    uint64_t words[3];
+} tag;
+
+static fc_slice make_tag(const fc_cache *cache, fc_purge kind, fc_slice text, tag *room)
+{
+    room->words[0] = kind;
+    fc_hash128(&cache->options.key, text.p, text.n, &room->words[1]);
+    return (fc_slice){(const char *)room->words, sizeof room->words};
+}
+
+static bool add_tag(const fc_cache *cache, fc_cache_stamp *stamp, fc_purge kind, fc_slice text)
+{
+    tag room;
+    return fc_cache_stamp_tag(cache, stamp, make_tag(cache, kind, text, &room)) == 0;
+}
+
+static void invalidate_tag(fc_cache *cache, fc_purge kind, fc_slice text, bool soft)
+{
+    tag room;
+    fc_cache_invalidate(cache, make_tag(cache, kind, text, &room), soft);
+}
+
+/* Adds the tags of the URL and of each of its prefixes. */
+static bool add_url_tags(const fc_exchange *ex, fc_cache_stamp *stamp, url_parts parts)
+{
+    const fc_cache *cache = proxy_of(ex->req)->cache;
+    canonical url;
+    if (!canonical_url(ex->table, parts, &url))
+        return false;
+    uint32_t depth = 0;
+    for (size_t i = url.path_at; i < url.query_at; i++)
+        if (url.text[i] == '/' &&
+            (++depth > CACHED_DEPTH_MAX || !add_tag(cache, stamp, FC_PURGE_PREFIX, (fc_slice){url.text, i + 1})))
+            return false;
+    return add_tag(cache, stamp, FC_PURGE_URL, (fc_slice){url.text, url.len});
+}
+
+bool cached_stamp(const fc_exchange *ex, fc_cache_stamp *stamp)
+{
+    stamp->epoch = ex->cache->epoch;
+    stamp->generation = ex->cache->generation;
+    stamp->len = 0;
+    /* Behind a proxy, a purge may name the URL as the client requested it or as it reached us. */
+    url_parts requested = public_url(ex->req), received = received_url(ex->req);
+    if (!add_url_tags(ex, stamp, requested))
+        return false;
+    if (requested.prefix.n) { /* Invalidation after unsafe methods uses this form. */
+        requested.prefix.n = 0;
+        if (!add_url_tags(ex, stamp, requested))
+            return false;
+    }
+    return equal(requested.authority, received.authority) || add_url_tags(ex, stamp, received);
+}
+
+/* Returns whether a purge, which is UTF-8, can name the tag. Django sends Latin-1, or else a MIME encoded word. */
+static bool is_purgeable(fc_slice name)
+{
+    fc_utf8 state = 0;
+    return fc_utf8_check(&state, name.p, name.n) == name.n && fc_utf8_complete(state) && !starts_with(name, "=?");
+}
+
+const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
+                                  const fc_http1_head *head)
+{
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        if (!named(at(base, head->fields[i].name), "Cache-Tag"))
+            continue;
+        for (fc_slice list = at(base, head->fields[i].value); list.n;) {
+            fc_slice name = take_member(&list, ",");
+            if (!is_purgeable(name))
+                return "tag-encoding";
+            if (name.n && !add_tag(cache, stamp, FC_PURGE_TAG, name))
+                return "too-many-tags";
+        }
+    }
+    return NULL;
+}
+
+/* --- purging ----------------------------------------------------------------------------------------------------- */
+
+bool fc_proxy_purge(fc_proxy *proxy, fc_purge kind, fc_slice text, bool soft)
+{
+    if (kind == FC_PURGE_TAG) {
+        bool any = false;
+        while (text.n) {
+            fc_slice name = take_member(&text, ",");
+            if (name.n)
+                invalidate_tag(proxy->cache, kind, name, soft);
+            any |= name.n > 0;
+        }
+        return any;
+    }
+    url_parts parts = split_reference(text);
+    canonical url;
+    if ((!named(parts.scheme, "http") && !named(parts.scheme, "https")) || !parts.authority.n ||
+        memchr(parts.authority.p, '@', parts.authority.n) || memchr(text.p, '#', text.n) ||
+        !canonical_url(proxy->table, parts, &url))
+        return false;
+    if (kind == FC_PURGE_PREFIX && (url.len != url.query_at || url.text[url.len - 1] != '/'))
+        return false;
+    invalidate_tag(proxy->cache, kind, (fc_slice){url.text, url.len}, soft);
+    return true;
+}
+
+/* Invalidates the URL in a Location or Content-Location header if it has the host of the request. */
+static void invalidate_reference(fc_exchange *ex, url_parts request, const canonical *origin, fc_slice reference)
+{
+    char merged[CACHED_URL_MAX];
+    url_parts parts = split_reference(reference);
+    if (!parts.authority.n && !starts_with(parts.path, "/")) { /* RFC 3986 5.2.2 */
+        const char *slash = memrchr(request.path.p, '/', request.path.n);
+        fc_text out = fc_text_at(merged, sizeof merged);
+        fc_text_put(&out, request.path.p,
+                    parts.path.n && slash ? (size_t)(slash + 1 - request.path.p) : request.path.n);
+        fc_text_slice(&out, parts.path);
+        if (out.overflow)
+            return;
+        parts.path = (fc_slice){merged, fc_text_len(&out)};
+    }
+    parts.authority = parts.authority.n ? parts.authority : request.authority;
+    canonical url;
+    if (canonical_url(ex->table, parts, &url) && url.path_at == origin->path_at &&
+        memcmp(url.text, origin->text, url.path_at) == 0)
+        invalidate_tag(proxy_of(ex->req)->cache, FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
+}
+
+void exchange_cache_invalidate(fc_exchange *ex, const char *base, const fc_http1_head *head)
+{
+    if (head->status < 200 || head->status >= 400)
+        return;
+    url_parts request = public_url(ex->req);
+    request.prefix.n = 0;
+    canonical url;
+    if (!canonical_url(ex->table, request, &url))
+        return;
+    invalidate_tag(proxy_of(ex->req)->cache, FC_PURGE_URL, (fc_slice){url.text, url.len}, false);
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
+        if (value.n && (named(name, "Location") || named(name, "Content-Location")))
+            invalidate_reference(ex, request, &url, value);
+    }
+}

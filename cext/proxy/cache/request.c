@@ -1,0 +1,104 @@
+/* The request as the upstream receives it. The cache reads the very head that exchange_build_request and the request
+ * hook produced, so it needs no model of what they change. */
+#include "internal.h"
+#include "proxy/exchange.h"
+
+typedef struct parsed_head {
+    fc_http1_head head;
+    fc_http1_field fields[];
+} parsed_head;
+
+static fc_span span_of(const char *base, const char *from, const char *to)
+{
+    return (fc_span){(uint32_t)(from - base), (uint32_t)(to - from)};
+}
+
+/* Splits a head that we wrote or have already validated. fc_http1_parse_request cannot be used, because the head is not
+ * terminated yet if its Host depends on the target chosen. Returns false if `head` has too few fields. */
+static bool split_head(const char *base, size_t n, fc_http1_head *head)
+{
+    const char *end = base + n, *eol = memchr(base, '\r', n);
+    const char *target = (const char *)memchr(base, ' ', n) + 1;
+    head->target = span_of(base, target, eol - strlen(" HTTP/1.1"));
+    for (const char *line = eol + 2; line < end && *line != '\r'; line = eol + 2) {
+        eol = memchr(line, '\r', (size_t)(end - line));
+        const char *colon = memchr(line, ':', (size_t)(eol - line)), *value = colon + 1;
+        while (*value == ' ' || *value == '\t')
+            value++;
+        if (head->fields_len == head->fields_max)
+            return false;
+        head->fields[head->fields_len++] = (fc_http1_field){span_of(base, line, colon), span_of(base, value, eol),
+                                                            fc_http_field_id(line, (size_t)(colon - line))};
+    }
+    return true;
+}
+
+bool cached_parse_forwarded(fc_exchange *ex)
+{
+    static const size_t sizes[] = {FC_BUF_SMALL, FC_BUF_LARGE};
+    cached_use *use = ex->cache;
+    for (size_t i = 0; i < FC_ARRAY_LEN(sizes); i++) {
+        fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, sizes[i]);
+        if (!buf)
+            return false;
+        parsed_head *parsed = (parsed_head *)(void *)buf->data;
+        parsed->head = (fc_http1_head){.fields = parsed->fields,
+                                       .fields_max = (uint32_t)((buf->cap - sizeof *parsed) / sizeof(fc_http1_field)),
+                                       .method_id = ex->req->head.method_id};
+        if (split_head(ex->head_out->data, ex->head_out_len, &parsed->head)) {
+            use->forwarded = &parsed->head;
+            use->forwarded_base = ex->head_out->data;
+            use->forwarded_parsed = buf;
+            use->forwarded_text = fc_buf_ref(ex->head_out);
+            use->forwarded_len = ex->head_out_len;
+            return true;
+        }
+        fc_buf_unref(buf);
+    }
+    return false;
+}
+
+static void put_header(fc_text *out, fc_slice name, const char *value, size_t n)
+{
+    fc_text_slice(out, name);
+    FC_TEXT_LIT(out, ": ");
+    fc_text_put(out, value, n);
+    FC_TEXT_LIT(out, "\r\n");
+}
+
+static void put_conditional(const fc_exchange *ex, fc_text *out)
+{
+    const cached_use *use = ex->cache;
+    const fc_http1_head *head = use->forwarded;
+    const char *base = use->forwarded_base, *stored = use->text->data + sizeof(cached_head);
+    fc_text_put(out, base, head->target.off + head->target.len + strlen(" HTTP/1.1\r\n"));
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        const fc_http1_field *f = &head->fields[i];
+        fc_slice name = {base + f->name.off, f->name.len};
+        if (!exchange_is_condition(name))
+            put_header(out, name, base + f->value.off, f->value.len);
+    }
+    if (use->head.etag_len)
+        put_header(out, (fc_slice){"If-None-Match", 13}, stored + use->head.etag_at, use->head.etag_len);
+    if (use->head.modified_len && use->head.lifetime) /* Otherwise only the ETag may confirm it; see fc_may_store. */
+        put_header(out, (fc_slice){"If-Modified-Since", 17}, stored + use->head.modified_at, use->head.modified_len);
+    if (ex->route->host_mode != FC_HOST_UPSTREAM)
+        FC_TEXT_LIT(out, "\r\n");
+}
+
+void cached_set_validators(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    fc_buf_unref(ex->head_out);
+    /* 1 KB covers the validators' names and the Host line that exchange_seal_request may append. */
+    size_t room = use->forwarded_len + use->forwarded->fields_len + use->head.etag_len + use->head.modified_len + 1024;
+    if (use->validating && (ex->head_out = fc_buf_get(exchange_loop(ex)->bufs, room))) {
+        fc_text out = fc_text_at(ex->head_out->data, ex->head_out->cap);
+        put_conditional(ex, &out);
+        ex->head_out_len = (uint32_t)fc_text_len(&out);
+        return;
+    }
+    use->validating = false;
+    ex->head_out = fc_buf_ref(use->forwarded_text);
+    ex->head_out_len = use->forwarded_len;
+}

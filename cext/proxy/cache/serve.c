@@ -1,0 +1,625 @@
+/* Answering from the cache: looking up, deciding, waiting for who fetches, sending. What goes into it is in
+ * cached_store.c. */
+#include <stdlib.h>
+#include <strings.h>
+
+#include "internal.h"
+#include "proxy/exchange.h"
+
+/* The first look at an answer that somebody else fetches; each further one waits twice as long, up to the second. */
+#define WAIT_STEP_MS 2
+#define WAIT_STEP_MAX_MS 32
+#define PIECES_PER_TURN 16
+#define HEAD_EXTRA 512 /* what exchange_build_reply adds at the most, but for the route's own and ours */
+
+static fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
+
+static uint64_t now_ns(const fc_exchange *ex) { return ex->req->server->loop->now_ns; }
+
+static void drop_text(cached_use *use)
+{
+    if (use->text)
+        fc_buf_unref(use->text);
+    use->text = NULL;
+}
+
+void exchange_cache_end(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    fc_cache *cache = proxy_of(ex->req)->cache;
+    fc_loop_timer_cancel(exchange_loop(ex), &use->timer);
+    if (use->storing)
+        fc_cache_put_abort(cache, &use->put);
+    if (use->claimed) { /* Nothing was stored: release the claim, so that the next request does not wait for it. */
+        fc_cache_item item;
+        fc_cache_state state = fc_cache_find(cache, key_slice(use->key), now_ns(ex), &item);
+        if (state == FC_CACHE_PENDING)
+            fc_cache_delete(cache, key_slice(use->key), now_ns(ex));
+        else if (state == FC_CACHE_STALE)
+            fc_cache_touch(cache, key_slice(use->key), item.fresh_until, item.keep_until, NULL, now_ns(ex));
+    }
+    drop_text(use);
+    if (use->body)
+        cached_body_close(proxy_of(ex->req), use->body);
+    if (use->forwarded_text) {
+        fc_buf_unref(use->forwarded_text);
+        fc_buf_unref(use->forwarded_parsed);
+    }
+    fc_buf_unref(ex->cache_mem);
+    ex->cache = NULL;
+    ex->cache_mem = NULL;
+}
+
+/* --- sending ----------------------------------------------------------------------------------------------------- */
+
+static bool send_piece(fc_exchange *ex, fc_buf *buf, fc_slice bytes)
+{
+    if (ex->unpack) {
+        exchange_unpack(ex, buf, bytes.p, bytes.n);
+        return true;
+    }
+    if (ex->encoder)
+        return exchange_encode(ex, bytes.p, bytes.n, FC_ENCODE_MORE) == 0;
+    ex->reply_bytes += bytes.n;
+    return fc_http_send(ex->req, buf, bytes.p, bytes.n) == 0;
+}
+
+/* Sends pieces of the body while the client accepts them, yielding to other connections in between. */
+void exchange_cache_drain(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    fc_loop *loop = exchange_loop(ex);
+    for (int pieces = 0;; pieces++) {
+        if (ex->unpack && exchange_unpack_go(ex) != UNPACK_DONE)
+            return;
+        if (!use->body_left)
+            break;
+        if (fc_http_full(ex->req)) {
+            fc_http_flush(ex->req);
+            if (fc_http_full(ex->req))
+                return; /* the server tells when it has fallen */
+        }
+        if (pieces == PIECES_PER_TURN) {
+            fc_loop_timer(loop, &use->timer, fc_loop_now_ms(loop));
+            fc_http_flush(ex->req);
+            return;
+        }
+        fc_slice bytes;
+        fc_buf *buf = cached_body_piece(use->body, use->body_at, &bytes);
+        bytes.n = bytes.n < use->body_left ? bytes.n : use->body_left;
+        if (!send_piece(ex, buf, bytes)) {
+            exchange_cut(ex);
+            return;
+        }
+        use->body_at += bytes.n;
+        use->body_left -= bytes.n;
+    }
+    if (ex->encoder && exchange_end_encoded(ex) < 0) {
+        exchange_cut(ex);
+        return;
+    }
+    if (ex->unpack)
+        exchange_unpack_end(ex);
+    else
+        exchange_end(ex);
+}
+
+static bool stays_in_304(fc_slice name)
+{
+    static const char *const names[] = {"Cache-Control", "Content-Location", "Date", "ETag",
+                                        "Expires",       "Set-Cookie",       "Vary"};
+    for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
+        if (name.n == strlen(names[i]) && strncasecmp(name.p, names[i], name.n) == 0)
+            return true;
+    return false;
+}
+
+static void keep_for_304(fc_http1_head *head, const char *base)
+{
+    uint32_t kept = 0;
+    for (uint32_t i = 0; i < head->fields_len; i++)
+        if (stays_in_304((fc_slice){base + head->fields[i].name.off, head->fields[i].name.len}))
+            head->fields[kept++] = head->fields[i];
+    head->fields_len = kept;
+    head->has_length = false;
+    head->status = 304;
+    head->reason = (fc_span){0, 0};
+}
+
+/* Selects the whole stored response, a range of it or a 304 for this request, and adjusts `head` to match. */
+static void narrow(fc_exchange *ex, fc_http1_head *head, const char *base)
+{
+    cached_use *use = ex->cache;
+    const fc_http1_head *q = use->forwarded;
+    fc_slice etag = {base + use->head.etag_at, use->head.etag_len};
+    fc_slice modified = {base + use->head.modified_at, use->head.modified_len};
+    uint64_t n = use->item.value_len;
+    use->body_at = 0;
+    use->body_left = n;
+    head->framing = FC_BODY_LENGTH;
+    head->has_length = head->status != 204;
+    head->content_length = n;
+    if (head->status != 200)
+        return;
+    if (fc_not_modified(q, use->forwarded_base, etag, use->head.last_modified)) {
+        keep_for_304(head, base);
+        use->body_left = 0;
+        return;
+    }
+    switch (fc_range_of(q, use->forwarded_base, etag, modified, n, &use->range_from, &use->range_len)) {
+    case FC_RANGE_NONE:
+        return;
+    case FC_RANGE_PART:
+        head->status = 206;
+        use->partial = true;
+        use->body_at = use->range_from;
+        use->body_left = head->content_length = use->range_len;
+        break;
+    case FC_RANGE_UNSATISFIABLE:
+        head->status = 416;
+        use->unsatisfiable = true;
+        use->body_left = head->content_length = 0;
+        break;
+    }
+    head->reason = (fc_span){0, 0};
+}
+
+bool exchange_cache_answer(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    fc_http_req *req = ex->req;
+    fc_proxy *proxy = proxy_of(req);
+    fc_http1_field fields[CACHED_FIELDS_MAX];
+    fc_http1_head head = {.fields = fields, .fields_max = CACHED_FIELDS_MAX};
+    const char *base = use->text->data + sizeof(cached_head);
+    if (fc_http1_parse_response(base, use->head.text_len, 0, &proxy->settings.http.parse, FC_METHOD_GET, &head) <= 0)
+        return false;
+    narrow(ex, &head, base);
+    if (req->head.method_id == FC_METHOD_HEAD)
+        use->body_left = 0;
+    size_t room = use->head.text_len + HEAD_EXTRA + exchange_cache_room(ex) + exchange_answer_room(ex) +
+                  (ex->limited ? exchange_limit_room(ex) : 0);
+    if (ex->route->coding)
+        exchange_code_choose(ex, base, &head);
+    size_t joined = !ex->encoder && !ex->unpack && use->body_left + room <= FC_BUF_LARGE ? (size_t)use->body_left : 0;
+    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, room + joined < FC_BUF_LARGE ? room + joined : FC_BUF_LARGE);
+    if (!buf) {
+        problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+        return true;
+    }
+    use->hit = true;
+    ex->status = head.status;
+    ex->reply_chunked = ex->encoder || (ex->unpack && req->head.minor > 0);
+    ex->keep_client = fc_http_may_keep(req) && req->body_done && (!ex->unpack || ex->reply_chunked);
+    fc_text out = fc_text_at(buf->data, buf->cap);
+    exchange_build_reply(ex, base, &head, &out);
+    /* The body is copied before the head is sent, because the entry may be replaced or evicted at any moment. */
+    bool ready = !out.overflow && (size_t)(out.end - out.p) >= joined;
+    if (ready && joined)
+        ready = fc_cache_read(proxy->cache, &use->item, (uint32_t)use->body_at, out.p, (uint32_t)joined);
+    else if (ready && use->body_left)
+        ready = (use->body = cached_body_open(proxy, &use->item, use->body_at, use->body_left)) != NULL;
+    if (!ready) {
+        use->hit = use->partial = use->unsatisfiable = false;
+        if (ex->encoder)
+            exchange_encode_free(ex);
+        if (ex->unpack)
+            exchange_unpack_free(ex);
+        fc_buf_unref(buf);
+        return false;
+    }
+    out.p += joined;
+    int rc = fc_http_send(req, buf, buf->data, fc_text_len(&out));
+    fc_buf_unref(buf);
+    ex->answered = true;
+    if (rc < 0) {
+        exchange_cut(ex);
+        return true;
+    }
+    fc_cache_count(proxy->cache, true);
+    count(proxy, FC_CELL_CACHE_HITS, 1);
+    ex->reply_bytes += joined;
+    use->body_left -= joined;
+    ex->state = EX_CACHED;
+    exchange_cache_drain(ex);
+    return true;
+}
+
+bool cached_entry_exists(const fc_exchange *ex)
+{
+    const fc_cache *cache = proxy_of(ex->req)->cache;
+    fc_cache_item item;
+    return fc_cache_find(cache, key_slice(ex->cache->key), now_ns(ex), &item) != FC_CACHE_MISS &&
+           fc_cache_same(cache, &ex->cache->item);
+}
+
+bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
+{
+    cached_use *use = ex->cache;
+    const cached_head *h = &use->head;
+    if (!use->found || !use->text || ex->answered)
+        return false;
+    fc_stored_facts facts = {.lifetime = h->lifetime,
+                             .age = use->age,
+                             .if_error = h->if_error,
+                             .must_revalidate = h->must_revalidate,
+                             .no_cache = h->no_cache};
+    if (!fc_may_reuse_on_error(&facts) || !cached_entry_exists(ex))
+        return false;
+    use->detail = why;
+    count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
+    if (ex->lease.conn) /* what it says is not what is answered */
+        fc_lease_release(&ex->lease, false, 0, false);
+    exchange_drop_input(ex);
+    return exchange_cache_answer(ex);
+}
+
+/* --- looking up -------------------------------------------------------------------------------------------------- */
+
+enum cache_look {
+    CACHE_FORWARD,  /* Send the request to the upstream. */
+    CACHE_HANDLED,  /* A response was sent; the exchange may have ended. */
+    CACHE_WAITING,  /* Another request is fetching the response. */
+    CACHE_UNUSABLE, /* The entry that was found could not be read, or may not be validated. */
+};
+
+/* Metadata of what was found, into a buffer of its own. */
+static bool read_head(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    drop_text(use);
+    if (use->item.meta_len < sizeof(cached_head) || use->item.meta_len > FC_BUF_LARGE ||
+        !(use->text = fc_buf_get(exchange_loop(ex)->bufs, use->item.meta_len)))
+        return false;
+    if (!fc_cache_read_meta(proxy_of(ex->req)->cache, &use->item, use->text->data))
+        return false;
+    memcpy(&use->head, use->text->data, sizeof use->head);
+    return use->head.text_len == use->item.meta_len - sizeof(cached_head);
+}
+
+/* Builds and parses the request for the upstream. Returns false after responding with an error. */
+static bool build_forwarded(fc_exchange *ex, const fc_router_match *match)
+{
+    if (ex->cache->forwarded_text)
+        return true;
+    if (!exchange_prepare(ex, match))
+        return false;
+    if (cached_parse_forwarded(ex))
+        return true;
+    problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
+    return false;
+}
+
+/* Replaces the Vary record in use->item with the variant for this request. */
+static fc_cache_state find_variant(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    const fc_cache *cache = proxy_of(ex->req)->cache;
+    char names[1024];
+    if (use->item.meta_len > sizeof names || !fc_cache_read_meta(cache, &use->item, names))
+        return FC_CACHE_MISS;
+    cached_variant_key(ex, (fc_slice){names, use->item.meta_len});
+    return fc_cache_find(cache, key_slice(use->key), now_ns(ex), &use->item);
+}
+
+static bool has_any(const fc_http1_head *head, const char *base, bool (*is_wanted)(fc_slice name))
+{
+    for (uint32_t i = 0; i < head->fields_len; i++)
+        if (is_wanted((fc_slice){base + head->fields[i].name.off, head->fields[i].name.len}))
+            return true;
+    return false;
+}
+
+static bool forwards_any(const cached_use *use, bool (*is_wanted)(fc_slice name))
+{
+    return has_any(use->forwarded, use->forwarded_base, is_wanted);
+}
+
+/* Sets request.has_identity. A hit on a response that is declared reusable does not need it, and skips this search. A
+ * header that only a transform gives a credential's name is usually the gateway's own key for the upstream, so the
+ * client's headers are searched. */
+static void detect_identity(fc_exchange *ex)
+{
+    ex->cache->request.has_identity =
+        ex->hook_changed_headers || has_any(&ex->req->head, ex->req->base, fc_header_name_suggests_credential);
+}
+
+/* Returns whether the entry that was found might not be the response for this request's user. */
+static bool may_differ_for_user(fc_exchange *ex)
+{
+    if (ex->cache->head.declared)
+        return false;
+    detect_identity(ex);
+    return fc_request_is_personal(&ex->cache->request, ex->route->cache);
+}
+
+/* May this request fetch for others, and they wait for it? */
+static bool may_claim(const fc_exchange *ex)
+{
+    const cached_use *use = ex->cache;
+    return ex->route->cache->collapse && ex->req->head.method_id == FC_METHOD_GET && !use->request.authorized &&
+           (use->validating || !forwards_any(use, exchange_is_condition));
+}
+
+static enum cache_look ask_origin(fc_exchange *ex, const char *why)
+{
+    cached_use *use = ex->cache;
+    use->forward = why;
+    fc_cache_count(proxy_of(ex->req)->cache, false);
+    count(proxy_of(ex->req), FC_CELL_CACHE_MISSES, 1);
+    return CACHE_FORWARD;
+}
+
+/* Fetches the response, or waits for the request that is already fetching it. */
+static enum cache_look fetch(fc_exchange *ex, const char *why)
+{
+    cached_use *use = ex->cache;
+    fc_loop *loop = exchange_loop(ex);
+    fc_cache *cache = proxy_of(ex->req)->cache;
+    if (!may_claim(ex) || (use->wait_until_ns && now_ns(ex) >= use->wait_until_ns))
+        return ask_origin(ex, why);
+    uint64_t wait_ns = ex->route->cache->wait_ms * FC_NS_PER_MS;
+    if (fc_cache_claim(cache, key_slice(use->key), now_ns(ex) + wait_ns, now_ns(ex)) != 0) {
+        use->claimed = true;
+        return ask_origin(ex, why);
+    }
+    if (use->found &&
+        !use->head.lifetime) { /* Each request needs its own validation, so waiting would serialize them. */
+        use->validating = false;
+        use->bypass = true;
+        return ask_origin(ex, why);
+    }
+    if (!use->wait_until_ns) {
+        use->wait_until_ns = now_ns(ex) + wait_ns;
+        use->wait_step_ms = WAIT_STEP_MS;
+        count(proxy_of(ex->req), FC_CELL_CACHE_COLLAPSED, 1);
+    }
+    use->waited = true;
+    ex->state = EX_CACHE_WAIT;
+    fc_loop_timer(loop, &use->timer, fc_loop_now_ms(loop) + use->wait_step_ms);
+    use->wait_step_ms = use->wait_step_ms < WAIT_STEP_MAX_MS ? use->wait_step_ms * 2 : WAIT_STEP_MAX_MS;
+    return CACHE_WAITING;
+}
+
+/* Returns whether the client forbids contacting the upstream (5.2.1.7). */
+static bool only_if_cached(const fc_exchange *ex)
+{
+    return ex->cache->request.cc.only_if_cached && !ex->route->cache->ignore_client;
+}
+
+static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
+{
+    cached_use *use = ex->cache;
+    const cached_head *h = &use->head;
+    const fc_cache_policy *policy = ex->route->cache;
+    /* Who stored it may have looked at the clock after us. */
+    uint64_t resided = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0,
+             age = h->initial_age + resided / FC_NS_PER_S;
+    use->age = age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
+    use->found = true;
+    fc_stored_facts facts = {.lifetime = h->lifetime,
+                             .age = use->age,
+                             .while_revalidate = h->while_revalidate,
+                             .if_error = h->if_error,
+                             .must_revalidate = h->must_revalidate,
+                             .no_cache = h->no_cache,
+                             .invalidated = state == FC_CACHE_STALE && h->lifetime > use->age};
+    use->ttl_s = h->lifetime > use->age ? h->lifetime - use->age : 0;
+    switch (fc_may_reuse(&facts, &use->request.cc, policy->ignore_client)) {
+    case FC_REUSE_FRESH:
+    case FC_REUSE_STALE:
+        return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
+    case FC_REUSE_WHILE_REVALIDATE:
+        /* One request brings the new one; the others need not wait for it. */
+        use->validating = true;
+        if (ex->req->head.method_id != FC_METHOD_GET || only_if_cached(ex) ||
+            fc_cache_claim(proxy_of(ex->req)->cache, key_slice(use->key), now_ns(ex) + policy->wait_ms * FC_NS_PER_MS,
+                           now_ns(ex)) == 0) {
+            use->validating = false;
+            count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
+            return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
+        }
+        use->claimed = true;
+        return ask_origin(ex, "stale");
+    case FC_REUSE_VALIDATE:
+        if (only_if_cached(ex))
+            return CACHE_UNUSABLE;
+        break;
+    }
+    use->validating = ex->req->head.method_id == FC_METHOD_GET && (h->etag_len || h->modified_len);
+    bool fresh = facts.lifetime > facts.age && !facts.invalidated && !facts.no_cache;
+    const char *why = fresh ? "request" : "stale"; /* RFC 9211 2.2 */
+    /* A fresh entry cannot be claimed, so there is no other request to wait for. */
+    return state == FC_CACHE_FRESH ? ask_origin(ex, why) : fetch(ex, why);
+}
+
+static bool is_present(fc_cache_state state) { return state == FC_CACHE_FRESH || state == FC_CACHE_STALE; }
+
+/* Decides what to do when no stored response can be used. `coalesce`: waiting for another request's response may help.
+ */
+static enum cache_look miss(fc_exchange *ex, bool coalesce)
+{
+    cached_use *use = ex->cache;
+    const char *why = memcmp(use->key, use->primary, sizeof use->key) ? "vary-miss" : "uri-miss";
+    use->found = use->validating = false;
+    if (only_if_cached(ex)) {
+        problem_answer(ex, PROBLEM_NOT_CACHED, "no stored answer may be used for this request", NULL);
+        return CACHE_HANDLED;
+    }
+    return coalesce ? fetch(ex, why) : ask_origin(ex, why);
+}
+
+/* Returns true if a response was sent or the request is waiting; otherwise ex->head_out is ready to be sent. */
+static bool look(fc_exchange *ex, const fc_router_match *match)
+{
+    cached_use *use = ex->cache;
+    const fc_cache *cache = proxy_of(ex->req)->cache;
+    memcpy(use->key, use->primary, sizeof use->key);
+    fc_cache_state state = fc_cache_find(cache, key_slice(use->key), now_ns(ex), &use->item);
+    if (is_present(state) && use->item.flags == CACHED_VARIES) {
+        if (!build_forwarded(ex, match))
+            return true;
+        state = find_variant(ex);
+    }
+    enum cache_look result;
+    use->found = use->validating = false;
+    if (!is_present(state))
+        result = miss(ex, true);
+    else if (use->item.flags != CACHED_ANSWER || !read_head(ex) || use->request.has_precondition ||
+             may_differ_for_user(ex) || (result = decide(ex, state)) == CACHE_UNUSABLE)
+        result = miss(ex, false);
+    if (result == CACHE_HANDLED)
+        return true;
+    /* A waiting request needs its head too: `match` lies in memory that the next request reuses. */
+    if (!build_forwarded(ex, match) || result == CACHE_WAITING)
+        return true;
+    detect_identity(ex);
+    fc_cache_stamp stamp;
+    fc_cache_stamp_now(cache, &stamp);
+    use->epoch = stamp.epoch;
+    use->generation = stamp.generation;
+    cached_set_validators(ex);
+    return false;
+}
+
+static void on_timer(fc_timer *timer, void *ctx)
+{
+    (void)ctx;
+    fc_exchange *ex = FC_CONTAINER_OF(timer, cached_use, timer)->exchange;
+    if (ex->state == EX_CACHED) {
+        exchange_cache_drain(ex);
+        return;
+    }
+    ex->state = EX_ROUTE;
+    if (!look(ex, NULL))
+        exchange_send_on(ex);
+}
+
+bool exchange_is_unsafe(const fc_http_req *req)
+{
+    switch (req->head.method_id) {
+    case FC_METHOD_GET:
+    case FC_METHOD_HEAD:
+    case FC_METHOD_OPTIONS:
+    case FC_METHOD_TRACE:
+    case FC_METHOD_QUERY:
+        return false;
+    default:
+        return true;
+    }
+}
+
+bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
+{
+    fc_http_req *req = ex->req;
+    const fc_http1_head *head = &req->head;
+    bool reads = (head->method_id == FC_METHOD_GET || head->method_id == FC_METHOD_HEAD) && req->body_done &&
+                 !ex->upgrade && head->framing == FC_BODY_NONE && !(ex->has_body && ex->body.bytes);
+    if (!reads && !exchange_is_unsafe(req))
+        return false;
+    if (!(ex->cache_mem = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_use))))
+        return false; /* The request can still be served without the cache. */
+    cached_use *use = ex->cache = (cached_use *)(void *)ex->cache_mem->data;
+    memset(use, 0, sizeof *use);
+    use->exchange = ex;
+    use->timer.fn = on_timer;
+    use->unsafe = !reads;
+    if (use->unsafe) {
+        use->forward = "method";
+        return false;
+    }
+    use->forwarded = head;
+    use->forwarded_base = req->base;
+    fc_request_facts_of(head, req->base, &use->request);
+    /* Otherwise the headers that a hit without Vary depends on are forwarded unchanged, and it needs no second head. */
+    if (cached_route_transforms(ex->route) || head->connection_names) {
+        fc_request_facts client = use->request;
+        if (!build_forwarded(ex, match))
+            return true;
+        fc_request_facts_of(use->forwarded, use->forwarded_base, &use->request);
+        /* A transform may have turned a credential into another header. */
+        use->request.authorized |= client.authorized;
+        use->request.has_cookie |= client.has_cookie;
+    }
+    use->request.authorized |= ex->route->auth != NULL;
+    /* With a method override, the upstream's response may not be the one for GET. */
+    if (!forwards_any(use, fc_header_name_overrides_method) && cached_primary_key(ex))
+        return look(ex, match);
+    exchange_cache_end(ex);
+    return false;
+}
+
+const char *exchange_cache_word(const fc_exchange *ex)
+{
+    const cached_use *use = ex->cache;
+    if (use->hit)
+        return use->renewed ? "revalidated" : use->age > use->head.lifetime ? "stale" : "hit";
+    return use->unsafe ? NULL : "miss";
+}
+
+bool exchange_cache_storing(const fc_exchange *ex) { return ex->cache->storing; }
+
+bool exchange_is_condition(fc_slice name)
+{
+    static const char *const names[] = {"If-None-Match",       "If-Modified-Since", "If-Match",
+                                        "If-Unmodified-Since", "If-Range",          "Range"};
+    for (size_t i = 0; i < FC_ARRAY_LEN(names); i++)
+        if (name.n == strlen(names[i]) && strncasecmp(name.p, names[i], name.n) == 0)
+            return true;
+    return false;
+}
+
+#define CACHE_FIELDS_BYTES 320 /* their names, seven numbers, the longest words */
+
+size_t exchange_cache_room(const fc_exchange *ex) { return CACHE_FIELDS_BYTES + proxy_of(ex->req)->name_len; }
+
+void exchange_cache_fields(const fc_exchange *ex, fc_text *out)
+{
+    const cached_use *use = ex->cache;
+    const fc_proxy *proxy = proxy_of(ex->req);
+    if (use->hit) {
+        FC_TEXT_LIT(out, "Age: ");
+        fc_text_u64(out, use->age);
+        FC_TEXT_LIT(out, "\r\n");
+    }
+    if (use->partial || use->unsatisfiable) {
+        FC_TEXT_LIT(out, "Content-Range: bytes ");
+        if (use->partial) {
+            fc_text_u64(out, use->range_from);
+            FC_TEXT_LIT(out, "-");
+            fc_text_u64(out, use->range_from + use->range_len - 1);
+        } else {
+            FC_TEXT_LIT(out, "*");
+        }
+        FC_TEXT_LIT(out, "/");
+        fc_text_u64(out, use->item.value_len);
+        FC_TEXT_LIT(out, "\r\n");
+    }
+    FC_TEXT_LIT(out, "Cache-Status: "); /* RFC 9211 */
+    fc_text_put(out, proxy->settings.name, proxy->name_len);
+    if (use->forward) {
+        FC_TEXT_LIT(out, "; fwd=");
+        fc_text_put(out, use->forward, strlen(use->forward));
+        if (use->forward_status) {
+            FC_TEXT_LIT(out, "; fwd-status=");
+            fc_text_u64(out, use->forward_status);
+        }
+        if (use->storing || use->renewed)
+            FC_TEXT_LIT(out, "; stored");
+    } else if (use->hit) {
+        FC_TEXT_LIT(out, "; hit; ttl=");
+        if (use->age > use->head.lifetime) {
+            FC_TEXT_LIT(out, "-");
+            fc_text_u64(out, use->age - use->head.lifetime);
+        } else {
+            fc_text_u64(out, use->ttl_s);
+        }
+    }
+    if (use->waited && use->hit)
+        FC_TEXT_LIT(out, "; collapsed");
+    if (use->detail) {
+        FC_TEXT_LIT(out, "; detail=");
+        fc_text_put(out, use->detail, strlen(use->detail));
+    }
+    FC_TEXT_LIT(out, "\r\n");
+}

@@ -1,0 +1,390 @@
+/* Storing an upstream's response while it is relayed, and renewing a stored response after a 304. */
+#include <strings.h>
+
+#include "internal.h"
+#include "proxy/exchange.h"
+
+static fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
+
+static bool named(fc_slice name, const char *text)
+{
+    return name.n == strlen(text) && strncasecmp(name.p, text, name.n) == 0;
+}
+
+static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
+
+static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }
+
+/* --- the stored head --------------------------------------------------------------------------------------------- */
+
+/* As text that fc_http1_parse_response reads again: without what is the hop's, without length, Age and Cache-Status. */
+static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head, const fc_reply_facts *facts,
+                       cached_head *h)
+{
+    FC_TEXT_LIT(out, "HTTP/1.1 ");
+    fc_text_u64(out, head->status);
+    FC_TEXT_LIT(out, " ");
+    fc_text_slice(out, at(base, head->reason));
+    FC_TEXT_LIT(out, "\r\n");
+    bool has_date = false;
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        const fc_http1_field *f = &head->fields[i];
+        fc_slice name = at(base, f->name), value = at(base, f->value);
+        if (!exchange_reply_goes_on(base, head, f) || named(name, "Age") || named(name, "Cache-Status"))
+            continue;
+        has_date |= f->id == FC_FIELD_DATE;
+        fc_text_slice(out, name);
+        FC_TEXT_LIT(out, ": ");
+        uint32_t where = (uint32_t)fc_text_len(out);
+        if (value.p == facts->etag.p)
+            h->etag_at = where, h->etag_len = (uint32_t)value.n;
+        if (value.p == facts->last_modified_text.p)
+            h->modified_at = where, h->modified_len = (uint32_t)value.n;
+        fc_text_slice(out, value);
+        FC_TEXT_LIT(out, "\r\n");
+    }
+    if (!has_date) {
+        fc_date date = {0};
+        FC_TEXT_LIT(out, "Date: ");
+        fc_text_put(out, fc_date_now(&date), FC_DATE_LEN);
+        FC_TEXT_LIT(out, "\r\n");
+    }
+    FC_TEXT_LIT(out, "\r\n");
+    return fc_text_len(out);
+}
+
+static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head *h)
+{
+    const fc_cache_policy *policy = ex->route->cache;
+    const fc_cache_control *cc = &facts->cc;
+    uint64_t now = exchange_loop(ex)->now_ns;
+    uint32_t took = (uint32_t)((now - ex->leased_ns) / FC_NS_PER_S);
+    memset(h, 0, sizeof *h);
+    h->stored_ns = now;
+    h->last_modified = facts->last_modified;
+    h->initial_age = fc_initial_age(facts, wall_s(), took);
+    h->lifetime = fc_lifetime(facts, policy);
+    /* The route's settings only extend a lifetime. Without one, nothing says that the response may be shared. */
+    h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate
+                          : h->lifetime            ? policy->while_revalidate_s
+                                                   : 0;
+    h->if_error = cc->has_if_error ? cc->if_error : h->lifetime ? policy->if_error_s : 0;
+    h->must_revalidate = cc->must_revalidate || cc->proxy_revalidate || cc->has_s_maxage;
+    h->no_cache = cc->no_cache;
+    h->declared = fc_reuse_declared(facts, policy);
+    h->status = facts->status;
+}
+
+/* --- storing ----------------------------------------------------------------------------------------------------- */
+
+/* Stores the names in Vary under the primary key, one per line, and selects this request's variant. Returns false if
+ * they cannot be stored. */
+static bool set_vary(fc_exchange *ex, const fc_reply_facts *facts, const fc_cache_stamp *stamp)
+{
+    cached_use *use = ex->cache;
+    fc_cache *cache = proxy_of(ex->req)->cache;
+    char names[1024];
+    fc_text out = fc_text_at(names, sizeof names);
+    for (uint32_t i = 0; i < facts->vary_len; i++) {
+        if (i)
+            FC_TEXT_LIT(&out, "\n");
+        fc_text_slice(&out, facts->vary[i]);
+    }
+    if (out.overflow)
+        return false;
+    fc_slice list = {names, fc_text_len(&out)};
+    fc_cache_new n = {.key = key_slice(use->primary),
+                      .meta = list,
+                      .flags = CACHED_VARIES,
+                      .stamp = stamp,
+                      .fresh_until = FC_CACHE_NEVER,
+                      .keep_until = FC_CACHE_NEVER};
+    cached_variant_key(ex, list);
+    return fc_cache_set(cache, &n, false, exchange_loop(ex)->now_ns) == 1;
+}
+
+/* Nobody is to wait for what cannot be stored. */
+static void pass(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    uint64_t now = exchange_loop(ex)->now_ns;
+    fc_cache_stamp stamp;
+    fc_cache_new n = {.key = key_slice(use->key),
+                      .flags = CACHED_PASS,
+                      .fresh_until = now + CACHED_PASS_NS,
+                      .keep_until = now + CACHED_PASS_NS,
+                      .stamp = &stamp};
+    if (use->claimed) {
+        cached_stamp(ex, &stamp); /* The marker holds no response, so an incomplete stamp will do. */
+        fc_cache_set(proxy_of(ex->req)->cache, &n, false, now);
+    }
+    use->claimed = false;
+}
+
+static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, const fc_cache_stamp *stamp,
+                      uint64_t length)
+{
+    cached_use *use = ex->cache;
+    fc_cache *cache = proxy_of(ex->req)->cache;
+    uint64_t now = exchange_loop(ex)->now_ns;
+    uint64_t left = h->lifetime > h->initial_age ? h->lifetime - h->initial_age : 0;
+    uint32_t longer = h->while_revalidate > h->if_error ? h->while_revalidate : h->if_error;
+    if ((h->etag_len || h->modified_len) && ex->route->cache->keep_s > longer)
+        longer = ex->route->cache->keep_s;
+    fc_cache_new n = {.key = key_slice(use->key),
+                      .meta = meta,
+                      .value = {NULL, length},
+                      .flags = CACHED_ANSWER,
+                      .stamp = stamp,
+                      .fresh_until = now + left * FC_NS_PER_S,
+                      .keep_until = now + (left + longer) * FC_NS_PER_S};
+    if (left + longer == 0 || fc_cache_put_begin(cache, &use->put, &n, now) != 0)
+        return false;
+    use->storing = true;
+    return true;
+}
+
+/* Returns a buffer with a cached_head followed by the text of this head, or NULL if there is no room. */
+static fc_buf *make_metadata(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
+                             const fc_reply_facts *facts)
+{
+    fc_buf *text = fc_buf_get(exchange_loop(ex)->bufs, sizeof(cached_head) + head_len + 128);
+    if (!text)
+        return NULL;
+    cached_head h;
+    fc_text out = fc_text_at(text->data + sizeof h, text->cap - sizeof h);
+    fill_head(ex, facts, &h);
+    h.text_len = (uint32_t)put_head(&out, base, head, facts, &h);
+    memcpy(text->data, &h, sizeof h);
+    if (!out.overflow)
+        return text;
+    fc_buf_unref(text);
+    return NULL;
+}
+
+/* Begins to store a response that fc_may_store allows. Returns NULL, or the reason for not storing it. */
+static const char *begin(fc_exchange *ex, const char *base, const fc_http1_head *head, const fc_reply_facts *facts,
+                         const fc_buf *text, uint64_t length)
+{
+    fc_cache_stamp stamp;
+    cached_head h;
+    if (length > ex->route->cache->item_max)
+        return "too-large";
+    if (!cached_stamp(ex, &stamp))
+        return "url";
+    if (facts->vary_len && !set_vary(ex, facts, &stamp))
+        return "vary";
+    const char *refused = cached_stamp_response(proxy_of(ex->req)->cache, &stamp, base, head);
+    if (refused)
+        return refused;
+    memcpy(&h, text->data, sizeof h);
+    return begin_put(ex, (fc_slice){text->data, sizeof h + h.text_len}, &h, &stamp, length) ? NULL : "no-room";
+}
+
+static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
+{
+    cached_use *use = ex->cache;
+    fc_reply_facts facts;
+    fc_reply_facts_of(head, base, wall_s(), &facts);
+    uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0; /* or not known */
+    if (fc_may_store(&use->request, &facts, ex->route->cache, &use->detail)) {
+        fc_buf *text = make_metadata(ex, base, head, head_len, &facts);
+        use->detail = text ? begin(ex, base, head, &facts, text, length) : "no-room";
+        if (text)
+            fc_buf_unref(text);
+    }
+    if (!use->storing)
+        pass(ex);
+}
+
+void exchange_cache_store(fc_exchange *ex, const char *p, size_t n)
+{
+    cached_use *use = ex->cache;
+    fc_cache *cache = proxy_of(ex->req)->cache;
+    if (use->put.length + n > ex->route->cache->item_max ||
+        fc_cache_put_write(cache, &use->put, p, n, exchange_loop(ex)->now_ns) != 0) {
+        use->storing = false;
+        fc_cache_put_abort(cache, &use->put);
+        pass(ex);
+    }
+}
+
+void exchange_cache_commit(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    use->storing = false;
+    if (fc_cache_put_commit(proxy_of(ex->req)->cache, &use->put, exchange_loop(ex)->now_ns) == 1) {
+        use->claimed = false;
+        count(proxy_of(ex->req), FC_CELL_CACHE_STORED, 1);
+    }
+}
+
+/* --- confirming -------------------------------------------------------------------------------------------------- */
+
+/* Returns whether `head` has a header with this name, and with this value unless that is NULL. */
+static bool has_header(const fc_http1_head *head, const char *base, fc_slice name, const fc_slice *value)
+{
+    for (uint32_t i = 0; i < head->fields_len; i++) {
+        fc_slice other = at(base, head->fields[i].name), text = at(base, head->fields[i].value);
+        if (other.n == name.n && strncasecmp(other.p, name.p, name.n) == 0 &&
+            (!value || (text.n == value->n && memcmp(text.p, value->p, text.n) == 0)))
+            return true;
+    }
+    return false;
+}
+
+/* These list what the stored body depends on. A 304 may add to them but not shorten them, because it often comes from
+ * middleware that did not run the handler: Django's then lacks the `Vary: Cookie` of its 200. */
+static bool lists_dependencies(fc_slice name) { return named(name, "Vary") || named(name, "Cache-Tag"); }
+
+/* These describe the stored bytes. As in browsers, a 304 does not change them: it may carry a framework's defaults, or
+ * the strong ETag of the uncompressed body. */
+static bool describes_body(fc_slice name)
+{
+    return named(name, "Content-Type") || named(name, "Content-Encoding") || named(name, "ETag");
+}
+
+/* Updates the stored headers with those of a 304 (3.2). Both heads are in one buffer, the 304's at offset `shift`, so
+ * that all spans in `out` have the same base. */
+static void merge(const fc_http1_head *old, const char *old_base, const fc_http1_head *fresh, const char *base,
+                  uint32_t shift, fc_http1_head *out)
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < old->fields_len; i++) {
+        fc_slice name = at(old_base, old->fields[i].name);
+        if (lists_dependencies(name) || describes_body(name) || !has_header(fresh, base, name, NULL))
+            out->fields[n++] = old->fields[i];
+    }
+    for (uint32_t i = 0; i < fresh->fields_len && n < out->fields_max; i++) {
+        fc_slice name = at(base, fresh->fields[i].name), value = at(base, fresh->fields[i].value);
+        if (!exchange_reply_goes_on(base, fresh, &fresh->fields[i]) || describes_body(name) ||
+            (lists_dependencies(name) && has_header(old, old_base, name, &value)))
+            continue;
+        out->fields[n] = fresh->fields[i];
+        out->fields[n].name.off += shift;
+        out->fields[n++].value.off += shift;
+    }
+    out->fields_len = n;
+}
+
+/* The stored body into the insertion that has begun. */
+static bool copy_body(fc_exchange *ex)
+{
+    cached_use *use = ex->cache;
+    fc_cache *cache = proxy_of(ex->req)->cache;
+    char piece[4096];
+    for (uint32_t done = 0, n; done < use->item.value_len; done += n) {
+        n = use->item.value_len - done < sizeof piece ? use->item.value_len - done : (uint32_t)sizeof piece;
+        if (!fc_cache_read(cache, &use->item, done, piece, n) ||
+            fc_cache_put_write(cache, &use->put, piece, n, exchange_loop(ex)->now_ns) != 0) {
+            use->storing = false;
+            fc_cache_put_abort(cache, &use->put);
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Makes this merged head the one to respond with, and stores it with the old body if that is allowed. Returns false if
+ * there is no room for the head. */
+static bool replace(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
+                    const fc_reply_facts *facts)
+{
+    cached_use *use = ex->cache;
+    uint64_t now = exchange_loop(ex)->now_ns;
+    fc_buf *text = make_metadata(ex, base, head, head_len, facts);
+    if (!text)
+        return false;
+    fc_buf_unref(use->text);
+    use->text = text;
+    memcpy(&use->head, text->data, sizeof use->head);
+    use->age = use->head.initial_age;
+    use->ttl_s = use->head.lifetime > use->age ? use->head.lifetime - use->age : 0;
+    if (!fc_may_store(&use->request, facts, ex->route->cache, &use->detail) ||
+        (use->detail = begin(ex, base, head, facts, text, use->item.value_len)) || !copy_body(ex)) {
+        return true; /* The entry stays stale, and the next request validates it again. */
+    }
+    exchange_cache_commit(ex);
+    fc_cache_item item;
+    fc_cache_state state = fc_cache_find(proxy_of(ex->req)->cache, key_slice(use->key), now, &item);
+    /* Another worker may already have replaced our entry, and its body does not belong to our head. */
+    use->renewed = state != FC_CACHE_MISS && item.flags == CACHED_ANSWER && item.stored == now;
+    if (use->renewed)
+        use->item = item;
+    return true;
+}
+
+/* Updates the stored response with the headers of a 304 (4.3.4). Returns false if it must not be used. */
+static bool renew(fc_exchange *ex, const char *base, const fc_http1_head *fresh, size_t fresh_len)
+{
+    cached_use *use = ex->cache;
+    fc_proxy *proxy = proxy_of(ex->req);
+    fc_http1_field old_fields[CACHED_FIELDS_MAX], merged[CACHED_FIELDS_MAX];
+    fc_http1_head old = {.fields = old_fields, .fields_max = CACHED_FIELDS_MAX};
+    size_t old_len = use->head.text_len;
+    fc_buf *both = fc_buf_get(exchange_loop(ex)->bufs, old_len + fresh_len);
+    bool usable = false;
+    if (!both)
+        return false;
+    memcpy(both->data, use->text->data + sizeof(cached_head), old_len);
+    memcpy(both->data + old_len, base, fresh_len);
+    if (fc_http1_parse_response(both->data, old_len, 0, &proxy->settings.http.parse, FC_METHOD_GET, &old) > 0) {
+        fc_http1_head head = old;
+        fc_reply_facts facts;
+        head.fields = merged;
+        head.fields_max = CACHED_FIELDS_MAX;
+        merge(&old, both->data, fresh, base, (uint32_t)old_len, &head);
+        fc_reply_facts_of(&head, both->data, wall_s(), &facts);
+        usable = replace(ex, both->data, &head, old_len + fresh_len, &facts);
+    }
+    fc_buf_unref(both);
+    return usable;
+}
+
+static bool is_failure(unsigned status) { return status == 500 || (status >= 502 && status <= 504); }
+
+static bool confirms_entry(const cached_use *use, const char *base, const fc_http1_head *head)
+{
+    fc_reply_facts facts;
+    fc_slice etag = {use->text->data + sizeof(cached_head) + use->head.etag_at, use->head.etag_len};
+    fc_reply_facts_of(head, base, wall_s(), &facts);
+    return fc_confirms(&facts, etag, use->head.last_modified);
+}
+
+/* Handles a 304 for our validators: responds with the renewed entry, or else repeats the request without them. */
+static void answer_confirmed(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len, bool spent)
+{
+    cached_use *use = ex->cache;
+    fc_proxy *proxy = proxy_of(ex->req);
+    bool usable = confirms_entry(use, base, head) && cached_entry_exists(ex) && renew(ex, base, head, head_len);
+    count(proxy, FC_CELL_CACHE_REVALIDATED, 1);
+    fc_lease_release(&ex->lease, spent, exchange_loop(ex)->now_ns - ex->leased_ns, false);
+    exchange_drop_input(ex);
+    if (usable && exchange_cache_answer(ex))
+        return;
+    use->validating = use->found = use->renewed = false;
+    cached_set_validators(ex);
+    exchange_send_on(ex);
+}
+
+bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len, bool spent)
+{
+    cached_use *use = ex->cache;
+    if (use->unsafe)
+        return false;
+    use->forward_status = use->found ? head->status : 0;
+    if (use->validating && head->status == 304) {
+        answer_confirmed(ex, base, head, head_len, spent);
+        return true;
+    }
+    if (use->found && is_failure(head->status) && exchange_cache_answer_stale(ex, "stale-if-error"))
+        return true;
+    if (!ex->lease
+             .conn) { /* The stale entry could not be read after the upstream's response had been dropped for it. */
+        problem_answer(ex, PROBLEM_BAD_ANSWER, "the upstream responded with an error", NULL);
+        return true;
+    }
+    if (ex->req->head.method_id == FC_METHOD_GET && !use->bypass)
+        store(ex, base, head, head_len);
+    return false;
+}

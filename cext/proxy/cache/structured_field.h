@@ -1,0 +1,21 @@
+/* Parsing of dictionaries in Structured Field Values (RFC 9651). */
+#ifndef FC_PROXY_CACHE_STRUCTURED_FIELD_H
+#define FC_PROXY_CACHE_STRUCTURED_FIELD_H
+
+#include <stdbool.h>
+
+#include "fc/base/base.h"
+
+typedef enum sf_type { SF_INTEGER, SF_BOOLEAN, SF_OTHER } sf_type;
+
+typedef struct sf_member {
+    fc_slice key;
+    sf_type type;
+    int64_t number; /* The value of an integer; 0 or 1 for a boolean. */
+} sf_member;
+
+/* Consumes one member, and the comma after it, from `text`. Parameters and values of other types are validated and
+ * skipped. Returns false on a syntax error, which invalidates the whole field; empty text is an error too. */
+bool sf_dictionary_next(fc_slice *text, sf_member *member);
+
+#endif

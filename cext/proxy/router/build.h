@@ -1,0 +1,57 @@
+/* router_build.h - rules, and the builder that router_rule.c fills and router_build.c freezes. */
+#ifndef FC_PROXY_ROUTER_BUILD_H
+#define FC_PROXY_ROUTER_BUILD_H
+
+#include "table.h"
+
+/* A rule as it was added: checked, normalised, copied. */
+typedef struct rule {
+    uint32_t index;
+    int32_t priority;
+    fc_router_kind kind;
+    bool below; /* see entry */
+    uint8_t params_len;
+    uint8_t depth;      /* segments of path */
+    uint8_t conditions; /* as precedence counts them; saturates */
+    fc_slice path;      /* normalised, parameters as {} and {*}; of a prefix without its last '/' */
+    fc_slice shape;     /* TEMPLATE: a byte per segment, 0 literal, 1 parameter, 2 catch-all */
+    param *params;
+    fc_slice program; /* REGEX */
+    const fc_regex *regex;
+    fc_slice *hosts; /* normalised; wildcards keep their "*." */
+    uint32_t hosts_len;
+    uint32_t methods;
+    fc_slice *other_methods; /* sorted */
+    uint32_t other_methods_len;
+    cond *conds; /* sorted */
+    uint32_t conds_len;
+    const uint32_t *guards, *access_guards;
+    uint32_t guards_len, access_guards_len;
+    bool responds;
+    bool has_upper_case, ends_with_slash; /* Lenient rules only: facts about the literal characters of the original. */
+} rule;
+
+struct fc_router_builder {
+    fc_router_limits limits;
+    fc_arena arena; /* goes over to the table */
+    rule **rules;   /* in the order they were added */
+    uint32_t rules_len;
+    uint32_t rules_room;
+    uint32_t hosts_len;   /* of all rules */
+    uint32_t entries_len; /* rules times their hosts */
+};
+
+/* A total order of `cond`, used to sort and to find rules that are the same. */
+int fc_router_compare_conds(const void *a, const void *b);
+
+/* --- router_lenient.c --- */
+
+/* Return the rule for the lenient table, or NULL without memory. It has only the access guards, and matches paths that
+ * are in lower case and end with a slash. Its regex ignores the case of literals instead. */
+const rule *fc_router_lenient_rule(fc_arena *arena, const rule *original);
+/* Return whether two rules have the same path apart from letter case and a trailing slash. False for regexes. */
+bool fc_router_spelled_alike(const rule *a, const rule *b);
+/* Return the length of the fixed text that the rule's paths start with, or 0 for a template with parameters. */
+size_t fc_router_literal_len(const rule *u);
+
+#endif

@@ -1,0 +1,68 @@
+/* Rules as a lenient upstream reads them: regardless of ASCII letter case and of a trailing slash. */
+#include "build.h"
+
+static fc_slice without_trailing_slash(fc_slice path)
+{
+    path.n -= path.n > 0 && path.p[path.n - 1] == '/';
+    return path;
+}
+
+/* Copy `text` in lower case and append a slash, which the result includes only if `slash` is true. p is NULL on
+ * failure. */
+static fc_slice lower_case_copy(fc_arena *arena, fc_slice text, bool slash)
+{
+    char *copy = fc_arena_alloc(arena, text.n + 1);
+    for (size_t i = 0; copy != NULL && i <= text.n; i++)
+        copy[i] = i < text.n ? fc_ascii_lower(text.p[i]) : '/';
+    return (fc_slice){copy, text.n + slash};
+}
+
+static bool make_regex_lenient(fc_arena *arena, rule *u)
+{
+    fc_regex *re = fc_arena_alloc(arena, sizeof *re);
+    if (re == NULL)
+        return false;
+    *re = *u->regex;
+    fc_regex_ignore_literal_case(re);
+    re->literal = lower_case_copy(arena, re->literal, false);
+    u->regex = re;
+    for (const fc_regex_inst *inst = re->insts; inst < re->insts + re->insts_len; inst++) {
+        bool literal = inst->op == FC_REGEX_BYTE;
+        u->has_upper_case |= literal && inst->arg >= 'A' && inst->arg <= 'Z';
+        if (literal || inst->op == FC_REGEX_SET)
+            u->ends_with_slash = literal && inst->arg == '/';
+    }
+    return re->literal.p != NULL;
+}
+
+const rule *fc_router_lenient_rule(fc_arena *arena, const rule *original)
+{
+    rule *u = fc_arena_alloc(arena, sizeof *u);
+    if (u == NULL)
+        return NULL;
+    *u = *original;
+    u->guards = u->access_guards;
+    u->guards_len = u->access_guards_len;
+    if (u->kind == FC_ROUTER_REGEX)
+        return make_regex_lenient(arena, u) ? u : NULL;
+    fc_slice path = without_trailing_slash(u->path);
+    u->ends_with_slash = path.n < u->path.n;
+    u->path = lower_case_copy(arena, path, u->kind != FC_ROUTER_PREFIX && !u->below);
+    return u->path.p != NULL ? u : NULL;
+}
+
+bool fc_router_spelled_alike(const rule *a, const rule *b)
+{
+    fc_slice x = without_trailing_slash(a->path), y = without_trailing_slash(b->path);
+    if (a->kind != b->kind || a->kind == FC_ROUTER_REGEX || x.n != y.n)
+        return false;
+    for (size_t i = 0; i < x.n; i++)
+        if (fc_ascii_lower(x.p[i]) != fc_ascii_lower(y.p[i]))
+            return false;
+    return true;
+}
+
+size_t fc_router_literal_len(const rule *u)
+{
+    return u->kind == FC_ROUTER_REGEX ? u->regex->literal.n : u->params_len > 0 ? 0 : u->path.n + u->below;
+}

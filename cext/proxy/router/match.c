@@ -1,0 +1,700 @@
+#include <stdlib.h>
+#include <string.h>
+
+#include "build.h"
+#include "fc/proxy/header_name.h"
+#include "fc/proxy/query.h"
+
+/* Bound on the work of checking one request, in bytes of path over all variants. A lookup costs about as much as
+ * decoding LOOKUP_COST bytes. This allows 512 variants of a short path, and 16 of a path of 8 KB. */
+#define VARIANT_BYTES_MAX (256u * 1024u)
+#define LOOKUP_COST 128u
+#define OVERRIDE_BYTES_MAX 32u
+
+/* --- scratch ---------------------------------------------------------------------------------------------------- */
+
+typedef struct segment {
+    fc_slice text;
+    uint64_t hash;
+    bool hashed;
+} segment;
+
+struct fc_router_scratch {
+    uint32_t path_max;
+    uint32_t segments_max;
+    uint32_t regex_insts, regex_groups;
+    char *path;        /* the path to forward, when it is not the request's own */
+    char *variant;     /* the form of the path that is being matched */
+    char *lower;       /* that form in lower case, for the lenient table */
+    char *query_value; /* a decoded query value, for a regex */
+    segment *segments;
+    fc_regex_scratch *regex;
+    uint32_t slots[FC_REGEX_SLOTS_MAX];      /* of the regex rule being tried */
+    uint32_t best_slots[FC_REGEX_SLOTS_MAX]; /* of the best so far */
+};
+
+fc_router_scratch *fc_router_scratch_new(void) { return calloc(1, sizeof(fc_router_scratch)); }
+
+int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r)
+{
+    if (s->path_max < r->path_max || s->path == NULL) {
+        char **buffers[] = {&s->path, &s->variant, &s->lower, &s->query_value};
+        for (size_t i = 0; i < FC_ARRAY_LEN(buffers); i++) {
+            char *grown =
+                realloc(*buffers[i], (size_t)r->path_max + 2); /* A lenient lookup appends up to two slashes. */
+            if (grown == NULL)
+                return -1;
+            *buffers[i] = grown;
+        }
+        s->path_max = r->path_max;
+    }
+    uint32_t segments_max = r->depth + 2; /* The lenient table can be one level deeper. */
+    if (s->segments_max < segments_max) {
+        segment *segments = realloc(s->segments, segments_max * sizeof *segments);
+        if (segments == NULL)
+            return -1;
+        s->segments = segments;
+        s->segments_max = segments_max;
+    }
+    if (s->regex_insts < r->regex_insts || s->regex_groups < r->regex_groups) {
+        uint32_t insts = s->regex_insts > r->regex_insts ? s->regex_insts : r->regex_insts;
+        uint32_t groups = s->regex_groups > r->regex_groups ? s->regex_groups : r->regex_groups;
+        fc_regex_scratch *regex = fc_regex_scratch_new(insts, groups);
+        if (regex == NULL)
+            return -1;
+        fc_regex_scratch_free(s->regex);
+        s->regex = regex;
+        s->regex_insts = insts;
+        s->regex_groups = groups;
+    }
+    return 0;
+}
+
+void fc_router_scratch_free(fc_router_scratch *s)
+{
+    if (s == NULL)
+        return;
+    free(s->path);
+    free(s->variant);
+    free(s->lower);
+    free(s->query_value);
+    free(s->segments);
+    fc_regex_scratch_free(s->regex);
+    free(s);
+}
+
+/* --- conditions ------------------------------------------------------------------------------------------------- */
+
+static bool is_name(fc_slice lower, const char *p, size_t n)
+{
+    if (lower.n != n)
+        return false;
+    for (size_t i = 0; i < n; i++)
+        if (fc_ascii_lower(p[i]) != lower.p[i])
+            return false;
+    return true;
+}
+
+static bool value_holds(const cond *c, const char *p, size_t n, fc_regex_scratch *regex)
+{
+    if (c->test == FC_COND_EQUALS)
+        return fc_slice_equals(c->value, p, n);
+    if (c->test == FC_COND_REGEX)
+        return fc_regex_exec(c->regex, FC_REGEX_FULL, p, n, NULL, regex) == 1;
+    return true;
+}
+
+bool fc_router_tested_has(const fc_router_tested *tested, fc_slice name)
+{
+    for (uint32_t i = 0; i < tested->len && !tested->overflow; i++)
+        if (fc_header_name_same(*tested->names[i], name))
+            return true;
+    return tested->overflow;
+}
+
+static void add_tested(fc_router_tested *tested, const fc_slice *name)
+{
+    if (fc_router_tested_has(tested, *name))
+        return;
+    tested->overflow = tested->len == FC_ARRAY_LEN(tested->names);
+    if (!tested->overflow)
+        tested->names[tested->len++] = name;
+}
+
+/* Evaluate a header condition. Sets *ambiguous if the upstream could reach another result: it may use the first, the
+ * last or the joined values of a repeated header, read another spelling as this name, or not receive the header. */
+static bool header_holds(const cond *c, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
+{
+    bool found = false, repeated = false, tests_value = c->test == FC_COND_EQUALS || c->test == FC_COND_REGEX;
+    if (q->tested != NULL)
+        add_tested(q->tested, &c->name);
+    for (uint32_t i = 0; i < q->fields_len; i++) {
+        const fc_http1_field *f = &q->fields[i];
+        fc_slice name = {q->buf + f->name.off, f->name.len};
+        if (!fc_header_name_same(name, c->name))
+            continue;
+        bool exact = is_name(c->name, name.p, name.n);
+        *ambiguous |= !exact || (repeated && tests_value) || (q->is_stripped && q->is_stripped(q->context, f));
+        repeated = true;
+        found = found || (exact && value_holds(c, q->buf + f->value.off, f->value.len, s->regex));
+    }
+    return found != (c->test == FC_COND_ABSENT);
+}
+
+static bool query_value_holds(const cond *c, fc_slice value, fc_router_scratch *s, bool *ambiguous)
+{
+    if (c->test == FC_COND_EQUALS)
+        return fc_query_equals(value, c->value);
+    if (c->test != FC_COND_REGEX)
+        return true;
+    size_t n = fc_query_decode(value, s->query_value, s->path_max + 1);
+    *ambiguous |= n > s->path_max;
+    return n <= s->path_max && value_holds(c, s->query_value, n, s->regex);
+}
+
+/* Evaluate a query condition. Sets *ambiguous if the result depends on which value of a repeated parameter is used. */
+static bool query_holds(const cond *c, fc_slice query, fc_router_scratch *s, bool *ambiguous)
+{
+    bool passed = false, failed = false;
+    fc_slice name, value;
+    while (fc_query_next(&query, &name, &value)) {
+        if (!fc_query_equals(name, c->name))
+            continue;
+        bool holds = query_value_holds(c, value, s, ambiguous);
+        passed |= holds;
+        failed |= !holds;
+    }
+    *ambiguous |= passed && failed;
+    return passed != (c->test == FC_COND_ABSENT);
+}
+
+/* Evaluate all conditions of an entry. *ambiguous becomes true if the upstream could reach the opposite result. */
+static bool conditions_hold(const entry *e, const fc_router_request *q, fc_router_scratch *s, bool *ambiguous)
+{
+    bool all = true, any_ambiguous = false;
+    for (uint32_t i = 0; i < e->conds_len; i++) {
+        const cond *c = &e->conds[i];
+        bool this_ambiguous = false;
+        bool holds = c->place == FC_COND_HEADER ? header_holds(c, q, s, &this_ambiguous)
+                                                : query_holds(c, q->query, s, &this_ambiguous);
+        if (!holds && !this_ambiguous)
+            return false;
+        all &= holds;
+        any_ambiguous |= this_ambiguous;
+    }
+    *ambiguous |= any_ambiguous;
+    return all;
+}
+
+static bool method_fits(const entry *e, const fc_router_request *q)
+{
+    if (e->methods == 0 && e->other_methods_len == 0)
+        return true;
+    if (q->method_id != FC_METHOD_OTHER)
+        return e->methods >> q->method_id & 1;
+    for (uint32_t i = 0; i < e->other_methods_len; i++)
+        if (fc_slice_equals(e->other_methods[i], q->method.p, q->method.n))
+            return true;
+    return false;
+}
+
+/* --- finding ---------------------------------------------------------------------------------------------------- */
+
+typedef struct search {
+    const fc_router *r;
+    const fc_router_request *q;
+    fc_router_match *out;
+    fc_router_scratch *s;
+    fc_slice path;
+    uint32_t segments_len; /* at most one more than the table is deep */
+    uint32_t best;         /* rank; NONE: nothing yet */
+    bool method_failed;
+    bool ambiguous; /* the result of a condition was ambiguous */
+    /* The rest is used when checking another reading of a request. `best` is then the first entry that certainly
+     * matches. */
+    const entry *selected; /* the entry that the request is routed to; NULL while selecting it */
+    const entry *intended; /* the entry that a rewritten path selects as it is written; or NULL */
+    uint32_t bypassed;     /* best rank that may match and has a guard that both of these lack; or NONE */
+    uint32_t empty_params; /* parameters on the way to the current node that matched an empty segment */
+    /* The rest is used when `r` is the lenient table. */
+    const struct search *strict; /* the lookup of the same reading in the main table; otherwise NULL */
+    bool has_upper_case;         /* in strict->path */
+    bool ends_at_param;          /* the path's trailing slash led to a parameter */
+    bool empty_last;             /* the trailing slash of strict->path is read as an empty parameter */
+} search;
+
+static void allow(fc_router_match *out, const entry *e)
+{
+    out->allowed |= e->methods;
+    for (uint32_t i = 0; i < e->other_methods_len; i++) {
+        uint32_t known = 0;
+        while (known < out->other_methods_len &&
+               !fc_slice_equals(out->other_methods[known], e->other_methods[i].p, e->other_methods[i].n))
+            known++;
+        if (known == out->other_methods_len && known < FC_ROUTER_METHODS_MAX)
+            out->other_methods[out->other_methods_len++] = e->other_methods[i];
+    }
+}
+
+static bool has_guards_of(const entry *e, const entry *other)
+{
+    uint32_t found = 0;
+    for (uint32_t i = 0; i < e->guards_len && found < other->guards_len; i++)
+        found += e->guards[i] == other->guards[found];
+    return found == other->guards_len;
+}
+
+static bool loses_guard(const search *f, const entry *e)
+{
+    return !has_guards_of(f->selected, e) && !(f->intended && has_guards_of(f->intended, e));
+}
+
+/* Consider an entry as the route of another reading of the request. */
+static void consider_alternative(search *f, uint32_t rank)
+{
+    const entry *e = &f->r->entries[rank];
+    bool ambiguous = false;
+    if (!method_fits(e, f->q) || (!conditions_hold(e, f->q, f->s, &ambiguous) && !ambiguous))
+        return;
+    if (e->regex != NULL && fc_regex_exec(e->regex, FC_REGEX_FULL, f->path.p, f->path.n, NULL, f->s->regex) != 1)
+        return;
+    if (rank < f->bypassed && loses_guard(f, e))
+        f->bypassed = rank;
+    if (!ambiguous && f->empty_params == 0)
+        f->best = rank;
+}
+
+static bool regex_matches(const search *f, const rule *u, const char *p, size_t n)
+{
+    return fc_regex_exec(u->regex, FC_REGEX_FULL, p, n, NULL, f->s->regex) == 1;
+}
+
+/* Return whether a regex that does not match the path matches it in another case, or with or without a trailing slash.
+ */
+static bool regex_matches_leniently(const search *f, const rule *u)
+{
+    fc_slice path = f->strict->path;
+    if ((f->has_upper_case || u->has_upper_case) && regex_matches(f, u, path.p, path.n))
+        return true;
+    if (path.p[path.n - 1] == '/')
+        return path.n > 1 && regex_matches(f, u, path.p, path.n - 1);
+    if (!u->ends_with_slash)
+        return false;
+    char *text = memmove(f->s->variant, path.p, path.n);
+    text[path.n] = text[path.n + 1] = '/';
+    /* A regex that takes any number of slashes, such as one for all directories, does not name this path. */
+    return regex_matches(f, u, text, path.n + 1) && !regex_matches(f, u, text, path.n + 2);
+}
+
+/* Return whether the rule that a reading selects in the main table was written for this spelling of `lenient`'s path.
+ */
+static bool is_deliberate(const search *f, const rule *lenient)
+{
+    const search *strict = f->strict;
+    if (strict->best == NONE)
+        return false;
+    const rule *u = strict->r->rules[strict->best];
+    return fc_router_literal_len(u) + f->empty_last >= strict->path.n || fc_router_spelled_alike(u, lenient);
+}
+
+/* Consider an entry of the lenient table. It becomes f->best if the request would bypass one of its access guards. */
+static void consider_lenient(search *f, uint32_t rank)
+{
+    const entry *e = &f->r->entries[rank];
+    const rule *u = f->r->rules[rank];
+    bool ambiguous = false;
+    if (f->empty_last && (f->empty_params == 0 || u->ends_with_slash || u->below))
+        return; /* Only a template that ends with a parameter has this reading. */
+    if (!loses_guard(f, e) || !method_fits(e, f->q) || is_deliberate(f, u))
+        return;
+    if ((conditions_hold(e, f->q, f->s, &ambiguous) || ambiguous) &&
+        (e->regex == NULL || regex_matches_leniently(f, u)))
+        f->best = rank;
+}
+
+/* Consider an entry whose host matches, and whose path does too unless it is a regex. */
+static void consider(search *f, uint32_t rank)
+{
+    if (FC_UNLIKELY(f->selected != NULL)) {
+        (f->strict != NULL ? consider_lenient : consider_alternative)(f, rank);
+        return;
+    }
+    const entry *e = &f->r->entries[rank];
+    bool method_ok = method_fits(e, f->q);
+    if (!method_ok && f->best != NONE)
+        return; /* allowed methods only matter when nothing is found */
+    if (e->conds_len > 0 && !conditions_hold(e, f->q, f->s, &f->ambiguous))
+        return;
+    bool captures = method_ok && e->regex != NULL && e->regex->groups > 0;
+    if (e->regex != NULL &&
+        fc_regex_exec(e->regex, FC_REGEX_FULL, f->path.p, f->path.n, captures ? f->s->slots : NULL, f->s->regex) != 1)
+        return;
+    if (!method_ok) {
+        f->method_failed = true;
+        allow(f->out, e);
+        return;
+    }
+    f->best = rank;
+    if (captures)
+        memcpy(f->s->best_slots, f->s->slots, 2 * (e->regex->groups + 1) * sizeof f->s->slots[0]);
+}
+
+static void consider_list(search *f, uint32_t rank, bool more)
+{
+    for (; rank < f->best; rank = f->r->entries[rank].next)
+        if (more || !f->r->entries[rank].below)
+            consider(f, rank);
+}
+
+static void try_regexes(search *f, const node *n)
+{
+    const literal *all = f->r->literals;
+    uint32_t low = n->literals, high = n->literals + n->literals_len;
+    while (low < high) {
+        uint32_t middle = low + (high - low) / 2;
+        if (fc_slice_compare(all[middle].text, f->path) <= 0)
+            low = middle + 1;
+        else
+            high = middle;
+    }
+    for (uint32_t i = low > n->literals ? low - 1 : NONE; i != NONE; i = all[i].parent)
+        if (fc_slice_begins(f->path, all[i].text))
+            consider_list(f, all[i].entries, true);
+}
+
+static uint32_t literal_child(search *f, uint32_t at, segment *seg)
+{
+    const fc_router *r = f->r;
+    uint32_t only = r->nodes[at].only;
+    if (only != NONE) {
+        const node *child = &r->nodes[only];
+        return only != 0 && fc_slice_equals(seg->text, child->text, child->text_len) ? only : 0;
+    }
+    if (!seg->hashed) {
+        seg->hash = fc_hash(&r->key, seg->text.p, seg->text.n);
+        seg->hashed = true;
+    }
+    uint32_t hash = fc_router_child_hash(seg->hash, at);
+    return fc_router_child_slot(r->children, r->children_mask, hash, at, seg->text)->child;
+}
+
+static void walk(search *f, uint32_t at, uint32_t depth)
+{
+    const node *n = &f->r->nodes[at];
+    if (n->best >= f->best)
+        return;
+    bool more = depth < f->segments_len;
+    if (more) {
+        segment *seg = &f->s->segments[depth];
+        uint32_t child = literal_child(f, at, seg);
+        if (child != 0)
+            walk(f, child, depth + 1);
+        if (n->param != 0 && seg->text.n > 0) {
+            walk(f, n->param, depth + 1);
+        } else if (n->param != 0 && f->selected != NULL && depth + 1 < f->segments_len) {
+            f->empty_params++; /* Falcon matches /a//b against /a/{id}/b. */
+            walk(f, n->param, depth + 1);
+            f->empty_params--;
+        } else {
+            f->ends_at_param |= n->param != 0;
+        }
+    } else {
+        consider_list(f, n->ends, true);
+    }
+    if (n->literals_len > 0)
+        try_regexes(f, n);
+    consider_list(f, n->opens, more);
+}
+
+static void try_hosts(search *f)
+{
+    const fc_router *r = f->r;
+    char name[HOST_MAX];
+    size_t n = r->stats.hosts > 0 ? fc_router_host_normalise(f->q->host, name) : 0;
+    if (n > 0) {
+        const host_slot *slot = fc_router_host_slot(r->hosts, r->hosts_mask, &r->key, (fc_slice){name, n}, false);
+        if (slot->name.p != NULL)
+            walk(f, slot->root, 0);
+    }
+    for (size_t i = 1; r->wildcards && i + 1 < n; i++) {
+        if (name[i] != '.')
+            continue;
+        fc_slice suffix = {name + i + 1, n - i - 1};
+        const host_slot *slot = fc_router_host_slot(r->hosts, r->hosts_mask, &r->key, suffix, true);
+        if (slot->name.p != NULL)
+            walk(f, slot->root, 0);
+    }
+    if (r->any_root != 0)
+        walk(f, r->any_root, 0);
+}
+
+static void split(search *f)
+{
+    const char *p = f->path.p + 1, *end = f->path.p + f->path.n;
+    uint32_t n = 0;
+    while (n <= f->r->depth) {
+        const char *stop = memchr(p, '/', (size_t)(end - p));
+        f->s->segments[n++] = (segment){.text = {p, (size_t)((stop != NULL ? stop : end) - p)}};
+        if (stop == NULL)
+            break;
+        p = stop + 1;
+    }
+    f->segments_len = n;
+}
+
+static void fill(search *f)
+{
+    const entry *e = &f->r->entries[f->best];
+    fc_router_match *out = f->out;
+    out->rank = f->best;
+    out->index = e->index;
+    out->params_len = 0;
+    for (uint32_t i = 0; e->regex != NULL && i < e->regex->groups; i++) {
+        const uint32_t *slot = &f->s->best_slots[2 * (i + 1)];
+        uint32_t len = slot[0] == FC_REGEX_UNSET ? 0 : slot[1] - slot[0];
+        out->params[out->params_len++] = (fc_router_param){e->regex->names[i], {slot[0], len}};
+    }
+    for (uint32_t i = 0; i < e->params_len; i++) {
+        fc_slice text = f->s->segments[e->params[i].segment].text;
+        uint32_t off = (uint32_t)(text.p - f->path.p);
+        bool rest = e->below && i + 1 == e->params_len;
+        uint32_t len = rest ? (uint32_t)f->path.n - off : (uint32_t)text.n;
+        out->params[out->params_len++] = (fc_router_param){e->params[i].name, {off, len}};
+    }
+}
+
+/* Find the best entry for f->path whose rank is below `limit`. Returns false, with f->best NONE, if there is none. */
+static bool look_up(search *f, uint32_t limit)
+{
+    f->best = limit;
+    split(f);
+    try_hosts(f);
+    if (f->best == limit)
+        f->best = NONE;
+    return f->best != NONE;
+}
+
+static void use_variant(search *f, uint32_t variant)
+{
+    f->path = (fc_slice){f->s->variant, fc_path_variant(f->out->path, variant, f->s->variant)};
+}
+
+/* Route a variant of the path, and return the better of its rank and `rank`. The variant wins a tie. */
+static uint32_t select_variant(search *f, uint32_t variant, uint32_t rank)
+{
+    fc_router_match *out = f->out;
+    use_variant(f, variant);
+    if (!look_up(f, rank == NONE ? NONE : rank + 1))
+        return rank;
+    fill(f);
+    for (uint32_t i = 0; i < out->params_len; i++)
+        if (out->params[i].value.off != FC_ROUTER_UNSET)
+            out->params[i].value = fc_path_variant_source(out->path, variant, out->params[i].value);
+    return f->best;
+}
+
+/* Return whether a lenient upstream could read strict->path as the path of a rule that precedes strict->best and has an
+ * access guard that the entry `selected` lacks. */
+static bool bypasses_leniently(const search *strict, const entry *selected)
+{
+    const fc_router *r = strict->r;
+    if (r->lenient == NULL || r->rules[selected - r->entries]->responds)
+        return false;
+    char *lower = strict->s->lower;
+    size_t n = strict->path.n;
+    for (size_t i = 0; i < n; i++)
+        lower[i] = fc_ascii_lower(strict->path.p[i]);
+    lower[n] = '/';
+    bool has_slash = lower[n - 1] == '/';
+    search f = {.r = r->lenient,
+                .q = strict->q,
+                .s = strict->s,
+                .path = {lower, n + !has_slash},
+                .selected = selected,
+                .intended = strict->intended,
+                .strict = strict,
+                .has_upper_case = memcmp(lower, strict->path.p, n) != 0};
+    if (look_up(&f, strict->best))
+        return true;
+    f.path.n++;
+    f.empty_last = true; /* Falcon matches /a/ against /a/{id}. */
+    return has_slash && f.ends_at_param && look_up(&f, strict->best);
+}
+
+/* Return whether any variant made of `flags` could bypass a guard, or leaves the selected route by a dot segment. Sets
+ * *routed if some variant has a route. */
+static bool any_variant_bypasses(search *f, uint32_t flags, bool *routed)
+{
+    if ((f->out->path.n + LOOKUP_COST) << __builtin_popcount(flags) > VARIANT_BYTES_MAX)
+        return true;
+    for (uint32_t variant = flags;; variant = (variant - 1) & flags) {
+        use_variant(f, variant);
+        f->bypassed = NONE;
+        bool found = look_up(f, NONE);
+        *routed |= found;
+        if ((f->bypassed != NONE && f->bypassed <= f->best) || bypasses_leniently(f, f->selected))
+            return true;
+        if ((flags & FC_VARIANT_RESOLVE_DOTS) && (!found || f->r->entries[f->best].index != f->selected->index))
+            return true;
+        if (variant == 0)
+            return false;
+    }
+}
+
+/* Copy the method that the override headers name to `method`, in upper case, and return its length: 0 if there is none,
+ * and -1 unless they name exactly one method. */
+static int find_method_override(const fc_router_request *q, char method[OVERRIDE_BYTES_MAX])
+{
+    uint32_t n = 0;
+    for (uint32_t i = 0; i < q->fields_len; i++) {
+        const fc_http1_field *f = &q->fields[i];
+        if (f->value.len == 0 || !fc_header_name_overrides_method((fc_slice){q->buf + f->name.off, f->name.len}))
+            continue;
+        if (f->value.len > OVERRIDE_BYTES_MAX || (n > 0 && f->value.len != n))
+            return -1;
+        for (uint32_t k = 0; k < f->value.len; k++) {
+            char c = q->buf[f->value.off + k];
+            c = c >= 'a' && c <= 'z' ? (char)(c & ~0x20) : c;
+            if (((c < 'A' || c > 'Z') && c != '-') || (n > 0 && method[k] != c))
+                return -1;
+            method[k] = c;
+        }
+        n = f->value.len;
+    }
+    return (int)n;
+}
+
+/* Return whether the upstream could read the request in a way that must not use the entry of this rank. */
+static bool is_ambiguous(const search *primary, uint32_t rank, uint32_t flags)
+{
+    const fc_router *r = primary->r;
+    char method[OVERRIDE_BYTES_MAX];
+    int override = r->has_methods ? find_method_override(primary->q, method) : 0;
+    bool check_path = (flags & FC_VARIANT_RESOLVE_DOTS) || (r->has_guards && (flags != 0 || primary->ambiguous));
+    if (!check_path && bypasses_leniently(primary, &r->entries[rank]))
+        return true;
+    if (FC_LIKELY(!check_path && override == 0))
+        return false;
+    search f = *primary;
+    f.selected = &r->entries[rank];
+    bool routed = false;
+    if (override < 0 || (check_path && any_variant_bypasses(&f, flags, &routed)))
+        return true;
+    if (override == 0)
+        return false;
+    fc_router_request overridden = *f.q;
+    overridden.method = (fc_slice){method, (size_t) override};
+    overridden.method_id = fc_http_method_id(method, (size_t) override);
+    f.q = &overridden;
+    routed = false;
+    return any_variant_bypasses(&f, flags, &routed) || !routed;
+}
+
+fc_router_answer fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
+                                fc_router_scratch *s)
+{
+    search f = {.r = r, .q = q, .out = out, .s = s, .path = q->path};
+    uint32_t rank, flags = 0;
+    out->path = q->path;
+    out->allowed = 0;
+    out->other_methods_len = 0;
+    if (FC_LIKELY(q->path.n <= r->path_max && fc_path_is_plain(q->path.p, q->path.n))) {
+        if (look_up(&f, NONE))
+            fill(&f);
+        rank = f.best;
+    } else {
+        size_t at = r->path_max;
+        fc_path_result result = FC_PATH_TOO_LONG;
+        if (q->path.n <= r->path_max)
+            result = fc_path_normalise(q->path.p, q->path.n, FC_PATH_KEEP_ESCAPES, s->path, r->path_max, &at);
+        if (result < 0) {
+            out->path_error = result;
+            out->error_at = at;
+            return FC_ROUTER_BAD_PATH;
+        }
+        if (result == FC_PATH_CHANGED)
+            out->path = (fc_slice){s->path, at};
+        flags = fc_path_variant_flags(out->path);
+        rank = select_variant(&f, 0, NONE);
+        if (flags & FC_VARIANT_KEEP_SLASH)
+            rank = select_variant(&f, FC_VARIANT_KEEP_SLASH, rank);
+    }
+    if (rank == NONE)
+        return f.method_failed ? FC_ROUTER_METHOD : FC_ROUTER_NONE;
+    return is_ambiguous(&f, rank, flags) ? FC_ROUTER_AMBIGUOUS : FC_ROUTER_FOUND;
+}
+
+bool fc_router_allows_rewrite(const fc_router *r, const fc_router_request *q, const fc_router_match *match,
+                              fc_router_scratch *s)
+{
+    uint32_t flags = fc_path_is_plain(q->path.p, q->path.n) ? 0 : fc_path_variant_flags(q->path);
+    if (flags == 0 || !r->has_guards || (flags & FC_VARIANT_RESOLVE_DOTS))
+        return !(flags & FC_VARIANT_RESOLVE_DOTS);
+    if (q->path.n > r->path_max)
+        return false;
+    fc_router_match rewritten = {.path = q->path};
+    search f = {.r = r, .q = q, .out = &rewritten, .s = s};
+    use_variant(&f, FC_VARIANT_KEEP_SLASH);
+    f.intended = look_up(&f, NONE) ? &r->entries[f.best] : NULL;
+    f.selected = &r->entries[match->rank];
+    bool routed = false;
+    return !any_variant_bypasses(&f, flags, &routed);
+}
+
+/* --- lookups shared with building ------------------------------------------------------------------------------- */
+
+size_t fc_router_host_normalise(fc_slice host, char *out)
+{
+    if (host.n == 0)
+        return 0;
+    const char *end = memchr(host.p, host.p[0] == '[' ? ']' : ':', host.n);
+    size_t n = host.n;
+    if (end != NULL)
+        n = (size_t)(end - host.p) + (host.p[0] == '[');
+    if (n > 0 && host.p[n - 1] == '.')
+        n--;
+    if (n > HOST_MAX)
+        return 0;
+    for (size_t i = 0; i < n; i++)
+        out[i] = fc_ascii_lower(host.p[i]);
+    return n;
+}
+
+host_slot *fc_router_host_slot(host_slot *slots, uint32_t mask, const fc_hash_key *key, fc_slice name, bool wildcard)
+{
+    for (uint32_t i = (uint32_t)fc_hash(key, name.p, name.n) & mask;; i = (i + 1) & mask) {
+        host_slot *slot = &slots[i];
+        if (slot->name.p == NULL || (slot->wildcard == wildcard && fc_slice_equals(slot->name, name.p, name.n)))
+            return slot;
+    }
+}
+
+static bool is_child(const child_slot *slot, uint32_t hash, uint32_t parent, fc_slice text)
+{
+    if (slot->hash != hash || slot->parent != parent || slot->len != text.n)
+        return false;
+    return memcmp(text.n <= CHILD_INLINE ? slot->text.inside : slot->text.outside, text.p, text.n) == 0;
+}
+
+child_slot *fc_router_child_slot(child_slot *slots, uint32_t mask, uint32_t hash, uint32_t parent, fc_slice text)
+{
+    for (uint32_t i = hash & mask;; i = (i + 1) & mask)
+        if (slots[i].child == 0 || is_child(&slots[i], hash, parent, text))
+            return &slots[i];
+}
+
+fc_router *fc_router_ref(fc_router *r)
+{
+    r->refs++;
+    return r;
+}
+
+void fc_router_unref(fc_router *r)
+{
+    if (r == NULL || --r->refs > 0)
+        return;
+    fc_arena arena = r->arena; /* which holds r itself */
+    fc_arena_free(&arena);
+}
+
+fc_router_stats fc_router_get_stats(const fc_router *r) { return r->stats; }

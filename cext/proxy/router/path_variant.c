@@ -1,0 +1,166 @@
+#include "fc/proxy/path_variant.h"
+
+#include <string.h>
+
+#include "proxy/percent.h"
+
+/* --- decoding ---------------------------------------------------------------------------------------------------- */
+
+static char decode_once(fc_slice path, size_t *at)
+{
+    int escaped = percent_escape_at(path, *at);
+    char c = escaped < 0 ? path.p[*at] : (char)escaped;
+    *at += escaped < 0 ? 1 : 3;
+    return c;
+}
+
+/* Given that a '%' was just decoded, consume two hex digits and return their byte. Returns -1 if there are none. */
+static int decode_again(fc_slice path, size_t *at)
+{
+    size_t next = *at;
+    int high = next < path.n ? percent_hex_digit(decode_once(path, &next)) : -1;
+    int low = next < path.n ? percent_hex_digit(decode_once(path, &next)) : -1;
+    if (high < 0 || low < 0)
+        return -1;
+    *at = next;
+    return high << 4 | low;
+}
+
+/* Return whether a segment may contain the byte without escaping it (pchar of RFC 3986 3.3). */
+static bool is_pchar(char c)
+{
+    return (uint8_t)((c | 0x20) - 'a') < 26 || (uint8_t)(c - '0') < 10 || (c && strchr("-._~!$&'()*+,;=:@", c));
+}
+
+/* Decode the next byte of a variant. *flags gains the flags that affect this step. */
+static inline char decode(fc_slice path, size_t *at, uint32_t variant, uint32_t *flags)
+{
+    size_t start = *at;
+    char c = decode_once(path, at);
+    if (*at - start == 1)
+        return c;
+    uint32_t flag = c == '/' ? FC_VARIANT_KEEP_SLASH : is_pchar(c) ? FC_VARIANT_KEEP_ESCAPES : 0;
+    *flags |= flag;
+    if (variant & flag)
+        return c == '/' ? 0 : '%';
+    int again = c == '%' && (variant & FC_VARIANT_DECODE_TWICE) ? decode_again(path, at) : -1;
+    if (again < 0)
+        return c;
+    bool escaped_digits = *at - start > 5; /* as in %25%32F */
+    *flags |= FC_VARIANT_DECODE_TWICE | (escaped_digits ? FC_VARIANT_KEEP_ESCAPES : 0);
+    return (char)again;
+}
+
+/* Decode the next byte. A run of slashes counts as one. */
+static char decode_merged(fc_slice path, size_t *at, uint32_t variant)
+{
+    uint32_t unused = 0;
+    char c = decode(path, at, variant, &unused);
+    for (size_t next = *at; c == '/' && next < path.n && decode(path, &next, variant, &unused) == '/';)
+        *at = next;
+    return c;
+}
+
+/* --- variants ---------------------------------------------------------------------------------------------------- */
+
+/* Control characters count as white space, except NUL, which stands for a kept %2F. */
+static bool is_space(char c) { return c != 0 && (uint8_t)c <= ' '; }
+
+uint32_t fc_path_variant_flags(fc_slice path)
+{
+    uint32_t flags = 0;
+    size_t dots = 0;
+    bool first = true, has_name = false, in_parameters = false;
+    char c = '/';
+    for (size_t at = 1; at < path.n;) {
+        c = decode(path, &at, FC_VARIANT_DECODE_TWICE, &flags);
+        if (c == '/' || c == '\\') {
+            flags |= c == '\\' ? FC_VARIANT_BACKSLASH : 0;
+            if (!has_name && dots == 0)
+                flags |= first ? FC_VARIANT_KEEP_LEADING | FC_VARIANT_AUTHORITY : FC_VARIANT_KEEP_INNER;
+            else if (!has_name && dots <= 2)
+                flags |= FC_VARIANT_RESOLVE_DOTS;
+            first = has_name = in_parameters = false;
+            dots = 0;
+        } else if (c == ';') {
+            flags |= FC_VARIANT_PARAMETERS;
+            in_parameters = true;
+        } else if (!in_parameters) {
+            dots += c == '.';
+            has_name |= c != '.' && !is_space(c);
+        }
+    }
+    if (!has_name && (dots == 1 || dots == 2))
+        flags |= FC_VARIANT_RESOLVE_DOTS;
+    return flags | (is_space(c) ? FC_VARIANT_TRIM : 0);
+}
+
+/* Apply the flags that concern whole segments to the decoded path in p[0..n), in place. Returns the new length. */
+static size_t rewrite_segments(char *p, size_t n, uint32_t variant)
+{
+    size_t len = 0;
+    bool leading = true; /* all segments so far were empty */
+    for (size_t start = 1, end; start <= n; start = end + 1) {
+        for (end = start; end < n && p[end] != '/';)
+            end++;
+        const char *semicolon = variant & FC_VARIANT_PARAMETERS ? memchr(p + start, ';', end - start) : NULL;
+        size_t size = (semicolon ? (size_t)(semicolon - p) : end) - start;
+        bool dots =
+            (variant & FC_VARIANT_RESOLVE_DOTS) && (size == 1 || size == 2) && memcmp(p + start, "..", size) == 0;
+        bool keep = size > 0 ? !dots : variant & (leading ? FC_VARIANT_KEEP_LEADING : FC_VARIANT_KEEP_INNER);
+        if (leading && size > 0 && start > 1 && (variant & FC_VARIANT_AUTHORITY))
+            keep = false;
+        leading &= size == 0;
+        while (dots && size == 2 && len > 0 && p[--len] != '/')
+            continue;
+        if (keep || end == n)
+            p[len++] = '/';
+        if (keep) {
+            memmove(p + len, p + start, size);
+            len += size;
+        }
+    }
+    return len;
+}
+
+size_t fc_path_variant(fc_slice path, uint32_t variant, char *out)
+{
+    uint32_t unused = 0;
+    size_t n = 0;
+    for (size_t at = 0; at < path.n;) {
+        char c = decode(path, &at, variant, &unused);
+        out[n++] = c == '\\' && (variant & FC_VARIANT_BACKSLASH) ? '/' : c;
+    }
+    while ((variant & FC_VARIANT_TRIM) && is_space(out[n - 1])) /* stops at the first slash */
+        n--;
+    return rewrite_segments(out, n, variant);
+}
+
+/* --- back to the client's spelling ------------------------------------------------------------------------------- */
+
+fc_span fc_path_variant_source(fc_slice path, uint32_t variant, fc_span span)
+{
+    size_t at = 0;
+    for (uint32_t i = 0; i < span.off; i++)
+        decode_merged(path, &at, variant);
+    size_t start = at;
+    for (uint32_t i = 0; i < span.len; i++)
+        decode_merged(path, &at, variant);
+    return (fc_span){(uint32_t)start, (uint32_t)(at - start)};
+}
+
+fc_slice fc_path_after_prefix(fc_slice path, fc_slice prefix)
+{
+    const fc_slice everything = {path.p + 1, path.n - 1};
+    size_t at = 0;
+    for (size_t in_prefix = 0; in_prefix < prefix.n;) {
+        char c = decode_merged(prefix, &in_prefix, 0);
+        if (c == '/' && in_prefix == prefix.n)
+            break;
+        if (at == path.n || decode_merged(path, &at, 0) != c)
+            return everything;
+    }
+    if (at == path.n)
+        return (fc_slice){NULL, 0};
+    return decode_once(path, &at) == '/' ? (fc_slice){path.p + at, path.n - at} : everything;
+}

@@ -1,0 +1,42 @@
+/* Redirects /admin to a protected /admin/, as nginx does. The router rejects such a request as ambiguous, because some
+ * upstreams ignore the slash, but people type it. */
+#include <stdlib.h>
+
+#include "proxy/exchange.h"
+
+/* Return whether the path with a slash appended unambiguously selects a route that precedes the one of `rank`. */
+static bool has_route_with_slash(fc_exchange *ex, fc_router_request q, uint32_t rank)
+{
+    char *path = malloc(q.path.n + 1);
+    if (!path)
+        return false;
+    memcpy(path, q.path.p, q.path.n);
+    path[q.path.n] = '/';
+    q.path = (fc_slice){path, q.path.n + 1};
+    fc_router_match match;
+    bool found = fc_router_find(ex->table->router, &q, &match, proxy_of(ex->req)->scratch) == FC_ROUTER_FOUND;
+    free(path);
+    return found && match.rank < rank;
+}
+
+bool exchange_redirect_to_slash(fc_exchange *ex, uint32_t rank)
+{
+    fc_router_request q = exchange_router_request(ex);
+    /* A plain path contains nothing that a browser could read as another host. */
+    if (!fc_path_is_plain(q.path.p, q.path.n) || q.path.p[q.path.n - 1] == '/' || !has_route_with_slash(ex, q, rank))
+        return false;
+    fc_buf *buf = problem_room(ex, 256 + q.path.n + q.query.n + exchange_answer_room(ex));
+    if (!buf)
+        return true;
+    fc_text out = fc_text_at(buf->data, buf->cap);
+    FC_TEXT_LIT(&out, "HTTP/1.1 308 Permanent Redirect\r\nLocation: ");
+    fc_text_slice(&out, q.path);
+    FC_TEXT_LIT(&out, "/");
+    if (q.query.n) {
+        FC_TEXT_LIT(&out, "?");
+        fc_text_slice(&out, q.query);
+    }
+    FC_TEXT_LIT(&out, "\r\nContent-Length: 0\r\n");
+    problem_finish_with(ex, buf, &out, 308, (fc_slice){NULL, 0});
+    return true;
+}

@@ -1,0 +1,118 @@
+/* Tells a dead endpoint from one that refused a request by closing the connection, as nginx does with `return 444`. Any
+ * client can provoke the latter, so a close counts as a failure only if the endpoint also fails to respond to
+ * `OPTIONS *` (RFC 9110, 9.3.7) on a new connection. A worker has at most one such ping in flight per endpoint. */
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "fc/base/text.h"
+#include "fc/net/accept.h"
+#include "internal.h"
+
+typedef struct fc_ping {
+    fc_conn conn;
+    fc_endpoint *endpoint; /* Valid until the connection is closed. */
+    uint32_t closes;       /* Attempts whose outcome depends on this ping. */
+    bool connected;
+} fc_ping;
+
+static fc_ping *of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_ping, conn); }
+
+void fc_ping_stop(fc_endpoint *e)
+{
+    if (e->ping)
+        fc_conn_close(&e->ping->conn);
+    e->ping = NULL;
+}
+
+static void fail(fc_conn *conn)
+{
+    fc_ping *ping = of(conn);
+    for (; ping->closes; ping->closes--)
+        fc_endpoint_report_failure(ping->endpoint);
+    fc_ping_stop(ping->endpoint);
+}
+
+static void on_connected(fc_conn *conn)
+{
+    fc_endpoint *e = of(conn)->endpoint;
+    char request[sizeof e->spec.host + 128];
+    fc_text out = fc_text_at(request, sizeof request);
+    FC_TEXT_LIT(&out, "OPTIONS * HTTP/1.1\r\nHost: ");
+    fc_text_put(&out, e->spec.host, strlen(e->spec.host));
+    FC_TEXT_LIT(&out, "\r\nUser-Agent: fastcore-health-check\r\nConnection: close\r\n\r\n");
+    of(conn)->connected = true;
+    if (fc_conn_write_copy(conn, request, fc_text_len(&out)) < 0)
+        fc_ping_stop(e);
+    else if (fc_conn_flush(conn) < 0)
+        fail(conn);
+}
+
+static void on_read(fc_conn *conn)
+{
+    char response[1024];
+    ssize_t n = of(conn)->connected ? fc_conn_recv(conn, response, sizeof response) : -EAGAIN;
+    if (n > 0)
+        fc_ping_stop(of(conn)->endpoint);
+    else if (n != -EAGAIN)
+        fail(conn);
+}
+
+static void on_broken(fc_conn *conn, int err)
+{
+    (void)err;
+    char byte; /* A response may have arrived before the reset. */
+    if (of(conn)->connected && fc_conn_recv(conn, &byte, 1) > 0)
+        fc_ping_stop(of(conn)->endpoint);
+    else
+        fail(conn);
+}
+
+static void on_writable(fc_conn *conn) { (void)conn; }
+static void on_closed(fc_conn *conn) { free(of(conn)); }
+
+static const fc_conn_ops conn_ops = {
+    .read = on_read,
+    .drain = on_writable,
+    .sent = on_writable,
+    .connected = on_connected,
+    .timeout = fail,
+    .broken = on_broken,
+    .closed = on_closed,
+};
+
+/* Sets e->ping on success. An endpoint that refuses the connection also fails the next request, which does count. */
+static void start(fc_endpoint *e)
+{
+    fc_upstream *u = e->upstream;
+    fc_ping *ping = fc_fd_available(u->loop, FC_FD_UPSTREAM) ? calloc(1, sizeof *ping) : NULL;
+    if (!ping ||
+        fc_conn_connect(&ping->conn, u->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops) < 0) {
+        free(ping);
+        return;
+    }
+    ping->endpoint = e;
+    e->ping = ping;
+    fc_conn_deadline(&ping->conn, fc_loop_now_ms(u->loop) + u->settings.connect_timeout_ms);
+    if (u->settings.securer && fc_endpoint_secure(e, &ping->conn) < 0)
+        fc_ping_stop(e);
+}
+
+void fc_lease_report_close(fc_lease *lease)
+{
+    fc_upstream *u = lease->upstream;
+    fc_endpoint *e = lease->conn->endpoint;
+    if (!u->health || lease->told)
+        return;
+    fc_lease_told(lease, FC_OUTCOME_NONE);
+    const fc_health_settings *s = &u->health->settings;
+    bool counted =
+        fc_breaker_used(&s->upstream_breaker) || fc_breaker_used(&s->target_breaker) || fc_outlier_used(&s->outlier);
+    /* HTTP/2 needs no ping: a dead endpoint sends no SETTINGS on the next connection, which is a failed connect. */
+    if (!counted || u->settings.h2 || e->index < 0)
+        return;
+    if (!e->ping)
+        start(e);
+    if (e->ping && e->ping->closes < FC_BREAKER_FAILURES_MAX)
+        e->ping->closes++;
+}

@@ -1,0 +1,94 @@
+/* The same request once more, at another endpoint: when that can do no harm, when the route wants it, and when the
+ * upstream's retry budget has room for it. */
+#include "proxy/exchange.h"
+
+/* An HTTP/2 server refuses the streams in flight whenever it retires a connection, so their bodies are kept up to this
+ * size. gRPC's retry buffer has the same. */
+#define REPLAY_BYTES (256u * 1024u)
+
+void exchange_retry_save_body(fc_exchange *ex, const char *p, size_t n)
+{
+    const fc_route *route = ex->route;
+    ex->body_sent = true;
+    ex->replay.max =
+        route->body_bytes_max && route->body_bytes_max < REPLAY_BYTES ? route->body_bytes_max : REPLAY_BYTES;
+    if (ex->body_lost || !route->upstream->settings.h2 || ex->state != EX_AWAIT || ex->unpack_request ||
+        !fc_grow_add(&ex->replay, p, n)) {
+        ex->body_lost = true;
+        fc_grow_reset(&ex->replay, 0);
+    }
+}
+
+static bool idempotent(const fc_exchange *ex)
+{
+    switch (ex->req->head.method_id) {
+    case FC_METHOD_GET:
+    case FC_METHOD_HEAD:
+    case FC_METHOD_PUT:
+    case FC_METHOD_DELETE:
+    case FC_METHOD_OPTIONS:
+    case FC_METHOD_QUERY:
+        return true;
+    default:
+        return false;
+    }
+}
+
+/* Return whether the request can be sent again in full, and the client has seen nothing of a response. */
+static bool repeatable(const fc_exchange *ex)
+{
+    return ex->state == EX_AWAIT && ex->interims == 0 && !ex->body_lost && ex->sends < ex->route->attempts &&
+           (ex->route->retry.any_method || idempotent(ex) || fc_h2_refused(&ex->lease.conn->conn));
+}
+
+static void send_again(fc_exchange *ex, bool reusable, bool fresh, bool failed)
+{
+    count(proxy_of(ex->req), fresh ? FC_CELL_STALE_RETRIES : FC_CELL_ENDPOINT_RETRIES, 1);
+    fc_lease_release(&ex->lease, reusable, 0, failed);
+    exchange_drop_input(ex);
+    ex->last_len = 0;
+    exchange_acquire(ex, fresh);
+}
+
+/* The endpoint was at fault. */
+static bool elsewhere(fc_exchange *ex, bool reusable)
+{
+    if (!fc_lease_has_other(&ex->lease) || !fc_upstream_may_retry(ex->route->upstream))
+        return false;
+    fc_lease_avoid(&ex->lease, false);
+    send_again(ex, reusable, false, true);
+    return true;
+}
+
+/* Retry a request whose connection ended before any response. The peer may have closed a pooled or shared connection
+ * for reasons unrelated to this request, so the same endpoint may be tried again (RFC 9112 9.3.1). */
+bool exchange_retry_lost(fc_exchange *ex)
+{
+    bool silent = !ex->in || ex->in->used == ex->pos;
+    const fc_upconn *c = ex->lease.conn;
+    bool stale = silent && ex->state == EX_AWAIT &&
+                 (fc_upconn_reused(c) || fc_h2_refused(&c->conn) || fc_h2_collateral(&c->conn));
+    if (silent && repeatable(ex)) {
+        /* If the client stalled until the upstream closed, the retry must not use up the budget of other clients. */
+        if (stale &&
+            (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_upstream_may_retry(ex->route->upstream))) {
+            send_again(ex, false, true, false);
+            return true;
+        }
+        if (!stale && ex->route->retry.on & FC_RETRY_RESET)
+            return exchange_report_error(ex, PROBLEM_UPSTREAM_CLOSED) && elsewhere(ex, false);
+    }
+    return false;
+}
+
+bool exchange_retry_timeout(fc_exchange *ex)
+{
+    return exchange_report_error(ex, PROBLEM_FIRST_BYTE_TIMEOUT) && !ex->body_sent && repeatable(ex) &&
+           ex->route->retry.on & FC_RETRY_TIMEOUT && (!ex->in || ex->in->used == ex->pos) && elsewhere(ex, false);
+}
+
+bool exchange_retry_status(fc_exchange *ex, uint32_t status, bool reusable)
+{
+    return exchange_report_status(ex, status) && fc_status_has(&ex->route->retry.statuses, status) && !ex->body_sent &&
+           repeatable(ex) && elsewhere(ex, reusable);
+}
