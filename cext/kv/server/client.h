@@ -7,7 +7,7 @@
 #include "fc/kv/kvserver.h"
 #include "fc/net/conn.h"
 #include "fc/proto/resp.h"
-#include "roster.h"
+#include "registry.h"
 
 enum {                   /* client.held: why its next request must wait */
        HELD_ORDER = 1,   /* until those before it are answered */

@@ -31,12 +31,12 @@
 
 #include "client.h"
 #include "clock.h"
-#include "counts.h"
+#include "command_stats.h"
 #include "fc/base/crc16.h"
 #include "fc/base/hash.h"
 #include "fc/kv/args.h"
 #include "fc/kv/available.h"
-#include "roster.h"
+#include "registry.h"
 #include "shard.h"
 
 #define KEEP_HOUSE_MS 100u  /* from one look at what needs no command to the next */

@@ -6,10 +6,10 @@
 #define FC_KV_SERVER_SHARD_H
 
 #include "batch.h"
-#include "copy_file.h"
 #include "fc/kv/kvserver.h"
 #include "fc/raft/raft_host.h"
 #include "fc/storage/wal.h"
+#include "kv/snapshot/format.h"
 
 #define KV_RECORD 1 /* type of our entries in fc/storage/wal.h */
 

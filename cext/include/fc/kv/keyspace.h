@@ -79,7 +79,7 @@ typedef struct fc_command {
     int16_t first_key, last_key, key_step; /* as in COMMAND; 0: none */
     int (*run)(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out);
     const char *summary; /* COMMAND DOCS */
-    const char *syntax;  /* behind the name, as cext/kv/server/syntax.c reads it; NULL: nothing */
+    const char *syntax;  /* behind the name, as cext/kv/server/commands/syntax.c reads it; NULL: nothing */
     const char *group;   /* string, hash, list, set, sorted-set, stream, generic */
     const char *since;   /* of Redis; fastcore's own: "fastcore" */
     int16_t count_at;    /* the argument that says how many keys follow it (ZUNION: 1, ZUNIONSTORE: 2); 0: none does */

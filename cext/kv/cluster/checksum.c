@@ -1,0 +1,76 @@
+/* Replica checksums. The leader appends an entry without commands that is marked as a checksum request. Each replica
+ * starts a checksum of its keys when it applies that entry, so all results are for the same log index. The cluster
+ * agent compares them.
+ *
+ * A replica that is writing a snapshot of the group at that moment skips the request. A later request replaces one that
+ * is still running. */
+#include <errno.h>
+
+#include "fc/base/clock.h"
+#include "kv/server/internal.h"
+
+#define CHECKSUM_MARK UINT64_C(0x6d75736b63656863) /* in place of the entry's random seed */
+#define STEP_BYTES 32768u
+#define SLICE_NS 500000u /* of work, after which the loop serves clients for PAUSE_MS */
+#define PAUSE_MS 2u
+
+int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
+{
+    shard *sh = s->host && number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
+    char entry[ENTRY_HEAD] = {0};
+    if (!sh || !sh->replica.leads || sh->checksum.running_index || sh->checksum.proposed_index > sh->decided)
+        return -EAGAIN;
+    if (sh->queued) /* Script effects already have a timestamp, so they must precede this entry. */
+        return -EAGAIN;
+    fc_put64(entry, server_clock(s));
+    fc_put64(entry + 8, CHECKSUM_MARK);
+    if (fc_raft_group_propose(sh->replica.group, entry, sizeof entry, 0, &sh->checksum.proposed_index))
+        return -EAGAIN;
+    /* The commit of this entry must not count as a confirmation of reads that arrive later (shard.c, is_decided). */
+    sh->last_proposed = sh->checksum.proposed_index;
+    return 0;
+}
+
+void checksum_abandon(shard *sh)
+{
+    if (sh->checksum.running_index)
+        fc_keyspace_copy_end(sh->keyspace);
+    sh->checksum.running_index = 0;
+}
+
+static void step(shard *sh)
+{
+    if (fc_keyspace_checksum_next(sh->keyspace, STEP_BYTES, &sh->checksum.value))
+        return;
+    sh->checksum.index = sh->checksum.running_index;
+    checksum_abandon(sh);
+}
+
+static void on_timer(fc_timer *timer, void *ctx)
+{
+    fc_loop *loop = ctx;
+    server *s = FC_CONTAINER_OF(timer, server, checksum_timer);
+    uint64_t until_ns = fc_monotonic_ns() + SLICE_NS;
+    FOR_SHARDS(s, sh)
+    while (sh->checksum.running_index) {
+        if (s->scripting != sh) /* Otherwise the keyspace has uncommitted changes. */
+            step(sh);
+        if (s->scripting == sh || fc_monotonic_ns() >= until_ns) {
+            fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + PAUSE_MS);
+            return;
+        }
+    }
+}
+
+void checksum_if_requested(shard *sh, const fc_raft_decided *e)
+{
+    server *s = sh->s;
+    if (e->entry.n != ENTRY_HEAD || fc_get64(e->entry.p + 8) != CHECKSUM_MARK || sh->error || !shard_is_settled(sh))
+        return;
+    checksum_abandon(sh);
+    if (fc_keyspace_checksum_begin(sh->keyspace, fc_get64(e->entry.p)) < 0)
+        return;
+    sh->checksum.running_index = e->index;
+    s->checksum_timer.fn = on_timer;
+    fc_loop_timer(s->loop, &s->checksum_timer, fc_loop_now_ms(s->loop) + PAUSE_MS);
+}

@@ -1,0 +1,153 @@
+/* The `redis` table of Lua scripts. */
+#include <math.h>
+#include <stdio.h>
+
+#include "interpreter.h"
+
+#define ARGS_ON_STACK 16
+
+static const char NOT_ALLOWED[] = "ERR This Redis command is not allowed from script";
+
+/* In a cluster, a script sees one group. It may read all of that group's key names, but use only the keys of its slot.
+ */
+static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    uint32_t slot;
+    if (c->flags & FC_COMMAND_ALL)
+        return !(c->flags & FC_COMMAND_WRITES);
+    return slot_of_keys(c, args, argc, &slot) && (slot == NO_SLOT || slot == x->slot);
+}
+
+/* Runs a command that is not about keys. As in Redis, TIME advances, while keys expire by the time at which the script
+ * started. */
+static void run_server_command(scripts *x, const fc_command *c, const fc_slice *args, uint32_t argc)
+{
+    static const char *const HARMLESS[] = {"echo", "info", "ping", "pubsub", "select", "time"};
+    bool sharded = !strcmp(c->name, "spublish");
+    if (sharded || !strcmp(c->name, "publish")) {
+        script_publish(x, args);
+        fc_resp_put_integer(&x->reply, pubsub_count_receivers(x->s, sharded, args[1]));
+        return;
+    }
+    /* Scripts read the replication ID to detect lost writes, but a cluster's ID does not change when it is restored. */
+    if (!strcmp(c->name, "info") && (x->s->host || argc != 2 || !arg_is(args[1], "replication"))) {
+        PUT_ERROR(&x->reply, "ERR Scripts can call only INFO REPLICATION, and only on a standalone node");
+        return;
+    }
+    for (size_t i = 0; i < FC_ARRAY_LEN(HARMLESS); i++)
+        if (!strcmp(c->name, HARMLESS[i])) {
+            fc_resp_out outer = x->s->out;
+            x->s->out = x->reply;
+            own_of(c)->run(x->client, args, argc);
+            x->reply = x->s->out;
+            x->s->out = outer;
+            return;
+        }
+    PUT_ERROR(&x->reply, NOT_ALLOWED);
+}
+
+static void run(scripts *x, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &x->reply;
+    const fc_command *c = command_find(args[0]);
+    const char *refusal;
+    if (!c) {
+        PUT_ERROR(out, "ERR Unknown Redis command called from script");
+    } else if (!has_arity(c, argc)) {
+        PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
+    } else if (own_of(c) || c == &once_command || (c->flags & FC_COMMAND_SCRIPT)) {
+        run_server_command(x, c, args, argc);
+    } else if ((c->flags & FC_COMMAND_BLOCKS) && (c->flags & FC_COMMAND_WRITES)) {
+        PUT_ERROR(out, NOT_ALLOWED);
+    } else if (x->read_only && (c->flags & FC_COMMAND_WRITES)) {
+        PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
+    } else if (x->s->refused_count && (refusal = find_prefix_refusal(x->s, c, args, argc))) {
+        fc_resp_put_error(out, refusal, strlen(refusal));
+    } else if (x->s->available && is_available(x->s, c, args, argc)) {
+        PUT_ERROR(out, "ERR Available keys cannot be used in scripts");
+    } else if (x->s->host && !is_within_slot(x, c, args, argc)) {
+        PUT_ERROR(out, "ERR Script attempted to access a key of another slot than those it was given");
+    } else {
+        script_execute(x, c, args, argc, out);
+    }
+}
+
+/* Raises an error table, as a failed command does. */
+static int fail(lua_State *L, const char *message)
+{
+    lua_createtable(L, 0, 1);
+    lua_pushstring(L, message);
+    lua_setfield(L, -2, "err");
+    return lua_error(L);
+}
+
+/* Lua would keep only 14 digits. Redis formats arguments with %.17g. */
+static void replace_number_with_text(lua_State *L, int index)
+{
+    char text[32];
+    double v = lua_tonumber(L, index);
+    bool whole = fabs(v) < 1e17 && v != 0 && v == (double)(int64_t)v;
+    size_t n = whole ? fc_resp_format_integer(text, (int64_t)v) : (size_t)snprintf(text, sizeof text, "%.17g", v);
+    lua_pushlstring(L, text, n);
+    lua_replace(L, index);
+}
+
+static int call(lua_State *L, bool raise)
+{
+    scripts *x = script_context(L);
+    int argc = lua_gettop(L);
+    if (argc == 0)
+        return fail(L, "ERR Please specify at least one argument for this redis lib call");
+    fc_slice few[ARGS_ON_STACK]; /* A longer list belongs to Lua, because an error skips the rest of this function. */
+    fc_slice *args = argc <= ARGS_ON_STACK ? few : lua_newuserdata(L, (size_t)argc * sizeof *args);
+    for (int i = 0; i < argc; i++) {
+        if (lua_type(L, i + 1) == LUA_TNUMBER)
+            replace_number_with_text(L, i + 1);
+        args[i].p = lua_tolstring(L, i + 1, &args[i].n);
+        if (!args[i].p)
+            return fail(L, "ERR Lua redis lib command arguments must be strings or integers");
+    }
+    x->reply.n = 0;
+    x->reply.failed = false;
+    run(x, args, (uint32_t)argc);
+    script_check(L);
+    if (x->reply.failed || !fc_resp_reserve(&x->reply, 1))
+        return fail(L, "ERR The reply to a script's command must not exceed limits.output");
+    x->reply.p[x->reply.n] = 0;
+    script_push_reply(L, x->reply.p);
+    return raise && x->reply.p[0] == FC_RESP_ERROR ? lua_error(L) : 1;
+}
+
+static int redis_call(lua_State *L) { return call(L, true); }
+static int redis_pcall(lua_State *L) { return call(L, false); }
+
+static int redis_sha1hex(lua_State *L)
+{
+    char name[SCRIPT_NAME_BYTES];
+    fc_slice text;
+    text.p = luaL_checklstring(L, 1, &text.n);
+    script_name(text, name);
+    lua_pushstring(L, name);
+    return 1;
+}
+
+void script_open_api(lua_State *L)
+{
+    static const luaL_Reg functions[] = {
+        {"call", redis_call}, {"pcall", redis_pcall}, {"sha1hex", redis_sha1hex}, {NULL, NULL}};
+    static const char source[] =
+        "function redis.error_reply(text)\n"
+        "    if type(text) ~= 'string' then return {err = 'ERR wrong number or type of arguments'} end\n"
+        "    text = text:gsub('^%-', '')\n"
+        "    return {err = text:find(' ', 1, true) and text or 'ERR ' .. text}\n"
+        "end\n"
+        "function redis.status_reply(text) return {ok = text} end\n"
+        "function redis.replicate_commands() return true end\n"
+        "function redis.log() end\n"
+        "redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 2, 3\n";
+    luaL_register(L, "redis", functions);
+    lua_pop(L, 1);
+    if (luaL_loadbuffer(L, source, sizeof source - 1, "=redis"))
+        lua_error(L);
+    lua_call(L, 0, 0);
+}

@@ -1,0 +1,173 @@
+/* Replies as Lua sees them, and what a script returns as a reply; both as in Redis' manual ("Redis Lua API reference").
+ */
+#include <math.h>
+#include <stdlib.h>
+
+#include "interpreter.h"
+
+#define DEPTH_MAX 1000 /* of nested tables in a script's result */
+
+static void push_table_of(lua_State *L, const char *name, const char *p, size_t n)
+{
+    lua_createtable(L, 0, 1);
+    lua_pushlstring(L, p, n);
+    lua_setfield(L, -2, name);
+}
+
+/* The reply is RESP2 that this server wrote, so it needs no validation. */
+const char *script_push_reply(lua_State *L, const char *p)
+{
+    char *line = strchr(p, '\r');
+    const char *next = line + 2;
+    long long n = strtoll(p + 1, NULL, 10);
+    luaL_checkstack(L, 4, "a reply with too many levels");
+    switch (*p) {
+    case FC_RESP_INTEGER:
+        lua_pushnumber(L, (lua_Number)n);
+        return next;
+    case FC_RESP_SIMPLE:
+        push_table_of(L, "ok", p + 1, (size_t)(line - p - 1));
+        return next;
+    case FC_RESP_ERROR:
+        push_table_of(L, "err", p + 1, (size_t)(line - p - 1));
+        return next;
+    }
+    if (n < 0) {
+        lua_pushboolean(L, false);
+        return next;
+    }
+    if (*p == FC_RESP_BLOB) {
+        lua_pushlstring(L, next, (size_t)n);
+        return next + n + 2;
+    }
+    lua_createtable(L, (int)n, 0);
+    for (int i = 1; i <= n; i++) {
+        next = script_push_reply(L, next);
+        lua_rawseti(L, -2, i);
+    }
+    return next;
+}
+
+bool script_string_field(lua_State *L, const char *name, fc_slice *value)
+{
+    lua_pushstring(L, name);
+    lua_rawget(L, -2);
+    value->p = lua_type(L, -1) == LUA_TSTRING ? lua_tolstring(L, -1, &value->n) : NULL;
+    lua_pop(L, 1); /* the table keeps it */
+    return value->p != NULL;
+}
+
+/* Pushes a field of the table on top of the stack, if it has this type. */
+static bool push_field(lua_State *L, const char *name, int type)
+{
+    lua_pushstring(L, name);
+    lua_rawget(L, -2);
+    bool found = lua_type(L, -1) == type;
+    lua_pop(L, !found);
+    return found;
+}
+
+/* Pops a table, and writes its pairs as a map or its keys as a set. */
+static void put_pairs(lua_State *L, fc_resp_out *out, bool is_map, int depth)
+{
+    uint64_t count = 0;
+    for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1))
+        count++;
+    fc_resp_put_aggregate(out, is_map ? FC_RESP_MAP : FC_RESP_SET, count);
+    script_check(L);
+    int table = lua_gettop(L);
+    for (lua_pushnil(L); !out->failed && lua_next(L, table); lua_settop(L, table + 1), count--) {
+        lua_pushvalue(L, -2);
+        script_put_value(L, out, depth + 1);
+        if (is_map)
+            script_put_value(L, out, depth + 1);
+    }
+    for (count *= is_map ? 2 : 1; count > 0; count--) /* A weak table can lose entries after they were counted. */
+        fc_resp_put_null(out);
+    lua_settop(L, table - 1);
+}
+
+/* Pops a table, and writes it if it has the fields of a verbatim string. */
+static bool put_verbatim(lua_State *L, fc_resp_out *out)
+{
+    fc_slice format, text;
+    bool valid = script_string_field(L, "format", &format) && script_string_field(L, "string", &text);
+    if (valid) {
+        char padded[3] = {' ', ' ', ' '};
+        memcpy(padded, format.p, format.n < sizeof padded ? format.n : sizeof padded);
+        fc_resp_put_verbatim(out, padded, text.p, text.n);
+    }
+    lua_pop(L, 1);
+    return valid;
+}
+
+static void put_table(lua_State *L, fc_resp_out *out, int depth)
+{
+    fc_slice text;
+    if (script_string_field(L, "err", &text)) {
+        fc_resp_put_error(out, text.p, text.n);
+        return;
+    }
+    if (script_string_field(L, "ok", &text)) {
+        fc_resp_put_simple(out, text.p, text.n);
+        return;
+    }
+    if (push_field(L, "double", LUA_TNUMBER)) {
+        fc_resp_put_double(out, lua_tonumber(L, -1));
+        lua_pop(L, 1);
+        return;
+    }
+    if (script_string_field(L, "big_number", &text)) {
+        fc_resp_put_big_number(out, text.p, text.n);
+        return;
+    }
+    if (push_field(L, "verbatim_string", LUA_TTABLE) && put_verbatim(L, out))
+        return;
+    bool is_map = push_field(L, "map", LUA_TTABLE);
+    if (is_map || push_field(L, "set", LUA_TTABLE)) {
+        put_pairs(L, out, is_map, depth);
+        return;
+    }
+    int count = 0;
+    for (bool more = true; more; count += more) { /* up to the first nil, as Redis does */
+        lua_rawgeti(L, -1, count + 1);
+        more = !lua_isnil(L, -1);
+        lua_pop(L, 1);
+    }
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)count);
+    script_check(L); /* Tables that share their elements can expand to an exponentially long reply. */
+    for (int i = 1; i <= count && !out->failed; i++) {
+        lua_rawgeti(L, -1, i);
+        script_put_value(L, out, depth + 1);
+    }
+}
+
+void script_put_value(lua_State *L, fc_resp_out *out, int depth)
+{
+    size_t n;
+    const char *p;
+    if (depth > DEPTH_MAX)
+        luaL_error(L, "the result must not nest more than %d tables", DEPTH_MAX);
+    luaL_checkstack(L, 6, "the result is too deeply nested");
+    switch (lua_type(L, -1)) {
+    case LUA_TNUMBER: /* Out of range, the conversion is undefined in C. This is what Redis returns on x86-64. */
+        fc_resp_put_integer(out, fabs(lua_tonumber(L, -1)) < 0x1p63 ? (int64_t)lua_tonumber(L, -1) : INT64_MIN);
+        break;
+    case LUA_TSTRING:
+        p = lua_tolstring(L, -1, &n);
+        fc_resp_put_blob(out, p, n);
+        break;
+    case LUA_TTABLE:
+        put_table(L, out, depth);
+        break;
+    case LUA_TBOOLEAN:
+        if (lua_toboolean(L, -1)) {
+            fc_resp_put_integer(out, 1);
+            break;
+        }
+        /* fall through */
+    default:
+        fc_resp_put_null(out);
+    }
+    lua_pop(L, 1);
+}

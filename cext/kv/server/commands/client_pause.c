@@ -1,0 +1,38 @@
+/* CLIENT PAUSE: requests about keys wait, or those alone that write. Whoever has none (PING, INFO, CLIENT UNPAUSE) is
+ * answered: operators look at a server while it is paused. Clients go on when the server keeps house. */
+#include "kv/server/internal.h"
+
+bool is_paused(server *s, const fc_command *command)
+{
+    if (fc_loop_now_ms(s->loop) >= s->paused_until_ms)
+        s->paused_until_ms = 0;
+    return s->paused_until_ms && command->run && (s->paused_all || (command->flags & FC_COMMAND_WRITES));
+}
+
+void client_pause(client *c, const fc_slice *args, uint32_t argc)
+{
+    server *s = c->s;
+    int64_t ms;
+    bool writes = argc == 4 && arg_is(args[3], "write");
+    if (!arg_number(args[2], &ms) || ms < 0 || ms > INT64_MAX / 2) {
+        PUT_ERROR(&s->out, "ERR timeout is not an integer or out of range");
+    } else if (argc == 4 && !writes && !arg_is(args[3], "all")) {
+        PUT_ERROR(&s->out, "ERR CLIENT PAUSE mode must be WRITE or ALL");
+    } else {
+        uint64_t until_ms = fc_loop_now_ms(s->loop) + (uint64_t)ms;
+        if (is_paused(s, fc_command_find((fc_slice){"set", 3}))) { /* the longer one, and the stricter one */
+            until_ms = until_ms > s->paused_until_ms ? until_ms : s->paused_until_ms;
+            writes = writes && !s->paused_all;
+        }
+        s->paused_until_ms = until_ms;
+        s->paused_all = !writes;
+        PUT_OK(&s->out);
+    }
+}
+
+void client_unpause(client *c)
+{
+    c->s->paused_until_ms = 0;
+    clients_release_held(c->s);
+    PUT_OK(&c->s->out);
+}

@@ -1,0 +1,287 @@
+/* COMMAND: what there is, for clients that look up where a command's keys are. */
+#include <ctype.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "fc/base/glob.h"
+#include "kv/server/internal.h"
+
+#define COMMANDS_MAX 512u
+#define KEYS_MAX 1024u
+
+static void put_words(fc_resp_out *out, const fc_command *c)
+{
+    static const struct {
+        uint16_t flag;
+        const char *word;
+    } words[] = {{FC_COMMAND_WRITES, "write"},
+                 {FC_COMMAND_READS, "readonly"},
+                 {FC_COMMAND_GROWS, "denyoom"},
+                 {FC_COMMAND_BLOCKS, "blocking"}};
+    uint32_t count = 0;
+    for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
+        count += (c->flags & words[i].flag) != 0;
+    bool movable = c->count_at > 0 || c->key_behind || c->keys_behind || c == &once_command;
+    bool pubsub = c->group && !strcmp(c->group, "pubsub"); /* redis-py looks there for what stands in place of keys */
+    fc_resp_put_aggregate(out, FC_RESP_SET, count + movable + pubsub);
+    for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
+        if (c->flags & words[i].flag)
+            fc_resp_put_simple(out, words[i].word, strlen(words[i].word));
+    if (movable)
+        PUT_RAW(out, "+movablekeys\r\n");
+    if (pubsub)
+        PUT_RAW(out, "+pubsub\r\n");
+}
+
+/* For clients of a cluster: which nodes are to be asked, and what becomes of several answers (Redis' manual, "Command
+ * tips"). */
+static const struct {
+    const char *name, *request, *response;
+} POLICIES[] = {
+    {"dbsize", "all_shards", "agg_sum"},
+    {"del", "multi_shard", "agg_sum"},
+    {"exists", "multi_shard", "agg_sum"},
+    {"flushall", "all_shards", "all_succeeded"},
+    {"flushdb", "all_shards", "all_succeeded"},
+    {"info", "all_shards", "special"},
+    {"keys", "all_shards", NULL},
+    {"keyrange", "all_shards", NULL},
+    {"mget", "multi_shard", NULL},
+    {"mset", "multi_shard", "all_succeeded"},
+    {"msetnx", "multi_shard", "agg_min"},
+    {"ping", "all_shards", "all_succeeded"},
+    {"randomkey", "all_shards", NULL},
+    {"scan", "special", NULL},
+    {"touch", "multi_shard", "agg_sum"},
+    {"unlink", "multi_shard", "agg_sum"},
+    {"wait", "all_shards", "agg_min"},
+};
+
+/* As ACL CAT has them. There is none for fast, slow and dangerous commands: nobody is refused any here. */
+static const struct {
+    const char *name, *group;
+    uint16_t flag;
+} CATEGORIES[] = {{"keyspace", "generic", 0},
+                  {"read", NULL, FC_COMMAND_READS},
+                  {"write", NULL, FC_COMMAND_WRITES},
+                  {"blocking", NULL, FC_COMMAND_BLOCKS},
+                  {"string", "string", 0},
+                  {"hash", "hash", 0},
+                  {"list", "list", 0},
+                  {"set", "set", 0},
+                  {"sortedset", "sorted-set", 0},
+                  {"stream", "stream", 0},
+                  {"pubsub", "pubsub", 0},
+                  {"connection", "connection", 0},
+                  {"transaction", "transactions", 0},
+                  {"scripting", "scripting", 0},
+                  {"admin", "server", 0}};
+
+static bool is_in(const fc_command *c, size_t category)
+{
+    const char *group = CATEGORIES[category].group;
+    return group ? c->group && !strcmp(c->group, group) : (c->flags & CATEGORIES[category].flag) != 0;
+}
+
+void categories_put(fc_resp_out *out)
+{
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, FC_ARRAY_LEN(CATEGORIES));
+    for (size_t i = 0; i < FC_ARRAY_LEN(CATEGORIES); i++)
+        answer_text(out, CATEGORIES[i].name);
+}
+
+static void put_categories_of(fc_resp_out *out, const fc_command *c)
+{
+    uint32_t count = 0;
+    for (size_t i = 0; i < FC_ARRAY_LEN(CATEGORIES); i++)
+        count += is_in(c, i);
+    fc_resp_put_aggregate(out, FC_RESP_SET, count);
+    for (size_t i = 0; i < FC_ARRAY_LEN(CATEGORIES); i++)
+        if (is_in(c, i)) {
+            char text[32];
+            fc_resp_put_simple(out, text, (size_t)snprintf(text, sizeof text, "@%s", CATEGORIES[i].name));
+        }
+}
+
+/* Names of those that are in a category, or match a pattern. */
+static void put_names(fc_resp_out *out, size_t category, const fc_slice *pattern)
+{
+    const fc_command *all[COMMANDS_MAX];
+    uint32_t count = commands_all(all, COMMANDS_MAX), chosen = 0;
+    for (uint32_t i = 0; i < count; i++)
+        if (pattern ? fc_glob(*pattern, (fc_slice){all[i]->name, strlen(all[i]->name)}, true) : is_in(all[i], category))
+            all[chosen++] = all[i];
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, chosen);
+    for (uint32_t i = 0; i < chosen; i++)
+        answer_text(out, all[i]->name);
+}
+
+bool category_put(fc_resp_out *out, fc_slice name)
+{
+    size_t i = 0;
+    while (i < FC_ARRAY_LEN(CATEGORIES) && !arg_is(name, CATEGORIES[i].name))
+        i++;
+    if (i < FC_ARRAY_LEN(CATEGORIES))
+        put_names(out, i, NULL);
+    return i < FC_ARRAY_LEN(CATEGORIES);
+}
+
+static void put_tip(fc_resp_out *out, const char *what, const char *policy)
+{
+    char text[64];
+    int n = snprintf(text, sizeof text, "%s_policy:%s", what, policy);
+    fc_resp_put_blob(out, text, (size_t)n);
+}
+
+static void put_tips(fc_resp_out *out, const fc_command *c)
+{
+    for (size_t i = 0; i < FC_ARRAY_LEN(POLICIES); i++) {
+        if (strcmp(POLICIES[i].name, c->name))
+            continue;
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, POLICIES[i].response ? 2 : 1);
+        put_tip(out, "request", POLICIES[i].request);
+        if (POLICIES[i].response)
+            put_tip(out, "response", POLICIES[i].response);
+        return;
+    }
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+}
+
+/* As in Redis 7, but for key specifications and sub-commands, which nobody needs to find the keys. */
+static void put_info(fc_resp_out *out, const fc_command *c)
+{
+    if (!c) {
+        fc_resp_put_null(out);
+        return;
+    }
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 10);
+    answer_text(out, c->name);
+    fc_resp_put_integer(out, c->arity);
+    put_words(out, c);
+    fc_resp_put_integer(out, c->first_key);
+    fc_resp_put_integer(out, c->last_key);
+    fc_resp_put_integer(out, c->key_step);
+    put_categories_of(out, c);
+    put_tips(out, c);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+}
+
+static void put_doc(fc_resp_out *out, const fc_command *c, fc_slice syntax, const char *forms)
+{
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + (forms != NULL));
+    PUT_TEXT(out, "summary");
+    answer_text(out, c->summary ? c->summary : "");
+    PUT_TEXT(out, "since");
+    answer_text(out, c->since ? c->since : "1.0.0");
+    PUT_TEXT(out, "group");
+    answer_text(out, c->group ? c->group : "generic");
+    PUT_TEXT(out, "arguments");
+    put_arguments(out, syntax);
+}
+
+/* Sub-commands have the summary of their command: what they take says more. */
+static void put_docs(fc_resp_out *out, const fc_command *c)
+{
+    const own_command *own = c->run ? keyless_of(c) : own_of(c);
+    const char *forms = own ? own->forms : NULL, *syntax = c->syntax ? c->syntax : "";
+    uint32_t count = forms != NULL;
+    answer_text(out, c->name);
+    put_doc(out, c, (fc_slice){syntax, strlen(syntax)}, forms);
+    if (!forms)
+        return;
+    PUT_TEXT(out, "subcommands");
+    for (const char *p = forms; *p; p++)
+        count += *p == '\n';
+    fc_resp_put_aggregate(out, FC_RESP_MAP, count);
+    for (const char *line = forms, *end; line; line = *end ? end + 1 : NULL) {
+        char name[64];
+        size_t word = strcspn(line, " \n");
+        size_t n = (size_t)snprintf(name, sizeof name, "%s|%.*s", c->name, (int)word, line);
+        end = line + strcspn(line, "\n");
+        for (size_t i = 0; i < n; i++)
+            name[i] = (char)tolower((unsigned char)name[i]);
+        fc_resp_put_blob(out, name, n);
+        const char *syntax = line + word + (line[word] == ' ');
+        put_doc(out, c, (fc_slice){syntax, (size_t)(end - syntax)}, NULL);
+    }
+}
+
+static void docs(fc_resp_out *out, const fc_slice *names, uint32_t named)
+{
+    const fc_command *all[COMMANDS_MAX];
+    uint32_t count = 0;
+    if (!named)
+        count = commands_all(all, COMMANDS_MAX);
+    for (uint32_t i = 0; i < named && count < COMMANDS_MAX; i++)
+        if ((all[count] = command_find(names[i])))
+            count++;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, count);
+    for (uint32_t i = 0; i < count; i++)
+        put_docs(out, all[i]);
+}
+
+static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc)
+{
+    uint32_t at[KEYS_MAX];
+    const fc_command *c = command_find(args[0]);
+    int n = c && c->run ? command_keys(c, args, argc, at, KEYS_MAX) : 0;
+    if (!c)
+        PUT_ERROR(out, "ERR Invalid command specified");
+    else if (c->arity >= 0 ? argc != (uint32_t)c->arity : argc < (uint32_t)-c->arity)
+        PUT_ERROR(out, "ERR Invalid number of arguments specified for command");
+    else if (n < 0)
+        PUT_ERROR(out, "ERR Invalid arguments specified for command");
+    else if (n == 0)
+        PUT_ERROR(out, "ERR The command has no key arguments");
+    else
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)n);
+    for (int i = 0; i < n; i++)
+        fc_resp_put_blob(out, args[at[i]].p, args[at[i]].n);
+}
+
+static void list_by(fc_resp_out *out, fc_slice what, fc_slice value)
+{
+    if (arg_is(what, "pattern"))
+        put_names(out, 0, &value);
+    else if (!arg_is(what, "aclcat") && !arg_is(what, "module"))
+        PUT_ERROR(out, "ERR syntax error");
+    else if (arg_is(what, "module") || !category_put(out, value)) /* there are no modules */
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
+}
+
+static void command(client *c, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &c->s->out;
+    const fc_command *all[COMMANDS_MAX];
+    uint32_t count = commands_all(all, COMMANDS_MAX);
+    if (argc == 1 || (argc == 2 && arg_is(args[1], "info"))) {
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
+        for (uint32_t i = 0; i < count; i++)
+            put_info(out, all[i]);
+    } else if (arg_is(args[1], "info")) {
+        fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
+        for (uint32_t i = 2; i < argc; i++)
+            put_info(out, command_find(args[i]));
+    } else if (arg_is(args[1], "count") && argc == 2) {
+        fc_resp_put_integer(out, count);
+    } else if (arg_is(args[1], "list") && argc == 2) {
+        put_names(out, 0, &(fc_slice){"*", 1});
+    } else if (arg_is(args[1], "list") && argc == 5 && arg_is(args[2], "filterby")) {
+        list_by(out, args[3], args[4]);
+    } else if (arg_is(args[1], "docs")) {
+        docs(out, args + 2, argc - 2);
+    } else if (arg_is(args[1], "getkeys") && argc > 2) {
+        get_keys(out, args + 2, argc - 2);
+    } else {
+        answer_no_such_form(c, args);
+    }
+}
+
+const own_command catalogue_commands[] = {
+    {.c = {.name = "command", .arity = -1, .summary = "Tells of all commands.", .group = "server", .since = "2.8.13"},
+     .run = command,
+     .forms = "COUNT\nDOCS [command-name...]\nGETKEYS command [arg...]\nINFO [command-name...]\n"
+              "LIST [FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]"},
+    {.c = {0}},
+};

@@ -1,0 +1,84 @@
+/* MEMORY and OBJECT without a key: what the keyspace's commands of these names do not do. */
+#include <malloc.h>
+#include <stdio.h>
+#include <unistd.h>
+
+#include "kv/server/internal.h"
+
+memory_use memory_use_of(server *s)
+{
+    unsigned long long pages = 0;
+    uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE);
+    FILE *f = fopen("/proc/self/statm", "r");
+    if (f && fscanf(f, "%*u %llu", &pages) != 1)
+        pages = 0;
+    if (f)
+        fclose(f);
+    uint64_t used = fc_kvserver_stats(s).keyspace.bytes;
+    s->bytes_peak = s->bytes_peak > used ? s->bytes_peak : used;
+    return (memory_use){.used = used,
+                        .peak = s->bytes_peak,
+                        .resident = pages * page,
+                        .system = (uint64_t)sysconf(_SC_PHYS_PAGES) * page,
+                        .ratio = used ? (double)(pages * page) / (double)used : 0};
+}
+
+static void put_stats(server *s)
+{
+    fc_resp_out *out = &s->out;
+    memory_use m = memory_use_of(s);
+    uint64_t keys = fc_kvserver_stats(s).keyspace.keys;
+    const struct {
+        const char *name;
+        uint64_t value;
+    } numbers[] = {{"peak.allocated", m.peak}, {"total.allocated", m.used},
+                   {"keys.count", keys},       {"keys.bytes-per-key", keys ? m.used / keys : 0},
+                   {"dataset.bytes", m.used},  {"resident.bytes", m.resident}};
+    fc_resp_put_aggregate(out, FC_RESP_MAP, FC_ARRAY_LEN(numbers) + 2);
+    for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++) {
+        answer_text(out, numbers[i].name);
+        fc_resp_put_integer(out, (int64_t)numbers[i].value);
+    }
+    PUT_TEXT(out, "peak.percentage");
+    fc_resp_put_double(out, m.peak ? 100.0 * (double)m.used / (double)m.peak : 0);
+    PUT_TEXT(out, "fragmentation");
+    fc_resp_put_double(out, m.ratio);
+}
+
+static void memory(client *c, const fc_slice *args, uint32_t argc)
+{
+    fc_resp_out *out = &c->s->out;
+    if (argc != 2) {
+        answer_no_such_form(c, args);
+    } else if (arg_is(args[1], "stats")) {
+        put_stats(c->s);
+    } else if (arg_is(args[1], "purge")) {
+        malloc_trim(0);
+        PUT_OK(out);
+    } else if (arg_is(args[1], "malloc-stats")) {
+        PUT_TEXT(out, "Stats not supported for the current allocator");
+    } else if (arg_is(args[1], "doctor")) {
+        memory_use m = memory_use_of(c->s);
+        bool scattered = m.ratio > 1.5 && m.resident - m.used > (64u << 20);
+        answer_text(out, scattered ? "Much more memory is in use than keys need: MEMORY PURGE gives back what is free."
+                                   : "Nothing is wrong with the memory.");
+    } else {
+        answer_no_such_form(c, args);
+    }
+}
+
+static void object(client *c, const fc_slice *args, uint32_t argc)
+{
+    (void)argc;
+    answer_no_such_form(c, args);
+}
+
+const own_command keyless_commands[] = {
+    {.c = {.name = "memory", .arity = -2, .summary = "Tells of memory.", .group = "server", .since = "4.0.0"},
+     .run = memory,
+     .forms = "DOCTOR\nMALLOC-STATS\nPURGE\nSTATS\nUSAGE key [SAMPLES count]"},
+    {.c = {.name = "object", .arity = -2, .summary = "How a value is kept.", .group = "generic", .since = "2.2.3"},
+     .run = object,
+     .forms = "ENCODING key\nFREQ key\nIDLETIME key\nREFCOUNT key"},
+    {.c = {0}},
+};

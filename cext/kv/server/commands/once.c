@@ -1,0 +1,105 @@
+/* ONCE token milliseconds command ...: the command is carried out if none with this token has been, and else answered
+ * as it was then. So a client that does not know what became of a write (UNKNOWN, a broken connection) says it again.
+ *
+ * The answer is a key of its own, which ends after that time, in the group of the command's keys: it is written, copied
+ * and lost together with them (Ongaro's thesis, 6.3, keeps it beside the state machine for the same reason). */
+#include <stdlib.h>
+#include <string.h>
+
+#include "kv/server/internal.h"
+
+#define REPLY_MAX (64u << 20)
+
+int command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t room)
+{
+    if (FC_LIKELY(c != &once_command))
+        return fc_command_keys(c, args, argc, at, room);
+    const fc_command *inner = command_find(args[ONCE_INNER]);
+    int n = inner && inner->run ? fc_command_keys(inner, args + ONCE_INNER, argc - ONCE_INNER, at, room) : 0;
+    for (int i = 0; i < n; i++)
+        at[i] += ONCE_INNER;
+    return n;
+}
+
+const char *once_wrong(const server *s, const fc_slice *args, uint32_t argc)
+{
+    const fc_command *inner = command_find(args[ONCE_INNER]);
+    int64_t ms;
+    if (!args[1].n || args[1].n > ONCE_TOKEN_MAX)
+        return "ERR a token has 1 to 512 bytes";
+    if (!arg_number(args[2], &ms) || ms <= 0 || ms > INT64_MAX / 2)
+        return "ERR the time to keep the reply must be a positive number of milliseconds below 2^62";
+    if (!inner || !is_logged(inner) || inner == &once_command || (inner->flags & (FC_COMMAND_BLOCKS | FC_COMMAND_ALL)))
+        return "ERR ONCE is for commands that write keys, and do not wait";
+    if (s->available && is_available(s, inner, args + ONCE_INNER, argc - ONCE_INNER))
+        return "ERR Available keys cannot be used with ONCE";
+    return fc_command_check(inner, argc - ONCE_INNER);
+}
+
+void once_record_reply(once_record *record, const fc_slice *args, fc_slice reply)
+{
+    size_t prefix = sizeof ONCE_PREFIX - 1;
+    const fc_slice set[] = {{"set", 3}, {record->key, prefix + args[1].n}, reply, {"px", 2}, args[2]};
+    memcpy(record->key, ONCE_PREFIX, prefix);
+    memcpy(record->key + prefix, args[1].p, args[1].n);
+    memcpy(record->args, set, sizeof set);
+}
+
+bool once_put_stored_reply(shard *sh, const fc_slice *args, uint64_t now_ms)
+{
+    once_record record;
+    fc_slice reply = {NULL, 0};
+    once_record_reply(&record, args, reply);
+    if (fc_keyspace_get(sh->keyspace, record.args[1], now_ms, &reply) < 0 || !reply.p)
+        return false;
+    fc_resp_put_raw(&sh->s->out, reply.p, reply.n);
+    return true;
+}
+
+static void store_reply(shard *sh, const fc_slice *args, fc_slice reply, fc_call call)
+{
+    fc_resp_out ignored = fc_resp_out_growing(1024, 2);
+    once_record set;
+    once_record_reply(&set, args, reply);
+    call.memory = (fc_memory_limits){0, 0}; /* The command has run, so its token must exist. */
+    fc_keyspace_run(sh->keyspace, fc_command_find(set.args[0]), set.args, FC_ARRAY_LEN(set.args), &call, &ignored);
+    fc_resp_out_free(&ignored);
+}
+
+void once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call)
+{
+    fc_resp_out *out = &sh->s->out;
+    if (once_put_stored_reply(sh, args, call->now_ms))
+        return;
+    /* The stored reply must not depend on the client's protocol or on limits.output, so it gets a buffer of its own. */
+    fc_resp_out clients = *out;
+    *out = fc_resp_out_growing(REPLY_MAX, 2);
+    run_command(sh, command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER, call);
+    fc_resp_out reply = *out;
+    *out = clients;
+    if (reply.failed) {
+        reply.failed = false;
+        reply.n = 0;
+        PUT_ERROR(&reply, "ERR the command was executed, but ONCE cannot keep a reply of more than 64 MB");
+    }
+    if (!is_oom_error(&reply)) /* A command that was rejected may be retried. */
+        store_reply(sh, args, (fc_slice){reply.p, reply.n}, *call);
+    fc_resp_put_raw(out, reply.p, reply.n);
+    fc_resp_out_free(&reply);
+}
+
+/* Never called: it needs more than a keyspace, and run_command sees to it. */
+static int once(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
+{
+    (void)k, (void)args, (void)argc, (void)call, (void)out;
+    abort();
+}
+
+const fc_command once_command = {.name = "once",
+                                 .arity = -5,
+                                 .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS,
+                                 .run = once,
+                                 .summary = "Carries out a command unless one with the same token has been.",
+                                 .syntax = "token milliseconds command [arg...]",
+                                 .group = "generic",
+                                 .since = "fastcore"};

@@ -1,0 +1,135 @@
+/* What a command takes, for COMMAND DOCS: from the text that manuals have, the arguments that redis-cli shows and
+ * clients are generated from.
+ *
+ *     key [NX|XX] [EX seconds] (field value)... [member...]
+ *
+ * Words in capitals are said as they stand, others are values. A word in capitals belongs to the value behind it. [ ]
+ * may be left out, | parts alternatives within brackets, ... is once or more. */
+#include <ctype.h>
+#include <string.h>
+
+#include "kv/server/internal.h"
+
+typedef struct argument {
+    fc_slice token, value; /* value: a word, or what stands within brackets */
+    bool group, optional, multiple, multiple_token;
+} argument;
+
+/* The end of a word, or of brackets and what is in them. */
+static const char *behind(const char *p, const char *end)
+{
+    int depth = 0;
+    for (; p < end && (depth || !strchr(" |]).", *p)); p++)
+        depth += (*p == '[' || *p == '(') - (*p == ']' || *p == ')');
+    return p;
+}
+
+static bool takes_dots(const char **p, const char *end)
+{
+    bool dots = end - *p >= 3 && !memcmp(*p, "...", 3);
+    *p += dots ? 3 : 0;
+    return dots;
+}
+
+/* The argument at *p, which is behind it then. */
+static argument next_argument(const char **p, const char *end)
+{
+    argument a = {0};
+    const char *from = *p;
+    *p = behind(from, end);
+    if (*from == '[' || *from == '(') {
+        const char *inner = from + 1, *close = *p - 1;
+        argument only = next_argument(&inner, close);
+        if (inner == close) /* brackets around one argument are about that */
+            a = only;
+        else
+            a = (argument){.group = true, .value = {from + 1, (size_t)(close - from - 1)}};
+        a.optional = *from == '[';
+        a.multiple_token = a.token.n && takes_dots(p, end);
+        a.multiple |= a.multiple_token || takes_dots(p, end);
+        return a;
+    }
+    fc_slice word = {from, (size_t)(*p - from)};
+    if (islower((unsigned char)*from)) {
+        a.value = word;
+    } else if (*p + 1 < end && **p == ' ' && ((*p)[1] == '(' || islower((unsigned char)(*p)[1]))) {
+        ++*p;
+        a = next_argument(p, end);
+        a.token = word;
+        return a;
+    } else {
+        a.token = word;
+    }
+    a.multiple = takes_dots(p, end);
+    return a;
+}
+
+/* Do alternatives stand here, rather than one after the other? */
+static bool is_choice(fc_slice text)
+{
+    for (const char *p = text.p, *end = p + text.n; p < end; p++) {
+        next_argument(&p, end);
+        if (p < end && *p == '|')
+            return true;
+    }
+    return false;
+}
+
+static const char *type_of(const argument *a)
+{
+    static const char *const keys[] = {"key", "source", "destination", "newkey", "key1", "key2"};
+    if (a->group)
+        return is_choice(a->value) ? "oneof" : "block";
+    for (size_t i = 0; i < FC_ARRAY_LEN(keys); i++)
+        if (arg_is(a->value, keys[i]))
+            return "key";
+    return a->value.n ? "string" : "pure-token";
+}
+
+static void put_argument(fc_resp_out *out, const argument *a)
+{
+    char name[32];
+    fc_slice called = a->value.n ? a->value : a->token;
+    size_t n = 0;
+    while (n < called.n && n < sizeof name && !strchr(" |.", called.p[n]))
+        n++;
+    for (size_t i = 0; i < n; i++)
+        name[i] = (char)tolower((unsigned char)called.p[i]);
+    uint32_t flags = a->optional + a->multiple + a->multiple_token;
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 2 + (a->token.n > 0) + (flags > 0) + a->group);
+    PUT_TEXT(out, "name");
+    fc_resp_put_blob(out, name, n);
+    PUT_TEXT(out, "type");
+    answer_text(out, type_of(a));
+    if (a->token.n) {
+        PUT_TEXT(out, "token");
+        fc_resp_put_blob(out, a->token.p, a->token.n);
+    }
+    if (flags) {
+        PUT_TEXT(out, "flags");
+        fc_resp_put_aggregate(out, FC_RESP_SET, flags);
+        if (a->optional)
+            PUT_RAW(out, "+optional\r\n");
+        if (a->multiple)
+            PUT_RAW(out, "+multiple\r\n");
+        if (a->multiple_token)
+            PUT_RAW(out, "+multiple_token\r\n");
+    }
+    if (a->group) {
+        PUT_TEXT(out, "arguments");
+        put_arguments(out, a->value);
+    }
+}
+
+void put_arguments(fc_resp_out *out, fc_slice syntax)
+{
+    const char *end = syntax.p + syntax.n;
+    uint32_t count = 0;
+    for (const char *p = syntax.p; p < end; p++, count++)
+        next_argument(&p, end);
+    fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
+    for (const char *p = syntax.p; p < end; p++) {
+        argument a = next_argument(&p, end);
+        put_argument(out, &a);
+    }
+}

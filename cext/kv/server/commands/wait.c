@@ -1,0 +1,97 @@
+/* WAIT: have other nodes what this connection has written? Most have it before it is answered; this is about the rest.
+ */
+#include <stdlib.h>
+
+#include "kv/server/internal.h"
+
+typedef struct wait_point { /* what is to be there of a group */
+    uint32_t number;
+    uint64_t index;
+} wait_point;
+
+/* Waits for every entry that this node has applied as a leader, which includes all writes acknowledged to the client.
+ */
+static bool begin(client *c, int64_t patience_ms)
+{
+    server *s = c->s;
+    c->wait_for = malloc((s->shards_end + 1) * sizeof *c->wait_for);
+    if (!c->wait_for)
+        return false;
+    c->wait_count = 0;
+    FOR_SHARDS(s, sh)
+    if (sh->number && sh->replica.leads && shard_visible_index(sh))
+        c->wait_for[c->wait_count++] = (wait_point){sh->number, shard_visible_index(sh)};
+    c->wait_until_ms = patience_ms ? fc_loop_now_ms(s->loop) + (uint64_t)patience_ms : 0;
+    return true;
+}
+
+static uint32_t having(const shard *sh, uint64_t index)
+{
+    const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
+    uint32_t count = 0;
+    fc_raft_peer p;
+    for (uint32_t i = 0; i < members->len; i++)
+        count += members->all[i].id != sh->s->settings.id &&
+                 fc_raft_group_peer_of(sh->replica.group, members->all[i].id, &p) && p.match >= index;
+    return count;
+}
+
+/* The smallest replica count among the groups. */
+static uint32_t replicas_having(const client *c)
+{
+    uint32_t least = UINT32_MAX;
+    for (uint32_t i = 0; i < c->wait_count; i++) {
+        const shard *sh = c->s->shards[c->wait_for[i].number];
+        uint32_t count = sh && sh->replica.leads ? having(sh, c->wait_for[i].index) : 0;
+        least = count < least ? count : least;
+    }
+    return least == UINT32_MAX ? 0 : least;
+}
+
+static bool all_committed(const client *c)
+{
+    for (uint32_t i = 0; i < c->wait_count; i++) {
+        const shard *sh = c->s->shards[c->wait_for[i].number];
+        if (!sh || !sh->replica.leads || sh->decided < c->wait_for[i].index)
+            return false;
+    }
+    return c->wait_count > 0;
+}
+
+void put_wait_reply(client *c)
+{
+    if (c->writes_in_doubt)
+        PUT_ERROR(&c->s->out, "UNKNOWN This node lost leadership after the connection wrote to it. "
+                              "Verify or repeat those writes at the new leader");
+    else
+        fc_resp_put_integer(&c->s->out, replicas_having(c));
+    if (all_committed(c))
+        c->written_groups = 0;
+    c->writes_in_doubt = false;
+}
+
+void wait_leadership_lost(const shard *sh)
+{
+    for (client *c = sh->s->clients; c; c = c->next) {
+        if (c->written_groups & group_bit(sh))
+            c->writes_in_doubt = true;
+    }
+}
+
+bool replicas_lag(client *c, const fc_slice *args)
+{
+    int64_t wanted, patience_ms;
+    if (!c->s->host || !arg_number(args[1], &wanted) || !arg_number(args[2], &patience_ms) || patience_ms < 0)
+        return false;
+    if (c->writes_in_doubt || (!c->wait_for && !begin(c, patience_ms)))
+        return false;
+    return c->wait_count && !c->conn.peer_closed && replicas_having(c) < wanted &&
+           (!c->wait_until_ms || fc_loop_now_ms(c->s->loop) < c->wait_until_ms);
+}
+
+void replicas_waited(client *c)
+{
+    free(c->wait_for);
+    c->wait_for = NULL;
+    c->wait_count = 0;
+}
