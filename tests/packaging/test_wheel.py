@@ -30,7 +30,7 @@ def test_the_wheel_has_types_headers_and_pages_but_no_sources(built: Path) -> No
     names = {re.sub(r"^[^/]+\.data/(pure|plat)lib/", "", name) for name in zipfile.ZipFile(wheel).namelist()}
     assert {
         "fastcore/py.typed",
-        "fastcore_services/gateway/control_page.html",
+        "fastcore_services/gateway/control/ui/index.html",
         "fastcore_services/tasks/rpc/fastcore_tasks_v1.binpb",
         "fastcore_services/tasks/rpc/fastcore_tasks_v1.proto",
         "fastcore_services/tasks/control/page/index.html",

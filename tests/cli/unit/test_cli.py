@@ -17,7 +17,7 @@ from fastcore_services.cli.main import main
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CommandError
-from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.config.model import Gateway
 from tests.support.ports import free_ports
 
 GOOD = 'upstreams: {hello: {targets: ["127.0.0.1:9100"]}}\nroutes: [{path: /, upstream: hello}]\n'

@@ -18,7 +18,7 @@ import pytest
 import redis
 from websockets.sync.client import connect
 
-from fastcore_services.gateway.compiled import compile_text
+from fastcore_services.gateway.reload.compiled import compile_text
 from tests.support.log_outputs import Flooder, StalledOutput
 from tests.support.ports import free_ports
 from tests.support.processes import children, command_line, kill_tree
@@ -374,5 +374,7 @@ def test_kv_fatal_error_is_discarded_when_stderr_is_closed(command: Command) -> 
 
 def test_hook_may_print_during_the_import_check_when_stderr_is_closed(tmp_path: Path) -> None:
     (tmp_path / "noisy.py").write_text("print('imported'); hook = print")
-    code = "import fastcore_services.gateway.hook_import as h; assert not h.find_import_errors(['noisy:hook'], '.')"
+    code = (
+        "import fastcore_services.gateway.config.hook_import as h; assert not h.find_import_errors(['noisy:hook'], '.')"
+    )
     subprocess.run(["sh", "-c", 'exec "$@" 2>&-', "sh", sys.executable, "-c", code], cwd=tmp_path, check=True)

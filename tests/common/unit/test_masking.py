@@ -11,8 +11,8 @@ import pytest
 from fastcore_services.common.config.masking import MASK, mask_text
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.control.guard import DataPlaneAuth, Guard
-from fastcore_services.gateway.config_model import Gateway
-from fastcore_services.gateway.privileged_settings import PRIVILEGED_KEY, TokenRequiredError, check_unprivileged
+from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.config.privileged import PRIVILEGED_KEY, TokenRequiredError, check_unprivileged
 from tests.support.waiting import SECONDS
 
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.gateway.revocation_file import RevocationFile
-from fastcore_services.gateway.revocations import tag
+from fastcore_services.gateway.auth.revocation_file import RevocationFile
+from fastcore_services.gateway.auth.revocations import tag
 from tests.support.gateway.process import Gateway
 from tests.support.http1 import get
 from tests.support.issuers import DIGEST, KEY, Issuer, ask, bearer, made, revoke, settings, settled

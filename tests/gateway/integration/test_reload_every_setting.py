@@ -25,8 +25,8 @@ import trustme
 from pydantic import BaseModel
 
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config_live import RESTART_ONLY, at_start_only
-from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.config.restart_required import RESTART_ONLY, at_start_only
 from tests.support.gateway.http2_target import Http2Target
 from tests.support.gateway.process import HOOKS_DIRECTORY
 from tests.support.gateway.setting_values import BASE, CHANGES, JWKS, Change

@@ -281,7 +281,7 @@ def test_what_is_left_is_sent_at_the_end(
 
 def test_an_exporter_without_settings_ends() -> None:
     """Its worker was stopped or killed between starting it and telling it: it must not look for a line for ever."""
-    program = [sys.executable, "-m", "fastcore_services.gateway.span_exporter"]
+    program = [sys.executable, "-m", "fastcore_services.gateway.telemetry.span_exporter"]
     assert subprocess.run(program, input=b'{"region":', timeout=SECONDS).returncode == 0
 
 

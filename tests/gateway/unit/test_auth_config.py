@@ -10,7 +10,7 @@ import pytest
 
 from fastcore_services.cli.main import main
 from fastcore_services.common.jwt.config import static_keys
-from fastcore_services.gateway.auth import credential, scope_numbers
+from fastcore_services.gateway.auth.authenticator import credential, scope_numbers
 from fastcore_services.gateway.config import load_settings
 from tests.support.tokens import SECRET, b64, jwk, pem, private, rsa_key
 

@@ -16,12 +16,12 @@ import pytest
 from fastcore.metrics import Metrics
 from fastcore.proxy import REASONS
 from fastcore.shm import Region
-from fastcore_services.common.jwt.jws import Refused
-from fastcore_services.gateway import auth
-from fastcore_services.gateway.auth import AuthService
+from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.gateway.auth import authenticator
+from fastcore_services.gateway.auth.authenticator import AuthService
+from fastcore_services.gateway.auth.revocations import Full, tag, token_tag
+from fastcore_services.gateway.auth.verifiers import KeysNeeded, subject_bytes
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.judges import KeysNeeded, subject_bytes
-from fastcore_services.gateway.revocations import Full, tag, token_tag
 from tests.support.gateway.locked_table import LockedTable
 
 DIGEST = hashlib.sha256(b"key").hexdigest()
@@ -196,7 +196,7 @@ def test_other_memory_after_a_reload_keeps_the_table(caplog: pytest.LogCaptureFi
 
 def test_tags_of_a_verdict_fit() -> None:
     assert len(tag("token", "p", b"x" * 10_000)) < 64
-    with pytest.raises(Refused):
+    with pytest.raises(CredentialError):
         subject_bytes("x" * 1000)
 
 
@@ -237,7 +237,7 @@ def test_second_revocation_does_not_shorten_the_first(tmp_path: Path) -> None:
 def test_saved_revocations_that_do_not_fit_the_table_are_enforced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mark: bytes
 ) -> None:
-    monkeypatch.setattr(auth, "MEMORY", 1 << 16)
+    monkeypatch.setattr(authenticator, "MEMORY", 1 << 16)
     save(tmp_path / "revoked", [*(tag("jti", "p", str(number)) for number in range(300)), mark])
     region = Region()
     assert verdict_on_key(service(region)[0]) == "ok"

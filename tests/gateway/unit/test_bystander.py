@@ -4,7 +4,7 @@ import gevent
 import gevent.event
 from gevent.monkey import get_original
 
-from fastcore_services.gateway.bystander import Bystander
+from fastcore_services.gateway.auth.background_thread import Bystander
 
 SECONDS = 20
 

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.common.jwt.jws import Refused
-from fastcore_services.gateway.config_auth import ApiKeys
-from fastcore_services.gateway.judges import ApiKeyJudge, header_lines, subject_bytes
+from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.gateway.auth.verifiers import ApiKeyJudge, header_lines, subject_bytes
+from fastcore_services.gateway.config.auth import ApiKeys
 from tests.support.gateway.verifiers import accepted, judge, reason
 from tests.support.tokens import ISSUER, NOW, claims, raw, token
 
@@ -125,7 +125,7 @@ def test_claims_as_header_fields() -> None:
 def test_no_claim_breaks_out_of_its_line(text: str) -> None:
     try:
         made = header_lines({"X-User": "sub"}, {"sub": text})
-    except Refused:
+    except CredentialError:
         return
     assert made.startswith(b"X-User: ") and made.endswith(b"\r\n")
     assert all(0x20 <= byte < 0x7F for byte in made[:-2])
@@ -139,11 +139,11 @@ def test_subjects_stay_different() -> None:
 
 
 def test_what_is_too_long_for_a_head_is_refused() -> None:
-    with pytest.raises(Refused):
+    with pytest.raises(CredentialError):
         header_lines({"X-A": "a"}, {"a": "x" * 3000})
-    with pytest.raises(Refused):
+    with pytest.raises(CredentialError):
         subject_bytes("x" * 257)
-    with pytest.raises(Refused):
+    with pytest.raises(CredentialError):
         header_lines({"X-A": "a"}, {"a": "\ud800"})
 
 
@@ -160,6 +160,6 @@ def test_api_keys_are_known_by_their_hash() -> None:
         "bob", {"read", "write"}, {"sub": "bob", "scope": "read write"},
     )  # fmt: skip
     for wrong in (b"", b"fc_kez", b"FC_KEY", b"fc_key ", digest.encode(), bytes.fromhex(digest)):
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(CredentialError) as refused:
             by.judge(wrong, NOW)
         assert refused.value.reason == "unknown"

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.config.loader import described
+from fastcore_services.common.config.loader import describe_settings
 from fastcore_services.common.config.settings_file import FileError
 from fastcore_services.common.config.units import Address
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config_model import Gateway, Route
+from fastcore_services.gateway.config.model import Gateway, Route
 
 SMALLEST = """\
 listen: ["127.0.0.1:8080"]
@@ -235,7 +235,7 @@ def test_flag_over_environment_over_file_over_default() -> None:
     assert [address.port for address in settings.listen] == [1, 2]
     assert settings.control_token.get_secret_value() == "0123"
     assert settings.upstreams["hello"].targets[0].address == Address("b", 2)
-    shown = described(loaded)
+    shown = describe_settings(loaded)
     assert shown["workers"] == {"value": 5, "origin": "flag --workers"}
     assert shown["timeouts.connect"] == {"value": "1s", "origin": "environment FASTCORE_GATEWAY_TIMEOUTS_CONNECT"}
     assert shown["timeouts.idle"] == {"value": "8s", "origin": "g.yaml:8:25"}

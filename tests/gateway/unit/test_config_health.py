@@ -3,12 +3,12 @@
 import pytest
 
 from fastcore.proxy.resilience import Breaker, Health, Outlier, Retry, RetryBudget
-from fastcore_services.gateway.compiled import no_turn
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config_health import numbers
-from fastcore_services.gateway.config_model import Gateway
-from fastcore_services.gateway.health import engine_health
-from fastcore_services.gateway.routing import Parts, RouteMaker
+from fastcore_services.gateway.config.health import numbers
+from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.data.routing import Parts, RouteMaker
+from fastcore_services.gateway.reload.compiled import no_turn
+from fastcore_services.gateway.upstreams.health import engine_health
 
 
 def load(upstream: str, route: str = "{path: /, upstream: u}"):

@@ -11,8 +11,8 @@ from prometheus_client.openmetrics import parser as openmetrics
 from fastcore.wsgi import ClientDisconnected
 from fastcore_services.common.config.loader import Loaded
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config_model import Gateway
-from fastcore_services.gateway.control import create_app
+from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.control.app import create_app
 from tests.support.gateway.control_stubs import ControlOnly, FixedConfiguration
 
 TEXT = """\
@@ -273,7 +273,7 @@ def test_what_cannot_be_revoked_is_said(document: Any) -> None:
 
 
 def test_revoking_has_its_failures() -> None:
-    from fastcore_services.gateway.revocations import Busy, Full
+    from fastcore_services.gateway.auth.revocations import Busy, Full
 
     running = Revoking()
     for error, status in ((Full(), 507), (Busy(), 503), (KeyError("p"), 400)):

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from fastcore_services.common.config.loader import InvalidSettings
-from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn
-from fastcore_services.gateway.compiler import answer
-from fastcore_services.gateway.config_live import at_start_only
-from fastcore_services.gateway.config_model import Gateway
-from fastcore_services.gateway.history import History
+from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.config.restart_required import at_start_only
+from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_turn
+from fastcore_services.gateway.reload.compiler import answer
+from fastcore_services.gateway.reload.history import History
 from tests.support.forks import forked
 
 TEXT = """\
@@ -101,7 +101,7 @@ def test_one_change_at_a_time(history: History) -> None:
 def test_equal_settings_are_equal_bytes_in_every_process() -> None:
     """Sets of strings have another order in each; what workers compare must not."""
     code = (
-        "import sys; from fastcore_services.gateway.compiled import compile_text;"
+        "import sys; from fastcore_services.gateway.reload.compiled import compile_text;"
         "c = compile_text(sys.stdin.read(), 'g.yaml'); print(c.digest)"
     )
     digests = {
@@ -138,10 +138,12 @@ def test_routes_that_did_not_change_are_the_same_objects() -> None:
 
 
 def test_what_is_wrong_is_told_with_its_place() -> None:
-    with pytest.raises(InvalidSettings, match=r"g.yaml:6:16: routes\[2\].upstream: no upstream is called 'nobody'"):
+    with pytest.raises(
+        InvalidSettingsError, match=r"g.yaml:6:16: routes\[2\].upstream: no upstream is called 'nobody'"
+    ):
         compiled("  - {path: /c, upstream: nobody}\n")
     many = "".join(f"  - {{path: /c{n}, upstream: nobody}}\n" for n in range(150))
-    with pytest.raises(InvalidSettings, match=r"and 50 more$"):
+    with pytest.raises(InvalidSettingsError, match=r"and 50 more$"):
         compiled(many)
 
 

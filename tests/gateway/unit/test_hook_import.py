@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from fastcore_services.common.runtime.process_directory import is_alive
-from fastcore_services.gateway import hook_import
+from fastcore_services.gateway.config import hook_import
 from tests.support.waiting import eventually
 
 

@@ -9,9 +9,9 @@ import gevent
 import gevent.event
 import pytest
 
-from fastcore_services.common.jwt.jws import Refused
-from fastcore_services.gateway.config_auth import Introspection
-from fastcore_services.gateway.introspection import Introspector
+from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.gateway.auth.introspection import Introspector
+from fastcore_services.gateway.config.auth import Introspection
 from tests.support.tokens import NOW
 
 
@@ -28,7 +28,7 @@ def asked(answer: Any, **settings: Any) -> Introspector:
 def reason(answer: Any, **settings: Any) -> str:
     try:
         asked(answer, **settings).judge(b"to+k/en==", NOW)
-    except Refused as refused:
+    except CredentialError as refused:
         return refused.reason
     return "ok"
 

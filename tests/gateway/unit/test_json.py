@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from fastcore.hooks import Request, Response
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config_json import JsonChanges
-from fastcore_services.gateway.json_changes import JsonEditor
-from fastcore_services.gateway.json_threads import JsonThreads
+from fastcore_services.gateway.config.json_transforms import JsonChanges
+from fastcore_services.gateway.data.json_body import JsonEditor
+from fastcore_services.gateway.data.json_threads import JsonThreads
 from tests.support.waiting import SECONDS
 
 

@@ -11,10 +11,10 @@ from fastcore.metrics import Metrics
 from fastcore.proxy.limits import AT_ONCE_MAX, CAPACITY_MAX, LIMITS_MAX, PARTS_MAX, Limit, Limits
 from fastcore.shm import Region
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.control import create_app
-from fastcore_services.gateway.limits import RouteLimits
-from fastcore_services.gateway.quota_keeper import pass_on
-from fastcore_services.gateway.routing import limits_of
+from fastcore_services.gateway.control.app import create_app
+from fastcore_services.gateway.data.routing import limits_of
+from fastcore_services.gateway.ratelimit.limits import RouteLimits
+from fastcore_services.gateway.ratelimit.quota_client import pass_on
 from tests.support.gateway.control_stubs import ControlOnly, FixedConfiguration
 
 ROUTES = """\

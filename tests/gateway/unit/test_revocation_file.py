@@ -11,10 +11,10 @@ from typing import Any, BinaryIO
 import pytest
 
 from fastcore import durable
-from fastcore_services.common.config.loader import InvalidSettings
-from fastcore_services.gateway import revocation_file
-from fastcore_services.gateway.compiled import compile_text
-from fastcore_services.gateway.revocation_file import Line, RevocationFile
+from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.gateway.auth import revocation_file
+from fastcore_services.gateway.auth.revocation_file import Line, RevocationFile
+from fastcore_services.gateway.reload.compiled import compile_text
 
 
 @pytest.fixture
@@ -138,7 +138,7 @@ def test_settings_are_refused_if_the_file_exists_but_cannot_be_read(tmp_path: Pa
     text = f"access_log: 'off'\nauth: {{revocations: {tmp_path}/revoked}}\n"
     compile_text(text, None)
     (tmp_path / "revoked").mkdir()  # Unlike missing permissions, this also stops root.
-    with pytest.raises(InvalidSettings, match=r"auth\.revocations: cannot read .*/revoked"):
+    with pytest.raises(InvalidSettingsError, match=r"auth\.revocations: cannot read .*/revoked"):
         compile_text(text, None)
 
 
@@ -146,7 +146,7 @@ def test_settings_are_refused_if_the_file_exists_but_cannot_be_read(tmp_path: Pa
 def test_settings_are_refused_until_the_directory_exists(tmp_path: Path, name: str) -> None:
     (tmp_path / "link").symlink_to("unmounted/revoked")
     text = f"access_log: 'off'\nauth: {{revocations: {tmp_path / name}}}\n"
-    with pytest.raises(InvalidSettings, match=r"auth\.revocations: cannot read .*/unmounted: No such"):
+    with pytest.raises(InvalidSettingsError, match=r"auth\.revocations: cannot read .*/unmounted: No such"):
         compile_text(text, None)
     (tmp_path / "unmounted").mkdir()
     compile_text(text, None)

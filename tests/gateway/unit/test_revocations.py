@@ -3,8 +3,8 @@
 import pytest
 
 from fastcore.sharedcache import SharedCache
-from fastcore_services.gateway import revocations
-from fastcore_services.gateway.revocations import Full, Revocations, tag, token_tag
+from fastcore_services.gateway.auth import revocations
+from fastcore_services.gateway.auth.revocations import Full, Revocations, tag, token_tag
 from tests.support.gateway.locked_table import LockedTable
 from tests.support.tokens import b64, private, token
 

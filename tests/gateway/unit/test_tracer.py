@@ -10,8 +10,8 @@ from gevent.fileobject import FileObjectPosix
 
 from fastcore.metrics import Metrics
 from fastcore.shm import Region
-from fastcore_services.gateway import tracing
-from fastcore_services.gateway.config_tracing import Tracing
+from fastcore_services.gateway.config.tracing import Tracing
+from fastcore_services.gateway.telemetry import tracing
 
 REPORT = b'{"sent": 3, "lost": 0}\n'
 

@@ -7,11 +7,11 @@ from typing import Any
 
 from fastcore import __version__
 from fastcore.metrics import Metrics
-from fastcore_services.common.config.loader import Loaded, described
-from fastcore_services.gateway.config_model import Gateway
-from fastcore_services.gateway.history import Entry
-from fastcore_services.gateway.limits import plain_limits
-from fastcore_services.gateway.routing import plain_routes
+from fastcore_services.common.config.loader import Loaded, describe_settings
+from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.data.routing import plain_routes
+from fastcore_services.gateway.ratelimit.limits import plain_limits
+from fastcore_services.gateway.reload.history import Entry
 
 
 class ControlOnly:
@@ -78,7 +78,7 @@ class FixedConfiguration:
     def describe(self, number: int | None = None) -> dict[str, Any]:
         if number:
             raise KeyError(number)
-        return described(self._loaded)
+        return describe_settings(self._loaded)
 
     def entries(self) -> list[Entry]:
         return []

@@ -3,9 +3,9 @@
 from typing import Any
 
 from fastcore_services.common.jwt import jwk as keys
-from fastcore_services.common.jwt.jws import Refused
-from fastcore_services.gateway.config_auth import Jwt
-from fastcore_services.gateway.judges import Judgement, JwtJudge, KeysNeeded, StaticKeys
+from fastcore_services.common.jwt.jws import CredentialError
+from fastcore_services.gateway.auth.verifiers import Judgement, JwtJudge, KeysNeeded, StaticKeys
+from fastcore_services.gateway.config.auth import Jwt
 from tests.support.tokens import AUDIENCE, ISSUER, NOW, SECRET
 
 
@@ -17,7 +17,7 @@ def judge(*known: keys.Key, **settings: Any) -> JwtJudge:
 def reason(credential: bytes, by: JwtJudge | None = None, now: float = NOW) -> str:
     try:
         (by or judge()).judge(credential, now)
-    except Refused as refused:
+    except CredentialError as refused:
         return refused.reason
     except KeysNeeded:
         return "keys needed"

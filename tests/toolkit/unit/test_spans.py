@@ -7,7 +7,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 from fastcore.proxy.spans import Span, SpanQueue
 from fastcore.shm import Region, RegionError
-from fastcore_services.gateway.span_exporter import readable
+from fastcore_services.gateway.telemetry.span_exporter import readable
 
 SPAN = Span(
     trace=0xABC,

@@ -12,7 +12,7 @@ from typing import Any
 from pydantic import BaseModel
 from pydantic_core import PydanticUndefined
 
-from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.kv.config import Kv
 from fastcore_services.realtime.config import Realtime
 from fastcore_services.tasks.config import Tasks

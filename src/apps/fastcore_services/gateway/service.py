@@ -3,15 +3,17 @@
 from collections.abc import Iterable
 from typing import Any
 
-from fastcore_services.gateway.control import create_app
-from fastcore_services.gateway.origin import Origin
+from fastcore_services.gateway.control.app import create_app
+from fastcore_services.gateway.reload.source import Origin
 
 
 class GatewayApp:
     """What each worker loads. The worker starts `fastcore_service` before it serves the first request."""
 
     def __init__(self, origin: Origin):
-        from fastcore_services.gateway.live import LivePlane  # Commands that only read settings do not need it.
+        from fastcore_services.gateway.reload.reloadable_plane import (
+            LivePlane,  # Commands that only read settings do not need it.
+        )
 
         self.fastcore_service = LivePlane(origin, self._settings_changed)
         self._app: Any = None

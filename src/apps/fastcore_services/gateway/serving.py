@@ -8,8 +8,8 @@ from typing import Any
 
 from fastcore.cpus import available_cpus
 from fastcore.reactor import connection_limit
-from fastcore_services.common.config.loader import InvalidSettings, Loaded
-from fastcore_services.common.config.referenced_files import place_of, said
+from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
+from fastcore_services.common.config.referenced_files import describe_error, file_version
 from fastcore_services.common.config.settings_file import read_settings
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.runtime.gunicorn_app import service_options
@@ -17,13 +17,13 @@ from fastcore_services.common.runtime.plan import Plan, values_of
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.common.runtime.shared_region import size_region
-from fastcore_services.gateway.compiled import Compiled, compile_text, no_turn, verify_revocations_move
 from fastcore_services.gateway.config import load_settings
-from fastcore_services.gateway.config_live import RESTART_ONLY
-from fastcore_services.gateway.config_model import Gateway
-from fastcore_services.gateway.history import History, private_history
-from fastcore_services.gateway.hook_import import forget_imports
-from fastcore_services.gateway.origin import Origin
+from fastcore_services.gateway.config.hook_import import forget_imports
+from fastcore_services.gateway.config.model import Gateway
+from fastcore_services.gateway.config.restart_required import RESTART_ONLY
+from fastcore_services.gateway.reload.compiled import Compiled, compile_text, no_turn, verify_revocations_move
+from fastcore_services.gateway.reload.history import History, private_history
+from fastcore_services.gateway.reload.source import Origin
 from fastcore_services.gateway.service import GatewayApp
 
 SPAN_BYTES = 8 << 20  # for the queue of fastcore.proxy.spans
@@ -49,19 +49,19 @@ def table_bytes(settings: Gateway) -> int:
 
 
 def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]] | None = None) -> Loaded[Gateway]:
-    """Settings without problems. Raises InvalidSettings with every problem on a line of its own, or FileError."""
+    """Settings without problems. Raises InvalidSettingsError with every problem on a line of its own, or FileError."""
     loaded = load_settings(file, flags=flags)
     if loaded.problems:
-        raise InvalidSettings.of(loaded.problems)
+        raise InvalidSettingsError.of(loaded.problems)
     return loaded
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
+    """Load the settings and return how to run them. Raises InvalidSettingsError or FileError."""
     file, flags = launch.file, launch.flags
     if launch.is_reload:
         forget_imports()
-    place = place_of(file) if file else ""
+    place = file_version(file) if file else ""
     compiled = compile_text(read_settings(file) if file else "", file, flags)
     settings, known = compiled.settings({}, no_turn)
     cpus = available_cpus()
@@ -102,7 +102,7 @@ def _history_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise InvalidSettings(f"reload.directory: {said(error)}") from None
+        raise InvalidSettingsError(f"reload.directory: {describe_error(error)}") from None
 
 
 _private_history = functools.cache(private_history)  # The master keeps one history across its reloads.

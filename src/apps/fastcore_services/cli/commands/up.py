@@ -17,13 +17,13 @@ from fastcore_services.cli import supervisor
 from fastcore_services.cli.commands.common import add_service_flags, command, flags, refuse_database_directory
 from fastcore_services.cli.commands.up_files import Files
 from fastcore_services.cli.supervisor import Child
-from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CONFIG, CommandError
 from fastcore_services.common.runtime.helper_process import helper_command
-from fastcore_services.gateway.config_model import Gateway
+from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.serving import CONFIG_VARIABLE, checked
 
 
@@ -70,7 +70,7 @@ def run(arguments: argparse.Namespace) -> int:
         settings = checked(config or files.find_modified_gateway(), flags(arguments)).settings
     except FileError as error:
         raise file_error(error) from None
-    except InvalidSettings as error:
+    except InvalidSettingsError as error:
         raise CommandError(str(error), CONFIG) from None
     assert settings is not None
     raise_file_limit(INHERITED_FILES_MAX)

@@ -91,7 +91,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The certificate in {{ $labels.file }} ends within two weeks"
-          description: Put a new one into the file; it is used within tls.reload_every, without a restart.
+          description: Put a new one into the file; it is used within tls.reload_interval, without a restart.
 
       - alert: GatewayCertificateUnreadable
         expr: sum by (instance) (fastcore_gateway_tls_reload_failing) > 0

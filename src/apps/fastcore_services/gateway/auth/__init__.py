@@ -1,0 +1,1 @@
+"""Client authentication: credential verifiers, the shared result cache and revocation."""

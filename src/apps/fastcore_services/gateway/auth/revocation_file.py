@@ -1,0 +1,133 @@
+"""Revocations on disk, so that a gateway that starts again does not accept what was revoked before.
+
+One JSON object a line: {"mark": hexadecimal, "at": seconds since 1970, "until": seconds since 1970}. A mark is a hash
+(see `revocations.tag`): the file holds no credentials. Lines are appended and synced one by one;
+when most have expired, the file is replaced with a compacted copy.
+"""
+
+import fcntl
+import json
+import logging
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from fastcore import durable
+from fastcore_services.common.config.referenced_files import describe_error, read_prefix
+
+log = logging.getLogger("fastcore.gateway")
+
+OVER_MAX = 1000  # lines whose time is over that may stand in the file
+EXPIRY_SLACK_SECONDS = 1.0  # The shared table uses another clock, so its expiry times differ slightly.
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    mark: str
+    at: float
+    until: float
+
+
+class RevocationFile:
+    """Used by several processes at once. Raises OSError."""
+
+    def __init__(self, path: str):
+        self._path = Path(path)
+        self._lock_path = self._path.parent / f".{self._path.name}.lock"
+
+    def append(self, mark: bytes, at: float, until: float) -> None:
+        """Append a revocation and sync it to disk."""
+        with self._locked():
+            durable.append_line(self._path, _encode(Line(mark.hex(), at, until)))
+
+    def load(self, now: float, enforced: Iterable[Line] = ()) -> list[Line]:
+        """Return the unexpired revocations, one per mark, even if the disk is full or read-only.
+
+        An invalid line is logged and skipped, and stays in the file.
+
+        Args:
+            enforced: Revocations to append if the file lacks them, as it does when a reload has just set its path.
+        """
+        try:
+            with self._locked():
+                lines = self._read_lines()
+                valid = dict(self._readable(lines))
+                live = _unexpired(valid.values(), now)
+                if len(valid) - len(live) > max(OVER_MAX, len(live)):
+                    invalid = [text for number, text in enumerate(lines, 1) if number not in valid]
+                    durable.write(self._path, b"".join(text + b"\n" for text in [*invalid, *map(_encode, live)]))
+                if missing := _not_covered(enforced, live):
+                    durable.append_line(self._path, b"\n".join(map(_encode, missing)))
+        except OSError as error:
+            live = _unexpired((line for _, line in self._readable(self._read_lines())), now)
+            log.error("auth.revocations: %s; new revocations may not be saved", describe_error(error))
+        return live
+
+    def check(self) -> None:
+        """Raise OSError if `load` could not read the file."""
+        self._read(1)
+
+    def check_writable(self) -> None:
+        """Raise OSError if `append` would fail. This leaves no file behind, which might belong to the wrong user."""
+        for path in self._path, self._lock_path:
+            with suppress(FileNotFoundError):
+                path.open("r+b").close()  # Not durable: nothing is written.
+            # Not durable: a probe for permissions and free space.
+            with tempfile.TemporaryFile(dir=path.resolve().parent, buffering=0) as probe:
+                probe.write(b"\n")
+
+    def _read(self, size: int = -1) -> bytes:
+        try:
+            return read_prefix(str(self._path), size)
+        except FileNotFoundError:
+            target = self._path.resolve() if self._path.is_symlink() else self._path
+            target.parent.stat()  # A missing directory can be a volume that is not mounted.
+            return b""
+
+    def _read_lines(self) -> list[bytes]:
+        return self._read().splitlines()
+
+    def _readable(self, lines: list[bytes]) -> Iterator[tuple[int, Line]]:
+        """Yield the valid lines with their numbers, and log the others."""
+        for number, text in enumerate(lines, 1):
+            try:
+                line = Line(**json.loads(text.decode()))
+                bytes.fromhex(line.mark)
+                line.until - line.at
+            except (ValueError, TypeError) as error:
+                log.error("%s:%d: no revocation: %s", self._path, number, error)
+            else:
+                yield number, line
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Lock a separate file, because compaction replaces the revocation file."""
+        # Not durable: a lock file.
+        with self._lock_path.open("wb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            yield
+
+
+def _encode(line: Line) -> bytes:
+    return json.dumps(asdict(line)).encode()
+
+
+def _not_covered(lines: Iterable[Line], saved: list[Line]) -> list[Line]:
+    by_mark = {line.mark: line for line in saved}
+    return [
+        line
+        for line in lines
+        if (old := by_mark.get(line.mark)) is None or old.at < line.at or old.until + EXPIRY_SLACK_SECONDS < line.until
+    ]
+
+
+def _unexpired(lines: Iterable[Line], now: float) -> list[Line]:
+    """Drop expired revocations, and merge those of the same mark into one that covers them all."""
+    merged: dict[str, Line] = {}
+    for line in lines:
+        if line.until > now:
+            earlier = merged.get(line.mark, line)
+            merged[line.mark] = Line(line.mark, max(earlier.at, line.at), max(earlier.until, line.until))
+    return list(merged.values())

@@ -1,0 +1,152 @@
+"""Revoked credentials, in a table that all workers share.
+
+The table is separate from the cache of verdicts, because clients can fill that cache and cause evictions. This table
+never evicts: when it is full, further revocations are refused.
+"""
+
+import hashlib
+import logging
+import struct
+import time
+import zlib
+from collections.abc import Iterable
+
+import gevent
+
+from fastcore.sharedcache import SharedCache
+from fastcore_services.gateway.auth.revocation_file import Line
+
+log = logging.getLogger("fastcore.gateway")
+
+MEMORY = 2 << 20  # 8,000 revocations
+ENTRY_BYTES = 256
+ROOM_LEFT = 4 * ENTRY_BYTES  # workers that add at the same time
+INDEX_SLOTS = 16_000  # About twice as many as revocations, so that a free one is found quickly.
+INDEX_MEMORY = 2 * MEMORY  # Holds all slots, so the index never evicts.
+LOCK_SECONDS = 5.0  # How long to wait for a worker that was descheduled while it held the table's lock.
+POLL_SECONDS = 0.01
+ALL_PROVIDERS = ""  # In place of a provider's name in `tag`.
+
+_ISSUED = struct.Struct("<d")
+
+
+class Full(Exception):
+    """No room for a further revocation before others expire."""
+
+
+class Busy(Exception):
+    """Another worker did not release the table's lock in time."""
+
+
+def tag(kind: str, provider: str, value: str | bytes) -> bytes:
+    """What a remembered verdict carries, and what a revocation is found by. kind: token, jti, sub or key."""
+    data = value.encode("utf-8", "surrogatepass") if isinstance(value, str) else value
+    return kind.encode() + hashlib.sha256(provider.encode() + b"\0" + data).digest()
+
+
+def token_tag(credential: bytes) -> bytes:
+    """The same for all providers: who revokes a token wants it gone. Of a JWT what is signed: from an ECDSA signature
+    anybody can make another that is valid as well."""
+    signed, _, _ = credential.rpartition(b".")
+    return tag("token", ALL_PROVIDERS, signed if credential.count(b".") == 2 else credential)
+
+
+class Revocations:
+    def __init__(self, table: SharedCache, index: SharedCache):
+        """Both caches must have one shard: with more, one could be full before the others.
+
+        Args:
+            index: Holds the table's marks in numbered slots, because a SharedCache cannot list its keys.
+        """
+        self._table, self._index = table, index
+        self._saved: dict[bytes, Line] = {}
+        self.problem: str | None = None
+        """Why this worker could not load the saved revocations. While it is set, the table may be incomplete."""
+
+    def add(self, mark: bytes, seconds: float, now: float | None = None) -> None:
+        """Revoke `mark` for `seconds`, or for longer if an earlier revocation says so. Raises Full or Busy.
+
+        Args:
+            now: The wall-clock time of the revocation, which `covers` compares with the time a token was issued.
+        """
+        now = time.time() if now is None else now
+        deadline = time.monotonic() + LOCK_SECONDS
+        while True:
+            if (earlier := self._table.find(mark)) is None:
+                self._require_room()
+                is_stored = self._add_to_index(mark, seconds) and self._table.add(mark, _ISSUED.pack(now), ttl=seconds)
+            else:
+                now, seconds = max(now, _ISSUED.unpack(earlier.value)[0]), max(seconds, earlier.ttl or 0.0)
+                # `touch` goes first because a `set` that cannot get the lock removes the earlier entry.
+                is_stored = (
+                    self._add_to_index(mark, seconds)
+                    and self._table.touch(mark, seconds)
+                    and self._table.set(mark, _ISSUED.pack(now), ttl=seconds)
+                )
+            if is_stored:
+                return
+            if time.monotonic() >= deadline:
+                raise Busy
+            gevent.sleep(POLL_SECONDS)
+
+    def in_table(self) -> list[Line]:
+        """Return the unexpired revocations in the shared table."""
+        if not len(self._table):
+            return []
+        marks = set(self._index.get_many(b"%d" % slot for slot in range(INDEX_SLOTS)).values())
+        return [
+            Line(mark.hex(), _ISSUED.unpack(entry.value)[0], time.time() + (entry.ttl or 0.0))
+            for mark in marks
+            if (entry := self._table.find(mark)) is not None
+        ]
+
+    def restore(self, lines: Iterable[Line]) -> list[bytes]:
+        """Enforce saved revocations in this worker, even if they do not fit the table. Return the new marks."""
+        saved = {bytes.fromhex(line.mark): line for line in lines}
+        new = [mark for mark, line in saved.items() if not self.covers([], mark, line.at)]
+        self._saved = saved
+        try:
+            for mark in new:
+                if (seconds := saved[mark].until - time.time()) > 0:
+                    self.add(mark, seconds, saved[mark].at)
+        except Full:
+            log.warning("auth.revocations: all %d are enforced, but new ones are refused until some expire", len(saved))
+        except Busy:
+            pass  # Every worker reads the file itself.
+        return new
+
+    def covers(self, marks: Iterable[bytes], subject: bytes, issued: float | None) -> bool:
+        """Return whether one of the marks is revoked, or the subject was revoked after the token had been issued."""
+        if any(self._revoked_at(mark) is not None for mark in marks):
+            return True
+        revoked_at = self._revoked_at(subject)
+        return revoked_at is not None and (issued is None or issued <= revoked_at)
+
+    def _revoked_at(self, mark: bytes) -> float | None:
+        times: list[float] = []
+        if (value := self._table.get(mark)) is not None:
+            times += _ISSUED.unpack(value)
+        if (line := self._saved.get(mark)) is not None and line.until > time.time():
+            times.append(line.at)
+        return max(times, default=None)
+
+    def _add_to_index(self, mark: bytes, seconds: float) -> bool:
+        """Return False if another worker holds the lock or took the slot first."""
+        first = zlib.crc32(mark)
+        for number in range(first, first + INDEX_SLOTS):
+            slot = b"%d" % (number % INDEX_SLOTS)
+            if (occupant := self._index.get(slot)) is None:
+                return self._index.add(slot, mark, ttl=seconds)
+            if occupant == mark:
+                return self._index.touch(slot, seconds)
+        raise Full
+
+    def _require_room(self) -> None:
+        stats = self._table.stats()
+        if stats.bytes + ROOM_LEFT > stats.capacity:
+            self._table.expire()
+            if self._table.stats().bytes + ROOM_LEFT > stats.capacity:
+                raise Full
+
+    def __len__(self) -> int:
+        return len(self._table)

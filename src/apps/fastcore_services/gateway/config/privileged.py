@@ -1,0 +1,86 @@
+"""The settings that `PUT /config` may change only with a `control_token`.
+
+Without a token, every local user can reach the admin port. They must not gain the rights of the gateway's user by
+making it read or write files, read its environment, load code or use Unix sockets, nor by setting a token of their own.
+The check uses the unvalidated data, because validation itself reads files and imports modules.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from fastcore_services.common.config import yaml_source
+from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.config.secret_references import has_references
+from fastcore_services.common.config.yaml_source import Path, dotted
+
+PRIVILEGED_KEY = re.compile(
+    r"(.*_)?(file|env|folder|directory)|key|certificate|revocations|on_request|on_response|control_token"
+)
+USER_NAMED = {"set", "add", "default", "rename", "headers", "query", "json", "jwks", "required_claims", "rate_limits"}
+"""Mappings whose keys are chosen by the user, and so are not names of settings."""
+NAMES_SHOWN = 10
+
+
+class TokenRequiredError(InvalidSettingsError):
+    """The change needs a control_token."""
+
+
+def check_unprivileged(text: str, active_text: str) -> None:
+    """Raise TokenRequiredError unless each part of `text` that has a privileged setting is also in `active_text`.
+
+    The whole part must be unchanged. Otherwise a secret that it reads could be sent somewhere else.
+    """
+    parts = list(_privileged_parts(text))
+    active = [content for _, content in _privileged_parts(active_text)] if parts else []
+    if changed := [dotted(path) for path, content in parts if content not in active]:
+        raise TokenRequiredError(
+            f"{', '.join(changed[:NAMES_SHOWN])}: settings that involve files, environment variables, code, Unix "
+            "sockets or the token can only be changed with a control_token; set one, or edit the config file"
+        )
+
+
+def _privileged_parts(text: str) -> Iterator[tuple[Path, Any]]:
+    """Yield the path and content of each privileged route, upstream, auth provider or other top-level setting."""
+    data = yaml_source.parse(text, "").data
+    for name, value in _items(data):
+        if name == "routes":
+            for index, route in _items(value):
+                if _is_privileged("", route):
+                    strings = set(_strings(route))
+                    upstreams = {key: one for key, one in _items(data.get("upstreams")) if key in strings}
+                    yield (name, index), (route, upstreams if any(map(has_references, strings)) else None)
+        elif name == "upstreams":
+            yield from (((name, key), (name, key, one)) for key, one in _items(value) if _is_privileged("", one))
+        elif name == "auth" and isinstance(value, dict):
+            rest = {key: one for key, one in value.items() if key != "providers"}
+            for key, one in [*_items(value.get("providers")), ("", rest)]:
+                if _is_privileged("", one):
+                    yield (name, "providers", key) if key else (name,), (name, key, one)
+        elif name in ("access_log", "audit_log"):
+            path = value.get("path") if isinstance(value, dict) else value
+            if path not in (None, "off", "-"):
+                yield (name,), (name, path)
+        elif _is_privileged(name, value) or (name == "redis" and any("?" in url for url in _strings(value))):
+            yield (name,), (name, value)  # The query of a Redis URL can name key files.
+
+
+def _is_privileged(name: Any, value: Any) -> bool:
+    return _has_privileged_key(name, value) or any("unix:" in text or has_references(text) for text in _strings(value))
+
+
+def _has_privileged_key(name: Any, value: Any) -> bool:
+    if value is None or name in USER_NAMED:
+        return False
+    return bool(PRIVILEGED_KEY.fullmatch(str(name))) or any(_has_privileged_key(*item) for item in _items(value))
+
+
+def _strings(value: Any) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    for _, inner in _items(value):
+        yield from _strings(inner)
+
+
+def _items(value: Any) -> list[tuple[Any, Any]]:
+    return list(value.items()) if isinstance(value, dict) else list(enumerate(value)) if isinstance(value, list) else []

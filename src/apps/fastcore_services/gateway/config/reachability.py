@@ -1,0 +1,105 @@
+"""Finds routes that other routes hide, by sending probe requests for each route through the compiled router.
+
+A probe fills everything that the route leaves open (path segments, host labels, method, condition values) with values
+that no other route names. If another route takes every probe, it takes every real request as well.
+"""
+
+import re
+import string
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from urllib.parse import quote, urlencode
+
+from fastcore._internal import regex
+from fastcore.proxy.router import VISIBLE, Router
+from fastcore_services.gateway.config.model import Condition, Route
+
+_WORD = "q7zx0probe"
+#: Differ enough that a regex matches all of them only if it matches nearly anything.
+_SEGMENTS = (_WORD, "7", quote(f"é \n{string.ascii_letters}{string.digits}-._~!$&'()*+,=:@"))
+#: The last is deeper than any template can be.
+_DEPTHS = (1, 2, 3, 40)
+
+
+@dataclass(frozen=True)
+class Shadow:
+    """The routes that take requests which the route at `index` also matches.
+
+    complete: They take all of them. Otherwise a template or regex takes only the path that a prefix route names.
+    """
+
+    index: int
+    winners: frozenset[int]
+    complete: bool
+
+
+def find_shadows(routes: Mapping[int, Route], router: Router) -> Iterator[Shadow]:
+    """Yield the routes that are hidden. `router` must have been built from `routes`."""
+    for index, route in routes.items():
+        winners = []
+        for winner in _winners(route, routes, router):
+            if winner is None:
+                break
+            winners.append(winner)
+        else:
+            yield Shadow(index, frozenset(winners), complete=True)
+            continue
+        if winners and route.path is not None and (routes[winners[0]].template or routes[winners[0]].regex):
+            yield Shadow(index, frozenset(winners[:1]), complete=False)
+
+
+def _winners(route: Route, routes: Mapping[int, Route], router: Router) -> Iterator[int | None]:
+    """Yield, for each probe, the index of the route that hides `route`, or None if there is none."""
+    headers, query = _values(route.headers), urlencode(_values(route.query))
+    for host in _hosts(route) or (f"{_WORD}.invalid",):
+        for method in route.methods or (_WORD.upper(),):
+            for path in _paths(route):
+                index = router.match(method, host.replace("*", _WORD), path, query, headers).index
+                yield index if index is not None and _hides(routes[index], route) else None
+
+
+def _hides(winner: Route, route: Route) -> bool:
+    """Return whether `winner`, which took a probe for `route`, also takes the requests that the probe stands for."""
+    if winner is route or not (
+        winner.headers.items() <= route.headers.items() and winner.query.items() <= route.query.items()
+    ):
+        return False
+    if route.regex is None and all(one.regex is None for one in (*route.headers.values(), *route.query.values())):
+        return True
+    # The probe need not match the route's own regexes, so the winner has not proved its precedence.
+    if winner.priority != route.priority:
+        return winner.priority > route.priority
+    return set(_hosts(route)) <= set(_hosts(winner)) and _kind(winner) < _kind(route)
+
+
+def _kind(route: Route) -> int:
+    """Return the precedence of the route's kind of path; 0 is the highest."""
+    return [one is not None for one in (route.exact, route.template, route.regex, route.path)].index(True)
+
+
+def _hosts(route: Route) -> tuple[str, ...]:
+    return (route.host,) if route.host else route.hosts
+
+
+def _values(conditions: Mapping[str, Condition]) -> list[tuple[str, str]]:
+    return [
+        (name, one.equals if one.equals is not None else (one.prefix or "") + _WORD)
+        for name, one in conditions.items()
+        if one.present is not False
+    ]
+
+
+def _paths(route: Route) -> Iterator[str]:
+    """Yield paths that stand for all that the route matches. A regex counts as the prefix that it starts with."""
+    if route.regex is not None:
+        pattern = quote(regex.compile(route.regex).literal.rpartition(b"/")[0]) + "/{rest*}"
+    else:
+        pattern = quote(route.exact or route.template or route.path or "", safe=VISIBLE)
+    if route.path is not None:
+        yield pattern
+        pattern = pattern.removesuffix("/") + "/{rest*}"
+    for segment in _SEGMENTS:
+        start, catch_all, _ = re.sub(r"\{\w+\*\}", "\0", re.sub(r"\{\w+\}", segment, pattern)).partition("\0")
+        yield start
+        for depth in _DEPTHS if catch_all else ():
+            yield start + "/".join([segment] * depth)

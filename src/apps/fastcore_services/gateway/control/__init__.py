@@ -1,0 +1,1 @@
+"""The control plane: admin API and status page."""

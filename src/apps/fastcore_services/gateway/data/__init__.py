@@ -1,0 +1,1 @@
+"""The data plane: proxy engine setup, routing, response caching, hooks and JSON transforms."""

@@ -1,0 +1,1 @@
+"""Live configuration reload, version history and rollback."""

@@ -1,0 +1,1 @@
+"""Export of traces (OpenTelemetry) and statsd metrics."""

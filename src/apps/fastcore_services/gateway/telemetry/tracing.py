@@ -1,0 +1,114 @@
+"""Per-worker tracing: enables spans in the proxy engine, and runs the exporter process in the leader worker."""
+
+import contextlib
+import json
+import logging
+from typing import Any
+
+import gevent
+from gevent import subprocess
+
+from fastcore.metrics import Metrics
+from fastcore.proxy import Proxy
+from fastcore.proxy.spans import SpanQueue
+from fastcore.shm import Region, RegionError
+from fastcore_services.common.runtime import background
+from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
+from fastcore_services.gateway.config.tracing import Tracing
+
+log = logging.getLogger("fastcore.gateway")
+
+LEADER_POLL_SECONDS = 1.0
+FLUSH_SECONDS = 10.0  # An exporter that has only just been started can need several seconds on a busy machine.
+RESTART_SECONDS = 10.0
+
+
+class Tracer:
+    """Tracing state of one worker. The worker runs an exporter for as long as it is the leader."""
+
+    def __init__(self, settings: Tracing, proxy: Proxy, region: Region, metrics: Metrics, prefix: str):
+        self._settings, self._region, self._metrics = settings, region, metrics
+        self._process: Any = None
+        self._reader: Any = None
+        self._greenlet: Any = None
+        self._sent = metrics.counter(f"{prefix}_spans_sent", "Sampled requests the collector took")
+        self._lost = metrics.counter(f"{prefix}_spans_lost", "Sampled requests the collector did not take")
+        queue: SpanQueue | None = None
+        if settings.export is not None:
+            try:
+                queue = SpanQueue(region)
+            except RegionError as error:
+                log.error("tracing: %s; nothing is exported until the next start", error)
+        proxy.use_tracing(queue, sample=settings.sample, trust=settings.trust)
+        if queue is not None:
+            self._greenlet = background.spawn(self._supervise_exporter)
+
+    def stop(self) -> None:
+        """Stop the exporter, and wait up to FLUSH_SECONDS for it to send the queued spans."""
+        if self._greenlet is None:
+            return
+        self._greenlet.kill()
+        try:
+            with contextlib.suppress(TimeoutError), gevent.Timeout(FLUSH_SECONDS, TimeoutError()):
+                if self._process is None and self._metrics.leads():
+                    self._start()  # No exporter has run yet, and no other worker would send the queued spans.
+                if self._process is not None and self._process.poll() is None:
+                    self._process.stdin.close()
+                    self._reader.get()
+        except OSError as error:
+            log.error("tracing: failed to flush the queued spans: %s", error)
+
+    def _supervise_exporter(self) -> None:
+        while True:
+            if not self._metrics.leads():
+                gevent.sleep(LEADER_POLL_SECONDS)
+            elif failure := self._export_while_leader():
+                log.error("tracing: the exporter ended (%s); another starts in %g s", failure, RESTART_SECONDS)
+                gevent.sleep(RESTART_SECONDS)
+
+    def _export_while_leader(self) -> str | None:
+        """Run one exporter. Return the reason if it fails, or None once another worker has become the leader."""
+        try:
+            self._start()
+            while not gevent.wait([self._reader], LEADER_POLL_SECONDS):
+                if not self._metrics.leads():
+                    self._process.stdin.close()
+                    self._reader.get()
+                    self._process = None
+                    return None
+            return f"exit status {self._reader.get()}"
+        except OSError as error:
+            return str(error)
+
+    def _start(self) -> None:
+        """Start an exporter. `stop` may interrupt this, so `_process` is set only after the settings were sent."""
+        settings = self._settings
+        given = {
+            "region": self._region.fd,
+            "export": settings.export,
+            "headers": {name: value.get_secret_value() for name, value in settings.export_headers.items()},
+            "timeout": settings.export_timeout / 1000,
+            "every": settings.export_every / 1000,
+            "service_name": settings.service_name,
+        }
+        process: Any = subprocess.Popen(
+            helper_command("fastcore_services.gateway.telemetry.span_exporter"),
+            env=helper_environment(),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            pass_fds=[self._region.fd],
+        )
+        process.stdin.write(json.dumps(given).encode() + b"\n")
+        process.stdin.flush()
+        self._process = process
+        # The reader has its own greenlet so that `stop` never interrupts it, which would lose a partly read line.
+        self._reader = gevent.spawn(self._read_reports, process)
+
+    def _read_reports(self, process: Any) -> object:
+        """Add the exporter's reports to the metrics until it exits, and return its exit status."""
+        for line in process.stdout:
+            if line.endswith(b"\n"):  # An exporter that is killed may leave an incomplete last line.
+                report = json.loads(line)
+                self._sent.inc(report["sent"])
+                self._lost.inc(report["lost"])
+        return process.wait()

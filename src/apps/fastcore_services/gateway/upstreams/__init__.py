@@ -1,0 +1,1 @@
+"""Upstream pools: DNS resolution and active health checks."""
