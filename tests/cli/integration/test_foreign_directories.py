@@ -18,7 +18,7 @@ from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
 from fastcore_services.kv.cluster.metadata import state
 from fastcore_services.realtime.collab.store import Store as DocumentStore
-from fastcore_services.realtime.config_collab import CollabLimits
+from fastcore_services.realtime.config.collab import CollabLimits
 from tests.support.foreign_directories import fingerprint, make_leveldb
 from tests.support.ports import free_ports
 from tests.support.postgres_server import binary, folder_for, identity, plain_user

@@ -33,7 +33,7 @@ ONLY_XFS = pytest.mark.parametrize("disk", ["xfs"], indirect=True)  # It loses m
 EDITOR_UPDATE = """
 import os, sys, gevent
 from fastcore_services.realtime.collab.document_cache import DocumentCache
-from fastcore_services.realtime.config_collab import Collab
+from fastcore_services.realtime.config.collab import Collab
 
 cache, fdatasync = DocumentCache(Collab(folder=sys.argv[1]), lambda room, update: None), os.fdatasync
 os.fdatasync = lambda fd: (fdatasync(fd), print("synced", flush=True))

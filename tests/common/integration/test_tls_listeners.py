@@ -15,7 +15,7 @@ from websockets.sync.client import connect
 
 from fastcore_services.gateway import config as gateway
 from fastcore_services.kv import config as kv
-from fastcore_services.realtime import config as realtime
+from fastcore_services.realtime.config import settings as realtime
 from fastcore_services.tasks import config as tasks
 from tests.support.fragmenting import Pki
 from tests.support.http1 import Wire, get
@@ -48,7 +48,7 @@ def problems(service: str, text: str) -> str:
 @pytest.mark.parametrize(("service", "template"), LISTENERS)
 def test_listener_accepts_the_shared_block(pki: Pki, service: str, template: str) -> None:
     short, ca = f"certificate: {pki.pem}, key: {pki.pem}", f"ca_file: {pki.ca_file}"
-    long = f"certificates: [{{file: {pki.pem}, key: {pki.pem}}}], client_certificates: {{{ca}}}, reload_every: 1s"
+    long = f"certificates: [{{file: {pki.pem}, key: {pki.pem}}}], client_certificates: {{{ca}}}, reload_interval: 1s"
     assert problems(service, template % f"{short}, {ca}") == ""
     assert problems(service, template % long) == ""
     for keys, message in (
@@ -74,7 +74,7 @@ class SecureService(ServiceProcess):
         self.port, control = free_ports(2)
         self._pki, self._bind = pki, {"": 0, "listen": self.port, "control": control}[bind]
         file = pki.pem.with_name("settings.yaml")
-        block = pki.block(f"ca_file: {pki.ca_file}, reload_every: 50ms")
+        block = pki.block(f"ca_file: {pki.ca_file}, reload_interval: 50ms")
         own = f"data: {file.parent}/data" if name in ("kv", "tasks") else "workers: 1"
         file.write_text(
             f"listen: 127.0.0.1:{self.port}\ncontrol: 127.0.0.1:{control}\ncontrol_tls: {block}\n{own}\n{settings}"
@@ -134,7 +134,7 @@ def test_control_plane_serves_only_mutual_tls(pki: Pki, name: str, bind: str) ->
 
 def test_realtime_serves_wss_under_stock_gunicorn(pki: Pki) -> None:
     """A subscriber that falls behind gets every publication, also after the certificate has changed."""
-    settings = f"{OPEN}tls: {pki.block('reload_every: 50ms')}"
+    settings = f"{OPEN}tls: {pki.block('reload_interval: 50ms')}"
     server = SecureService("realtime", pki, settings, bind="listen")
     url = f"wss://127.0.0.1:{server.port}/connection/websocket"
     context = pki.client()

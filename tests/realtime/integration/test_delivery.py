@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from tests.support.endurance import SOAK_TIMEOUT
-from tests.support.realtime.listeners import CHANNELS, Listener, Plan, check, publish
+from tests.support.realtime.delivery_checker import CHANNELS, Listener, Plan, check, publish
 from tests.support.realtime.process import OPEN, RealtimeProcess
 
 

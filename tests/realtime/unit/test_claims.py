@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.realtime.config import ChannelOptions
+from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.claims import Grant, Identity, channel_token, grant, identity, introduction
 
 ANYTHING = st.recursive(

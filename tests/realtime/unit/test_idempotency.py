@@ -7,8 +7,8 @@ import pytest
 
 from fastcore.shm import Region
 from fastcore_services.realtime.core.publications import Position
-from fastcore_services.realtime.embedded.idempotency import CLAIM_SECONDS, IdempotencyKeys
-from fastcore_services.realtime.engine import IDEMPOTENCY_SECONDS, EngineFailed
+from fastcore_services.realtime.engine.base import IDEMPOTENCY_SECONDS, EngineFailed
+from fastcore_services.realtime.engine.embedded.idempotency import CLAIM_SECONDS, IdempotencyKeys
 
 CAPACITY = 1 << 20
 

@@ -12,10 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fastcore.shm import Region
-from fastcore_services.realtime.config import Realtime
+from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.core.messages import ClientInfo, encode
-from fastcore_services.realtime.embedded import EmbeddedEngine, Presence, PresenceCounts, presence_counts
-from fastcore_services.realtime.engine import EngineFailed
+from fastcore_services.realtime.engine.base import EngineFailed
+from fastcore_services.realtime.engine.embedded import EmbeddedEngine, Presence, PresenceCounts, presence_counts
 from fastcore_services.realtime.service import counts_bytes
 from tests.support.waiting import SECONDS
 

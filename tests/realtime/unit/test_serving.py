@@ -6,12 +6,12 @@ import sys
 import falcon.testing
 import pytest
 
-from fastcore_services.realtime.config import load_settings
+from fastcore_services.realtime.config.settings import load_settings
 from fastcore_services.realtime.service import RealtimeApp
 
 PROGRAM = """\
 import resource
-from fastcore_services.realtime.config import Realtime
+from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.realtime.serving import within_files
 resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard}))
 settings = within_files(Realtime(limits={{"connections": 900}}))

@@ -16,14 +16,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fastcore_services.realtime.api import requests
-from fastcore_services.realtime.config import load_settings
+from fastcore_services.realtime.config.settings import load_settings
 from fastcore_services.realtime.core.codes import FORCE_DISCONNECT, SERVER_ERROR, SLOW
 from fastcore_services.realtime.core.publications import Position
 from fastcore_services.realtime.data import session as session_module
 from fastcore_services.realtime.data.node import Node
 from fastcore_services.realtime.data.session import WORK_MAX, Session
 from fastcore_services.realtime.data.subscription import joins_channel
-from fastcore_services.realtime.engine import EngineFailed, Place
+from fastcore_services.realtime.engine.base import EngineFailed, Place
 
 SETTINGS = """
 anonymous: true

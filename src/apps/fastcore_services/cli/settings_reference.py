@@ -14,7 +14,7 @@ from pydantic_core import PydanticUndefined
 
 from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.kv.config import Kv
-from fastcore_services.realtime.config import Realtime
+from fastcore_services.realtime.config.settings import Realtime
 from fastcore_services.tasks.config import Tasks
 
 BEGIN = "<!-- written by `python -m fastcore_services.cli.settings_reference`: begin -->"

@@ -16,20 +16,26 @@ from fastcore.reactor import Reactor
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services.common.control.history import History
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime import listeners as listening
 from fastcore_services.common.runtime.disk_space import log_disk_space
+from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import ServiceApp
 from fastcore_services.common.runtime.tls import HTTP1, control_context, watched_context
-from fastcore_services.realtime.collab.rooms import Rooms
-from fastcore_services.realtime.config import WORKERS_MAX, Flags, Realtime
+from fastcore_services.realtime.collab.room_manager import Rooms
+from fastcore_services.realtime.config.settings import WORKERS_MAX, Flags, Realtime
 from fastcore_services.realtime.control import create_app
-from fastcore_services.realtime.control.reports import Reports
+from fastcore_services.realtime.control.query_handlers import Reports
 from fastcore_services.realtime.data.node import Node
-from fastcore_services.realtime.door import Door
-from fastcore_services.realtime.embedded import EmbeddedEngine, IdempotencyKeys, Presence, PresenceCounts, open_history
-from fastcore_services.realtime.engine import Engine
-from fastcore_services.realtime.figures import CHARTED, Figures
-from fastcore_services.realtime.front import Front
+from fastcore_services.realtime.data.upgrade import Door
+from fastcore_services.realtime.data_plane import Front
+from fastcore_services.realtime.engine.base import Engine
+from fastcore_services.realtime.engine.embedded import (
+    EmbeddedEngine,
+    IdempotencyKeys,
+    Presence,
+    PresenceCounts,
+    open_history,
+)
+from fastcore_services.realtime.metrics import CHARTED, Figures
 
 log = logging.getLogger("fastcore.realtime")
 
@@ -80,7 +86,7 @@ class RealtimeService:
                 sys.exit(Arbiter.WORKER_BOOT_ERROR)
             self._disk_logger = background.spawn(log_disk_space, settings.collab.folder)
         self._server = wsgi_server(worker, reactor, Front(self.node, door, self.rooms))
-        assigned = listening.assign(listeners, settings.addresses())
+        assigned = assign_addresses(listeners, settings.addresses())
         taken = [sock for sock, address in assigned.items() if address in settings.listen]
         tls = watched_context(settings.tls, worker.region, protocols=HTTP1)
         worker.tls = control_context(settings.control_tls, worker.region)
@@ -94,7 +100,7 @@ class RealtimeService:
             counts = PresenceCounts(worker.region, counts_bytes(self.settings))
             keys = IdempotencyKeys(worker.region, self.settings.memory.idempotency)
             return EmbeddedEngine(self.fanout, presence, counts, keys)
-        from fastcore_services.realtime.redis import RedisEngine  # what it needs is an extra
+        from fastcore_services.realtime.engine.redis import RedisEngine  # what it needs is an extra
 
         return RedisEngine(self.fanout, self.settings.redis, presence, figures)
 

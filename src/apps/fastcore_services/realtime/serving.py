@@ -12,7 +12,7 @@ from fastcore_services.common.runtime.plan import Plan, values_of
 from fastcore_services.common.runtime.resource_limits import ResourceLimits
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
 from fastcore_services.common.runtime.shared_region import size_region
-from fastcore_services.realtime.config import WORKERS_MAX, Memory, Realtime, checked
+from fastcore_services.realtime.config.settings import WORKERS_MAX, Memory, Realtime, checked
 from fastcore_services.realtime.service import RealtimeApp, counts_bytes
 
 WEBHOOK_SHARES = 2  # The shares that the gateway uses for its upstream connections.
@@ -60,7 +60,7 @@ def table_bytes(settings: Realtime) -> int:
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
+    """Load the settings and return how to run them. Raises InvalidSettingsError or FileError."""
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
     workers = worker_count(settings)

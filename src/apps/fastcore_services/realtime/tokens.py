@@ -10,8 +10,8 @@ from fastcore_services.common.jwt.config import static_keys
 from fastcore_services.common.jwt.issuer_http import fetcher
 from fastcore_services.common.jwt.jwk import Key, KeySet, parse_set
 from fastcore_services.common.jwt.jwks import RemoteKeys
-from fastcore_services.common.jwt.jws import Refused, Token, numeric_date, parse
-from fastcore_services.realtime.config import Tokens
+from fastcore_services.common.jwt.jws import CredentialError, Token, numeric_date, parse
+from fastcore_services.realtime.config.settings import Tokens
 from fastcore_services.realtime.core.claims import check_not_expired
 
 REMEMBERED = 16_384
@@ -57,10 +57,10 @@ class TokenReader:
         now = time.time()
         expires = numeric_date(claims, "exp")  # type: ignore[arg-type]
         if expires is not None and now >= expires + self._leeway:
-            raise Refused("expired")
+            raise CredentialError("expired")
         for name in ("nbf", "iat"):
             if (numeric_date(claims, name) or 0.0) > now + self._leeway:  # type: ignore[arg-type]
-                raise Refused("early")
+                raise CredentialError("early")
         check_not_expired(claims, now)
         return claims
 
@@ -68,18 +68,18 @@ class TokenReader:
         try:
             token = parse(text.encode())
         except UnicodeEncodeError:
-            raise Refused("malformed") from None
+            raise CredentialError("malformed") from None
         if not self._is_signed(token):
-            raise Refused("signature")
+            raise CredentialError("signature")
         claims = token.claims()
         settings = self._settings
         if settings.issuer and claims.get("iss") not in settings.issuer:
-            raise Refused("issuer")
+            raise CredentialError("issuer")
         audience = claims.get("aud")
         if settings.audience and not set(settings.audience) & set(
             audience if isinstance(audience, list) else [audience]
         ):
-            raise Refused("audience")
+            raise CredentialError("audience")
         return claims
 
     def _is_signed(self, token: Token) -> bool:
@@ -98,5 +98,5 @@ class TokenReader:
             return []
         try:
             return keys.candidates(token.alg, token.kid)
-        except Refused:
+        except CredentialError:
             return []

@@ -10,8 +10,8 @@ import gevent.lock
 import msgspec
 
 from fastcore_services.common.runtime import http_client
-from fastcore_services.realtime.config_webhooks import Webhook, Webhooks
-from fastcore_services.realtime.core import claims, permits
+from fastcore_services.realtime.config.webhooks import Webhook, Webhooks
+from fastcore_services.realtime.core import claims, room_access
 from fastcore_services.realtime.core.claims import Grant, Identity
 from fastcore_services.realtime.core.codes import (
     INTERNAL,
@@ -22,7 +22,7 @@ from fastcore_services.realtime.core.codes import (
     Refused,
 )
 from fastcore_services.realtime.core.messages import CloseCode
-from fastcore_services.realtime.core.permits import Permit
+from fastcore_services.realtime.core.room_access import Permit
 
 log = logging.getLogger("fastcore.realtime")
 
@@ -80,7 +80,7 @@ class Asker:
     def may_edit(self, question: Question, headers: Mapping[str, str]) -> Permit:
         """Call the collab webhook. Raises like `who_is`."""
         user = question.get("user", "")
-        return self._ask(self._settings.collab, question, headers, lambda result: permits.by_answer(result, user))
+        return self._ask(self._settings.collab, question, headers, lambda result: room_access.by_answer(result, user))
 
     def _ask(
         self,

@@ -4,7 +4,7 @@ import argparse
 
 from fastcore_services.cli.commands.common import add_service_flags, command, flags
 from fastcore_services.cli.commands.service import run_service
-from fastcore_services.realtime.config import CONFIG_VARIABLE
+from fastcore_services.realtime.config.settings import CONFIG_VARIABLE
 from fastcore_services.realtime.serving import SERVICE
 
 EXAMPLES = """\

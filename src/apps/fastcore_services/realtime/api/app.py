@@ -11,7 +11,7 @@ from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.realtime.api.methods import Method, Methods
 
 if TYPE_CHECKING:
-    from fastcore_services.realtime.collab.rooms import Rooms
+    from fastcore_services.realtime.collab.room_manager import Rooms
     from fastcore_services.realtime.data.node import Node
 
 BODY_BYTES = 8 << 20
@@ -32,8 +32,8 @@ def create_app(node: "Node", rooms: "Rooms | None" = None) -> "falcon.App[Any, A
             method="POST",
             body=method.request,
             body_bytes=BODY_BYTES,
-            answers={200: "`result`, or `error` with `code` and `message`"},
-            refusals={401: "X-API-Key is missing or wrong"},
+            responses={200: "`result`, or `error` with `code` and `message`"},
+            errors={401: "X-API-Key is missing or wrong"},
         )
         for name, method in methods.table.items()
     ]

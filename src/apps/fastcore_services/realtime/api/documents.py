@@ -14,7 +14,7 @@ from fastcore_services.realtime.core.codes import INTERNAL, LIMIT_EXCEEDED, Erro
 from fastcore_services.realtime.core.messages import encode
 
 if TYPE_CHECKING:
-    from fastcore_services.realtime.collab.rooms import Rooms
+    from fastcore_services.realtime.collab.room_manager import Rooms
 
 LISTED_MAX = 10_000
 

@@ -11,11 +11,11 @@ from fastcore_services.realtime.core import claims, codes
 from fastcore_services.realtime.core.codes import ErrorCode, Refused
 from fastcore_services.realtime.core.messages import UNSET, ClientInfo, encode, one_line
 from fastcore_services.realtime.core.publications import Entry, Position
-from fastcore_services.realtime.data.questions import history_object, presence_object, run_function, stats_object
-from fastcore_services.realtime.engine import EngineFailed
+from fastcore_services.realtime.data.request_handlers import history_object, presence_object, run_function, stats_object
+from fastcore_services.realtime.engine.base import EngineFailed
 
 if TYPE_CHECKING:
-    from fastcore_services.realtime.config import ChannelOptions
+    from fastcore_services.realtime.config.settings import ChannelOptions
     from fastcore_services.realtime.data.node import Node
 
 COMMANDS_MAX = 1_000  # of a batch
@@ -189,7 +189,7 @@ class Methods:
         return self._node.settings.collab is not None and bool(request.user) and not (request.client or request.session)
 
     def _order(self, kind: str, request: requests.ClientSelector) -> bytes:
-        """Send a control command to all workers, which execute it (`fastcore_services.realtime.data.orders`)."""
+        """Send a control command to all workers, which execute it (`fastcore_services.realtime.data.control_commands`)."""
         if not (request.user or request.client or request.session):
             raise ValueError("user or client is required")
         if request.client and request.session and request.client != request.session:

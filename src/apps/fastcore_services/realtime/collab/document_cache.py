@@ -28,7 +28,7 @@ from fastcore_services.realtime.collab.protocol import CLIENTS_MAX, Malformed
 from fastcore_services.realtime.collab.room_locks import RoomLocks
 from fastcore_services.realtime.collab.store import LOG_FILE, Full, Log, Room, Store
 from fastcore_services.realtime.collab.update import Update, parse_state_vector, parse_update
-from fastcore_services.realtime.config_collab import Collab
+from fastcore_services.realtime.config.collab import Collab
 
 log = logging.getLogger("fastcore.realtime")
 

@@ -27,11 +27,11 @@ from fastcore_services.realtime.collab.protocol import (
 from fastcore_services.realtime.collab.store import Full
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.codes import Farewell
-from fastcore_services.realtime.core.permits import Permit
+from fastcore_services.realtime.core.room_access import Permit
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.collab.room import Room
-    from fastcore_services.realtime.collab.rooms import Rooms
+    from fastcore_services.realtime.collab.room_manager import Rooms
 
 log = logging.getLogger("fastcore.realtime")
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from fastcore import directories, durable
 from fastcore_services.realtime.collab import room_locks
-from fastcore_services.realtime.config_collab import CollabLimits
+from fastcore_services.realtime.config.collab import CollabLimits
 
 FORMAT = 1
 FILE = "collab.sqlite"

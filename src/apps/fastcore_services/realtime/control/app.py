@@ -9,11 +9,11 @@ from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import DataPlaneAuth, data_plane_auth
 from fastcore_services.common.control.statistics import statistics
 from fastcore_services.common.ui import pages
-from fastcore_services.realtime.config import Realtime, load_settings
-from fastcore_services.realtime.control.asking import Workers
+from fastcore_services.realtime.config.settings import Realtime, load_settings
 from fastcore_services.realtime.control.channels import ChannelViews
 from fastcore_services.realtime.control.clients import ClientViews
-from fastcore_services.realtime.figures import CHARTED
+from fastcore_services.realtime.control.queries import Workers
+from fastcore_services.realtime.metrics import CHARTED
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.service import RealtimeService

@@ -9,11 +9,11 @@ from msgspec import Struct
 from fastcore_services.common.config import masking
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.realtime.control.asking import PAGING, Workers, limit_of, link_next, only
+from fastcore_services.realtime.control.queries import PAGING, Workers, limit_of, link_next, only
 from fastcore_services.realtime.core.codes import Refused
 from fastcore_services.realtime.core.messages import one_line
 from fastcore_services.realtime.core.publications import Entry
-from fastcore_services.realtime.engine import EngineFailed
+from fastcore_services.realtime.engine.base import EngineFailed
 
 LATEST = 20  # publications that are shown
 PRESENT = 100  # clients of those who are there
@@ -54,15 +54,15 @@ class ChannelViews:
                     **PAGING,
                 },
             ),
-            Endpoint("/channels/{channel}", "One of them.", self.show, schema=ChannelDetails, refusals=bad),
+            Endpoint("/channels/{channel}", "One of them.", self.show, schema=ChannelDetails, errors=bad),
             Endpoint(
                 "/channels/{channel}/publish",
                 "Publishes the JSON that is sent.",
                 self.publish,
                 method="POST",
                 body={},
-                answers={200: "`offset` and `epoch`, where the channel has a history"},
-                refusals=bad,
+                responses={200: "`offset` and `epoch`, where the channel has a history"},
+                errors=bad,
             ),
         )
 

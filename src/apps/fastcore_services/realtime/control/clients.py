@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from fastcore_services.common.control.audit import details
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.realtime.control.asking import PAGING, Workers, limit_of, link_next, only
+from fastcore_services.realtime.control.queries import PAGING, Workers, limit_of, link_next, only
 from fastcore_services.realtime.core.codes import FORCE_DISCONNECT
 
 
@@ -59,14 +59,14 @@ class ClientViews:
                     **PAGING,
                 },
             ),
-            Endpoint("/connections/{client}", "One of them.", self.show, schema=ClientDetails, refusals=none),
+            Endpoint("/connections/{client}", "One of them.", self.show, schema=ClientDetails, errors=none),
             Endpoint(
                 "/connections/{client}",
                 "Sends him away.",
                 self.dismiss,
                 method="DELETE",
-                answers=gone,
-                refusals=none,
+                responses=gone,
+                errors=none,
                 query=farewell,
             ),
             Endpoint(
@@ -74,7 +74,7 @@ class ClientViews:
                 "Sends all clients of a user away.",
                 self.dismiss_user,
                 method="DELETE",
-                answers=gone,
+                responses=gone,
                 query=farewell,
             ),
         )

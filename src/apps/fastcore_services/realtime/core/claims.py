@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from fastcore_services.common.jwt.jws import Refused as BadToken
+from fastcore_services.common.jwt.jws import CredentialError as BadToken
 from fastcore_services.common.jwt.jws import numeric_date
-from fastcore_services.realtime.config import ChannelOptions
+from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.codes import EXPIRED, Refused
 from fastcore_services.realtime.core.messages import encode, one_line
 

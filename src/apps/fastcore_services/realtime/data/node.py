@@ -19,14 +19,14 @@ import msgspec
 from fastcore.fanout import Fanout, Manner
 from fastcore.limiter import RateLimiter
 from fastcore_services.common.runtime import background
-from fastcore_services.realtime.config import Realtime
+from fastcore_services.realtime.config.settings import Realtime
+from fastcore_services.realtime.core.channel_rules import Rules
 from fastcore_services.realtime.core.codes import SHUTDOWN, STALE, Farewell
-from fastcore_services.realtime.core.rules import Rules
-from fastcore_services.realtime.data import subscribing
-from fastcore_services.realtime.data.orders import Orders
-from fastcore_services.realtime.data.users import Users
-from fastcore_services.realtime.engine import Engine
-from fastcore_services.realtime.figures import Figures
+from fastcore_services.realtime.data import subscription_handlers
+from fastcore_services.realtime.data.control_commands import Orders
+from fastcore_services.realtime.data.user_index import Users
+from fastcore_services.realtime.engine.base import Engine
+from fastcore_services.realtime.metrics import Figures
 from fastcore_services.realtime.tokens import TokenReader
 from fastcore_services.realtime.webhooks import Asker
 
@@ -84,7 +84,7 @@ class Node:
         self._care: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
-        self.engine.start(self._heard, self.missed, partial(subscribing.tell_left, self))
+        self.engine.start(self._heard, self.missed, partial(subscription_handlers.tell_left, self))
         self._care = background.spawn(self._take_care)
 
     def stop(self) -> None:

@@ -24,9 +24,9 @@ from fastcore_services.realtime.core.messages import (
     read_commands,
     reply,
 )
-from fastcore_services.realtime.data import connecting, questions, subscribing
+from fastcore_services.realtime.data import connection_handlers, request_handlers, subscription_handlers
 from fastcore_services.realtime.data.subscription import Subscription
-from fastcore_services.realtime.engine import EngineFailed, Place
+from fastcore_services.realtime.engine.base import EngineFailed, Place
 
 if TYPE_CHECKING:
     from fastcore_services.realtime.data.node import Node
@@ -41,16 +41,16 @@ WORKER_UNREAD_BYTES = 128 << 20  # We do so only while the worker holds this muc
 WORK_MAX = 1_000  # things that are still to be done about him; then he is closed
 
 ANSWERS: Mapping[str, Callable[["Session", Any], bytes]] = {
-    "connect": connecting.connect,
-    "subscribe": subscribing.subscribe,
-    "unsubscribe": subscribing.unsubscribe,
-    "publish": questions.publish,
-    "presence": questions.presence,
-    "presence_stats": questions.presence_stats,
-    "history": questions.history,
-    "rpc": questions.call,
-    "refresh": connecting.refresh,
-    "sub_refresh": subscribing.refresh,
+    "connect": connection_handlers.connect,
+    "subscribe": subscription_handlers.subscribe,
+    "unsubscribe": subscription_handlers.unsubscribe,
+    "publish": request_handlers.publish,
+    "presence": request_handlers.presence,
+    "presence_stats": request_handlers.presence_stats,
+    "history": request_handlers.history,
+    "rpc": request_handlers.call,
+    "refresh": connection_handlers.refresh,
+    "sub_refresh": subscription_handlers.refresh,
 }
 
 
@@ -286,7 +286,7 @@ class Session:
         if subscription.is_given:
             self.dismiss(codes.MISSED)
         else:
-            subscribing.end(self, subscription, codes.INSUFFICIENT_STATE)
+            subscription_handlers.end(self, subscription, codes.INSUFFICIENT_STATE)
 
     def overtaken(self) -> None:
         """He reads so slowly that what he was due is gone. The strictest of his channels decides."""
@@ -298,7 +298,7 @@ class Session:
                 self._begin_anew(subscription)
             else:
                 self.client.leave(subscription.slot)  # until then
-                self.do(subscribing.skip_to_latest, self, subscription)
+                self.do(subscription_handlers.skip_to_latest, self, subscription)
 
     def expire(self, now: float) -> None:
         """now: seconds since 1970."""
@@ -309,7 +309,7 @@ class Session:
             return
         for subscription in list(self.subscriptions.values()):
             if subscription.expires and now >= subscription.expires + GRACE_SECONDS:
-                subscribing.end(self, subscription, codes.SUBSCRIPTION_EXPIRED)
+                subscription_handlers.end(self, subscription, codes.SUBSCRIPTION_EXPIRED)
 
     def note_expiry(self) -> None:
         """After a change of what expires."""
@@ -331,4 +331,4 @@ class Session:
         self.is_over = True
         if not self.is_stranger:
             self.node.forget(self)
-            self.do(subscribing.leave_all, self)
+            self.do(subscription_handlers.leave_all, self)

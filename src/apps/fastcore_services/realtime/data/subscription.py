@@ -1,6 +1,6 @@
 """One channel of one client."""
 
-from fastcore_services.realtime.config import ChannelOptions
+from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.claims import Grant
 
 

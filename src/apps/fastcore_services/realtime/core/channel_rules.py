@@ -1,0 +1,85 @@
+"""Which channel is whose: names, namespaces, and what a client may do without being asked for more."""
+
+from typing import Literal
+
+from fastcore._internal import regex
+from fastcore_services.realtime.config.settings import ChannelOptions, Realtime
+from fastcore_services.realtime.core.codes import BAD_REQUEST, LIMIT_EXCEEDED, UNKNOWN_CHANNEL, Refused
+
+PRIVATE = "$"
+USERS = "#"
+
+Action = Literal["subscribe", "publish", "history", "presence", "join_leave", "recovery", "positioning"]
+
+
+def parts(channel: str) -> tuple[str | None, str]:
+    """Its namespace, or None, and the rest of its name. Users, who are named behind `#`, may have colons."""
+    name = channel.removeprefix(PRIVATE)
+    namespace, colon, _ = name.partition(USERS)[0].partition(":")
+    return (namespace, name[len(namespace) + 1 :]) if colon else (None, name)
+
+
+class Rules:
+    def __init__(self, settings: Realtime):
+        self._options = {None: settings.channels} | settings.namespaces
+        self._patterns = {
+            namespace: regex.compile(options.channel_regex)
+            for namespace, options in self._options.items()
+            if options.channel_regex
+        }
+        self._longest = settings.limits.channel_bytes
+        self._personal = f"{settings.user_channels}{USERS}" if settings.user_channels else None
+
+    def options(self, channel: str) -> ChannelOptions:
+        """Raises Refused for what is no name, or one of no namespace."""
+        if not channel or not channel.isascii() or not channel.isprintable():
+            raise Refused(BAD_REQUEST)
+        if len(channel) > self._longest:
+            raise Refused(LIMIT_EXCEEDED)
+        namespace, rest = parts(channel)
+        options = self._options.get(namespace)
+        if options is None:
+            raise Refused(UNKNOWN_CHANNEL)
+        pattern = self._patterns.get(namespace)
+        if pattern is not None and not pattern.fullmatch(rest.encode()):
+            raise Refused(BAD_REQUEST)
+        return options
+
+    def allows(self, action: Action, channel: str, options: ChannelOptions, user: str, is_subscribed: bool) -> bool:
+        """Return whether a client may perform `action` in `channel`. Every channel permission is decided here.
+
+        "subscribe" means subscribing without a token; with `subscribe_webhook`, the webhook must then agree too.
+        "presence" includes `presence_stats`. `user` is empty for an anonymous client.
+        """
+        if not is_subscribed and not self._is_open_to(channel, options, user):
+            return False
+        match action:
+            case "subscribe":
+                if options.subscribe_webhook or self._listed_users(channel, options) is not None:
+                    return True
+            case "join_leave":
+                return options.join_leave and self.allows("presence", channel, options, user, is_subscribed)
+            case "recovery":
+                return options.allow_recovery
+            case "positioning":
+                return options.allow_positioning
+        if not user and not getattr(options, f"allow_{action}_for_anonymous"):
+            return False
+        if is_subscribed and action != "subscribe" and getattr(options, f"allow_{action}_for_subscriber"):
+            return True
+        return bool(getattr(options, f"allow_{action}_for_client"))
+
+    def _is_open_to(self, channel: str, options: ChannelOptions, user: str) -> bool:
+        """Return False for a private channel, and for a user-limited or personal channel of other users."""
+        if channel.startswith(PRIVATE):
+            return False
+        users = self._listed_users(channel, options)
+        return users is None or (bool(user) and user in users)
+
+    def _listed_users(self, channel: str, options: ChannelOptions) -> list[str] | None:
+        """Return the users that a personal or user-limited channel is reserved for, and None for other channels."""
+        if self._personal is not None and channel.startswith(self._personal):
+            return [channel.removeprefix(self._personal)]  # This applies whatever the namespace allows.
+        if options.allow_user_limited_channels and USERS in channel:
+            return channel.rpartition(USERS)[2].split(",")
+        return None

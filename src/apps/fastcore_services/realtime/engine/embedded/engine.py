@@ -1,0 +1,190 @@
+"""The engine of one machine. Nothing here waits for anybody."""
+
+from bisect import bisect_left
+from collections.abc import Callable
+
+from fastcore.channels import Channels, ChannelsError
+from fastcore.fanout import Client, Fanout
+from fastcore.sharedcache import SharedCache
+from fastcore.shm import Region
+from fastcore.skiplist import SkipListFull
+from fastcore_services.realtime.config.settings import ChannelOptions
+from fastcore_services.realtime.core.publications import Entry, Position, epoch_text, push_parts
+from fastcore_services.realtime.engine.base import EngineFailed, Gone, Place
+from fastcore_services.realtime.engine.embedded.idempotency import IdempotencyKeys
+from fastcore_services.realtime.engine.embedded.presence import Presence
+from fastcore_services.realtime.engine.embedded.presence_counts import PresenceCounts
+
+EVERYBODY = "\x00workers"  # no client's channel has such a name
+HISTORY_SHARDS = 8
+ENTRY_OVERHEAD = 64  # The history's key for a publication, and the digits of its offset.
+
+
+def open_history(region: Region, capacity: int) -> SharedCache:
+    """Open the history with the largest entry size that the cache allows, which is just under half a shard."""
+    item_max = min(capacity // HISTORY_SHARDS // 2 - 1024, 1 << 30)
+    return SharedCache(region, section="history", capacity=capacity, shards=HISTORY_SHARDS, item_max=item_max)
+
+
+class EmbeddedEngine:
+    waits = False
+
+    def __init__(self, fanout: Fanout, presence: Presence, counts: PresenceCounts, keys: IdempotencyKeys):
+        self._fanout = fanout
+        self._channels: Channels = fanout.channels
+        self._presence, self._counts, self._keys = presence, counts, keys
+
+    def start(self, heard: Callable[[bytes], None], gap: Callable[[int], None], gone: Gone) -> None:
+        self._fanout.on_gap = gap
+        self._fanout.listen(EVERYBODY, heard)
+        for entries in self._presence.left_behind():
+            for channel, client, info in entries:
+                self._counts.remove(channel, client, info)
+                gone(channel, info)
+            for channel in {channel for channel, _, _ in entries}:
+                self._counts.recount(channel)
+
+    def stop(self) -> None:
+        for entry in self._presence.mine():
+            self._counts.remove(*entry)
+        self._counts.close()
+        self._presence.close()
+
+    # --- publishing ---
+
+    def publish(
+        self,
+        channel: str,
+        entry: Entry,
+        options: ChannelOptions,
+        *,
+        key: str = "",
+        version: int = 0,
+        version_epoch: str = "",
+        history: bool = True,
+    ) -> Position:
+        numbered = history and bool(options.history_size)
+        before, after, cut = push_parts(channel, entry, numbered)
+
+        def send() -> Position:
+            if numbered:
+                self._check_history_size(len(before) + len(after) - sum(cut))
+            try:
+                where = self._channels.publish(
+                    channel,
+                    before,
+                    after,
+                    history=options.history_size if numbered else 0,
+                    ttl=options.history_ttl / 1000,
+                    entry=cut,
+                    delay=options.batch,
+                    version=version,
+                    version_epoch=version_epoch,
+                    publisher=entry.publisher,
+                    anonymous=entry.is_anonymous,
+                )
+            except (ChannelsError, TimeoutError) as error:
+                raise EngineFailed(str(error)) from None
+            if not numbered:
+                return Position()
+            return self._position(channel) if where is None else Position(where.offset, epoch_text(where.epoch))
+
+        return self._keys.publish_once(channel, key, send) if key else send()
+
+    def _check_history_size(self, size: int) -> None:
+        """Raise ValueError if the history cannot store a publication of `size` bytes."""
+        assert self._channels.history is not None
+        limit = self._channels.history.item_max - ENTRY_OVERHEAD
+        if size > limit:
+            raise ValueError(
+                f"a publication of {size} bytes is too long for the history: the limit is {limit} bytes, about a "
+                f"sixteenth of memory.history"
+            )
+
+    def _position(self, channel: str) -> Position:
+        where = self._channels.position(channel)
+        return Position(where.offset, epoch_text(where.epoch))
+
+    def push(self, channel: str, message: bytes) -> None:
+        self._channels.publish(channel, message)
+
+    def tell(self, message: bytes) -> None:
+        self._channels.publish(EVERYBODY, message)
+
+    def workers(self) -> int:
+        return self._channels.followers
+
+    # --- subscribing ---
+
+    def subscribe(
+        self, client: Client, channel: str, options: ChannelOptions, since: Position | None, limit: int
+    ) -> Place:
+        try:
+            where = client.enter(channel)
+        except (ChannelsError, TimeoutError) as error:
+            raise EngineFailed(str(error)) from None
+        position = Position(where.offset, epoch_text(where.epoch)) if options.history_size else Position()
+        missed = None if since is None else self._missed(channel, where.epoch, position, since, limit)
+        return Place(where.slot, where.ring, position, missed)
+
+    def _missed(self, channel: str, epoch: int, position: Position, since: Position, limit: int) -> list[bytes] | None:
+        """Return all publications after `since`, or None if any of them is unavailable."""
+        if not since.belongs_to(position.epoch) or not 0 <= position.offset - since.offset <= limit:
+            return None
+        return self._channels.entries(channel, epoch, since.offset + 1, position.offset)
+
+    def unsubscribe(self, client: Client, slot: int, channel: str) -> None:
+        client.leave(slot)
+
+    # --- history ---
+
+    def history(
+        self, channel: str, options: ChannelOptions, since: Position | None, limit: int, reverse: bool
+    ) -> tuple[list[bytes], Position]:
+        where = self._channels.position(channel)
+        position = Position(where.offset, epoch_text(where.epoch))
+        if not limit or not where.epoch:
+            return [], position
+        oldest = max(1, where.offset - options.history_size + 1)
+        if reverse:
+            last = where.offset if since is None else min(where.offset, since.offset - 1)
+            return self._walk(channel, where.epoch, range(last, max(oldest, last - limit + 1) - 1, -1)), position
+        offsets = range(oldest if since is None else max(oldest, since.offset + 1), where.offset + 1)
+        is_left: Callable[[int], bool] = lambda at: self._channels.entries(channel, where.epoch, at, at) is not None  # noqa: E731
+        offsets = offsets[bisect_left(offsets, True, key=is_left) :]  # what is too old has gone
+        return self._walk(channel, where.epoch, offsets[:limit]), position
+
+    def _walk(self, channel: str, epoch: int, offsets: range) -> list[bytes]:
+        found: list[bytes] = []
+        for offset in offsets:
+            found += self._channels.entries(channel, epoch, offset, offset) or []
+        return found
+
+    def forget(self, channel: str) -> None:
+        self._channels.forget(channel)
+
+    # --- presence ---
+
+    # A counted client is always in this worker's presence table, so that a successor can remove it after a crash.
+
+    def enter(self, channel: str, client: str, info: bytes) -> None:
+        is_new = self._presence.info(channel, client) is None
+        try:
+            self._presence.enter(channel, client, info)
+            if is_new:
+                self._counts.add(channel, client, info)
+        except SkipListFull:
+            if is_new:
+                self.leave(channel, client)
+            raise EngineFailed("memory.presence is full") from None
+
+    def leave(self, channel: str, client: str) -> None:
+        if (info := self._presence.info(channel, client)) is not None:
+            self._counts.remove(channel, client, info)
+            self._presence.leave(channel, client)
+
+    def present(self, channel: str) -> dict[str, bytes]:
+        return self._presence.present(channel)
+
+    def presence_stats(self, channel: str) -> tuple[int, int]:
+        return self._counts.get(channel)

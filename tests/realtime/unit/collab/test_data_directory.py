@@ -1,0 +1,68 @@
+"""The document store refuses a directory that lacks one of its files, and its advice works."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from fastcore_services.realtime.collab.store import Store
+from fastcore_services.realtime.config.collab import CollabLimits
+
+
+def read_updates(folder: Path) -> list[bytes]:
+    store = Store(str(folder), CollabLimits())
+    try:
+        return store.read("room", None).updates
+    finally:
+        store.close()
+
+
+@pytest.fixture
+def crashed(tmp_path: Path) -> Path:
+    """A directory as a killed server leaves it: one update is in the database, and one only in SQLite's log."""
+    store = Store(str(tmp_path / "open"), CollabLimits())
+    room, _ = store.append("room", None, [(b"old", False)])
+    store.close()
+    store = Store(str(tmp_path / "open"), CollabLimits())
+    store.append("room", room, [(b"new", False)])
+    shutil.copytree(tmp_path / "open", tmp_path / "crashed")
+    store.close()
+    return tmp_path / "crashed"
+
+
+@pytest.mark.parametrize("name", ["collab.sqlite", "collab.sqlite-wal"])
+def test_missing_file_is_refused_until_put_back(crashed: Path, name: str, tmp_path: Path) -> None:
+    (crashed / name).rename(tmp_path / name)
+    with pytest.raises(OSError, match=f"{name} is missing; put it back"):
+        read_updates(crashed)
+    (tmp_path / name).rename(crashed / name)
+    assert read_updates(crashed) == [b"old", b"new"]
+
+
+def test_emptied_database_is_refused_and_keeps_its_log(crashed: Path) -> None:
+    (crashed / "collab.sqlite").write_bytes(b"")
+    with pytest.raises(OSError, match=r"collab\.sqlite is empty; put it back"):
+        read_updates(crashed)
+    assert (crashed / "collab.sqlite-wal").stat().st_size
+
+
+def test_first_start_that_only_created_the_database_is_resumed(tmp_path: Path) -> None:
+    (tmp_path / "collab.sqlite").touch()
+    assert read_updates(tmp_path) == []
+
+
+@pytest.mark.parametrize(
+    ("missing", "advised", "left"),
+    [("collab.sqlite", "collab.sqlite* and collab.lock", []), ("collab.sqlite-wal", "collab.sqlite-shm", [b"old"])],
+    ids=["database", "log"],
+)
+def test_deleting_the_advised_files_accepts_the_loss(
+    crashed: Path, missing: str, advised: str, left: list[bytes]
+) -> None:
+    (crashed / missing).unlink()
+    with pytest.raises(OSError) as refused:
+        read_updates(crashed)
+    assert f"or delete {advised} to start" in str(refused.value)
+    for file in [file for pattern in advised.split(" and ") for file in crashed.glob(pattern)]:
+        file.unlink()
+    assert read_updates(crashed) == left

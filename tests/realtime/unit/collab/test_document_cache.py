@@ -1,0 +1,344 @@
+"""The document cache with its store: several workers, restarts, compaction and limits."""
+
+import contextlib
+import sqlite3
+import subprocess
+import sys
+import time
+import weakref
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import gevent
+import gevent.event
+import pytest
+
+from fastcore_services.realtime.collab import document_cache
+from fastcore_services.realtime.collab.document import Document
+from fastcore_services.realtime.collab.document_cache import DocumentCache
+from fastcore_services.realtime.collab.protocol import Malformed, block
+from fastcore_services.realtime.collab.store import Full, Store
+from fastcore_services.realtime.collab.update import Update, parse_update
+from fastcore_services.realtime.config.collab import Collab, CollabLimits
+from tests.support.realtime.yjs_updates import IN_ROOT, Typist, text_of, update_of
+from tests.support.waiting import SECONDS
+
+DAY = 24 * 3600
+
+
+class Worker(DocumentCache):
+    def __init__(self, settings: Collab):
+        self.relayed: list[bytes] = []
+        self.broken_room = ""
+        super().__init__(settings, self._record)
+
+    def _record(self, room: str, update: bytes) -> None:
+        if room == self.broken_room:
+            raise TimeoutError
+        self.relayed.append(update)
+
+    def read(self, room: str = "room") -> bytes:
+        return self.diff(room, b"\0")[1]
+
+    def text(self, room: str = "room") -> str:
+        return text_of(self.read(room))
+
+
+Start = Callable[..., Worker]
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Start]:
+    with contextlib.ExitStack() as held:
+
+        def start(limits: dict[str, int] | None = None, **settings: Any) -> Worker:
+            settings["limits"] = CollabLimits().model_copy(update=limits)
+            worker = Worker(Collab(folder=str(tmp_path)).model_copy(update=settings))
+            held.callback(worker.stop)
+            return worker
+
+        yield start
+
+
+def test_workers_follow_each_others_updates_and_compactions(start: Start) -> None:
+    ann, workers = Typist(), [start(compact_after=3), start(compact_after=3, memory=1)]
+    for index, letter in enumerate("abcdefghijklmnop"):
+        workers[index % 3 % 2].write("room", ann.write(letter))
+        workers[0].write("other", ann.updates[0])
+        assert [worker.text() for worker in workers] == [str(ann.text)] * 2
+        assert workers[1].text("other") == "a"
+    assert b"abcdefghijklm" in start().read()
+
+
+def test_pending_update_survives_compaction_and_is_relayed_by_another_worker(start: Start) -> None:
+    ann, bob, worker = Typist(), Typist(), start(compact_after=2)
+    first, second = ann.write("a"), ann.write("b")
+    worker.write("room", second)
+    for letter in "12345":
+        worker.write("room", bob.write(letter))
+    assert worker.relayed == bob.updates
+    other = start()
+    assert other.text() == "12345"
+    other.write("room", first)
+    assert text_of(other.relayed[-1]) == "ab"
+    assert worker.text() in ("ab12345", "12345ab")
+
+
+def test_reconnecting_editor_adds_nothing_to_the_store(start: Start) -> None:
+    ann, worker = Typist(), start()
+    for update in (ann.write("hello"), ann.delete(1, 3)):
+        worker.write("room", update)
+    before = worker.listing("", "", 1)
+    state_vector, missing = worker.diff("room", ann.doc.get_state())
+    assert missing == ann.updates[1]
+    worker.write("room", ann.doc.get_update(state_vector))
+    assert (worker.listing("", "", 1), worker.relayed) == (before, ann.updates)
+
+
+def test_update_that_was_stored_but_not_relayed_is_relayed_by_the_next_worker(start: Start) -> None:
+    ann, worker = Typist(), start()
+    worker.write("room", ann.write("a"))
+    worker.broken_room = "room"
+    with pytest.raises(TimeoutError):
+        worker.write("room", ann.write("b"))
+    assert start().relayed == ann.updates[1:]
+    start(compact_after=1).write("room", Typist().write("c"))
+    assert worker.text() in ("abc", "cab")
+
+
+def test_whole_document_is_relayed_if_the_unrelayed_update_was_compacted(start: Start) -> None:
+    ann, worker, compactor = Typist(), start(), start(compact_after=1)
+    worker.broken_room = "room"
+    with pytest.raises(TimeoutError):
+        worker.write("room", ann.write("a"))
+    compactor.write("room", ann.write("b"))
+    assert text_of(*start().relayed) == "ab"
+
+
+def test_failure_does_not_leave_the_batch_or_other_rooms_waiting(start: Start) -> None:
+    def write(room: str) -> str:
+        try:
+            worker.write(room, Typist().write("hello"))
+        except TimeoutError:
+            return "failed"
+        return "stored"
+
+    worker = start()
+    worker.broken_room = "broken"
+    writers = [gevent.spawn(write, room) for room in ("broken", "broken", "other")]
+    gevent.joinall(writers, SECONDS)
+    assert [writer.value for writer in writers] == ["failed", "failed", "stored"]
+
+
+def test_update_that_could_not_be_stored_is_not_served(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        raise sqlite3.OperationalError("database or disk is full")
+
+    ann, worker = Typist(), start()
+    worker.write("room", ann.write("a"))
+    with monkeypatch.context() as patch, pytest.raises(sqlite3.OperationalError):
+        patch.setattr(Store, "append", fail)
+        worker.write("room", ann.write("b"))
+    assert worker.text() == "a"
+    worker.write("room", ann.updates[-1])
+    assert start().text() == "ab"
+
+
+def test_original_updates_are_kept_if_the_snapshot_fails_verification(
+    start: Start, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("fastcore_services.realtime.collab.compaction.encode_update", lambda *_: b"\0\0")
+    ann, worker = Typist(), start(compact_after=1)
+    worker.write("room", ann.write("hello"))
+    assert worker.text() == start().text() == "hello"
+    assert "keeping the original updates" in caplog.text
+
+
+def test_write_waits_for_the_room_lock_of_another_process_until_that_dies(start: Start, tmp_path: Path) -> None:
+    script = (
+        "import sys; from fastcore_services.realtime.collab.room_locks import RoomLocks\n"
+        "with RoomLocks(sys.argv[1]).holding('room'): print(flush=True); input()"
+    )
+    worker, command = start(), [sys.executable, "-c", script, str(tmp_path)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout and holder.stdout.readline()
+        blocked = gevent.spawn(worker.write, "room", Typist().write("a"))
+        for letter in "bcd":
+            worker.write("other", Typist().write(letter))
+        assert not blocked.ready()
+        holder.kill()
+    blocked.get(timeout=SECONDS)
+
+
+def test_few_long_updates_are_parsed_at_once_and_short_ones_do_not_wait(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def parse_slowly(data: bytes) -> Update:
+        if data == long:
+            started.append(data)
+            may_finish.wait()
+        return parse_update(data)
+
+    long, may_finish = update_of(b"\4" + IN_ROOT + block(b"x" * 100_000)), gevent.event.Event()
+    started: list[bytes] = []
+    monkeypatch.setattr(document_cache, "parse_update", parse_slowly)
+    worker = start()
+    writers = [gevent.spawn(worker.write, f"room {number % 10}", long) for number in range(20)]
+    try:
+        for letter in "abc":
+            worker.write("other", Typist().write(letter))
+        assert len(started) == 4
+    finally:
+        may_finish.set()
+    gevent.joinall(writers, SECONDS, raise_error=True)
+    assert {worker.read(f"room {number}") for number in range(10)} == {long}
+
+
+def test_rooms_that_are_always_in_use_do_not_keep_their_documents_beyond_the_limit(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def create_document() -> Document:
+        documents.add(document := Document())
+        return document
+
+    documents: weakref.WeakSet[Document] = weakref.WeakSet()
+    monkeypatch.setattr(document_cache, "Document", create_document)
+    worker, update = start(memory=250_000), Typist().write("x" * 100_000)
+    with contextlib.ExitStack() as held:
+        for room in "abcdefgh":
+            held.enter_context(worker._using(room))
+            worker.write(room, update)
+        assert sum(bool(document.histories) for document in documents) <= 3
+        assert {worker.read(room) for room in "abcdefgh"} == {update}
+
+
+def test_full_document_accepts_only_deletions(start: Start) -> None:
+    ann, worker = Typist(), start({"document": 2000})
+    worker.write("room", ann.write("a" * 1970))
+    with pytest.raises(Full, match=r"limits\.document"):
+        worker.write("room", Typist().write("b" * 600))
+    assert worker.text() == "a" * 1970
+    for _ in range(10):
+        worker.write("room", ann.delete(0, 140))
+    worker.write("room", ann.write("b" * 600))
+    assert start().text() == "a" * 570 + "b" * 600
+
+
+def test_update_that_replaces_content_is_accepted_if_the_result_fits(start: Start) -> None:
+    ann, worker = Typist(), start({"document": 2000})
+    worker.write("room", ann.write("a" * 1500))
+
+    def replace(text: str) -> bytes:
+        with ann.doc.transaction():
+            del ann.text[:]
+            ann.text += text
+        return ann.updates[-1]
+
+    updates = [replace("b" * 1500), replace("c" * 1500), Typist().write("d")]
+    gevent.joinall([gevent.spawn(worker.write, "room", update) for update in updates], SECONDS, raise_error=True)
+    with pytest.raises(Full, match=r"limits\.document"):
+        worker.write("room", replace("e" * 1970))
+    assert worker.text().strip("d") == start().text().strip("d") == "c" * 1500
+    assert worker.listing("", "", 1)[0][1] <= 2000
+
+
+def test_long_lived_document_stays_within_the_limit(start: Start) -> None:
+    ann, worker = Typist(), start({"document": 2000})
+    for _ in range(50):
+        worker.write("room", ann.write("x" * 500))
+        worker.write("room", ann.delete(0, 500))
+    assert start().text() == ""
+
+
+def test_number_of_rooms_is_limited(start: Start) -> None:
+    update, worker = Typist().write("a"), start({"rooms": 1})
+    worker.write("one", update)
+    with pytest.raises(Full, match=r"limits\.rooms"):
+        worker.write("two", update)
+    assert (worker.text("one"), worker.text("two")) == ("a", "")
+
+
+def test_update_over_the_pending_limit_is_accepted_after_the_earlier_ones(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(document_cache, "PENDING_MAX", 1)
+    ann, worker = Typist(), start()
+    first, second, third = map(ann.write, "abc")
+    worker.write("room", second)
+    with pytest.raises(Full, match="send those first"):
+        worker.write("room", third)
+    worker.write("room", first)
+    worker.write("room", third)
+    assert worker.text() == "abc"
+
+
+def test_number_of_client_ids_is_limited(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(document_cache, "CLIENTS_MAX", 1)
+    worker = start()
+    worker.write("room", Typist().write("a"))
+    with pytest.raises(Full, match="client IDs"):
+        worker.write("room", Typist().write("b"))
+    assert worker.text() == "a"
+
+
+def test_update_in_progress_does_not_bring_back_a_removed_document(start: Start) -> None:
+    worker, editors = start(), {"ann"}
+    writer = gevent.spawn(worker.write, "room", Typist().write("a"), lambda: "ann" in editors)
+    gevent.sleep(0)
+    editors.clear()
+    worker.remove("room")
+    writer.get(timeout=SECONDS)
+    assert (worker.listing("", "", 1), worker.relayed) == ([], [])
+
+
+def test_invalid_update_creates_no_room(start: Start) -> None:
+    worker = start()
+    with pytest.raises(Malformed):
+        worker.write("room", b"\1")
+    assert worker.listing("", "", 1) == []
+
+
+def test_unused_documents_expire(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    now = [0.0]
+    monkeypatch.setattr(time, "time", lambda: now[0])
+    worker = start(keep=10 * DAY * 1000)
+    for room in ("read", "open", "left"):
+        worker.write(room, Typist().write(room))
+    for day in range(1, 21):
+        now[0] = day * DAY
+        worker.expire(["open"])
+        if day == 9:
+            worker.read("read")
+        if day == 15:
+            assert [name for name, _, _ in worker.listing("", "", 10)] == ["open", "read"]
+    assert [name for name, _, _ in worker.listing("", "", 10)] == ["open"]
+    assert (worker.text("left"), worker.text("open")) == ("", "open")
+
+
+def test_snapshot_and_log_that_pycrdt_encoded_are_readable(start: Start, tmp_path: Path) -> None:
+    """Earlier versions merged documents with pycrdt, and stored its output in the same tables."""
+    ann = Typist()
+    ann.write("héllo 😀 ")
+    ann.delete(0, 1)
+    snapshot = ann.doc.get_update()
+    logged, missing, pending = map(ann.write, "abc")
+    Store(str(tmp_path), CollabLimits()).close()
+    with contextlib.closing(sqlite3.connect(tmp_path / "collab.sqlite")) as database, database:
+        database.execute("INSERT INTO rooms VALUES (1, 'room', 4, 100, 0)")
+        database.execute("INSERT INTO snapshots VALUES (1, 2, ?)", [snapshot])
+        database.executemany("INSERT INTO updates VALUES (1, ?, ?)", [(3, pending), (4, logged)])
+    worker = start()
+    assert worker.text() == "éllo 😀 a"
+    worker.write("room", missing)
+    assert worker.text() == "éllo 😀 abc"
+
+
+def test_database_of_another_format_is_refused_untouched(tmp_path: Path) -> None:
+    path = tmp_path / "collab.sqlite"
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        database.execute("PRAGMA user_version = 2")
+    before = path.read_bytes()
+    with pytest.raises(OSError, match="has format 2"):
+        Store(str(tmp_path), CollabLimits())
+    assert (list(tmp_path.iterdir()), path.read_bytes()) == ([path], before)

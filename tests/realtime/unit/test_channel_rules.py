@@ -1,0 +1,110 @@
+"""Who may do what in which channel."""
+
+import itertools
+
+import pytest
+
+from fastcore_services.realtime.config.settings import ChannelOptions, load_settings
+from fastcore_services.realtime.core.channel_rules import Action, Rules
+from fastcore_services.realtime.core.codes import Refused
+
+SETTINGS = """
+user_channels: personal
+limits: {channel_bytes: 20}
+channels: {history_size: 1, history_ttl: 1s}
+namespaces:
+  chat: {channel_regex: '[a-z]+', allow_subscribe_for_client: true}
+  teams: {allow_user_limited_channels: true, allow_subscribe_for_client: true, allow_subscribe_for_anonymous: true}
+"""
+
+
+@pytest.fixture(scope="module")
+def rules() -> Rules:
+    loaded = load_settings(text=SETTINGS, environ={})
+    assert loaded.settings is not None, loaded.problems
+    return Rules(loaded.settings)
+
+
+def code(call: object, *arguments: object) -> int:
+    """Of the refusal; 0: there is none."""
+    try:
+        call(*arguments)  # type: ignore[operator]
+    except Refused as refused:
+        return refused.error.code
+    return 0
+
+
+@pytest.mark.parametrize(
+    ("channel", "expected"),
+    [
+        *(("news", 0), ("$news", 0), ("chat:room", 0), ("$chat:room", 0), ("a b", 0), ("x" * 20, 0)),
+        *(("x" * 21, 106), ("", 107), ("é", 107), ("a\n", 107), ("\x00workers", 107), ("\x7f", 107)),
+        *(("chat:room1", 107), ("chat:", 107), ("no:such", 102), (":news", 102), ("$", 0), ("teams:a:b", 0)),
+        *(("personal#google:42", 0), ("teams:x#google:42", 0), ("no#such:x", 0)),
+    ],
+)
+def test_names(rules: Rules, channel: str, expected: int) -> None:
+    assert code(rules.options, channel) == expected
+
+
+def test_namespaces(rules: Rules) -> None:
+    assert rules.options("news").history_size
+    assert rules.options("$chat:room") is rules.options("chat:room")
+    assert not rules.options("chat:room").history_size
+
+
+@pytest.mark.parametrize(
+    ("channel", "user", "expected"),
+    [
+        *(("chat:room", "ann", 0), ("chat:room", "", 103), ("$chat:room", "ann", 103), ("news", "ann", 103)),
+        *(
+            ("teams:x", "", 0),
+            ("teams:x#ann", "ann", 0),
+            ("teams:x#bob,ann", "ann", 0),
+            ("teams:a#ann#bob", "ann", 103),
+        ),
+        *(("teams:x#ann", "bob", 103), ("teams:x#ann", "an", 103), ("teams:x#", "", 103), ("teams:x#,ann", "", 103)),
+        *(("personal#ann", "ann", 0), ("personal#ann", "bob", 103), ("personal#", "", 103), ("personal", "ann", 103)),
+        *(("personal#a,b", "a", 103), ("personal#a,b", "a,b", 0), ("personal#x#ann", "ann", 103)),
+        ("personal#google:42", "google:42", 0),
+    ],
+)
+def test_who_may_subscribe_without_a_token(rules: Rules, channel: str, user: str, expected: int) -> None:
+    assert rules.allows("subscribe", channel, rules.options(channel), user, False) == (expected == 0)
+
+
+def test_a_webhook_decides_about_what_nobody_reserved(rules: Rules) -> None:
+    options = ChannelOptions(subscribe_webhook=True, allow_user_limited_channels=True)
+    for channel, expected in (("news", True), ("$news", False), ("teams:x#ann", False), ("personal#ann", False)):
+        assert rules.allows("subscribe", channel, options, "bob", False) == expected
+
+
+#: The users that may use each kind of channel without a subscription. The empty name is an anonymous client.
+OPEN_TO = {"news": {"", "ann", "bob"}, "$news": set(), "$x#ann": set(), "x#eve,ann": {"ann"}, "personal#ann": {"ann"}}
+FLAGS = (False, True)
+
+
+@pytest.mark.parametrize("action", ["publish", "history", "presence", "join_leave"])
+def test_permission_matrix(rules: Rules, action: Action) -> None:
+    setting = "presence" if action == "join_leave" else action
+    others = {name: True for name in ChannelOptions.model_fields if name.startswith("allow_")}
+    for for_client, for_subscriber, for_anonymous in itertools.product(FLAGS, repeat=3):
+        own = {"client": for_client, "subscriber": for_subscriber, "anonymous": for_anonymous}
+        options = ChannelOptions.model_validate(
+            {**others, "join_leave": True, **{f"allow_{setting}_for_{whom}": value for whom, value in own.items()}}
+        )
+        for channel, user, is_subscribed in itertools.product(OPEN_TO, ("", "ann", "bob"), FLAGS):
+            granted = (for_client or for_subscriber) if is_subscribed else (for_client and user in OPEN_TO[channel])
+            assert rules.allows(action, channel, options, user, is_subscribed) == (
+                granted and (bool(user) or for_anonymous)
+            ), (own, channel, user, is_subscribed)
+
+
+@pytest.mark.parametrize(
+    ("action", "setting"),
+    [("recovery", "allow_recovery"), ("positioning", "allow_positioning"), ("join_leave", "join_leave")],
+)
+def test_subscribe_flag_requires_its_setting(rules: Rules, action: Action, setting: str) -> None:
+    for channel, is_on in itertools.product(OPEN_TO, FLAGS):
+        options = ChannelOptions.model_validate({setting: is_on, "allow_presence_for_subscriber": True})
+        assert rules.allows(action, channel, options, "bob", True) == is_on

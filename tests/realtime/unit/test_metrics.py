@@ -1,0 +1,65 @@
+"""Rates of channels and what charts remember, with a clock that the test turns."""
+
+import math
+
+import pytest
+
+from fastcore.metrics import Metrics
+from fastcore_services.common.control.history import History
+from fastcore_services.realtime import metrics as figures
+from fastcore_services.realtime.metrics import CHARTED, Figures, Rates
+
+
+class Clock:
+    def __init__(self) -> None:
+        self.now = 1000.0
+
+    def __call__(self) -> float:
+        return self.now
+
+
+def test_a_rate_follows_what_is_published_and_fades() -> None:
+    clock = Clock()
+    rates = Rates(clock)
+    seen = []
+    for second in range(40):
+        for _ in range(20 if second < 20 else 0):
+            rates.count("busy")
+        clock.now += 1
+        seen.append(rates.of("busy"))
+        rates.turn()
+    assert [round(rate) for rate in seen[:10]] == [2 * second for second in range(1, 11)]  # it begins with nothing
+    assert all(math.isclose(rate, 20) for rate in seen[10:20])
+    assert seen[20:30] == sorted(seen[20:30], reverse=True) and seen[29:] == [0] * 11
+    assert not rates.channels()
+
+
+def test_a_flood_of_channels_takes_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(figures, "CHANNELS_MAX", 10)
+    rates = Rates()
+    for number in range(100):
+        rates.count(f"c{number}")
+        rates.count("c0")
+    assert rates.channels() == {f"c{number}" for number in range(10)}
+    assert rates.of("c0") > 10
+
+
+def test_charts_remember_differences_over_all_labels() -> None:
+    clock, metrics = Clock(), Metrics()
+    counted = Figures(metrics)
+    history = History(metrics, CHARTED, clock=clock)
+    history.sample()
+    for namespace in ("chat", "news"):
+        for _ in range(5):
+            counted.published(f"{namespace}:x")
+    counted.latency.observe(0.010)
+    clock.now += 2
+    history.sample()
+    clock.now += 1
+    history.sample()
+    clock.now -= 100  # set back
+    history.sample()
+    rows = [dict(zip(CHARTED.names, row, strict=True)) for row in history.spans["5m"].rows]
+    assert [row["publications"] for row in rows] == [5, 0]
+    assert 0.009 < rows[0]["p99"] < 0.013 and math.isnan(rows[1]["p99"])
+    assert len(history.spans["1h"].rows) == 0
