@@ -6,10 +6,10 @@ from tests.support.ports import free_ports
 
 SCRIPT = """
 import sys
-from fastcore_services.cli import main as cli
+from fastcore_services.cli.main import main
 from fastcore_services.cli.commands import up
 up.Places.__new__.__defaults__ = tuple(up.Address("127.0.0.1", port) for port in {ports})
-sys.exit(cli.main())
+sys.exit(main())
 """
 
 

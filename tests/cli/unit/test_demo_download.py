@@ -16,7 +16,7 @@ import pytest
 
 from fastcore_services.demo import download, modules
 from fastcore_services.demo.app import create_app
-from fastcore_services.demo.settings import of_environment
+from fastcore_services.demo.settings import from_environment
 from tests.support.ports import free_ports
 
 PACKAGE = "@scope/lib"
@@ -78,12 +78,12 @@ def registry(prefix: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
 
 def test_pages_use_the_cdn_until_the_packages_are_downloaded(registry: Path) -> None:
     publish(registry, FILES)
-    assert modules.CDN in falcon.testing.simulate_get(create_app(of_environment({})), "/chat").text
+    assert modules.CDN in falcon.testing.simulate_get(create_app(from_environment({})), "/chat").text
     assert download.main([]) == 0
-    app = create_app(of_environment({}))
+    app = create_app(from_environment({}))
     assert modules.CDN not in falcon.testing.simulate_get(app, "/chat").text
     assert falcon.testing.simulate_get(app, f"/modules/{PACKAGE}/dist/index.js").text == FILES["dist/index.js"]
-    assert of_environment({"FASTCORE_DEMO_MODULES": ""}).modules is None
+    assert from_environment({"FASTCORE_DEMO_MODULES": ""}).modules is None
 
 
 def test_only_pinned_files_and_licenses_are_extracted(registry: Path, prefix: Path) -> None:
@@ -99,10 +99,10 @@ def test_current_packages_need_no_registry_and_stale_ones_are_replaced(registry:
     tarball.unlink()
     assert download.main([]) == 0
     (modules.default_directory() / PACKAGE / "dist/index.js").write_text("stale")
-    assert of_environment({}).modules is None
+    assert from_environment({}).modules is None
     publish(registry, FILES)
     assert download.main([]) == 0
-    assert of_environment({}).modules == modules.default_directory()
+    assert from_environment({}).modules == modules.default_directory()
 
 
 @pytest.mark.parametrize("fault", ["checksum", "missing file", "truncated", "not found", "offline"])

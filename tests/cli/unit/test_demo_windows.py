@@ -65,7 +65,7 @@ def test_every_window_is_what_the_events_it_covers_make(steps: list[tuple[str, o
             if is_taken:
                 events.append((at, key, user, value))
         else:
-            for window in windows.turn(now):
+            for window in windows.advance(now):
                 check(window)
             assert given[-1] + STEP + LATE > now, "one that is complete was not given"
 

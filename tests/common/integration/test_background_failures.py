@@ -15,7 +15,7 @@ from tests.support.waiting import eventually
 PROGRAM = """\
 import os, pkgutil, sys
 from fastcore_services.common.runtime import background
-from fastcore_services.cli import main as cli
+from fastcore_services.cli.main import main
 owner, name = pkgutil.resolve_name({owner!r}), {name!r}
 original = getattr(owner, name)
 def failing(*args):
@@ -24,7 +24,7 @@ def failing(*args):
     return original(*args)
 setattr(owner, name, failing)
 background.RESTART_DELAY, background.STABLE_SECONDS = 0.01, 3.0
-sys.exit(cli.main())
+sys.exit(main())
 """
 
 

@@ -7,7 +7,7 @@ import pytest
 from gunicorn.arbiter import Arbiter
 
 from fastcore_services.common.config.units import parse_address
-from fastcore_services.common.runtime.listeners import assign
+from fastcore_services.common.runtime.listeners import assign_addresses
 
 
 def listener(text: str) -> Any:
@@ -30,7 +30,7 @@ def listener(text: str) -> Any:
 @pytest.mark.parametrize("order", [list, reversed])
 def test_each_address_gets_its_listener(expected: dict[str, str], order: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("socket.gethostbyname", {"localhost": "127.0.0.1"}.get)
-    assigned = assign([listener(text) for text in order(expected.values())], map(parse_address, expected))
+    assigned = assign_addresses([listener(text) for text in order(expected.values())], map(parse_address, expected))
     assert {found.text: address for found, address in assigned.items()} == {
         bound: parse_address(configured) for configured, bound in expected.items()
     }
@@ -39,12 +39,12 @@ def test_each_address_gets_its_listener(expected: dict[str, str], order: Any, mo
 @pytest.mark.parametrize("configured", ["127.0.0.1:1", "localhost:1", "0.0.0.0:2", "unix:/run/a"])
 def test_listener_without_a_setting_stops_the_service(configured: str, caplog: pytest.LogCaptureFixture) -> None:
     with pytest.raises(SystemExit) as stopped:
-        assign([listener("0.0.0.0:1")], [parse_address(configured)])
+        assign_addresses([listener("0.0.0.0:1")], [parse_address(configured)])
     assert stopped.value.code == Arbiter.WORKER_BOOT_ERROR
     assert "the settings do not name: 0.0.0.0:1" in caplog.text
 
 
 def test_address_without_a_listener_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     served, missing = parse_address("0.0.0.0:1"), parse_address("127.0.0.1:2")
-    assert list(assign([listener(str(served))], [served, missing]).values()) == [served]
+    assert list(assign_addresses([listener(str(served))], [served, missing]).values()) == [served]
     assert "127.0.0.1:2 is not served" in caplog.text

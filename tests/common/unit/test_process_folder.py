@@ -8,11 +8,11 @@ import pytest
 
 PROGRAM = """
 import contextlib, os
-from fastcore_services.common.runtime.process_directory import process_folder
+from fastcore_services.common.runtime.process_directory import create_process_directory
 os.chmod(".", 0)
 with contextlib.suppress(OSError):  # Root would ignore the mode.
     os.seteuid(65534)
-process_folder("fastcore-test-").rmdir()
+create_process_directory("fastcore-test-").rmdir()
 """
 
 

@@ -87,7 +87,7 @@ def settings(place: Place, upstream: RawUpstream, *certificates: str, tls: str =
     shown = ", ".join(certificates or (place.issue("server", "api.test", "127.0.0.1"),))
     return (
         f'access_log: "-"\nupstreams: {{u: {{targets: ["{upstream.address}"]}}}}\nroutes: [{{path: /, upstream: u}}]\n'
-        f"tls: {{listen: ['127.0.0.1:{place.port}'], certificates: [{shown}], reload_every: 50ms{tls}}}\n{more}"
+        f"tls: {{listen: ['127.0.0.1:{place.port}'], certificates: [{shown}], reload_interval: 50ms{tls}}}\n{more}"
     )
 
 

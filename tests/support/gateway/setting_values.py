@@ -101,7 +101,7 @@ TLS_VALUES: dict[str, Any] = {
     "ciphers": CIPHERS,
     "session_tickets": False,
     "ticket_hours": 1,
-    "reload_every": "1m",
+    "reload_interval": "1m",
 }
 changes("tls", TLS, listen=["$spare"], **TLS_VALUES)
 changes(

@@ -238,7 +238,7 @@ def test_health_over_tls_requires_a_client_certificate(tmp_path: Path, start: St
 
 def test_health_takes_the_tls_block_and_reloads_its_files(tmp_path: Path, start: Start) -> None:
     pki, [port] = Pki(tmp_path), free_ports(1)
-    block = pki.block("minimum_version: '1.3', reload_every: 50ms")
+    block = pki.block("minimum_version: '1.3', reload_interval: 50ms")
     worker = start(*ONE, "--health", f"127.0.0.1:{port}", "--health-tls", block)
     jobs.quick.enqueue(1)
     worker.has("quick 1")

@@ -1,4 +1,4 @@
-"""The `fastcore` command: reads the command line, runs the sub-command, turns its errors into one sentence."""
+"""The entry point of the `fastcore` command: parses the arguments, runs the subcommand and reports errors."""
 
 import argparse
 import importlib
@@ -15,17 +15,17 @@ from fastcore_services.common.runtime.exits import EXIT_STATUSES, FAILED, UNAVAI
 
 EPILOG = f"""\
 first steps:
-  fastcore up                            see it work: the gateway in front of a demo application
-  fastcore check -c gateway.yaml         is my settings file right?
-  fastcore gateway -c gateway.yaml       run it
+  fastcore up                            run all services and a demo application
+  fastcore check -c gateway.yaml         validate a config file
+  fastcore gateway -c gateway.yaml       run the API gateway
   fastcore tasks --data DIR              run the task queue
-  fastcore worker MODULE:APP             run its jobs
+  fastcore worker MODULE:APP             run a task worker
   fastcore realtime -c realtime.yaml     run the WebSocket backend
   fastcore kv --data DIR                 run the key-value store, for Redis clients
-  fastcore store verify DIR              is an embedded store sound?
+  fastcore store verify DIR              check an embedded store for corruption
 
 Every setting is also an environment variable, as in FASTCORE_GATEWAY_WORKERS=4;
-a flag wins over the environment, the environment over the file, the file over the default.
+flags override the environment, which overrides the config file.
 
 {EXIT_STATUSES}"""
 
@@ -50,25 +50,28 @@ COMMANDS = (
 )
 
 
-def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
-    """words: of the command line. Only the command that they name is imported: all take 0.8 s and 30 MB, some 0.1 s."""
-    made = argparse.ArgumentParser(
+def parser(args: Sequence[str] = ()) -> argparse.ArgumentParser:
+    """Build the argument parser for the command line `args`.
+
+    Only the selected subcommand is imported. Importing all takes 0.8 s and 30 MB, while some need only 0.1 s.
+    """
+    root = argparse.ArgumentParser(
         prog="fastcore",
         description="API gateway, task queue, real-time backend and key-value store for Python teams.",
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    made.add_argument("--version", action="version", version=f"fastcore {__version__}")
-    subparsers = made.add_subparsers(metavar="COMMAND", required=True)
-    is_named = bool(words) and words[0] in COMMANDS
-    for name in words[:1] if is_named else COMMANDS:
+    root.add_argument("--version", action="version", version=f"fastcore {__version__}")
+    subparsers = root.add_subparsers(metavar="COMMAND", required=True)
+    is_named = bool(args) and args[0] in COMMANDS
+    for name in args[:1] if is_named else COMMANDS:
         try:
             importlib.import_module(f"fastcore_services.cli.commands.{name.replace('-', '_')}").add(subparsers)
         except ImportError as error:
             if is_named or not _is_caused_by_partial_build(error):
                 raise
             subparsers.add_parser(name, help="not available in a toolkit-only build")
-    return made
+    return root
 
 
 def _is_caused_by_partial_build(error: ImportError) -> bool:
@@ -94,9 +97,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         _open_missing_standard_streams()
         discard_signal(signal.SIGUSR1)  # Log rotation must not kill a command that is starting or has no log file.
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
-    words = sys.argv[1:] if argv is None else argv
+    args = sys.argv[1:] if argv is None else argv
     try:
-        arguments = parser(words).parse_args(words)
+        arguments = parser(args).parse_args(args)
         status: int = arguments.run(arguments)
     except CommandError as error:
         print(f"fastcore: {error}", file=sys.stderr)
@@ -106,7 +109,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             raise
         print(f"fastcore: {PARTIAL_BUILD} ({error})", file=sys.stderr)
         return UNAVAILABLE
-    except BrokenPipeError:  # `fastcore check --schema | head`
+    except BrokenPipeError:  # The reader has exited, as in `fastcore check --schema | head`.
         sys.stderr.close()
         return FAILED
     except KeyboardInterrupt:

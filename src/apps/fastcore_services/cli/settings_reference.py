@@ -1,6 +1,6 @@
-"""The settings reference in the documentation, written from the models so that it cannot be wrong.
+"""Generates the settings reference in the documentation from the pydantic models.
 
-`python -m fastcore_services.cli.settings_reference FILE` rewrites what stands between the two markers in FILE.
+`python -m fastcore_services.cli.settings_reference FILE` replaces the text between the two markers in FILE.
 """
 
 import json
@@ -21,64 +21,64 @@ BEGIN = "<!-- written by `python -m fastcore_services.cli.settings_reference`: b
 END = "<!-- end -->"
 
 MODELS: dict[str, type[BaseModel]] = {"gateway": Gateway, "tasks": Tasks, "realtime": Realtime, "kv": Kv}
-"""By the folder of the document."""
+"""The settings model of each service. The key is also the service's directory under docs/."""
 
 
 def reference(model: type[BaseModel]) -> str:
-    """One Markdown table a section: key, what may stand there, default, meaning."""
+    """Return one Markdown table per section of `model`, with each key's type, default and description."""
     schema = model.model_json_schema(mode="serialization")
     definitions = {**schema.get("$defs", {})}
     out = []
     for title, section in [
         ("Top level", schema),
-        *((name, definitions[name]) for name in _in_order(schema, definitions)),
+        *((name, definitions[name]) for name in _section_order(schema, definitions)),
     ]:
         out += [f"### {title}", "", "| key | value | default | meaning |", "|---|---|---|---|"]
         required = section.get("required", ())
         for key, info in section["properties"].items():
             default = "required" if key in required and "default" not in info else _default(info)
             meaning = " ".join(info.get("description", "").split()).replace("|", "\\|")
-            out.append(f"| `{key}` | {_kind(info)} | {default} | {meaning} |")
+            out.append(f"| `{key}` | {_describe_type(info)} | {default} | {meaning} |")
         out.append("")
     return "\n".join(out).rstrip() + "\n"
 
 
-def _in_order(schema: dict[str, Any], definitions: dict[str, Any]) -> list[str]:
-    """Sections as they are first mentioned, reading from the top."""
-    found: list[str] = []
+def _section_order(schema: dict[str, Any], definitions: dict[str, Any]) -> list[str]:
+    """Return the section names in the order in which they are first referenced, breadth first."""
+    names: list[str] = []
     pending = [schema]
     while pending:
-        for name in _mentioned(pending.pop(0).get("properties", {})):
-            if name in definitions and name not in found:
-                found.append(name)
+        for name in _references(pending.pop(0).get("properties", {})):
+            if name in definitions and name not in names:
+                names.append(name)
                 pending.append(definitions[name])
-    return found
+    return names
 
 
-def _mentioned(node: Any) -> Iterator[str]:
+def _references(node: Any) -> Iterator[str]:
     if isinstance(node, dict):
         if "$ref" in node:
             yield node["$ref"].rpartition("/")[2]
         for value in node.values():
-            yield from _mentioned(value)
+            yield from _references(value)
     elif isinstance(node, list):
         for value in node:
-            yield from _mentioned(value)
+            yield from _references(value)
 
 
-def _kind(info: dict[str, Any]) -> str:
+def _describe_type(info: dict[str, Any]) -> str:
     if "$ref" in info:
         name = info["$ref"].rpartition("/")[2]
         return f"[{name}](#{name.lower()})"
     if "anyOf" in info:
-        return " or ".join(_kind(option) for option in info["anyOf"] if option.get("type") != "null")
+        return " or ".join(_describe_type(option) for option in info["anyOf"] if option.get("type") != "null")
     if "enum" in info:
         return ", ".join(f"`{choice}`" for choice in info["enum"])
     if info.get("type") == "array":
-        return f"list of {_kind(info['items'])}"
+        return f"list of {_describe_type(info['items'])}"
     if info.get("type") == "object":
         values = info.get("additionalProperties")
-        return f"mapping of name to {_kind(values)}" if isinstance(values, dict) else "mapping"
+        return f"mapping of name to {_describe_type(values)}" if isinstance(values, dict) else "mapping"
     if info.get("format") == "password":
         return "secret"
     if info.get("title") in ("duration", "size", "address", "network"):
@@ -110,11 +110,11 @@ def _default(info: dict[str, Any]) -> str:
 
 
 def replaced(text: str, table: str) -> str:
-    """`text` with what stands between the markers replaced. Raises ValueError without markers."""
+    """Return `text` with the part between the markers replaced by `table`. Raises ValueError if a marker is missing."""
     before, begin, rest = text.partition(BEGIN)
     _, end, after = rest.partition(END)
     if not begin or not end:
-        raise ValueError("the markers are missing")
+        raise ValueError("the begin and end markers of the settings reference are missing")
     return f"{before}{BEGIN}\n\n{table}\n{END}{after}"
 
 

@@ -1,7 +1,7 @@
-"""Runs services as child processes: starts them in order, stops them in reverse, ends when one dies.
+"""Runs services as child processes: starts them in order, and stops them in reverse on a signal or when one exits.
 
-Each child leads a session of its own, so that Ctrl-C in a terminal reaches only this process and the order of stopping
-is ours: first what takes traffic, then what it leans on.
+Each child runs in its own session, so Ctrl-C reaches only the supervisor. It can then stop the services that accept
+traffic before their dependencies.
 """
 
 import contextlib
@@ -17,20 +17,20 @@ from dataclasses import dataclass, field
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import OK, UNAVAILABLE, CommandError
 
-STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP)
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP)
 POLL_SECONDS = 0.05
-LOOK_SECONDS = 1.0  # between looks at the children, should a death have been told to nobody
+CHILD_POLL_SECONDS = 1.0  # How often the children are polled, in case a SIGCHLD is missed.
 
 
 @dataclass(slots=True)
 class Child:
-    """A service: what it is called, how it starts, and where it answers once it has."""
+    """A supervised service: its name, its command, and the addresses that it will listen on."""
 
     name: str
     command: Sequence[str]
     addresses: Sequence[Address] = ()
     environment: Mapping[str, str] = field(default_factory=dict)
-    """Beside what this process has."""
+    """Variables that are added to the supervisor's own environment."""
     readyz: Address | None = None
     """HTTP address to poll until GET /readyz returns a status other than 503. An open port proves little, because
     gunicorn listens before its workers have started."""
@@ -47,40 +47,48 @@ def run(
     stop_seconds: float,
     replace: bool = False,
 ) -> int:
-    """Start `children` in order, call `started` once all are ready, and stop them in reverse after a signal or a death.
+    """Start `children` in order, and stop them in reverse order when a stop signal arrives or one of them exits.
 
-    Returns the exit status: 0 after a signal. Raises CommandError when a child dies or does not answer within
-    `start_seconds`; the others are stopped first. A child that has not ended `stop_seconds` after TERM is killed.
-    replace: who dies once all are up is started again, for the others can do without.
+    Args:
+        started: Called once, when all children are ready.
+        start_seconds: How long each child may take to accept connections.
+        stop_seconds: How long each child may take to exit after TERM, before it is killed.
+        replace: Restart a child that exits after start-up, instead of stopping the others.
+
+    Returns:
+        The exit status 0, after a stop signal.
+
+    Raises:
+        CommandError: A child exited or did not start in time. The other children have been stopped.
     """
-    watched = {*STOPPING, signal.SIGCHLD, signal.SIGUSR1}
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, watched)
+    watched = {*STOP_SIGNALS, signal.SIGCHLD, signal.SIGUSR1}
+    original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, watched)
     try:
         for child in children:
-            _start(child, before)
+            _start(child, original_mask)
             if not _wait_until_up(child, children, start_seconds):
                 return OK
         if not all(_wait_until_ready(child, children, start_seconds) for child in children):
             return OK
         started()
         while True:
-            told = _wait_for_signal(watched, LOOK_SECONDS)
-            if told in STOPPING:
+            received = _wait_for_signal(watched, CHILD_POLL_SECONDS)
+            if received in STOP_SIGNALS:
                 return OK
-            if told == signal.SIGUSR1:  # log rotation
+            if received == signal.SIGUSR1:  # Forward the log rotation signal.
                 for child in children:
                     if child.process is not None:
                         child.process.send_signal(signal.SIGUSR1)
             if replace:
                 for child in children:
                     if child.process is not None and child.process.poll() is not None:
-                        _start(child, before)
+                        _start(child, original_mask)
             else:
-                _refuse_dead(children)
+                _raise_if_exited(children)
     finally:
         for child in reversed(children):
             _stop(child, stop_seconds)
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, original_mask)
 
 
 def _wait_for_signal(signals: Collection[int], seconds: float) -> int | None:
@@ -95,7 +103,7 @@ def _wait_for_signal(signals: Collection[int], seconds: float) -> int | None:
 
 
 def _start(child: Child, mask: Iterable[int]) -> None:
-    """mask: of signals, as it was. With ours, which blocks them, TERM would never reach it."""
+    """Start `child` with the signal mask `mask`. It must not inherit the supervisor's mask, which blocks TERM."""
     child.process = subprocess.Popen(
         child.command,
         env={**os.environ, **child.environment},
@@ -106,19 +114,21 @@ def _start(child: Child, mask: Iterable[int]) -> None:
 
 
 def _wait_until_up(child: Child, children: Sequence[Child], seconds: float) -> bool:
-    """True when all its addresses answer, False when a signal asked to stop meanwhile."""
+    """Return True once all addresses of `child` accept connections, or False if a stop signal arrives first."""
     deadline = time.monotonic() + seconds
     waiting = list(child.addresses)
     while waiting:
-        if _answers(waiting[0]):
+        if _accepts_connections(waiting[0]):
             waiting.pop(0)
             continue
-        _refuse_dead(children)
+        _raise_if_exited(children)
         if time.monotonic() > deadline:
-            raise CommandError(f"{child.name} did not answer at {waiting[0]} within {seconds:g} s", UNAVAILABLE)
-        if _wait_for_signal(STOPPING, POLL_SECONDS):
+            raise CommandError(
+                f"{child.name} did not accept connections at {waiting[0]} within {seconds:g} s", UNAVAILABLE
+            )
+        if _wait_for_signal(STOP_SIGNALS, POLL_SECONDS):
             return False
-    _refuse_dead(children)
+    _raise_if_exited(children)
     return True
 
 
@@ -129,21 +139,21 @@ def _wait_until_ready(child: Child, children: Sequence[Child], warn_seconds: flo
     """
     warn_at = time.monotonic() + warn_seconds
     while child.readyz is not None and not _is_ready(child.readyz):
-        _refuse_dead(children)
+        _raise_if_exited(children)
         if time.monotonic() > warn_at:
             warn_at += warn_seconds
             print(f"still waiting for {child.name}; see /readyz at {child.readyz}", file=sys.stderr, flush=True)
-        if _wait_for_signal(STOPPING, POLL_SECONDS):
+        if _wait_for_signal(STOP_SIGNALS, POLL_SECONDS):
             return False
-    _refuse_dead(children)
+    _raise_if_exited(children)
     return True
 
 
-def _refuse_dead(children: Sequence[Child]) -> None:
+def _raise_if_exited(children: Sequence[Child]) -> None:
     for child in children:
         if child.process is not None and (status := child.process.poll()) is not None:
-            how = f"signal {signal.Signals(-status).name}" if status < 0 else f"exit status {status}"
-            raise CommandError(f"{child.name} ended ({how})", status if status > 0 else UNAVAILABLE)
+            cause = f"signal {signal.Signals(-status).name}" if status < 0 else f"exit status {status}"
+            raise CommandError(f"{child.name} ended ({cause})", status if status > 0 else UNAVAILABLE)
 
 
 @contextlib.contextmanager
@@ -156,7 +166,7 @@ def _connect(address: Address) -> Iterator[socket.socket]:
         yield client
 
 
-def _answers(address: Address) -> bool:
+def _accepts_connections(address: Address) -> bool:
     with contextlib.suppress(OSError), _connect(address):
         return True
     return False
@@ -178,5 +188,6 @@ def _stop(child: Child, seconds: float) -> None:
     try:
         process.wait(seconds)
     except subprocess.TimeoutExpired:
-        os.killpg(process.pid, signal.SIGKILL)  # the whole session: a gunicorn master killed alone leaves its workers
+        # Kill the whole process group, or the workers of a gunicorn master would survive.
+        os.killpg(process.pid, signal.SIGKILL)
         process.wait()

@@ -1,1 +1,1 @@
-"""The demo application behind `fastcore up`."""
+"""The demo application that `fastcore up` runs."""

@@ -1,4 +1,4 @@
-"""Streaming analytics: events in by HTTP, windows out to a channel as each is complete."""
+"""Streaming analytics demo: receives page views over HTTP and publishes each completed window to a channel."""
 
 import atexit
 import gc
@@ -18,85 +18,88 @@ from fastcore_services.demo.windows import Summary, Window, Windows
 
 CHANNEL = "stats:shop"
 STEP, PANES = 2, 30
-LATE, AHEAD = 2, 1  # seconds
+ALLOWED_LATENESS, MAX_CLOCK_SKEW = 2, 1  # seconds
 BODY_BYTES = 1 << 20
-WAITING = 100  # windows kept for a backend that does not answer
+PENDING_MAX = 100  # Maximum number of windows buffered while the backend is unreachable.
 QUANTILES = 0.5, 0.95, 0.99
-PAGES = 8
+TOP_PAGES = 8
 
 log = logging.getLogger("fastcore.demo")
 Name = Annotated[str, Meta(min_length=1, max_length=100)]
 
 
 class View(Struct, forbid_unknown_fields=True):
-    """Somebody looked at a page."""
+    """A page view event."""
 
     page: Name
     visitor: Name
     ms: Annotated[float, Meta(ge=0, le=1e9)]
-    """How long it took to come."""
+    """The page load time, in milliseconds."""
     at: Annotated[float, Meta(ge=0, le=1e11)] | None = None
-    """When, in seconds since 1970; now, if nothing is said."""
+    """The event time, in seconds since the Unix epoch. The default is the time of arrival."""
 
 
 class Analytics:
+    """The /views resource. It aggregates page views into windows and publishes them."""
+
     def __init__(self, backend: Backend):
         self._backend = backend
-        self._windows = Windows(time.time(), step=STEP, panes=PANES, late=LATE, ahead=AHEAD)
-        self._waiting: deque[dict[str, Any]] = deque(maxlen=WAITING)
-        self._refused = 0
+        self._windows = Windows(time.time(), step=STEP, panes=PANES, late=ALLOWED_LATENESS, ahead=MAX_CLOCK_SKEW)
+        self._pending: deque[dict[str, Any]] = deque(maxlen=PENDING_MAX)
+        self._rejected = 0
 
-    def take(self, views: list[View]) -> int:
-        """How many of them came in time."""
+    def record(self, views: list[View]) -> int:
+        """Add `views` to their windows, and return how many were accepted. Late and future events are rejected."""
         now = time.time()
-        taken = sum(
+        accepted = sum(
             self._windows.add(now if view.at is None else view.at, now, view.page, view.visitor, view.ms)
             for view in views
         )
-        self._refused += len(views) - taken
-        return taken
+        self._rejected += len(views) - accepted
+        return accepted
 
     def on_post(self, req: falcon.Request, resp: falcon.Response) -> None:
-        """One view, or a list of them."""
-        sent: View | list[View] = read(req, View | list[View], BODY_BYTES)  # type: ignore[arg-type]
-        views = sent if isinstance(sent, list) else [sent]
-        taken = self.take(views)
-        resp.status, resp.media = falcon.HTTP_202, {"taken": taken, "refused": len(views) - taken}
+        """Record the view, or the list of views, in the request body."""
+        body: View | list[View] = read(req, View | list[View], BODY_BYTES)  # type: ignore[arg-type]
+        views = body if isinstance(body, list) else [body]
+        accepted = self.record(views)
+        resp.status, resp.media = falcon.HTTP_202, {"accepted": accepted, "rejected": len(views) - accepted}
 
     def start(self) -> None:
+        """Start publishing in a background thread."""
         threading.Thread(target=background.run_restarting, args=[self._publish], name="windows", daemon=True).start()
-        atexit.register(self._forget)
+        atexit.register(self._free_sketches)
 
-    def _forget(self) -> None:
-        """At the end of the process, when datasketches writes a page of complaints about whatever of it is left."""
+    def _free_sketches(self) -> None:
+        """Free all sketches at exit. Otherwise datasketches prints a long list of leak warnings."""
         self._windows.clear()
-        gc.unfreeze()  # fastcore.worker has frozen what was imported
+        gc.unfreeze()  # fastcore.worker has frozen all objects created during imports.
 
     def _publish(self) -> None:
-        """For ever. What the backend could not take waits, so that its restart leaves no gap."""
-        is_well = True
+        """Publish completed windows forever. Failed publications are retried, so a backend restart leaves no gap."""
+        is_healthy = True
         while True:
             time.sleep(STEP - time.time() % STEP)
-            self._waiting += [self._told(window) for window in self._windows.turn(time.time())]
+            self._pending += [self._to_payload(window) for window in self._windows.advance(time.time())]
             try:
-                while self._waiting:
-                    told = self._waiting[0]
-                    self._backend.call("publish", channel=CHANNEL, data=told, idempotency_key=str(told["at"]))
-                    self._waiting.popleft()
+                while self._pending:
+                    payload = self._pending[0]
+                    self._backend.call("publish", channel=CHANNEL, data=payload, idempotency_key=str(payload["at"]))
+                    self._pending.popleft()
             except BackendError as error:
-                if is_well:
-                    log.warning("windows wait: %s", error)
-                is_well = False
+                if is_healthy:
+                    log.warning("cannot publish analytics windows, will retry: %s", error)
+                is_healthy = False
             else:
-                is_well = True
+                is_healthy = True
 
-    def _told(self, window: Window) -> dict[str, Any]:
-        refused, self._refused = self._refused, 0
-        sliding = _figures(window.sliding) | {"seconds": STEP * PANES, "pages": window.sliding.top(PAGES)}
-        tumbling = _figures(window.tumbling) | {"seconds": STEP, "refused": refused}
+    def _to_payload(self, window: Window) -> dict[str, Any]:
+        rejected, self._rejected = self._rejected, 0
+        sliding = _statistics(window.sliding) | {"seconds": STEP * PANES, "pages": window.sliding.top(TOP_PAGES)}
+        tumbling = _statistics(window.tumbling) | {"seconds": STEP, "rejected": rejected}
         return {"at": int(window.end * 1000), "tumbling": tumbling, "sliding": sliding}
 
 
-def _figures(summary: Summary) -> dict[str, Any]:
+def _statistics(summary: Summary) -> dict[str, Any]:
     times = [round(value, 1) for value in summary.quantiles(list(QUANTILES))]
     return {"views": summary.count, "visitors": summary.distinct(), "ms": times}

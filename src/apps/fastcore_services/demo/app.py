@@ -1,5 +1,4 @@
-"""What `fastcore up` puts behind the gateway: a small Falcon application that shows what arrives, and three uses of the
-real-time backend."""
+"""The demo's Falcon application: test endpoints for the gateway, and three examples of the real-time backend."""
 
 import importlib.util
 from typing import Any
@@ -14,6 +13,7 @@ from fastcore_services.demo.settings import Settings
 
 
 def create_app(settings: Settings) -> "falcon.App[Any, Any]":
+    """Return the demo application. If a backend is configured, also start the analytics threads."""
     app: falcon.App[Any, Any] = falcon.App()
     problems.install(app)
     app.add_route("/echo", Echo())
@@ -21,11 +21,13 @@ def create_app(settings: Settings) -> "falcon.App[Any, Any]":
     app.add_route("/slow", Slow())
     pages.add_routes(app, settings)
 
-    def refuse(req: falcon.Request, resp: falcon.Response, error: Exception, params: dict[str, Any]) -> None:
+    def handle_backend_error(
+        req: falcon.Request, resp: falcon.Response, error: Exception, params: dict[str, Any]
+    ) -> None:
         raise falcon.HTTPServiceUnavailable(description=str(error))
 
     backend = Backend(settings)
-    app.add_error_handler(BackendError, refuse)
+    app.add_error_handler(BackendError, handle_backend_error)
     app.add_route("/people", chat.People(backend))
     app.add_route("/rooms", chat.Rooms(backend))
     app.add_route("/rooms/{room}/messages", chat.Messages(backend))
@@ -44,7 +46,7 @@ def _add_analytics(app: "falcon.App[Any, Any]", backend: Backend, settings: Sett
     app.add_route("/views", analytics)
     if settings.api:
         analytics.start()
-        visitors.start(analytics.take)
+        visitors.start(analytics.record)
 
 
 def _analytics_unavailable(req: falcon.Request, resp: falcon.Response, **_: str) -> None:

@@ -1,6 +1,6 @@
-"""The real-time backend as an application uses it: publishes by its HTTP API, and signs tokens for its users.
+"""A client for the real-time backend: calls its HTTP API and signs user tokens.
 
-PyPI `cent` does the first as well; here it is plain HTTP, to show how little it takes.
+The `cent` package on PyPI can also call the API. This module uses plain HTTP to show how little code that needs.
 """
 
 import json
@@ -14,51 +14,55 @@ import jwt
 
 from fastcore_services.demo.settings import Settings
 
-SECONDS = 5.0
+TIMEOUT_SECONDS = 5.0
 TOKEN_SECONDS = 30 * 86_400
 
 
 class BackendError(Exception):
-    """It cannot be reached, or does not do what it is asked."""
+    """The real-time backend is not configured, is unreachable or returned an error."""
 
 
 class Backend:
+    """A client for the real-time backend named in the settings."""
+
     def __init__(self, settings: Settings):
         self._settings = settings
 
     def call(self, method: str, **request: Any) -> Any:
-        """The `result` of `POST /api/<method>`. Raises BackendError."""
+        """Send `POST /api/<method>` and return the `result` field of the response. Raises BackendError."""
         settings = self._settings
         if not settings.api:
-            raise BackendError("no real-time backend is named: FASTCORE_REALTIME_URL, or --realtime")
-        sent = urllib.request.Request(  # noqa: S310
+            raise BackendError("no real-time backend is configured: set FASTCORE_REALTIME_URL or --realtime")
+        http_request = urllib.request.Request(  # noqa: S310
             f"{settings.api}/api/{method}",
             json.dumps(request).encode(),
             {"Content-Type": "application/json", "X-API-Key": settings.api_key},
         )
         try:
-            with urllib.request.urlopen(sent, timeout=SECONDS) as answer:  # noqa: S310
-                told = json.loads(answer.read())
+            with urllib.request.urlopen(http_request, timeout=TIMEOUT_SECONDS) as response:  # noqa: S310
+                body = json.loads(response.read())
         except (OSError, ValueError) as error:
-            raise BackendError(f"the real-time backend does not answer: {error}") from None
-        if "error" in told:
-            raise BackendError(f"the real-time backend refuses: {told['error']['message']}")
-        return told["result"]
+            raise BackendError(f"the request to the real-time backend failed: {error}") from None
+        if "error" in body:
+            raise BackendError(f"the real-time backend returned an error: {body['error']['message']}")
+        return body["result"]
 
     def token(self, user: str, name: str) -> str:
-        """With which his browser connects, and by which we know him again. Others see `info` of him."""
+        """Return a JWT that authenticates the user to the backend and to this application. Other users see `name`."""
         claims = {"sub": user, "info": {"name": name}, "exp": int(time.time()) + TOKEN_SECONDS}
         return jwt.encode(claims, self._secret(), "HS256")
 
-    def bearer(self, req: falcon.Request) -> tuple[str, str]:
-        """Id and name of who sent the request. Raises falcon.HTTPUnauthorized."""
+    def authenticate(self, req: falcon.Request) -> tuple[str, str]:
+        """Return the user ID and name from the request's bearer token. Raises falcon.HTTPUnauthorized."""
         try:
             claims = jwt.decode((req.auth or "").removeprefix("Bearer "), self._secret(), ["HS256"])
             return claims["sub"], claims["info"]["name"]
         except (jwt.InvalidTokenError, KeyError, TypeError):
-            raise falcon.HTTPUnauthorized(description="say who you are: POST /people") from None
+            raise falcon.HTTPUnauthorized(
+                description="a valid bearer token is required; get one with POST /people"
+            ) from None
 
     def _secret(self) -> str:
         if not self._settings.token_secret:
-            raise falcon.HTTPServiceUnavailable(description="tokens need a secret: FASTCORE_REALTIME_TOKEN_SECRET")
+            raise falcon.HTTPServiceUnavailable(description="FASTCORE_REALTIME_TOKEN_SECRET must be set to sign tokens")
         return self._settings.token_secret

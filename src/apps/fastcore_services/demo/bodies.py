@@ -1,4 +1,4 @@
-"""Bodies of requests: JSON of a known shape."""
+"""Decoding and validation of JSON request bodies."""
 
 from typing import Any, TypeVar
 
@@ -8,13 +8,16 @@ import msgspec
 T = TypeVar("T")
 
 
-def read(req: falcon.Request, kind: type[T], most: int = 16_384) -> T:
-    """most: bytes. Only as application/json: a page of a foreign site cannot send that without asking first."""
+def read(req: falcon.Request, kind: type[T], max_bytes: int = 16_384) -> T:
+    """Decode the request body as `kind`. Raises a Falcon error with status 400, 413 or 415.
+
+    Requiring application/json prevents CSRF, because it forces a CORS preflight.
+    """
     if (req.content_type or "").partition(";")[0].strip().lower() != falcon.MEDIA_JSON:
-        raise falcon.HTTPUnsupportedMediaType(description="send Content-Type: application/json")
-    data: Any = req.bounded_stream.read(most + 1)
-    if len(data) > most:
-        raise falcon.HTTPContentTooLarge(description=f"a body has at most {most} bytes")
+        raise falcon.HTTPUnsupportedMediaType(description="the request must have Content-Type: application/json")
+    data: Any = req.bounded_stream.read(max_bytes + 1)
+    if len(data) > max_bytes:
+        raise falcon.HTTPContentTooLarge(description=f"the request body must have at most {max_bytes} bytes")
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

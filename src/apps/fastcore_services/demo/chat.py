@@ -1,4 +1,4 @@
-"""Chat: what is said goes by the application, which knows who says it, and publishes it to the room's channel.
+"""Chat demo. The application authenticates each message's sender and publishes the message to the room's channel.
 
 browser -- POST /rooms/lobby/messages --> here -- POST /api/publish --> real-time backend -- chat:lobby --> browsers
 """
@@ -17,21 +17,25 @@ from fastcore_services.demo.bodies import read
 
 ROOMS = "lobby", "coffee", "ideas"
 ROOM = re.compile(r"[a-z0-9-]{1,32}")
-MESSAGES = RateLimiter(2, 1.0, 10)  # ten at once, then two a second of each user
+MESSAGES = RateLimiter(2, 1.0, 10)  # Two messages per second per user, with a burst of ten.
 
 
 class Person(Struct):
+    """The request body of POST /people."""
+
     name: Annotated[str, Meta(min_length=1, max_length=40, pattern=r"\S")]
 
 
 class Message(Struct):
+    """The request body of a new chat message."""
+
     id: Annotated[str, Meta(min_length=8, max_length=64)]
-    """Made by who sends it. When he did not hear whether it arrived he sends it again, and it is still one message."""
+    """An idempotency key chosen by the sender, so that a retry does not duplicate the message."""
     text: Annotated[str, Meta(min_length=1, max_length=2000, pattern=r"\S")]
 
 
 class People:
-    """Who you are is what you say here. Applications with passwords sign the token once somebody has logged in."""
+    """Issues a token for any name. A real application would authenticate the user first."""
 
     def __init__(self, backend: Backend):
         self._backend = backend
@@ -43,30 +47,34 @@ class People:
 
 
 class Rooms:
-    """Ours, and others where somebody is."""
+    """Lists the default rooms, and any other rooms that have subscribers."""
 
     def __init__(self, backend: Backend):
         self._backend = backend
 
     def on_get(self, req: falcon.Request, resp: falcon.Response) -> None:
-        found = self._backend.call("channels", pattern="chat:*")["channels"]
-        people = {name.removeprefix("chat:"): about["num_clients"] for name, about in found.items()}
+        channels = self._backend.call("channels", pattern="chat:*")["channels"]
+        people = {name.removeprefix("chat:"): info["num_clients"] for name, info in channels.items()}
         others = sorted(name for name in people if name not in ROOMS and ROOM.fullmatch(name))
         resp.media = [{"name": name, "people": people.get(name, 0)} for name in (*ROOMS, *others)]
 
 
 class Messages:
+    """Publishes a user's message to a room, subject to a rate limit."""
+
     def __init__(self, backend: Backend):
         self._backend = backend
 
     def on_post(self, req: falcon.Request, resp: falcon.Response, room: str) -> None:
-        user, name = self._backend.bearer(req)
+        user, name = self._backend.authenticate(req)
         if not ROOM.fullmatch(room):
-            raise falcon.HTTPNotFound(description="rooms have names of a-z, 0-9 and -")
+            raise falcon.HTTPNotFound(description="a room name must have 1 to 32 characters from a-z, 0-9 and -")
         message = read(req, Message)
-        answer = MESSAGES.hit(user)
-        if not answer:
-            raise falcon.HTTPTooManyRequests(description="not so fast", retry_after=int(answer.retry_after) + 1)
-        said = {"id": message.id, "user": user, "name": name, "text": message.text, "at": int(time.time() * 1000)}
+        result = MESSAGES.hit(user)
+        if not result:
+            raise falcon.HTTPTooManyRequests(
+                description="too many messages; try again shortly", retry_after=int(result.retry_after) + 1
+            )
+        payload = {"id": message.id, "user": user, "name": name, "text": message.text, "at": int(time.time() * 1000)}
         key = f"{user}/{message.id}"
-        resp.media = self._backend.call("publish", channel=f"chat:{room}", data=said, idempotency_key=key)
+        resp.media = self._backend.call("publish", channel=f"chat:{room}", data=payload, idempotency_key=key)

@@ -18,12 +18,12 @@ ENTRIES = {
     "@codemirror/commands": "",
     "@codemirror/state": "",
     "@codemirror/view": "",
-    "centrifuge": "dist/centrifuge.js",  # for browsers: its ES module leans on a CommonJS one
+    "centrifuge": "dist/centrifuge.js",  # The browser build. The ES module depends on a CommonJS module.
     "y-codemirror.next": "",
     "y-websocket": "",
     "yjs": "",
 }
-"""What our scripts import, and the file, if it is not the one that the package names."""
+"""The packages that the demo scripts import, each with its entry file. Empty means the package's default."""
 CDN = "https://cdn.jsdelivr.net/npm/"
 LOCAL = "/modules/"
 CONDITIONS = "browser", "module", "import", "default"
@@ -31,12 +31,14 @@ IMPORTS = re.compile(r"""^\s*(?:import|export)\s(?:[^'"`;]*?from\s*)?['"]([^'"]+
 
 
 class Modules(NamedTuple):
+    """The resolved npm packages, as stored in `modules.json`."""
+
     versions: dict[str, str]
-    """Of each package."""
+    """The version of each package."""
     imports: dict[str, str]
-    """By what scripts write behind `from`: PACKAGE/FILE."""
+    """Maps each import specifier to its file, as PACKAGE/FILE."""
     integrity: dict[str, str]
-    """Checksums of all files, as browsers compare them."""
+    """The Subresource Integrity hash of each file."""
 
 
 def pinned() -> Modules:
@@ -62,55 +64,58 @@ def checksum(data: bytes) -> str:
     return f"sha384-{base64.b64encode(hashlib.sha384(data).digest()).decode()}"
 
 
-def read(folder: Path) -> Modules:
-    """What the entries lead to in a node_modules folder. Raises OSError for what is not there."""
-    found = Modules({}, {}, {})
+def read(directory: Path) -> Modules:
+    """Resolve ENTRIES and their imports in a node_modules directory. Raises OSError if a file is missing."""
+    resolved = Modules({}, {}, {})
     for name, file in ENTRIES.items():
-        _follow(folder, found, name, Path(name, file) if file else None)
-    return found
+        _resolve_import(directory, resolved, name, Path(name, file) if file else None)
+    return resolved
 
 
-def _follow(folder: Path, found: Modules, imported: str, file: Path | None) -> None:
-    if imported in found.imports:
+def _resolve_import(directory: Path, resolved: Modules, imported: str, file: Path | None) -> None:
+    if imported in resolved.imports:
         return
     package = _package(imported)
-    about = json.loads((folder / package / "package.json").read_text())
-    found.versions[package] = about["version"]
-    file = file or Path(package, _exported(about, "." + imported.removeprefix(package)))
-    found.imports[imported] = str(file)
-    _look_into(folder, found, file)
+    manifest = json.loads((directory / package / "package.json").read_text())
+    resolved.versions[package] = manifest["version"]
+    file = file or Path(package, _exported(manifest, "." + imported.removeprefix(package)))
+    resolved.imports[imported] = str(file)
+    _scan_file(directory, resolved, file)
 
 
-def _look_into(folder: Path, found: Modules, file: Path) -> None:
-    if str(file) in found.integrity:
+def _scan_file(directory: Path, resolved: Modules, file: Path) -> None:
+    if str(file) in resolved.integrity:
         return
-    data = (folder / file).read_bytes()
-    found.integrity[str(file)] = checksum(data)
+    data = (directory / file).read_bytes()
+    resolved.integrity[str(file)] = checksum(data)
     for imported in IMPORTS.findall(data.decode()):
         if imported.startswith("."):
-            _look_into(folder, found, Path(os.path.normpath(file.parent / imported)))
+            _scan_file(directory, resolved, Path(os.path.normpath(file.parent / imported)))
         else:
-            _follow(folder, found, imported, None)
+            _resolve_import(directory, resolved, imported, None)
 
 
 def _package(path: str) -> str:
     return "/".join(path.split("/")[: 2 if path.startswith("@") else 1])
 
 
-def _exported(about: Any, path: str) -> str:
-    """The file for browsers: https://nodejs.org/api/packages.html#exports"""
-    exports = about.get("exports", about.get("module", about.get("main")))
+def _exported(manifest: Any, path: str) -> str:
+    """Return the file that a package exports for browsers. See https://nodejs.org/api/packages.html#exports."""
+    exports = manifest.get("exports", manifest.get("module", manifest.get("main")))
     target = exports[path] if isinstance(exports, dict) and path in exports else exports
     while isinstance(target, dict):
         target = next(value for condition, value in target.items() if condition in CONDITIONS)
     return str(target).removeprefix("./")
 
 
-def import_map(folder: Path | None) -> tuple[dict[str, dict[str, str]], list[str]]:
-    """For pages, and the places besides our own address that their scripts come from. folder: node_modules; without it
-    they come from the CDN."""
-    if folder is not None:
-        return {"imports": {name: LOCAL + file for name, file in read(folder).imports.items()}}, []
+def import_map(directory: Path | None) -> tuple[dict[str, dict[str, str]], list[str]]:
+    """Return the import map for the pages, and the external script sources that their CSP must allow.
+
+    Args:
+        directory: A local node_modules directory, or None to use the CDN.
+    """
+    if directory is not None:
+        return {"imports": {name: LOCAL + file for name, file in read(directory).imports.items()}}, []
     known = pinned()
 
     def url(file: str) -> str:

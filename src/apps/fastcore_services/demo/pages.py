@@ -1,4 +1,4 @@
-"""The pages: one frame, in which a script of `page/` shows each demo."""
+"""The HTML pages of the demos. Each uses the same template and its own script from `page/`."""
 
 import html
 import json
@@ -18,21 +18,23 @@ FRAME, HOME = "frame.html", "home.html"
 
 
 class Demo(NamedTuple):
+    """The title and description of one demo."""
+
     name: str
-    about: str
+    description: str
     sets_styles: bool = False
-    """Scripts of others set `style` attributes there."""
+    """Whether third-party scripts set inline `style` attributes on the page."""
 
 
 DEMOS = {
-    "chat": Demo("Chat", "Rooms, who is there, and what was said while you were away."),
-    "editor": Demo("Editor", "One text, many hands: you see where the others write.", True),
-    "analytics": Demo("Analytics", "A shop's visitors, counted as they come."),
+    "chat": Demo("Chat", "Chat rooms with presence and recovery of missed messages."),
+    "editor": Demo("Editor", "A collaborative text editor with live cursors.", True),
+    "analytics": Demo("Analytics", "Live traffic statistics for a simulated shop."),
 }
 
 
-class Frame:
-    """A demo's page. Its import map stands in the document, as it must, and has a number that is good once (CSP3)."""
+class DemoPage:
+    """Serves the page of one demo. Import maps must be inline, so each response has a new CSP nonce."""
 
     def __init__(self, settings: Settings, path: str):
         self._demo, self._connect = DEMOS[path], settings.connect
@@ -48,68 +50,69 @@ class Frame:
 
     def on_get(self, req: falcon.Request, resp: falcon.Response) -> None:
         nonce = secrets.token_urlsafe(16)
-        changes = {
+        overrides = {
             "script_src": " ".join(("'self'", f"'nonce-{nonce}'", *self._scripts)),
             "style_src": f"'self' 'nonce-{nonce}'",
             "connect_src": " ".join(("'self'", *_origins(self._connect))),
         }
         if self._demo.sets_styles:
-            changes["style_src_attr"] = "'unsafe-inline'"
-        _answer(resp, self._text.substitute(self._values, nonce=nonce), pages.policy(**changes))
+            overrides["style_src_attr"] = "'unsafe-inline'"
+        _send_html(resp, self._text.substitute(self._values, nonce=nonce), pages.policy(**overrides))
 
 
 class Home:
-    """What there is to try. Needs no script."""
+    """Serves the home page, which lists the demos and needs no JavaScript."""
 
     def __init__(self) -> None:
         cards = "".join(
-            f'<li><a class="card demo" href="/{path}"><h2>{demo.name}</h2><p>{demo.about}</p></a></li>'
+            f'<li><a class="card demo" href="/{path}"><h2>{demo.name}</h2><p>{demo.description}</p></a></li>'
             for path, demo in DEMOS.items()
         )
         self._text = Template(_text(HOME)).substitute(cards=cards, links="".join(_link(name, False) for name in DEMOS))
 
     def on_get(self, req: falcon.Request, resp: falcon.Response) -> None:
-        _answer(resp, self._text, pages.policy())
+        _send_html(resp, self._text, pages.policy())
 
 
-class Parts:
-    """Scripts, styles and pictures, under `/page/`."""
+class StaticFiles:
+    """Serves the scripts, styles and images under `/page/`."""
 
     def __init__(self) -> None:
-        self._files = {name: file.read_bytes() for name, file in pages.parts(PACKAGE).items()}
+        self._files = {name: file.read_bytes() for name, file in pages.static_files(PACKAGE).items()}
 
     def on_get(self, req: falcon.Request, resp: falcon.Response, name: str) -> None:
         if name not in self._files:
             raise falcon.HTTPNotFound
-        resp.content_type, resp.data = f"{pages.TYPES[pages.kind(name)]}; charset=utf-8", self._files[name]
+        resp.content_type, resp.data = f"{pages.TYPES[pages.extension(name)]}; charset=utf-8", self._files[name]
         resp.cache_control = ["no-cache"]
 
 
 def add_routes(app: "falcon.App[Any, Any]", settings: Settings) -> None:
+    """Register the routes of the pages and their static files."""
     app.add_route("/", Home())
-    app.add_route("/page/{name}", Parts())
+    app.add_route("/page/{name}", StaticFiles())
     for path in DEMOS:
-        app.add_route(f"/{path}", Frame(settings, path))
+        app.add_route(f"/{path}", DemoPage(settings, path))
     if settings.modules is not None:
         app.add_static_route(modules.LOCAL.rstrip("/"), str(settings.modules.resolve()))
 
 
 def _text(name: str) -> str:
-    return pages.parts(PACKAGE)[name].read_text()
+    return pages.static_files(PACKAGE)[name].read_text()
 
 
-def _link(path: str, is_here: bool) -> str:
-    return f'<a href="/{path}"{" aria-current=page" * is_here}>{DEMOS[path].name}</a>'
+def _link(path: str, is_current: bool) -> str:
+    return f'<a href="/{path}"{" aria-current=page" * is_current}>{DEMOS[path].name}</a>'
 
 
-def _answer(resp: falcon.Response, text: str, policy: str) -> None:
+def _send_html(resp: falcon.Response, text: str, policy: str) -> None:
     resp.content_type, resp.text = "text/html; charset=utf-8", text
     resp.set_header("Content-Security-Policy", policy)
 
 
 def _origins(connect: str) -> tuple[str, ...]:
-    """For requests and WebSocket connections."""
+    """Return the HTTP and WebSocket origins of the URL `connect`."""
     if not connect:
         return ()
-    place = urlsplit(connect)
-    return f"{place.scheme}://{place.netloc}", f"{place.scheme.replace('http', 'ws')}://{place.netloc}"
+    url = urlsplit(connect)
+    return f"{url.scheme}://{url.netloc}", f"{url.scheme.replace('http', 'ws')}://{url.netloc}"

@@ -1,4 +1,4 @@
-"""Where the demo application finds the real-time backend, and who it is there."""
+"""Settings of the demo application."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -9,19 +9,21 @@ from fastcore_services.demo.modules import default_directory, is_current
 
 @dataclass(frozen=True, slots=True)
 class Settings:
+    """The address and credentials of the real-time backend, and the source of third-party scripts."""
+
     api: str = ""
-    """Where the application publishes: http://host:port. Empty: nowhere."""
+    """The base URL of the backend's HTTP API, as http://host:port. Empty disables publishing."""
     api_key: str = ""
     token_secret: str = ""
-    """What it signs its users' tokens with (HS256)."""
+    """The HS256 secret that signs user tokens."""
     connect: str = ""
-    """Where pages connect, if not to the address they came from."""
+    """The backend URL for browsers. Empty means the origin of the page."""
     modules: Path | None = None
     """Directory of npm packages to serve third-party scripts from. None: pages load them from a CDN."""
 
 
-def of_environment(environ: Mapping[str, str]) -> Settings:
-    """What `fastcore up` passes on, and other starters may."""
+def from_environment(environ: Mapping[str, str]) -> Settings:
+    """Read the settings from the environment variables that `fastcore up` sets."""
     url, key, secret = (environ.get(f"FASTCORE_REALTIME_{name}", "") for name in ("URL", "API_KEY", "TOKEN_SECRET"))
     modules = environ.get("FASTCORE_DEMO_MODULES")
     if modules is None and is_current(default_directory()):

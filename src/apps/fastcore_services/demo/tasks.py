@@ -1,17 +1,17 @@
-"""Tasks to look at while they run: `fastcore up` has a worker for them. Those of your own program look the same."""
+"""Example tasks. `fastcore up` runs a worker for them."""
 
 import time
 
 from fastcore.tasks import App, Retry, chord, current
 
-app = App()  # the broker that FASTCORE_TASKS_URL names, or the one of this machine
+app = App()  # Uses the broker at FASTCORE_TASKS_URL, or the local one.
 
 REGIONS = "north", "east", "south", "west"
 
 
 @app.task(retry=5, timeout=30, track=True)
 def send_mail(to: str) -> str:
-    """The server is busy twice, as servers are: the job fails, and comes again a little later each time."""
+    """Demonstrate retries: fail twice, with an increasing delay, and then succeed."""
     attempt = current().attempt
     if attempt < 3:
         raise Retry(in_=attempt) from ConnectionError(f"the mail server of {to} is busy")
@@ -20,7 +20,7 @@ def send_mail(to: str) -> str:
 
 @app.task(track=True)
 def sales(region: str, year: int) -> int:
-    """Says how far it is."""
+    """Demonstrate progress reporting while computing the sales of one region."""
     for percent in range(0, 100, 10):
         current().progress(percent, f"{region} in {year}")
         time.sleep(0.3)
@@ -29,23 +29,26 @@ def sales(region: str, year: int) -> int:
 
 @app.task(track=True)
 def total(pieces: list[int]) -> str:
+    """Add up the results of the `sales` jobs."""
     return f"{sum(pieces)} pieces"
 
 
 @app.task(track=True)
 def report(year: int) -> str:
-    """All regions at the same time, and their total when each is done. No worker waits for that, this job neither: its
-    result is the id of the one that has the total."""
+    """Demonstrate a chord: run `sales` for all regions in parallel, and then `total`.
+
+    Returns the job ID of `total` immediately, so no worker blocks on the results.
+    """
     return chord([sales.job(region, year) for region in REGIONS], total.job()).enqueue().id
 
 
 @app.task(rate="20/minute", concurrency=2, limit_key="geocoder", track=True)
 def locate(address: str) -> tuple[float, float]:
-    """Asks somebody who allows us so much: all tasks with this key together, on however many workers."""
+    """Simulate a call to a rate-limited API. The limits cover all tasks with this `limit_key`, across all workers."""
     time.sleep(0.5)
     return (len(address) % 90, len(address) % 180)
 
 
 @app.task(every=60, unique_for=86_400)
 def tidy_up() -> None:
-    """Comes each minute. While no worker runs one of them waits, and no more."""
+    """Run once a minute. The task is unique, so at most one job accumulates while no worker is running."""

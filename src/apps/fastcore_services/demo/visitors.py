@@ -1,4 +1,4 @@
-"""Visitors of a shop that does not exist, so that the analytics page has something to show."""
+"""Simulates the visitors of a shop, to provide data for the analytics demo."""
 
 import random
 import threading
@@ -10,35 +10,35 @@ from fastcore_services.common.runtime import background
 from fastcore_services.demo.analytics import View
 
 PAGES = "/", "/shoes", "/search", "/hats", "/basket", "/coats", "/checkout", "/socks", "/about", "/returns", "/jobs"
-POPULARITY = [1 / (place + 1) for place in range(len(PAGES))]
+POPULARITY = [1 / (rank + 1) for rank in range(len(PAGES))]
 PEOPLE = 600
 PERIOD = 0.25  # seconds
-WAVE = 90  # seconds from rush to rush
-TOLD_LATE = 0.02  # of the views, as by phones in a tunnel
+WAVE = 90  # Seconds between traffic peaks.
+LATE_FRACTION = 0.02  # The fraction of views that are reported late.
 
 
-def start(take: Callable[[list[View]], object]) -> None:
-    """take: gets some views a few times a second, for ever."""
-    threading.Thread(target=background.run_restarting, args=[_visit, take], name="visitors", daemon=True).start()
+def start(record: Callable[[list[View]], object]) -> None:
+    """Start a thread that calls `record` with simulated views several times per second."""
+    threading.Thread(target=background.run_restarting, args=[_visit, record], name="visitors", daemon=True).start()
 
 
-def _visit(take: Callable[[list[View]], object]) -> None:
-    chance = random.Random()  # noqa: S311
+def _visit(record: Callable[[list[View]], object]) -> None:
+    rng = random.Random()  # noqa: S311
     while True:
         time.sleep(PERIOD)
-        take(views(chance, time.time()))
+        record(views(rng, time.time()))
 
 
-def views(chance: random.Random, now: float) -> list[View]:
-    """Those of one period: some 60 a second, more in a rush, when the shop is slower, too."""
-    rush = 1 + 0.6 * sin(2 * pi * now / WAVE)
-    many = round(chance.gauss(60 * PERIOD * rush, 2))
+def views(rng: random.Random, now: float) -> list[View]:
+    """Return the views of one period: about 60 per second, with more and slower views during a traffic peak."""
+    load = 1 + 0.6 * sin(2 * pi * now / WAVE)
+    count = round(rng.gauss(60 * PERIOD * load, 2))
     return [
         View(
-            page=chance.choices(PAGES, POPULARITY)[0],
-            visitor=f"visitor {int(chance.triangular(0, PEOPLE, now / 10 % PEOPLE))}",
-            ms=chance.lognormvariate(3.4 + 0.4 * rush, 0.6),
-            at=now - (chance.uniform(1, 8) if chance.random() < TOLD_LATE else chance.uniform(0, PERIOD)),
+            page=rng.choices(PAGES, POPULARITY)[0],
+            visitor=f"visitor {int(rng.triangular(0, PEOPLE, now / 10 % PEOPLE))}",
+            ms=rng.lognormvariate(3.4 + 0.4 * load, 0.6),
+            at=now - (rng.uniform(1, 8) if rng.random() < LATE_FRACTION else rng.uniform(0, PERIOD)),
         )
-        for _ in range(many)
+        for _ in range(count)
     ]

@@ -1,10 +1,9 @@
-"""Windows over a stream of events, by the time at which things happened (event time), not that at which they were told.
+"""Tumbling and sliding event-time windows over a stream of events.
 
-Time is cut into panes of `step` seconds. A tumbling window is one pane; a sliding one is the last `panes` of them, so
-it moves on by a pane. What is kept of a pane are sketches (Apache DataSketches), whose size does not grow with the
-number of events, and which merge: a sliding window of an hour costs no more than its panes.
+Time is divided into panes of `step` seconds. A tumbling window is one pane, and a sliding window is the last `panes`
+panes. Each pane holds mergeable sketches (Apache DataSketches), so memory does not grow with the number of events.
 
-Pure: time comes in as an argument.
+This module never reads the clock; callers pass the current time.
 """
 
 from collections.abc import Iterator
@@ -12,13 +11,13 @@ from dataclasses import dataclass
 
 from datasketches import frequent_items_error_type, frequent_strings_sketch, hll_union, kll_floats_sketch
 
-DISTINCT_BITS = 12  # 4 KB a pane, and a standard error of 1.6 %
-KEYS_BITS = 10  # keys are counted exactly up to 768 different ones in a window; beyond, rare ones are given up
-RANKS = 200  # quantiles are off by 1.3 % of the ranks
+DISTINCT_BITS = 12  # HyperLogLog precision: 4 KB per pane, with a standard error of 1.6%.
+KEYS_BITS = 10  # Counts are exact for up to 768 distinct keys per window. Beyond that, rare keys are dropped.
+RANKS = 200  # The KLL parameter k, which gives a rank error of 1.3%.
 
 
 class Summary:
-    """What is remembered of many events: each has a key (what), a user (who) and a value (how much)."""
+    """Approximate statistics for a set of events, each of which has a key, a user and a numeric value."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -27,34 +26,36 @@ class Summary:
         self._values = kll_floats_sketch(RANKS)
 
     def add(self, key: str, user: str, value: float) -> None:
+        """Record one event."""
         self.count += 1
         self._keys.update(key)
         self._users.update(user)
         self._values.update(value)
 
     def merge(self, other: "Summary") -> None:
+        """Add the events of `other` to this summary."""
         self.count += other.count
         self._keys.merge(other._keys)
         self._users.update(other._users.get_result())
         self._values.merge(other._values)
 
-    def top(self, most: int) -> list[tuple[str, int]]:
-        """The most frequent keys, each with its number; those of the same number by name."""
-        found = self._keys.get_frequent_items(frequent_items_error_type.NO_FALSE_NEGATIVES)
-        return sorted(((key, estimate) for key, estimate, _, _ in found), key=lambda one: (-one[1], one[0]))[:most]
+    def top(self, limit: int) -> list[tuple[str, int]]:
+        """Return the `limit` most frequent keys with their counts. Ties are ordered by key."""
+        items = self._keys.get_frequent_items(frequent_items_error_type.NO_FALSE_NEGATIVES)
+        return sorted(((key, estimate) for key, estimate, _, _ in items), key=lambda item: (-item[1], item[0]))[:limit]
 
     def distinct(self) -> int:
-        """How many different users."""
+        """Return the estimated number of distinct users."""
         return round(float(self._users.get_estimate()))
 
     def quantiles(self, ranks: list[float]) -> list[float]:
-        """Values below which lie these shares of all, from 0 to 1; nothing when there are none."""
+        """Return the value at each rank (0 to 1), or an empty list if there are no events."""
         return [] if self._values.is_empty() else [float(value) for value in self._values.get_quantiles(ranks)]
 
 
 @dataclass(frozen=True, slots=True)
 class Window:
-    """Both that end at `end`, in seconds since 1970."""
+    """The tumbling and the sliding window that end at `end`, in seconds since the Unix epoch."""
 
     end: float
     tumbling: Summary
@@ -62,48 +63,55 @@ class Window:
 
 
 class Windows:
-    """An event counts in every window that covers its time, or is refused: none changes once it was given."""
+    """Assigns each event to all windows that cover its time, or rejects it. An emitted window never changes."""
 
     def __init__(self, now: float, *, step: float, panes: int, late: float, ahead: float):
-        """late: how long a window waits, after its end, for events that are told late. ahead: how far the clocks of
-        those who tell may be before ours. All in seconds."""
+        """Create empty windows.
+
+        Args:
+            step: The length of a pane, in seconds.
+            panes: The number of panes in a sliding window.
+            late: Seconds for which a window still accepts events after its end.
+            ahead: Seconds by which an event's time may be in the future, to allow for clock skew.
+        """
         self._step, self._panes, self._late, self._ahead = step, panes, late, ahead
-        self._first = self._due(now)
-        self._kept: dict[int, Summary] = {}
+        self._first = self._first_open_pane(now)
+        self._summaries: dict[int, Summary] = {}
 
     def add(self, at: float, now: float, key: str, user: str, value: float) -> bool:
-        """False: the event is told too late, or its time is yet to come."""
-        place = int(at // self._step)
-        if place < self._first or at > now + self._ahead:
+        """Add an event that happened at time `at`. Return False if it is too late or too far in the future."""
+        index = int(at // self._step)
+        if index < self._first or at > now + self._ahead:
             return False
-        if (pane := self._kept.get(place)) is None:
-            pane = self._kept[place] = Summary()
+        if (pane := self._summaries.get(index)) is None:
+            pane = self._summaries[index] = Summary()
         pane.add(key, user, value)
         return True
 
-    def turn(self, now: float) -> Iterator[Window]:
-        """Those that are complete by now, the oldest first. After a pause (the machine slept) as many as a sliding
-        window has panes; older ones are left out."""
-        due = self._due(now)
+    def advance(self, now: float) -> Iterator[Window]:
+        """Yield the newly completed windows, oldest first. After a long pause, yield only the newest `panes`
+        windows.
+        """
+        due = self._first_open_pane(now)
         self._first = max(self._first, due - self._panes)
         while self._first < due:
             self._first += 1
             yield self._window(self._first)
 
     def clear(self) -> None:
-        """Forgets all events."""
-        self._kept.clear()
+        """Discard all events."""
+        self._summaries.clear()
 
-    def _due(self, now: float) -> int:
-        """The first pane that still waits for events."""
+    def _first_open_pane(self, now: float) -> int:
+        """Return the index of the oldest pane that still accepts events."""
         return int((now - self._late) // self._step)
 
     def _window(self, end: int) -> Window:
         covered = range(end - self._panes, end)
-        for place in [place for place in self._kept if place < covered.start]:
-            del self._kept[place]
+        for index in [index for index in self._summaries if index < covered.start]:
+            del self._summaries[index]
         sliding = Summary()
-        for place in covered:
-            if place in self._kept:
-                sliding.merge(self._kept[place])
-        return Window(end * self._step, self._kept.get(end - 1) or Summary(), sliding)
+        for index in covered:
+            if index in self._summaries:
+                sliding.merge(self._summaries[index])
+        return Window(end * self._step, self._summaries.get(end - 1) or Summary(), sliding)

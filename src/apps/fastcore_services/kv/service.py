@@ -18,8 +18,8 @@ from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker
 from fastcore_services.common.control.history import History
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime import listeners as listening
 from fastcore_services.common.runtime.disk_space import log_disk_space
+from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context
@@ -59,7 +59,7 @@ class KvService:
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
         """Ends the process, and with it the master, when the data cannot be used."""
-        assigned = listening.assign(listeners, self.settings.addresses())
+        assigned = assign_addresses(listeners, self.settings.addresses())
         clients = [sock for sock, address in assigned.items() if address in self.settings.listen]
         clustered = self.settings.is_clustered
         peers = [sock for sock, address in assigned.items() if clustered and address == self.settings.peer_listen]

@@ -26,7 +26,7 @@ def gunicorn_options(settings: Kv) -> dict[str, Any]:
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
+    """Load the settings and return how to run them. Raises InvalidSettingsError or FileError."""
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
     load = functools.partial(KvApp, settings, launch.file, launch.flags)

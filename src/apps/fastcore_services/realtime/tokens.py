@@ -46,7 +46,7 @@ class TokenReader:
         """Return the claims of a token that is valid now. `leeway` applies to `exp`, `nbf` and `iat`.
 
         Raises:
-            jws.Refused: The token is invalid. Its `reason` is `expired` if `exp` has passed.
+            CredentialError: The token is invalid. Its `reason` is `expired` if `exp` has passed.
             codes.Refused: `expire_at` has passed.
             ValueError: `expire_at` or `subs` is malformed.
         """

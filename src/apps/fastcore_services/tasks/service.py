@@ -12,8 +12,8 @@ from fastcore import durable, lsm
 from fastcore.reactor import Reactor, connection_limit
 from fastcore.worker import FastcoreWorker, wsgi_server
 from fastcore_services.common.runtime import background
-from fastcore_services.common.runtime import listeners as listening
 from fastcore_services.common.runtime.disk_space import log_disk_space
+from fastcore_services.common.runtime.listeners import assign_addresses
 from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, ServiceApp
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context
@@ -67,7 +67,7 @@ class TaskService:
         worker.tls = control_context(settings.control_tls, worker.region)
         self.metrics = worker.metrics
         self.figures = Figures(self._store, self.server.demand, worker.metrics, settings.wait / 1000)
-        assigned = listening.assign(listeners, settings.addresses())
+        assigned = assign_addresses(listeners, settings.addresses())
         taken = [sock for sock, address in assigned.items() if address in settings.listen]
         if settings.grpc.listen:
             self.grpc = GrpcProcess(settings, worker.metrics, wsgi_server(worker, reactor))

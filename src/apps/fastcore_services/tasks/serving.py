@@ -26,7 +26,7 @@ def gunicorn_options(settings: Tasks) -> dict[str, Any]:
 
 
 def plan(launch: Launch) -> Plan:
-    """Load the settings and return how to run them. Raises InvalidSettings or FileError."""
+    """Load the settings and return how to run them. Raises InvalidSettingsError or FileError."""
     settings = checked(launch.file, launch.flags).settings
     assert settings is not None
     is_embedded = settings.store is None

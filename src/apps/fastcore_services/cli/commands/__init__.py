@@ -1,1 +1,1 @@
-"""The sub-commands of `fastcore`, one module each: `add(subparsers)` declares it, `run(arguments)` does it."""
+"""The subcommands of `fastcore`. In each module, `add` registers the command and `run` executes it."""

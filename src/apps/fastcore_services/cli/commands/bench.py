@@ -1,4 +1,4 @@
-"""`fastcore bench`: load on a URL from C, for figures that are the server's and not the client's."""
+"""`fastcore bench`: an HTTP load generator. It is written in C, so that the client is not the bottleneck."""
 
 import argparse
 import json
@@ -14,70 +14,89 @@ if TYPE_CHECKING:
     from fastcore._internal.loadgen import Report
 
 EXAMPLES = """\
-  fastcore bench http://127.0.0.1:8080/              64 connections for 10 s, as fast as they are answered
-  fastcore bench http://127.0.0.1:8080/ -c 256 -d 30s -R 20000   at a fixed rate: honest latencies under that load
+  fastcore bench http://127.0.0.1:8080/              64 connections for 10 s, at maximum throughput
+  fastcore bench http://127.0.0.1:8080/ -c 256 -d 30s -R 20000   measure latency at a fixed request rate
   fastcore bench http://127.0.0.1:8080/ -n 100000 --no-keepalive --json
   fastcore bench http://127.0.0.1:8080/api -X POST -H 'Content-Type: application/json' -b @order.json
 
-The status is 1 when a request failed or was answered 4xx or 5xx. Ctrl-C prints what was measured until then."""
+The exit status is 1 if any request fails or gets a 4xx or 5xx response. Ctrl-C prints the results so far."""
 
-WORDS = {
-    "connect": "no connection",
-    "reset_before_response": "connection lost before the answer",
-    "cut_response": "answer cut short",
+ERROR_LABELS = {
+    "connect": "connection failed",
+    "reset_before_response": "connection lost before the response",
+    "cut_response": "truncated response",
     "timeout": "timed out",
-    "bad_response": "answer is not HTTP",
+    "bad_response": "invalid HTTP response",
 }
-CONNECTION_WORDS = {
+CONNECTION_LABELS = {
     "closed_idle": "closed by the server between requests",
-    "connects_failed": "attempts failed while no request waited",
-    "unasked": "closed for bytes nobody asked for",
+    "connects_failed": "attempts failed with no request pending",
+    "unasked": "closed after unsolicited data",
 }
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "bench", "Put load on a URL and print rates and latencies.", EXAMPLES)
+    """Register the `bench` command."""
+    parser = command(subparsers, "bench", "Load-test a URL and print throughput and latencies.", EXAMPLES)
     parser.add_argument("url", metavar="URL", help="http://host:port/path")
-    parser.add_argument("-c", "--connections", type=positive, default=64, metavar="N", help="open connections (64)")
-    parser.add_argument("-d", "--duration", type=duration, metavar="TIME", help="how long (10s, unless -n is given)")
-    parser.add_argument("-n", "--requests", type=positive, metavar="N", help="stop after so many requests")
-    parser.add_argument("-R", "--rate", type=positive, metavar="N", help="requests a second in all; without: no limit")
-    parser.add_argument("-w", "--warmup", type=duration, default=0, metavar="TIME", help="load before measuring")
-    parser.add_argument("-p", "--pipeline", type=positive, default=1, metavar="N", help="requests in flight each (1)")
-    parser.add_argument("--no-keepalive", action="store_true", help="a new connection for each request")
-    parser.add_argument("-X", "--method", help="GET, or POST with a body")
+    parser.add_argument(
+        "-c", "--connections", type=positive, default=64, metavar="N", help="number of connections (default: 64)"
+    )
+    parser.add_argument(
+        "-d", "--duration", type=duration, metavar="TIME", help="test duration (default: 10s, unless -n is given)"
+    )
+    parser.add_argument("-n", "--requests", type=positive, metavar="N", help="stop after N requests")
+    parser.add_argument(
+        "-R", "--rate", type=positive, metavar="N", help="total requests per second (default: unlimited)"
+    )
+    parser.add_argument(
+        "-w", "--warmup", type=duration, default=0, metavar="TIME", help="warm-up time before measuring"
+    )
+    parser.add_argument(
+        "-p", "--pipeline", type=positive, default=1, metavar="N", help="pipelined requests per connection (default: 1)"
+    )
+    parser.add_argument("--no-keepalive", action="store_true", help="open a new connection for each request")
+    parser.add_argument("-X", "--method", help="HTTP method (default: GET, or POST if there is a body)")
     parser.add_argument("-H", "--header", type=header, action="append", default=[], metavar="'NAME: VALUE'")
     parser.add_argument("-b", "--body", default="", metavar="TEXT", help="request body, or @FILE")
-    parser.add_argument("-t", "--timeout", type=duration, default=10_000, metavar="TIME", help="for an answer (10s)")
-    parser.add_argument("--connect-timeout", type=duration, default=3000, metavar="TIME", help="for connecting (3s)")
+    parser.add_argument(
+        "-t", "--timeout", type=duration, default=10_000, metavar="TIME", help="response timeout (default: 10s)"
+    )
+    parser.add_argument(
+        "--connect-timeout", type=duration, default=3000, metavar="TIME", help="connect timeout (default: 3s)"
+    )
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
     parser.set_defaults(run=run)
 
 
 def positive(text: str) -> int:
+    """Parse a positive integer argument."""
     if not text.isdigit() or int(text) == 0:
-        raise argparse.ArgumentTypeError(f"{text!r} is no positive number")
+        raise argparse.ArgumentTypeError(f"{text!r} must be a positive integer")
     return int(text)
 
 
 def duration(text: str) -> int:
+    """Parse a non-zero duration argument and return it in milliseconds."""
     try:
         milliseconds = parse_duration(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
     if milliseconds == 0:
-        raise argparse.ArgumentTypeError(f"{format_duration(0)} is too short")
+        raise argparse.ArgumentTypeError(f"the duration must be longer than {format_duration(0)}")
     return milliseconds
 
 
 def header(text: str) -> tuple[str, str]:
+    """Parse a 'Name: value' argument."""
     name, colon, value = text.partition(":")
     if not colon or not name.strip():
-        raise argparse.ArgumentTypeError(f"{text!r}: write 'Name: value'")
+        raise argparse.ArgumentTypeError(f"{text!r} must have the form 'Name: value'")
     return name.strip(), value.strip()
 
 
 def read_body(text: str) -> bytes:
+    """Return the request body: the text itself, or the contents of FILE for `@FILE`."""
     if not text.startswith("@"):
         return text.encode()
     try:
@@ -87,7 +106,8 @@ def read_body(text: str) -> bytes:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    from fastcore._internal import loadgen  # compiled, and only this command needs it
+    """Run the load test, print the report and return the exit status."""
+    from fastcore._internal import loadgen  # Imported late, because only this command needs the extension.
 
     body = read_body(arguments.body)
     seconds = arguments.duration / 1000 if arguments.duration else None if arguments.requests else 10.0
@@ -117,46 +137,47 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(str(error)) from None
     if on_terminal:
         print("\r\033[K", end="", file=sys.stderr)
-    print(json.dumps(report, indent=2) if arguments.json else text_of(report))
-    refused = report["status_classes"]["4xx"] + report["status_classes"]["5xx"]
-    return FAILED if report["failed"] or refused or not report["responses"] else OK
+    print(json.dumps(report, indent=2) if arguments.json else format_report(report))
+    error_responses = report["status_classes"]["4xx"] + report["status_classes"]["5xx"]
+    return FAILED if report["failed"] or error_responses or not report["responses"] else OK
 
 
 def show_progress(seconds: float, responses: int, failures: int, in_flight: int) -> None:
+    """Redraw the status line on standard error."""
     rate = responses / seconds if seconds else 0
-    line = f"{seconds:.0f} s  {responses} answers  {rate:.0f}/s  {failures} failed  {in_flight} in flight"
+    line = f"{seconds:.0f} s  {responses} responses  {rate:.0f}/s  {failures} failed  {in_flight} in flight"
     print(f"\r\033[K{line}", end="", file=sys.stderr, flush=True)
 
 
-def text_of(report: "Report") -> str:
-    """The report for people: only what happened has a line."""
-    asked = report["options"]["rate"]
-    wanted = f" (asked for {asked})" if asked else ""
+def format_report(report: "Report") -> str:
+    """Format `report` as text, omitting the error categories that did not occur."""
+    target_rate = report["options"]["rate"]
+    target_note = f" (target {target_rate})" if target_rate else ""
     lines = [
         f"{report['url']}  {report['options']['connections']} connections"
         + ("" if report["options"]["keepalive"] else ", one for each request"),
-        f"  requests   {report['requests']} in {report['seconds']:.2f} s, {report['responses']} answered",
-        f"  rate       {report['rate']:.1f}/s{wanted}, {report['bytes_per_second'] / 1e6:.2f} MB/s",
+        f"  requests   {report['requests']} in {report['seconds']:.2f} s, {report['responses']} completed",
+        f"  rate       {report['rate']:.1f}/s{target_note}, {report['bytes_per_second'] / 1e6:.2f} MB/s",
     ]
     if (latency := report["latency_us"]) is not None:
-        since = "since each was due" if asked else "since each was sent"
+        since = "from scheduled send time" if target_rate else "from actual send time"
         lines.append("  latency    " + "  ".join(f"{n} {readable_us(us)}" for n, us in latency.items()) + f"  {since}")
-    lines.append("  answers    " + ("  ".join(f"{s}: {n}" for s, n in report["statuses"].items()) or "none"))
-    errors = [f"{WORDS[kind]}: {n}" for kind, n in report["errors"].items() if n]
+    lines.append("  statuses   " + ("  ".join(f"{s}: {n}" for s, n in report["statuses"].items()) or "none"))
+    errors = [f"{ERROR_LABELS[kind]}: {n}" for kind, n in report["errors"].items() if n]
     causes = [f"{cause}: {n}" for cause, n in report["causes"].items()]
     lines.append(f"  failed     {report['failed']}" + (f"  ({'; '.join(errors + causes)})" if errors else ""))
     counts = report["connections"]
-    unusual = [f", {counts[name]} {words}" for name, words in CONNECTION_WORDS.items() if counts[name]]
+    unusual = [f", {counts[name]} {label}" for name, label in CONNECTION_LABELS.items() if counts[name]]
     lines.append(f"  connected  {counts['opened']} times{''.join(unusual)}")
     if report["unsent"]:
-        lines.append(f"  behind     {report['unsent']} requests were due and never sent: this rate is too high here")
+        lines.append(f"  unsent     {report['unsent']} scheduled requests; the target rate is too high")
     if report["interrupted"]:
-        lines.append(f"  interrupted, {report['unfinished']} requests were under way")
+        lines.append(f"  interrupted, {report['unfinished']} requests were in flight")
     return "\n".join(lines)
 
 
 def readable_us(microseconds: float) -> str:
-    """Three digits with a unit: 85.2us, 1.27ms, 3.05s."""
+    """Format a latency with three significant digits and a unit: 85.2us, 1.27ms, 3.05s."""
     for limit, factor, unit in ((1e3, 1, "us"), (1e6, 1e3, "ms")):
         if microseconds < limit:
             return f"{microseconds / factor:.3g}{unit}"

@@ -1,4 +1,4 @@
-"""`fastcore check`: is this settings file right? Says everything that is not, with its line."""
+"""`fastcore check`: validates a config file and prints every error with its line number."""
 
 import argparse
 import importlib
@@ -14,16 +14,19 @@ from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.runtime.exits import CONFIG, OK, USAGE, CommandError
 
 COUNTED = {"gateway": ("routes", "upstreams"), "tasks": (), "realtime": ("namespaces",), "kv": ()}
-"""By service, what of its file is worth a number."""
+"""The settings whose item counts are printed for a valid file, by service."""
 EXAMPLES = """\
-  fastcore check -c gateway.yaml             gateway.yaml:7:21: routes[0].upstream: no upstream is called 'helo'; ...
-  fastcore check -c realtime.yaml --service realtime     the file of another service
+  fastcore check -c gateway.yaml             print each error as FILE:LINE:COLUMN: KEY: MESSAGE
+  fastcore check -c realtime.yaml --service realtime     check the file of another service
   fastcore check --schema > gateway.schema.json    for editors: # yaml-language-server: $schema=gateway.schema.json"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `check` command."""
     parser = command(subparsers, "check", "Check a settings file and print every error with its line.", EXAMPLES)
-    parser.add_argument("-c", "--config", metavar="FILE", help="the file (or environment FASTCORE_<SERVICE>_CONFIG)")
+    parser.add_argument(
+        "-c", "--config", metavar="FILE", help="the config file (or environment FASTCORE_<SERVICE>_CONFIG)"
+    )
     parser.add_argument(
         "--service", choices=COUNTED, help="the service that the file configures (gateway, or detected)"
     )
@@ -32,6 +35,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
+    """Validate the config file or print the schema, and return the exit status."""
     service = arguments.service or "gateway"
     if arguments.schema:
         json.dump(schema(service), sys.stdout, indent=2)
@@ -39,7 +43,7 @@ def run(arguments: argparse.Namespace) -> int:
         return OK
     file = arguments.config or os.environ.get(f"FASTCORE_{service.upper()}_CONFIG")
     if not file:
-        raise CommandError("name the file: fastcore check -c FILE", USAGE)
+        raise CommandError("a config file is required: fastcore check -c FILE", USAGE)
     loaded = _load(service, file)
     detected = hint = ""
     if loaded.settings is None and arguments.service is None:
@@ -91,7 +95,7 @@ def _better_matches(gateway: Loaded[Any], file: str) -> dict[str, Loaded[Any]]:
 
 
 def schema(service: str) -> dict[str, object]:
-    """JSON Schema (2020-12) of the service's file."""
+    """Return the JSON Schema (2020-12) of a service's config file."""
     from fastcore_services.cli.settings_reference import MODELS
 
     described = MODELS[service].model_json_schema(mode="validation")

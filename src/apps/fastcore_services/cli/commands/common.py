@@ -1,4 +1,4 @@
-"""Flags every service command takes, and how they become settings."""
+"""Argument parsing helpers that the subcommands share."""
 
 import argparse
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ from fastcore_services.common.runtime.exits import CONFIG, EXIT_STATUSES, Comman
 def command(
     subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]", name: str, summary: str, examples: str
 ) -> argparse.ArgumentParser:
-    """A sub-command whose help ends with examples and the exit statuses."""
+    """Add and return a subcommand parser whose help ends with `examples` and the exit statuses."""
     return subparsers.add_parser(
         name,
         help=summary,
@@ -24,17 +24,19 @@ def command(
 
 
 def add_service_flags(parser: argparse.ArgumentParser, config_variable: str) -> None:
-    """-c, --workers, --listen, --control: a flag wins over the environment, that over the file."""
-    parser.add_argument("-c", "--config", metavar="FILE", help=f"settings in YAML (or environment {config_variable})")
-    parser.add_argument("--workers", metavar="N", help="worker processes; `auto` is one for each CPU")
+    """Add the --config, --workers, --listen and --control flags to `parser`."""
+    parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (or environment {config_variable})")
+    parser.add_argument("--workers", metavar="N", help="number of worker processes, or `auto` for one per CPU")
     parser.add_argument(
         "--listen", metavar="ADDRESS", action="append", help="host:port, [ipv6]:port or unix:/path; may be repeated"
     )
-    parser.add_argument("--control", metavar="ADDRESS", help="address of health, metrics and status page")
+    parser.add_argument(
+        "--control", metavar="ADDRESS", help="address of the control plane (health checks, metrics, web UI)"
+    )
 
 
 def flags(arguments: argparse.Namespace) -> Mapping[Path, tuple[str, Any]]:
-    """The given flags as settings: path to (name of the flag, value)."""
+    """Return the service flags that were given, as {setting path: (flag name, value)}."""
     return {
         (name,): (f"--{name}", value)
         for name in ("workers", "listen", "control")

@@ -1,4 +1,4 @@
-"""`fastcore demo`: the demo application alone, as `fastcore up` puts it behind the gateway."""
+"""`fastcore demo`: runs only the demo application, which `fastcore up` serves through the gateway."""
 
 import argparse
 import functools
@@ -13,22 +13,23 @@ from fastcore_services.common.runtime.exits import NO_INPUT, OK, USAGE, CommandE
 from fastcore_services.common.runtime.gunicorn_app import WORKER_CLASS, ServiceApplication, heartbeat_directory
 from fastcore_services.common.runtime.plan import Plan
 from fastcore_services.demo import modules
-from fastcore_services.demo.settings import Settings, of_environment
+from fastcore_services.demo.settings import Settings, from_environment
 
 EXAMPLES = """\
   fastcore demo --listen 127.0.0.1:9100
-  fastcore demo --realtime http://127.0.0.1:8000     chat, editor and analytics with `fastcore realtime` there
+  fastcore demo --realtime http://127.0.0.1:8000     use this real-time backend for chat, editor and analytics
 
 environment:
-  FASTCORE_REALTIME_API_KEY          its api_key, by which this application publishes
-  FASTCORE_REALTIME_TOKEN_SECRET     its HS256 key, with which this one says who its users are
-  FASTCORE_REALTIME_URL              the backend, if pages reach it at the address they come from (behind a gateway)
+  FASTCORE_REALTIME_API_KEY          the backend's api_key, used to publish
+  FASTCORE_REALTIME_TOKEN_SECRET     the backend's HS256 secret, used to sign user tokens
+  FASTCORE_REALTIME_URL              the backend's URL, if browsers connect to it through the same gateway as the demo
   FASTCORE_DEMO_MODULES              as --modules, also for `fastcore up`; an empty value selects the CDN
 
 To use the demos offline, download their npm packages once: python -m fastcore_services.demo.download"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `demo` command."""
     parser = command(subparsers, "demo", "Run the demo application (Falcon, served by FastcoreWorker).", EXAMPLES)
     parser.add_argument("--listen", metavar="ADDRESS", default="127.0.0.1:9100", help="host:port (127.0.0.1:9100)")
     parser.add_argument("--realtime", metavar="URL", help="the real-time backend, which pages connect to directly")
@@ -42,6 +43,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
+    """Serve the demo application until it is stopped."""
     try:
         address = parse_address(arguments.listen)
     except ValueError as error:
@@ -62,11 +64,13 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _settings(arguments: argparse.Namespace) -> Settings:
-    settings = of_environment(os.environ)
+    settings = from_environment(os.environ)
     if arguments.realtime:
         url = arguments.realtime.rstrip("/")
         if not url.startswith(("http://", "https://")):
-            raise CommandError(f"--realtime: {url!r} is no URL: write http://127.0.0.1:8000", USAGE)
+            raise CommandError(
+                f"--realtime: {url!r} must be an http or https URL, such as http://127.0.0.1:8000", USAGE
+            )
         settings = replace(settings, api=url, connect=url)
     if arguments.modules:
         settings = replace(settings, modules=arguments.modules)
@@ -75,11 +79,11 @@ def _settings(arguments: argparse.Namespace) -> Settings:
             modules.read(settings.modules)
         except OSError as error:
             needed = " ".join(modules.ENTRIES)
-            raise CommandError(f"--modules: no {error.filename}; npm install {needed}", NO_INPUT) from None
+            raise CommandError(f"--modules: cannot read {error.filename}; run npm install {needed}", NO_INPUT) from None
     return settings
 
 
 def _load(settings: Settings) -> object:
-    from fastcore_services.demo.app import create_app  # in the worker, after gevent has patched it
+    from fastcore_services.demo.app import create_app  # Imported in the worker, after gevent's monkey patching.
 
     return create_app(settings)

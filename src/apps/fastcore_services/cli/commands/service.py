@@ -6,7 +6,7 @@ from typing import Any
 
 from fastcore import logstream
 from fastcore_services.common.config import masking
-from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.runtime import listeners
@@ -28,7 +28,7 @@ def run_service(service: ServiceDescriptor[Any], file: str | None, flags: Flags)
         application = ServiceApplication(lambda: service.plan(next(launches)), single_worker=service.single_worker)
     except FileError as error:
         raise file_error(error) from None
-    except InvalidSettings as error:
+    except InvalidSettingsError as error:
         raise CommandError(str(error), CONFIG) from None
     logstream.install()
     for warning in loaded.warnings:

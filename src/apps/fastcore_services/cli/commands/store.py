@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from fastcore.lsm import KeyspaceStats, Store, StoreStats
     from fastcore.lsm.integrity import CheckReport, RepairReport
 
-EXIT_STATUSES = "exit status: 0 all is well; 1 damage was found; 2 invalid arguments, not a store, locked, or disk full"
+EXIT_STATUSES = "exit status: 0 ok; 1 damage was found; 2 invalid arguments, not a store, locked, or disk full"
 
 SUMMARY = "Inspect, repair, copy and back up a fastcore.lsm store, such as the data directory of `fastcore tasks`."
 EXAMPLES = """\
-  fastcore store verify /var/lib/app/store           is every byte as it was written?
-  fastcore store repair /var/lib/app/store           make it open again; damaged files go to lost/
+  fastcore store verify /var/lib/app/store           check for corruption
+  fastcore store repair /var/lib/app/store           repair the store; damaged files go to lost/
   fastcore store stats /var/lib/app/store            keyspaces, levels, sizes
   fastcore store dump /var/lib/app/store --prefix user/ --limit 10
   fastcore store checkpoint /var/lib/app/store /var/lib/app/copy
@@ -32,16 +32,17 @@ EXAMPLES = """\
 
 For the data directory of a key-value node, use `fastcore kv repair` and `fastcore kv backup` instead.
 A store that a program has open is locked: stop the program, or use its own Store.verify(), .checkpoint(), .backup().
-Each action has a help of its own: fastcore store verify --help"""
+Each action has its own help: fastcore store verify --help"""
 
 PROBLEMS_SHOWN = 100
-WHAT_NEXT = """\
+NEXT_STEPS = """\
 next steps:
   restore a backup, if you have one:       fastcore store restore BACKUPS NEW_DIR
   or recover the undamaged data:           cp -a {dir} {dir}.before && fastcore store repair {dir}"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `store` command and its actions."""
     parser = _parser(subparsers, "store", SUMMARY, EXAMPLES)
     actions = parser.add_subparsers(metavar="ACTION", required=True)
     _add_verify(actions)
@@ -73,16 +74,16 @@ def _action(
     run: Callable[[argparse.Namespace], int],
 ) -> argparse.ArgumentParser:
     parser = _parser(actions, name, summary, examples)
-    parser.set_defaults(run=lambda arguments: _guarded(run, arguments))
+    parser.set_defaults(run=lambda arguments: _run_action(run, arguments))
     return parser
 
 
-def _directory(parser: argparse.ArgumentParser) -> None:
+def _add_directory_argument(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("dir", metavar="DIR", help="the store's directory")
 
 
-def _guarded(run: Callable[[argparse.Namespace], int], arguments: argparse.Namespace) -> int:
-    """Errors of the store as one sentence, with what to do next."""
+def _run_action(run: Callable[[argparse.Namespace], int], arguments: argparse.Namespace) -> int:
+    """Run an action, and convert store errors to CommandError."""
     from fastcore import lsm
 
     try:
@@ -102,13 +103,13 @@ def _open(arguments: argparse.Namespace) -> "Store":
 
     if not Path(arguments.dir).is_dir():
         raise CommandError(f"{arguments.dir}: there is no such directory", USAGE)
-    # Small segments, no reserve: what is only looked at shall take no room.
+    # Small log segments and no reserved space keep an inspection from using up the disk.
     return Store(arguments.dir, create_if_missing=False, segment_bytes=1 << 20, ballast=False)
 
 
 def _positive(text: str) -> int:
     if not text.isdigit() or int(text) == 0:
-        raise argparse.ArgumentTypeError(f"{text!r} is no positive number")
+        raise argparse.ArgumentTypeError(f"{text!r} must be a positive integer")
     return int(text)
 
 
@@ -119,8 +120,8 @@ def _key(text: str) -> bytes:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-def _count(n: int, what: str) -> str:
-    return f"{n:,} {what}" if n == 1 else f"{n:,} {what}s"
+def _count(n: int, noun: str) -> str:
+    return f"{n:,} {noun}" if n == 1 else f"{n:,} {noun}s"
 
 
 # --- verify ----------------------------------------------------------------------------------------------------------
@@ -131,10 +132,10 @@ def _add_verify(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") 
   fastcore store verify /var/lib/app/store
   fastcore store verify /var/lib/app/store --json | jq '.problems[]'
 
-Reads every block of every table, the manifest and the log, and changes nothing. Files that nothing refers to are no
-damage: the store removes them when it is opened."""
-    parser = _action(actions, "verify", "Look at every byte of a store and report all damage.", examples, _verify)
-    _directory(parser)
+Reads every block of every table, the manifest and the log, and changes nothing. Unreferenced files are harmless:
+the store removes them when it is opened."""
+    parser = _action(actions, "verify", "Read a whole store and report any damage.", examples, _verify)
+    _add_directory_argument(parser)
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
 
 
@@ -151,34 +152,34 @@ def _verify(arguments: argparse.Namespace) -> int:
     return OK if report.sound else FAILED
 
 
-def _print_check(place: str, report: "CheckReport") -> None:
+def _print_check(directory: str, report: "CheckReport") -> None:
     harmful = [problem for problem in report.problems if problem.kind != "leftover"]
     leftovers = len(report.problems) - len(harmful)
     for problem in harmful[:PROBLEMS_SHOWN]:
         print(f"{problem.file}:{problem.offset}: {problem.what}")
     if report.damages > PROBLEMS_SHOWN:
         print(f"... and {report.damages - PROBLEMS_SHOWN:,} more; --json prints them")
-    looked = (
+    summary = (
         f"{_count(report.keyspaces, 'keyspace')}, {_count(report.tables, 'table')}, {report.entries:,} entries,"
         f" {_count(report.log_records, 'log record')}, {readable_bytes(report.bytes)}"
     )
     if report.log_torn_bytes:
         print(f"the log ends with {report.log_torn_bytes:,} bytes of incomplete records, which opening discards")
     if leftovers:
-        print(f"{_count(leftovers, 'file')} that nothing refers to: no damage, removed when the store is opened")
+        print(f"{_count(leftovers, 'unreferenced file')}: harmless, and removed when the store is opened")
     if report.sound:
-        print(f"{place}: sound ({looked})")
+        print(f"{directory}: ok ({summary})")
     else:
-        print(f"{place}: {_count(report.damages, 'problem')} ({looked})")
-        print(_advise_kv_repair(place) or WHAT_NEXT.format(dir=shlex.quote(str(Path(place).resolve()))))
+        print(f"{directory}: {_count(report.damages, 'problem')} ({summary})")
+        print(_advise_kv_repair(directory) or NEXT_STEPS.format(dir=shlex.quote(str(Path(directory).resolve()))))
 
 
-def _advise_kv_repair(place: str) -> str:
-    """Return what to run instead if `place` holds the leaderless keys of a key-value node, or else "".
+def _advise_kv_repair(directory: str) -> str:
+    """Return what to run instead if `directory` holds the leaderless keys of a key-value node, or else "".
 
     After a plain repair, the other nodes would treat the keys that this store has lost as deleted.
     """
-    for store in Path(place).absolute(), Path(place).resolve():
+    for store in Path(directory).absolute(), Path(directory).resolve():
         if store.name == "available" and directories.identify(store.parent) is directories.Format.KV:
             command = f"fastcore kv repair --data {shlex.quote(str(store.parent))}"
             return f"this store belongs to a key-value node; to repair it, stop the node and run `{command}`"
@@ -190,14 +191,14 @@ def _advise_kv_repair(place: str) -> str:
 
 def _add_repair(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     examples = """\
-  cp -a /var/lib/app/store /var/lib/app/store.before    if there is room: repair decides, and you can look again
+  cp -a /var/lib/app/store /var/lib/app/store.before    copy it first, because a repair cannot be undone
   fastcore store repair /var/lib/app/store
 
-Sound tables stay; of damaged ones the sound blocks are kept; a damaged log is read beyond the damage; a lost manifest
-is made anew from the tables. What was damaged is moved to DIR/lost, and what could not be kept is listed with its keys.
-A deletion that is lost may bring an older value back. Nothing is changed in a sound store."""
-    parser = _action(actions, "repair", "Make a damaged store open again, with all that is sound.", examples, _repair)
-    _directory(parser)
+Keeps intact tables and the intact blocks of damaged tables, reads the log past any damage, and rebuilds a lost manifest
+from the tables. Damaged files are moved to DIR/lost, and lost data is listed with its key range. If a deletion is lost,
+an older value may reappear. An undamaged store is not modified."""
+    parser = _action(actions, "repair", "Repair a damaged store, keeping all intact data.", examples, _repair)
+    _add_directory_argument(parser)
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
 
 
@@ -223,28 +224,28 @@ def _repair(arguments: argparse.Namespace) -> int:
     return FAILED if report.losses else OK
 
 
-def _print_repair(place: str, report: "RepairReport") -> None:
+def _print_repair(directory: str, report: "RepairReport") -> None:
     if not report.changed:
-        print(f"{place}: nothing is damaged, nothing was changed")
+        print(f"{directory}: nothing is damaged, nothing was changed")
         return
-    done = [f"{_count(report.tables_sound, 'table')} sound"]
+    done = [f"{_count(report.tables_sound, 'table')} intact"]
     done += [f"{_count(report.tables_salvaged, 'table')} salvaged"] if report.tables_salvaged else []
     done += [f"{_count(report.tables_lost, 'table')} lost"] if report.tables_lost else []
     done += [f"{_count(report.log_records, 'log record')} read into tables"] if report.log_records else []
-    done += [f"{_count(report.keyspaces_rebuilt, 'keyspace')} merged anew"] if report.keyspaces_rebuilt else []
-    done += ["the manifest made anew"] if report.manifest_lost else []
-    done += ["a new log begun"] if report.log_replaced else []
+    done += [f"{_count(report.keyspaces_rebuilt, 'keyspace')} rebuilt"] if report.keyspaces_rebuilt else []
+    done += ["manifest rebuilt"] if report.manifest_lost else []
+    done += ["log replaced"] if report.log_replaced else []
     for loss in report.losses[:PROBLEMS_SHOWN]:
-        print(f"lost: {loss.file}:{loss.offset}: {loss.what}{_range_of(loss.keyspace, loss.first, loss.last)}")
+        print(f"lost: {loss.file}:{loss.offset}: {loss.what}{_format_range(loss.keyspace, loss.first, loss.last)}")
     if len(report.losses) > PROBLEMS_SHOWN:
         print(f"... and {len(report.losses) - PROBLEMS_SHOWN:,} more; --json prints them")
-    print(f"{place}: repaired ({', '.join(done)})")
+    print(f"{directory}: repaired ({', '.join(done)})")
     if report.moved:
         moved = _count(len(report.moved), "file")
-        print(f"{moved} moved to {Path(place) / 'lost'}: remove it when nobody misses anything")
+        print(f"{moved} moved to {Path(directory) / 'lost'}; delete that directory once you have checked your data")
 
 
-def _range_of(keyspace: str | None, first: bytes | None, last: bytes | None) -> str:
+def _format_range(keyspace: str | None, first: bytes | None, last: bytes | None) -> str:
     if first is None and last is None:
         return "" if keyspace is None else f"; keyspace {keyspace}, any keys"
     begin = "the first key" if first is None else repr(first)[1:]
@@ -260,8 +261,8 @@ def _add_stats(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -
   fastcore store stats /var/lib/app/store
   fastcore store stats /var/lib/app/store --json | jq '.keyspaces.default.levels'"""
     parser = _action(actions, "stats", "Print keyspaces, levels and sizes of a store.", examples, _stats)
-    _directory(parser)
-    parser.add_argument("--json", action="store_true", help="print all figures as JSON")
+    _add_directory_argument(parser)
+    parser.add_argument("--json", action="store_true", help="print all statistics as JSON")
 
 
 def _stats(arguments: argparse.Namespace) -> int:
@@ -272,19 +273,19 @@ def _stats(arguments: argparse.Namespace) -> int:
 
 
 def _as_dict(value: object) -> object:
-    """Named tuples inside each other as dictionaries."""
+    """Recursively convert named tuples to dictionaries."""
     if isinstance(value, dict):
-        return {name: _as_dict(one) for name, one in value.items()}
+        return {name: _as_dict(item) for name, item in value.items()}
     if isinstance(value, tuple):
         fields = getattr(value, "_fields", None)
-        return dict(zip(fields, map(_as_dict, value), strict=True)) if fields else [_as_dict(one) for one in value]
+        return dict(zip(fields, map(_as_dict, value), strict=True)) if fields else [_as_dict(item) for item in value]
     return value
 
 
 def _table(stats: "StoreStats") -> str:
     rows: list[tuple[str, ...]] = [("keyspace", "level", "tables", "bytes", "entries", "deletions")]
     for name, keyspace in sorted(stats.keyspaces.items()):
-        rows += _rows_of(name, keyspace)
+        rows += _keyspace_rows(name, keyspace)
     widths = [max(len(row[i]) for row in rows) for i in range(len(rows[0]))]
     lines = [
         "  ".join(
@@ -303,14 +304,14 @@ def _table(stats: "StoreStats") -> str:
     return "\n".join(line.rstrip() for line in lines)
 
 
-def _rows_of(name: str, keyspace: "KeyspaceStats") -> list[tuple[str, ...]]:
+def _keyspace_rows(name: str, keyspace: "KeyspaceStats") -> list[tuple[str, ...]]:
     rows: list[tuple[str, ...]] = []
     if keyspace.memtable_entries:
         rows.append((name, "memory", "", readable_bytes(keyspace.memtable_bytes), f"{keyspace.memtable_entries:,}", ""))
     for i, level in enumerate(keyspace.levels):
         if level.tables:
-            figures = (readable_bytes(level.bytes), f"{level.entries:,}", f"{level.deletes:,}")
-            rows.append((name, str(i), f"{level.tables:,}", *figures))
+            cells = (readable_bytes(level.bytes), f"{level.entries:,}", f"{level.deletes:,}")
+            rows.append((name, str(i), f"{level.tables:,}", *cells))
     return rows or [(name, "empty", "", "", "", "")]
 
 
@@ -320,20 +321,22 @@ def _rows_of(name: str, keyspace: "KeyspaceStats") -> list[tuple[str, ...]]:
 def _add_dump(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     examples = r"""  fastcore store dump /var/lib/app/store --prefix user/ --limit 10
   fastcore store dump /var/lib/app/store --keyspace sessions --from a --to b
-  fastcore store dump /var/lib/app/store --prefix '\x00\x01'      any byte, as the text format prints it
+  fastcore store dump /var/lib/app/store --prefix '\x00\x01'      a binary prefix, escaped as in the text format
   fastcore store dump /var/lib/app/store --format json | jq -r .key
 
-text: key, tab, value; what cannot be printed as \n, \r, \t, \\ and \xNN. json: a line for each, with "key" and "value",
-or "key_base64" and "value_base64" where they are not UTF-8."""
+text: one tab-separated key and value per line, with the escapes \n, \r, \t, \\ and \xNN.
+json: one object per line with "key" and "value", or "key_base64" and "value_base64" for data that is not UTF-8."""
     parser = _action(actions, "dump", "Print keys and values in order.", examples, _dump)
-    _directory(parser)
-    parser.add_argument("--keyspace", default="default", metavar="NAME", help="whose (default)")
-    parser.add_argument("--prefix", type=_key, metavar="KEY", help="keys that begin so")
-    parser.add_argument("--from", type=_key, dest="start", metavar="KEY", help="from this key on")
-    parser.add_argument("--to", type=_key, dest="stop", metavar="KEY", help="before this key")
-    parser.add_argument("--limit", type=_positive, metavar="N", help="at most so many")
-    parser.add_argument("--reverse", action="store_true", help="the last one first")
-    parser.add_argument("--format", choices=("text", "json"), default="text", help="text or json (text)")
+    _add_directory_argument(parser)
+    parser.add_argument(
+        "--keyspace", default="default", metavar="NAME", help="the keyspace to print (default: `default`)"
+    )
+    parser.add_argument("--prefix", type=_key, metavar="KEY", help="print only keys with this prefix")
+    parser.add_argument("--from", type=_key, dest="start", metavar="KEY", help="start of the key range (inclusive)")
+    parser.add_argument("--to", type=_key, dest="stop", metavar="KEY", help="end of the key range (exclusive)")
+    parser.add_argument("--limit", type=_positive, metavar="N", help="print at most N entries")
+    parser.add_argument("--reverse", action="store_true", help="print in descending key order")
+    parser.add_argument("--format", choices=("text", "json"), default="text", help="output format (default: text)")
 
 
 def _dump(arguments: argparse.Namespace) -> int:
@@ -341,16 +344,16 @@ def _dump(arguments: argparse.Namespace) -> int:
 
     line = json_line if arguments.format == "json" else text_line
     if arguments.prefix is not None and (arguments.start is not None or arguments.stop is not None):
-        raise CommandError("--prefix or --from and --to, not both", USAGE)
+        raise CommandError("--prefix must not be combined with --from or --to", USAGE)
     with _open(arguments) as store:
         try:
             keyspace = store.keyspace(arguments.keyspace, create=False)
         except KeyspaceError:
-            there = ", ".join(store.keyspaces())
+            available = ", ".join(store.keyspaces())
             raise CommandError(
-                f"{arguments.dir}: no keyspace {arguments.keyspace!r}; there are {there}", USAGE
+                f"{arguments.dir}: no keyspace {arguments.keyspace!r}; available keyspaces: {available}", USAGE
             ) from None
-        found = keyspace.scan(
+        entries = keyspace.scan(
             arguments.start,
             arguments.stop,
             prefix=arguments.prefix,
@@ -358,85 +361,91 @@ def _dump(arguments: argparse.Namespace) -> int:
             limit=arguments.limit,
             fill_cache=False,
         )
-        with found:
-            for key, value in found:
+        with entries:
+            for key, value in entries:
                 sys.stdout.write(line(key, value) + "\n")
     return OK
 
 
-# --- copies ----------------------------------------------------------------------------------------------------------
+# --- checkpoint, backup, restore -------------------------------------------------------------------------------------
 
 
 def _add_checkpoint(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     examples = """\
   fastcore store checkpoint /var/lib/app/store /var/lib/app/yesterday
 
-A store of its own that shares the tables' files (hard links) with this one: made at once, takes room only as the two go
-different ways, must be on the same filesystem. It is no backup: bits that rot in one rot in both."""
-    parser = _action(actions, "checkpoint", "Make a copy of a store by links.", examples, _checkpoint)
-    _directory(parser)
-    parser.add_argument("path", metavar="PATH", help="where nothing is yet, on the same filesystem")
+A checkpoint is an independent store whose table files are hard links, so it must be on the same filesystem. It is quick
+to create and uses space only as the stores diverge. It is not a backup: corruption of a shared file affects both."""
+    parser = _action(actions, "checkpoint", "Copy a store using hard links.", examples, _checkpoint)
+    _add_directory_argument(parser)
+    parser.add_argument("path", metavar="PATH", help="a new directory on the same filesystem")
 
 
 def _checkpoint(arguments: argparse.Namespace) -> int:
     with _open(arguments) as store:
         store.checkpoint(arguments.path)
-    print(f"{arguments.path}: a store with everything of {arguments.dir}")
+    print(f"{arguments.path}: created a checkpoint of {arguments.dir}")
     return OK
 
 
 def _add_backup(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     examples = """\
-  fastcore store backup /var/lib/app/store /mnt/backups/app            copies only what is not there yet
-  fastcore store backup /var/lib/app/store /mnt/backups/app --keep 7   and removes all but the newest seven
+  fastcore store backup /var/lib/app/store /mnt/backups/app            create an incremental backup
+  fastcore store backup /var/lib/app/store /mnt/backups/app --keep 7   also remove all but the newest seven
   fastcore store backup --list /mnt/backups/app"""
-    parser = _action(actions, "backup", "Back a store up, or list its backups.", examples, _backup)
-    parser.add_argument("dir", metavar="DIR", nargs="?", help="the store's directory; not with --list")
-    parser.add_argument("backups", metavar="BACKUPS", help="the folder of this store's backups, made if it is absent")
-    parser.add_argument("--keep", type=_positive, metavar="N", help="afterwards, remove all but the newest N")
-    parser.add_argument("--list", action="store_true", help="make none: list those that are there")
+    parser = _action(actions, "backup", "Back up a store, or list its backups.", examples, _backup)
+    parser.add_argument("dir", metavar="DIR", nargs="?", help="the store's directory (omit with --list)")
+    parser.add_argument("backups", metavar="BACKUPS", help="the backup directory; created if it does not exist")
+    parser.add_argument(
+        "--keep", type=_positive, metavar="N", help="after the backup, remove all but the newest N backups"
+    )
+    parser.add_argument("--list", action="store_true", help="list the existing backups instead of creating one")
 
 
 def _backup(arguments: argparse.Namespace) -> int:
     from fastcore.lsm.backup import backup, backups, purge
 
     if arguments.list:
-        for made in backups(arguments.backups):
-            when = datetime.datetime.fromtimestamp(made.created, datetime.UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
-            print(f"{made.number:>6}  {when}  {readable_bytes(made.bytes):>7}  {_count(made.tables, 'table')}")
+        for info in backups(arguments.backups):
+            when = datetime.datetime.fromtimestamp(info.created, datetime.UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+            print(f"{info.number:>6}  {when}  {readable_bytes(info.bytes):>7}  {_count(info.tables, 'table')}")
         return OK
     if arguments.dir is None:
         raise CommandError(
-            "name the store's directory and the folder of backups: fastcore store backup DIR BACKUPS", USAGE
+            "both the store and the backup directory are required: fastcore store backup DIR BACKUPS", USAGE
         )
     with _open(arguments) as store, Progress("backup") as progress:
-        made = backup(store, arguments.backups, progress=progress)
-    copied = f"{readable_bytes(made.copied_bytes)} in {_count(made.copied_tables, 'table')} copied"
-    print(f"{arguments.backups}: backup {made.number} ({readable_bytes(made.bytes)}; {copied})")
-    if arguments.keep and (gone := purge(arguments.backups, keep=arguments.keep)):
-        print(f"removed: {', '.join(map(str, gone))}")
+        info = backup(store, arguments.backups, progress=progress)
+    copied = f"{readable_bytes(info.copied_bytes)} in {_count(info.copied_tables, 'table')} copied"
+    print(f"{arguments.backups}: backup {info.number} ({readable_bytes(info.bytes)}; {copied})")
+    if arguments.keep and (removed := purge(arguments.backups, keep=arguments.keep)):
+        print(f"removed: {', '.join(map(str, removed))}")
     return OK
 
 
 def _add_restore(actions: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     examples = """\
-  fastcore store restore /mnt/backups/app /var/lib/app/store             the newest
+  fastcore store restore /mnt/backups/app /var/lib/app/store             restore the newest backup
   fastcore store restore /mnt/backups/app /var/lib/app/store --number 12
 
 Every block is checked first, unless --no-verify is given."""
-    parser = _action(actions, "restore", "Make a store of a backup.", examples, _restore)
-    parser.add_argument("backups", metavar="BACKUPS", help="the folder of backups")
+    parser = _action(actions, "restore", "Restore a store from a backup.", examples, _restore)
+    parser.add_argument("backups", metavar="BACKUPS", help="the backup directory")
     parser.add_argument("path", metavar="PATH", help="a new or empty directory, such as the root of a new volume")
-    parser.add_argument("--number", type=_positive, metavar="N", help="which one (the newest)")
-    parser.add_argument("--no-verify", action="store_true", help="even if it is damaged: to repair it then")
+    parser.add_argument("--number", type=_positive, metavar="N", help="the backup to restore (default: the newest)")
+    parser.add_argument(
+        "--no-verify",
+        action="store_true",
+        help="skip verification, so that a damaged backup can be restored and repaired",
+    )
 
 
 def _restore(arguments: argparse.Namespace) -> int:
     from fastcore.lsm.backup import restore
 
     with Progress("restore") as progress:
-        made = restore(
+        info = restore(
             arguments.backups, arguments.path, arguments.number, verify=not arguments.no_verify, progress=progress
         )
-    print(f"{arguments.path}: restored from backup {made.number} ({readable_bytes(made.bytes)})")
+    print(f"{arguments.path}: restored from backup {info.number} ({readable_bytes(info.bytes)})")
     return OK

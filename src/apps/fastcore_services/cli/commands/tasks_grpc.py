@@ -7,7 +7,7 @@ import sys
 from fastcore import logstream
 from fastcore_services.cli.commands.common import command, flags
 from fastcore_services.common.config import masking
-from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.runtime import listeners
 from fastcore_services.common.runtime.exits import CONFIG, OK, UNAVAILABLE, CommandError
@@ -49,7 +49,7 @@ def run(arguments: argparse.Namespace) -> int:
         settings = checked(arguments.config or os.environ.get(CONFIG_VARIABLE), given)
     except FileError as error:
         raise file_error(error) from None
-    except InvalidSettings as error:
+    except InvalidSettingsError as error:
         raise CommandError(str(error), CONFIG) from None
     listeners.probe(settings.listen)
     from fastcore_services.tasks.rpc.server import serve

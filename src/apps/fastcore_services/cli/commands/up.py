@@ -1,4 +1,4 @@
-"""`fastcore up`: everything this machine can run, embedded stores under var/, one Ctrl-C to stop it all."""
+"""`fastcore up`: runs all services on this machine, with embedded stores under var/, until Ctrl-C."""
 
 import argparse
 import os
@@ -28,7 +28,7 @@ from fastcore_services.gateway.serving import CONFIG_VARIABLE, checked
 
 
 class Places(NamedTuple):
-    """Where what stands behind the gateway listens."""
+    """The listen addresses of the services other than the gateway."""
 
     demo: Address = Address("127.0.0.1", 9100)
     tasks: Address = Address("127.0.0.1", 7419)
@@ -46,18 +46,22 @@ MESSAGE = '{"channel":"chat:lobby","data":{"text":"hello from curl"}}'
 EXAMPLES = """\
   fastcore up                        the gateway in front of a demo application, task queue, worker, WebSocket backend,
                                      key-value store
-  fastcore up --listen :8000         the same for the whole network
-  fastcore up -c gateway.yaml        your settings instead, without the demo application"""
+  fastcore up --listen :8000         the same, with the gateway listening on all interfaces
+  fastcore up -c gateway.yaml        use your own gateway config, without the demo application"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "up", "Run every service on this machine and say what to try.", EXAMPLES)
+    """Register the `up` command."""
+    parser = command(subparsers, "up", "Run all services on this machine and print example commands.", EXAMPLES)
     add_service_flags(parser, CONFIG_VARIABLE)
-    parser.add_argument("--var", metavar="DIR", default="var", help="where stores and generated settings live (var)")
+    parser.add_argument(
+        "--var", metavar="DIR", default="var", help="directory for data and generated config files (default: var)"
+    )
     parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> int:
+    """Start and supervise all services, and return the exit status."""
     if names := sorted(filter(CHILD_TLS_VARIABLE.fullmatch, os.environ)):
         raise CommandError(
             f"{', '.join(names)} must not be set: `fastcore up` connects its services in cleartext on loopback and "
@@ -78,14 +82,14 @@ def run(arguments: argparse.Namespace) -> int:
     with files.lock() as lock:
         front = (*settings.listen, settings.control)
         listeners.probe(front)
-        places = Places(*(_free_address(wanted, front) for wanted in Places()))
+        addresses = Places(*(_free_address(preferred, front) for preferred in Places()))
         with_demo = config is None
-        children = _services(places, files)
+        children = _services(addresses, files)
         if config is None:
-            tasks = places.tasks_control if is_private(settings) else None
-            config = files.gateway(places.demo, places.realtime, tasks)
-            children += _demo(places, files)
-        gateway = _fastcore("gateway", "-c", config, *_passed_on(arguments))
+            tasks = addresses.tasks_control if is_private(settings) else None
+            config = files.gateway(addresses.demo, addresses.realtime, tasks)
+            children += _demo(addresses, files)
+        gateway = _fastcore("gateway", "-c", config, *_forwarded_flags(arguments))
         # With the user's own config, readiness can depend on upstreams that we do not start.
         # The readiness probe does not support TLS.
         readyz = settings.control if with_demo and settings.control_tls is None else None
@@ -96,40 +100,42 @@ def run(arguments: argparse.Namespace) -> int:
         logstream.install()
         return supervisor.run(
             children,
-            started=lambda: print(greeting(settings, places, files, with_demo), flush=True),
+            started=lambda: print(greeting(settings, addresses, files, with_demo), flush=True),
             start_seconds=START_SECONDS,
             stop_seconds=settings.timeouts.drain / 1000 + 5,
         )
 
 
-def _services(places: Places, files: Files) -> list[Child]:
-    data = ("--data", str(files.folder / "tasks"))
-    tasks = _fastcore("tasks", *data, "--listen", str(places.tasks), "--control", str(places.tasks_control))
-    realtime = _fastcore("realtime", "-c", files.realtime(places.realtime, places.realtime_control))
-    kv = _fastcore("kv", "-c", files.kv(places.kv, places.kv_control))
+def _services(addresses: Places, files: Files) -> list[Child]:
+    data = ("--data", str(files.directory / "tasks"))
+    tasks = _fastcore("tasks", *data, "--listen", str(addresses.tasks), "--control", str(addresses.tasks_control))
+    realtime = _fastcore("realtime", "-c", files.realtime(addresses.realtime, addresses.realtime_control))
+    kv = _fastcore("kv", "-c", files.kv(addresses.kv, addresses.kv_control))
     return [
-        Child("the task queue", tasks, [places.tasks, places.tasks_control], readyz=places.tasks_control),
+        Child("the task queue", tasks, [addresses.tasks, addresses.tasks_control], readyz=addresses.tasks_control),
         Child(
             "the real-time backend",
             realtime,
-            [places.realtime, places.realtime_control],
-            readyz=places.realtime_control,
+            [addresses.realtime, addresses.realtime_control],
+            readyz=addresses.realtime_control,
         ),
-        Child("the key-value store", kv, [places.kv, places.kv_control], readyz=places.kv_control),
+        Child("the key-value store", kv, [addresses.kv, addresses.kv_control], readyz=addresses.kv_control),
     ]
 
 
-def _demo(places: Places, files: Files) -> list[Child]:
+def _demo(addresses: Places, files: Files) -> list[Child]:
     realtime = {
-        "FASTCORE_REALTIME_URL": url(places.realtime),
+        "FASTCORE_REALTIME_URL": url(addresses.realtime),
         "FASTCORE_REALTIME_API_KEY": files.api_key.read_text(),
         "FASTCORE_REALTIME_TOKEN_SECRET": files.token_secret.read_text(),
     }
-    tasks = {"FASTCORE_TASKS_URL": f"tcp://{places.tasks}"}
+    tasks = {"FASTCORE_TASKS_URL": f"tcp://{addresses.tasks}"}
     worker = _fastcore("worker", "fastcore_services.demo.tasks:app", "--pool", "threads", "--grace", "5s")
-    demo = _fastcore("demo", "--listen", str(places.demo))
+    demo = _fastcore("demo", "--listen", str(addresses.demo))
     return [
-        Child("the demo application", demo, [places.demo], realtime, readyz=places.demo),  # Its 404 counts as ready.
+        Child(
+            "the demo application", demo, [addresses.demo], realtime, readyz=addresses.demo
+        ),  # Its 404 counts as ready.
         Child("the worker", worker, environment=tasks),
     ]
 
@@ -138,76 +144,78 @@ def _fastcore(*arguments: str) -> list[str]:
     return helper_command("fastcore_services.cli.main", *arguments)
 
 
-def _passed_on(arguments: argparse.Namespace) -> list[str]:
-    words = []
+def _forwarded_flags(arguments: argparse.Namespace) -> list[str]:
+    args = []
     for (name,), (flag, value) in flags(arguments).items():
-        for one in value if name == "listen" else [value]:
-            words += [flag, one]
-    return words
+        for item in value if name == "listen" else [value]:
+            args += [flag, item]
+    return args
 
 
-def _free_address(wanted: Address, front: Sequence[Address]) -> Address:
-    """`wanted`, or the same host with a port the kernel chose when that one is taken, or will be by the gateway."""
+def _free_address(preferred: Address, front: Sequence[Address]) -> Address:
+    """Return `preferred`, or a free port on the same host if it is in use or reserved for the gateway."""
     try:
-        listeners.probe([*front, wanted])
+        listeners.probe([*front, preferred])
     except CommandError:
         with socket.socket() as probe:
-            probe.bind((wanted.host, 0))
-            return Address(wanted.host, probe.getsockname()[1])
-    return wanted
+            probe.bind((preferred.host, 0))
+            return Address(preferred.host, probe.getsockname()[1])
+    return preferred
 
 
 def is_private(settings: Gateway) -> bool:
-    """Only this machine reaches the gateway. Then it may enqueue through it, as it may directly: jobs of strangers run
-    with the rights of the workers."""
+    """Return whether the gateway listens only on loopback.
+
+    Only then is it safe to expose the enqueue route, because jobs run with the privileges of the workers.
+    """
     return all(address.is_loopback for address in settings.listen)
 
 
-def greeting(settings: Gateway, places: Places, files: Files, with_demo: bool) -> str:
-    """What is running where, and what to type."""
+def greeting(settings: Gateway, addresses: Places, files: Files, with_demo: bool) -> str:
+    """Return the start-up banner, with the address of each service and example commands."""
     front = next((url(address) for address in settings.listen if not address.path), "")
     control = url(settings.control, tls=settings.control_tls is not None)
-    queue, live = url(places.tasks_control), url(places.realtime)
+    queue, live = url(addresses.tasks_control), url(addresses.realtime)
     lines = ["", "fastcore is up.", ""]
     lines += [f"  gateway        {url(address) or address}" for address in settings.listen]
     lines += [f"  gateway        {url(address, tls=True) or address}" for address in settings.tls.listen]
     lines += [f"  web UI         {control or settings.control}   /metrics, /readyz, /config"]
-    lines += [f"  task queue     {places.tasks}   Faktory's protocol, and fastcore.tasks"]
+    lines += [f"  task queue     {addresses.tasks}   Faktory's protocol, and fastcore.tasks"]
     lines += [f"  web UI         {queue}/   jobs, workers, schedules"]
     lines += [f"  real-time      {live}   /connection/websocket for clients, /api/ for backends"]
     lines += [
-        f"  web UI         {url(places.realtime_control)}/   connections, channels, latency (token: {files.api_key})"
+        f"  web UI         {url(addresses.realtime_control)}/   connections, channels, latency (token: {files.api_key})"
     ]
-    lines += [f"  key-value      {places.kv}   for every Redis client"]
-    lines += [f"  web UI         {url(places.kv_control)}/   metrics, slow commands, clients", ""]
-    tries = []
+    lines += [f"  key-value      {addresses.kv}   for every Redis client"]
+    lines += [f"  web UI         {url(addresses.kv_control)}/   metrics, slow commands, clients", ""]
+    examples = []
     if front and with_demo:
-        tries += [f"curl -i {front}/", f"curl {front}/echo?hello=world", f"curl -s {front}/bytes/1000000 | wc -c"]
+        examples += [f"curl -i {front}/", f"curl {front}/echo?hello=world", f"curl -s {front}/bytes/1000000 | wc -c"]
     if control:
-        tries += [f"curl {control}/readyz", f"curl {control}/metrics"]
+        examples += [f"curl {control}/readyz", f"curl {control}/metrics"]
     if with_demo:
         jobs = f"{front}/tasks/jobs" if front and is_private(settings) else f"{queue}/jobs"
-        tries += [f"curl --json '{JOB}' {jobs}", f"curl {jobs}/mail-1"]
-    tries.append(f"curl -H \"X-API-Key: $(cat {files.api_key})\" --json '{MESSAGE}' {live}/api/publish")
-    tries.append(f"redis-cli -p {places.kv.port} set greeting hello")
+        examples += [f"curl --json '{JOB}' {jobs}", f"curl {jobs}/mail-1"]
+    examples.append(f"curl -H \"X-API-Key: $(cat {files.api_key})\" --json '{MESSAGE}' {live}/api/publish")
+    examples.append(f"redis-cli -p {addresses.kv.port} set greeting hello")
     if front:
         command = (
             "fastcore" if shutil.which("fastcore") else shlex.quote(str(Path(sys.executable).with_name("fastcore")))
         )
-        tries.append(f"{command} bench {front}/")
-    lines += ["Try:", *(f"  {line}" for line in tries), ""]
+        examples.append(f"{command} bench {front}/")
+    lines += ["Try:", *(f"  {line}" for line in examples), ""]
     if front and with_demo:
         lines += ["Open in two windows:"]
-        lines += [f"  {front}/chat       and publish to it with the line above"]
-        lines += [f"  {front}/editor     one text, many cursors"]
-        lines += [f"  {front}/analytics  events as they come", ""]
+        lines += [f"  {front}/chat       chat rooms; the /api/publish command above posts here"]
+        lines += [f"  {front}/editor     collaborative editor"]
+        lines += [f"  {front}/analytics  live analytics", ""]
     if with_demo:
         lines += [f"Watch that job fail and be retried at {queue}/#/job/mail-1", ""]
     return "\n".join([*lines, "Ctrl-C stops everything."])
 
 
 def url(address: Address, *, tls: bool = False) -> str:
-    """The address as this machine's browser would type it; '' for a unix socket."""
+    """Return the URL at which a local browser reaches `address`, or "" for a Unix socket."""
     if address.path:
         return ""
     return f"http{'s' if tls else ''}://{Address('127.0.0.1', address.port) if address.is_any else address}"

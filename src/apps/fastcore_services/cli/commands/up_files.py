@@ -1,4 +1,4 @@
-"""What `fastcore up` writes under var/: settings that people can read, copy and reload, and the secrets they name."""
+"""The config files and secrets that `fastcore up` generates under var/."""
 
 import fcntl
 import json
@@ -12,6 +12,7 @@ from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import CONFIG, NO_PERMISSION, UNAVAILABLE, CommandError
 
 ORIGINAL_SUFFIX = ".generated"  # The unmodified text of a generated file.
+# Changing this text, even its comment, makes `fastcore up` reject every modified gateway.yaml generated from it.
 TASK_ROUTES = """\
   # Jobs are taken and shown here. What operators do with the queue is done at its own address.
   - {name: enqueue, exact: /tasks/jobs, methods: [POST], upstream: tasks, rewrite: {strip_prefix: /tasks}}
@@ -24,8 +25,8 @@ REALTIME_ROUTES = """\
 """
 NAMESPACES = """\
 namespaces:
-  # chat:lobby: who is there, who comes and goes, and what was said while somebody was away. Only the application
-  # publishes there: it knows who says what.
+  # chat:lobby has presence, join and leave events, and recovery of missed messages. Only the application publishes,
+  # because it authenticates the sender.
   chat:
     presence: true
     join_leave: true
@@ -35,7 +36,7 @@ namespaces:
     allow_subscribe_for_client: true
     allow_presence_for_subscriber: true
     allow_history_for_subscriber: true
-  # stats:shop: who comes gets the latest figures at once
+  # stats:shop sends the latest statistics to each new subscriber.
   stats:
     history_size: 300
     history_ttl: 1h
@@ -47,20 +48,20 @@ namespaces:
 
 
 class Files:
-    """Raises CommandError where it may not write."""
+    """The generated files in one directory. The methods raise CommandError if a file cannot be written."""
 
-    def __init__(self, folder: Path):
-        self.folder = folder
-        self.api_key, self.token_secret = folder / "realtime-api.secret", folder / "realtime-tokens.secret"
+    def __init__(self, directory: Path):
+        self.directory = directory
+        self.api_key, self.token_secret = directory / "realtime-api.secret", directory / "realtime-tokens.secret"
 
     def lock(self) -> BinaryIO:
         """Lock the directory until the returned file is closed here and in every process that inherited it.
 
         A running gateway reloads its config file, so a second `fastcore up` must not write to the same directory.
         """
-        path = self.folder / "up.lock"
+        path = self.directory / "up.lock"
         try:
-            durable.make_directory(self.folder, 0o777)
+            durable.make_directory(self.directory, 0o777)
             file = path.open("ab")  # Not durable: a lock file.
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -69,7 +70,7 @@ class Files:
                 raise
         except BlockingIOError:
             raise CommandError(
-                f"directory {self.folder} is in use by another `fastcore up` or its services: stop them, "
+                f"directory {self.directory} is in use by another `fastcore up` or its services: stop them, "
                 "or run a second instance with its own --var, --listen and --control",
                 UNAVAILABLE,
             ) from None
@@ -79,11 +80,15 @@ class Files:
 
     def find_modified_gateway(self) -> str | None:
         """Return the gateway's config file if it has been modified since it was generated."""
-        path = self.folder / "gateway.yaml"
+        path = self.directory / "gateway.yaml"
         return str(path) if _is_modified(path) else None
 
     def gateway(self, demo: Address, realtime: Address, tasks: Address | None) -> str:
-        """tasks: where the task queue takes jobs by HTTP, if the gateway is to do so as well."""
+        """Write the gateway's config file and return its path.
+
+        Args:
+            tasks: The HTTP address of the task queue, or None to omit the /tasks routes.
+        """
         return self._write(
             "gateway",
             "upstreams:\n"
@@ -97,34 +102,36 @@ class Files:
         )
 
     def realtime(self, listen: Address, control: Address) -> str:
+        """Write the real-time service's config file and any missing secrets. Return the config file's path."""
         for secret in (self.api_key, self.token_secret):
-            self._keep_secret(secret)
+            self._ensure_secret(secret)
         return self._write(
             "realtime",
             f'listen: ["{listen}"]\n'
             f'control: "{control}"\n'
             f"api_key_file: {json.dumps(str(self.api_key))}\n"
             f"tokens: {{keys: [{{alg: HS256, file: {json.dumps(str(self.token_secret))}}}]}}\n"
-            f"collab: {{folder: {json.dumps(str(self.folder / 'collab'))}, clients: write}}\n" + NAMESPACES,
+            f"collab: {{folder: {json.dumps(str(self.directory / 'collab'))}, clients: write}}\n" + NAMESPACES,
         )
 
     def kv(self, listen: Address, control: Address) -> str:
+        """Write the key-value store's config file and return its path."""
         return self._write(
             "kv",
             f'listen: ["{listen}"]\n'
             f'control: "{control}"\n'
-            f"data: {json.dumps(str(self.folder / 'kv'))}\n"
-            "# 48 MB of the disk to begin with, and not 192\n"
+            f"data: {json.dumps(str(self.directory / 'kv'))}\n"
+            "# Smaller segments reduce the initial disk usage from 192 MB to 48 MB.\n"
             "limits: {request: 4MB, segment: 16MB}\n",
         )
 
     def _write(self, service: str, settings: str) -> str:
-        path = self.folder / f"{service}.yaml"
+        path = self.directory / f"{service}.yaml"
         is_gateway = service == "gateway"
         advice = "unless it has been modified" if is_gateway else f"so edit a copy and run `fastcore {service} -c COPY`"
         text = with_end_marker(f"# Written by `fastcore up` at each start, {advice}.\n{settings}").encode()
         try:
-            durable.make_directory(self.folder, 0o777)
+            durable.make_directory(self.directory, 0o777)
             if is_gateway:
                 _write_unless_modified(path, text)
             else:
@@ -133,10 +140,10 @@ class Files:
             raise CommandError(f"{path}: {error.strerror}", NO_PERMISSION) from None
         return str(path)
 
-    def _keep_secret(self, path: Path) -> None:
+    def _ensure_secret(self, path: Path) -> None:
         """Create a secret unless it exists, so that tokens stay valid across restarts."""
         try:
-            durable.make_directory(self.folder, 0o777)
+            durable.make_directory(self.directory, 0o777)
             durable.create(path, secrets.token_urlsafe(32).encode())
             if is_blank(path.read_bytes()):
                 raise CommandError(f"{path}: the file is empty; restore it, or delete it to get a new secret", CONFIG)

@@ -12,8 +12,8 @@ import msgspec
 
 from fastcore_services.cli.commands.common import flags
 from fastcore_services.cli.control_client import connect, pinned_context
-from fastcore_services.common.config.loader import InvalidSettings
-from fastcore_services.common.config.referenced_files import said
+from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.config.referenced_files import describe_error
 from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.control.guard import bearer_header
@@ -51,7 +51,7 @@ class Control:
             settings = checked(arguments.config or os.environ.get(CONFIG_VARIABLE), flags(arguments)).settings
         except FileError as error:
             raise file_error(error) from None
-        except InvalidSettings as error:
+        except InvalidSettingsError as error:
             raise CommandError(str(error), CONFIG) from None
         assert settings is not None
         self._address = settings.control
@@ -59,7 +59,7 @@ class Control:
         try:
             self._tls = _tls_context(arguments, settings.control_tls)
         except (OSError, ValueError) as error:
-            raise CommandError(f"cannot load the TLS certificates: {said(error)}", NO_INPUT) from None
+            raise CommandError(f"cannot load the TLS certificates: {describe_error(error)}", NO_INPUT) from None
 
     def cluster(self) -> ClusterView:
         return msgspec.convert(self.ask("GET", "/cluster"), ClusterView, str_keys=True)

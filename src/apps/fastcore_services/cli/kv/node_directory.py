@@ -13,8 +13,8 @@ from typing import Any
 from fastcore import durable
 from fastcore_services.cli.commands.common import refuse_database_directory
 from fastcore_services.common.config.damage import with_end_marker
-from fastcore_services.common.config.loader import InvalidSettings
-from fastcore_services.common.config.referenced_files import read, said
+from fastcore_services.common.config.loader import InvalidSettingsError
+from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, CommandError
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.startup import bootstrap_local
@@ -47,7 +47,7 @@ def preparing(directory: Path, configs: str, data: str) -> Iterator[None]:
             _recover(directory, configs, data)
             yield
     except OSError as error:
-        raise CommandError(said(error), CONFIG) from None
+        raise CommandError(describe_error(error), CONFIG) from None
 
 
 def _recover(directory: Path, configs: str, data: str) -> None:
@@ -76,7 +76,7 @@ def bootstrap_nodes(files: Sequence[Path]) -> str:
     """Create a cluster from the nodes with these new settings files, and return its ID."""
     try:
         return bootstrap_local([settings for file in files if (settings := checked(str(file)).settings)])
-    except InvalidSettings as error:
+    except InvalidSettingsError as error:
         raise CommandError(str(error), CONFIG) from None
 
 
@@ -107,7 +107,7 @@ def read_secret(file: Path) -> str:
     except UnicodeDecodeError:
         raise CommandError(f"{file}: a secret must be UTF-8 text", CONFIG) from None
     except OSError as error:
-        raise CommandError(said(error), NO_INPUT) from None
+        raise CommandError(describe_error(error), NO_INPUT) from None
     except ValueError as error:
         raise CommandError(str(error), CONFIG) from None
 

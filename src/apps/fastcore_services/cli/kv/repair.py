@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.settings_file import FileError, file_error
 from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, OK, USAGE, CommandError
 from fastcore_services.kv.cluster.metadata.state import EntryId
@@ -119,7 +119,7 @@ def _load_settings(file: str | None) -> Kv:
         settings = checked(file or os.environ.get(CONFIG_VARIABLE), {}).settings
     except FileError as error:
         raise file_error(error) from None
-    except InvalidSettings as error:
+    except InvalidSettingsError as error:
         raise CommandError(str(error), CONFIG) from None
     assert settings is not None
     return settings

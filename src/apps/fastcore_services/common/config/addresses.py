@@ -1,4 +1,4 @@
-"""Checks of the addresses a service listens on."""
+"""Validation of a service's listen addresses."""
 
 from collections.abc import Iterator
 
@@ -10,16 +10,16 @@ from fastcore_services.common.config.yaml_source import Path
 def check_addresses(
     listen: tuple[Address, ...], tls: tuple[Address, ...], control: Address, has_token: bool
 ) -> Iterator[Finding]:
-    """Each address once, and no control plane open to other machines without a token."""
+    """Yield an error for missing or conflicting addresses, and for a public control address without a token."""
     if not listen and not tls:
-        yield ("listen",), "nobody listens: name an address, here or in tls.listen"
-    places: list[Path] = [("listen", i) for i in range(len(listen))] + [("tls", "listen", i) for i in range(len(tls))]
-    both = (*listen, *tls)
-    for index, (place, address) in enumerate(zip(places, both, strict=True)):
-        if any(collide(address, other) for other in both[:index]):
-            yield place, f"{address} collides with another address of listen"
+        yield ("listen",), "at least one address is required in listen or tls.listen"
+    paths: list[Path] = [("listen", i) for i in range(len(listen))] + [("tls", "listen", i) for i in range(len(tls))]
+    addresses = (*listen, *tls)
+    for index, (path, address) in enumerate(zip(paths, addresses, strict=True)):
+        if any(collide(address, other) for other in addresses[:index]):
+            yield path, f"{address} collides with another listen address"
         if collide(address, control):
-            yield ("control",), f"{control} is also an address of listen; the two need addresses of their own"
+            yield ("control",), f"{control} is also a listen address; the control plane must have its own address"
     if not control.is_loopback and not has_token:
         yield (
             ("control",),
@@ -28,8 +28,8 @@ def check_addresses(
         )
 
 
-def collide(one: Address, other: Address) -> bool:
-    """True when both cannot be bound at once: equal, or same port with one on every interface."""
-    if one.path or other.path:
-        return one.path == other.path
-    return one.port == other.port and (one.host == other.host or one.is_any or other.is_any)
+def collide(first: Address, second: Address) -> bool:
+    """Return whether two addresses cannot both be bound: they are equal, or share a port and one is a wildcard."""
+    if first.path or second.path:
+        return first.path == second.path
+    return first.port == second.port and (first.host == second.host or first.is_any or second.is_any)

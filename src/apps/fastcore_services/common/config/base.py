@@ -1,4 +1,4 @@
-"""What the models of all services share."""
+"""The base class and field validators for the settings models of all services."""
 
 import ast
 import importlib.util
@@ -14,7 +14,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Get
 
 from fastcore_services.common.config.yaml_source import Path
 
-#: Where something is wrong, and what.
+# A validation error: the path of the setting, and the message.
 Finding = tuple[Path, str]
 
 NULL_SECRET = "has no value; remove the key, or quote a value that starts with # or &"  # noqa: S105 (a message)
@@ -24,7 +24,7 @@ _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 
 class Section(BaseModel):
-    """A mapping in the file: unknown keys are errors, values do not change after loading."""
+    """A mapping in a config file. It rejects unknown keys and is immutable."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -42,7 +42,8 @@ class Section(BaseModel):
                     properties[key]["description"] = text
         return schema
 
-    # Pickled, equal settings are equal bytes in every process (see `compiled`), though sets have another order in each.
+    # Set order differs between processes. Sorting makes equal settings pickle to identical bytes, which the gateway
+    # relies on.
     def __getstate__(self) -> dict[Any, Any]:
         state = super().__getstate__()
         return {**state, "__pydantic_fields_set__": sorted(state["__pydantic_fields_set__"])}
@@ -63,24 +64,30 @@ def _attribute_docstrings(model: type[BaseModel]) -> Iterator[tuple[str, str]]:
 
 
 def listed(value: Any) -> Any:
-    """One value may stand for a list of one; a string from the environment separates by commas."""
+    """Split a comma-separated string into a list. Return any other value unchanged."""
     return [part.strip() for part in value.split(",")] if isinstance(value, str) else value
 
 
 def field_token(value: str) -> str:
+    """Return `value` if it is an HTTP token, such as a header name. Raises ValueError otherwise."""
     if not _TOKEN.fullmatch(value):
-        raise ValueError(f"{value!r} is no token: letters, digits and !#$%&'*+-.^_`|~ (RFC 9110, section 5.6.2)")
+        raise ValueError(
+            f"{value!r} must be an HTTP token: letters, digits and !#$%&'*+-.^_`|~ (RFC 9110, section 5.6.2)"
+        )
     return value
 
 
 def short_for(key: str) -> BeforeValidator:
-    """A plain string instead of a mapping sets this one key of it."""
+    """Return a validator that accepts a plain string as shorthand for the mapping `{key: string}`."""
     return BeforeValidator(lambda value: {key: value} if isinstance(value, str) else value)
 
 
 def _plain_name(value: str) -> str:
     if not _NAME.fullmatch(value):
-        raise ValueError(f"{value!r} is no name: 1 to 64 letters, digits, '_', '-', '.', the first a letter or digit")
+        raise ValueError(
+            f"{value!r} is not a valid name: it must have 1 to 64 letters, digits, '_', '-' or '.', and start "
+            "with a letter or digit"
+        )
     return value
 
 
@@ -101,7 +108,8 @@ def split_url(url: str) -> SplitResult:
         parts.port  # noqa: B018 (validates the port)
     except ValueError:
         raise ValueError("the URL's host or port is invalid; a password in it must be percent-encoded") from None
-    if not url.isprintable() or " " in url or '"' in url.partition("?")[2]:  # Masking in logs would end there.
+    # Log masking would stop at such a character and reveal the rest.
+    if not url.isprintable() or " " in url or '"' in url.partition("?")[2]:
         raise ValueError("spaces and control characters in a URL, and quotes in its query, must be percent-encoded")
     return parts
 
@@ -109,7 +117,9 @@ def split_url(url: str) -> SplitResult:
 def _redis_url(value: SecretStr) -> SecretStr:
     scheme, _, rest = value.get_secret_value().partition("://")
     if scheme not in ("redis", "rediss", "unix") or not rest:
-        raise ValueError("write redis://HOST:PORT/0, rediss://USER:PASSWORD@HOST:PORT/0 (TLS) or unix:///PATH")
+        raise ValueError(
+            "the URL must have the form redis://HOST:PORT/0, rediss://USER:PASSWORD@HOST:PORT/0 (TLS) or unix:///PATH"
+        )
     split_url(value.get_secret_value())
     if scheme != "unix":
         check_url_syntax(value.get_secret_value())

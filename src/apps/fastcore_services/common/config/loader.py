@@ -1,9 +1,11 @@
-"""Loads a service's settings: flag over environment over file over default, typed by a pydantic model, with every
-error reported at once and the origin of every value kept. Knows nothing of any one service.
+"""Loads settings from a YAML file, environment variables and flags, and validates them with a pydantic model.
+
+Flags override the environment, which overrides the file. All errors are reported together, and the origin of each value
+is recorded:
 
     loaded = load(Gateway, "FASTCORE_GATEWAY_", text=..., file="gateway.yaml", environ=os.environ, flags={...})
-    loaded.problems     everything wrong, each with its place; `loaded.settings` is None then
-    loaded.origin(path) `default`, `gateway.yaml:3:5`, `environment FASTCORE_GATEWAY_WORKERS` or `flag --workers`
+    loaded.problems      # All errors, with their locations. If there are any, `loaded.settings` is None.
+    loaded.origin(path)  # For example "default", "gateway.yaml:3:5" or "flag --workers".
 """
 
 import difflib
@@ -20,21 +22,22 @@ from fastcore_services.common.config.yaml_source import Document, Path, Position
 
 Model = TypeVar("Model", bound=BaseModel)
 
-SHOWN_MAX = 100  # of the problems of one file: a template gone wrong has thousands
+SHOWN_MAX = 100  # Maximum number of errors shown per file. A broken template can produce thousands.
 
 
-class InvalidSettings(Exception):
-    """Settings that are wrong; the text says everything that is, each problem on a line of its own."""
+class InvalidSettingsError(Exception):
+    """The settings are invalid. The message lists one problem per line."""
 
     @classmethod
-    def of(cls, problems: list[Problem]) -> "InvalidSettings":
+    def of(cls, problems: list[Problem]) -> "InvalidSettingsError":
+        """Return an error whose message lists `problems`."""
         more = [f"and {len(problems) - SHOWN_MAX} more"] if len(problems) > SHOWN_MAX else []
         return cls("\n".join([*map(str, problems[:SHOWN_MAX]), *more]))
 
 
 @dataclass(slots=True)
 class Loaded(Generic[Model]):
-    """What loading found. `data` is the merged plain data, whether it was valid or not."""
+    """The result of loading settings. `data` holds the merged raw values, even if they are invalid."""
 
     model: type[Model]
     settings: Model | None = None
@@ -45,22 +48,22 @@ class Loaded(Generic[Model]):
     overrides: dict[Path, str] = field(default_factory=dict)
 
     def problem(self, path: Path, message: str) -> Problem:
-        """A problem at `path`, placed in the file or at the variable or flag that set it."""
+        """Return a Problem for `path`, attributed to the file position, environment variable or flag that set it."""
         source = self._override(path)
         return Problem(path, message, None if source else self.document.position(path), source or self.document.file)
 
     def position(self, path: Path) -> Position | None:
-        """Where in the file the value at `path`, or what is around it, stands."""
+        """Return the file position of the value at `path`, or of its nearest ancestor in the file."""
         return self.document.position(path)
 
     def origin(self, path: Path) -> str:
-        """Where the value at `path` came from."""
+        """Return the source of the value at `path`: a file position, an environment variable, a flag or "default"."""
         if override := self._override(path):
             return override
         for end in range(len(path), 0, -1):
             if path[:end] in self.document.positions:
-                # A mapping stands in the file, but a key it leaves out still has its default.
-                exact = end == len(path) or not isinstance(_at(self.document.data, path[:end]), dict)
+                # A key that is missing from a mapping in the file has its default value.
+                exact = end == len(path) or not isinstance(_value_at(self.document.data, path[:end]), dict)
                 return str(self.document.positions[path[:end]]) if exact else "default"
         return "default"
 
@@ -68,7 +71,7 @@ class Loaded(Generic[Model]):
         return next((self.overrides[path[:end]] for end in range(len(path), 0, -1) if path[:end] in self.overrides), "")
 
 
-def _at(data: Any, path: Path) -> Any:
+def _value_at(data: Any, path: Path) -> Any:
     for step in path:
         try:
             data = data[step]
@@ -86,10 +89,13 @@ def load(
     environ: Mapping[str, str] | None = None,
     flags: Mapping[Path, tuple[str, Any]] | None = None,
 ) -> Loaded[Model]:
-    """Layers the sources and validates them against `model`. Raises nothing for bad input.
+    """Merge the sources and validate them against `model`. Invalid input is reported in `Loaded.problems`.
 
-    text, file: the YAML text and the name errors give it. environ: variables; those with `prefix` are settings, named
-    by their path (`timeouts.connect` is `<prefix>TIMEOUTS_CONNECT`). flags: path to (name of the flag, value).
+    Args:
+        prefix: Prefix of the environment variables. `<prefix>TIMEOUTS_CONNECT` sets `timeouts.connect`.
+        text: The YAML text.
+        file: The file name to use in error messages.
+        flags: Maps the path of a setting to the name and value of the flag that overrides it.
     """
     if file and (damage := find_damage(text)):
         return Loaded(model, problems=[Problem((), damage, source=file)], document=Document(file))
@@ -104,7 +110,7 @@ def load(
     if masking.MASK in text:
         message = "this is the mask that /config shows in place of a secret; write the real value"
         loaded.problems.extend(loaded.problem(path, message) for path in _masked_values(data))
-    loaded.data = _copied(data)
+    loaded.data = _copy_mappings(data)
     _apply_environment(loaded, prefix, environ or {})
     for path, (flag, value) in (flags or {}).items():
         _put(loaded.data, path, value)
@@ -112,7 +118,7 @@ def load(
     try:
         settings = model.model_validate(loaded.data)
     except ValidationError as error:
-        loaded.problems.extend(_explained(loaded, error))
+        loaded.problems.extend(_to_problems(loaded, error))
     else:
         loaded.settings = settings if not loaded.problems else None
     return loaded
@@ -126,9 +132,9 @@ def _masked_values(data: Any, path: Path = ()) -> Iterator[Path]:
         yield path
 
 
-def _copied(data: dict[str, Any]) -> dict[str, Any]:
-    """Mappings copied down to where overrides may write; aliases in the file share objects."""
-    return {key: _copied(value) if isinstance(value, dict) else value for key, value in data.items()}
+def _copy_mappings(data: dict[str, Any]) -> dict[str, Any]:
+    """Copy nested mappings, so that an override cannot modify an object that YAML aliases share."""
+    return {key: _copy_mappings(value) if isinstance(value, dict) else value for key, value in data.items()}
 
 
 def _put(data: dict[str, Any], path: Path, value: Any) -> None:
@@ -149,13 +155,13 @@ def _apply_environment(loaded: Loaded[Any], prefix: str, environ: Mapping[str, s
             continue
         path = names.get(name) or former.get(name)
         if path is None:
-            if name == f"{prefix}CONFIG":  # names the file, so it cannot be in it
+            if name == f"{prefix}CONFIG":  # This variable names the config file and is not a setting.
                 continue
             # Not an error: Kubernetes sets <SERVICE>_PORT and the like for a service called fastcore-gateway.
             known = {other.removeprefix(prefix): other for other in names}
             close = difflib.get_close_matches(name.removeprefix(prefix), known, 1)
             loaded.warnings.append(
-                f"environment {name} is no setting" + (f"; did you mean {known[close[0]]}?" if close else "")
+                f"environment {name} is not a known setting" + (f"; did you mean {known[close[0]]}?" if close else "")
             )
             continue
         loaded.overrides[path] = f"environment {name}"
@@ -186,7 +192,7 @@ def _renamed_keys(model: type[BaseModel]) -> dict[str, str]:
 
 
 def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
-    """The model that describes the mapping at `path` below `annotation`, or None where there is none."""
+    """Return the model class of the mapping at `path` within `annotation`, or None if there is none."""
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         if not path:
             return annotation
@@ -202,7 +208,7 @@ def model_at(annotation: Any, path: Path) -> type[BaseModel] | None:
     return model_at(arguments[0], path) if hasattr(annotation, "__metadata__") else None
 
 
-def _explained(loaded: Loaded[Any], error: ValidationError) -> Iterator[Problem]:
+def _to_problems(loaded: Loaded[Any], error: ValidationError) -> Iterator[Problem]:
     for entry in error.errors(include_url=False):
         path = tuple(step for step in entry["loc"] if step != "[key]")
         if entry["type"] == "missing":
@@ -210,9 +216,7 @@ def _explained(loaded: Loaded[Any], error: ValidationError) -> Iterator[Problem]
         elif entry["type"] == "extra_forbidden":
             yield loaded.problem(path, _unknown_key(str(path[-1]), model_at(loaded.model, path[:-1])))
         else:
-            yield loaded.problem(
-                path, _in_plain_words(entry["type"], entry["msg"], entry["input"], entry.get("ctx", {}))
-            )
+            yield loaded.problem(path, _format_error(entry["type"], entry["msg"], entry["input"], entry.get("ctx", {})))
 
 
 def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
@@ -223,13 +227,13 @@ def _unknown_key(key: str, known: type[BaseModel] | None) -> str:
     return f"unknown key; did you mean {close[0]}?" if close else f"unknown key (known here: {', '.join(names)})"
 
 
-def _in_plain_words(kind: str, message: str, value: Any, context: Mapping[str, Any]) -> str:
-    """pydantic's errors for people who write YAML and never heard of pydantic."""
+def _format_error(kind: str, message: str, value: Any, context: Mapping[str, Any]) -> str:
+    """Translate a pydantic error into a message for the author of a YAML file."""
     match kind:
         case "value_error":
             return message.removeprefix("Value error, ")
         case "model_type" | "model_attributes_type" | "dict_type":
-            return "expected a mapping" if value is not None else "expected a mapping, and nothing stands here"
+            return "expected a mapping" if value is not None else "expected a mapping, but the value is empty"
         case "tuple_type" | "list_type":
             return "expected a list"
         case "string_type":
@@ -242,13 +246,13 @@ def _in_plain_words(kind: str, message: str, value: Any, context: Mapping[str, A
         case "bool_type" | "bool_parsing":
             return f"expected true or false, not {value!r}"
         case "greater_than_equal":
-            return f"{value!r} is less than {context['ge']}"
+            return f"must be at least {context['ge']}, not {value!r}"
         case "less_than_equal":
-            return f"{value!r} is more than {context['le']}"
+            return f"must be at most {context['le']}, not {value!r}"
         case "too_short":
-            return f"expected at least {context['min_length']} of them"
+            return f"the number of items must be at least {context['min_length']}"
         case "too_long":
-            return f"expected at most {context['max_length']} of them"
+            return f"the number of items must be at most {context['max_length']}"
         case "literal_error":
             choices = [word.strip("' ") for word in str(context["expected"]).replace(" or ", ",").split(",")]
             close = difflib.get_close_matches(str(value), choices, 1)
@@ -256,20 +260,20 @@ def _in_plain_words(kind: str, message: str, value: Any, context: Mapping[str, A
     return message
 
 
-def described(loaded: Loaded[Any]) -> dict[str, Any]:
-    """The effective settings with secrets masked, as {dotted path: {value, origin}} in the model's order."""
+def describe_settings(loaded: Loaded[Any]) -> dict[str, Any]:
+    """Return the effective settings as {dotted path: {value, origin}}, in model order and with secrets masked."""
     out: dict[str, Any] = {}
     if loaded.settings is None:
         return out
     plain = masking.dump(loaded.settings)
     for path in _leaves(plain):
-        value = _at(plain, path)
+        value = _value_at(plain, path)
         out[dotted(path)] = {"value": value, "origin": loaded.origin(path)}
     return out
 
 
 def _leaves(plain: Any, path: Path = ()) -> Iterator[Path]:
-    """Every path that holds a plain value or a list of plain values."""
+    """Yield the path of every scalar and every list of scalars."""
     if isinstance(plain, dict) and (plain or not path):
         for key, value in plain.items():
             yield from _leaves(value, (*path, key))

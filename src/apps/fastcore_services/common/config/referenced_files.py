@@ -1,4 +1,4 @@
-"""Files the settings name: keys, certificates, answers. They are read whole, so they have a bound."""
+"""Size-limited reading of the files that settings refer to, such as keys, certificates and response bodies."""
 
 import contextlib
 import os
@@ -69,18 +69,18 @@ def find_problem(file: str) -> str | None:
     try:
         return f"{file}: {EMPTY_FILE}" if is_blank(read_prefix(file, BYTES_MAX)) else None
     except (OSError, ValueError) as error:
-        return said(error)
+        return describe_error(error)
 
 
-def said(error: OSError | ValueError) -> str:
-    """For people, with the file's name."""
+def describe_error(error: OSError | ValueError) -> str:
+    """Return a readable message for `error`. For an OSError, it includes the file name."""
     return f"{error.filename}: {error.strerror}" if isinstance(error, OSError) and error.strerror else str(error)
 
 
-def place_of(file: str) -> str:
-    """What tells that a file is another one, or was written again; empty where there is none."""
+def file_version(file: str) -> str:
+    """Return a string that changes when `file` is modified or replaced, or "" if the file is inaccessible."""
     try:
-        found = os.stat(file)  # noqa: PTH116 (of what a link leads to)
+        stat = os.stat(file)  # noqa: PTH116 (follows symbolic links)
     except OSError:
         return ""
-    return f"{found.st_dev} {found.st_ino} {found.st_mtime_ns} {found.st_size}"
+    return f"{stat.st_dev} {stat.st_ino} {stat.st_mtime_ns} {stat.st_size}"

@@ -3,7 +3,7 @@
 import os
 import re
 
-from fastcore_services.common.config.referenced_files import read, said
+from fastcore_services.common.config.referenced_files import describe_error, read
 
 SECRET_MAX = 4096  # characters
 _REFERENCE = re.compile(r"\{\{|\{(env|file)\.([^{}]+)\}")
@@ -32,7 +32,7 @@ def expand_references(text: str, *, is_template: bool = False) -> str:
         except UnicodeDecodeError:
             raise ValueError(f"{found[0]} must be UTF-8 text") from None
         except OSError as error:
-            raise ValueError(said(error)) from None
+            raise ValueError(describe_error(error)) from None
         if not 0 < len(value) <= SECRET_MAX:
             raise ValueError(f"{found[0]} must be set to a value of 1 to {SECRET_MAX} characters")
         return value.replace("{", "{{").replace("}", "}}") if is_template else value

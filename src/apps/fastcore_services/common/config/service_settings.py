@@ -1,12 +1,11 @@
-"""A service's settings from its file, the environment and the command line: checked across keys too, and with the
-secrets that stand in files of their own."""
+"""Loads a service's settings, including cross-field validation and secrets that are stored in separate files."""
 
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from fastcore_services.common.config.base import NULL_SECRET, Finding, Section
-from fastcore_services.common.config.loader import InvalidSettings, Loaded, load
+from fastcore_services.common.config.loader import InvalidSettingsError, Loaded, load
 from fastcore_services.common.config.settings_file import read_settings, read_token
 from fastcore_services.common.config.yaml_source import Path
 
@@ -15,8 +14,13 @@ Flags = Mapping[Path, tuple[str, Any]]
 
 
 class ServiceSettings(Generic[Model]):
-    """findings: what is wrong though each key is right by itself; told the settings and the environment. secrets: names
-    of settings that may stand in the file which `<name>_file` names."""
+    """The settings loader of one service.
+
+    Args:
+        prefix: Prefix of the service's environment variables.
+        findings: Called with the settings and the environment. Yields the errors that involve several keys.
+        secrets: Names of the settings that can also be read from the file named by `<name>_file`.
+    """
 
     def __init__(
         self,
@@ -35,7 +39,11 @@ class ServiceSettings(Generic[Model]):
         environ: Mapping[str, str] | None = None,
         flags: Flags | None = None,
     ) -> Loaded[Model]:
-        """Reads, layers, validates and cross-checks. Raises FileError when the file cannot be read, nothing else."""
+        """Load and validate the settings. Errors are reported in `Loaded.problems`.
+
+        Raises:
+            FileError: The config file cannot be read.
+        """
         environment = os.environ if environ is None else environ
         if text is None:
             text = read_settings(file) if file else ""
@@ -50,21 +58,26 @@ class ServiceSettings(Generic[Model]):
         return loaded
 
     def checked(self, file: str | None, flags: Flags | None = None) -> Loaded[Model]:
-        """Settings without problems. Raises InvalidSettings with every problem on a line of its own, or FileError."""
+        """Load the settings and require them to be valid.
+
+        Raises:
+            InvalidSettingsError: A setting is invalid.
+            FileError: The config file cannot be read.
+        """
         loaded = self.load(file, flags=flags)
         if loaded.problems:
-            raise InvalidSettings.of(loaded.problems)
+            raise InvalidSettingsError.of(loaded.problems)
         return loaded
 
     def _check_secrets(self, settings: Model) -> Iterator[Finding]:
         for name in self._secrets:
             secret, file = getattr(settings, name), getattr(settings, f"{name}_file")
             if secret is not None and not secret.get_secret_value():
-                yield (name,), "an empty one protects nothing"
+                yield (name,), "the secret must not be empty"
             if secret is None and file is None and name in settings.model_fields_set:
                 yield (name,), NULL_SECRET
             if secret is not None and file is not None:
-                yield (f"{name}_file",), f"{name} and {name}_file exclude each other"
+                yield (f"{name}_file",), f"{name} and {name}_file must not both be set"
 
     def _with_secrets(self, loaded: Loaded[Model], settings: Model) -> Model:
         files = {name: getattr(settings, f"{name}_file") for name in self._secrets}

@@ -1,4 +1,4 @@
-"""The files a service's settings are in: the file itself, and the one with the control plane's token."""
+"""Reads config files and token files."""
 
 import errno
 from typing import Any
@@ -11,12 +11,12 @@ from fastcore_services.common.config.referenced_files import BYTES_MAX, read_pre
 from fastcore_services.common.config.yaml_source import Bounds
 from fastcore_services.common.runtime.exits import NO_INPUT, NO_PERMISSION, CommandError
 
-LONGEST_TOKEN = 4096
+TOKEN_LENGTH_MAX = 4096
 NUL = "\0"
 
 
 class FileError(Exception):
-    """The settings file cannot be read; `errno` says why."""
+    """The config file cannot be read. `errno` holds the cause."""
 
     def __init__(self, file: str, error: OSError):
         super().__init__(f"{file}: {error.strerror or error}")
@@ -24,9 +24,9 @@ class FileError(Exception):
 
 
 def read_settings(file: str) -> str:
-    """The text of a settings file. Raises FileError."""
+    """Return the text of a config file. Raises FileError if it is unreadable or not UTF-8."""
     try:
-        # One byte over the bound is enough for the parser to say that the file is too large.
+        # Reading one byte beyond the limit lets the parser report that the file is too large.
         return read_prefix(file, Bounds().file_bytes + 1).decode("utf-8")
     except UnicodeDecodeError as error:
         raise FileError(file, OSError(errno.EILSEQ, f"not UTF-8 at byte {error.start}")) from None
@@ -35,25 +35,27 @@ def read_settings(file: str) -> str:
 
 
 def read_token(loaded: Loaded[Any], file: str, setting: str = "control_token_file") -> SecretStr | None:
-    """What stands in the file that `setting` names, read once, so that nothing later needs it or its permissions. None:
-    it cannot be used, which is among the problems then."""
+    """Return the secret in `file`. If it is unusable, add a problem for `setting` to `loaded` and return None.
+
+    The file is read while the settings are loaded, so the workers need no access to it.
+    """
     try:
         token = read_prefix(file, BYTES_MAX).decode().strip()
     except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "not text"
+        reason = error.strerror if isinstance(error, OSError) else "the file must be UTF-8 text"
         loaded.problems.append(loaded.problem((setting,), f"{file}: {reason}"))
         return None
     if not token or NUL in token:
         damage = "the file contains NUL bytes; restore it from a backup or write it again"
         loaded.problems.append(loaded.problem((setting,), f"{file}: {damage if token.strip(NUL) else EMPTY_FILE}"))
         return None
-    if len(token) > LONGEST_TOKEN:
-        message = f"{file}: a token has 1 to {LONGEST_TOKEN} characters"
+    if len(token) > TOKEN_LENGTH_MAX:
+        message = f"{file}: the token must have 1 to {TOKEN_LENGTH_MAX} characters"
         loaded.problems.append(loaded.problem((setting,), message))
         return None
     return SecretStr(token)
 
 
 def file_error(error: FileError) -> CommandError:
-    """The command's error for it: permission has a status of its own."""
+    """Convert `error` to a CommandError with the exit status NO_PERMISSION or NO_INPUT."""
     return CommandError(str(error), NO_PERMISSION if error.errno in (errno.EACCES, errno.EPERM) else NO_INPUT)

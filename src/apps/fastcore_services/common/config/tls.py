@@ -10,7 +10,7 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 from fastcore.tls import ServerContext
 from fastcore_services.common.config.base import Finding, Section
-from fastcore_services.common.config.referenced_files import read, said
+from fastcore_services.common.config.referenced_files import describe_error, read
 from fastcore_services.common.config.units import Address, Timeout, Whole, is_host_name
 from fastcore_services.common.config.yaml_source import Path
 
@@ -23,6 +23,8 @@ Version = Literal["1.2", "1.3"]
 
 
 class Certificate(Section):
+    """A certificate chain and its private key."""
+
     file: str
     """PEM file with the certificate, followed by its intermediate certificates."""
     key: str
@@ -30,6 +32,8 @@ class Certificate(Section):
 
 
 class ClientCertificates(Section):
+    """Verification of client certificates (mutual TLS)."""
+
     renamed_keys = {"authorities": "ca_file"}
 
     ca_file: str
@@ -42,7 +46,9 @@ class ClientCertificates(Section):
 
 
 class Tls(Section):
-    renamed_keys = {"authorities": "ca_file"}
+    """TLS settings of a listener."""
+
+    renamed_keys = {"authorities": "ca_file", "reload_every": "reload_interval"}
 
     certificate: str | None = None
     """PEM file with the certificate, followed by its intermediate certificates."""
@@ -62,7 +68,7 @@ class Tls(Section):
     """Let returning clients resume their session, in any worker."""
     ticket_hours: Annotated[int, Field(ge=1, le=HOURS_MAX), Whole] = 12
     """How long one key issues tickets. Tickets are accepted for twice that time."""
-    reload_every: Timeout = 5_000
+    reload_interval: Timeout = 5_000
     """How often the files are checked for changes. New connections use the changed files."""
 
     def all_certificates(self) -> tuple[Certificate, ...]:
@@ -72,10 +78,11 @@ class Tls(Section):
         return (Certificate(file=self.certificate, key=self.key), *self.certificates)
 
     def client_auth(self) -> ClientCertificates | None:
-        """Return how client certificates are verified, whichever way it was written."""
+        """Return the client certificate settings, from either `client_certificates` or the `ca_file` shorthand."""
         return self.client_certificates if self.ca_file is None else ClientCertificates(ca_file=self.ca_file)
 
     def requires_client_certificate(self) -> bool:
+        """Return whether clients without a certificate are rejected."""
         clients = self.client_auth()
         return clients is not None and clients.required
 
@@ -100,11 +107,13 @@ class Tls(Section):
 
 def _host_or_address(value: str) -> str:
     if not is_host_name(value) and ":" not in value:
-        raise ValueError(f"{value!r} is neither a name nor an address")
+        raise ValueError(f"{value!r} must be a host name or an IP address")
     return value
 
 
 class ClientTls(Section):
+    """TLS settings for outgoing connections."""
+
     renamed_keys = {"authorities": "ca_file"}
 
     server_name: Annotated[str, AfterValidator(_host_or_address)] | None = None
@@ -140,26 +149,26 @@ class ClientTls(Section):
 ClientTlsOrTrue = Annotated[ClientTls, BeforeValidator(lambda value: {} if value is True else value)]
 
 
-def check_tls(tls: Tls | None, place: Path) -> Iterator[Finding]:
-    """Yield the first problem of the section at `place`, including its files."""
+def check_tls(tls: Tls | None, path: Path) -> Iterator[Finding]:
+    """Yield the first problem of the section at `path`, including its files."""
     if tls is None:
         return
     if (tls.certificate is None) != (tls.key is None):
-        yield place, f"required key {'key' if tls.key is None else 'certificate'} is missing"
+        yield path, f"required key {'key' if tls.key is None else 'certificate'} is missing"
     elif not tls.all_certificates():
-        yield place, "required key certificate is missing: set `certificate` and `key`, or `certificates`"
+        yield path, "required key certificate is missing: set `certificate` and `key`, or `certificates`"
     elif tls.ca_file is not None and tls.client_certificates is not None:
-        yield (*place, "ca_file"), "ca_file and client_certificates must not both be set"
+        yield (*path, "ca_file"), "ca_file and client_certificates must not both be set"
     else:
-        at = place
+        error_path = path
         try:
             for index, item in enumerate(tls.certificates):
-                at = (*place, "certificates", index)
+                error_path = (*path, "certificates", index)
                 ServerContext([(read(item.file), read(item.key))])
-            at = place
+            error_path = path
             ServerContext(**tls.context_settings())
         except (OSError, ValueError) as error:
-            yield at, said(error).removeprefix("certificate 1: ")
+            yield error_path, describe_error(error).removeprefix("certificate 1: ")
 
 
 def check_control_tls(tls: Tls | None, control: Address) -> Iterator[Finding]:
@@ -169,7 +178,7 @@ def check_control_tls(tls: Tls | None, control: Address) -> Iterator[Finding]:
     yield from check_tls(tls, ("control_tls",))
 
 
-def check_client_tls(tls: ClientTls, place: Path) -> Iterator[Finding]:
-    """Yield the settings of the section at `place` that contradict each other."""
+def check_client_tls(tls: ClientTls, path: Path) -> Iterator[Finding]:
+    """Yield the settings of the section at `path` that contradict each other."""
     if not tls.verify and (tls.ca_file is not None or tls.server_name is not None):
-        yield (*place, "verify"), "ca_file and server_name have no effect with verify: false"
+        yield (*path, "verify"), "ca_file and server_name have no effect with verify: false"

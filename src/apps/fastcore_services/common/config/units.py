@@ -1,4 +1,4 @@
-"""The value types settings share: durations, sizes and addresses, as people write them and as programs use them."""
+"""Parsing and formatting of the durations, sizes and addresses used in settings."""
 
 import ipaddress
 import re
@@ -12,30 +12,30 @@ _DURATION_UNITS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_
 _SIZE_UNITS = {"": 1, "B": 1, "KB": 1 << 10, "MB": 1 << 20, "GB": 1 << 30, "TB": 1 << 40}
 _DURATION = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,6})?)\s*(ms|s|m|h|d)?")
 _SIZE = re.compile(r"([0-9]{1,19}(?:\.[0-9]{1,6})?)\s*([KMGT]?B?)", re.IGNORECASE)
-_LONGEST_MS = 366 * 86_400_000
+_DURATION_MAX_MS = 366 * 86_400_000
 
 
 def parse_duration(value: Any) -> int:
-    """Milliseconds of `500ms`, `2s`, `1.5m`, `1h`, `1d`, or of a number of seconds.
+    """Convert a duration such as `500ms`, `2s`, `1.5m`, `1h` or `1d`, or a number of seconds, to milliseconds.
 
-    Raises ValueError for anything else, for a negative or a too long (over a year) one, and for a fraction of a
-    millisecond, which no timer here keeps.
+    Raises:
+        ValueError: The value is malformed, negative, over a year, or not a whole number of milliseconds.
     """
     if isinstance(value, bool) or not isinstance(value, int | float | str):
-        raise ValueError("a duration is written 500ms, 2s, 1m, 1h, or as a number of seconds")
-    found = _DURATION.fullmatch(str(value).strip())
-    if not found:
-        raise ValueError(f"{value!r} is no duration: write 500ms, 2s, 1m, 1h, or a number of seconds")
-    milliseconds = float(found[1]) * _DURATION_UNITS[found[2] or "s"]
-    if milliseconds > _LONGEST_MS:
-        raise ValueError(f"{value!r} is longer than a year")
+        raise ValueError("a duration must be a string such as 500ms, 2s, 1m or 1h, or a number of seconds")
+    match = _DURATION.fullmatch(str(value).strip())
+    if not match:
+        raise ValueError(f"{value!r} is not a valid duration: write 500ms, 2s, 1m, 1h, or a number of seconds")
+    milliseconds = float(match[1]) * _DURATION_UNITS[match[2] or "s"]
+    if milliseconds > _DURATION_MAX_MS:
+        raise ValueError(f"{value!r} must not be longer than a year")
     if milliseconds != int(milliseconds):
-        raise ValueError(f"{value!r} is finer than a millisecond")
+        raise ValueError(f"{value!r} must be a whole number of milliseconds")
     return int(milliseconds)
 
 
 def format_duration(milliseconds: int) -> str:
-    """The shortest writing `parse_duration` reads back: 1500 is 1500ms, 60000 is 1m."""
+    """Format a duration in the largest unit that is exact: 1500 becomes "1500ms", and 60000 becomes "1m"."""
     for unit in ("d", "h", "m", "s"):
         if milliseconds and milliseconds % _DURATION_UNITS[unit] == 0:
             return f"{milliseconds // _DURATION_UNITS[unit]}{unit}"
@@ -43,22 +43,22 @@ def format_duration(milliseconds: int) -> str:
 
 
 def parse_size(value: Any) -> int:
-    """Bytes of `64KB`, `1MB`, `1.5GB` (powers of 1024, as servers count) or of a whole number. Raises ValueError."""
+    """Convert an integer or a size such as `64KB` or `1.5GB` (powers of 1024) to bytes. Raises ValueError."""
     if isinstance(value, bool) or not isinstance(value, int | str):
-        raise ValueError("a size is written 64KB, 1MB, 2GB, or as a number of bytes")
-    found = _SIZE.fullmatch(str(value).strip())
-    if not found:
-        raise ValueError(f"{value!r} is no size: write 64KB, 1MB, 2GB, or a number of bytes")
-    unit = found[2].upper()
+        raise ValueError("a size must be a string such as 64KB, 1MB or 2GB, or a number of bytes")
+    match = _SIZE.fullmatch(str(value).strip())
+    if not match:
+        raise ValueError(f"{value!r} is not a valid size: write 64KB, 1MB, 2GB, or a number of bytes")
+    unit = match[2].upper()
     factor = _SIZE_UNITS[unit if unit.endswith("B") or not unit else unit + "B"]
-    size = int(found[1]) * factor if "." not in found[1] else int(float(found[1]) * factor)
+    size = int(match[1]) * factor if "." not in match[1] else int(float(match[1]) * factor)
     if size >= 1 << 62:
-        raise ValueError(f"{value!r} is too large")
+        raise ValueError(f"{value!r} is too large: a size must be less than 2^62 bytes")
     return size
 
 
 def format_size(size: int) -> str:
-    """The shortest writing `parse_size` reads back: 65536 is 64KB."""
+    """Format a number of bytes in the largest unit that is exact: 65536 becomes "64KB"."""
     for unit in ("TB", "GB", "MB", "KB"):
         if size and size % _SIZE_UNITS[unit] == 0:
             return f"{size // _SIZE_UNITS[unit]}{unit}"
@@ -67,7 +67,7 @@ def format_size(size: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where to listen or connect: a host with a port, or a unix socket (`path` set, port 0)."""
+    """A socket address: either a host and port, or the `path` of a Unix socket (with port 0)."""
 
     host: str
     port: int
@@ -80,7 +80,7 @@ class Address:
 
     @property
     def is_loopback(self) -> bool:
-        """True when only this machine can reach it."""
+        """Whether the address is reachable only from this machine."""
         if self.path or self.host == "localhost":
             return True
         try:
@@ -98,54 +98,54 @@ _HOST_LABEL = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?")
 
 
 def is_host_name(text: str) -> bool:
-    """True for a DNS name as RFC 1123 has it (underscores allowed, as containers use them)."""
+    """Return whether `text` is a host name (RFC 1123). Underscores are allowed, because container names use them."""
     return 0 < len(text) <= 253 and all(_HOST_LABEL.fullmatch(label) for label in text.removesuffix(".").split("."))
 
 
 def parse_address(value: Any) -> Address:
-    """`host:port`, `[ipv6]:port`, `:port` (every interface) or `unix:/path`. Raises ValueError with the reason."""
+    """Parse `host:port`, `[ipv6]:port`, `:port` (all interfaces) or `unix:/path`. Raises ValueError."""
     if isinstance(value, Address):
         return value
-    how = "write host:port, [ipv6]:port or unix:/path"
+    hint = "write host:port, [ipv6]:port or unix:/path"
     if not isinstance(value, str) or not value:
-        raise ValueError(f"an address is a string: {how}")
+        raise ValueError(f"an address must be a non-empty string: {hint}")
     if "://" in value:
-        raise ValueError(f"{value!r} is a URL: {how}, without a scheme")
+        raise ValueError(f"{value!r} is a URL: {hint}, without a scheme")
     if "@" in value and not value.startswith("unix:"):
-        raise ValueError(f"an address must not contain a user name or password: {how}")
+        raise ValueError(f"an address must not contain a user name or password: {hint}")
     if value.startswith("unix:"):
         path = value.removeprefix("unix:")
         if not path.startswith("/"):
-            raise ValueError(f"{value!r}: the path of a unix socket starts with /")
+            raise ValueError(f"{value!r}: the path of a Unix socket must start with /")
         if len(path.encode()) > 107:
-            raise ValueError(f"{value!r}: the path of a unix socket has at most 107 bytes (sun_path)")
+            raise ValueError(f"{value!r}: the path of a Unix socket must have at most 107 bytes (sun_path)")
         return Address("", 0, str(PurePath(path)))
     host, colon, port_text = value.rpartition(":")
     if not colon or not port_text:
-        raise ValueError(f"{value!r} has no port: {how}")
+        raise ValueError(f"{value!r} has no port: {hint}")
     if not port_text.isascii() or not port_text.isdigit() or len(port_text) > 5 or not 1 <= int(port_text) <= 65535:
-        raise ValueError(f"{value!r}: a port is a number from 1 to 65535")
+        raise ValueError(f"{value!r}: the port must be a number from 1 to 65535")
     if host.startswith("[") and host.endswith("]"):
         try:
             host = str(ipaddress.IPv6Address(host[1:-1]))
         except ValueError:
-            raise ValueError(f"{value!r}: {host} is no IPv6 address") from None
+            raise ValueError(f"{value!r}: {host} is not a valid IPv6 address") from None
     elif ":" in host:
-        raise ValueError(f"{value!r}: an IPv6 address stands in brackets, as in [::1]:8080")
+        raise ValueError(f"{value!r}: an IPv6 address must be in brackets, as in [::1]:8080")
     elif re.fullmatch(r"[0-9.]+", host):
         try:
             host = str(ipaddress.IPv4Address(host))
         except ValueError:
-            raise ValueError(f"{value!r}: {host} is no IPv4 address") from None
+            raise ValueError(f"{value!r}: {host} is not a valid IPv4 address") from None
     elif host in ("", "*"):
-        host = "0.0.0.0"  # noqa: S104 (asked for by its own writing)
+        host = "0.0.0.0"  # noqa: S104 (the user requested all interfaces)
     elif not is_host_name(host):
-        raise ValueError(f"{value!r}: {host!r} is no host name")
+        raise ValueError(f"{value!r}: {host!r} is not a valid host name")
     return Address(host, int(port_text))
 
 
 def _whole_number(value: Any) -> Any:
-    if isinstance(value, bool):  # pydantic would take true for 1
+    if isinstance(value, bool):  # pydantic would convert true to 1.
         raise ValueError("expected a number")
     return value
 

@@ -1,11 +1,10 @@
-"""YAML as plain data that remembers where each value stood.
+"""A YAML reader that returns plain data and records the source position of each value.
 
-Settings files come from people and from their templates, so the reader is bounded (bytes, depth, values, aliases),
-knows only the plain types of YAML 1.2 (null, bool, int, float, string, list, mapping; no tags), refuses duplicate keys,
-and reports every error it can with line and column. `off`, `yes` and `no` are strings, as YAML 1.2 says.
+It supports only the core types of YAML 1.2 (null, bool, int, float, string, list and mapping), so `off`, `yes` and `no`
+are strings. It rejects tags and duplicate keys, and reports errors with line and column.
 
-It walks the parser's events instead of composing a tree first: that is what lets depth and alias bounds hold *before*
-anything is built, and no recursion depends on the input.
+File size, nesting depth, value count and alias count are limited. The reader consumes parser events instead of a
+composed tree, so it enforces the limits before it builds the data, and it does not recurse.
 """
 
 import contextlib
@@ -24,7 +23,7 @@ Path = tuple[str | int, ...]
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """A place in a file; line and column count from 1."""
+    """A position in a file. Lines and columns start at 1."""
 
     file: str
     line: int
@@ -36,9 +35,9 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One thing wrong with the settings: where, which key, and what.
+    """An error in the settings, with the path of the key and its location.
 
-    `position` is None for what has no place in a file (an environment variable, a flag); `source` then names it.
+    If the value came from an environment variable or a flag, `position` is None and `source` names the origin.
     """
 
     path: Path
@@ -52,7 +51,7 @@ class Problem:
 
 
 def dotted(path: Path) -> str:
-    """Written form of a key's path: ('routes', 3, 'path') is routes[3].path."""
+    """Format the path of a key: ('routes', 3, 'path') becomes "routes[3].path"."""
     out = ""
     for step in path:
         if isinstance(step, int):
@@ -66,7 +65,7 @@ def dotted(path: Path) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """What a settings file may cost. 10,000 routes of 10 keys are 5 MB and 200,000 values."""
+    """Size limits for a config file. For scale, 10,000 routes with 10 keys each are 5 MB and 200,000 values."""
 
     file_bytes: int = 16 * 1024 * 1024
     depth: int = 32
@@ -76,7 +75,7 @@ class Bounds:
 
 @dataclass(slots=True)
 class Document:
-    """Parsed data, the position of every key and list item, and the problems found on the way."""
+    """The parsed data, the position of every key and list item, and the parse errors."""
 
     file: str
     data: Any = None
@@ -84,31 +83,31 @@ class Document:
     problems: list[Problem] = field(default_factory=list)
 
     def position(self, path: Path) -> Position | None:
-        """Where `path` stands, or the nearest thing around it that the file does have."""
+        """Return the position of `path`, or of its nearest ancestor that is in the file."""
         for end in range(len(path), -1, -1):
             if path[:end] in self.positions:
                 return self.positions[path[:end]]
         return None
 
 
-class _Refused(Exception):
-    """Reading cannot go on: a bound was passed."""
+class _FatalParseError(Exception):
+    """Stops parsing after an unrecoverable error, such as an exceeded limit."""
 
 
 _NULL = re.compile(r"~|null|Null|NULL|")
 _BOOL = re.compile(r"true|True|TRUE|false|False|FALSE")
 _INT = re.compile(r"[-+]?[0-9]+|0o[0-7]+|0x[0-9a-fA-F]+")
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
-_DIGITS = 400  # longer numbers are no number anyone means, and int() is quadratic
+_DIGITS_MAX = 400  # Longer scalars stay strings, because int() takes quadratic time.
 
 
 def plain_scalar(text: str) -> Any:
-    """The value of an unquoted scalar by the core schema of YAML 1.2.2, section 10.3.2 (without .inf and .nan)."""
+    """Convert an unquoted scalar by the YAML 1.2.2 core schema (section 10.3.2), except for .inf and .nan."""
     if _NULL.fullmatch(text):
         return None
     if _BOOL.fullmatch(text):
         return text[0] in "tT"
-    if len(text) <= _DIGITS:
+    if len(text) <= _DIGITS_MAX:
         if _INT.fullmatch(text):
             return int(text, {"0o": 8, "0x": 16}.get(text[:2], 10))
         if _FLOAT.fullmatch(text):
@@ -117,20 +116,20 @@ def plain_scalar(text: str) -> Any:
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenContainer:
     """A mapping or list that is being filled."""
 
     value: dict[str, Any] | list[Any]
     path: Path
     key: str | None = None
-    skip: bool = False  # the value that follows belongs to a key already refused
+    skip: bool = False  # Discard the next value, because its key is a duplicate.
 
 
 class _Reader:
     def __init__(self, document: Document, bounds: Bounds):
         self.document = document
         self.bounds = bounds
-        self.stack: list[_Open] = []
+        self.stack: list[_OpenContainer] = []
         self.anchors: dict[str, Any] = {}
         self.values = 0
         self.aliases = 0
@@ -142,7 +141,7 @@ class _Reader:
                 case events.DocumentStartEvent():
                     self.documents += 1
                     if self.documents > 1:
-                        self.refuse(event, (), "only one document may stand in the file")
+                        self.abort(event, (), "the file must contain only one document")
                 case events.ScalarEvent():
                     self.scalar(event)
                 case events.MappingStartEvent():
@@ -155,19 +154,19 @@ class _Reader:
                     self.stack.pop()
 
     def problem(self, event: Any, path: Path, message: str) -> None:
-        self.document.problems.append(Problem(path, message, self.place(event)))
+        self.document.problems.append(Problem(path, message, self.position(event)))
 
-    def refuse(self, event: Any, path: Path, message: str) -> None:
+    def abort(self, event: Any, path: Path, message: str) -> None:
         self.problem(event, path, message)
-        raise _Refused
+        raise _FatalParseError
 
-    def place(self, event: Any) -> Position:
+    def position(self, event: Any) -> Position:
         return Position(self.document.file, event.start_mark.line + 1, event.start_mark.column + 1)
 
     def count(self, event: Any, number: int = 1) -> None:
         self.values += number
         if self.values > self.bounds.values:
-            self.refuse(event, (), f"more than {self.bounds.values} values")
+            self.abort(event, (), f"the file must not have more than {self.bounds.values} values")
 
     def expects_key(self) -> bool:
         return bool(self.stack) and isinstance(self.stack[-1].value, dict) and self.stack[-1].key is None
@@ -185,18 +184,18 @@ class _Reader:
         path = self.next_path()
         if not self.stack:
             self.document.data = value
-            self.document.positions[path] = self.place(event)
+            self.document.positions[path] = self.position(event)
             return
         top = self.stack[-1]
         if isinstance(top.value, list):
-            self.document.positions[path] = self.place(event)
+            self.document.positions[path] = self.position(event)
             top.value.append(value)
         else:
             if not top.skip and top.key is not None:
                 top.value[top.key] = value
             top.key, top.skip = None, False
 
-    def tagged(self, event: Any, path: Path) -> None:
+    def reject_tag(self, event: Any, path: Path) -> None:
         if event.tag is not None and str(event.tag) not in ("!", "tag:yaml.org,2002:str"):
             self.problem(event, path, "tags are not allowed here; quote a value that starts with !")
 
@@ -205,9 +204,9 @@ class _Reader:
         if self.expects_key():
             self.key(event)
             return
-        self.tagged(event, self.next_path())
+        self.reject_tag(event, self.next_path())
         if any("\ud800" <= letter <= "\udfff" for letter in event.value):
-            self.problem(event, self.next_path(), "half a surrogate pair is no character; write the character itself")
+            self.problem(event, self.next_path(), "surrogate code points are not allowed; write the character itself")
         plain = not event.style and event.tag is None
         value = plain_scalar(event.value) if plain else event.value
         if event.anchor:
@@ -219,45 +218,45 @@ class _Reader:
         assert isinstance(top.value, dict)
         top.key = event.value
         path = (*top.path, event.value)
-        self.tagged(event, path)
+        self.reject_tag(event, path)
         if event.value in top.value:
             first = self.document.positions[path]
-            self.problem(event, path, f"this key stands here twice (first in line {first.line})")
+            self.problem(event, path, f"duplicate key (first in line {first.line})")
             top.skip = True
         else:
-            self.document.positions[path] = self.place(event)
+            self.document.positions[path] = self.position(event)
 
     def open(self, event: Any, value: dict[str, Any] | list[Any]) -> None:
         self.count(event)
         if self.expects_key():
-            self.refuse(event, self.stack[-1].path, "a key must be a plain string")
+            self.abort(event, self.stack[-1].path, "a key must be a plain string")
         path = self.next_path()
-        self.tagged(event, path)
+        self.reject_tag(event, path)
         if len(self.stack) >= self.bounds.depth:
-            self.refuse(event, path[:3], f"nested deeper than {self.bounds.depth} levels")
+            self.abort(event, path[:3], f"values must not be nested deeper than {self.bounds.depth} levels")
         self.put(event, value)
-        self.stack.append(_Open(value, path))
+        self.stack.append(_OpenContainer(value, path))
         if event.anchor:
             self.anchors[event.anchor] = value
 
     def alias(self, event: Any) -> None:
         self.aliases += 1
         if self.aliases > self.bounds.aliases:
-            self.refuse(event, (), f"more than {self.bounds.aliases} aliases")
+            self.abort(event, (), f"the file must not have more than {self.bounds.aliases} aliases")
         if self.expects_key():
-            self.refuse(event, self.stack[-1].path, "a key must be a plain string")
+            self.abort(event, self.stack[-1].path, "a key must be a plain string")
         path = self.next_path()
         if event.anchor not in self.anchors:
-            self.refuse(event, path, "this alias names no anchor above; quote a value that starts with *")
+            self.abort(event, path, "this alias names no anchor above; quote a value that starts with *")
         value = self.anchors[event.anchor]
         if any(entry.value is value for entry in self.stack):
-            self.refuse(event, path, f"*{event.anchor} contains itself")
-        self.count(event, size_of(value, self.bounds.values))
+            self.abort(event, path, f"*{event.anchor} contains itself")
+        self.count(event, count_values(value, self.bounds.values))
         self.put(event, value)
 
 
-def size_of(value: Any, limit: int) -> int:
-    """Values inside `value` with aliases written out, counted no further than `limit`."""
+def count_values(value: Any, limit: int) -> int:
+    """Count the values in `value`, with aliases expanded. Stop once the count exceeds `limit`."""
     count, pending = 0, [value]
     while pending and count <= limit:
         item = pending.pop()
@@ -270,12 +269,14 @@ def size_of(value: Any, limit: int) -> int:
 
 
 def parse(text: str, file: str, bounds: Bounds = Bounds()) -> Document:
-    """Reads one YAML document; never raises for what is in it: see `Document.problems`."""
+    """Parse one YAML document. Errors are reported in `Document.problems` instead of being raised."""
     document = Document(file)
     if len(text.encode("utf-8", "surrogatepass")) > bounds.file_bytes:
-        document.problems.append(Problem((), f"larger than {bounds.file_bytes} bytes", Position(file, 1, 1)))
+        document.problems.append(
+            Problem((), f"the file must not be larger than {bounds.file_bytes} bytes", Position(file, 1, 1))
+        )
         return document
-    with contextlib.suppress(_Refused, YAMLError, ValueError):
+    with contextlib.suppress(_FatalParseError, YAMLError, ValueError):
         _Reader(document, bounds).read(YAML(typ="safe", pure=False).parse(text))
         if not document.problems:
             return document
@@ -283,17 +284,16 @@ def parse(text: str, file: str, bounds: Bounds = Bounds()) -> Document:
 
 
 def _parse_in_python(text: str, file: str, bounds: Bounds) -> Document:
-    """libyaml (in C, five times as fast) reads what is right; who has made a mistake is told by the parser that knows
-    YAML 1.2 and says more clearly what it is."""
+    """Parse with the pure Python parser: five times slower than libyaml, but with YAML 1.2 and clearer errors."""
     document = Document(file)
     try:
         _Reader(document, bounds).read(YAML(typ="safe", pure=True).parse(text))
-    except _Refused:
+    except _FatalParseError:
         pass
     except MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
-        place = Position(file, mark.line + 1, mark.column + 1) if mark else Position(file, 1, 1)
-        document.problems.append(Problem((), f"not YAML: {error.problem or error.context}", place))
+        position = Position(file, mark.line + 1, mark.column + 1) if mark else Position(file, 1, 1)
+        document.problems.append(Problem((), f"invalid YAML: {error.problem or error.context}", position))
     except (YAMLError, ValueError) as error:
-        document.problems.append(Problem((), f"not YAML: {str(error).splitlines()[0]}", Position(file, 1, 1)))
+        document.problems.append(Problem((), f"invalid YAML: {str(error).splitlines()[0]}", Position(file, 1, 1)))
     return document

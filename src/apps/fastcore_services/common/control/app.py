@@ -1,4 +1,4 @@
-"""What every control plane has: health, figures, settings and the description of it all, behind the same guard."""
+"""Builds a control plane application with the standard endpoints: probes, metrics, status, config and OpenAPI."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -9,7 +9,7 @@ from pydantic import SecretStr
 
 from fastcore import __version__
 from fastcore.metrics import OPENMETRICS
-from fastcore_services.common.config.loader import Loaded, described
+from fastcore_services.common.config.loader import Loaded, describe_settings
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.control import openapi, problems
 from fastcore_services.common.control.guard import DataPlaneAuth, Guard
@@ -18,6 +18,8 @@ from fastcore_services.common.runtime import background
 
 
 class Settings(Protocol):
+    """The settings that the control plane needs for access control."""
+
     @property
     def control(self) -> Address: ...
     @property
@@ -27,30 +29,30 @@ class Settings(Protocol):
 
 
 class Plane(Protocol):
-    """What is told of a service. All answers are quick, and about all of its workers."""
+    """The service as its control plane sees it. Each method must return quickly and cover all workers."""
 
     @property
     def settings(self) -> Settings: ...
 
     @property
     def started(self) -> float:
-        """Seconds since 1970."""
+        """The service's start time, in seconds since the Unix epoch."""
         ...
 
     def not_ready(self) -> list[str]:
-        """Why nothing should come here; empty when it may."""
+        """Return the reasons why the service cannot accept traffic, or an empty list if it is ready."""
         ...
 
     def status(self) -> dict[str, Any]:
-        """What /status says besides version, uptime and whether it is ready."""
+        """Return the service-specific fields of the /status response."""
         ...
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
-        """Content type and text of the figures (`fastcore.metrics`)."""
+        """Return the content type and body of the /metrics response for the given Accept header."""
         ...
 
 
-def create_app(
+def create_control_app(
     title: str,
     plane: Plane,
     endpoints: Sequence[Endpoint],
@@ -59,9 +61,15 @@ def create_app(
     outer: Sequence[Any] = (),
     data_plane: DataPlaneAuth | None = None,
 ) -> "falcon.App[Any, Any]":
-    """title: of the API's description. endpoints: what the service has of its own. loaded: reads the settings for
-    /config, where the service has no such endpoint of its own. outer: middleware around the guard. data_plane: the
-    credentials that clients need, if any."""
+    """Return the Falcon application for a service's control plane.
+
+    Args:
+        title: The title of the OpenAPI document.
+        endpoints: The service-specific endpoints.
+        loaded: Returns the settings for /config. Omit it if the service defines that endpoint itself.
+        outer: Middleware that runs before access control.
+        data_plane: The credentials that data plane clients need, if any.
+    """
 
     def not_ready() -> list[str]:
         return [*plane.not_ready(), *background.failures()]
@@ -91,27 +99,31 @@ def create_app(
 
     def config(req: falcon.Request, resp: falcon.Response) -> None:
         assert loaded is not None
-        resp.media = described(loaded())
+        resp.media = describe_settings(loaded())
 
     def describe(req: falcon.Request, resp: falcon.Response) -> None:
         resp.media = openapi.document(title, table)
 
     table = (
-        Endpoint("/livez", "This worker answers.", livez, needs_token=False),
+        Endpoint("/livez", "Liveness probe. Succeeds if this worker responds.", livez, needs_token=False),
         Endpoint(
             "/readyz",
-            "The service takes what comes; the reasons why not need the token.",
+            "Readiness probe. The reasons for a failure are shown only to authorized requests.",
             readyz,
-            answers={200: "ready", 503: "not ready"},
+            responses={200: "ready", 503: "not ready"},
             needs_token=False,
         ),
         Endpoint(
-            "/metrics", "Figures over all workers; Accept chooses the format.", metrics, OPENMETRICS, {"type": "string"}
+            "/metrics",
+            "Get the metrics of all workers. The Accept header selects the format.",
+            metrics,
+            OPENMETRICS,
+            {"type": "string"},
         ),
-        Endpoint("/status", "Version, uptime, and what there is to do.", status),
-        *([Endpoint("/config", "The settings, and where each comes from.", config)] if loaded is not None else []),
+        Endpoint("/status", "Get the version, uptime and state of the service.", status),
+        *([Endpoint("/config", "Get the effective settings and their origins.", config)] if loaded is not None else []),
         *endpoints,
-        Endpoint("/openapi.json", "This document.", describe),
+        Endpoint("/openapi.json", "Get this OpenAPI document.", describe),
     )
     settings = plane.settings
     token = settings.control_token.get_secret_value() if settings.control_token else None

@@ -1,10 +1,10 @@
-"""Who changed what through a control plane: one JSON object a line, written before the change is answered.
+"""The audit log of a control plane. Each change is written as one JSON line before the response is sent.
 
     {"time": "2026-01-31T23:59:59.123Z", "by": "192.0.2.7", "method": "PUT", "path": "/config", "status": 200,
      "number": 12, ...}
 
-Requests that were refused stand there as well, with the status they got. What else a line tells, handlers put into
-`details(req)`; secrets are none of it.
+Rejected requests are also logged, with their status. Handlers can add fields through `details(req)`, but must not add
+secrets.
 """
 
 import json
@@ -26,16 +26,16 @@ from fastcore_services.common.runtime.threads import in_thread
 
 log = logging.getLogger("fastcore.audit")
 
-READING = ("GET", "HEAD", "OPTIONS")
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 WAIT_SECONDS = 5.0  # How long a response waits for its entry to be synced.
 
 
 def details(req: falcon.Request) -> dict[str, Any]:
-    """What the line of this request will tell besides; to be filled."""
+    """Return the dict in which a handler can put extra fields for this request's audit entry."""
     if "audit" not in req.context:
         req.context.audit = {}
-    found: dict[str, Any] = req.context.audit
-    return found
+    fields: dict[str, Any] = req.context.audit
+    return fields
 
 
 class AuditTrail:
@@ -45,16 +45,16 @@ class AuditTrail:
 
     Args:
         path: `-` for the process log, `off`, or a file. The file is opened for each entry, so it can be rotated.
-        but: The URI templates of data requests, which are not recorded.
+        exclude: The URI templates of data requests, which are not recorded.
     """
 
-    def __init__(self, path: str, but: Collection[str] = ()):
-        self._path, self._but = path, but
+    def __init__(self, path: str, exclude: Collection[str] = ()):
+        self._path, self._exclude = path, exclude
         self._writing = gevent.lock.Semaphore()  # A hung disk must not occupy the whole thread pool.
         self._overdue = gevent.pool.Group()
 
     def process_response(self, req: falcon.Request, resp: falcon.Response, resource: object, succeeded: bool) -> None:
-        if req.method in READING or self._path == "off" or req.uri_template in self._but:
+        if req.method in SAFE_METHODS or self._path == "off" or req.uri_template in self._exclude:
             return
         entry = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),

@@ -26,7 +26,7 @@ SECURITY_HEADERS = {
     "Referrer-Policy": "no-referrer",
     "Cache-Control": "no-store",
 }
-NOTHING_MAY_LOAD = "default-src 'none'; frame-ancestors 'none'"
+DENY_ALL_POLICY = "default-src 'none'; frame-ancestors 'none'"
 LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
 MONITORING_PATHS = frozenset({"/metrics", "/status", "/statistics", "/config", "/openapi.json"})
 """GET on these paths shows neither client data nor secrets."""
@@ -37,7 +37,7 @@ class DataPlaneAuth:
     """States that a service's clients must authenticate."""
 
     password: SecretStr | None
-    """Stands in for a missing `control_token`. None if clients only use credentials such as JWTs or certificates."""
+    """Used in place of a missing `control_token`. None if clients only use JWTs, certificates or similar."""
 
 
 def data_plane_auth(password: SecretStr | None, tls: Tls | None) -> DataPlaneAuth | None:
@@ -46,7 +46,7 @@ def data_plane_auth(password: SecretStr | None, tls: Tls | None) -> DataPlaneAut
 
 
 class Guard:
-    """Falcon middleware. `open_paths` need no token: they hold nothing secret."""
+    """Falcon middleware for access control. `open_paths` need no token, so they must expose no secrets."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class Guard:
         self._open = frozenset(open_paths)
 
     def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
-        if self._local and not self._names_us(req):
+        if self._local and not self._is_allowed_host(req):
             raise falcon.HTTPError(
                 421, description="the Host header does not name this control plane; see control_hosts"
             )
@@ -71,7 +71,7 @@ class Guard:
             raise falcon.HTTPForbidden(description="pages of other origins must not send changes to this port")
         if self._token is None:
             if not is_local_peer(req.env.get("REMOTE_ADDR", "")):
-                raise falcon.HTTPForbidden(description="without control_token only this machine is answered")
+                raise falcon.HTTPForbidden(description="only local clients are served unless control_token is set")
             if self._data_plane and req.path not in self._open and not (is_read and req.path in MONITORING_PATHS):
                 _require_password(req, self._data_plane.password)
         elif req.path not in self._open and not self.is_authorized(req):
@@ -83,13 +83,13 @@ class Guard:
         for name, value in SECURITY_HEADERS.items():
             resp.set_header(name, value)
         if resp.get_header("Content-Security-Policy") is None:
-            resp.set_header("Content-Security-Policy", NOTHING_MAY_LOAD)
+            resp.set_header("Content-Security-Policy", DENY_ALL_POLICY)
 
     def is_authorized(self, req: falcon.Request) -> bool:
-        """True when no token is needed or this request carries it."""
+        """Return whether the request has the control token, or no token is configured."""
         return self._token is None or _has_bearer_token(req, self._token)
 
-    def _names_us(self, req: falcon.Request) -> bool:
+    def _is_allowed_host(self, req: falcon.Request) -> bool:
         return host_name(req.get_header("Host") or "") in self._hosts
 
 
@@ -115,14 +115,14 @@ def bearer_header(token: str) -> str:
 
 
 def host_name(authority: str) -> str:
-    """The name in a Host header, lower case, without port and brackets."""
+    """Return the host name in a Host header, in lower case and without the port or brackets."""
     if authority.startswith("["):
         return authority[1:].partition("]")[0].lower()
     return authority.rpartition(":")[0].lower() if ":" in authority else authority.lower()
 
 
 def is_local_peer(peer: Any) -> bool:
-    """True for loopback addresses and for unix sockets, whose peer has no address."""
+    """Return whether `peer` is a loopback address or is empty, as it is for a Unix socket."""
     if not peer:
         return True
     try:

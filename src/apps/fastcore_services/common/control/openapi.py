@@ -1,4 +1,4 @@
-"""One table of endpoints is both Falcon's routes and the OpenAPI 3.1 document, so the two cannot differ."""
+"""Generates both the Falcon routes and the OpenAPI 3.1 document from one table of endpoints, so they always match."""
 
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -14,9 +14,9 @@ from fastcore import __version__
 BODY_BYTES = 65_536
 
 Handler = Callable[..., None]
-"""Gets request and response, and what the path names as keywords."""
+"""Called with the request, the response, and the path parameters as keyword arguments."""
 
-_NAMES = re.compile(r"{(\w+)}")
+_PATH_PARAMETER = re.compile(r"{(\w+)}")
 
 PROBLEM = {
     "type": "object",
@@ -32,36 +32,36 @@ PROBLEM = {
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """One method of a path: what it answers, and who answers it."""
+    """One HTTP method on one path, with its handler and its OpenAPI description."""
 
     path: str
-    """With names of what varies: `/queues/{queue}`."""
+    """A URI template, such as `/queues/{queue}`."""
     summary: str
     handler: Handler
     media_type: str = "application/json"
     schema: Any = field(default_factory=lambda: {"type": "object"})
-    """Of the answer: JSON Schema, or a type that msgspec can describe."""
-    answers: dict[int, str] = field(default_factory=lambda: {200: "the answer"})
-    refusals: dict[int, str] = field(default_factory=dict)
-    """Statuses that are answered with a problem document, and when."""
+    """The schema of the response body: a JSON Schema, or a type that msgspec supports."""
+    responses: dict[int, str] = field(default_factory=lambda: {200: "success"})
+    errors: dict[int, str] = field(default_factory=dict)
+    """Descriptions of the error responses (RFC 9457 problem details), by status code."""
     needs_token: bool = True
     method: Literal["GET", "POST", "PUT", "DELETE"] = "GET"
     body: Any = None
-    """The same of the document that is sent."""
+    """The schema of the request body, in the same form as `schema`."""
     body_types: tuple[str, ...] = (falcon.MEDIA_JSON,)
     body_bytes: int = BODY_BYTES
     query: Mapping[str, str] = field(default_factory=dict)
-    """Parameters by name, each with what it means."""
+    """Query parameters by name, each with a description."""
     headers: Mapping[str, str] = field(default_factory=dict)
     """Optional request headers by name, each with a description."""
 
 
 class _Resource:
-    """The methods of one path.
+    """The Falcon resource for all methods of one path.
 
-    What changes something must be a request that a page of a foreign site cannot make a browser send without asking
-    first: without a token the peer's address alone lets a request in, and a browser on this machine has that. A PUT or
-    a DELETE is one by itself, a POST by the media type of its body.
+    To prevent CSRF, every request that changes state must be of a kind that needs a CORS preflight. Without a token,
+    any local client is authorized, including a browser. PUT and DELETE always need a preflight; POST needs one because
+    of its required media type.
     """
 
     def __init__(self, endpoints: Sequence[Endpoint]):
@@ -69,59 +69,67 @@ class _Resource:
             setattr(
                 self,
                 f"on_{endpoint.method.lower()}",
-                _reading(endpoint) if endpoint.method == "GET" else _changing(endpoint),
+                _read_responder(endpoint) if endpoint.method == "GET" else _write_responder(endpoint),
             )
             if endpoint.method == "GET":
-                self.on_head = _reading(endpoint)
+                self.on_head = _read_responder(endpoint)
 
 
-def _reading(endpoint: Endpoint) -> Handler:
-    def answer(req: falcon.Request, resp: falcon.Response, **names: str) -> None:
-        endpoint.handler(req, resp, **_decoded(names))
+def _read_responder(endpoint: Endpoint) -> Handler:
+    def respond(req: falcon.Request, resp: falcon.Response, **params: str) -> None:
+        endpoint.handler(req, resp, **_decode_params(params))
 
-    return answer
+    return respond
 
 
-def _changing(endpoint: Endpoint) -> Handler:
-    def answer(req: falcon.Request, resp: falcon.Response, **names: str) -> None:
+def _write_responder(endpoint: Endpoint) -> Handler:
+    def respond(req: falcon.Request, resp: falcon.Response, **params: str) -> None:
         needs_type = endpoint.body is not None or endpoint.method == "POST"
         if needs_type and (req.content_type or "").partition(";")[0].strip().lower() not in endpoint.body_types:
-            raise falcon.HTTPUnsupportedMediaType(description=f"send Content-Type: {' or '.join(endpoint.body_types)}")
+            raise falcon.HTTPUnsupportedMediaType(
+                description=f"the request must have Content-Type: {' or '.join(endpoint.body_types)}"
+            )
         if (req.content_length or 0) > endpoint.body_bytes:
-            raise falcon.HTTPContentTooLarge(description=f"a body has at most {endpoint.body_bytes} bytes")
-        endpoint.handler(req, resp, **_decoded(names))
+            raise falcon.HTTPContentTooLarge(
+                description=f"the request body must have at most {endpoint.body_bytes} bytes"
+            )
+        endpoint.handler(req, resp, **_decode_params(params))
 
-    return answer
+    return respond
 
 
 class EncodedPaths:
-    """Falcon middleware for tables whose paths have names in them, before all others. It keeps the path as it was sent,
-    in which a name may have an encoded slash; WSGI's PATH_INFO is decoded as a whole."""
+    """Falcon middleware that routes on the percent-encoded path, so that a path parameter can contain a slash.
+
+    WSGI's PATH_INFO is already decoded. This middleware must be the first in the list.
+    """
 
     def process_request(self, req: falcon.Request, resp: falcon.Response) -> None:
-        sent = str(req.env.get("RAW_URI", "")).partition("?")[0]
-        req.path = sent if unquote(sent) == req.path else quote(req.path)
+        raw_path = str(req.env.get("RAW_URI", "")).partition("?")[0]
+        req.path = raw_path if unquote(raw_path) == req.path else quote(req.path)
 
 
-def _decoded(names: dict[str, str]) -> dict[str, str]:
-    return {name: unquote(value) for name, value in names.items()}
+def _decode_params(params: dict[str, str]) -> dict[str, str]:
+    return {name: unquote(value) for name, value in params.items()}
 
 
 def by_path(endpoints: Sequence[Endpoint]) -> dict[str, list[Endpoint]]:
-    found: dict[str, list[Endpoint]] = {}
+    """Group `endpoints` by their path."""
+    groups: dict[str, list[Endpoint]] = {}
     for endpoint in endpoints:
-        found.setdefault(endpoint.path, []).append(endpoint)
-    return found
+        groups.setdefault(endpoint.path, []).append(endpoint)
+    return groups
 
 
 def add_routes(app: "falcon.App[Any, Any]", endpoints: Sequence[Endpoint]) -> None:
+    """Register `endpoints` as routes of `app`."""
     for path, methods in by_path(endpoints).items():
         app.add_route(path, _Resource(methods))
 
 
 def document(title: str, endpoints: Sequence[Endpoint]) -> dict[str, Any]:
-    """The OpenAPI document of `endpoints`."""
-    endpoints, components = _described(endpoints)
+    """Return the OpenAPI document for `endpoints`."""
+    endpoints, components = _resolve_schemas(endpoints)
     paths = {
         path: {endpoint.method.lower(): _operation(endpoint, single=len(methods) == 1) for endpoint in methods}
         for path, methods in by_path(endpoints).items()
@@ -137,16 +145,16 @@ def document(title: str, endpoints: Sequence[Endpoint]) -> dict[str, Any]:
     }
 
 
-def _described(endpoints: Sequence[Endpoint]) -> tuple[list[Endpoint], dict[str, Any]]:
-    """With schemas in place of types, and what they refer to."""
+def _resolve_schemas(endpoints: Sequence[Endpoint]) -> tuple[list[Endpoint], dict[str, Any]]:
+    """Return the endpoints with their types replaced by JSON Schemas, and the components that the schemas refer to."""
     types = [kind for endpoint in endpoints for kind in (endpoint.schema, endpoint.body) if not _is_schema(kind)]
-    made, components = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
-    schemas = iter(made)
+    generated, components = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
+    schemas = iter(generated)
 
     def schema(kind: Any) -> Any:
         return kind if _is_schema(kind) else next(schemas)
 
-    return [replace(one, schema=schema(one.schema), body=schema(one.body)) for one in endpoints], components
+    return [replace(item, schema=schema(item.schema), body=schema(item.body)) for item in endpoints], components
 
 
 def _is_schema(kind: Any) -> bool:
@@ -157,7 +165,7 @@ def _operation(endpoint: Endpoint, *, single: bool) -> dict[str, Any]:
     name = "_".join(re.findall(r"\w+", endpoint.path)) or "page"
     parameters = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
-        for name in _NAMES.findall(endpoint.path)
+        for name in _PATH_PARAMETER.findall(endpoint.path)
     ]
     parameters += [
         {"name": name, "in": location, "description": text, "schema": {"type": "string"}}
@@ -173,9 +181,9 @@ def _operation(endpoint: Endpoint, *, single: bool) -> dict[str, Any]:
         "responses": {
             **{
                 str(status): {"description": text} | ({} if status == 204 else content)
-                for status, text in endpoint.answers.items()
+                for status, text in endpoint.responses.items()
             },
-            **{str(status): {"description": text, **problem} for status, text in endpoint.refusals.items()},
+            **{str(status): {"description": text, **problem} for status, text in endpoint.errors.items()},
             "default": {"description": "an error (RFC 9457)", **problem},
         },
     }

@@ -1,4 +1,4 @@
-"""Falcon answers errors as RFC 9457 problem details, and never with a traceback."""
+"""Formats Falcon errors as RFC 9457 problem details, without exposing tracebacks."""
 
 import json
 import logging
@@ -13,13 +13,15 @@ log = logging.getLogger("fastcore.control")
 
 
 def install(app: "falcon.App[Any, Any]") -> None:
-    """Makes every error of `app` an application/problem+json answer; unexpected ones are logged and say nothing."""
+    """Make `app` return errors as application/problem+json. Unexpected exceptions are logged and return a generic
+    500.
+    """
     app.set_error_serializer(_serialize)
-    app.add_error_handler(Exception, _unexpected)
+    app.add_error_handler(Exception, _handle_exception)
 
 
 def problem(status: int, detail: str) -> dict[str, Any]:
-    """The document for a status without a type of its own (`about:blank`, whose title is the status phrase)."""
+    """Return a problem document of type `about:blank`, whose title is the phrase for `status`."""
     document = {"type": "about:blank", "title": HTTPStatus(status).phrase, "status": status}
     return {**document, "detail": detail} if detail else document
 
@@ -30,10 +32,10 @@ def _serialize(req: falcon.Request, resp: falcon.Response, error: falcon.HTTPErr
     resp.append_header("Vary", "Accept")
 
 
-def _unexpected(req: falcon.Request, resp: falcon.Response, error: Exception, params: dict[str, Any]) -> None:
+def _handle_exception(req: falcon.Request, resp: falcon.Response, error: Exception, params: dict[str, Any]) -> None:
     if isinstance(error, falcon.HTTPStatus | falcon.HTTPError):
         raise error
     if isinstance(error, ClientDisconnected):  # Any client can cause this, so it must not fill the log.
         raise falcon.HTTPBadRequest(description=f"the request body is incomplete: {error}")
     log.error("%s %s failed", req.method, req.path, exc_info=error)
-    raise falcon.HTTPInternalServerError(description="an unexpected error; the log has it")
+    raise falcon.HTTPInternalServerError(description="unexpected error; see the server log")

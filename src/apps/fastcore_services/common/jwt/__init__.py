@@ -1,1 +1,1 @@
-"""JSON Web Tokens and the keys they are signed with, for every service that believes them."""
+"""Parsing of JSON Web Tokens, and management of the keys that verify them."""

@@ -1,6 +1,6 @@
-"""Settings of the keys that tokens are verified by, and reading them.
+"""Settings for JWT verification keys.
 
-Key material is read once, while the settings are loaded, so that nothing later needs a file or its permissions.
+Key material is read once, while the settings are loaded, so the workers need no access to the files.
 """
 
 import json
@@ -12,11 +12,11 @@ from pydantic import AfterValidator, Field, PrivateAttr, WithJsonSchema
 
 from fastcore_services.common.config import masking
 from fastcore_services.common.config.base import Finding, Listed, Section, split_url
-from fastcore_services.common.config.referenced_files import find_problem, read, said
+from fastcore_services.common.config.referenced_files import describe_error, find_problem, read
 from fastcore_services.common.config.units import Duration, Timeout, parse_address
 from fastcore_services.common.config.yaml_source import Path
 from fastcore_services.common.jwt import jwk
-from fastcore_services.common.jwt.jws import Refused, base64url
+from fastcore_services.common.jwt.jws import CredentialError, base64url
 
 LEEWAY_MAX = 300_000  # RFC 7519, section 4.1.4: "usually no more than a few minutes"
 Algorithm = Literal[
@@ -25,11 +25,14 @@ Algorithm = Literal[
 
 
 def issuer_url(value: str) -> str:
+    """Return `value` if it is an https URL, or an http URL on loopback. Raises ValueError otherwise."""
     parts = split_url(value)
     if parts.scheme not in ("https", "http") or not parts.hostname or "@" in parts.netloc or parts.fragment:
-        raise ValueError("this is no URL of an issuer: write https://issuer.example/path")
+        raise ValueError("the issuer URL must have the form https://issuer.example/path")
     if parts.scheme == "http" and not parse_address(f"{_bracketed(parts.hostname)}:80").is_loopback:
-        raise ValueError(f"{value!r}: whoever can change the answer on its way can make tokens; use https")
+        raise ValueError(
+            f"{value!r} must use https, because an attacker who can modify the response could forge tokens"
+        )
     return value
 
 
@@ -38,74 +41,87 @@ def _bracketed(host: str) -> str:
 
 
 class TokenKey(Section):
+    """A static verification key, read from a file or an environment variable."""
+
     alg: Algorithm
-    """The one algorithm this key is used with; what a token says about it must be the same."""
+    """The only algorithm that this key is used with. A token's `alg` header must match it."""
     file: str | None = None
-    """File with the key: a public key or certificate in PEM, or for HS the secret (one newline at its end is cut)."""
+    """File with a PEM public key or certificate, or with the secret for HS algorithms. One trailing newline is removed
+    from a secret.
+    """
     env: str | None = None
-    """Environment variable with the same."""
+    """Environment variable that holds the key, as an alternative to `file`."""
     encoding: Literal["text", "base64url"] = "text"
-    """How an HS secret is written."""
+    """The encoding of an HS secret."""
     kid: Annotated[str, Field(min_length=1, max_length=256)] | None = None
-    """Only for tokens that name it; without it the key is tried for every token of its algorithm."""
+    """Key ID. Tokens with a different `kid` do not use this key. If unset, the key is tried for every token with its
+    algorithm.
+    """
 
     _material: bytes | None = PrivateAttr(None)
 
 
 class KeySources(Section):
+    """The sources of the keys that verify tokens."""
+
     keys: Annotated[tuple[TokenKey, ...], Field(max_length=64)] = ()
-    """Keys that do not change."""
+    """Static keys."""
     jwks: Annotated[dict[str, Any], WithJsonSchema({"type": "object"}), masking.Secret] | None = None
     """A JWK Set (RFC 7517) of public keys."""
     jwks_file: str | None = None
     """File with a JWK Set."""
     jwks_url: Annotated[str, AfterValidator(issuer_url), masking.SecretUrl] | None = None
-    """Where the issuer publishes its JWK Set. https; http on this machine only. Redirects are not followed."""
+    """URL of the issuer's JWK Set. It must use https, except on loopback. Redirects are not followed."""
     jwks_ca_file: str | None = None
-    """Certificates to verify that server by, in PEM, instead of the system's."""
+    """PEM file with the CAs that verify the server of `jwks_url`. The default is the system's trust store."""
     jwks_refresh: Timeout = 600_000
-    """How often the set is fetched again. While that fails the last good one stays in force."""
+    """How often the JWK Set is refreshed. If a fetch fails, the last valid set stays in use."""
     jwks_interval: Timeout = 10_000
-    """Least time between two fetches, also when tokens name unknown keys or a fetch has failed."""
+    """Minimum time between two fetches of the JWK Set, even after a failure or for a token with an unknown key."""
     jwks_timeout: Timeout = 5_000
-    """How long one fetch may take in all."""
+    """Total time limit for one fetch of the JWK Set."""
     algorithms: Annotated[tuple[Algorithm, ...], Listed] = ()
-    """Algorithms a key from a JWK Set may have. Without it all but HS. A key that does not say (`alg`) has the one of
-    these that fits it; RSA keys that do not say have RS256 unless just one RSA algorithm stands here."""
+    """Algorithms allowed for keys from a JWK Set; by default all except HS. A key without `alg` uses the one allowed
+    algorithm that matches its type. An RSA key without `alg` uses RS256 if that is allowed.
+    """
     leeway: Duration = 30_000
-    """How far clocks may differ, for `exp`, `nbf` and `iat`. At most 5m."""
+    """Allowed clock skew when `exp`, `nbf` and `iat` are checked. At most 5m."""
 
     _documents: tuple[bytes, ...] | None = PrivateAttr(None)
-    """Keys of jwks and jwks_file, once read, and why others were skipped."""
+    """The cached contents of `jwks` and `jwks_file`."""
 
 
 def static_keys(sources: KeySources) -> list[jwk.Key]:
-    """Of settings that were loaded without problems."""
-    return [*(_key(key) for key in sources.keys), *_sets(sources)[0]]
+    """Return the keys from `keys`, `jwks` and `jwks_file`. The settings must have been validated."""
+    return [*(_build_key(key) for key in sources.keys), *_parse_sets(sources)[0]]
 
 
-def check_sources(at: Path, sources: KeySources, environ: Mapping[str, str]) -> Iterator[Finding]:
+def check_sources(path: Path, sources: KeySources, environ: Mapping[str, str]) -> Iterator[Finding]:
+    """Read the key material, and yield the errors in the section at `path`."""
     if not sources.keys and sources.jwks is None and sources.jwks_file is None and sources.jwks_url is None:
-        yield at, "no key to verify by: give keys, jwks, jwks_file or jwks_url"
+        yield path, "a verification key is required: set keys, jwks, jwks_file or jwks_url"
     if sources.leeway > LEEWAY_MAX:
-        yield (*at, "leeway"), "more than 5m: clocks that far apart are to be set, not allowed for"
+        yield (*path, "leeway"), "must not be more than 5m; synchronize the clocks instead"
     if any(name.startswith("HS") for name in sources.algorithms):
-        yield (*at, "algorithms"), "HS is for secrets, which no published set can hold; they stand in keys"
+        yield (
+            (*path, "algorithms"),
+            ("HS algorithms are not allowed for a JWK Set, which is public; put shared secrets in keys"),
+        )
     if sources.jwks_ca_file is not None and (problem := find_problem(sources.jwks_ca_file)):
-        yield (*at, "jwks_ca_file"), problem
+        yield (*path, "jwks_ca_file"), problem
     for index, key in enumerate(sources.keys):
         try:
             _read_key(key, environ)
-            _key(key)
+            _build_key(key)
         except (ValueError, OSError) as error:
-            yield (*at, "keys", index), said(error)
+            yield (*path, "keys", index), describe_error(error)
     try:
-        _, skipped = _sets(sources)
+        _, skipped = _parse_sets(sources)
     except (ValueError, OSError) as error:
-        yield (*at, "jwks_file" if sources.jwks_file else "jwks"), said(error)
+        yield (*path, "jwks_file" if sources.jwks_file else "jwks"), describe_error(error)
     else:
         for reason in skipped:
-            yield (*at, "jwks_file" if sources.jwks_file else "jwks"), reason
+            yield (*path, "jwks_file" if sources.jwks_file else "jwks"), reason
 
 
 def _read_key(key: TokenKey, environ: Mapping[str, str]) -> None:
@@ -115,25 +131,31 @@ def _read_key(key: TokenKey, environ: Mapping[str, str]) -> None:
         if key.encoding == "base64url":
             try:
                 data = base64url(data)
-            except Refused:
-                raise ValueError("the secret is not base64url without padding") from None
+            except CredentialError:
+                raise ValueError("the secret must be base64url without padding") from None
     elif key.encoding != "text":
-        raise ValueError("encoding is for HS secrets; public keys are PEM")
+        raise ValueError("encoding applies only to HS secrets; public keys must be PEM")
     key._material = data
 
 
-def file_or_variable(file: str | None, variable: str | None, environ: Mapping[str, str], what: str) -> bytes:
+def file_or_variable(file: str | None, variable: str | None, environ: Mapping[str, str], label: str) -> bytes:
+    """Return the contents of a file or an environment variable. `label` describes the value in error messages.
+
+    Raises:
+        ValueError: Both or neither are given, the variable is not set, or the file is empty or too long.
+        OSError: The file cannot be read.
+    """
     if (file is None) == (variable is None):
-        raise ValueError(f"{what} stands in one of a file, an environment variable")
+        raise ValueError(f"{label} must have exactly one source: a file or an environment variable")
     if file is not None:
         return read(file)
     value = environ.get(variable or "")
     if value is None:
-        raise ValueError(f"the environment has no {variable}")
+        raise ValueError(f"the environment variable {variable} is not set")
     return value.encode()
 
 
-def _key(key: TokenKey) -> jwk.Key:
+def _build_key(key: TokenKey) -> jwk.Key:
     if key._material is None:
         _read_key(key, os.environ)
     assert key._material is not None
@@ -141,7 +163,7 @@ def _key(key: TokenKey) -> jwk.Key:
     return make(key._material, key.alg, key.kid)
 
 
-def _sets(sources: KeySources) -> tuple[list[jwk.Key], list[str]]:
+def _parse_sets(sources: KeySources) -> tuple[list[jwk.Key], list[str]]:
     if sources._documents is None:
         inline = [json.dumps(sources.jwks).encode()] if sources.jwks is not None else []
         sources._documents = (*inline, *([read(sources.jwks_file)] if sources.jwks_file is not None else []))

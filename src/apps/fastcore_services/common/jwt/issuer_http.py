@@ -1,4 +1,4 @@
-"""HTTP to issuers of tokens (fastcore_services.common.runtime.http_client)."""
+"""HTTP requests to token issuers, for JWK Sets and token introspection."""
 
 import urllib.request
 from collections.abc import Callable
@@ -8,11 +8,14 @@ from fastcore_services.common.runtime import http_client
 BYTES_MAX = 256 * 1024
 
 Fetch = Callable[[], bytes]
-Ask = Callable[[bytes], bytes]
+PostForm = Callable[[bytes], bytes]
 
 
 def fetcher(url: str, timeout: float, ca_file: str | None = None) -> Fetch:
-    """Fetches within `timeout` seconds in all. Redirects and other statuses than 200 to 299 are OSError."""
+    """Return a function that downloads the JWK Set at `url` within `timeout` seconds.
+
+    The function raises OSError for any response other than 2xx, including a redirect.
+    """
     opener = http_client.opener(url, ca_file)
     accept = "application/jwk-set+json, application/json"
 
@@ -23,8 +26,8 @@ def fetcher(url: str, timeout: float, ca_file: str | None = None) -> Fetch:
     return fetch
 
 
-def asker(url: str, timeout: float, authorization: str, ca_file: str | None = None) -> Ask:
-    """The same for questions: posts a form."""
+def form_poster(url: str, timeout: float, authorization: str, ca_file: str | None = None) -> PostForm:
+    """Return a function that posts an encoded form to `url` and returns the response body within `timeout` seconds."""
     opener = http_client.opener(url, ca_file)
     headers = {
         "Accept": "application/json",
@@ -32,8 +35,8 @@ def asker(url: str, timeout: float, authorization: str, ca_file: str | None = No
         "Content-Type": "application/x-www-form-urlencoded",
     }
 
-    def ask(form: bytes) -> bytes:
+    def post(form: bytes) -> bytes:
         request = urllib.request.Request(url, data=form, headers=headers)  # noqa: S310
         return http_client.read(opener, request, timeout, BYTES_MAX)
 
-    return ask
+    return post

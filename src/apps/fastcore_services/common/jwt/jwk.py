@@ -1,7 +1,7 @@
-"""Keys, each bound to one algorithm (RFC 8725, section 3.1): what a token says about its algorithm is only compared.
+"""JWT verification keys. Each is bound to one algorithm, which a token cannot override (RFC 8725, section 3.1).
 
 PyJWT and cryptography verify the signatures. Keys are created in the master, while settings are loaded, and used in
-workers. PyJWT must not be imported before that: it imports ssl, which gevent has to patch first.
+workers. The master must not import PyJWT, because it imports ssl, which gevent has to patch first.
 """
 
 import functools
@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from fastcore_services.common.jwt.jws import KID_MAX, Refused, base64url, json_object
+from fastcore_services.common.jwt.jws import KID_MAX, CredentialError, base64url, json_object
 
 ALGORITHMS = (
     *(f"{family}{bits}" for family in ("HS", "RS", "PS", "ES") for bits in (256, 384, 512)),
@@ -19,7 +19,7 @@ ALGORITHMS = (
 
 RSA_BITS_MIN = 2048  # RFC 7518, section 3.3
 SET_KEYS_MAX = 64
-KEYS_TRIED_MAX = 4  # for a token that names none: each costs a verification
+KEYS_TRIED_MAX = 4  # Limits the signature checks for a token without a `kid`.
 
 CURVES = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
 PUBLIC = tuple(name for name in ALGORITHMS if not name.startswith("HS"))
@@ -27,15 +27,19 @@ PUBLIC = tuple(name for name in ALGORITHMS if not name.startswith("HS"))
 
 @dataclass(frozen=True, slots=True)
 class Key:
+    """A key that verifies signatures of one algorithm."""
+
     alg: str
     kid: str | None
-    thumb: str
-    """A hash of key and algorithm: the same key has the same, wherever it came from."""
+    thumbprint: str
+    """A hash of the algorithm and the key material. It identifies the key regardless of its source or `kid`."""
     verify: Callable[[bytes, bytes], bool]
-    """Whether this signature is over these bytes: verify(signed, signature)."""
+    """`verify(data, signature)` returns whether the signature is valid."""
 
 
 class KeySet:
+    """A collection of verification keys, indexed by key ID."""
+
     def __init__(self, keys: Iterable[Key]):
         self.keys = tuple(keys)
         self._by_kid: dict[str | None, list[Key]] = {}
@@ -43,80 +47,88 @@ class KeySet:
             self._by_kid.setdefault(key.kid, []).append(key)
 
     def candidates(self, alg: str, kid: str | None) -> list[Key]:
-        """Keys that may have signed. Raises Refused: unknown_key, or algorithm when the key is for another one."""
+        """Return the keys that may have signed a token with these `alg` and `kid` headers.
+
+        Raises:
+            CredentialError: The reason is "unknown_key", or "algorithm" if the key exists but has another algorithm.
+        """
         named = list(self.keys) if kid is None else self._by_kid.get(kid, []) + self._by_kid.get(None, [])
         if not named:
-            raise Refused("unknown_key")
-        fitting = [key for key in named if key.alg == alg]
-        if not fitting:
-            # A key without a name of its own says nothing about a kid it does not have.
-            raise Refused("algorithm" if kid is None or kid in self._by_kid else "unknown_key")
-        if len(fitting) > KEYS_TRIED_MAX:
-            raise Refused("unknown_key", "too many keys fit a token that names none")
-        return fitting
+            raise CredentialError("unknown_key")
+        matching = [key for key in named if key.alg == alg]
+        if not matching:
+            # If only keys without an ID were considered, the token's `kid` is still unknown.
+            raise CredentialError("algorithm" if kid is None or kid in self._by_kid else "unknown_key")
+        if len(matching) > KEYS_TRIED_MAX:
+            raise CredentialError("unknown_key", "too many keys match a token without a kid")
+        return matching
 
 
 @functools.cache
 def load_library() -> dict[str, Any]:
-    """PyJWT's algorithms; the first call takes some 50 ms, which a worker spends before it takes requests."""
+    """Import PyJWT and return its algorithms. The first call takes about 50 ms, so workers make it at start-up."""
     from jwt import algorithms
 
     return dict(algorithms.get_default_algorithms())
 
 
-def _make(alg: str, kid: str | None, material: Any, identity: bytes) -> Key:
-    thumb = hashlib.sha256(alg.encode() + b"\0" + identity).hexdigest()
+def _make_key(alg: str, kid: str | None, material: Any, identity: bytes) -> Key:
+    thumbprint = hashlib.sha256(alg.encode() + b"\0" + identity).hexdigest()
 
     def verify(signed: bytes, signature: bytes) -> bool:
         return bool(load_library()[alg].verify(signed, material, signature))
 
-    return Key(alg, kid, thumb, verify)
+    return Key(alg, kid, thumbprint, verify)
 
 
 def from_secret(secret: bytes, alg: str, kid: str | None = None) -> Key:
-    """Raises ValueError: shorter than the hash (RFC 7518, section 3.2), or a key of another kind."""
+    """Return an HMAC key.
+
+    Raises:
+        ValueError: The secret is shorter than the hash (RFC 7518, section 3.2), or is a PEM or SSH key.
+    """
     bits = int(alg[2:])
     if len(secret) * 8 < bits:
-        raise ValueError(f"a secret for {alg} has at least {bits // 8} bytes; this one has {len(secret)}")
+        raise ValueError(f"a secret for {alg} must have at least {bits // 8} bytes; this one has {len(secret)}")
     if b"-----BEGIN " in secret or secret.startswith((b"ssh-", b"ecdsa-sha2-")):
-        raise ValueError(f"{alg} takes a secret; this is a key that others may know")
-    return _make(alg, kid, secret, secret)
+        raise ValueError(f"{alg} requires a shared secret, not a PEM or SSH key")
+    return _make_key(alg, kid, secret, secret)
 
 
 def from_pem(pem: bytes, alg: str, kid: str | None = None) -> Key:
-    """A public key or certificate. Raises ValueError: none, or not one for this algorithm."""
+    """Return the key in a PEM public key or certificate. Raises ValueError if it is invalid or unsuitable for `alg`."""
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
 
     if b"PRIVATE KEY" in pem:
-        raise ValueError("this is a private key; verifying takes the public one")
+        raise ValueError("this is a private key; verification requires the public key")
     try:
         if b"BEGIN CERTIFICATE" in pem:
             public: Any = x509.load_pem_x509_certificate(pem).public_key()
         else:
             public = serialization.load_pem_public_key(pem)
     except Exception as error:
-        raise ValueError(f"no public key in PEM ({error})") from None
+        raise ValueError(f"not a valid PEM public key ({error})") from None
     return from_public(public, alg, kid)
 
 
 def from_public(public: Any, alg: str, kid: str | None = None) -> Key:
-    """A key object of cryptography's. Raises ValueError when it is not one for this algorithm."""
+    """Wrap a public key object from `cryptography`. Raises ValueError if it is unsuitable for `alg`."""
     from cryptography.hazmat.primitives import serialization
 
-    if alg not in fitting(public):
-        raise ValueError(f"this key is not one for {alg}")
+    if alg not in supported_algorithms(public):
+        raise ValueError(f"this key cannot be used with {alg}")
     identity = public.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
-    return _make(alg, kid, public, identity)
+    return _make_key(alg, kid, public, identity)
 
 
-def fitting(public: Any) -> tuple[str, ...]:
-    """Algorithms a public key can be used with. Raises ValueError for a weak one."""
+def supported_algorithms(public: Any) -> tuple[str, ...]:
+    """Return the algorithms that a public key supports. Raises ValueError if it is an RSA key that is too short."""
     from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 
     if isinstance(public, rsa.RSAPublicKey):
         if public.key_size < RSA_BITS_MIN:
-            raise ValueError(f"an RSA key has at least {RSA_BITS_MIN} bits; this one has {public.key_size}")
+            raise ValueError(f"an RSA key must have at least {RSA_BITS_MIN} bits; this one has {public.key_size}")
         return tuple(name for name in PUBLIC if name[:2] in ("RS", "PS"))
     if isinstance(public, ec.EllipticCurvePublicKey):
         return tuple(name for name, curve in CURVES.items() if curve == public.curve.name)
@@ -126,57 +138,63 @@ def fitting(public: Any) -> tuple[str, ...]:
 
 
 def parse_set(data: bytes, allowed: Collection[str] = ()) -> tuple[list[Key], list[str]]:
-    """The keys of a JWK Set that can be used, and why others cannot. Raises ValueError when it is none.
+    """Parse a JWK Set. Symmetric (`oct`) keys are skipped, because any reader of the set could sign with them.
 
-    allowed: algorithms; without any all of public keys. Secrets (`oct`) are never taken: others can read the set, so
-    that a token signed with one proves nothing.
+    Args:
+        allowed: The accepted algorithms. Empty means all public-key algorithms.
+
+    Returns:
+        The usable keys, and a message for each skipped key.
+
+    Raises:
+        ValueError: `data` is not a JWK Set, or has too many keys.
     """
     try:
         document = json_object(data)
-    except Refused:
-        raise ValueError("no JWK Set: not a JSON object, or with duplicate members") from None
-    listed = document.get("keys")
-    if not isinstance(listed, list):
-        raise ValueError("no JWK Set: `keys` is missing")
-    if len(listed) > SET_KEYS_MAX:
-        raise ValueError(f"the set has {len(listed)} keys; at most {SET_KEYS_MAX} are taken")
+    except CredentialError:
+        raise ValueError("invalid JWK Set: it must be a JSON object without duplicate members") from None
+    entries = document.get("keys")
+    if not isinstance(entries, list):
+        raise ValueError("invalid JWK Set: `keys` is missing")
+    if len(entries) > SET_KEYS_MAX:
+        raise ValueError(f"the JWK Set has {len(entries)} keys; at most {SET_KEYS_MAX} are allowed")
     keys, skipped = [], []
-    for place, raw in enumerate(listed):
+    for index, raw in enumerate(entries):
         try:
             keys.append(_from_jwk(raw, tuple(allowed) or PUBLIC))
-        except (ValueError, Refused) as error:
-            skipped.append(f"keys[{place}]: {error}")
+        except (ValueError, CredentialError) as error:
+            skipped.append(f"keys[{index}]: {error}")
     return keys, skipped
 
 
 def _from_jwk(raw: Any, allowed: tuple[str, ...]) -> Key:
     if not isinstance(raw, dict):
-        raise ValueError("no object")
+        raise ValueError("a JWK must be a JSON object")
     kid, kty, alg = raw.get("kid"), raw.get("kty"), raw.get("alg")
     if not isinstance(kid, str | None) or len(kid or "") > KID_MAX:
-        raise ValueError("an odd kid")
+        raise ValueError(f"kid must be a string of at most {KID_MAX} characters")
     if raw.get("use", "sig") != "sig" or "verify" not in raw.get("key_ops", ["verify"]):
-        raise ValueError("not for signatures")
+        raise ValueError("the key is not for signatures, according to its `use` or `key_ops`")
     if alg is not None and alg not in allowed:
-        raise ValueError(f"{alg!r} is not accepted here")
+        raise ValueError(f"algorithm {alg!r} is not accepted")
     if kty == "oct":
-        raise ValueError("a secret in a public set")
+        raise ValueError("a JWK Set must not contain a secret key (kty oct)")
     if "d" in raw:
-        raise ValueError("a private key in a public set")
+        raise ValueError("a JWK Set must not contain a private key")
     try:
-        public = _public(raw)
+        public = _parse_public_key(raw)
     except Exception as error:
-        raise ValueError(f"no {kty} key ({error})") from None
-    usable = [name for name in fitting(public) if name in allowed]
+        raise ValueError(f"invalid {kty} key ({error})") from None
+    usable = [name for name in supported_algorithms(public) if name in allowed]
     if alg is None:
         alg = "RS256" if "RS256" in usable else usable[0] if len(usable) == 1 else None
     if alg not in usable:
-        raise ValueError("which algorithm it is for is not said, or is not accepted here")
+        raise ValueError("the key's algorithm is ambiguous or is not accepted")
     return from_public(public, alg, kid)
 
 
-def _public(raw: dict[str, Any]) -> Any:
-    """RFC 7518, section 6, and RFC 8037, section 2. That a point is on its curve is checked by cryptography."""
+def _parse_public_key(raw: dict[str, Any]) -> Any:
+    """Build a public key from a JWK (RFC 7518, section 6; RFC 8037, section 2). `cryptography` validates EC points."""
     from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 
     def data(name: str) -> bytes:
@@ -185,7 +203,7 @@ def _public(raw: dict[str, Any]) -> Any:
     def number(name: str, size: int | None = None) -> int:
         value = data(name)
         if size is not None and len(value) != size:
-            raise ValueError(f"{name} has {len(value)} bytes")
+            raise ValueError(f"{name} has {len(value)} bytes, but must have {size}")
         return int.from_bytes(value, "big")
 
     match raw.get("kty"), raw.get("crv"):
@@ -199,4 +217,4 @@ def _public(raw: dict[str, Any]) -> Any:
             return ed25519.Ed25519PublicKey.from_public_bytes(data("x"))
         case "OKP", "Ed448":
             return ed448.Ed448PublicKey.from_public_bytes(data("x"))
-    raise ValueError("a kind of key nothing here can use")
+    raise ValueError("unsupported key type or curve")

@@ -1,7 +1,7 @@
-"""The keys an issuer publishes: fetched again and again, and once more when a token names one that is not known.
+"""A remote JWK Set that is refreshed periodically, and on demand when a token has an unknown key ID.
 
-One for each provider and worker. At most one fetch is under way, and between two at least the interval passes, whatever
-tokens name. A fetch that fails leaves the last good set in force: an issuer that is down must not lock everybody out.
+Each worker has one instance per provider. Only one fetch runs at a time, and fetches are rate-limited regardless of the
+tokens received. After a failed fetch the last valid set stays in use, so an issuer outage does not lock users out.
 """
 
 import logging
@@ -20,7 +20,16 @@ Parse = Callable[[bytes], tuple[list[Key], list[str]]]
 
 
 class RemoteKeys:
-    """current: the last good set. withdrawn: called with each key that a new set has no more."""
+    """A cached copy of an issuer's JWK Set.
+
+    Args:
+        refresh: Seconds between periodic fetches.
+        interval: Minimum number of seconds between any two fetches.
+        withdrawn: Called with each key that the issuer has removed from the set.
+
+    Attributes:
+        current: The last valid set, or None before the first successful fetch.
+    """
 
     def __init__(
         self,
@@ -38,39 +47,49 @@ class RemoteKeys:
         self.error = ""
         self.fetches = self.failures = 0
         self.fetched: float | None = None
-        """When the last good set came, by the clock given."""
+        """The time of the last successful fetch, according to `clock`."""
         self._fetch, self._parse, self._withdrawn, self._clock = fetch, parse, withdrawn, clock
         self._refresh, self._interval = refresh, interval
-        self._began: float | None = None
-        self._flight: gevent.Greenlet[[], None] | None = None
+        self._last_attempt: float | None = None
+        self._in_flight: gevent.Greenlet[[], None] | None = None
         self._loop: gevent.Greenlet[[], None] | None = None
 
     def start(self) -> None:
+        """Start refreshing the set in a background greenlet."""
         self._loop = background.spawn(self._run)
 
     def stop(self) -> None:
-        for greenlet in (self._loop, self._flight):
+        """Stop refreshing, and cancel any fetch in progress."""
+        for greenlet in (self._loop, self._in_flight):
             if greenlet is not None:
                 greenlet.kill(block=False)
 
     def would_fetch(self) -> bool:
-        """Whether `fetch` would wait for anything."""
-        return self._flight is not None or self._began is None or self._clock() - self._began >= self._interval
+        """Return whether `fetch` would start a request or wait for one in progress."""
+        return (
+            self._in_flight is not None
+            or self._last_attempt is None
+            or self._clock() - self._last_attempt >= self._interval
+        )
 
     def fetch(self) -> bool:
-        """Fetch now, or wait for who does; False when the interval has not passed. How it went is in `error`."""
-        if self._flight is None:
+        """Fetch the set, or wait for the fetch in progress. A failure is recorded in `error`.
+
+        Returns:
+            False if nothing was fetched because the minimum interval has not passed.
+        """
+        if self._in_flight is None:
             if not self.would_fetch():
                 return False
-            self._began = self._clock()
-            self._flight = gevent.spawn(self._fetch_once)
-        self._flight.join()
+            self._last_attempt = self._clock()
+            self._in_flight = gevent.spawn(self._fetch_once)
+        self._in_flight.join()
         return True
 
     def _run(self) -> None:
         while True:
             self.fetch()
-            # A failure is tried again soon: the set in force may lack a key that tokens have by now.
+            # Retry a failure early, because the current set may lack a key that new tokens use.
             gevent.sleep(self._interval if self.error else max(self._refresh, self._interval))
 
     def _fetch_once(self) -> None:
@@ -78,11 +97,11 @@ class RemoteKeys:
         try:
             keys, skipped = self._parse(self._fetch())
             if not keys:
-                raise ValueError("no key in it can be used" + "".join(f"; {reason}" for reason in skipped[:3]))
+                raise ValueError("the JWK Set has no usable key" + "".join(f"; {reason}" for reason in skipped[:3]))
         except Exception as error:
             self.failures += 1
             if not self.error:
-                log.error("auth provider %s: keys: %s; %s", self.name, error, self._consequence())
+                log.error("auth provider %s: cannot fetch keys: %s; %s", self.name, error, self._consequence())
             self.error = str(error) or type(error).__name__
         else:
             if self.error:
@@ -91,13 +110,13 @@ class RemoteKeys:
                 log.debug("auth provider %s: skipped %s", self.name, reason)
             self.error = ""
             self.fetched = self._clock()
-            before, self.current = self.current, KeySet(keys)
-            thumbs = {key.thumb for key in keys}
-            for key in before.keys if before is not None else ():
-                if key.thumb not in thumbs:
+            previous, self.current = self.current, KeySet(keys)
+            thumbprints = {key.thumbprint for key in keys}
+            for key in previous.keys if previous is not None else ():
+                if key.thumbprint not in thumbprints:
                     self._withdrawn(key)
         finally:
-            self._flight = None
+            self._in_flight = None
 
     def _consequence(self) -> str:
-        return "the last ones stay in force" if self.current is not None else "there are none yet"
+        return "the previous keys stay in use" if self.current is not None else "no keys are available yet"

@@ -1,7 +1,7 @@
-"""One JSON Web Token in compact form, read more strictly than libraries do: two readers that differ over a token are
-how one is signed and another believed (RFC 8725, sections 2.5 and 3.2 to 3.11; RFC 7515, sections 4 and 5.2).
+"""A strict parser for JSON Web Tokens in compact form. It does not verify signatures, so its output is untrusted.
 
-Nothing here verifies anything; what comes out is what the sender says.
+It is stricter than common libraries, because an attacker can exploit two parsers that interpret one token differently
+(RFC 8725, sections 2.5 and 3.2 to 3.11; RFC 7515, sections 4 and 5.2).
 """
 
 import base64
@@ -14,8 +14,8 @@ from typing import Any, NoReturn
 KID_MAX = 256
 
 
-class Refused(Exception):
-    """A credential that is not accepted; `reason` is a word of fastcore.proxy.REASONS."""
+class CredentialError(Exception):
+    """A credential was rejected. `reason` is one of fastcore.proxy.REASONS."""
 
     def __init__(self, reason: str, detail: str = ""):
         super().__init__(f"{reason}: {detail}" if detail else reason)
@@ -24,87 +24,96 @@ class Refused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Token:
+    """A parsed token whose signature has not been verified."""
+
     alg: str
     kid: str | None
     typ: str | None
     signed: bytes
-    """What the signature is over."""
+    """The signing input: the encoded header and payload."""
     signature: bytes
     payload: bytes
 
     def claims(self) -> dict[str, Any]:
-        """Raises Refused. Call it when the signature has been verified."""
+        """Parse and return the claims. Verify the signature first. Raises `CredentialError` if the payload is malformed."""
         return json_object(self.payload)
 
 
 def parse(text: bytes) -> Token:
-    """Raises Refused: malformed, critical, algorithm."""
+    """Parse a compact JWS. Raises `CredentialError` with the reason "malformed", "critical" or "algorithm"."""
     parts = text.split(b".")
-    if len(parts) != 3:  # five would be JWE: nothing here is encrypted to us
-        raise Refused("malformed", f"{len(parts)} parts")
+    if len(parts) != 3:  # Encrypted tokens (JWE), which have five parts, are not supported.
+        raise CredentialError("malformed", f"expected 3 parts, not {len(parts)}")
     head, payload, signature = (base64url(part) for part in parts)
     header = json_object(head)
     if "crit" in header or "b64" in header:
-        # We know no extension, so each one listed is unknown; an empty or odd list is malformed, and refused as well.
-        raise Refused("critical")
+        # No extension is supported, so any `crit` header is rejected, even an empty or malformed one.
+        raise CredentialError("critical")
     if "enc" in header or "zip" in header:
-        raise Refused("malformed", "encrypted or compressed")
+        raise CredentialError("malformed", "encrypted or compressed tokens are not supported")
     alg, kid, typ = header.get("alg"), header.get("kid"), header.get("typ")
     if not isinstance(alg, str):
-        raise Refused("malformed", "no alg")
+        raise CredentialError("malformed", "the alg header must be a string")
     if not isinstance(kid, str | None) or not isinstance(typ, str | None) or len(kid or "") > KID_MAX:
-        raise Refused("malformed", "kid or typ")
+        raise CredentialError("malformed", "invalid kid or typ header")
     if alg.lower() == "none" or not signature:
-        raise Refused("algorithm", "not signed")
+        raise CredentialError("algorithm", "the token is not signed")
     return Token(alg, kid, typ, parts[0] + b"." + parts[1], signature, payload)
 
 
 def base64url(part: bytes) -> bytes:
-    """Exactly what RFC 7515 writes: no padding, no white space, no other alphabet, and no bits behind the last byte, of
-    which every value would decode to the same. All of that is left out when what was read is written again."""
+    """Decode canonical base64url (RFC 7515).
+
+    Raises:
+        CredentialError: The input has padding, whitespace, characters of another alphabet or non-zero trailing bits.
+    """
     try:
         data = base64.urlsafe_b64decode(part + b"=" * (-len(part) % 4))
     except (binascii.Error, ValueError):
-        raise Refused("malformed", "base64url") from None
+        raise CredentialError("malformed", "base64url") from None
     if base64.urlsafe_b64encode(data).rstrip(b"=") != part:
-        raise Refused("malformed", "base64url, not as it is written")
+        raise CredentialError("malformed", "non-canonical base64url")
     return data
 
 
 def json_object(data: bytes) -> dict[str, Any]:
-    """An object in UTF-8, without duplicate members on any level, without NaN and Infinity."""
+    """Parse a UTF-8 JSON object. Raises `CredentialError` if it is invalid or has duplicate members, NaN or Infinity."""
     try:
-        # json.loads of bytes would guess UTF-16 and UTF-32, which RFC 7515 has not.
-        value = json.loads(data.decode("utf-8"), object_pairs_hook=_members, parse_constant=_no_constant)
+        # Given bytes, json.loads would also accept UTF-16 and UTF-32, which RFC 7515 does not allow.
+        value = json.loads(data.decode("utf-8"), object_pairs_hook=_unique_members, parse_constant=_reject_constant)
     except (ValueError, RecursionError):
-        raise Refused("malformed", "JSON") from None
+        raise CredentialError("malformed", "JSON") from None
     if not isinstance(value, dict):
-        raise Refused("malformed", "no object")
+        raise CredentialError("malformed", "expected a JSON object")
     return value
 
 
-def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _unique_members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     members = dict(pairs)
     if len(members) != len(pairs):
         raise ValueError("duplicate member")
     return members
 
 
-def _no_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is no JSON")
+def _reject_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not valid JSON")
 
 
 def numeric_date(claims: dict[str, Any], name: str) -> float | None:
-    """Seconds since 1970. Raises Refused for what is there and no such number."""
+    """Return a time claim in seconds since the Unix epoch, or None if it is absent.
+
+    Raises:
+        CredentialError: The claim is not a finite number.
+    """
     value = claims.get(name)
     if value is None and name not in claims:
         return None
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise Refused("malformed", name)
+        raise CredentialError("malformed", name)
     try:
         seconds = float(value)
     except OverflowError:
-        raise Refused("malformed", name) from None
+        raise CredentialError("malformed", name) from None
     if not math.isfinite(seconds):
-        raise Refused("malformed", name)
+        raise CredentialError("malformed", name)
     return seconds

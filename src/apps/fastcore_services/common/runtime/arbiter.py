@@ -18,9 +18,9 @@ from gunicorn.pidfile import Pidfile
 from gunicorn.sock import close_sockets
 
 from fastcore_services.cli.container_init import remove_stale_pid_file
-from fastcore_services.common.config.loader import InvalidSettings
-from fastcore_services.common.runtime import listeners as listening
+from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.runtime.exits import UNAVAILABLE, CommandError
+from fastcore_services.common.runtime.listeners import assign_addresses, bind, probe_added
 from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED, Plan, verify_unchanged
 
 if TYPE_CHECKING:
@@ -148,14 +148,12 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         plan = self.app.make_plan()
         verify_unchanged(running.restart_only, plan.restart_only)
         if self.systemd and set(plan.addresses) != set(running.addresses):
-            raise InvalidSettings("changing an address needs a restart, because the sockets come from systemd")
-        listening.probe_added(
-            [*plan.addresses, *plan.added_helper_addresses(running.helper_addresses)], running.addresses
-        )
+            raise InvalidSettingsError("changing an address needs a restart, because the sockets come from systemd")
+        probe_added([*plan.addresses, *plan.added_helper_addresses(running.helper_addresses)], running.addresses)
         self.app.use_plan(plan)
         self.setup(self.app)
 
-        held = listening.assign(self.LISTENERS, running.addresses)
+        held = assign_addresses(self.LISTENERS, running.addresses)
         removed = [listener for listener, address in held.items() if address not in plan.addresses]
         self.LISTENERS = [listener for listener in self.LISTENERS if listener not in removed]
 
@@ -166,7 +164,7 @@ class ServiceArbiter(Arbiter):  # type: ignore[misc]
         self.cfg.set("post_fork", close_removed)
         for address in plan.addresses:
             if address not in running.addresses:
-                self.LISTENERS.append(listening.bind(address, self.cfg.umask))
+                self.LISTENERS.append(bind(address, self.cfg.umask))
 
         if self.cfg.pidfile != running.options.get("pidfile"):
             self.pidfile = Pidfile(self.cfg.pidfile) if self.cfg.pidfile else None

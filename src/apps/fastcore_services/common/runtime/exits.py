@@ -1,20 +1,20 @@
-"""Exit statuses of the `fastcore` command (sysexits.h where it has a word for it) and the error that carries one."""
+"""Exit statuses of the `fastcore` command, following sysexits.h where possible."""
 
 OK = 0
-FAILED = 1  # something ran and went wrong
-USAGE = 2  # argparse's own
-UNAVAILABLE = 69  # EX_UNAVAILABLE: an address is taken, a child died at start
+FAILED = 1  # The operation failed.
+USAGE = 2  # Invalid arguments, as in argparse.
+UNAVAILABLE = 69  # EX_UNAVAILABLE: an address is in use, or a child process failed to start
 NO_INPUT = 66  # EX_NOINPUT: a file is missing or unreadable as text
 NO_PERMISSION = 77  # EX_NOPERM
-CONFIG = 78  # EX_CONFIG: the settings are wrong
+CONFIG = 78  # EX_CONFIG: the settings are invalid
 
 EXIT_STATUSES = """\
-exit status: 0 ok; 1 failed; 2 wrong usage; 66 a file is missing or unreadable; 69 an address is taken or a service died
-at start; 77 no permission; 78 the settings are wrong (every error is printed with its line)"""
+exit status: 0 ok; 1 failed; 2 invalid usage; 66 a file is missing or unreadable; 69 an address is in use or a service
+failed to start; 77 permission denied; 78 invalid settings (every error is printed with its line)"""
 
 
 class CommandError(Exception):
-    """Ends the command with `message` on standard error and `status`; no traceback."""
+    """Makes the command print `message` to standard error and exit with `status`, without a traceback."""
 
     def __init__(self, message: str, status: int = FAILED):
         super().__init__(message)

@@ -26,7 +26,7 @@ def heartbeat_directory() -> str | None:
 def service_options(
     name: str, addresses: Iterable[Address], *, workers: int, connections: int, drain_ms: int, pid_file: str | None
 ) -> dict[str, Any]:
-    """gunicorn's settings, as all services have them."""
+    """Return the gunicorn settings that all services use."""
     return {
         "bind": [str(address) for address in addresses],
         "workers": workers,
@@ -36,14 +36,14 @@ def service_options(
         "backlog": BACKLOG,
         "pidfile": pid_file,
         "proc_name": f"fastcore {name}",
-        # One default control socket for all of a user's gunicorns: a second service would take the first one's away.
+        # All gunicorn instances of a user share the default control socket path, so a second service would replace it.
         "control_socket_disable": True,
         "worker_tmp_dir": heartbeat_directory(),
     }
 
 
 class ServiceApplication(BaseApplication):  # type: ignore[misc]
-    """Runs `plan()`; on HUP runs it again. The callable and its settings reach the workers through fork."""
+    """A gunicorn application that calls `plan` at start-up and on each HUP. Workers inherit the result through fork."""
 
     def __init__(self, plan: Callable[[], Plan], *, single_worker: bool = False):
         self.single_worker = single_worker

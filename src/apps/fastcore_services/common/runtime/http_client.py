@@ -1,4 +1,4 @@
-"""HTTP from a greenlet of a worker to an address of the settings: bounded in time and size, and to no other address."""
+"""An HTTP client for worker greenlets. It limits time and response size, and ignores redirects and proxies."""
 
 import ssl
 import urllib.request
@@ -9,7 +9,7 @@ import gevent
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Whoever can make the server redirect would choose who is believed."""
+    """Rejects redirects, which would let an attacker substitute another server for the trusted one."""
 
     def redirect_request(
         self, req: urllib.request.Request, fp: IO[bytes], code: int, msg: str, headers: HTTPMessage, newurl: str
@@ -18,7 +18,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 
 def opener(url: str, ca_file: str | None = None) -> urllib.request.OpenerDirector:
-    """HTTP_PROXY and the like are not heeded."""
+    """Return an opener for `url` that follows no redirects and ignores HTTP_PROXY and related variables."""
     handlers: list[Any] = [urllib.request.ProxyHandler({}), _NoRedirects()]
     if url.startswith("https:"):
         handlers.append(urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ca_file)))
@@ -28,15 +28,19 @@ def opener(url: str, ca_file: str | None = None) -> urllib.request.OpenerDirecto
 def read(
     opener: urllib.request.OpenerDirector, request: urllib.request.Request, timeout: float, bytes_max: int
 ) -> bytes:
-    """The answer's body, within `timeout` seconds in all. Redirects and other statuses than 200 to 299 are OSError, a
-    longer body ValueError."""
-    # The socket's own timeout begins anew with every byte; this one does not.
-    late = TimeoutError(f"not complete after {timeout:g} s")
+    """Send `request` and return the response body.
+
+    Raises:
+        OSError: The request failed, took more than `timeout` seconds in total, or got a status other than 2xx.
+        ValueError: The body is longer than `bytes_max`.
+    """
+    # The socket timeout restarts with every byte received, so a separate timer limits the total time.
+    timeout_error = TimeoutError(f"the response was not complete after {timeout:g} s")
     try:
-        with gevent.Timeout(timeout, late), opener.open(request, timeout=timeout) as answer:
-            data: bytes = answer.read(bytes_max + 1)
+        with gevent.Timeout(timeout, timeout_error), opener.open(request, timeout=timeout) as response:
+            data: bytes = response.read(bytes_max + 1)
     except HTTPException as error:
-        raise OSError(f"no HTTP: {error!r}") from error
+        raise OSError(f"invalid HTTP response: {error!r}") from error
     if len(data) > bytes_max:
-        raise ValueError(f"longer than {bytes_max} bytes")
+        raise ValueError(f"the response is longer than {bytes_max} bytes")
     return data

@@ -23,20 +23,20 @@ from fastcore_services.common.config.addresses import collide
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.exits import NO_INPUT, NO_PERMISSION, UNAVAILABLE, CommandError
 
-BACKLOG = 4096  # new connections that may queue while every worker is busy; the kernel cuts it to net.core.somaxconn
+BACKLOG = 4096  # The listen backlog. The kernel caps it at net.core.somaxconn.
 
 log = logging.getLogger("fastcore")
 
 
 def probe(addresses: Iterable[Address]) -> None:
-    """Raises CommandError unless all `addresses` could be listened on together, right now, by this process."""
+    """Raise CommandError unless this process can currently listen on all `addresses` at once."""
     held: list[socket.socket] = []
     try:
         for address in addresses:
             if address.path:
                 _probe_path(address)
             else:
-                held.append(_bound(address))
+                held.append(_listen_on(address))
     finally:
         for listener in held:
             listener.close()
@@ -58,7 +58,8 @@ def probe_added(wanted: Iterable[Address], held: Sequence[Address]) -> None:
 def bind(address: Address, umask: int) -> Any:
     """Return a gunicorn listener with the same options as those bound at start. Raises CommandError."""
     cfg = Config()
-    owner = {"user": os.geteuid(), "group": os.getegid()}  # of a Unix socket; the default is the master's user
+    # The owner of a Unix socket. The default is the master's user.
+    owner = {"user": os.geteuid(), "group": os.getegid()}
     for name, value in {"bind": [str(address)], "backlog": BACKLOG, "umask": umask, **owner}.items():
         cfg.set(name, value)
     try:
@@ -69,47 +70,50 @@ def bind(address: Address, umask: int) -> Any:
 
 
 def is_inherited() -> bool:
-    """True when sockets come from a master being upgraded (USR2) or from systemd: the addresses are rightly taken."""
+    """Return whether the listeners are inherited from systemd or from a master that is being upgraded (USR2)."""
     return "GUNICORN_FD" in os.environ or os.environ.get("LISTEN_PID") == str(os.getpid())
 
 
-def _bound(address: Address) -> socket.socket:
+def _listen_on(address: Address) -> socket.socket:
     listener = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((address.host, address.port))
-        listener.listen(1)  # two sockets with SO_REUSEADDR may both bind; only one may listen
+        listener.listen(1)  # With SO_REUSEADDR, two sockets can bind the same address, but only one can listen.
     except OSError as error:
         listener.close()
-        raise explained(address, error) from None
+        raise _bind_error(address, error) from None
     return listener
 
 
 def _probe_path(address: Address) -> None:
-    """A socket file nobody listens on is a leftover and gunicorn replaces it; one with a listener is taken."""
+    """Raise CommandError if a Unix socket cannot be bound. A stale socket file is fine, because gunicorn replaces
+    it.
+    """
     path = Path(address.path)
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         if client.connect_ex(str(path)) == 0:
-            raise explained(address, OSError(errno.EADDRINUSE, ""))
+            raise _bind_error(address, OSError(errno.EADDRINUSE, ""))
     try:
         if path.exists() and not path.is_socket():
-            raise CommandError(f"{address}: a file that is no socket is in the way", UNAVAILABLE)
+            raise CommandError(f"{address}: the path exists and is not a socket", UNAVAILABLE)
         if not path.parent.is_dir():
-            raise explained(address, OSError(errno.ENOENT, ""))
+            raise _bind_error(address, OSError(errno.ENOENT, ""))
     except PermissionError as error:
-        raise explained(address, error) from None
+        raise _bind_error(address, error) from None
     if not os.access(path.parent, os.W_OK | os.X_OK):
-        raise explained(address, OSError(errno.EACCES, ""))
+        raise _bind_error(address, OSError(errno.EACCES, ""))
 
 
-def explained(address: Address, error: OSError) -> CommandError:
-    """The error of a bind in words and with its exit status."""
+def _bind_error(address: Address, error: OSError) -> CommandError:
+    """Convert an error from bind() to a CommandError with a readable message and an exit status."""
     if isinstance(error, socket.gaierror):
         return CommandError(f"{address}: the host name cannot be resolved ({error.strerror})", UNAVAILABLE)
     match error.errno:
         case errno.EADDRINUSE:
             return CommandError(
-                f"{address} is taken{_by_whom(address)}: stop it or choose another address", UNAVAILABLE
+                f"{address} is in use{_describe_owner(address)}: stop that process or choose another address",
+                UNAVAILABLE,
             )
         case errno.EACCES | errno.EPERM if not address.path and address.port < 1024:
             needed = "ports below 1024 need root, CAP_NET_BIND_SERVICE or a lower net.ipv4.ip_unprivileged_port_start"
@@ -119,12 +123,12 @@ def explained(address: Address, error: OSError) -> CommandError:
         case errno.EADDRNOTAVAIL:
             return CommandError(f"{address}: this machine has no such address", UNAVAILABLE)
         case errno.ENOENT:
-            return CommandError(f"{address}: its folder does not exist", NO_INPUT)
+            return CommandError(f"{address}: its directory does not exist", NO_INPUT)
     return CommandError(f"cannot listen on {address}: {error.strerror}", UNAVAILABLE)
 
 
-def _by_whom(address: Address) -> str:
-    """' by nginx (pid 42)' if /proc lets us see it, else ''."""
+def _describe_owner(address: Address) -> str:
+    """Return text such as " by nginx (pid 42)" for the process on `address`, or "" if /proc does not show it."""
     inodes = _listening_inodes(address)
     for process in Path("/proc").glob("[0-9]*") if inodes else ():
         try:
@@ -143,7 +147,7 @@ def is_listening(address: Address, inode: int) -> bool:
 
 
 def _listening_inodes(address: Address) -> set[str]:
-    """Inodes of sockets that listen on this port or path. In /proc/net/tcp state 0A is LISTEN; see proc(5)."""
+    """Return the inodes of the sockets that listen on this port or path. State 0A in /proc/net/tcp is LISTEN."""
     inodes = set()
     for table in ("unix",) if address.path else ("tcp", "tcp6"):
         try:
@@ -167,7 +171,7 @@ def bound_address(listener: socket.socket) -> Address:
     return Address("", 0, str(Path(name).absolute())) if isinstance(name, str) else Address(name[0], name[1])
 
 
-def assign(listeners: Iterable[socket.socket], addresses: Iterable[Address]) -> dict[socket.socket, Address]:
+def assign_addresses(listeners: Iterable[socket.socket], addresses: Iterable[Address]) -> dict[socket.socket, Address]:
     """Return the configured address that each listener serves. Stops the service if a listener serves none.
 
     Listeners and settings can disagree when the sockets come from systemd or from a master that is being upgraded.

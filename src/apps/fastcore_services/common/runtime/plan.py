@@ -1,4 +1,4 @@
-"""What a master needs to know to start the workers of a service, and to replace them in a reload."""
+"""The plan from which a master starts the workers of a service and replaces them in a reload."""
 
 import functools
 import logging
@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from fastcore_services.common.config.addresses import collide
-from fastcore_services.common.config.loader import InvalidSettings
+from fastcore_services.common.config.loader import InvalidSettingsError
 from fastcore_services.common.config.settings_file import FileError
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.runtime.exits import CommandError
 
-START_ERRORS = (InvalidSettings, FileError, CommandError)
+START_ERRORS = (InvalidSettingsError, FileError, CommandError)
 """The expected reasons for which a start or a reload is refused."""
 WORKER_FAILED = "a worker failed to start with the new settings; see the server log for the cause"
 
@@ -40,7 +40,7 @@ class Plan:
     exclusive: bool = False
     """The worker locks a data directory, so its successor can start only after it has stopped."""
     on_commit: Callable[[], None] = _ignore
-    """Called when a reload to this plan has succeeded. May raise InvalidSettings."""
+    """Called when a reload to this plan has succeeded. May raise InvalidSettingsError."""
     on_refusal: Callable[[str], None] = _ignore
     """Called with the reason when this plan stays active because a reload was refused."""
 
@@ -65,6 +65,6 @@ def values_of(settings: object, names: Iterable[str]) -> dict[str, Any]:
 
 
 def verify_unchanged(running: Mapping[str, Any], new: Mapping[str, Any]) -> None:
-    """Raise InvalidSettings if a restart-only setting has different values in `running` and `new`."""
+    """Raise InvalidSettingsError if a restart-only setting has different values in `running` and `new`."""
     if changed := [name for name in new if name in running and new[name] != running[name]]:
-        raise InvalidSettings(f"changing {', '.join(changed)} needs a restart")
+        raise InvalidSettingsError(f"changing {', '.join(changed)} needs a restart")

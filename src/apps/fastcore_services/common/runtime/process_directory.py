@@ -21,7 +21,7 @@ def start_ticks(pid: int) -> int:
 
 
 def is_alive(pid: int) -> bool:
-    """Not when it has ended and nobody has asked how, which in a container may stay so: its number is taken still."""
+    """Return whether a process is running. Zombies count as dead, because a container may never reap them."""
     try:
         state = process_stat(pid)[0]
     except (FileNotFoundError, ProcessLookupError):
@@ -35,10 +35,10 @@ def memory_directory() -> Path | None:
     return directory if directory.is_dir() and os.access(directory, os.W_OK) else None
 
 
-def process_folder(prefix: str, parent: Path | None = None, *, owner: int | None = None) -> Path:
+def create_process_directory(prefix: str, parent: Path | None = None, *, owner: int | None = None) -> Path:
     """Create and hold a private directory, and remove those with the same prefix that no process holds.
 
-    Locks tell which directories are in use. Process IDs cannot: a restarted container gets the same ones, and the
+    Locks show which directories are in use. Process IDs cannot: a restarted container gets the same ones, and the
     containers of a pod share /dev/shm without seeing each other's processes.
 
     Args:
@@ -49,25 +49,25 @@ def process_folder(prefix: str, parent: Path | None = None, *, owner: int | None
         OSError: The directory cannot be created.
     """
     parent = parent or _temporary_directory()
-    for left in parent.glob(f"{prefix}*{SUFFIX}"):
+    for leftover in parent.glob(f"{prefix}*{SUFFIX}"):
         with contextlib.suppress(OSError):
-            if left.lstat().st_uid == os.geteuid():
-                os.close(_lock(left, fcntl.LOCK_EX))
-                shutil.rmtree(left)
+            if leftover.lstat().st_uid == os.geteuid():
+                os.close(_lock(leftover, fcntl.LOCK_EX))
+                shutil.rmtree(leftover)
     # The suffix is added last, so that no other process can find the directory before it is locked.
     # Not durable: the directory is only used while its owner runs.
     created = Path(tempfile.mkdtemp(prefix=f"{prefix}{owner or os.getpid()}-", dir=parent))
-    hold_folder(created)
+    hold_directory(created)
     return created.rename(f"{created}{SUFFIX}")
 
 
-def hold_folder(folder: Path) -> None:
-    """Protect a `process_folder` from removal until this process and its forks have exited. Raises OSError."""
-    _lock(folder, fcntl.LOCK_SH)
+def hold_directory(directory: Path) -> None:
+    """Protect a process directory from removal until this process and its forks have exited. Raises OSError."""
+    _lock(directory, fcntl.LOCK_SH)
 
 
-def _lock(folder: Path, operation: int) -> int:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+def _lock(directory: Path, operation: int) -> int:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         fcntl.flock(descriptor, operation | fcntl.LOCK_NB)
     except OSError:

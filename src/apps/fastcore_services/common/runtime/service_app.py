@@ -1,18 +1,17 @@
-"""What gunicorn loads for a service whose data plane is its own: the WSGI callable of the control plane, which also
-tells the worker of the service."""
+"""The object that gunicorn loads for a service: the control plane's WSGI callable, with a reference to the service."""
 
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
 DIRECTORY_IN_USE = "data: %s: another process is using this directory; stop it or choose another directory"
 
-Running = TypeVar("Running")
+Service = TypeVar("Service")
 
 
-class ServiceApp(Generic[Running]):
-    """The worker starts `fastcore_service`. `create_app` builds the control plane on the first request."""
+class ServiceApp(Generic[Service]):
+    """A WSGI callable that builds the control plane on the first request. The worker starts `fastcore_service`."""
 
-    def __init__(self, service: Running, create_app: Callable[[Running], Any]):
+    def __init__(self, service: Service, create_app: Callable[[Service], Any]):
         self.fastcore_service = self.service = service
         self._create_app = create_app
         self._app: Any = None
@@ -20,5 +19,5 @@ class ServiceApp(Generic[Running]):
     def __call__(self, environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
         if self._app is None:
             self._app = self._create_app(self.service)
-        answer: Iterable[bytes] = self._app(environ, start_response)
-        return answer
+        response: Iterable[bytes] = self._app(environ, start_response)
+        return response

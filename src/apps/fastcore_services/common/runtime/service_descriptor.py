@@ -32,11 +32,11 @@ class ServiceDescriptor(Generic[Model]):
 
     name: str
     load_settings: Callable[[str | None, Flags | None], Loaded[Model]]
-    """Loads the settings from a file and flags. Raises InvalidSettings or FileError."""
+    """Loads the settings from a file and flags. Raises InvalidSettingsError or FileError."""
     addresses: Callable[[Model], Sequence[Address]]
     """Returns the addresses that must be free for a start, including those of helper processes."""
     make_plan: Callable[[Launch], Plan]
-    """Loads the settings and prepares what the workers share. The result can be pickled. Raises likewise."""
+    """Loads the settings and returns a picklable plan for the workers. Raises InvalidSettingsError or FileError."""
     http_setting: Literal["listen", "control"]
     """The setting that gunicorn's `--bind` replaces."""
     single_worker: bool = False

@@ -1,19 +1,24 @@
-"""How large the memory is that the workers of a service share. gunicorn has it made when it first looks at the worker
-class, so this is said before."""
+"""Sizes the shared memory region of a service. This must run before gunicorn loads the worker class and creates it."""
 
 import os
 
 from fastcore.metrics import SLOTS_MAX, section_size
 from fastcore.shm import DEFAULT_SIZE
 
-# As fastcore.worker has them, which is not imported before it is needed.
+# These names are duplicated from fastcore.worker, to avoid importing that module early.
 REGION_BYTES = "FASTCORE_REGION_BYTES"
 REGION_PROCESSES = "FASTCORE_REGION_PROCESSES"
 
 
 def size_region(workers: int, tables: int) -> None:
-    """tables: bytes of what the service has there of its own. A reload finds the region made: there is room for twice
-    the workers, old and new, and for some more that a later reload may ask for. What nobody touches costs nothing."""
+    """Set the environment variables that size the region, unless they are already set.
+
+    A reload cannot resize the region, so it has slots for two generations of workers, and spare slots in case the
+    worker count grows. Untouched pages use no memory.
+
+    Args:
+        tables: The size of the service's own shared tables, in bytes.
+    """
     processes = 2 * max(SLOTS_MAX, workers)
     size = DEFAULT_SIZE + section_size(slots_max=processes) - section_size() + tables
     os.environ.setdefault(REGION_PROCESSES, str(processes))

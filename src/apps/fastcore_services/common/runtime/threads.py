@@ -1,4 +1,4 @@
-"""Calls that may wait for a disk, made in a thread while other greenlets go on."""
+"""Runs blocking calls, such as disk I/O, in a thread so that other greenlets can continue."""
 
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
@@ -11,12 +11,15 @@ T = TypeVar("T")
 
 
 def in_thread(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """What it returns or raises."""
+    """Call `function` in gevent's thread pool, and return its result or raise its exception."""
     return in_thread_of(gevent.get_hub().threadpool, function, *args, **kwargs)
 
 
 def in_thread_of(pool: ThreadPool, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """The same in a thread of this pool. By itself the pool writes every exception to the log, expected or not."""
+    """Call `function` in `pool`, and return its result or raise its exception.
+
+    Unlike `pool.apply`, this does not log the exception.
+    """
 
     def outcome() -> tuple[list[T], Exception | None]:
         try:
@@ -27,5 +30,5 @@ def in_thread_of(pool: ThreadPool, function: Callable[P, T], *args: P.args, **kw
     values, error = pool.apply(outcome)
     if error is not None:
         raise error
-    made: T = values[0]
-    return made
+    result: T = values[0]
+    return result

@@ -10,7 +10,7 @@ import gevent
 from fastcore.sharedcache import SharedCache
 from fastcore.shm import Region
 from fastcore.tls import ServerContext
-from fastcore_services.common.config.referenced_files import place_of, said, syncing_reads
+from fastcore_services.common.config.referenced_files import describe_error, file_version, syncing_reads
 from fastcore_services.common.config.tls import Tls
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.threads import in_thread
@@ -62,11 +62,11 @@ class TlsWatcher:
         return {**settings.context_settings(), "alpn": self._protocols, "ticket_secret": secret}
 
     def _file_versions(self) -> list[str]:
-        return [place_of(file) for file in self.settings.files()]
+        return [file_version(file) for file in self.settings.files()]
 
     def _watch(self) -> None:
         while True:
-            gevent.sleep(self.settings.reload_every / 1000)
+            gevent.sleep(self.settings.reload_interval / 1000)
             versions = in_thread(self._file_versions)
             # A failure is retried, because its cause (file permissions, no descriptors) may not change the files.
             if versions != self._versions or self.failing:
@@ -83,7 +83,7 @@ class TlsWatcher:
             self.loaded(settings, arguments)
         except (OSError, ValueError) as error:
             if not quiet:
-                log.error("%s: %s; the certificates that were loaded stay in use", self._name, said(error))
+                log.error("%s: %s; the certificates that were loaded stay in use", self._name, describe_error(error))
             self.failing = True
             return False
         self.failing = False

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import NamedTuple, Self
 
 from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
-from fastcore_services.common.runtime.process_directory import hold_folder, is_alive, start_ticks
+from fastcore_services.common.runtime.process_directory import hold_directory, is_alive, start_ticks
 
 DESCRIPTORS_MAX = 253  # SCM_MAX_FD in the kernel
 POLL_SECONDS = 0.05
@@ -34,7 +34,7 @@ CREDENTIALS = struct.Struct("=iII")  # struct ucred
 
 
 class StoreContents(NamedTuple):
-    """What the fd store holds. It does not interpret `data`, and it removes `directory` when it exits."""
+    """The contents of the fd store. The store does not interpret `data`, and it removes `directory` when it exits."""
 
     data: bytes = b""
     directory: str = ""
@@ -151,7 +151,7 @@ def _serve(listener: socket.socket, master: int) -> None:
             _close(held.descriptors)
             previous, held = held, replacement
             if held.directory not in ("", previous.directory):
-                hold_folder(Path(held.directory))
+                hold_directory(Path(held.directory))
     _close(held.descriptors)
     if held.directory:
         shutil.rmtree(held.directory, ignore_errors=True)

@@ -8,7 +8,7 @@ from typing import Any
 
 from gunicorn.config import Config
 
-from fastcore_services.common.config.loader import InvalidSettings, Loaded
+from fastcore_services.common.config.loader import InvalidSettingsError, Loaded
 from fastcore_services.common.config.service_settings import Flags
 from fastcore_services.common.config.units import Address
 from fastcore_services.common.runtime.service_descriptor import ServiceDescriptor
@@ -25,7 +25,7 @@ def load_settings(
         The valid settings and the flags that produced them.
 
     Raises:
-        InvalidSettings: A setting is wrong, or gunicorn has an option that the service cannot honour.
+        InvalidSettingsError: A setting is wrong, or gunicorn has an option that the service cannot honour.
         FileError: The config file cannot be read.
     """
     _reject_unsupported(service, cfg, bound)
@@ -43,7 +43,9 @@ def load_settings(
         flags[("timeouts", "drain")] = ("--graceful-timeout", f"{max(1, cfg.graceful_timeout * 1000)}ms")
         loaded = service.load_settings(file, flags)
     if loaded.settings is not None and loaded.settings.pid_file is not None:
-        raise InvalidSettings.of([loaded.problem(("pid_file",), "not supported under gunicorn; use its --pid option")])
+        raise InvalidSettingsError.of(
+            [loaded.problem(("pid_file",), "not supported under gunicorn; use its --pid option")]
+        )
     for path, (option, value) in flags.items():
         if path in loaded.document.positions and functools.reduce(dict.get, path, loaded.document.data) != value:
             log.warning("%s: gunicorn's %s overrides the setting %s", file, option, ".".join(path))
@@ -54,19 +56,25 @@ def load_settings(
 
 def _reject_unsupported(service: ServiceDescriptor[Any], cfg: Config, bound: Sequence[Address]) -> None:
     if service.single_worker and cfg.workers != 1:
-        raise InvalidSettings(
+        raise InvalidSettingsError(
             f"--workers {cfg.workers}: the {service.name} service supports only one worker per data directory or "
             "broker; use --workers 1, and start more instances to scale out"
         )
     if service.http_setting == "control" and len(bound) != 1:
-        raise InvalidSettings(f"--bind: the {service.name} service has one HTTP address, but {len(bound)} were given")
+        raise InvalidSettingsError(
+            f"--bind: the {service.name} service has one HTTP address, but {len(bound)} were given"
+        )
     if any(address.path.startswith("@") for address in bound):
-        raise InvalidSettings("--bind: abstract Unix sockets are not supported; use a path")
+        raise InvalidSettingsError("--bind: abstract Unix sockets are not supported; use a path")
     if cfg.is_ssl:
-        raise InvalidSettings("--certfile and --keyfile are not supported; configure TLS in the service's settings")
+        raise InvalidSettingsError(
+            "--certfile and --keyfile are not supported; configure TLS in the service's settings"
+        )
     if cfg.proxy_protocol not in (False, "off"):
-        raise InvalidSettings("--proxy-protocol is not supported")
+        raise InvalidSettingsError("--proxy-protocol is not supported")
     if cfg.max_requests:
-        raise InvalidSettings("--max-requests is not supported, because requests on the data plane are not counted")
+        raise InvalidSettingsError(
+            "--max-requests is not supported, because requests on the data plane are not counted"
+        )
     if cfg.protocol != "http":
-        raise InvalidSettings(f"--protocol {cfg.protocol} is not supported")
+        raise InvalidSettingsError(f"--protocol {cfg.protocol} is not supported")

@@ -1,4 +1,4 @@
-"""What the workers of one stock gunicorn master share, and how the first worker of a generation prepares it."""
+"""The state shared by the workers of one stock gunicorn master. The first worker of each generation prepares it."""
 
 import logging
 import os
@@ -12,8 +12,8 @@ from typing import Any, Self
 from gunicorn.config import Config
 
 from fastcore_services.common.config.units import Address, parse_address
-from fastcore_services.common.runtime import listeners as listening
 from fastcore_services.common.runtime.exits import CommandError
+from fastcore_services.common.runtime.listeners import bind, probe, probe_added
 from fastcore_services.common.runtime.plan import WORKER_FAILED, Plan, verify_unchanged
 from fastcore_services.common.runtime.process_directory import is_alive
 from fastcore_services.common.runtime.service_descriptor import Launch, ServiceDescriptor
@@ -52,7 +52,7 @@ class SharedState:
     listeners: dict[str, int] = field(default_factory=dict)
     """The descriptors of the listeners that gunicorn does not own, by address."""
     borrowed: set[str] = field(default_factory=set)
-    """Those of their addresses that belong to a previous `--bind`."""
+    """The addresses in `listeners` that belong to a previous `--bind`."""
 
     @classmethod
     def from_contents(cls, contents: StoreContents) -> Self:
@@ -100,7 +100,7 @@ class SharedState:
             bound: The addresses that gunicorn listens on.
 
         Raises:
-            InvalidSettings, FileError: The settings are wrong or cannot be read.
+            InvalidSettingsError, FileError: The settings are wrong or cannot be read.
             CommandError: An address cannot be bound.
         """
         file = os.environ.get(service.config_variable)
@@ -111,7 +111,7 @@ class SharedState:
         plan = service.plan(Launch(file, flags, is_reload=bool(self.plan), directory=Path(self.directory)))
         if self.plan:
             verify_unchanged(self.restart_only, plan.restart_only)
-            listening.probe_added([*plan.addresses, *plan.added_helper_addresses(self.helper_addresses)], held)
+            probe_added([*plan.addresses, *plan.added_helper_addresses(self.helper_addresses)], held)
         for address in plan.addresses:
             if address not in held:
                 self._bind(address, cfg)
@@ -143,7 +143,7 @@ class SharedState:
         """Bind the running addresses that gunicorn gave up in a refused reload. Raises CommandError if one is taken."""
         for address in self.load_plan().addresses:
             if str(address) not in self.listeners and address not in bound:
-                listening.probe([address])
+                probe([address])
                 self._bind(address, cfg)
                 self.borrowed.add(str(address))
 
@@ -154,7 +154,7 @@ class SharedState:
         self.borrowed = set()
 
     def _bind(self, address: Address, cfg: Config) -> None:
-        descriptor = self.listeners[str(address)] = listening.bind(address, cfg.umask).sock.detach()
+        descriptor = self.listeners[str(address)] = bind(address, cfg.umask).sock.detach()
         os.set_inheritable(descriptor, False)
         log.info("Also listening at: %s", address)
 
@@ -163,7 +163,7 @@ def _wait_until_free(addresses: Sequence[Address]) -> None:
     deadline = time.monotonic() + BIND_SECONDS
     while True:
         try:
-            return listening.probe(addresses)
+            return probe(addresses)
         except CommandError:
             if time.monotonic() > deadline:
                 raise

@@ -26,9 +26,9 @@ from fastcore_services.common.runtime.exits import CommandError
 from fastcore_services.common.runtime.listeners import bound_address, is_listening
 from fastcore_services.common.runtime.plan import START_ERRORS, WORKER_FAILED
 from fastcore_services.common.runtime.process_directory import (
+    create_process_directory,
     is_alive,
     memory_directory,
-    process_folder,
     process_stat,
     start_ticks,
 )
@@ -130,7 +130,7 @@ class StockWorker(FastcoreWorker):
                 state.roll_back(WORKER_FAILED)
 
     def _watch_master_listener(self, address: Address, inode: int) -> None:
-        """Stop once the master closes the listener that nobody serves, which means that --bind has changed again.
+        """Stop once the master closes the unserved listener, which means that --bind has changed again.
 
         The master may want its previous address back. It exits unless it can bind it within five seconds.
         """
@@ -195,7 +195,7 @@ class StockWorker(FastcoreWorker):
         self, lock: StoreLock, state: SharedState, service: ServiceDescriptor[Any], reloads: int
     ) -> None:
         if not state.directory:
-            state.directory = str(process_folder("fastcore-gunicorn-", memory_directory(), owner=self.ppid))
+            state.directory = str(create_process_directory("fastcore-gunicorn-", memory_directory(), owner=self.ppid))
             _inherit_from_previous_master(state)
         bound = [bound_address(listener) for listener in self.sockets]
         state.begin_generation(reloads, bound)

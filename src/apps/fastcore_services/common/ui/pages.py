@@ -1,8 +1,8 @@
-"""Pages in the browser, which run as they are: no build step.
+"""Serves the static files of the web UIs, which need no build step.
 
-Each has a folder of its own, `page`, with an `index.html`; what all of them are made of (looks, charts, dialogs) lies
-in `page/`. They hold nothing secret, so they need no token; what they show they ask for with it. Only scripts and
-styles of this address may run, and nothing is loaded from another.
+A UI consists of its package's `page` directory, which has an `index.html`, and the shared styles and components in
+`static`. The files contain no secrets and need no token; the API requests that they make do. The
+Content-Security-Policy allows resources only from the same origin.
 """
 
 from importlib import resources
@@ -27,37 +27,40 @@ INDEX = "index.html"
 TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 
 
-def parts(package: str) -> dict[str, Traversable]:
-    """Files by name: those of the package's folder `page`, and those all pages share."""
-    folders = [resources.files(__package__) / "static", resources.files(package) / "page"]
-    return {file.name: file for folder in folders for file in folder.iterdir() if kind(file.name) in TYPES}
+def static_files(package: str) -> dict[str, Traversable]:
+    """Return the shared static files and the files in the `page` directory of `package`, by name."""
+    directories = [resources.files(__package__) / "static", resources.files(package) / "page"]
+    return {
+        file.name: file for directory in directories for file in directory.iterdir() if extension(file.name) in TYPES
+    }
 
 
-def kind(name: str) -> str:
+def extension(name: str) -> str:
+    """Return the extension of a file name, without the dot."""
     return name.rpartition(".")[2]
 
 
-def policy(**changes: str) -> str:
-    """Content-Security-Policy. changes: by directive, with `_` for `-`; they replace ours."""
-    rules = POLICY | {name.replace("_", "-"): value for name, value in changes.items()}
+def policy(**overrides: str) -> str:
+    """Return a Content-Security-Policy value. Keyword arguments override directives, with `_` in place of `-`."""
+    rules = POLICY | {name.replace("_", "-"): value for name, value in overrides.items()}
     return "; ".join(f"{name} {value}" for name, value in rules.items())
 
 
 def endpoints(package: str) -> list[Endpoint]:
-    """Of a control plane: its page at `/`, and the parts under `/page/`."""
+    """Return the endpoints that serve the web UI of `package`: the index at `/`, and other files under `/page/`."""
     return [
-        _endpoint("/", "The pages, which ask for the token themselves.", file)
+        _endpoint("/", "Get the web UI, which prompts for the token.", file)
         if name == INDEX
-        else _endpoint(f"/page/{name}", "A part of the pages.", file)
-        for name, file in sorted(parts(package).items())
+        else _endpoint(f"/page/{name}", "Get a static file of the web UI.", file)
+        for name, file in sorted(static_files(package).items())
     ]
 
 
 def _endpoint(path: str, summary: str, file: Traversable) -> Endpoint:
-    text, media_type = file.read_bytes(), TYPES[kind(file.name)]
+    text, media_type = file.read_bytes(), TYPES[extension(file.name)]
 
-    def answer(req: falcon.Request, resp: falcon.Response) -> None:
+    def respond(req: falcon.Request, resp: falcon.Response) -> None:
         resp.content_type, resp.data = f"{media_type}; charset=utf-8", text
         resp.set_header("Content-Security-Policy", policy())
 
-    return Endpoint(path, summary, answer, media_type, {"type": "string"}, needs_token=False)
+    return Endpoint(path, summary, respond, media_type, {"type": "string"}, needs_token=False)

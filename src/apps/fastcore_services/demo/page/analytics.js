@@ -1,4 +1,4 @@
-// The analytics' page: charts that move on as each window is complete.
+// The analytics page. Its charts advance whenever a window is published.
 
 import { post } from "./api.js";
 import { connect } from "./channels.js";
@@ -8,24 +8,24 @@ import { h, show } from "./dom.js";
 import { duration, number, short } from "./format.js";
 import { person } from "./person.js";
 
-const SPAN = 300; // seconds shown
-const PAGE = 300; // as many publications as come at a time
+const SPAN = 300; // The time range of the charts, in seconds.
+const HISTORY_LIMIT = 300; // The number of publications fetched from the history.
 const SALE = 400;
 
 const { user, token } = await person();
-const windows = new Map(); // by their end
+const windows = new Map(); // Keyed by end time.
 const channel = connect(token).newSubscription("stats:shop");
-channel.on("publication", ({ data }) => take([data]));
+channel.on("publication", ({ data }) => addWindows([data]));
 channel.on("subscribed", async () => {
-  const { publications } = await channel.history({ limit: PAGE, reverse: true }).catch(() => ({ publications: [] }));
-  take(publications.map(({ data }) => data));
+  const { publications } = await channel.history({ limit: HISTORY_LIMIT, reverse: true }).catch(() => ({ publications: [] }));
+  addWindows(publications.map(({ data }) => data));
 });
 channel.subscribe();
-addEventListener("pointed", draw);
+addEventListener("cursormove", draw);
 draw();
 
-function take(told) {
-  for (const one of told) if (one?.at && one.tumbling && one.sliding) windows.set(one.at, one);
+function addWindows(received) {
+  for (const one of received) if (one?.at && one.tumbling && one.sliding) windows.set(one.at, one);
   const first = Math.max(...windows.keys()) - SPAN * 1000;
   for (const at of windows.keys()) if (at < first) windows.delete(at);
   draw();
@@ -36,26 +36,26 @@ function draw() {
   const last = shown.at(-1);
   const times = shown.map(({ at }) => at);
   const line = (name, value, area) => ({ name, area, values: shown.map((one) => value(one) ?? null) });
-  const slow = (place) => (one) => one.tumbling.ms[place] / 1000 || null;
+  const latency = (index) => (one) => one.tumbling.ms[index] / 1000 || null;
   show(
     document.getElementById("main"),
     h(
       "div",
       { class: "head" },
-      h("h1", {}, "The shop, now"),
+      h("h1", {}, "Live shop traffic"),
       h(
         "div",
         { class: "buttons" },
-        h("button", { onclick: () => visit("/hats", 1) }, "Look at a hat"),
+        h("button", { onclick: () => visit("/hats", 1) }, "View a product"),
         h("button", { class: "primary", onclick: () => visit("/sale", SALE) }, "Start a sale"),
       ),
     ),
-    last ? tiles(last.sliding, shown) : h("p", { class: "card empty" }, "The first window is complete in a few seconds."),
+    last ? tiles(last.sliding, shown) : h("p", { class: "card empty" }, "The first window will appear in a few seconds."),
     h(
       "div",
       { class: "charts" },
       chart({
-        title: "Views a second",
+        title: "Views per second",
         times,
         span: SPAN,
         format: short,
@@ -65,12 +65,12 @@ function draw() {
         ],
       }),
       chart({
-        title: "Time until a page is there",
+        title: "Page load time",
         times,
         span: SPAN,
         format: duration,
         scale: logarithmic,
-        lines: [line("half", slow(0)), line("95 %", slow(1)), line("99 %", slow(2))],
+        lines: [line("median", latency(0)), line("95 %", latency(1)), line("99 %", latency(2))],
       }),
     ),
     last && pages(last.sliding),
@@ -78,7 +78,7 @@ function draw() {
       "section",
       { class: "card" },
       h("h2", {}, "Send your own"),
-      h("p", { class: "soft" }, "One view, or a list of them. `at` says when it was, in seconds since 1970."),
+      h("p", { class: "soft" }, "Post one view or a list. The optional `at` is the event time, in Unix seconds."),
       h("pre", {}, `curl --json '{"page":"/hats","visitor":"ann","ms":42}' ${location.origin}/views`),
     ),
   );
@@ -86,25 +86,25 @@ function draw() {
 
 function tiles(sliding, shown) {
   const end = shown.at(-1).at - sliding.seconds * 1000;
-  const refused = shown.filter(({ at }) => at > end).reduce((sum, { tumbling }) => sum + tumbling.refused, 0);
+  const rejected = shown.filter(({ at }) => at > end).reduce((sum, { tumbling }) => sum + tumbling.rejected, 0);
   return h(
     "div",
     { class: "tiles" },
     [
-      [number(sliding.views), "views in a minute"],
-      [number(sliding.visitors), "different visitors"],
-      [duration(sliding.ms[1] / 1000 || null), "95\u00a0% are quicker"],
-      [number(refused), "told too late to count"],
+      [number(sliding.views), "views in the last minute"],
+      [number(sliding.visitors), "unique visitors"],
+      [duration(sliding.ms[1] / 1000 || null), "p95 load time"],
+      [number(rejected), "late events rejected"],
     ].map(([value, name]) => h("div", { class: "card tile" }, h("b", {}, value), name)),
   );
 }
 
 function pages({ pages }) {
-  const most = Math.max(1, ...pages.map(([, views]) => views));
+  const max = Math.max(1, ...pages.map(([, views]) => views));
   return h(
     "section",
     { class: "card" },
-    h("h2", {}, "Most seen in the last minute"),
+    h("h2", {}, "Top pages in the last minute"),
     h(
       "ol",
       { class: "bars" },
@@ -113,7 +113,7 @@ function pages({ pages }) {
           "li",
           { "data-key": page },
           h("span", {}, page),
-          h("meter", { min: 0, max: most, value: views, "aria-label": page }),
+          h("meter", { min: 0, max: max, value: views, "aria-label": page }),
           h("b", {}, number(views)),
         ),
       ),
@@ -121,12 +121,12 @@ function pages({ pages }) {
   );
 }
 
-/** As an application would: in one request, however many there are. */
+/** Reports `times` page views in one batched request. */
 function visit(page, times) {
-  const views = Array.from({ length: times }, (_, place) => ({
+  const views = Array.from({ length: times }, (_, index) => ({
     page,
-    visitor: times > 1 ? `buyer ${place}` : user,
+    visitor: times > 1 ? `buyer ${index}` : user,
     ms: Math.round(20 + 400 * Math.random() ** 3),
   }));
-  act(async () => `${number((await post(["views"], views)).taken)} more to count.`);
+  act(async () => `${number((await post(["views"], views)).accepted)} recorded.`);
 }

@@ -1,16 +1,16 @@
-// Channels of the real-time backend, by its client.
+// Connects to the real-time backend with the Centrifuge client.
 
-import "centrifuge"; // a build for browsers, which leaves a global
-import { leave } from "./person.js";
-import { address, tell } from "./realtime.js";
+import "centrifuge"; // The browser build, which defines a global.
+import { signOut } from "./person.js";
+import { address, showConnectionState } from "./realtime.js";
 
 const INVALID_TOKEN = 3500;
 
 export function connect(token) {
-  const client = new globalThis.Centrifuge(address("/connection/websocket"), { token, getToken: leave });
-  client.on("connecting", () => tell(false));
-  client.on("connected", () => tell(true));
-  client.on("disconnected", ({ code }) => code === INVALID_TOKEN && leave());
+  const client = new globalThis.Centrifuge(address("/connection/websocket"), { token, getToken: signOut });
+  client.on("connecting", () => showConnectionState(false));
+  client.on("connected", () => showConnectionState(true));
+  client.on("disconnected", ({ code }) => code === INVALID_TOKEN && signOut());
   client.connect();
   return client;
 }

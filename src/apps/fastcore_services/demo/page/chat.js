@@ -1,4 +1,4 @@
-// The chat's page: rooms, what is said, who is there.
+// The chat page: rooms, messages and presence.
 
 import { get } from "./api.js";
 import { connect } from "./channels.js";
@@ -8,7 +8,7 @@ import { person, tint } from "./person.js";
 import { Room } from "./room.js";
 
 const ROOMS_MS = 10_000;
-const TOGETHER_MS = 5 * 60_000; // what one says within this time stands together
+const GROUP_MS = 5 * 60_000; // Consecutive messages from one user within this time are grouped.
 const ROOM = /^[a-z0-9-]{1,32}$/;
 
 const me = await person();
@@ -22,27 +22,27 @@ const field = h("textarea", { name: "text", rows: 1, maxlength: 2000, "aria-labe
 const form = h("form", { class: "write", onsubmit: send }, field, h("button", { class: "primary" }, "Send"));
 const head = h("div", { class: "head" });
 const nav = h("nav", { class: "rooms", "aria-label": "Rooms" });
-const here = h("aside", { class: "here", "aria-label": "Who is here" });
+const here = h("aside", { class: "here", "aria-label": "Online users" });
 show(document.getElementById("main"), h("div", { class: "chat" }, nav, h("section", { class: "card talk" }, head, list, form), here));
 
 client.on("connected", () => outbox.send());
 addEventListener("hashchange", open);
-setInterval(look, ROOMS_MS);
+setInterval(refreshRooms, ROOMS_MS);
 open();
 field.focus();
 
 function open() {
-  const asked = location.hash.slice(1);
+  const requested = location.hash.slice(1);
   room?.close();
   list.replaceChildren();
-  room = new Room(client, ROOM.test(asked) ? asked : "lobby", draw);
+  room = new Room(client, ROOM.test(requested) ? requested : "lobby", draw);
   field.placeholder = `Say something in ${room.name}`;
   document.title = `${room.name} · fastcore`;
   draw();
-  look();
+  refreshRooms();
 }
 
-async function look() {
+async function refreshRooms() {
   rooms = await get(["rooms"]).catch(() => rooms);
   draw();
 }
@@ -74,13 +74,13 @@ function draw() {
         people > 0 && h("span", { class: "count", title: "people" }, people),
       );
     }),
-    h("form", { onsubmit: found }, h("input", { name: "name", placeholder: "another room", "aria-label": "Another room" })),
+    h("form", { onsubmit: joinRoom }, h("input", { name: "name", placeholder: "another room", "aria-label": "Another room" })),
   );
   show(head, h("h1", {}, room.name), h("span", { class: "soft" }, users.size === 1 ? "only you" : `${users.size} people`));
   show(list, lines());
   show(
     here,
-    h("h2", {}, "Here"),
+    h("h2", {}, "Online"),
     h(
       "ul",
       {},
@@ -92,7 +92,7 @@ function draw() {
   if (isAtEnd) list.scrollTop = list.scrollHeight;
 }
 
-function found(event) {
+function joinRoom(event) {
   event.preventDefault();
   const field = event.currentTarget.elements.name;
   const name = field.value.trim().toLowerCase().replace(/[^a-z0-9]+/g, "-").slice(0, 32);
@@ -101,12 +101,12 @@ function found(event) {
 }
 
 function lines() {
-  const said = [...room.messages, ...outbox.of(room.name).filter(({ id }) => !room.has(id)).map(mine)];
-  let before = {};
-  return said.flatMap((message) => {
-    const isFirst = message.user !== before.user || message.at - before.at > TOGETHER_MS;
-    const wasAway = room.away !== null && before.offset === room.away;
-    before = message;
+  const messages = [...room.messages, ...outbox.of(room.name).filter(({ id }) => !room.has(id)).map(asPending)];
+  let previous = {};
+  return messages.flatMap((message) => {
+    const isFirst = message.user !== previous.user || message.at - previous.at > GROUP_MS;
+    const wasAway = room.missedAfter !== null && previous.offset === room.missedAfter;
+    previous = message;
     return [
       wasAway && h("li", { class: "away soft", "data-key": "away" }, "while you were away"),
       line(message, isFirst || wasAway),
@@ -114,12 +114,12 @@ function lines() {
   });
 }
 
-function mine(message) {
-  return { ...message, user: me.user, name: me.name, waits: true };
+function asPending(message) {
+  return { ...message, user: me.user, name: me.name, pending: true };
 }
 
-function line({ id, user, name, text, at, waits }, isFirst) {
-  const kind = [isFirst && "first", user === me.user && "mine", waits && "waits"].filter(Boolean).join(" ");
+function line({ id, user, name, text, at, pending }, isFirst) {
+  const kind = [isFirst && "first", user === me.user && "mine", pending && "pending"].filter(Boolean).join(" ");
   return h(
     "li",
     { class: kind, "data-key": id },
@@ -127,7 +127,7 @@ function line({ id, user, name, text, at, waits }, isFirst) {
     isFirst && h("b", {}, name),
     isFirst && at && h("time", { datetime: new Date(at).toISOString() }, clock(at)),
     h("p", {}, text),
-    waits && h("small", { class: "soft" }, "waits for the network"),
+    pending && h("small", { class: "soft" }, "waiting to be sent"),
   );
 }
 

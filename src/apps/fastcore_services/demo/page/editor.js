@@ -1,4 +1,4 @@
-// The editor's page: a text that all who are there write together (Yjs), and where each of them is.
+// The editor page: a shared Yjs document with each user's cursor.
 
 import { defaultKeymap } from "@codemirror/commands";
 import { EditorState } from "@codemirror/state";
@@ -6,44 +6,44 @@ import { EditorView, keymap, placeholder } from "@codemirror/view";
 import { yCollab, yUndoManagerKeymap } from "y-codemirror.next";
 import { WebsocketProvider } from "y-websocket";
 import * as Y from "yjs";
-import { act, say } from "./dialog.js";
+import { act, showToast } from "./dialog.js";
 import { h, show } from "./dom.js";
-import { leave, person, tint } from "./person.js";
-import { address, tell } from "./realtime.js";
+import { signOut, person, tint } from "./person.js";
+import { address, showConnectionState } from "./realtime.js";
 
 const ROOM = /^[a-z0-9-]{1,64}$/;
 const UNAUTHORIZED = 4401;
 
 const me = await person();
-const asked = location.hash.slice(1);
-const name = ROOM.test(asked) ? asked : "notes";
+const requested = location.hash.slice(1);
+const name = ROOM.test(requested) ? requested : "notes";
 const text = new Y.Doc();
 const provider = new WebsocketProvider(address("/collab"), name, text, { params: { token: me.token } });
 const shared = text.getText("text");
 const undoManager = new Y.UndoManager(shared);
 const { awareness } = provider;
 
-provider.on("status", ({ status }) => tell(status === "connected"));
-// The server wants us no more: another try would end the same way.
-provider.on("closed", ({ code, reason }) => (code === UNAUTHORIZED ? leave() : say(reason, true)));
+provider.on("status", ({ status }) => showConnectionState(status === "connected"));
+// The server has rejected this client permanently, so reconnecting would not help.
+provider.on("closed", ({ code, reason }) => (code === UNAUTHORIZED ? signOut() : showToast(reason, true)));
 const head = h("div", { class: "head" });
-const place = h("div", { class: "card paper" });
-show(document.getElementById("main"), head, place);
+const container = h("div", { class: "card paper" });
+show(document.getElementById("main"), head, container);
 const color = getComputedStyle(document.querySelector("#you .face")).backgroundColor;
-const colorLight = `color-mix(in srgb, ${color} 30%, transparent)`; // of what he has selected
+const colorLight = `color-mix(in srgb, ${color} 30%, transparent)`; // The color of this user's selection.
 awareness.setLocalStateField("user", { name: me.name, id: me.user, color, colorLight });
 awareness.on("change", draw);
 draw();
 
 const view = new EditorView({
-  parent: place,
+  parent: container,
   state: EditorState.create({
     doc: shared.toString(),
     extensions: [
       EditorView.cspNonce.of(document.querySelector("script[nonce]").nonce),
       EditorView.lineWrapping,
-      EditorView.contentAttributes.of({ "aria-label": "The text" }),
-      placeholder("Write something. Whoever opens this page writes with you."),
+      EditorView.contentAttributes.of({ "aria-label": "Document" }),
+      placeholder("Write something. Anyone who opens this page can edit with you."),
       keymap.of([...yUndoManagerKeymap, ...defaultKeymap]),
       yCollab(shared, awareness, { undoManager }),
     ],
@@ -59,7 +59,7 @@ function draw() {
     h("h1", {}, name),
     h(
       "ul",
-      { class: "writers", "aria-label": "Who is here" },
+      { class: "writers", "aria-label": "Online users" },
       [...users.values()].map(({ id, name }) =>
         h("li", { "data-key": id }, h("span", { class: "face " + tint(id) }), name, id === me.user && " (you)"),
       ),
@@ -67,8 +67,8 @@ function draw() {
     h(
       "div",
       { class: "buttons" },
-      h("button", { onclick: () => act(() => navigator.clipboard.writeText(location.href), "Copied.") }, "Copy the address"),
-      h("a", { class: "button", href: "#" + crypto.getRandomValues(new Uint32Array(1))[0].toString(36) }, "New text"),
+      h("button", { onclick: () => act(() => navigator.clipboard.writeText(location.href), "Copied.") }, "Copy link"),
+      h("a", { class: "button", href: "#" + crypto.getRandomValues(new Uint32Array(1))[0].toString(36) }, "New document"),
     ),
   );
 }

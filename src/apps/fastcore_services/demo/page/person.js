@@ -1,36 +1,36 @@
-// Who sits at this browser: a name, and the token that the application signed for it.
+// The current user: a display name, and a token signed by the application.
 
-import { post, remember } from "./api.js";
+import { post, setToken } from "./api.js";
 import { h, show } from "./dom.js";
 
 const MOODS = ["Curious", "Gentle", "Quick", "Sleepy", "Brave", "Merry", "Quiet", "Lucky"];
 const ANIMALS = ["Otter", "Heron", "Badger", "Lynx", "Finch", "Hedgehog", "Seal", "Hare"];
-const one = (words) => words[Math.floor(Math.random() * words.length)];
+const pick = (words) => words[Math.floor(Math.random() * words.length)];
 
-/** {user, name, token}; asks for the name when nobody is known. */
+/** Returns {user, name, token}. Prompts for a name if no user is stored. */
 export async function person() {
-  const known = JSON.parse(localStorage.getItem("person")) || (await introduced());
-  remember(known.token);
+  const known = JSON.parse(localStorage.getItem("person")) || (await promptForName());
+  setToken(known.token);
   show(
     document.getElementById("you"),
-    h("button", { title: "Be somebody else", onclick: leave }, h("span", { class: "face " + tint(known.user) }), known.name),
+    h("button", { title: "Switch user", onclick: signOut }, h("span", { class: "face " + tint(known.user) }), known.name),
   );
   return known;
 }
 
-/** He is asked for his name again. */
-export function leave() {
+/** Discards the stored user and reloads the page, which prompts for a name again. */
+export function signOut() {
   localStorage.removeItem("person");
   location.reload();
 }
 
-/** A class with the colour that this user has everywhere. */
+/** Returns the CSS class for a user's color, which depends only on the user ID. */
 export const tint = (user) => "tint" + ([...String(user)].reduce((sum, letter) => sum * 31 + letter.charCodeAt(0), 7) % 8);
 
-function introduced() {
+function promptForName() {
   return new Promise((resolve) => {
     const problem = h("p", { class: "bad", role: "alert" });
-    const name = localStorage.getItem("name") || `${one(MOODS)} ${one(ANIMALS)}`;
+    const name = localStorage.getItem("name") || `${pick(MOODS)} ${pick(ANIMALS)}`;
     const field = h("input", { name: "name", value: name, maxlength: 40, required: true, autocomplete: "nickname" });
     const form = h(
       "form",
@@ -39,20 +39,20 @@ function introduced() {
         onsubmit: async (event) => {
           event.preventDefault();
           try {
-            const made = await post(["people"], { name: field.value });
-            localStorage.setItem("name", made.name);
-            localStorage.setItem("person", JSON.stringify(made));
+            const account = await post(["people"], { name: field.value });
+            localStorage.setItem("name", account.name);
+            localStorage.setItem("person", JSON.stringify(account));
             show(document.getElementById("main"));
-            resolve(made);
+            resolve(account);
           } catch (error) {
             problem.textContent = error.message;
           }
         },
       },
-      h("h1", {}, "What are you called?"),
+      h("h1", {}, "What is your name?"),
       h("label", {}, "Others see this name.", field),
       problem,
-      h("button", { class: "primary" }, "Come in"),
+      h("button", { class: "primary" }, "Join"),
     );
     show(document.getElementById("main"), form);
     field.focus();

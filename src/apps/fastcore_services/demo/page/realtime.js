@@ -1,15 +1,15 @@
-// The connection to the real-time backend: where it is, and how it is.
+// The URL of the real-time backend, and the connection status indicator.
 
 const state = document.getElementById("state");
 
-/** Of a WebSocket. The backend is at the address this page came from, unless the page says where. */
+/** Returns the WebSocket URL for `path`. The backend is at the page's origin unless `data-connect` is set. */
 export function address(path) {
-  const place = new URL(path, document.documentElement.dataset.connect || location.origin);
-  place.protocol = place.protocol.replace("http", "ws");
-  return place.href;
+  const url = new URL(path, document.documentElement.dataset.connect || location.origin);
+  url.protocol = url.protocol.replace("http", "ws");
+  return url.href;
 }
 
-export function tell(isThere) {
-  state.textContent = isThere ? "live" : "connecting …";
-  state.className = isThere ? "good" : "warn";
+export function showConnectionState(isConnected) {
+  state.textContent = isConnected ? "live" : "connecting …";
+  state.className = isConnected ? "good" : "warn";
 }

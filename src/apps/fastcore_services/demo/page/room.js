@@ -1,12 +1,12 @@
-// A chat room: what was said in it, and who is there.
+// The messages and presence list of one chat room.
 
-const PAGE = 100;
-const LAST_TIME = 8.64e15; // that a Date can be
+const HISTORY_LIMIT = 100;
+const MAX_TIME = 8.64e15; // The largest timestamp that a Date can hold.
 
 export class Room {
-  people = new Map(); // by client: {user, name}
-  away = null; // offset behind which stands what was said while we were
-  #messages = new Map(); // by id, or offset if it has none
+  people = new Map(); // Maps each client ID to {user, name}.
+  missedAfter = null; // The offset of the last message received before a disconnection.
+  #messages = new Map(); // Keyed by ID, or by offset for messages without one.
   #hasHistory = false;
 
   constructor(client, name, changed) {
@@ -15,12 +15,12 @@ export class Room {
     this.changed = changed;
     this.channel = client.newSubscription("chat:" + name, { recoverable: true, joinLeave: true });
     this.channel.on("publication", (publication) => this.#add([publication]));
-    this.channel.on("join", ({ info }) => this.#came(info));
+    this.channel.on("join", ({ info }) => this.#addPerson(info));
     this.channel.on("leave", ({ info }) => {
       this.people.delete(info.client);
       changed();
     });
-    // When the connection is cut meanwhile there is another "subscribed".
+    // If the connection drops during the catch-up, another "subscribed" event repeats it.
     this.channel.on("subscribed", (context) => this.#catchUp(context).catch(() => {}));
     this.channel.subscribe();
   }
@@ -38,31 +38,31 @@ export class Room {
     this.client.removeSubscription(this.channel);
   }
 
-  /** What was missed comes by itself, if the channel still has all of it. Otherwise, as at first, the last messages do. */
+  /** Loads the presence list. Also loads the latest messages, unless the client has recovered all missed ones. */
   async #catchUp({ wasRecovering, recovered }) {
     const last = this.messages.at(-1)?.offset;
     if (!recovered || !this.#hasHistory) {
-      const { publications } = await this.channel.history({ limit: PAGE, reverse: true });
-      this.#messages.clear(); // there may be a gap between what we have and these, or the numbers begin anew
+      const { publications } = await this.channel.history({ limit: HISTORY_LIMIT, reverse: true });
+      this.#messages.clear(); // There may be a gap after the old messages, or the offsets may have been reset.
       this.#add(publications);
       this.#hasHistory = true;
     }
     const { clients } = await this.channel.presence();
-    if (wasRecovering && this.messages.at(-1)?.offset > last) this.away = last;
+    if (wasRecovering && this.messages.at(-1)?.offset > last) this.missedAfter = last;
     this.people.clear();
-    Object.values(clients).forEach((info) => this.#came(info));
+    Object.values(clients).forEach((info) => this.#addPerson(info));
   }
 
-  #came({ client, user, connInfo }) {
-    this.people.set(client, { user, name: connInfo?.name || "somebody" });
+  #addPerson({ client, user, connInfo }) {
+    this.people.set(client, { user, name: connInfo?.name || "anonymous" });
     this.changed();
   }
 
-  /** Anything may stand in a publication: your backend, or a command line, sent it. */
+  /** Adds publications as messages. Their data is sanitized, because any API client can publish. */
   #add(publications) {
     for (const { data, offset } of publications) {
-      const { id = offset, user = "", name = "somebody", text, at } = Object(data);
-      const time = Math.abs(at) < LAST_TIME ? Number(at) : undefined;
+      const { id = offset, user = "", name = "anonymous", text, at } = Object(data);
+      const time = Math.abs(at) < MAX_TIME ? Number(at) : undefined;
       if (text !== undefined)
         this.#messages.set(id, { id, offset, user, name: String(name), text: String(text), at: time });
     }

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 import falcon
 
-from fastcore_services.common.control import app
+from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail, details
 from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.gateway.config.model import Gateway
@@ -85,7 +85,7 @@ class Service(Revoker, Store, Protocol):
 
 
 def create_app(service: Service, configuration: Configuration) -> "falcon.App[Any, Any]":
-    return app.create_app(
+    return create_control_app(
         "fastcore gateway: control plane",
         Plane(service, configuration),
         _Control(service, configuration).endpoints,

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 import falcon
 
-from fastcore_services.common.control import app
+from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.guard import data_plane_auth
 from fastcore_services.common.control.statistics import statistics
 from fastcore_services.common.ui import pages
@@ -25,14 +25,14 @@ STATISTICS = (
 
 
 def create_app(service: "KvService") -> "falcon.App[Any, Any]":
-    return app.create_app(
+    return create_control_app(
         "fastcore kv: control plane",
         Plane(service),
         [
             *(ClusterViews(service).endpoints if service.settings.is_clustered else []),
             *NodeViews(service).endpoints,
             statistics(CHARTED, STATISTICS, lambda: service.history),
-            *pages.endpoints("fastcore_services.kv"),
+            *pages.endpoints("fastcore_services.kv.control"),
         ],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=data_plane_auth(service.settings.password, service.settings.tls),
@@ -40,7 +40,7 @@ def create_app(service: "KvService") -> "falcon.App[Any, Any]":
 
 
 class Plane:
-    """`control_plane.Plane`."""
+    """Implements the `Plane` protocol of the shared control plane."""
 
     def __init__(self, service: "KvService"):
         self._service = service

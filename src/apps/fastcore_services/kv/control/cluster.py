@@ -60,7 +60,7 @@ class ClusterViews:
                 self._bootstrap,
                 method="POST",
                 schema=Bootstrapped,
-                refusals={
+                errors={
                     409: "the cluster exists already, or the nodes' settings differ",
                     503: "a node in `peers` is not reachable yet",
                 },
@@ -76,7 +76,7 @@ class ClusterViews:
                 method="POST",
                 schema=Changed,
                 body=Wanted,
-                refusals=REFUSALS,
+                errors=REFUSALS,
             ),
             Endpoint(
                 "/cluster/checksums",
@@ -85,7 +85,7 @@ class ClusterViews:
                 method="POST",
                 schema=ChecksumsRequested,
                 body=ChecksumGroups,
-                refusals={404: "there is no such group", 503: "this node is not part of a cluster"},
+                errors={404: "there is no such group", 503: "this node is not part of a cluster"},
             ),
         ]
 
@@ -98,7 +98,7 @@ class ClusterViews:
                 self._check_empty(int(node))
             self._ask(resp, kind(int(node)))
 
-        return Endpoint(path, summary, answer, method="POST", schema=Changed, refusals=REFUSALS)
+        return Endpoint(path, summary, answer, method="POST", schema=Changed, errors=REFUSALS)
 
     def _check_empty(self, number: int) -> None:
         """The document knows of groups alone. Whether a node has available keys, only that node can say."""

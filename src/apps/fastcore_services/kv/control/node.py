@@ -54,21 +54,21 @@ class NodeViews:
         self._service = service
         self.endpoints = [
             Endpoint("/trouble", "What is wrong, and what to do about it.", self._trouble, schema=list[Trouble]),
-            Endpoint("/slow", "The last commands that took long.", self._slow, schema=list[Slow], refusals=AWAY),
+            Endpoint("/slow", "The last commands that took long.", self._slow, schema=list[Slow], errors=AWAY),
             Endpoint(
                 "/clients",
                 f"Connections; {SHOWN} of them, first those that read too slowly, then those that were heard last.",
                 self._clients,
                 schema=list[Client],
-                refusals=AWAY | {409: f"there are more than {CLIENTS_MAX}"},
+                errors=AWAY | {409: f"there are more than {CLIENTS_MAX}"},
             ),
             Endpoint(
                 "/clients/{client}",
                 "Close a connection.",
                 self._close,
                 method="DELETE",
-                answers={204: "it is closed"},
-                refusals=AWAY | {404: "there is no such client"},
+                responses={204: "it is closed"},
+                errors=AWAY | {404: "there is no such client"},
             ),
         ]
 

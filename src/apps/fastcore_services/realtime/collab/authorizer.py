@@ -4,7 +4,7 @@ import uuid
 from collections.abc import Mapping
 from urllib.parse import parse_qs
 
-from fastcore_services.common.jwt.jws import CredentialError as BadToken
+from fastcore_services.common.jwt.jws import CredentialError
 from fastcore_services.realtime.collab.editor import BUSY, FORBIDDEN, LONG_NAME, MALFORMED, UNAUTHORIZED
 from fastcore_services.realtime.config.collab import Collab
 from fastcore_services.realtime.core import room_access
@@ -54,7 +54,7 @@ class Gate:
             raise Denied(UNAUTHORIZED, "this server takes no tokens")
         try:
             return room_access.by_token(self._node.tokens.claims(token), room, self._settings.clients)
-        except BadToken as bad:
+        except CredentialError as bad:
             raise Denied(UNAUTHORIZED, OVER if bad.reason == "expired" else "invalid token") from None
         except Refused:
             raise Denied(UNAUTHORIZED, OVER) from None

@@ -4,7 +4,8 @@ from typing import TYPE_CHECKING, Any
 
 import falcon
 
-from fastcore_services.common.control import app, openapi
+from fastcore_services.common.control import openapi
+from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import DataPlaneAuth, data_plane_auth
 from fastcore_services.common.control.statistics import statistics
@@ -27,7 +28,7 @@ STATISTICS = (
 
 def create_app(service: "RealtimeService") -> "falcon.App[Any, Any]":
     workers = Workers(service)
-    return app.create_app(
+    return create_control_app(
         "fastcore realtime: control plane",
         Plane(service, workers),
         [
@@ -50,7 +51,7 @@ def _data_plane_auth(settings: Realtime) -> DataPlaneAuth | None:
 
 
 class Plane:
-    """`control_plane.Plane`."""
+    """Implements the `Plane` protocol of the shared control plane."""
 
     def __init__(self, service: "RealtimeService", workers: Workers):
         self._service, self._workers = service, workers

@@ -7,8 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from fastcore_services.common.jwt.jws import CredentialError as BadToken
-from fastcore_services.common.jwt.jws import numeric_date
+from fastcore_services.common.jwt.jws import CredentialError, numeric_date
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core.codes import EXPIRED, Refused
 from fastcore_services.realtime.core.messages import encode, one_line
@@ -134,7 +133,7 @@ def _expiry(claims: Said) -> int:
 def _seconds(given: Said, name: str) -> int | None:
     try:
         seconds = numeric_date(dict(given), name) if given.get(name) is not None else None
-    except BadToken:
+    except CredentialError:
         raise ValueError(f"{name}: seconds since 1970") from None
     if seconds is None:
         return None

@@ -4,7 +4,7 @@ import time
 from typing import TYPE_CHECKING
 
 from fastcore import __version__
-from fastcore_services.common.jwt.jws import CredentialError as BadToken
+from fastcore_services.common.jwt.jws import CredentialError
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.claims import Grant, Identity, identity
 from fastcore_services.realtime.core.codes import Dismissed, Refused
@@ -76,7 +76,7 @@ def _by_token(session: "Session", token: str) -> Identity:
         raise Dismissed(codes.INVALID_TOKEN)
     try:
         return identity(reader.claims(token))
-    except BadToken as refused:
+    except CredentialError as refused:
         if refused.reason == "expired":
             raise Refused(codes.TOKEN_EXPIRED) from None
         raise Dismissed(codes.INVALID_TOKEN) from None

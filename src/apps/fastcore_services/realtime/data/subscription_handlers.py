@@ -4,7 +4,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
-from fastcore_services.common.jwt.jws import CredentialError as BadToken
+from fastcore_services.common.jwt.jws import CredentialError
 from fastcore_services.realtime.config.settings import ChannelOptions
 from fastcore_services.realtime.core import codes
 from fastcore_services.realtime.core.claims import Grant, channel_token
@@ -70,7 +70,7 @@ def _by_token(session: "Session", channel: str, token: str) -> Grant:
         raise Refused(codes.PERMISSION_DENIED)
     try:
         grant = channel_token(reader.claims(token), channel, session.user, session.id)
-    except BadToken as refused:
+    except CredentialError as refused:
         raise Refused(codes.TOKEN_EXPIRED if refused.reason == "expired" else codes.PERMISSION_DENIED) from None
     except ValueError:
         raise Refused(codes.PERMISSION_DENIED) from None

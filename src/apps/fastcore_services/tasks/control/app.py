@@ -6,8 +6,8 @@ import falcon
 import msgspec
 
 from fastcore.tasks.masking import mask_secrets
-from fastcore_services.common.control import app as control_plane
 from fastcore_services.common.control import openapi
+from fastcore_services.common.control.app import create_control_app
 from fastcore_services.common.control.audit import AuditTrail
 from fastcore_services.common.control.guard import data_plane_auth
 from fastcore_services.common.ui import pages
@@ -42,13 +42,13 @@ def create_app(service: "TaskService") -> "falcon.App[Any, Any]":
         *StatisticsViews(service).endpoints,
         *pages.endpoints("fastcore_services.tasks.control"),
     ]
-    app = control_plane.create_app(
+    app = create_control_app(
         "fastcore tasks: control plane",
         Plane(service, access),
         [idempotency.protect(endpoint) for endpoint in endpoints],
         loaded=lambda: load_settings(service.file, flags=service.flags),
         data_plane=data_plane_auth(service.settings.password, service.settings.tls),
-        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, but=PRODUCERS)],
+        outer=[openapi.EncodedPaths(), AuditTrail(service.settings.audit_log, exclude=PRODUCERS)],
     )
     app.resp_options.media_handlers[falcon.MEDIA_JSON] = falcon.media.JSONHandler(dumps=_serialize)
     return app
@@ -60,7 +60,7 @@ def _serialize(media: Any) -> str:
 
 
 class Plane:
-    """`control_plane.Plane`."""
+    """Implements the `Plane` protocol of the shared control plane."""
 
     def __init__(self, service: "TaskService", access: Access):
         self._service, self._access = service, access

@@ -50,14 +50,14 @@ class BatchViews:
                 method="POST",
                 body=SentBatch,
             ),
-            Endpoint("/batches/{bid}", "How far it is.", self.show, schema=BatchState, refusals=none),
+            Endpoint("/batches/{bid}", "How far it is.", self.show, schema=BatchState, errors=none),
             Endpoint(
                 "/batches/{bid}/commit",
                 "All of its jobs have been pushed.",
                 self.commit,
                 schema=BatchState,
                 method="POST",
-                refusals=none,
+                errors=none,
             ),
         )
 

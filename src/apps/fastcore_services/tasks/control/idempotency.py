@@ -59,9 +59,9 @@ class Idempotency:
             endpoint,
             handler=functools.partial(self._handle, endpoint.handler),
             headers={HEADER: "A unique value. A retry with the same one gets the first response and changes nothing."},
-            refusals={
-                **endpoint.refusals,
-                409: "; or ".join(filter(None, (endpoint.refusals.get(409), in_progress))),
+            errors={
+                **endpoint.errors,
+                409: "; or ".join(filter(None, (endpoint.errors.get(409), in_progress))),
                 422: "this Idempotency-Key was used for a different request",
             },
         )

@@ -52,8 +52,8 @@ class ChangeViews:
                 "Takes a job away that waits or is dead.",
                 self.discard,
                 method="DELETE",
-                answers={204: "it is gone"},
-                refusals=running,
+                responses={204: "it is gone"},
+                errors=running,
             ),
             Endpoint(
                 "/jobs/{jid}/retry",
@@ -61,7 +61,7 @@ class ChangeViews:
                 self.retry,
                 schema=NewState,
                 method="POST",
-                refusals=running,
+                errors=running,
             ),
             Endpoint(
                 "/jobs/{jid}/kill",
@@ -69,7 +69,7 @@ class ChangeViews:
                 self.kill,
                 schema=NewState,
                 method="POST",
-                refusals=running,
+                errors=running,
             ),
             Endpoint(
                 "/jobs/{jid}/cancel",
@@ -77,8 +77,8 @@ class ChangeViews:
                 self.cancel,
                 schema=NewState,
                 method="POST",
-                answers={200: "it is gone", 202: "its worker is told"},
-                refusals={**none, 409: "it is dead, or is a workflow step that is not enqueued yet"},
+                responses={200: "it is gone", 202: "its worker is told"},
+                errors={**none, 409: "it is dead, or is a workflow step that is not enqueued yet"},
             ),
             *(
                 Endpoint(

@@ -58,8 +58,8 @@ class JobViews:
                 "/jobs",
                 "Takes a job, or an array of them.",
                 self.push,
-                answers={200: "which were taken: they are on the disk"},
-                refusals={
+                responses={200: "which were taken: they are on the disk"},
+                errors={
                     409: "one job: it is not unique, or its id belongs to a dead job",
                     507: "one job: there are as many as may be",
                 },
@@ -68,13 +68,13 @@ class JobViews:
                 body=SentJob | list[SentJob],
                 body_bytes=SENT_BYTES,
             ),
-            Endpoint("/jobs/{jid}", "A job whole.", self.show, schema=WholeJob, refusals=none),
+            Endpoint("/jobs/{jid}", "A job whole.", self.show, schema=WholeJob, errors=none),
             Endpoint(
                 "/why",
                 "Why does this job not run?",
                 self.why,
                 query={"jid": "of the job"},
-                refusals=none,
+                errors=none,
             ),
         )
 

@@ -43,28 +43,28 @@ class QueueViews:
         self._access = access
         self.endpoints = (
             Endpoint("/queues", "Queues, and how they are.", self.listed, schema=list[Queue]),
-            Endpoint("/queues/{queue}", "One of them.", self.show, schema=Queue, refusals={404: "there is none"}),
+            Endpoint("/queues/{queue}", "One of them.", self.show, schema=Queue, errors={404: "there is none"}),
             Endpoint(
                 "/queues/{queue}",
                 "Takes it away, and the jobs that wait in it. Those that run go on.",
                 self.remove,
                 method="DELETE",
-                answers={204: "it is gone"},
-                refusals={404: "there is none"},
+                responses={204: "it is gone"},
+                errors={404: "there is none"},
             ),
             Endpoint(
                 "/queues/{queue}/pause",
                 "Its jobs wait, also after a restart. Those that run go on.",
                 self.pause,
                 method="PUT",
-                answers={204: "it is paused"},
+                responses={204: "it is paused"},
             ),
             Endpoint(
                 "/queues/{queue}/pause",
                 "Its jobs run again.",
                 self.resume,
                 method="DELETE",
-                answers={204: "it is not paused"},
+                responses={204: "it is not paused"},
             ),
             Endpoint(
                 "/queues/{queue}/limit",
@@ -72,14 +72,14 @@ class QueueViews:
                 self.limit,
                 method="PUT",
                 body=QueueLimit,
-                answers={204: "that holds"},
+                responses={204: "that holds"},
             ),
             Endpoint(
                 "/queues/{queue}/limit",
                 "It has no limit.",
                 self.unlimit,
                 method="DELETE",
-                answers={204: "it has none"},
+                responses={204: "it has none"},
             ),
         )
 

@@ -42,12 +42,12 @@ class ScheduleViews:
         done = {204: "that holds"}
         self.endpoints = (
             Endpoint("/schedules", "All, by name.", self.listed, schema=list[Schedule]),
-            Endpoint(path, "One of them.", self.show, schema=Schedule, refusals=none),
-            Endpoint(path, "Makes it or changes it.", self.put, method="PUT", body=Schedule, answers=done),
-            Endpoint(path, "Takes it away.", self.remove, method="DELETE", answers=done, refusals=none),
-            Endpoint(f"{path}/pause", "Its ticks pass.", self.pause, method="PUT", answers=done, refusals=none),
-            Endpoint(f"{path}/pause", "It goes on.", self.resume, method="DELETE", answers=done, refusals=none),
-            Endpoint(f"{path}/run", "Pushes its job now as well.", self.run, method="POST", refusals=none),
+            Endpoint(path, "One of them.", self.show, schema=Schedule, errors=none),
+            Endpoint(path, "Makes it or changes it.", self.put, method="PUT", body=Schedule, responses=done),
+            Endpoint(path, "Takes it away.", self.remove, method="DELETE", responses=done, errors=none),
+            Endpoint(f"{path}/pause", "Its ticks pass.", self.pause, method="PUT", responses=done, errors=none),
+            Endpoint(f"{path}/pause", "It goes on.", self.resume, method="DELETE", responses=done, errors=none),
+            Endpoint(f"{path}/run", "Pushes its job now as well.", self.run, method="POST", errors=none),
         )
 
     def listed(self, req: falcon.Request, resp: falcon.Response) -> None:

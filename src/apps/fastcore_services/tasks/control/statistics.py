@@ -52,7 +52,7 @@ class StatisticsViews:
                     "span": SPANS,
                     "queue": "of this one; without it of all, with the times of the slowest",
                 },
-                refusals={404: "that queue is not remembered"},
+                errors={404: "that queue is not remembered"},
             ),
             Endpoint(
                 "/statistics/depths",

@@ -37,15 +37,15 @@ class WorkerViews:
         none = {404: "there is no such worker"}
         self.endpoints = (
             Endpoint("/workers", "Workers, and what they have.", self.listed, schema=list[Worker]),
-            Endpoint("/workers/{wid}", "One of them.", self.show, schema=Worker, refusals=none),
+            Endpoint("/workers/{wid}", "One of them.", self.show, schema=Worker, errors=none),
             Endpoint(
                 "/workers/{wid}/quiet",
                 "It is to finish what it has, and to take no more.",
                 self.quiet,
                 schema=Worker,
                 method="POST",
-                answers=asked,
-                refusals=none,
+                responses=asked,
+                errors=none,
             ),
             Endpoint(
                 "/workers/{wid}/terminate",
@@ -53,8 +53,8 @@ class WorkerViews:
                 self.terminate,
                 schema=Worker,
                 method="POST",
-                answers=asked,
-                refusals=none,
+                responses=asked,
+                errors=none,
             ),
         )
 

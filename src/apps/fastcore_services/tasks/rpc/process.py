@@ -20,7 +20,7 @@ from fastcore.metrics import Metrics
 from fastcore.wsgi import WSGIServer
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.helper_process import helper_command, helper_environment
-from fastcore_services.common.runtime.process_directory import process_folder
+from fastcore_services.common.runtime.process_directory import create_process_directory
 from fastcore_services.tasks.config import Tasks
 
 log = logging.getLogger("fastcore.tasks")
@@ -38,7 +38,7 @@ class GrpcProcess:
     def __init__(self, settings: Tasks, metrics: Metrics, control: WSGIServer):
         """control: A server for the control plane that has no listener yet."""
         self._settings, self._metrics = settings, metrics
-        self._folder = process_folder("fastcore-tasks-")
+        self._folder = create_process_directory("fastcore-tasks-")
         # TMPDIR can be longer than the 107 bytes of a socket's path, so both processes go through a descriptor.
         self._folder_fd = os.open(self._folder, os.O_PATH)
         short_path = f"/proc/self/fd/{self._folder_fd}"

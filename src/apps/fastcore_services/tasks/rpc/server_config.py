@@ -8,8 +8,8 @@ from pydantic import Field, SecretStr
 
 from fastcore.tasks.address import read_address
 from fastcore_services.common.config.base import Finding, Listed
-from fastcore_services.common.config.loader import InvalidSettings, load
-from fastcore_services.common.config.referenced_files import said, syncing_reads
+from fastcore_services.common.config.loader import InvalidSettingsError, load
+from fastcore_services.common.config.referenced_files import describe_error, syncing_reads
 from fastcore_services.common.config.settings_file import read_settings, read_token
 from fastcore_services.common.config.tls import ClientTlsOrTrue, check_client_tls
 from fastcore_services.common.config.units import Address, Size, SocketAddress, Timeout
@@ -47,7 +47,7 @@ class ServerSettings(Grpc):
 
 @syncing_reads()
 def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]]) -> ServerSettings:
-    """Raises InvalidSettings with every problem on a line of its own, or FileError."""
+    """Raises InvalidSettingsError with every problem on a line of its own, or FileError."""
     text = read_settings(file) if file else ""
     loaded = load(ServerSettings, PREFIX, text=text, file=file or "", environ=os.environ, flags=flags)
     settings = loaded.settings
@@ -57,7 +57,7 @@ def checked(file: str | None, flags: Mapping[Path, tuple[str, Any]]) -> ServerSe
             token = read_token(loaded, settings.control_token_file)
             settings = settings.model_copy(update={"control_token": token})
     if loaded.problems or settings is None:
-        raise InvalidSettings.of(loaded.problems)
+        raise InvalidSettingsError.of(loaded.problems)
     return settings
 
 
@@ -67,7 +67,7 @@ def _findings(settings: ServerSettings) -> Iterator[Finding]:
         try:
             settings.control_tls.ssl_context()
         except OSError as error:
-            yield ("control_tls",), said(error)
+            yield ("control_tls",), describe_error(error)
     try:
         password = read_address(settings.broker_url).password
     except ValueError as error:

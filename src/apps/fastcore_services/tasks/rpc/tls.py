@@ -5,7 +5,7 @@ import logging
 import grpc
 
 from fastcore.tls import ServerContext
-from fastcore_services.common.config.referenced_files import place_of, said, syncing_reads
+from fastcore_services.common.config.referenced_files import describe_error, file_version, syncing_reads
 from fastcore_services.common.config.tls import Tls
 
 log = logging.getLogger("fastcore.tasks.grpc")
@@ -25,16 +25,16 @@ def credentials(tls: Tls) -> "grpc.ServerCredentials":
         pairs = [(key, chain) for chain, key in arguments["certificates"]]
         return grpc.ssl_server_certificate_configuration(pairs, arguments["client_authorities"])
 
-    used = list(map(place_of, tls.files()))
+    used = list(map(file_version, tls.files()))
 
     def newer() -> "grpc.ServerCertificateConfiguration | None":
         nonlocal used
-        if (found := list(map(place_of, tls.files()))) == used:
+        if (found := list(map(file_version, tls.files()))) == used:
             return None
         try:
             made = read()
         except (OSError, ValueError) as error:
-            log.error("grpc.tls: %s; the certificates that were loaded stay in use", said(error))
+            log.error("grpc.tls: %s; the certificates that were loaded stay in use", describe_error(error))
             return None
         used = found
         return made

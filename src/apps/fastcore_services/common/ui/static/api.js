@@ -1,4 +1,4 @@
-// Requests to this control plane. The token, where one is needed, stays in this tab.
+// A client for the control plane's API. The token is kept in this tab's session storage.
 
 export class Problem extends Error {
   constructor(status, text) {
@@ -7,44 +7,44 @@ export class Problem extends Error {
   }
 }
 
-export const remember = (token) => sessionStorage.setItem("token", token);
+export const setToken = (token) => sessionStorage.setItem("token", token);
 
-async function ask(method, path, sent) {
+async function request(method, path, body) {
   const headers = {};
   const token = sessionStorage.getItem("token");
   if (token) headers.Authorization = "Bearer " + token;
-  if (sent !== undefined) headers["Content-Type"] = "application/json";
-  const answer = await fetch(path, {
+  if (body !== undefined) headers["Content-Type"] = "application/json";
+  const response = await fetch(path, {
     method,
     headers,
-    body: sent === undefined ? undefined : typeof sent === "string" ? sent : JSON.stringify(sent),
+    body: body === undefined ? undefined : typeof body === "string" ? body : JSON.stringify(body),
   });
-  if (answer.ok) return answer;
-  const problem = await answer.json().catch(() => ({}));
-  throw new Problem(answer.status, problem.detail || problem.title || `The server answered ${answer.status}.`);
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => ({}));
+  throw new Problem(response.status, problem.detail || problem.title || `The server returned status ${response.status}.`);
 }
 
-/** parts are encoded, `query` members without a value left out. */
+/** Builds a URL from path segments, which it encodes, and query parameters. Empty parameters are omitted. */
 export function path(parts, query = {}) {
-  const asked = new URLSearchParams(Object.entries(query).filter(([, value]) => value));
-  return "/" + parts.map(encodeURIComponent).join("/") + (asked.size ? "?" + asked : "");
+  const params = new URLSearchParams(Object.entries(query).filter(([, value]) => value));
+  return "/" + parts.map(encodeURIComponent).join("/") + (params.size ? "?" + params : "");
 }
 
-export const get = (...asked) => ask("GET", path(...asked)).then((answer) => answer.json());
-export const post = (parts, sent = {}) => ask("POST", path(parts), sent).then((answer) => answer.json());
-export const put = async (parts, sent) => void (await ask("PUT", path(parts), sent));
-export const remove = async (parts) => void (await ask("DELETE", path(parts)));
+export const get = (...args) => request("GET", path(...args)).then((response) => response.json());
+export const post = (parts, body = {}) => request("POST", path(parts), body).then((response) => response.json());
+export const put = async (parts, body) => void (await request("PUT", path(parts), body));
+export const remove = async (parts) => void (await request("DELETE", path(parts)));
 
-/** A page of a list, and the mark behind which the next one starts. */
-export async function page(...asked) {
-  const answer = await ask("GET", path(...asked));
-  const next = /<([^>]*)>; *rel="?next/.exec(answer.headers.get("Link") || "");
-  return { found: await answer.json(), after: next && new URL(next[1], location).searchParams.get("after") };
+/** Fetches one page of a list. Returns the items as `found`, and the cursor of the next page as `after`. */
+export async function page(...args) {
+  const response = await request("GET", path(...args));
+  const next = /<([^>]*)>; *rel="?next/.exec(response.headers.get("Link") || "");
+  return { found: await response.json(), after: next && new URL(next[1], location).searchParams.get("after") };
 }
 
-/** As `get`, for what has a job's own numbers in it: one that JavaScript cannot hold is shown as it was sent. */
+/** Fetches JSON like `get`, but preserves the source text of numbers that JavaScript cannot represent exactly. */
 export async function exact(parts) {
-  const text = await (await ask("GET", path(parts))).text();
+  const text = await (await request("GET", path(parts))).text();
   return JSON.parse(text, (key, value, context) =>
     typeof value === "number" && JSON.rawJSON && context?.source !== String(value)
       ? JSON.rawJSON(context.source)

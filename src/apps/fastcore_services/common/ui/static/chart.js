@@ -1,23 +1,26 @@
-// Lines over time. Pointing at one chart (or arrow keys) shows the same moment in all of them.
+// Time series charts. All charts share one cursor, which the pointer or the arrow keys move.
 
 import { h } from "./dom.js";
 
 const WIDTH = 600,
   HEIGHT = 100;
-let pointed = null; // a place on the time axis, from 0 to 1
+let cursor = null; // The cursor's position on the time axis, from 0 to 1.
 
-/** lines: [{name, values, area}]; times in ms; span in seconds; format says a value; scale is linear unless given. */
+/**
+ * Renders a line chart. `lines` is [{name, values, area}], `times` is in milliseconds and `span` in seconds.
+ * `format` converts a value to text.
+ */
 export function chart({ title, times, span, lines, format, scale = linear }) {
   const end = times.length ? times[times.length - 1] : Date.now();
   const start = end - span * 1000;
   const at = (time) => ((time - start) / (end - start)) * WIDTH;
   const { top, half, height } = scale(Math.max(0, ...lines.flatMap((line) => line.values)));
-  const place = pointed === null ? times.length - 1 : nearest(times, start + pointed * (end - start));
+  const index = cursor === null ? times.length - 1 : nearest(times, start + cursor * (end - start));
   const point = (to) => {
-    pointed = to;
-    dispatchEvent(new Event("pointed"));
+    cursor = to;
+    dispatchEvent(new Event("cursormove"));
   };
-  const value = (line) => (place < 0 || line.values[place] === null ? "–" : format(line.values[place]));
+  const value = (line) => (index < 0 || line.values[index] === null ? "–" : format(line.values[index]));
   return h(
     "figure",
     { class: "chart card" },
@@ -25,7 +28,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
       "figcaption",
       {},
       h("h2", {}, title),
-      h("span", { class: "soft" }, pointed === null || place < 0 ? "" : new Date(times[place]).toLocaleTimeString()),
+      h("span", { class: "soft" }, cursor === null || index < 0 ? "" : new Date(times[index]).toLocaleTimeString()),
     ),
     h(
       "ul",
@@ -49,7 +52,7 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
           onpointerleave: () => point(null),
           onkeydown: (event) => {
             const step = { ArrowLeft: -0.02, ArrowRight: 0.02 }[event.key];
-            if (step) point(Math.min(1, Math.max(0, (pointed ?? 1) + step)));
+            if (step) point(Math.min(1, Math.max(0, (cursor ?? 1) + step)));
             else if (event.key === "Escape") point(null);
           },
         },
@@ -62,20 +65,20 @@ export function chart({ title, times, span, lines, format, scale = linear }) {
             h("path", { d: trace(times, line.values, at, height) }),
           ),
         ),
-        pointed !== null && place >= 0 && h("path", { class: "moment", d: `M${at(times[place])} 0V${HEIGHT}` }),
+        cursor !== null && index >= 0 && h("path", { class: "moment", d: `M${at(times[index])} 0V${HEIGHT}` }),
       ),
     ),
     h("div", { class: "axis soft" }, h("span", {}, ago(span)), h("span", {}, "now")),
   );
 }
 
-/** A small one without anything around it; room: for so many values. */
-export function spark(values, room) {
-  const most = Math.max(1, ...values),
-    places = Math.max(room, values.length);
-  const times = values.map((_, i) => places - values.length + i);
-  const at = (place) => (place / (places - 1)) * WIDTH,
-    height = (value) => value / most;
+/** Renders a sparkline that is wide enough for `capacity` values. */
+export function spark(values, capacity) {
+  const max = Math.max(1, ...values),
+    slots = Math.max(capacity, values.length);
+  const times = values.map((_, i) => slots - values.length + i);
+  const at = (index) => (index / (slots - 1)) * WIDTH,
+    height = (value) => value / max;
   return h(
     "svg",
     { class: "spark line1", viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
@@ -84,50 +87,50 @@ export function spark(values, room) {
   );
 }
 
-/** Where nothing is known there is a gap; a single value is a dot. */
+/** Returns the SVG path of a series. A null value leaves a gap, and an isolated value becomes a dot. */
 function trace(times, values, at, height, closed = false) {
-  let made = "",
+  let path = "",
     first = null,
     last = null;
   const close = () => {
-    if (closed && first !== null) made += `L${last} ${HEIGHT}L${first} ${HEIGHT}Z`;
+    if (closed && first !== null) path += `L${last} ${HEIGHT}L${first} ${HEIGHT}Z`;
     first = null;
   };
   values.forEach((value, i) => {
     if (value === null) return close();
     const x = at(times[i]).toFixed(1),
       y = ((1 - height(value)) * HEIGHT).toFixed(1);
-    made += first === null ? `M${x} ${y}h.1` : `L${x} ${y}`;
+    path += first === null ? `M${x} ${y}h.1` : `L${x} ${y}`;
     first ??= x;
     last = x;
   });
   close();
-  return made;
+  return path;
 }
 
-function nearest(times, wanted) {
-  let found = -1;
+function nearest(times, target) {
+  let best = -1;
   times.forEach((time, i) => {
-    if (found < 0 || Math.abs(time - wanted) < Math.abs(times[found] - wanted)) found = i;
+    if (best < 0 || Math.abs(time - target) < Math.abs(times[best] - target)) best = i;
   });
-  return found;
+  return best;
 }
 
-/** Up to the next of 1, 2, 5, 10, 20 ... times a power of ten. */
-function linear(most) {
-  const power = 10 ** Math.floor(Math.log10(most || 1));
-  const top = [1, 2, 5, 10].find((step) => step * power >= most) * power;
+/** Returns a linear scale whose top is 1, 2 or 5 times a power of ten. */
+function linear(max) {
+  const power = 10 ** Math.floor(Math.log10(max || 1));
+  const top = [1, 2, 5, 10].find((step) => step * power >= max) * power;
   return { top, half: top / 2, height: (value) => value / top };
 }
 
-/** For seconds, from a millisecond on: one job that took long does not hide how long the others take. */
-export function logarithmic(most) {
-  const least = 0.001;
-  const top = 0.1 * 100 ** Math.max(0, Math.ceil(Math.log10((most || least) / 0.1) / 2));
+/** Returns a logarithmic scale for seconds, starting at 1 ms, so that an outlier does not flatten the other values. */
+export function logarithmic(max) {
+  const min = 0.001;
+  const top = 0.1 * 100 ** Math.max(0, Math.ceil(Math.log10((max || min) / 0.1) / 2));
   return {
     top,
-    half: Math.sqrt(least * top),
-    height: (value) => Math.max(0, Math.log(value / least) / Math.log(top / least)),
+    half: Math.sqrt(min * top),
+    height: (value) => Math.max(0, Math.log(value / min) / Math.log(top / min)),
   };
 }
 

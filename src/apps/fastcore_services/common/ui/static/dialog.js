@@ -1,53 +1,55 @@
-// Asking before something is done, and saying what was done.
+// Modal dialogs and toast notifications.
 
 import { h } from "./dom.js";
 
-const said = document.getElementById("said");
+const toast = document.getElementById("toast");
 let timer;
 
-export function say(text, bad = false) {
-  said.textContent = text;
-  said.className = bad ? "bad" : "";
+export function showToast(text, isError = false) {
+  toast.textContent = text;
+  toast.className = isError ? "bad" : "";
   clearTimeout(timer);
   timer = setTimeout(() => {
-    said.textContent = "";
+    toast.textContent = "";
   }, 6000);
 }
 
-/** Carries something out, says so, and has it shown what has become of it. */
+/** Runs an action, shows its result or error in a toast, and refreshes the page. */
 export async function act(run, text) {
   try {
-    say((await run()) || text);
+    showToast((await run()) || text);
   } catch (error) {
-    say(error.message, true);
+    showToast(error.message, true);
   }
   dispatchEvent(new Event("changed"));
 }
 
-/** A dialog with a form. run gets the values by name; what it throws is shown, and the dialog stays. danger: it destroys
- *  something, so the way out has the focus. */
-export function ask({ title, text, fields = [], action, danger, run }) {
+/**
+ * Opens a modal form. `run` receives the field values by name; if it throws, the dialog shows the error and stays open.
+ * `danger` marks a destructive action, and focuses the Cancel button.
+ */
+export function openDialog({ title, text, fields = [], action, danger, run }) {
   const problem = h("p", { class: "bad", role: "alert" });
-  const go = h("button", { class: danger ? "danger" : "primary" }, action);
-  const leave = h("button", { type: "button", onclick: () => dialog.close() }, "Cancel");
+  const submit = h("button", { class: danger ? "danger" : "primary" }, action);
+  const cancel = h("button", { type: "button", onclick: () => dialog.close() }, "Cancel");
   const form = h(
     "form",
     {
       onsubmit: async (event) => {
         event.preventDefault();
-        go.disabled = true;
+        submit.disabled = true;
         problem.textContent = "";
         try {
-          say((await run(Object.fromEntries(new FormData(form)))) || "Done.");
+          showToast((await run(Object.fromEntries(new FormData(form)))) || "Done.");
           dialog.close();
           dispatchEvent(new Event("changed"));
         } catch (error) {
           problem.textContent = error.message;
-          go.disabled = false;
+          submit.disabled = false;
         }
       },
     },
-    h("h2", { id: "asked" }, title),
+    h("h2", { id: "dialog-title" }, title),
     text && h("p", {}, text),
     fields.map(({ name, label, value, hint, rows, ...others }) =>
       h(
@@ -61,11 +63,11 @@ export function ask({ title, text, fields = [], action, danger, run }) {
       ),
     ),
     problem,
-    h("div", { class: "buttons" }, leave, go),
+    h("div", { class: "buttons" }, cancel, submit),
   );
-  const dialog = h("dialog", { "aria-labelledby": "asked" }, form);
+  const dialog = h("dialog", { "aria-labelledby": "dialog-title" }, form);
   dialog.addEventListener("close", () => dialog.remove());
   document.body.append(dialog);
   dialog.showModal();
-  if (danger) leave.focus();
+  if (danger) cancel.focus();
 }

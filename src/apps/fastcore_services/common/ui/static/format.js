@@ -1,4 +1,4 @@
-// Numbers and times as people read them.
+// Human-readable formatting of numbers and times.
 
 import { h } from "./dom.js";
 
@@ -24,12 +24,12 @@ export function duration(seconds) {
   return Math.round(s / 86400) + " d";
 }
 
-/** "in 5 min", "3 s ago"; the time itself in its title. */
+/** Renders a relative time such as "in 5 min" or "3 s ago", with the absolute time as a tooltip. */
 export function moment(text) {
   if (!text) return "–";
   const seconds = (Date.parse(text) - Date.now()) / 1000;
-  const said = Math.abs(seconds) < 1 ? "now" : seconds > 0 ? `in ${duration(seconds)}` : `${duration(seconds)} ago`;
-  return h("time", { datetime: text, title: new Date(text).toLocaleString() }, said);
+  const label = Math.abs(seconds) < 1 ? "now" : seconds > 0 ? `in ${duration(seconds)}` : `${duration(seconds)} ago`;
+  return h("time", { datetime: text, title: new Date(text).toLocaleString() }, label);
 }
 
 export const bytes = (kb) => (kb >= 1 << 20 ? (kb / (1 << 20)).toFixed(1) + " GB" : Math.round(kb / 1024) + " MB");

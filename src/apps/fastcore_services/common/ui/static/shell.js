@@ -1,6 +1,6 @@
-// Which page is shown, and keeping it up to date.
+// The application shell: routing, navigation, login and periodic refresh.
 
-import { Problem, get, remember } from "./api.js";
+import { Problem, get, setToken } from "./api.js";
 import { h, show } from "./dom.js";
 import { short } from "./format.js";
 
@@ -10,20 +10,24 @@ let service, pages, links;
 let draw = () => [];
 let shown = null;
 
-/** name: in the window's title. each: pages by name, the first one where nobody asked for another; `load` asks for what it
- *  needs and answers how to show it; `still`: it changes under nobody's hands, only when asked to. navigation: gets the
- *  answer of /status and where we are, answers [{to, name, here, count, bad}]. */
-export function start(name, each, navigation) {
-  [service, pages, links] = [name, each, navigation];
+/**
+ * Starts the UI.
+ * @param name The service name, for the window title.
+ * @param routes The pages by name; the first is the default. A page's `load(route)` fetches its data and returns a
+ *   render function. `manualRefresh` turns off polling for the page.
+ * @param navigation Receives the /status response and the route, and returns [{to, name, here, count, bad}].
+ */
+export function start(name, routes, navigation) {
+  [service, pages, links] = [name, routes, navigation];
   addEventListener("hashchange", refresh);
-  addEventListener("changed", refresh); // by one of our buttons
-  addEventListener("pointed", redraw); // at a chart
+  addEventListener("changed", refresh); // A user action has changed the server's state.
+  addEventListener("cursormove", redraw); // The chart cursor has moved.
   addEventListener("keydown", search);
   poll();
 }
 
-/** #/jobs/dead?queue=mail: page, what it is about, and how. */
-function place() {
+/** Parses the URL fragment. For #/jobs/dead?queue=mail, `name` is "jobs" and `about` is "dead". */
+function currentRoute() {
   const [path, query] = location.hash.slice(2).split("?");
   const [name, about] = path.split("/");
   return {
@@ -38,39 +42,39 @@ function redraw() {
 }
 
 async function refresh() {
-  const asked = location.hash,
-    at = place();
+  const hash = location.hash,
+    route = currentRoute();
   try {
-    const [status, made] = await Promise.all([get(["status"]), pages[at.name].load(at)]);
-    if (location.hash !== asked) return;
-    header(at, status);
-    draw = made;
+    const [status, render] = await Promise.all([get(["status"]), pages[route.name].load(route)]);
+    if (location.hash !== hash) return;
+    header(route, status);
+    draw = render;
   } catch (error) {
-    if (location.hash !== asked) return;
+    if (location.hash !== hash) return;
     if (error.status === 401) draw = login;
     else if (error instanceof Problem)
-      draw = () => [h("h1", {}, error.status === 404 ? "Not there" : "This did not work"), h("p", {}, error.message)];
-    else return header(at, null); // the service is away: what was shown stays
+      draw = () => [h("h1", {}, error.status === 404 ? "Not found" : "Request failed"), h("p", {}, error.message)];
+    else return header(route, null); // The service is unreachable, so keep the current content.
   }
   redraw();
-  if (shown !== asked) {
+  if (shown !== hash) {
     if (shown !== null) {
       main.focus({ preventScroll: true });
       scrollTo(0, 0);
     }
-    shown = asked;
-    document.title = `${main.querySelector("h1")?.textContent || "Pages"} – ${service}`;
+    shown = hash;
+    document.title = `${main.querySelector("h1")?.textContent || "Web UI"} – ${service}`;
   }
 }
 
-function header(at, status) {
+function header(route, status) {
   const state = document.getElementById("state");
-  state.textContent = status === null ? "no answer" : status.ready ? "ready" : "not ready";
+  state.textContent = status === null ? "unreachable" : status.ready ? "ready" : "not ready";
   state.className = status?.ready ? "good" : "bad";
   if (status === null) return;
   show(
     document.getElementById("nav"),
-    links(status, at).map(({ to, name, here, count, bad }) =>
+    links(status, route).map(({ to, name, here, count, bad }) =>
       h(
         "a",
         { href: "#/" + to, "aria-current": here && "page" },
@@ -89,18 +93,18 @@ function login() {
         class: "card login",
         onsubmit: (event) => {
           event.preventDefault();
-          remember(new FormData(event.target).get("token"));
+          setToken(new FormData(event.target).get("token"));
           refresh();
         },
       },
-      h("h1", {}, "This control plane needs its token"),
+      h("h1", {}, "Enter the control plane token"),
       h("input", { name: "token", type: "password", "aria-label": "Token", autocomplete: "off" }),
-      h("button", { class: "primary" }, "Show"),
+      h("button", { class: "primary" }, "Sign in"),
     ),
   ];
 }
 
-/** `/` goes to the search field. */
+/** Focuses the search field when the user presses `/`. */
 function search(event) {
   if (event.key !== "/" || event.ctrlKey || event.metaKey || /INPUT|TEXTAREA|SELECT/.test(event.target.tagName)) return;
   const field = document.querySelector("input[type=search]");
@@ -110,8 +114,8 @@ function search(event) {
   }
 }
 
-/** One look at a time, and none while nobody looks. */
+/** Refreshes the page periodically while the tab is visible. Polls never overlap. */
 async function poll() {
-  if (!document.hidden && (shown !== location.hash || !pages[place().name].still)) await refresh();
+  if (!document.hidden && (shown !== location.hash || !pages[currentRoute().name].manualRefresh)) await refresh();
   setTimeout(poll, PERIOD_MS);
 }

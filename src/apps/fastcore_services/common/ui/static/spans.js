@@ -1,21 +1,21 @@
-// How much of the past the charts show.
+// The time range selector of the charts.
 
 import { h } from "./dom.js";
 
 const SPANS = { "5m": [300, "5 minutes"], "1h": [3600, "1 hour"], "24h": [86400, "1 day"] };
 
-/** Of a page's query: the name that /statistics knows, and seconds. */
+/** Returns the time range that the page's query selects: its name for /statistics, and its length in seconds. */
 export function spanOf(query) {
   const name = SPANS[query.get("span")] ? query.get("span") : "5m";
   return { name, seconds: SPANS[name][0] };
 }
 
-/** Links to the same page with another one. */
-export const spans = (here, now) =>
+/** Renders a link to the current page for each time range. */
+export const spans = (url, current) =>
   h(
     "nav",
     { class: "spans", "aria-label": "Time" },
     Object.entries(SPANS).map(([span, [, name]]) =>
-      h("a", { href: `${here}?span=${span}`, "aria-current": span === now.name && "true" }, name),
+      h("a", { href: `${url}?span=${span}`, "aria-current": span === current.name && "true" }, name),
     ),
   );

@@ -1,9 +1,11 @@
-// A table, whose rows are cards on a narrow screen.
+// A table whose rows become cards on narrow screens.
 
 import { h } from "./dom.js";
 
-/** rows: [{key, cells}]; a cell is text, an element or a list of them. kind: class of all columns but the first, and but a
- *  last one without a title, which is for buttons. */
+/**
+ * Renders a table. `rows` is [{key, cells}], where a cell is text, an element or a list of those. `kind` is the CSS
+ * class of every column except the first and an untitled last column, which holds buttons.
+ */
 export function table(titles, rows, kind = "") {
   const last = titles.length - 1;
   const classOf = (i) => (i === 0 ? "first" : i === last && !titles[i] ? "last" : kind);

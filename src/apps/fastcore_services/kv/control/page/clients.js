@@ -1,7 +1,7 @@
 // Who is connected.
 
 import { get, remove } from "./api.js";
-import { ask } from "./dialog.js";
+import { openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { duration, short } from "./format.js";
 import { table } from "./table.js";
@@ -36,7 +36,7 @@ export async function clients() {
 }
 
 const close = (one) =>
-  ask({
+  openDialog({
     title: `Disconnect ${one.name || one.address}?`,
     danger: true,
     action: "Disconnect",

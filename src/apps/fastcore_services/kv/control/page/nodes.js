@@ -1,7 +1,7 @@
 // The nodes of a cluster, and what can be done with them.
 
 import { post } from "./api.js";
-import { act, ask } from "./dialog.js";
+import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { number, short } from "./format.js";
 import { table } from "./table.js";
@@ -49,7 +49,7 @@ function buttons(node) {
         "button",
         {
           onclick: () =>
-            ask({
+            openDialog({
               title: `Drain ${name}?`,
               text: "Others get what it has. It serves until then, and can be removed afterwards.",
               action: "Drain",
@@ -64,7 +64,7 @@ function buttons(node) {
         {
           class: "danger",
           onclick: () =>
-            ask({
+            openDialog({
               title: `Give up ${name}?`,
               danger: true,
               text: "Others get copies of what it had at once. If it returns, it gets its share again.",
@@ -81,7 +81,7 @@ function buttons(node) {
         {
           class: "danger",
           onclick: () =>
-            ask({
+            openDialog({
               title: `Remove ${name}?`,
               danger: true,
               text: "It is no part of the cluster any more, for good. Its folder can then be deleted.",
@@ -99,7 +99,7 @@ export const copies = ({ replicas }) =>
     "button",
     {
       onclick: () =>
-        ask({
+        openDialog({
           title: "How many nodes are to keep each key?",
           fields: [
             {

@@ -1,7 +1,7 @@
 // Channels: who listens, and what is said.
 
 import { get, page, post } from "./api.js";
-import { ask } from "./dialog.js";
+import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { json, number, short } from "./format.js";
 import { table } from "./table.js";
@@ -112,7 +112,7 @@ export async function channel({ about }) {
 }
 
 function publish(channel) {
-  ask({
+  openDialog({
     title: "Publish a message",
     fields: [
       { name: "channel", label: "Channel", value: channel, required: true },

@@ -1,7 +1,7 @@
 // Who is connected.
 
 import { get, page, remove } from "./api.js";
-import { ask } from "./dialog.js";
+import { openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { moment, number } from "./format.js";
 import { table } from "./table.js";
@@ -131,7 +131,7 @@ const expiry = (seconds) => (seconds ? moment(new Date(seconds * 1000).toISOStri
 const RETURNS = "His program is told not to come back by itself. A page that is loaded again connects again.";
 
 function dismiss({ client, user }, then) {
-  ask({
+  openDialog({
     title: `Disconnect ${user || "this client"}?`,
     danger: true,
     action: "Disconnect",
@@ -145,7 +145,7 @@ function dismiss({ client, user }, then) {
 }
 
 function dismissUser(user) {
-  ask({
+  openDialog({
     title: `Disconnect all clients of ${user}?`,
     danger: true,
     action: "Disconnect",

@@ -1,7 +1,7 @@
 // Jobs in a state: finding them, and changing one or all that were found.
 
 import { get, page, post, remove } from "./api.js";
-import { act, ask, say } from "./dialog.js";
+import { act, openDialog, showToast } from "./dialog.js";
 import { h } from "./dom.js";
 import { moment, number } from "./format.js";
 import { table } from "./table.js";
@@ -115,7 +115,7 @@ export function actions(jid, state) {
     {
       class: "danger",
       onclick: () =>
-        ask({
+        openDialog({
           title: "Cancel this job?",
           danger: true,
           action: "Cancel the job",
@@ -136,7 +136,7 @@ export function actions(jid, state) {
     {
       class: "danger",
       onclick: () =>
-        ask({
+        openDialog({
           title: "Discard this job?",
           danger: true,
           action: "Discard",
@@ -202,7 +202,7 @@ function all(state, chosen) {
       {
         class: danger && "danger",
         onclick: () =>
-          ask({
+          openDialog({
             title: `${name} all ${STATES[state].toLowerCase()} jobs?`,
             danger,
             action: `${name} all`,
@@ -227,13 +227,13 @@ async function bulk(action, past, choice) {
     const answer = await post(["bulk", action], { ...choice, ...(after && { after }) });
     changed += answer.changed;
     after = answer.after;
-    say(`${number(changed)} jobs ${past} …`);
+    showToast(`${number(changed)} jobs ${past} …`);
   } while (after !== null);
   return changed;
 }
 
 function push() {
-  ask({
+  openDialog({
     title: "Push a job",
     action: "Push",
     fields: [

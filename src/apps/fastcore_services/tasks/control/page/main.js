@@ -10,7 +10,7 @@ import { workers } from "./workers.js";
 const PAGES = {
   queues: { load: queues },
   queue: { load: queue },
-  jobs: { load: jobs, still: true },
+  jobs: { load: jobs, manualRefresh: true },
   job: { load: job },
   workers: { load: workers },
   schedules: { load: schedules },

@@ -2,7 +2,7 @@
 
 import { get, put, remove } from "./api.js";
 import { chart, logarithmic, spark } from "./chart.js";
-import { act, ask } from "./dialog.js";
+import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { duration, number, short } from "./format.js";
 import { spanOf, spans } from "./spans.js";
@@ -151,7 +151,7 @@ function pause(queue) {
 }
 
 function limit(queue) {
-  ask({
+  openDialog({
     title: `How many jobs of ${queue.name} may run?`,
     fields: [
       {
@@ -178,7 +178,7 @@ function limit(queue) {
 }
 
 function drop(queue) {
-  ask({
+  openDialog({
     title: `Remove ${queue.name}?`,
     danger: true,
     action: "Remove",

@@ -1,7 +1,7 @@
 // Schedules: jobs that come by the clock.
 
 import { get, post, put, remove } from "./api.js";
-import { act, ask } from "./dialog.js";
+import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { duration, json, moment } from "./format.js";
 import { table } from "./table.js";
@@ -45,7 +45,7 @@ function buttons(schedule) {
       {
         class: "danger",
         onclick: () =>
-          ask({
+          openDialog({
             title: `Remove ${schedule.name}?`,
             danger: true,
             action: "Remove",
@@ -59,7 +59,7 @@ function buttons(schedule) {
 }
 
 function edit(schedule) {
-  ask({
+  openDialog({
     title: schedule ? schedule.name : "New schedule",
     action: "Save",
     fields: [

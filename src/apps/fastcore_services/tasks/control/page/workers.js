@@ -1,7 +1,7 @@
 // Workers: who lives and what they have.
 
 import { get, post } from "./api.js";
-import { act, ask } from "./dialog.js";
+import { act, openDialog } from "./dialog.js";
 import { badge, h } from "./dom.js";
 import { bytes, moment } from "./format.js";
 import { table } from "./table.js";
@@ -68,7 +68,7 @@ function buttons(worker) {
         {
           class: "danger",
           onclick: () =>
-            ask({
+            openDialog({
               title: `End ${worker.wid}?`,
               danger: true,
               action: "End it",
