@@ -8,7 +8,7 @@ SCRIPT = """
 import sys
 from fastcore_services.cli.main import main
 from fastcore_services.cli.commands import up
-up.Places.__new__.__defaults__ = tuple(up.Address("127.0.0.1", port) for port in {ports})
+up.ServiceAddresses.__new__.__defaults__ = tuple(up.Address("127.0.0.1", port) for port in {ports})
 sys.exit(main())
 """
 

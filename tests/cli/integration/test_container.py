@@ -70,8 +70,8 @@ SERVICES = {
 
 @pytest.fixture
 def container(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Container]:
-    with Container(tmp_path, has_tmp=getattr(request, "param", "") == "tmp", has_own_network=True) as made:
-        yield made
+    with Container(tmp_path, has_tmp=getattr(request, "param", "") == "tmp", has_own_network=True) as instance:
+        yield instance
 
 
 def service_command(container: Container, name: str, launcher: str, more_config: str = "") -> list[str]:

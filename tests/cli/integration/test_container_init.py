@@ -45,8 +45,8 @@ sys.addaudithook(stall)
 
 @pytest.fixture
 def container(tmp_path: Path) -> Iterator[Container]:
-    with Container(tmp_path) as made:
-        yield made
+    with Container(tmp_path) as instance:
+        yield instance
 
 
 def start_script(container: Container, script: str, *wrapper: str, **options: object) -> None:

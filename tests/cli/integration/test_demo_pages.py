@@ -1,5 +1,4 @@
-"""The demos in real browsers, with the clients from npm as they are: people chat and lose their connection, write one text
-together, and watch a shop being visited."""
+"""The chat, editor and analytics demos in real browsers, with the unmodified npm clients."""
 
 import json
 import urllib.request
@@ -21,33 +20,33 @@ pytestmark = pytest.mark.full
 
 @pytest.fixture(scope="module")
 def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DemoProcess]:
-    made = DemoProcess(tmp_path_factory.mktemp("demo"))
-    yield made
-    made.stop()
+    instance = DemoProcess(tmp_path_factory.mktemp("demo"))
+    yield instance
+    instance.stop()
 
 
 @pytest.fixture(scope="module")
 def cdn() -> Iterator[Cdn]:
-    made = Cdn()
-    yield made
-    made.stop()
+    instance = Cdn()
+    yield instance
+    instance.stop()
 
 
 @pytest.fixture(scope="module")
 def browsers(cdn: Cdn, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Browser]]:
-    made = [Browser(tmp_path_factory.mktemp(name), flags=cdn.flags) for name in ("ann", "bob")]
-    yield made
-    for browser in made:
+    instance = [Browser(tmp_path_factory.mktemp(name), flags=cdn.flags) for name in ("ann", "bob")]
+    yield instance
+    for browser in instance:
         browser.close()
 
 
 @pytest.fixture
 def people(demo: DemoProcess, browsers: list[Browser]) -> Iterator[list[Browser]]:
-    """Ann and Bob, who have said their names."""
+    """Yield two browsers, signed in as Ann and Bob."""
     for name, browser in zip(("Ann", "Bob"), browsers, strict=True):
         browser.open(f"{demo.url}/chat#hall")
-        eventually(lambda browser=browser: browser.sees("What are you called?") or browser.sees("hall"))
-        if browser.sees("What are you called?"):
+        eventually(lambda browser=browser: browser.sees("What is your name?") or browser.sees("hall"))
+        if browser.sees("What is your name?"):
             browser.type(name)
             browser.press("Enter")
         browser.wait_for(f"{name} (you)")
@@ -56,59 +55,63 @@ def people(demo: DemoProcess, browsers: list[Browser]) -> Iterator[list[Browser]
     assert [browser.complaints for browser in browsers] == [[], []]
 
 
-def test_the_cdn_is_asked_for_what_is_tested_here(cdn: Cdn) -> None:
-    """Browsers compare checksums: with another file no page would start."""
+def test_pinned_modules_match_the_installed_packages(cdn: Cdn) -> None:
+    """Browsers verify the checksums, so a mismatch would break every page."""
     listed = json.loads((ROOT / "src/apps/fastcore_services/demo/modules.json").read_text())
     assert modules.read(Path(cdn.modules))._asdict() == listed, (
         f"run: python -m fastcore_services.demo.modules {cdn.modules}"
     )
 
 
-def say(browser: Browser, text: str) -> None:
+def send_message(browser: Browser, text: str) -> None:
     browser.run("document.querySelector('textarea').focus()")
     browser.type(text)
     browser.press("Enter")
 
 
-def said(browser: Browser) -> list[str]:
+def messages(browser: Browser) -> list[str]:
     return list(browser.run("[...document.querySelectorAll('.messages p')].map((one) => one.innerText)"))
 
 
-def tunnel(browser: Browser, offline: bool) -> None:
+def set_offline(browser: Browser, offline: bool) -> None:
     browser.ask("Network.enable")
     limits = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
     browser.ask("Network.emulateNetworkConditions", offline=offline, **limits)
 
 
-def test_who_was_in_a_tunnel_gets_what_was_said_and_says_what_he_said(demo: DemoProcess, people: list[Browser]) -> None:
+def test_chat_recovers_missed_messages_and_sends_queued_ones_after_reconnect(
+    demo: DemoProcess, people: list[Browser]
+) -> None:
     ann, bob = people
     ann.wait_for("Bob")
-    say(ann, "Hello Bob")
+    send_message(ann, "Hello Bob")
     bob.wait_for("Hello Bob")
-    tunnel(bob, offline=True)
+    set_offline(bob, offline=True)
     user = bob.run("JSON.parse(localStorage.person).user")
     demo.backend.api("disconnect", user=user, disconnect={"code": 3001, "reason": "cut"})
     bob.wait_for("connecting")
     ann.wait_for("only you")
     for text in ("Are you there?", "Bob?"):
-        say(ann, text)
-    say(bob, "In a tunnel")
-    bob.wait_for("waits for the network")
-    assert said(bob) == ["Hello Bob", "In a tunnel"]
-    tunnel(bob, offline=False)
-    whole = ["Hello Bob", "Are you there?", "Bob?", "In a tunnel"]
+        send_message(ann, text)
+    send_message(bob, "In a tunnel")
+    bob.wait_for("waiting to be sent")
+    assert messages(bob) == ["Hello Bob", "In a tunnel"]
+    set_offline(bob, offline=False)
+    expected = ["Hello Bob", "Are you there?", "Bob?", "In a tunnel"]
     for browser in people:
-        eventually(lambda browser=browser: said(browser) == whole, "the same for both")
+        eventually(lambda browser=browser: messages(browser) == expected, "both browsers show all messages")
     bob.wait_for("while you were away")
     bob.open(f"{demo.url}/chat#hall")
     bob.reload()
-    eventually(lambda: said(bob) == whole, "the history")
+    eventually(lambda: messages(bob) == expected, "the history")
 
 
-def test_what_is_said_is_text(demo: DemoProcess, people: list[Browser]) -> None:
+def test_chat_renders_html_as_text_and_survives_malformed_publications(
+    demo: DemoProcess, people: list[Browser]
+) -> None:
     ann, bob = people
     hostile = "<img src=x onerror=\"window.owned='yes'\">"
-    say(ann, hostile)
+    send_message(ann, hostile)
     bob.wait_for(hostile)
     for data in (
         None,
@@ -119,24 +122,24 @@ def test_what_is_said_is_text(demo: DemoProcess, people: list[Browser]) -> None:
         {"text": 1, "at": 1e99},
     ):
         demo.backend.api("publish", channel="chat:hall", data=data)
-    say(ann, "still here")
+    send_message(ann, "still here")
     bob.wait_for("still here")
     assert not bob.run("window.owned")
 
 
-def test_whose_token_is_no_good_any_more_is_asked_for_his_name(people: list[Browser]) -> None:
+def test_invalid_token_prompts_for_a_name_again(people: list[Browser]) -> None:
     ann, bob = people
     ann.run("localStorage.person = JSON.stringify({...JSON.parse(localStorage.person), token: 'a.b.c'})")
     ann.reload()
-    ann.wait_for("What are you called?")
+    ann.wait_for("What is your name?")
     assert ann.run("document.activeElement.value") == "Ann"
     ann.press("Enter")
     ann.wait_for("Ann (you)")
-    say(ann, "It is me again")
+    send_message(ann, "It is me again")
     bob.wait_for("It is me again")
 
 
-def test_rooms(people: list[Browser]) -> None:
+def test_creating_and_switching_rooms_updates_presence(people: list[Browser]) -> None:
     ann, bob = people
     ann.run("document.querySelector('.rooms input').focus()")
     ann.type("The Old Mill")
@@ -146,14 +149,14 @@ def test_rooms(people: list[Browser]) -> None:
     bob.open("about:blank")
     bob.open(ann.run("location.href"))
     ann.wait_for("2 people")
-    say(bob, "Nice place")
+    send_message(bob, "Nice place")
     ann.wait_for("Nice place")
     ann.click("coffee", "nav")
     bob.wait_for("only you")
 
 
-def written(browser: Browser) -> str:
-    """Without the names that stand at the others' cursors."""
+def editor_text(browser: Browser) -> str:
+    """Return the editor's text, without the name labels of remote cursors."""
     lines = "[...document.querySelectorAll('.cm-line')].map((one) => { const line = one.cloneNode(true);"
     lines += (
         "line.querySelectorAll('.cm-ySelectionCaret').forEach((caret) => caret.remove()); return line.textContent; })"
@@ -166,7 +169,7 @@ def write(browser: Browser, text: str) -> None:
     browser.type(text)
 
 
-def test_two_write_one_text_also_when_one_is_away(demo: DemoProcess, people: list[Browser]) -> None:
+def test_editor_merges_offline_edits_after_reconnect(demo: DemoProcess, people: list[Browser]) -> None:
     ann, bob = people
     for browser in people:
         browser.open(f"{demo.url}/editor#novel")
@@ -174,31 +177,33 @@ def test_two_write_one_text_also_when_one_is_away(demo: DemoProcess, people: lis
     write(ann, "It was a dark and stormy night")
     bob.wait_for("stormy night")
     eventually(
-        lambda: bob.run("document.querySelector('.cm-ySelectionInfo')?.innerText") == "Ann", "her name at her place"
+        lambda: bob.run("document.querySelector('.cm-ySelectionInfo')?.innerText") == "Ann", "Ann's cursor label"
     )
-    tunnel(bob, offline=True)
+    set_offline(bob, offline=True)
     write(ann, "; the rain fell in torrents")
     write(bob, "Chapter one. ")
-    assert written(bob) == "Chapter one. It was a dark and stormy night"
-    assert written(ann) == "It was a dark and stormy night; the rain fell in torrents"
-    tunnel(bob, offline=False)
+    assert editor_text(bob) == "Chapter one. It was a dark and stormy night"
+    assert editor_text(ann) == "It was a dark and stormy night; the rain fell in torrents"
+    set_offline(bob, offline=False)
     for browser in people:
-        whole = "Chapter one. It was a dark and stormy night; the rain fell in torrents"
-        eventually(lambda browser=browser, whole=whole: written(browser) == whole, "the same for both")
+        expected = "Chapter one. It was a dark and stormy night; the rain fell in torrents"
+        eventually(
+            lambda browser=browser, expected=expected: editor_text(browser) == expected, "both documents converge"
+        )
     eventually(
-        lambda: ann.run("document.querySelector('.cm-ySelectionInfo')?.innerText") == "Bob", "his name at his place"
+        lambda: ann.run("document.querySelector('.cm-ySelectionInfo')?.innerText") == "Bob", "Bob's cursor label"
     )
 
 
-def test_the_chart_moves_and_outlives_a_reload(demo: DemoProcess, people: list[Browser]) -> None:
+def test_analytics_chart_updates_and_is_restored_after_reload(demo: DemoProcess, people: list[Browser]) -> None:
     ann, bob = people
     ann.open(f"{demo.url}/analytics")
-    ann.wait_for("Most seen")
+    ann.wait_for("Top pages")
     shape = "[...document.querySelectorAll('.chart path')].map((one) => one.getAttribute('d')).join()"
     before = ann.run(shape)
-    eventually(lambda: ann.run(shape) != before, "a chart that moves")
+    eventually(lambda: ann.run(shape) != before, "the chart updates")
     ann.click("Start a sale")
-    ann.wait_for("400 more to count.")
+    ann.wait_for("400 recorded.")
     bob.open(f"{demo.url}/analytics")
     for browser in people:
         browser.wait_for("/sale")
@@ -206,31 +211,34 @@ def test_the_chart_moves_and_outlives_a_reload(demo: DemoProcess, people: list[B
     known = ann.run(points)
     assert known > 2
     ann.reload()
-    eventually(lambda: ann.run("!!document.querySelector('.chart')") and ann.run(points) >= known, "the last minutes")
+    eventually(
+        lambda: ann.run("!!document.querySelector('.chart')") and ann.run(points) >= known,
+        "the chart's history is restored",
+    )
 
 
-def post(url: str, sent: Any, kind: str = "application/json") -> tuple[int, Any]:
-    body = sent if isinstance(sent, bytes) else json.dumps(sent).encode()
+def post(url: str, payload: Any, kind: str = "application/json") -> tuple[int, Any]:
+    body = payload if isinstance(payload, bytes) else json.dumps(payload).encode()
     request = urllib.request.Request(url, body, {"Content-Type": kind})  # noqa: S310
     try:
-        with urllib.request.urlopen(request, timeout=SECONDS) as answer:  # noqa: S310
-            return answer.status, json.load(answer)
+        with urllib.request.urlopen(request, timeout=SECONDS) as response:  # noqa: S310
+            return response.status, json.load(response)
     except urllib.error.HTTPError as error:
         with error:
             return error.code, json.load(error)
 
 
-def test_views_one_by_one_in_lists_and_wrong(demo: DemoProcess) -> None:
+def test_views_endpoint_accepts_events_and_batches_and_rejects_invalid_bodies(demo: DemoProcess) -> None:
     view = {"page": "/", "visitor": "ann", "ms": 12}
     url = f"{demo.url}/views"
-    assert post(url, view) == (202, {"taken": 1, "refused": 0})
-    assert post(url, [view, view | {"at": 1}, view | {"at": 9e10}]) == (202, {"taken": 1, "refused": 2})
+    assert post(url, view) == (202, {"accepted": 1, "rejected": 0})
+    assert post(url, [view, view | {"at": 1}, view | {"at": 9e10}]) == (202, {"accepted": 1, "rejected": 2})
     assert post(url, [view, view | {"ms": -1}])[0] == 400
     assert post(url, b"[" * 100_000)[0] == 400
     assert post(url, view, "text/plain")[0] == 415
     assert post(url, b" " * (1 << 20) + b"[]")[0] == 413
 
 
-def test_nobody_speaks_for_another(demo: DemoProcess) -> None:
+def test_message_without_token_and_blank_name_are_rejected(demo: DemoProcess) -> None:
     assert post(f"{demo.url}/rooms/hall/messages", {"id": "1" * 8, "text": "hi"})[0] == 401
     assert post(f"{demo.url}/people", {"name": "  "})[0] == 400

@@ -1,4 +1,4 @@
-"""Libraries, tools and services say what a directory of another format is, and change nothing in it."""
+"""Libraries, tools and services identify a directory of another format in their error, and leave it unchanged."""
 
 import re
 import shutil
@@ -29,7 +29,7 @@ SMALL_NODE = {"request_bytes": 1 << 16, "segment_bytes": 1 << 20}
 
 
 def make_rocksdb(directory: Path) -> None:
-    """RocksDB's files are LevelDB's and these two."""
+    """Imitate a RocksDB directory by adding two files to a LevelDB database."""
     make_leveldb(directory)
     (directory / "IDENTITY").write_text("6f1c1f3e-5d1a-4a57-9d55-0d6e1f1b2c3d")
     (directory / "OPTIONS-000007").write_text("[Version]\n  rocksdb_version=9.0.0\n")
@@ -47,9 +47,9 @@ def make_redis(directory: Path) -> None:
 
 def make_postgresql(directory: Path) -> None:
     user = plain_user()
-    made = folder_for(user, "postgres")
-    subprocess.run([binary("initdb"), "--no-sync", made], check=True, capture_output=True, cwd="/", **identity(user))
-    shutil.move(made, directory)
+    created = folder_for(user, "postgres")
+    subprocess.run([binary("initdb"), "--no-sync", created], check=True, capture_output=True, cwd="/", **identity(user))
+    shutil.move(created, directory)
 
 
 def make_kv(directory: Path) -> None:

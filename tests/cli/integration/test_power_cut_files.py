@@ -29,7 +29,7 @@ pytestmark = pytest.mark.full
 
 FASTCORE = [sys.executable, "-m", "fastcore_services.cli.main"]
 SMALL_KV = {"FASTCORE_KV_LIMITS": "{request: 1MB, segment: 4MB}", "FASTCORE_KV_GROUPS": "1"}
-ONLY_XFS = pytest.mark.parametrize("disk", ["xfs"], indirect=True)  # It loses more than ext4.
+ONLY_XFS = pytest.mark.parametrize("disk", ["xfs"], indirect=True)  # XFS loses more unsynced data than ext4.
 EDITOR_UPDATE = """
 import os, sys, gevent
 from fastcore_services.realtime.collab.document_cache import DocumentCache
@@ -44,8 +44,8 @@ gevent.sleep(60)
 
 @pytest.fixture(params=FILE_SYSTEMS)
 def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[PowerDisk]:
-    with PowerDisk(tmp_path, request.param) as made:
-        yield made
+    with PowerDisk(tmp_path, request.param) as instance:
+        yield instance
 
 
 @pytest.fixture
@@ -71,7 +71,10 @@ class Node(ServiceProcess):
 
     def __init__(self, directory: Path, *command: object):
         self.port, control, self.peer = ports = free_ports(3)
-        script = f"from fastcore_services import cli; from fastcore_services.cli.commands import kv_setup; kv_setup.PORTS = {tuple(ports)}; exit(cli.main())"
+        script = (
+            "from fastcore_services.cli import main; from fastcore_services.cli.kv import setup; setup.PORTS = "
+            f"{tuple(ports)}; exit(main.main())"
+        )
         words = [sys.executable, "-c", script, "kv", *map(str, command), "--dir", str(directory)]
         subprocess.run(words, check=True, env=os.environ | SMALL_KV, timeout=SECONDS)
         super().__init__("kv", directory / "kv.yaml", control, SMALL_KV, start=False)

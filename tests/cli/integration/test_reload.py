@@ -94,7 +94,7 @@ def test_impossible_changes_are_refused_and_keep_the_worker(service: Service) ->
     restart_only = {"gateway": {"rate_limit_keys": 200_000}, "realtime": {"memory": {"ring": "1MB"}}}
     with socket.create_server(("127.0.0.1", 0)) as taken:
         for changes, reason in [
-            ({"listen": [*listen, f"127.0.0.1:{taken.getsockname()[1]}"]}, "is taken"),
+            ({"listen": [*listen, f"127.0.0.1:{taken.getsockname()[1]}"]}, "is in use"),
             ({"control": f"0.0.0.0:{service.control}", "control_token": "secret"}, "the addresses overlap"),
             ({"listen": [f"unix:{service.directory}/missing/socket"]}, "does not exist"),
             ({"listen": listen, "pid_file": f"{service.directory}/missing/pid"}, "pid_file"),

@@ -29,7 +29,7 @@ def run(service: str, file: Path, before: str = "pass") -> subprocess.CompletedP
 
 
 @pytest.mark.parametrize("service", ["kv", "tasks"])
-def test_data_directory_is_created_and_has_only_one_user(service: str, tmp_path: Path) -> None:
+def test_data_directory_is_created_and_locked_by_one_process(service: str, tmp_path: Path) -> None:
     settings = f"data: {tmp_path / 'missing/parent/data'}\n{SMALL[service]}"
     first = ServiceProcess(service, tmp_path / "first.yaml", write_settings(tmp_path / "first.yaml", settings))
     try:

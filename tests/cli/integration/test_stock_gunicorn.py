@@ -285,7 +285,7 @@ def test_reload_to_an_unavailable_address_is_refused(start: Start, tmp_path: Pat
     broker.wait_log(f"[INFO] gRPC on 127.0.0.1:{grpc}")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         broker.file.write_text(f"{data}listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{taken.getsockname()[1]}\n")
-        broker.refuse_reload("is taken")
+        broker.refuse_reload("is in use")
     socket.create_connection(("127.0.0.1", grpc)).close()
     broker.file.write_text(f"{data}listen: [0.0.0.0:{port}]\npassword: {SECRET}\n")
     broker.refuse_reload("needs a restart")
@@ -330,7 +330,7 @@ def test_preloaded_master_applies_or_refuses_a_change_of_its_own_options(start: 
     gateway = start("gateway", settings, control, "-c", str(options), "--preload")
     for text, reason in [
         (f"bind = '0.0.0.0:{port}'", "the addresses overlap"),
-        (f"bind = ['127.0.0.1:{added}', '127.0.0.1:{control}']", "is taken"),
+        (f"bind = ['127.0.0.1:{added}', '127.0.0.1:{control}']", "is in use"),
         ("workers = 'many'", "gunicorn cannot use its options"),
     ]:
         options.write_text(text)
@@ -453,7 +453,7 @@ def test_start_up_error_goes_to_the_error_log(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         settings = f"listen: [127.0.0.1:{port}]\ngrpc: 127.0.0.1:{taken.getsockname()[1]}\n"
         refusal("tasks", tmp_path, settings, "-b", f"127.0.0.1:{control}", "--error-logfile", "error.log")
-    assert "is taken" in (tmp_path / "error.log").read_text()
+    assert "is in use" in (tmp_path / "error.log").read_text()
 
 
 def test_http_api_off_loopback_requires_the_token(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""`fastcore up`: what it prints to try works as printed, and the gateway lets no stranger near the queue."""
+"""The example commands that `fastcore up` prints work, and its gateway does not expose the task queue's admin API."""
 
 import json
 import os
@@ -28,12 +28,12 @@ DONE = "Ctrl-C stops everything."
 
 
 class Up:
-    def __init__(self, folder: Path, **environment: str):
+    def __init__(self, directory: Path, **environment: str):
         front, control = free_ports(2)
-        self.front, self.folder = f"http://127.0.0.1:{front}", folder
+        self.front, self.directory = f"http://127.0.0.1:{front}", directory
         self.process = subprocess.Popen(
             up_command(front, control),
-            cwd=folder,
+            cwd=directory,
             env={
                 **os.environ,
                 "FASTCORE_DEMO_MODULES": node.environment()["NODE_PATH"],
@@ -46,7 +46,8 @@ class Up:
         self.lines: list[str] = []
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
-        eventually(lambda: DONE in self.lines or self.process.poll() is not None, DONE, 3 * SECONDS)  # six services
+        # Six services have to start.
+        eventually(lambda: DONE in self.lines or self.process.poll() is not None, DONE, 3 * SECONDS)
         assert DONE in self.lines, self.lines
 
     def _read(self) -> None:
@@ -56,21 +57,21 @@ class Up:
                 self.lines.append(line.rstrip())
 
     def command(self, start: str) -> str:
-        """The one to try that starts so."""
+        """Return the printed example command that begins with `start`."""
         [found] = [line.strip() for line in self.lines if line.strip().startswith(start)]
         return found
 
     def curl(self, command: str, *more: str) -> tuple[int, str]:
-        """Status and body of what a shell makes of the line."""
+        """Run a curl command in a shell, and return the status and body of the response."""
         line = shlex.join(["-s", "-w", "\n%{http_code}", *more])
         ran = subprocess.run(
-            ["bash", "-c", f"{command} {line}"], cwd=self.folder, capture_output=True, text=True, check=True
+            ["bash", "-c", f"{command} {line}"], cwd=self.directory, capture_output=True, text=True, check=True
         )
         body, _, status = ran.stdout.rpartition("\n")
         return int(status), body
 
     def stop(self) -> int:
-        """By Ctrl-C."""
+        """Send SIGINT and return the exit status."""
         self.process.send_signal(signal.SIGINT)
         status = self.process.wait(SECONDS)
         self._reader.join(SECONDS)
@@ -79,10 +80,10 @@ class Up:
 
 @pytest.fixture(scope="module")
 def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
-    made = Up(tmp_path_factory.mktemp("up"))
-    yield made
-    assert made.stop() == 0
-    assert "Traceback" not in "\n".join(made.lines)
+    instance = Up(tmp_path_factory.mktemp("up"))
+    yield instance
+    assert instance.stop() == 0
+    assert "Traceback" not in "\n".join(instance.lines)
 
 
 def test_log_states_the_limits_of_each_service_once(up: Up) -> None:
@@ -96,13 +97,13 @@ def test_log_states_the_limits_of_each_service_once(up: Up) -> None:
 @pytest.mark.parametrize("same_address", [True, False])
 def test_second_up_in_the_same_directory_fails_without_writing(up: Up, same_address: bool) -> None:
     def config_files() -> dict[Path, tuple[int, str]]:
-        return {file: (file.stat().st_mtime_ns, file.read_text()) for file in up.folder.glob("var/*.yaml")}
+        return {file: (file.stat().st_mtime_ns, file.read_text()) for file in up.directory.glob("var/*.yaml")}
 
     before = config_files()
     front, control = (f"127.0.0.1:{port}" for port in free_ports(2))
     flags = ["--listen", up.front.removeprefix("http://") if same_address else front, "--control", control]
     command = [sys.executable, "-m", "fastcore_services.cli.main", "up", *flags]
-    second = subprocess.run(command, cwd=up.folder, capture_output=True, text=True, timeout=SECONDS)
+    second = subprocess.run(command, cwd=up.directory, capture_output=True, text=True, timeout=SECONDS)
     assert second.returncode == 69 and "--var" in second.stderr, second.stderr
     assert config_files() == before
     assert up.curl(f"curl {up.front}/echo")[0] == 200
@@ -130,18 +131,17 @@ def test_gateway_admin_port_with_tls_starts_and_is_printed_as_https(tmp_path: Pa
         assert up.stop() == 0
 
 
-def test_a_job_through_the_gateway(up: Up) -> None:
-    """Its worker is told that the server is busy, and tries again."""
+def test_job_enqueued_through_the_gateway_succeeds_after_retries(up: Up) -> None:
     status, body = up.curl(up.command("curl --json"))
     assert status == 200 and json.loads(body)["jids"] == ["mail-1"]
-    asked = up.command(f"curl {up.front}/tasks/jobs/")
+    status_command = up.command(f"curl {up.front}/tasks/jobs/")
 
     def state() -> str:
-        with urllib.request.urlopen(asked.split()[-1], timeout=SECONDS) as answer:  # noqa: S310
-            return str(json.load(answer)["state"])
+        with urllib.request.urlopen(status_command.split()[-1], timeout=SECONDS) as response:  # noqa: S310
+            return str(json.load(response)["state"])
 
     eventually(lambda: state() == "success")
-    assert json.loads(up.curl(asked)[1])["result"] == "sent to ann@example.com at attempt 3"
+    assert json.loads(up.curl(status_command)[1])["result"] == "sent to ann@example.com at attempt 3"
 
 
 @pytest.mark.parametrize(
@@ -158,7 +158,7 @@ def test_a_job_through_the_gateway(up: Up) -> None:
         ("PUT", "queues/default/pause"),
     ],
 )
-def test_what_operators_do_is_not_reached(up: Up, method: str, path: str) -> None:
+def test_task_admin_endpoints_are_not_reachable_through_the_gateway(up: Up, method: str, path: str) -> None:
     kept = '{"jid":"kept","jobtype":"send_mail","args":["ann"],"at":"2100-01-01T00:00:00Z"}'
     assert up.curl(f"curl --json '{kept}' {up.front}/tasks/jobs")[0] == 200
     sent = ["--json", '{"state":"scheduled"}'] if method == "POST" else []
@@ -166,32 +166,30 @@ def test_what_operators_do_is_not_reached(up: Up, method: str, path: str) -> Non
     assert status in (400, 404, 405), body
 
 
-def test_pages_of_others_do_not_enqueue(up: Up) -> None:
-    """One that has its name resolve to this machine sends that name, and a form cannot send JSON."""
+def test_cross_site_pages_cannot_enqueue_jobs(up: Up) -> None:
+    """A DNS rebinding attack sends its own Host header, and an HTML form cannot send JSON."""
     send = up.command("curl --json")
     assert up.curl(send, "-H", "Host: evil.example")[0] == 421
     assert up.curl(re.sub("--json", "-d", send), "-H", "Content-Type: text/plain")[0] == 415
 
 
-def test_a_message_through_the_gateway(up: Up) -> None:
-    """To a browser that has a page of the gateway's open, from a backend that has the key."""
-    secret = (up.folder / "var/realtime-tokens.secret").read_text()
+def test_publication_reaches_a_client_connected_through_the_gateway(up: Up) -> None:
+    secret = (up.directory / "var/realtime-tokens.secret").read_text()
     token = jwt.encode({"sub": "ann", "exp": int(time.time()) + 60}, secret, "HS256")
     with Client(f"ws{up.front[4:]}/connection/websocket", {"token": token}, origin=up.front) as client:
         assert client.subscribe("chat:lobby", recoverable=True)["recoverable"]
         status, body = up.curl(up.command('curl -H "X-API-Key'))
         assert status == 200 and "result" in json.loads(body)
         assert next(client.publications("chat:lobby"))["data"] == {"text": "hello from curl"}
-    assert up.curl(f"curl --json '{{}}' {up.front}/api/info")[0] == 404, "strangers do not see the API"
+    assert up.curl(f"curl --json '{{}}' {up.front}/api/info")[0] == 404, "the server API must not be public"
 
 
 @pytest.mark.full
-def test_a_browser_with_the_demos(up: Up, tmp_path: Path) -> None:
-    """Pages, WebSocket connections and texts come through the gateway."""
+def test_demos_work_in_a_browser_through_the_gateway(up: Up, tmp_path: Path) -> None:
     browser = Browser(tmp_path)
     try:
         browser.open(f"{up.front}/chat")
-        browser.wait_for("What are you called?")
+        browser.wait_for("What is your name?")
         browser.press("Enter")
         browser.wait_for("(you)")
         assert up.curl(up.command('curl -H "X-API-Key'))[0] == 200
@@ -200,22 +198,21 @@ def test_a_browser_with_the_demos(up: Up, tmp_path: Path) -> None:
         browser.wait_for("Write something.")
         browser.wait_for("live")
         browser.open(f"{up.front}/analytics")
-        browser.wait_for("Most seen")
+        browser.wait_for("Top pages")
         assert browser.complaints == []
     finally:
         browser.close()
 
 
-def test_a_key(up: Up) -> None:
-    """Into a store that takes little room."""
-    said = subprocess.run(shlex.split(up.command("redis-cli")), capture_output=True, text=True, check=True)
-    assert said.stdout == "OK\n"
-    assert sum(file.stat().st_size for file in (up.folder / "var/kv").iterdir()) < 50 << 20
+def test_printed_redis_command_works_and_the_store_stays_small(up: Up) -> None:
+    result = subprocess.run(shlex.split(up.command("redis-cli")), capture_output=True, text=True, check=True)
+    assert result.stdout == "OK\n"
+    assert sum(file.stat().st_size for file in (up.directory / "var/kv").iterdir()) < 50 << 20
 
 
-def test_the_rest_of_what_is_printed(up: Up) -> None:
-    tries = up.lines[up.lines.index("Try:") + 1 :]
-    for line in tries[: tries.index("")]:
+def test_printed_curl_commands_and_job_page_work(up: Up) -> None:
+    examples = up.lines[up.lines.index("Try:") + 1 :]
+    for line in examples[: examples.index("")]:
         if line.strip().startswith("curl") and "|" not in line:
             assert up.curl(line.strip())[0] == 200, line
     page = next(line for line in up.lines if "/#/job/" in line).split()[-1]

@@ -1,4 +1,4 @@
-"""The command line: help that teaches, one sentence and a status for each failure."""
+"""The command line: help texts, error messages and exit statuses."""
 
 import json
 import os
@@ -24,19 +24,19 @@ GOOD = 'upstreams: {hello: {targets: ["127.0.0.1:9100"]}}\nroutes: [{path: /, up
 
 
 @pytest.fixture(autouse=True)
-def no_settings_from_outside(monkeypatch: pytest.MonkeyPatch) -> None:
+def clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in list(os.environ):
         if name.startswith("FASTCORE_"):
             monkeypatch.delenv(name)
 
 
-def settings_file(folder: Path, text: str) -> str:
-    file = folder / "gateway.yaml"
+def settings_file(directory: Path, text: str) -> str:
+    file = directory / "gateway.yaml"
     file.write_text(text)
     return str(file)
 
 
-def test_version(capsys: pytest.CaptureFixture[str]) -> None:
+def test_version_flag_prints_the_version(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
         main(["--version"])
     assert exit_.value.code == 0
@@ -46,25 +46,25 @@ def test_version(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize(
     "words", [["--help"], ["gateway", "--help"], ["up", "-h"], ["check", "-h"], ["bench", "-h"], ["demo", "-h"]]
 )
-def test_help_has_examples_and_statuses(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_has_examples_and_statuses(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
-        main(words)
+        main(args)
     assert exit_.value.code == 0
     out = capsys.readouterr().out
     assert "  fastcore " in out
-    assert "78 the settings are wrong" in out
+    assert "78 invalid settings" in out
 
 
 @pytest.mark.parametrize(
     "words", [[], ["nonsense"], ["gateway", "--nope"], ["bench"], ["bench", "http://x/", "-c", "0"]]
 )
-def test_wrong_usage_is_2(words: list[str]) -> None:
+def test_invalid_usage_exits_with_status_2(args: list[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
-        main(words)
+        main(args)
     assert exit_.value.code == 2
 
 
-def test_check(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_accepts_a_valid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = settings_file(tmp_path, GOOD)
     assert main(["check", "-c", file]) == 0
     assert capsys.readouterr().out == f"{file}: ok (1 routes, 1 upstreams)\n"
@@ -91,7 +91,7 @@ def test_check_prints_every_error_with_its_line(tmp_path: Path, capsys: pytest.C
         ),
     ],
 )
-def test_check_knows_the_files_of_other_services(
+def test_check_validates_the_config_of_the_selected_service(
     service: str, wrong: str, problem: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = settings_file(tmp_path, wrong)
@@ -110,7 +110,7 @@ def test_check_knows_the_files_of_other_services(
         ("kv", "data", "Copies"),
     ],
 )
-def test_check_schema(service: str, key: str, section: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_prints_the_json_schema(service: str, key: str, section: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check", "--schema", "--service", service]) == 0
     schema = json.loads(capsys.readouterr().out)
     assert schema["additionalProperties"] is False
@@ -119,10 +119,10 @@ def test_check_schema(service: str, key: str, section: str, capsys: pytest.Captu
 
 
 def test_check_detects_the_service_of_a_valid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    files, places = Files(tmp_path), up.Places()
+    files, addresses = Files(tmp_path), up.ServiceAddresses()
     for service, file in (
-        ("kv", files.kv(places.kv, places.kv_control)),
-        ("realtime", files.realtime(places.realtime, places.realtime_control)),
+        ("kv", files.kv(addresses.kv, addresses.kv_control)),
+        ("realtime", files.realtime(addresses.realtime, addresses.realtime_control)),
     ):
         assert main(["check", "-c", file]) == 0
         output = capsys.readouterr()
@@ -150,146 +150,148 @@ def test_check_fails_and_suggests_a_service_when_in_doubt(
     assert re.findall(r"--service (\w+)", capsys.readouterr().err) == suggested
 
 
-def test_check_does_not_detect_the_service_of_the_gateway_variable(
+def test_check_treats_the_file_in_the_gateway_variable_as_a_gateway_config(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    places = up.Places()
-    monkeypatch.setenv("FASTCORE_GATEWAY_CONFIG", Files(tmp_path).kv(places.kv, places.kv_control))
+    addresses = up.ServiceAddresses()
+    monkeypatch.setenv("FASTCORE_GATEWAY_CONFIG", Files(tmp_path).kv(addresses.kv, addresses.kv_control))
     assert main(["check"]) == 78
 
 
-def test_check_without_a_file_is_wrong_usage(capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_without_a_file_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check"]) == 2
-    assert "name the file" in capsys.readouterr().err
+    assert "a config file is required" in capsys.readouterr().err
 
 
-def test_a_missing_file_is_66(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_config_file_exits_with_status_66(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for command in ("check", "gateway", "up"):
         assert main([command, "-c", str(tmp_path / "none.yaml")]) == 66
         assert "none.yaml: No such file or directory" in capsys.readouterr().err
 
 
-def test_a_forbidden_file_is_77(
+def test_unreadable_config_file_exits_with_status_77(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def refuse(*_: object, **__: object) -> None:
         raise PermissionError(13, "Permission denied")
 
     file = settings_file(tmp_path, GOOD)
-    monkeypatch.setattr(Path, "open", refuse)  # root may read everything, so permission bits would prove nothing
+    monkeypatch.setattr(Path, "open", refuse)  # Permission bits would have no effect when the tests run as root.
     assert main(["gateway", "-c", file]) == 77
     assert "Permission denied" in capsys.readouterr().err
 
 
-def test_a_taken_port_is_69_and_names_who_has_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_port_in_use_exits_with_status_69_and_names_the_process(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = settings_file(tmp_path, GOOD)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         assert main(["gateway", "-c", file, "--listen", address]) == 69
     error = capsys.readouterr().err
-    assert f"{address} is taken by" in error
+    assert f"{address} is in use by" in error
     assert f"(pid {os.getpid()})" in error
 
 
-def test_a_wrong_flag_is_78(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_flag_value_exits_with_status_78(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["gateway", "--listen", "8080"]) == 78
     assert "flag --listen: listen[0]: '8080' has no port" in capsys.readouterr().err
 
 
-def test_bench_wants_http(capsys: pytest.CaptureFixture[str]) -> None:
+def test_bench_rejects_a_non_http_url(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["bench", "ftp://x"]) == 2
     assert "http://host:port/path" in capsys.readouterr().err
 
 
 class TestProbe:
-    def test_free_addresses_stay_free(self) -> None:
+    def test_probe_releases_the_addresses(self) -> None:
         [port] = free_ports(1)
         for _ in range(2):
             listeners.probe([Address("127.0.0.1", port)])
 
-    def test_two_addresses_that_cannot_be_held_together(self) -> None:
+    def test_overlapping_addresses_are_rejected(self) -> None:
         [port] = free_ports(1)
-        with pytest.raises(CommandError, match="is taken"):
+        with pytest.raises(CommandError, match="is in use"):
             listeners.probe([Address("127.0.0.1", port), Address("0.0.0.0", port)])
 
-    def test_an_address_of_another_machine(self) -> None:
+    def test_non_local_address_is_rejected(self) -> None:
         with pytest.raises(CommandError, match="no such address") as error:
             listeners.probe([Address("192.0.2.1", 65000)])
         assert error.value.status == 69
 
-    def test_an_unknown_name(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_unresolvable_host_name_is_reported(self, monkeypatch: pytest.MonkeyPatch) -> None:
         with pytest.raises(CommandError, match="cannot be resolved"):
-            raise listeners.explained(Address("nowhere.invalid", 80), socket.gaierror(-2, "Name or service not known"))
+            raise listeners.bind_error(Address("nowhere.invalid", 80), socket.gaierror(-2, "Name or service not known"))
 
-    def test_no_permission(self) -> None:
-        low = listeners.explained(Address("127.0.0.1", 80), PermissionError(13, "Permission denied"))
+    def test_permission_error_on_a_privileged_port_is_explained(self) -> None:
+        low = listeners.bind_error(Address("127.0.0.1", 80), PermissionError(13, "Permission denied"))
         assert "ports below 1024" in str(low)
         assert low.status == 77
 
-    def test_a_unix_socket(self, tmp_path: Path) -> None:
+    def test_unix_socket_path_must_be_free_or_stale(self, tmp_path: Path) -> None:
         path = tmp_path / "s"
         address = Address("", 0, str(path))
         listeners.probe([address])
         with socket.socket(socket.AF_UNIX) as taken:
             taken.bind(str(path))
             taken.listen()
-            with pytest.raises(CommandError, match=rf"is taken by .*pid {os.getpid()}"):
+            with pytest.raises(CommandError, match=rf"is in use by .*pid {os.getpid()}"):
                 listeners.probe([address])
-        listeners.probe([address])  # the file is still there, but nobody listens
+        listeners.probe([address])  # The socket file still exists, but has no listener.
         path.unlink()
         path.write_text("precious")
-        with pytest.raises(CommandError, match="no socket is in the way"):
+        with pytest.raises(CommandError, match="exists and is not a socket"):
             listeners.probe([address])
-        with pytest.raises(CommandError, match="its folder does not exist"):
+        with pytest.raises(CommandError, match="its directory does not exist"):
             listeners.probe([Address("", 0, str(tmp_path / "none" / "s"))])
 
 
-def test_what_up_says_to_try() -> None:
-    text = up.greeting(Gateway(), up.Places(), Files(Path("var")), with_demo=True)
+def test_up_banner_lists_example_commands() -> None:
+    text = up.greeting(Gateway(), up.ServiceAddresses(), Files(Path("var")), with_demo=True)
     assert "curl -i http://127.0.0.1:8080/" in text
     assert "http://127.0.0.1:8080/tasks/jobs" in text
     assert "http://127.0.0.1:8081" in text
     assert up.url(Address("0.0.0.0", 80)) == "http://127.0.0.1:80"
 
 
-def test_the_network_does_not_enqueue_through_the_gateway() -> None:
+def test_up_does_not_offer_task_routes_on_a_public_gateway() -> None:
     public = Gateway(listen=[Address("127.0.0.1", 8000), Address("0.0.0.0", 8080)])
     assert up.is_private(Gateway()) and not up.is_private(public)
-    text = up.greeting(public, up.Places(), Files(Path("var")), with_demo=True)
+    text = up.greeting(public, up.ServiceAddresses(), Files(Path("var")), with_demo=True)
     assert "/tasks/jobs" not in text and "http://127.0.0.1:7420/jobs" in text
 
 
-@pytest.mark.parametrize("tasks", [None, up.Places().tasks_control])
-def test_the_settings_up_writes_are_valid(tmp_path: Path, tasks: Address | None) -> None:
-    places = up.Places()
-    file = Files(tmp_path / "var").gateway(places.demo, places.realtime, tasks)
+@pytest.mark.parametrize("tasks", [None, up.ServiceAddresses().tasks_control])
+def test_gateway_config_generated_by_up_is_valid(tmp_path: Path, tasks: Address | None) -> None:
+    addresses = up.ServiceAddresses()
+    file = Files(tmp_path / "var").gateway(addresses.demo, addresses.realtime, tasks)
     assert main(["check", "-c", file]) == 0
     assert ("/tasks/jobs" in Path(file).read_text()) == (tasks is not None)
 
 
 def test_up_regenerates_the_gateway_config_only_if_it_is_unmodified(tmp_path: Path) -> None:
-    files, places = Files(tmp_path), up.Places()
-    files.gateway(places.demo, places.realtime, None)
-    file = Path(files.gateway(places.demo, places.realtime, places.tasks_control))
+    files, addresses = Files(tmp_path), up.ServiceAddresses()
+    files.gateway(addresses.demo, addresses.realtime, None)
+    file = Path(files.gateway(addresses.demo, addresses.realtime, addresses.tasks_control))
     assert "/tasks/jobs" in file.read_text()
     file.write_text("routes: []\n")
-    files.gateway(places.demo, places.realtime, places.tasks_control)
+    files.gateway(addresses.demo, addresses.realtime, addresses.tasks_control)
     with pytest.raises(CommandError, match=r"gateway\.yaml has been modified"):
-        files.gateway(places.demo, places.realtime, None)
+        files.gateway(addresses.demo, addresses.realtime, None)
     assert file.read_text() == "routes: []\n"
     file.unlink()
-    files.gateway(places.demo, places.realtime, None)
+    files.gateway(addresses.demo, addresses.realtime, None)
     assert "upstream: demo" in file.read_text()
 
 
 def test_up_refuses_a_modified_config_that_exposes_the_task_routes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(up.listening, "probe", lambda _: None)
+    monkeypatch.setattr(up.listeners, "probe", lambda _: None)
     monkeypatch.setattr(up, "raise_file_limit", lambda _: None)
     monkeypatch.setattr(up.logstream, "install", lambda: pytest.fail("the services would start"))
-    places = up.Places()
-    file = Path(Files(tmp_path).gateway(places.demo, places.realtime, places.tasks_control))
+    addresses = up.ServiceAddresses()
+    file = Path(Files(tmp_path).gateway(addresses.demo, addresses.realtime, addresses.tasks_control))
     file.write_text(file.read_text() + "listen: ['0.0.0.0:8080']\n")
     assert main(["up", "--var", str(tmp_path)]) == 78
     assert "has been modified" in capsys.readouterr().err
@@ -302,18 +304,18 @@ def test_closed_standard_descriptors_are_opened_on_the_null_device() -> None:
     assert subprocess.run(command, capture_output=True, text=True).stderr.endswith("/dev/null /dev/null\n")
 
 
-def test_secrets_that_up_makes_outlive_it(tmp_path: Path) -> None:
+def test_secrets_generated_by_up_are_private_and_survive_restarts(tmp_path: Path) -> None:
     secrets = []
     for _ in range(2):
         files = Files(tmp_path / "var")
-        file = files.realtime(up.Places().realtime, up.Places().realtime_control)
+        file = files.realtime(up.ServiceAddresses().realtime, up.ServiceAddresses().realtime_control)
         assert main(["check", "--service", "realtime", "-c", file]) == 0
         assert files.api_key.stat().st_mode & 0o077 == 0
         secrets.append((files.api_key.read_text(), files.token_secret.read_text()))
     assert secrets[0] == secrets[1] and secrets[0][0] != secrets[0][1]
 
 
-def test_the_command_is_installed() -> None:
+def test_cli_runs_as_a_module() -> None:
     out = subprocess.run(
         [sys.executable, "-m", "fastcore_services.cli.main", "--version"], capture_output=True, text=True, check=True
     )

@@ -1,4 +1,4 @@
-"""The tasks that `fastcore up` shows do what they say."""
+"""The example tasks of `fastcore up`."""
 
 import time
 from collections.abc import Iterator
@@ -16,24 +16,24 @@ def broker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
         yield broker
 
 
-def test_a_mail_is_sent_at_the_third_attempt(broker: Broker) -> None:
+def test_send_mail_succeeds_on_the_third_attempt(broker: Broker) -> None:
     handle = tasks.send_mail.enqueue("ann@example.com")
     broker.run_until_idle()
     assert handle.state == "failed"
     assert handle.get() == "sent to ann@example.com at attempt 3"
 
 
-def test_a_report(broker: Broker) -> None:
+def test_report_totals_the_sales_of_all_regions(broker: Broker) -> None:
     total = tasks.total.handle(tasks.report.enqueue(2026).get())
     assert total.get() == f"{18 * 2026} pieces"
 
 
-def test_calls_are_limited(broker: Broker) -> None:
+def test_locate_is_limited_to_two_concurrent_jobs(broker: Broker) -> None:
     tasks.locate.enqueue_many([("here",)] * 25)
     assert len(broker.fetch(["default"], 25)) == 2
 
 
-def test_those_of_each_minute_do_not_pile_up(broker: Broker) -> None:
+def test_periodic_jobs_do_not_accumulate_without_a_worker(broker: Broker) -> None:
     with Broker(tasks.app, queues=["other"]) as idle:
         idle.clock.forward(hours=1)
         assert [job.jobtype for job in idle.jobs()] == ["tidy_up"]

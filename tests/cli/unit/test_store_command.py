@@ -1,4 +1,4 @@
-"""`fastcore store`: what an operator sees, and the status a script gets."""
+"""The output and exit statuses of `fastcore store`."""
 
 import io
 import json
@@ -26,13 +26,13 @@ def fill(path: Path, n: int = 3000) -> None:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Path:
+def store_dir(tmp_path: Path) -> Path:
     fill(tmp_path / "store")
     return tmp_path / "store"
 
 
-def first_table(place: Path) -> Path:
-    return min(place.glob("*.tbl"))
+def first_table(store_dir: Path) -> Path:
+    return min(store_dir.glob("*.tbl"))
 
 
 def damage(file: Path, at: int) -> None:
@@ -43,9 +43,9 @@ def damage(file: Path, at: int) -> None:
 
 @pytest.fixture
 def run(capsys: pytest.CaptureFixture[str]):
-    def run_(*words: object) -> tuple[int, str, str]:
+    def run_(*args: object) -> tuple[int, str, str]:
         capsys.readouterr()
-        status = main(["store", *map(str, words)])
+        status = main(["store", *map(str, args)])
         captured = capsys.readouterr()
         return status, captured.out, captured.err
 
@@ -53,9 +53,9 @@ def run(capsys: pytest.CaptureFixture[str]):
 
 
 @pytest.mark.parametrize("words", [["-h"], *([action, "--help"] for action in ACTIONS)])
-def test_help_has_examples_and_statuses(words, capsys):
+def test_help_has_examples_and_statuses(args, capsys):
     with pytest.raises(SystemExit) as exit_:
-        main(["store", *words])
+        main(["store", *args])
     assert exit_.value.code == 0
     out = capsys.readouterr().out
     assert "examples:" in out and "  fastcore store " in out and "1 damage was found" in out
@@ -64,92 +64,91 @@ def test_help_has_examples_and_statuses(words, capsys):
 @pytest.mark.parametrize(
     "words", [[], ["nonsense"], ["verify"], ["dump", "x", "--limit", "0"], ["dump", "x", "--prefix", "\\q"]]
 )
-def test_wrong_usage_is_2(words, capsys):
+def test_invalid_usage_exits_with_status_2(args, capsys):
     with pytest.raises(SystemExit) as exit_:
-        main(["store", *words])
+        main(["store", *args])
     assert exit_.value.code == 2
 
 
-def test_verify_a_sound_store(place, run):
-    status, out, err = run("verify", place)
+def test_verify_accepts_an_intact_store(store_dir, run):
+    status, out, err = run("verify", store_dir)
     assert status == 0 and err == ""
-    assert out.splitlines()[-1].startswith(f"{place}: sound (2 keyspaces, ") and "3,002 entries" in out
-    status, out, _ = run("verify", place, "--json")
+    assert out.splitlines()[-1].startswith(f"{store_dir}: ok (2 keyspaces, ") and "3,002 entries" in out
+    status, out, _ = run("verify", store_dir, "--json")
     report = json.loads(out)
     assert status == 0 and report["sound"] and report["entries"] == 3002 and report["problems"] == []
 
 
-def test_verify_a_damaged_store(place, run):
-    table = first_table(place)
+def test_verify_reports_damage_and_next_steps(store_dir, run):
+    table = first_table(store_dir)
     damage(table, 300)
-    status, out, _ = run("verify", place)
+    status, out, _ = run("verify", store_dir)
     assert status == 1
     assert f"{table.name}:0: the checksum of a data block is wrong" in out
-    assert "fastcore store restore" in out and f"fastcore store repair {place}" in out
-    status, out, _ = run("verify", place, "--json")
+    assert "fastcore store restore" in out and f"fastcore store repair {store_dir}" in out
+    status, out, _ = run("verify", store_dir, "--json")
     assert status == 1 and json.loads(out)["problems"][0]["file"] == table.name
 
 
-def test_repair_refuses_the_leaderless_keys_of_a_kv_node(place, run, tmp_path):
-    store = place.rename(tmp_path / "available")
-    place.symlink_to(store)
+def test_repair_refuses_the_leaderless_keys_of_a_kv_node(store_dir, run, tmp_path):
+    store = store_dir.rename(tmp_path / "available")
+    store_dir.symlink_to(store)
     damage(first_table(store), 300)
     (tmp_path / "available.expected").touch()
     before = {file: file.read_bytes() for file in store.iterdir()}
     advice = f"fastcore kv repair --data {tmp_path}"
-    for path in store, place:
+    for path in store, store_dir:
         status, _, error = run("repair", path)
         assert status == 2 and advice in error
     assert {file: file.read_bytes() for file in store.iterdir()} == before
     assert advice in run("verify", store)[1]
     (tmp_path / "available.expected").unlink()
-    assert "repaired" in run("repair", store)[1], "the name alone means nothing"
+    assert "repaired" in run("repair", store)[1], "the directory's name alone must not block a repair"
 
 
-def test_repair(place, run):
-    damage(first_table(place), 300)
-    status, out, _ = run("repair", place)
-    assert status == 0  # the log has what the table had
-    assert f"{place}: repaired (" in out and "1 table salvaged" in out and f"moved to {place / 'lost'}" in out
-    assert (place / "lost").is_dir()
-    assert run("verify", place)[0] == 0
-    status, out, _ = run("repair", place)
+def test_repair_salvages_a_damaged_table(store_dir, run):
+    damage(first_table(store_dir), 300)
+    status, out, _ = run("repair", store_dir)
+    assert status == 0  # Nothing is lost, because the log still has the table's entries.
+    assert f"{store_dir}: repaired (" in out and "1 table salvaged" in out and f"moved to {store_dir / 'lost'}" in out
+    assert (store_dir / "lost").is_dir()
+    assert run("verify", store_dir)[0] == 0
+    status, out, _ = run("repair", store_dir)
     assert status == 0 and "nothing is damaged" in out
-    status, out, _ = run("dump", place)
+    status, out, _ = run("dump", store_dir)
     assert len(out.splitlines()) == 3000
 
 
-def test_repair_says_what_is_lost(tmp_path, run):
-    place = tmp_path / "store"
-    with Store(place, memtable_bytes=256 << 10, segment_bytes=64 << 10) as store:
+def test_repair_reports_lost_key_ranges(tmp_path, run):
+    store_dir = tmp_path / "store"
+    with Store(store_dir, memtable_bytes=256 << 10, segment_bytes=64 << 10) as store:
         for i in range(3000):
             store.put(b"key%06d" % i, b"." * 100)
             if i % 500 == 499:
                 store.flush()
-    damage(first_table(place), 300)
-    status, out, _ = run("repair", place, "--json")
+    damage(first_table(store_dir), 300)
+    status, out, _ = run("repair", store_dir, "--json")
     report = json.loads(out)
     assert status == 1 and report["changed"] and report["bytes_lost"] > 0
     (loss,) = report["losses"]
     assert loss["keyspace"] == "default" and loss["first"]["key"].startswith("key0000")
-    damage(min(place.glob("*.tbl")), 300)
-    status, out, _ = run("repair", place)
+    damage(min(store_dir.glob("*.tbl")), 300)
+    status, out, _ = run("repair", store_dir)
     assert status == 1 and "lost: 0000" in out and "of keyspace default" in out
 
 
-def test_a_store_that_does_not_open(place, run):
-    """Every action that opens it says what to do."""
-    damage(next(place.glob("MANIFEST-*")), 40)
-    for words in (["stats", place], ["dump", place], ["backup", place, place.parent / "backups"]):
-        status, out, err = run(*words)
+def test_actions_recommend_repair_when_the_manifest_is_damaged(store_dir, run):
+    damage(next(store_dir.glob("MANIFEST-*")), 40)
+    for args in (["stats", store_dir], ["dump", store_dir], ["backup", store_dir, store_dir.parent / "backups"]):
+        status, out, err = run(*args)
         assert status == 1 and out == ""
         assert err.startswith("fastcore: ") and "damaged" in err and "repair" in err
-    assert run("repair", place)[0] == 0
-    status, out, _ = run("stats", place)
+    assert run("repair", store_dir)[0] == 0
+    status, out, _ = run("stats", store_dir)
     assert status == 0 and "users" in out
 
 
-def test_missing_and_locked(place, run, tmp_path):
+def test_missing_or_locked_store_exits_with_status_2(store_dir, run, tmp_path):
     for action in ("verify", "repair", "stats", "dump"):
         status, _, err = run(action, tmp_path / "nothing")
         assert status == 2 and "nothing: there is no" in err
@@ -157,56 +156,56 @@ def test_missing_and_locked(place, run, tmp_path):
         status, _, err = run(action, tmp_path / "empty")
         assert status == 2 and "empty: there is no store here" in err
     assert list((tmp_path / "empty").iterdir()) == []
-    with Store(place):
+    with Store(store_dir):
         for action in ("verify", "repair", "stats", "dump"):
-            status, _, err = run(action, place)
+            status, _, err = run(action, store_dir)
             assert status == 2 and "the store is open already" in err and "stop the program" in err
 
 
-def test_stats(place, run):
-    status, out, _ = run("stats", place)
+def test_stats_prints_entry_counts_as_table_and_json(store_dir, run):
+    status, out, _ = run("stats", store_dir)
     assert status == 0
     lines = out.splitlines()
     assert lines[0].split() == ["keyspace", "level", "tables", "bytes", "entries", "deletions"]
     rows = [line.split() for line in lines[1:] if line.startswith(("default", "users"))]
     assert sum(int(row[-2].replace(",", "")) for row in rows if row[0] == "default") == 3000
-    status, out, _ = run("stats", place, "--json")
+    status, out, _ = run("stats", store_dir, "--json")
     stats = json.loads(out)
     levels = stats["keyspaces"]["default"]["levels"]
     assert status == 0 and sum(level["entries"] for level in levels) == 3000 and stats["log"]["end"] > 0
 
 
-def test_dump(place, run):
-    status, out, _ = run("dump", place, "--prefix", "key00001", "--limit", "3")
+def test_dump_applies_range_keyspace_and_format_options(store_dir, run):
+    status, out, _ = run("dump", store_dir, "--prefix", "key00001", "--limit", "3")
     assert status == 0
     assert [line.split("\t")[0] for line in out.splitlines()] == ["key000010", "key000011", "key000012"]
-    _, out, _ = run("dump", place, "--from", "key002998")
+    _, out, _ = run("dump", store_dir, "--from", "key002998")
     assert [line.split("\t")[0] for line in out.splitlines()] == ["key002998", "key002999"]
-    _, out, _ = run("dump", place, "--to", "key000002", "--reverse")
+    _, out, _ = run("dump", store_dir, "--to", "key000002", "--reverse")
     assert [line.split("\t")[0] for line in out.splitlines()] == ["key000001", "key000000"]
-    _, out, _ = run("dump", place, "--keyspace", "users")
+    _, out, _ = run("dump", store_dir, "--keyspace", "users")
     assert out == "schlüssel\t\\xfe\n\\xff\\x00\ttab\\there\n"
-    _, out, _ = run("dump", place, "--keyspace", "users", "--format", "json")
+    _, out, _ = run("dump", store_dir, "--keyspace", "users", "--format", "json")
     assert list(map(json.loads, out.splitlines())) == [
         {"key": "schlüssel", "value_base64": "/g=="},
         {"key_base64": "/wA=", "value": "tab\there"},
     ]
-    _, out, _ = run("dump", place, "--keyspace", "users", "--prefix", "\\xff")
+    _, out, _ = run("dump", store_dir, "--keyspace", "users", "--prefix", "\\xff")
     assert out == "\\xff\\x00\ttab\\there\n"
-    status, _, err = run("dump", place, "--keyspace", "nobody")
-    assert status == 2 and "there are default, users" in err
-    assert run("dump", place, "--prefix", "a", "--from", "b")[0] == 2
+    status, _, err = run("dump", store_dir, "--keyspace", "nobody")
+    assert status == 2 and "available keyspaces: default, users" in err
+    assert run("dump", store_dir, "--prefix", "a", "--from", "b")[0] == 2
 
 
-def test_copies(place, run, tmp_path):
-    status, out, _ = run("checkpoint", place, tmp_path / "copy")
-    assert status == 0 and "copy: a store" in out
-    assert run("dump", tmp_path / "copy")[1] == run("dump", place)[1]
-    status, _, err = run("checkpoint", place, tmp_path / "copy")
+def test_checkpoint_backup_and_restore_preserve_the_contents(store_dir, run, tmp_path):
+    status, out, _ = run("checkpoint", store_dir, tmp_path / "copy")
+    assert status == 0 and "copy: created a checkpoint" in out
+    assert run("dump", tmp_path / "copy")[1] == run("dump", store_dir)[1]
+    status, _, err = run("checkpoint", store_dir, tmp_path / "copy")
     assert status == 2 and "there is something already" in err
     backups = tmp_path / "backups"
     for number in (1, 2, 3):
-        status, out, _ = run("backup", place, backups, "--keep", 2)
+        status, out, _ = run("backup", store_dir, backups, "--keep", 2)
         assert status == 0 and f"backup {number} " in out
     assert "removed: 1" in out
     status, out, _ = run("backup", "--list", backups)
@@ -214,7 +213,7 @@ def test_copies(place, run, tmp_path):
     assert run("backup", backups)[0] == 2
     status, out, _ = run("restore", backups, tmp_path / "new", "--number", 2)
     assert status == 0 and "restored from backup 2" in out
-    assert run("dump", tmp_path / "new")[1] == run("dump", place)[1]
+    assert run("dump", tmp_path / "new")[1] == run("dump", store_dir)[1]
     status, _, err = run("restore", backups, tmp_path / "newer", "--number", 1)
     assert status == 2 and "there are 2, 3" in err
     damage(min((backups / "tables").iterdir()), 300)
@@ -225,14 +224,14 @@ def test_copies(place, run, tmp_path):
 @pytest.mark.parametrize(
     "data", [b"", b"plain", b"\\", b"\\n", b"\n\r\t", bytes(range(256)), "ü€\u202e\U0001f600".encode(), b"\xed\xa0\x80"]
 )
-def test_escapes_are_read_back(data):
+def test_escaped_bytes_round_trip(data):
     line = text_line(data, data)
     assert line.count("\t") == 1 and line.replace("\t", "").isprintable()
     assert unescaped(escaped(data)) == data
     assert "\n" not in json_line(data, data)
 
 
-def test_progress_on_a_terminal(monkeypatch):
+def test_progress_draws_and_clears_a_bar_on_a_terminal(monkeypatch):
     class Terminal(io.StringIO):
         def isatty(self):
             return True
@@ -242,16 +241,16 @@ def test_progress_on_a_terminal(monkeypatch):
     screen = Terminal()
     with Progress("verify", screen) as progress:
         progress(0, 1 << 30)
-        assert screen.getvalue() == ""  # nothing before anybody would look
+        assert screen.getvalue() == ""  # The bar appears only after a delay.
         now += 2
         progress(1 << 29, 1 << 30)
-        progress((1 << 29) + 1, 1 << 30)  # too soon to be drawn
+        progress((1 << 29) + 1, 1 << 30)  # This update is too soon to be drawn.
     drawn = screen.getvalue()
     assert drawn.count("verify [") == 1 and drawn.endswith("\r\033[K")
     assert " 50 %  512MB of 1GB, 256MB/s, 0:02 left" in drawn
 
 
-def test_progress_elsewhere(monkeypatch):
+def test_progress_prints_a_line_per_ten_percent_without_a_terminal(monkeypatch):
     now = 100.0
     monkeypatch.setattr(progress_module.time, "monotonic", lambda: now)
     stream = io.StringIO()
@@ -263,7 +262,7 @@ def test_progress_elsewhere(monkeypatch):
     assert lines == [f"backup: {tenth} % of 0.977KB" for tenth in range(10, 101, 10)]
 
 
-def test_readable_bytes():
+def test_readable_bytes_uses_three_digits_and_binary_units():
     assert [readable_bytes(n) for n in (0, 812, 1 << 10, 1300 << 10, 1 << 40, 5000 << 40)] == [
         "0B",
         "812B",

@@ -1,4 +1,4 @@
-"""Child processes: started in order, stopped in reverse, and a death ends it all."""
+"""The supervisor starts child processes in order, and stops them in reverse on a signal or when one exits."""
 
 import signal
 import subprocess
@@ -38,13 +38,13 @@ signal.pause()
 STUBBORN = "import signal, socket, sys; signal.signal(signal.SIGTERM, signal.SIG_IGN); s = socket.socket(socket.AF_UNIX); s.bind(sys.argv[1]); s.listen(); exec('while True: signal.pause()')"
 
 
-def listener(folder: Path, name: str) -> Child:
-    path = folder / name
-    return Child(name, [sys.executable, "-c", LISTENER, str(path), str(folder / "log")], [Address("", 0, str(path))])
+def listener(directory: Path, name: str) -> Child:
+    path = directory / name
+    return Child(name, [sys.executable, "-c", LISTENER, str(path), str(directory / "log")], [Address("", 0, str(path))])
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGQUIT], ids=["term", "quit"])
-def test_a_signal_stops_all_in_reverse(tmp_path: Path, number: int) -> None:
+def test_signal_stops_children_in_reverse_order(tmp_path: Path, number: int) -> None:
     children = [listener(tmp_path, "first"), listener(tmp_path, "second")]
     status = run(children, started=lambda: signal.raise_signal(number), start_seconds=20, stop_seconds=10)
     assert status == 0
@@ -52,7 +52,7 @@ def test_a_signal_stops_all_in_reverse(tmp_path: Path, number: int) -> None:
     assert all(child.process.returncode == 0 for child in children)
 
 
-def test_a_death_at_start_is_an_error_and_stops_the_others(tmp_path: Path) -> None:
+def test_child_exit_during_startup_raises_and_stops_the_others(tmp_path: Path) -> None:
     first = listener(tmp_path, "first")
     dying = Child("the second", [sys.executable, "-c", "raise SystemExit(3)"], [Address("", 0, str(tmp_path / "none"))])
     with pytest.raises(CommandError, match=r"the second ended \(exit status 3\)") as error:
@@ -61,23 +61,23 @@ def test_a_death_at_start_is_an_error_and_stops_the_others(tmp_path: Path) -> No
     assert first.process.returncode == 0
 
 
-def test_a_death_later_ends_everything(tmp_path: Path) -> None:
+def test_child_exit_after_startup_stops_the_others(tmp_path: Path) -> None:
     children = [listener(tmp_path, "first"), listener(tmp_path, "second")]
     with pytest.raises(CommandError, match=r"first ended \(signal SIGKILL\)"):
         run(children, started=lambda: children[0].process.kill(), start_seconds=20, stop_seconds=10)
     assert (tmp_path / "log").read_text() == "second\n"
 
 
-def test_one_that_never_answers(tmp_path: Path) -> None:
+def test_child_that_never_listens_times_out(tmp_path: Path) -> None:
     silent = Child(
         "silent", [sys.executable, "-c", "import signal; signal.pause()"], [Address("", 0, str(tmp_path / "none"))]
     )
-    with pytest.raises(CommandError, match=r"silent did not answer at unix:.*/none within 0\.2 s"):
+    with pytest.raises(CommandError, match=r"silent did not accept connections at unix:.*/none within 0\.2 s"):
         run([silent], started=pytest.fail, start_seconds=0.2, stop_seconds=10)
     assert silent.process.returncode == -signal.SIGTERM
 
 
-def test_one_that_does_not_stop_is_killed(tmp_path: Path) -> None:
+def test_child_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
     path = str(tmp_path / "s")
     stubborn = Child("stubborn", [sys.executable, "-c", STUBBORN, path], [Address("", 0, path)])
     run([stubborn], started=lambda: signal.raise_signal(signal.SIGINT), start_seconds=20, stop_seconds=0.2)
@@ -128,9 +128,9 @@ def test_child_keeps_an_inherited_lock_after_the_parent_closes_it(tmp_path: Path
     Files(tmp_path).lock().close()
 
 
-def test_signals_are_as_before_afterwards(tmp_path: Path) -> None:
+def test_signal_mask_is_restored_after_run(tmp_path: Path) -> None:
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [])
-    test_a_signal_stops_all_in_reverse(tmp_path, signal.SIGTERM)
+    test_signal_stops_children_in_reverse_order(tmp_path, signal.SIGTERM)
     assert signal.pthread_sigmask(signal.SIG_BLOCK, []) == before
     assert threading.active_count() == 1
     assert subprocess.run(["true"], check=False).returncode == 0

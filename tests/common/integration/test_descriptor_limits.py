@@ -578,15 +578,15 @@ def test_kv_resumes_writing_after_descriptors_ran_out_and_closes_unauthenticated
     assert replies.readline() == b"+OK\r\n"
     with no_free_descriptors(kv.worker):
         client.sendall((b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$100000\r\n" + b"x" * 100_000 + b"\r\n") * 12)
-        stranger = stack.enter_context(socket.create_connection(("127.0.0.1", kv.port), SECONDS))
+        unauthenticated = stack.enter_context(socket.create_connection(("127.0.0.1", kv.port), SECONDS))
         kv.wait_log(f"cannot accept connections: {os.strerror(24)}")
     assert [replies.readline() for _ in range(12)] == [b"+OK\r\n"] * 12
     assert kv.ready()
 
     def is_disconnected() -> bool:
         with contextlib.suppress(ConnectionError):
-            stranger.sendall(b"RESET\r\n")  # Activity must not extend the deadline.
-            return not stranger.recv(100)
+            unauthenticated.sendall(b"RESET\r\n")  # Activity must not extend the deadline.
+            return not unauthenticated.recv(100)
         return True
 
     eventually(is_disconnected)

@@ -97,7 +97,7 @@ def test_gateway_relays_http1_bodies(gateway: tuple[Gateway, int], pki: Pki, pat
             assert session.post(f"http://127.0.0.1:{relay.port}{path}", body, timeout=SECONDS).text == text
 
 
-def test_gateway_answers_pipelined_requests(gateway: tuple[Gateway, int], pki: Pki, transfers: int) -> None:
+def test_gateway_responds_to_pipelined_requests(gateway: tuple[Gateway, int], pki: Pki, transfers: int) -> None:
     with fragmented(gateway[0], pki, port=gateway[1]), gateway[0].connect() as client:
         for text in payloads(transfers // 4):
             parts = pieces(text, 4)
@@ -123,7 +123,7 @@ def test_gateway_relays_websocket_messages(gateway: tuple[Gateway, int], pki: Pk
             assert [client.recv(SECONDS) for _ in sent] == sent
 
 
-def test_kv_answers_pipelines(pki: Pki, tmp_path: Path, transfers: int) -> None:
+def test_kv_replies_to_pipelined_commands(pki: Pki, tmp_path: Path, transfers: int) -> None:
     kv = KvProcess(tmp_path, f"tls: {pki.block()}\nwrite: memory\n")
     try:
         with fragmented(kv, pki), kv.client(host="127.0.0.1") as client:

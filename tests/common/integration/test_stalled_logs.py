@@ -29,7 +29,7 @@ from tests.support.waiting import SECONDS, eventually
 
 FASTCORE = [sys.executable, "-m", "fastcore_services.cli.main"]
 SOAK_SECONDS = float(os.environ.get("FASTCORE_SOAK_SECONDS", 0))
-OVERFLOW = 5  # floods that exceed both buffers
+OVERFLOW = 5  # The number of floods that overflows both buffers.
 MEMORY_GROWTH_MAX = 8 << 20
 SETTINGS = {
     "gateway": """\
@@ -130,8 +130,8 @@ class Command:
 
 @pytest.fixture
 def command(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Command]:
-    with contextlib.closing(Command(tmp_path / "command", getattr(request, "param", "pipe"))) as made:
-        yield made
+    with contextlib.closing(Command(tmp_path / "command", getattr(request, "param", "pipe"))) as instance:
+        yield instance
 
 
 def use_data_plane(service: str, port: int) -> None:
@@ -369,7 +369,8 @@ def test_kv_fatal_error_is_discarded_when_stderr_is_closed(command: Command) -> 
     with socket.create_connection(("127.0.0.1", command.port), SECONDS) as client:
         client.sendall(b"SETRANGE key 60000000 x\r\n")
         assert client.recv(100) == b""
-    assert Path(f"/proc/{command.pid}/fd/2").stat().st_size == 8  # It is the drop counter.
+    # Descriptor 2 is the 8-byte drop counter, and the error was not written to it.
+    assert Path(f"/proc/{command.pid}/fd/2").stat().st_size == 8
 
 
 def test_hook_may_print_during_the_import_check_when_stderr_is_closed(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Every listener accepts the same `tls` block, and follows its files."""
+"""Every listener accepts the same `tls` block, and reloads its certificate files when they change."""
 
 import contextlib
 import json
@@ -46,13 +46,14 @@ def problems(service: str, text: str) -> str:
 
 
 @pytest.mark.parametrize(("service", "template"), LISTENERS)
-def test_listener_accepts_the_shared_block(pki: Pki, service: str, template: str) -> None:
+def test_every_listener_accepts_the_shared_tls_block(pki: Pki, service: str, template: str) -> None:
     short, ca = f"certificate: {pki.pem}, key: {pki.pem}", f"ca_file: {pki.ca_file}"
     long = f"certificates: [{{file: {pki.pem}, key: {pki.pem}}}], client_certificates: {{{ca}}}, reload_interval: 1s"
     assert problems(service, template % f"{short}, {ca}") == ""
     assert problems(service, template % long) == ""
     for keys, message in (
         (f"{short}, authorities: {pki.ca_file}", "renamed to ca_file"),
+        (f"{short}, reload_every: 1s", "renamed to reload_interval"),
         (f"{short}, ca_file: /nowhere", "/nowhere: No such file"),
         (f"certificate: {pki.pem}, {ca}", "required key key is missing"),
         (f"{long}, {ca}", "must not both be set"),

@@ -29,7 +29,7 @@ def test_no_endless_loop_is_started_without_supervision() -> None:
                 arguments = [*call.args, *(keyword.value for keyword in call.keywords)]
                 if loops & {ast.unparse(argument).rpartition(".")[2] for argument in arguments}:
                     unsupervised.append(f"{file}:{call.lineno}")
-    assert [place for place in unsupervised if not place.startswith(background.__file__)] == []
+    assert [location for location in unsupervised if not location.startswith(background.__file__)] == []
 
 
 def test_loop_is_restarted_after_a_gevent_timeout_but_not_after_kill(monkeypatch: pytest.MonkeyPatch) -> None:

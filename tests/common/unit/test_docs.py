@@ -1,4 +1,4 @@
-"""The documents say what the code does: settings reference, examples, map."""
+"""The documentation matches the code: examples, the settings reference, links and dependencies."""
 
 import doctest
 import importlib
@@ -26,22 +26,24 @@ def examples() -> list[pytest.param]:
     ]
 
 
-def test_there_are_examples() -> None:
+def test_docs_contain_yaml_examples() -> None:
     assert len(examples()) >= 3
 
 
-def write_files(folder: Path, text: str) -> None:
-    """The files an example names: NAME.pem, NAME.key and NAME.secret."""
+def write_files(directory: Path, text: str) -> None:
+    """Create the .pem, .key and .secret files that an example refers to."""
     for name in re.findall(r"[\w-]+\.secret\b", text):
-        (folder / name).write_text("open sesame " * 3)
+        (directory / name).write_text("open sesame " * 3)
     for stem in set(re.findall(r"([\w-]+)\.(?:pem|key)\b", text)):
-        made = trustme.CA().issue_cert(f"{stem}.example")
-        (folder / f"{stem}.pem").write_bytes(b"".join(blob.bytes() for blob in made.cert_chain_pems))
-        made.private_key_pem.write_to_path(folder / f"{stem}.key")
+        certificate = trustme.CA().issue_cert(f"{stem}.example")
+        (directory / f"{stem}.pem").write_bytes(b"".join(blob.bytes() for blob in certificate.cert_chain_pems))
+        certificate.private_key_pem.write_to_path(directory / f"{stem}.key")
 
 
 @pytest.mark.parametrize(("document", "text"), examples())
-def test_an_example_is_a_valid_file(document: Path, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_yaml_example_is_a_valid_config(
+    document: Path, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     write_files(tmp_path, text)
     service = document.parent.name if document.parent.name in MODELS else "gateway"
@@ -50,53 +52,57 @@ def test_an_example_is_a_valid_file(document: Path, text: str, tmp_path: Path, m
 
 
 def sessions(document: Path) -> str:
-    """The Python examples of a page, one after the other: one session, as a reader would type it."""
+    """Return all pycon examples of a document, joined into one doctest session."""
     return "\n".join(re.findall(r"^```pycon\n(.*?)^```", document.read_text(), re.DOTALL | re.MULTILINE))
 
 
 @pytest.mark.parametrize("document", [d for d in DOCUMENTS if sessions(d)], ids=lambda path: path.name)
-def test_what_is_typed_answers_as_shown(document: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_python_examples_print_the_documented_output(
+    document: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     session = doctest.DocTestParser().get_doctest(sessions(document), {}, document.name, str(document), 0)
-    said: list[str] = []
+    output: list[str] = []
     runner = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE)
-    assert runner.run(session, out=said.append).failed == 0, "".join(said)
+    assert runner.run(session, out=output.append).failed == 0, "".join(output)
 
 
 @pytest.mark.parametrize("service", MODELS)
 def test_the_settings_reference_is_current(service: str) -> None:
-    place = f"docs/{service}/configuration.md"
-    document = (ROOT / place).read_text()
+    path = f"docs/{service}/configuration.md"
+    document = (ROOT / path).read_text()
     assert replaced(document, reference(MODELS[service])) == document, (
-        f"run: python -m fastcore_services.cli.settings_reference {place}"
+        f"run: python -m fastcore_services.cli.settings_reference {path}"
     )
 
 
 @pytest.mark.parametrize("service", MODELS)
-def test_every_key_has_a_meaning(service: str) -> None:
+def test_every_setting_has_a_description(service: str) -> None:
     for line in reference(MODELS[service]).splitlines():
         if line.startswith("| `"):
             assert len(line.split("|")[-2].strip()) > 10, line
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
-def test_links_lead_somewhere(document: Path) -> None:
+def test_relative_links_point_to_existing_files(document: Path) -> None:
     for target in re.findall(r"\]\(([^)#]+)\)", document.read_text()):
         if "://" not in target:
             assert (document.parent / target).exists(), target
 
 
-def test_each_dependency_has_its_reason() -> None:
+def test_every_dependency_is_documented() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    wanted = [
+    requirements = [
         *project["build-system"]["requires"],
         *project["project"]["dependencies"],
-        *(one for group in project["project"]["optional-dependencies"].values() for one in group),
+        *(item for group in project["project"]["optional-dependencies"].values() for item in group),
     ]
     reasons = (ROOT / "docs/dependencies.md").read_text()
-    for requirement in wanted:
+    for requirement in requirements:
         name = re.match(r"[A-Za-z0-9._-]+", requirement)[0]
-        assert re.search(rf"^\|[^|]*\b{re.escape(name)}\b", reasons, re.MULTILINE), f"{name} has no reason"
+        assert re.search(rf"^\|[^|]*\b{re.escape(name)}\b", reasons, re.MULTILINE), (
+            f"{name} is missing from docs/dependencies.md"
+        )
 
 
 def test_make_help_explains_every_target() -> None:

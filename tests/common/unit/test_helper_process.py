@@ -12,7 +12,7 @@ def search_path(monkeypatch: pytest.MonkeyPatch, *entries: str | Path) -> str:
     return helper_process.helper_environment()["PYTHONPATH"]
 
 
-def test_working_directory_is_omitted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_working_directory_is_omitted_from_the_search_path(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
     assert search_path(monkeypatch, "", ".", tmp_path, "/packages") == "/packages"
 

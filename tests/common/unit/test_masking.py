@@ -142,7 +142,7 @@ def test_change_that_involves_local_resources_needs_a_token(text: str) -> None:
         check_unprivileged(text, ACTIVE)
 
 
-def test_other_changes_need_no_token() -> None:
+def test_change_without_local_resources_needs_no_token() -> None:
     route = "  - {path: /new, upstream: web, request_query: {set: {file: x}}, respond: {json: {key: '{{env.X}}'}}}\n"
     check_unprivileged(ACTIVE.replace("web:1", "web:2").replace("routes:\n", f"routes:\n{route}"), ACTIVE)
     check_unprivileged("access_log: '-'", ACTIVE)

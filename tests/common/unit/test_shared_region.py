@@ -1,4 +1,4 @@
-"""The memory that workers share is made with room for all of them, and for their successors."""
+"""The shared memory region has slots for all workers and for their replacements during a reload."""
 
 import subprocess
 import sys
@@ -11,20 +11,20 @@ size_region({WORKERS}, 1 << 20)
 from fastcore.worker import FastcoreWorker
 FastcoreWorker.setup()
 claimed, claims = os.pipe()
-over, ends = os.pipe()
+exit_reader, exit_writer = os.pipe()
 for _ in range(2 * {WORKERS}):
     if os.fork() == 0:
-        os.close(ends)
+        os.close(exit_writer)
         os.close(claimed)
         FastcoreWorker.metrics.claim()
         os.write(claims, b"+")
-        os.read(over, 1)  # all are there at once
+        os.read(exit_reader, 1)  # Keep the slot until every process has claimed one.
         os._exit(0)
 os.close(claims)
 print(sum(len(os.read(claimed, 1)) for _ in range(2 * {WORKERS})))
 """
 
 
-def test_a_reload_of_many_workers_finds_room() -> None:
+def test_region_has_slots_for_two_generations_of_many_workers() -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=20)
     assert (done.stdout, done.stderr) == (f"{2 * WORKERS}\n", "")

@@ -1,5 +1,4 @@
-"""Settings mean the same whichever of the two parsers read them: libyaml, which reads what is right, or the one in
-Python, which reads what libyaml refuses."""
+"""libyaml and the pure Python fallback parser produce the same settings."""
 
 import io
 
@@ -45,7 +44,7 @@ values = st.recursive(
 
 
 @st.composite
-def written(draw: st.DrawFn) -> str:
+def dumped_yaml(draw: st.DrawFn) -> str:
     yaml = YAML()
     yaml.default_flow_style = draw(st.sampled_from([True, False, None]))
     out = io.StringIO()
@@ -54,8 +53,8 @@ def written(draw: st.DrawFn) -> str:
 
 
 @st.composite
-def edited(draw: st.DrawFn) -> str:
-    """A settings file with lines gone or moved, and a few characters in wrong places."""
+def mutated_yaml(draw: st.DrawFn) -> str:
+    """Generate a config file with missing or reordered lines and a few random character edits."""
     text = "".join(draw(st.lists(st.sampled_from(LINES), max_size=12)) if draw(st.booleans()) else LINES)
     for _ in range(draw(st.integers(0, 3))):
         at = draw(st.integers(0, len(text)))
@@ -68,7 +67,7 @@ def edited(draw: st.DrawFn) -> str:
 
 
 @settings(max_examples=500)
-@given(written() | edited())
+@given(dumped_yaml() | mutated_yaml())
 @example("a: http://x:80/\n")
 @example("{a: [b, c: d, 'e':f]}\n")
 @example("a: 'it''s'\n")
@@ -77,8 +76,8 @@ def edited(draw: st.DrawFn) -> str:
 @example("%YAML 1.1\n---\na: yes\n")
 @example("a: 1\r\nb: 2\r\n")
 @example("a: \x85b\n")
-def test_both_parsers_agree(text: str) -> None:
+def test_libyaml_and_python_parser_agree(text: str) -> None:
     quick, slow = parse(text, "f"), _parse_in_python(text, "f", Bounds())
     if slow.problems and not quick.problems:
-        return  # libyaml takes more: a tab before a value, for instance, as YAML 1.2 does, too
+        return  # libyaml accepts more valid YAML 1.2, such as a tab before a value.
     assert (quick.data, quick.problems, quick.positions) == (slow.data, slow.problems, slow.positions)

@@ -58,7 +58,7 @@ def test_old_keys_serve_while_the_issuer_fails(
     gateway = start_gateway(settings(issuer, upstream, jwt="jwks_refresh: 100ms"))
     assert ask(gateway, "/token", bearer(made())).status == 200
     issuer.mode = "fail"
-    gateway.wait_log("the last ones stay in force")
+    gateway.wait_log("the previous keys stay in use")
     assert ask(gateway, "/token", bearer(made(jti="never seen"))).status == 200
     answer = ask(gateway, "/token", bearer(made(1, "b")))  # may be a good key of tomorrow: nobody can tell now
     assert answer.status == 503 and answer["retry-after"] == "1" and answer.problem["type"].endswith("auth-unavailable")

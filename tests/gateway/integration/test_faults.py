@@ -121,7 +121,7 @@ def test_taken_port(start_gateway: Start, tmp_path: Path) -> None:
     gateway = start_gateway(settings("127.0.0.1:1"))
     ended = command(gateway.file)
     assert ended.returncode == 69
-    assert f"127.0.0.1:{gateway.port} is taken" in ended.stderr
+    assert f"127.0.0.1:{gateway.port} is in use" in ended.stderr
     assert gateway.get("/readyz")[0] == 200
 
 
@@ -130,7 +130,7 @@ def test_taken_port(start_gateway: Start, tmp_path: Path) -> None:
     [
         ("nonsense: 1", "nonsense: unknown key"),
         ("access_log: /nowhere/access.log", "access_log.path: /nowhere/access.log: No such file or directory"),
-        ("routes: [", "not YAML: expected the node content"),
+        ("routes: [", "invalid YAML: expected the node content"),
     ],
 )
 def test_broken_settings_on_reload(start_gateway: Start, make_upstream: Make, broken: str, word: str) -> None:

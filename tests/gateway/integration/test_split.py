@@ -155,7 +155,7 @@ def test_weights_change_under_traffic(start_gateway: Callable[..., Gateway]) -> 
     [
         ("{path: /, split: [a, c]}", "routes[0].split.shares[1].upstream: no upstream is called 'c'"),
         ("{path: /, split: [{upstream: a, weight: 0}]}", "routes[0].split: all weights are 0"),
-        ("{path: /, split: []}", "routes[0].split.shares: expected at least 1 of them"),
+        ("{path: /, split: []}", "routes[0].split.shares: the number of items must be at least 1"),
         ("{path: /, split: [a], upstream: a}", "routes[0].split: upstream already answers"),
         ("{path: /, split: {by: user, shares: [a]}}", "routes[0].split.by: this route asks nobody who he is"),
         ("{path: /, split: {by: path, shares: [a]}}", "routes[0].split.by: write random, client_ip"),

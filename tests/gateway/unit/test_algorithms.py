@@ -36,7 +36,7 @@ def test_a_public_key_is_no_secret(alg: str) -> None:
     for secret in (public, public.strip(), b"".join(public.splitlines()[1:-1])):
         assert reason(token(alg, secret), by) == "algorithm"
         assert reason(token(alg, secret, {"kid": "a"}), by) == "algorithm"
-    with pytest.raises(ValueError, match="this is a key that others may know"):
+    with pytest.raises(ValueError, match="requires a shared secret, not a PEM or SSH key"):
         keys.from_secret(public, alg)
 
 
@@ -144,9 +144,9 @@ def test_keys_of_the_wrong_kind_are_refused() -> None:
     with pytest.raises(ValueError, match="at least 2048 bits"):
         keys.from_pem(pem(rsa_key(0, 1024)), "RS256")
     for alg, other in (("ES256", "ES384"), ("ES384", "RS256"), ("RS256", "EdDSA"), ("EdDSA", "ES256")):
-        with pytest.raises(ValueError, match="not one for"):
+        with pytest.raises(ValueError, match="cannot be used with"):
             keys.from_pem(pem(private(other)), alg)
-    with pytest.raises(ValueError, match="no public key in PEM"):
+    with pytest.raises(ValueError, match="not a valid PEM public key"):
         keys.from_pem(b"-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n", "RS256")
     with pytest.raises(ValueError, match="private key"):
         keys.from_pem(b"-----BEGIN PRIVATE KEY-----", "RS256")
@@ -176,22 +176,22 @@ def test_a_set_gives_each_key_its_algorithm() -> None:
 @pytest.mark.parametrize(
     ("member", "why"),
     [
-        ({"kty": "oct", "k": b64(SECRET).decode(), "alg": "HS256"}, "not accepted here"),
-        ({"kty": "oct", "k": b64(SECRET).decode()}, "a secret in a public set"),
+        ({"kty": "oct", "k": b64(SECRET).decode(), "alg": "HS256"}, "is not accepted"),
+        ({"kty": "oct", "k": b64(SECRET).decode()}, "must not contain a secret key"),
         (jwk(private("RS256"), use="enc"), "not for signatures"),
         (jwk(private("RS256"), key_ops=["encrypt"]), "not for signatures"),
-        (jwk(private("RS256"), alg="HS256"), "not accepted here"),
-        (jwk(private("RS256"), alg="ES256"), "not said, or is not accepted"),
-        (jwk(private("RS256"), alg="RSA-OAEP"), "not accepted here"),
+        (jwk(private("RS256"), alg="HS256"), "is not accepted"),
+        (jwk(private("RS256"), alg="ES256"), "ambiguous or is not accepted"),
+        (jwk(private("RS256"), alg="RSA-OAEP"), "is not accepted"),
         (jwk(private("RS256"), d="AQAB"), "private key"),
-        (jwk(private("RS256"), kid=7), "odd kid"),
+        (jwk(private("RS256"), kid=7), "kid must be a string"),
         (jwk(rsa_key(0, 1024)), "at least 2048 bits"),
-        ({"kty": "RSA", "n": "AQAB"}, "no RSA key"),
+        ({"kty": "RSA", "n": "AQAB"}, "invalid RSA key"),
         # RFC 8725, 3.4: "For ECDH-ES and ECDSA: the point must be on the curve"
-        ({"kty": "EC", "crv": "P-256", "x": b64(bytes(32)).decode(), "y": b64(b"\1" * 32).decode()}, "no EC key"),
-        ({"kty": "EC", "crv": "P-256", "x": "AA", "y": "AA"}, "no EC key"),
+        ({"kty": "EC", "crv": "P-256", "x": b64(bytes(32)).decode(), "y": b64(b"\1" * 32).decode()}, "invalid EC key"),
+        ({"kty": "EC", "crv": "P-256", "x": "AA", "y": "AA"}, "invalid EC key"),
         ({"kty": "made-up"}, "no made-up key"),
-        ("key", "no object"),
+        ("key", "must be a JSON object"),
     ],
 )
 def test_a_key_that_cannot_be_used_does_not_spoil_the_set(member: Any, why: str) -> None:
@@ -202,7 +202,7 @@ def test_a_key_that_cannot_be_used_does_not_spoil_the_set(member: Any, why: str)
 
 @pytest.mark.parametrize("data", [b"", b"[]", b"{}", b'{"keys":{}}', b'{"keys":[],"keys":[]}', b"<html>", b"\xff"])
 def test_what_is_no_set(data: bytes) -> None:
-    with pytest.raises(ValueError, match="no JWK Set"):
+    with pytest.raises(ValueError, match="invalid JWK Set"):
         keys.parse_set(data)
 
 

@@ -78,21 +78,21 @@ routes:
     )
     expected = [
         "1:28: listen[1]: 'x:99999': a port is",
-        "2:1: control: 0.0.0.0:8080 is also an address of listen",
+        "2:1: control: 0.0.0.0:8080 is also a listen address",
         "2:1: control: 0.0.0.0:8080 can be reached from other machines",
         "3:1: worker: unknown key; did you mean workers?",
         "4:1: workers: expected a whole number, not 'yes'",
         "5:12: timeouts.conect: unknown key; did you mean connect?",
-        "5:24: timeouts.idle: 'soon' is no duration",
+        "5:24: timeouts.idle: 'soon' is not a valid duration",
         "5:36: timeouts.header: must be more than 0",
         "6:10: limits.headers: expected a whole number, not 1.5",
-        "6:24: limits.body_bytes: '10XB' is no size",
-        "6:42: limits.headers: this key stands here twice",
+        "6:24: limits.body_bytes: '10XB' is not a valid size",
+        "6:42: limits.headers: duplicate key",
         "7:19: trusted_proxies[0]: '10.0.0.0/99' is no network",
         "9:40: upstreams.hello.targets[1].address: 'http://x:80' is a URL",
-        "9:64: upstreams.hello.targets[1].weight: -1 is less than 0",
+        "9:64: upstreams.hello.targets[1].weight: must be at least 0, not -1",
         "9:78: upstreams.hello.balance: 'rond_robin' is not one of",
-        "10:11: upstreams.empty.targets: expected at least 1",
+        "10:11: upstreams.empty.targets: the number of items must be at least 1",
         "12:17: routes[0].upstream: no upstream is called 'helo'; did you mean hello?",
         "13:6: routes[1].path: 'x': a path starts with /",
         "13:15: routes[1].exact: path already says which paths match",
@@ -145,7 +145,10 @@ routes:
             "3:43: routes[0].rewrite.strip_prefix: paths of this",
         ),
         ("{path: /, upstream: hello, rewrite: {host: 'a b'}}", "3:42: routes[0].rewrite.host: 'a b': write preserve"),
-        ("{path: /, upstream: hello, headers: {'a b': x}}", "3:42: routes[0].headers['a b']: 'a b' is no token"),
+        (
+            "{path: /, upstream: hello, headers: {'a b': x}}",
+            "3:42: routes[0].headers['a b']: 'a b' must be an HTTP token",
+        ),
         ("{path: /, upstream: hello, headers: {a: {}}}", "3:42: routes[0].headers.a: a condition is a string, or has"),
         ("{path: /, upstream: hello, query: {a: {equals: x, prefix: y}}}", "3:40: routes[0].query.a: a condition"),
         (
@@ -192,14 +195,14 @@ def test_a_wrong_upstream(upstream: str, expected: str) -> None:
     ("text", "expected"),
     [
         ("control: ':9000'", "control: 0.0.0.0:9000 can be reached from other machines"),
-        ("listen: [':8081']", "control: 127.0.0.1:8081 is also an address of listen"),
-        ("listen: ['127.0.0.1:1', '127.0.0.1:1']", "listen[1]: 127.0.0.1:1 collides with another address of listen"),
-        ("listen: ['127.0.0.1:1', ':1']", "listen[1]: 0.0.0.0:1 collides with another address of listen"),
+        ("listen: [':8081']", "control: 127.0.0.1:8081 is also a listen address"),
+        ("listen: ['127.0.0.1:1', '127.0.0.1:1']", "listen[1]: 127.0.0.1:1 collides with another listen address"),
+        ("listen: ['127.0.0.1:1', ':1']", "listen[1]: 0.0.0.0:1 collides with another listen address"),
         ("control_token: ''", "control_token: an empty token protects nothing"),
         ("control_token: x\ncontrol_token_file: y", "control_token_file: control_token and control_token_file exclude"),
         ("control_token_file: /nonexistent/token", "control_token_file: /nonexistent/token: No such file"),
         ("[1, 2]", "the file must be a mapping of settings"),
-        ("upstreams:", "upstreams: expected a mapping, and nothing stands here"),
+        ("upstreams:", "upstreams: expected a mapping, but the value is empty"),
         ("listen: []", "listen: nobody listens"),
     ],
 )
@@ -245,7 +248,7 @@ def test_flag_over_environment_over_file_over_default() -> None:
 
 def test_errors_name_the_variable_or_flag() -> None:
     assert problems(SMALLEST, {"FASTCORE_GATEWAY_TIMEOUTS_CONNECT": "soon"})[0].startswith(
-        "environment FASTCORE_GATEWAY_TIMEOUTS_CONNECT: timeouts.connect: 'soon' is no duration"
+        "environment FASTCORE_GATEWAY_TIMEOUTS_CONNECT: timeouts.connect: 'soon' is not a valid duration"
     )
     assert problems(SMALLEST, {"FASTCORE_GATEWAY_ROUTES": "[{"})[0].startswith(
         "environment FASTCORE_GATEWAY_ROUTES: routes"
@@ -265,8 +268,8 @@ def test_an_unknown_variable_is_a_warning() -> None:
     )
     assert loaded.problems == []
     assert loaded.warnings == [
-        "environment FASTCORE_GATEWAY_PORT is no setting",
-        "environment FASTCORE_GATEWAY_WORKRES is no setting; did you mean FASTCORE_GATEWAY_WORKERS?",
+        "environment FASTCORE_GATEWAY_PORT is not a known setting",
+        "environment FASTCORE_GATEWAY_WORKRES is not a known setting; did you mean FASTCORE_GATEWAY_WORKERS?",
     ]
 
 

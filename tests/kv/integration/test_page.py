@@ -134,7 +134,7 @@ def test_a_node_that_stands_alone(tmp_path: Path) -> None:
         with alone.client(password="secret") as client:
             client.set("k", "v")
             browser.open(f"http://127.0.0.1:{alone.control}/#/clients")
-            browser.wait_for("needs its token")
+            browser.wait_for("Enter the control plane token")
             browser.run("document.querySelector('[name=token]').select()")
             browser.type("secret")
             browser.press("Enter")

@@ -1,4 +1,4 @@
-"""A CDN of npm packages on this machine: browsers that are told so get its files where pages name the real one."""
+"""A local stand-in for the npm CDN, for browser tests."""
 
 import re
 import ssl
@@ -16,14 +16,14 @@ HOST = "cdn.jsdelivr.net"
 class Cdn:
     def __init__(self) -> None:
         self.modules = node.environment()["NODE_PATH"]
-        folder = self.modules
+        root = self.modules
 
         class Files(SimpleHTTPRequestHandler):
             def __init__(self, *arguments: Any) -> None:
-                super().__init__(*arguments, directory=folder)
+                super().__init__(*arguments, directory=root)
 
             def translate_path(self, path: str) -> str:
-                """`/npm/@scope/name@1.2.3/file`"""
+                """Map `/npm/@scope/name@1.2.3/file` to the file in node_modules."""
                 return super().translate_path(re.sub(r"(?<=\w)@[\d.]+/", "/", path.removeprefix("/npm")))
 
             def end_headers(self) -> None:
@@ -31,7 +31,7 @@ class Cdn:
                 super().end_headers()
 
             def log_message(self, *_: Any) -> None:
-                """Not on the tests' output."""
+                """Keep requests out of the test output."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Files)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -43,7 +43,7 @@ class Cdn:
             f"host-resolver-rules=MAP {HOST} 127.0.0.1:{self._server.server_port}",
             "ignore-certificate-errors",
         )
-        """Of a browser that goes here."""
+        """The browser flags that redirect CDN requests to this server."""
 
     def stop(self) -> None:
         self._server.shutdown()

@@ -1,4 +1,4 @@
-"""`fastcore demo` beside a real-time backend with the channels that `fastcore up` gives it."""
+"""Runs `fastcore demo` with a real-time backend that has the same namespaces as under `fastcore up`."""
 
 import os
 import subprocess
@@ -16,16 +16,16 @@ SECRET = "of-the-demo-alone-" * 2
 
 
 class DemoProcess:
-    def __init__(self, folder: Path):
+    def __init__(self, directory: Path):
         [port] = free_ports(1)
         self.url = f"http://127.0.0.1:{port}"
         settings = (
             f"origins: ['{self.url}']\n"
             "tokens: {keys: [{alg: HS256, env: TOKEN_SECRET}]}\n"
-            f"collab: {{folder: {folder / 'texts'}, clients: write}}\n"
+            f"collab: {{folder: {directory / 'texts'}, clients: write}}\n"
         )
-        self.backend = RealtimeProcess(folder, settings + NAMESPACES, environment={"TOKEN_SECRET": SECRET})
-        self._log = (folder / "demo.log").open("w+")
+        self.backend = RealtimeProcess(directory, settings + NAMESPACES, environment={"TOKEN_SECRET": SECRET})
+        self._log = (directory / "demo.log").open("w+")
         self._process = subprocess.Popen(
             [
                 *(
@@ -47,9 +47,9 @@ class DemoProcess:
             stdout=self._log,
             stderr=subprocess.STDOUT,
         )
-        eventually(self._answers, "the demo application")
+        eventually(self._is_ready, "the demo application")
 
-    def _answers(self) -> bool:
+    def _is_ready(self) -> bool:
         try:
             return bool(self.get("/"))
         except OSError:
@@ -57,8 +57,8 @@ class DemoProcess:
             return False
 
     def get(self, path: str) -> Any:
-        with urllib.request.urlopen(self.url + path, timeout=SECONDS) as answer:  # noqa: S310
-            return answer.read().decode()
+        with urllib.request.urlopen(self.url + path, timeout=SECONDS) as response:  # noqa: S310
+            return response.read().decode()
 
     def log(self) -> str:
         self._log.seek(0)

@@ -210,14 +210,14 @@ def test_it_asks_for_the_token(one_browser: Browser, tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path / "jobs", "control_token: tops3cret\n")
     try:
         one_browser.open(f"http://127.0.0.1:{broker.control}/")
-        one_browser.wait_for("needs its token")
-        for given, then in (("wrong", "needs its token"), ("tops3cret", "No queue yet")):
+        one_browser.wait_for("Enter the control plane token")
+        for given, then in (("wrong", "Enter the control plane token"), ("tops3cret", "No queue yet")):
             one_browser.run("document.querySelector('[name=token]').select()")
             one_browser.type(given)
             one_browser.press("Enter")
             one_browser.wait_for(then)
         broker.kill()
-        one_browser.wait_for("no answer")
+        one_browser.wait_for("unreachable")
         assert one_browser.sees("No queue yet"), "what was there stays"
     finally:
         broker.kill()

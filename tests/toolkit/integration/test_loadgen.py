@@ -543,7 +543,7 @@ class TestCommand:
         out = capsys.readouterr().out
         assert "requests   20 in" in out
         assert "200: 18" in out
-        assert "failed     2  (connection lost before the answer: 2)" in out
+        assert "failed     2  (connection lost before the response: 2)" in out
 
     def test_json(self, capsys: pytest.CaptureFixture[str]) -> None:
         with serving(always(OK)) as server:

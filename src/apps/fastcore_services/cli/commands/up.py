@@ -27,7 +27,7 @@ from fastcore_services.gateway.config.model import Gateway
 from fastcore_services.gateway.serving import CONFIG_VARIABLE, checked
 
 
-class Places(NamedTuple):
+class ServiceAddresses(NamedTuple):
     """The listen addresses of the services other than the gateway."""
 
     demo: Address = Address("127.0.0.1", 9100)
@@ -82,7 +82,7 @@ def run(arguments: argparse.Namespace) -> int:
     with files.lock() as lock:
         front = (*settings.listen, settings.control)
         listeners.probe(front)
-        addresses = Places(*(_free_address(preferred, front) for preferred in Places()))
+        addresses = ServiceAddresses(*(_free_address(preferred, front) for preferred in ServiceAddresses()))
         with_demo = config is None
         children = _services(addresses, files)
         if config is None:
@@ -106,7 +106,7 @@ def run(arguments: argparse.Namespace) -> int:
         )
 
 
-def _services(addresses: Places, files: Files) -> list[Child]:
+def _services(addresses: ServiceAddresses, files: Files) -> list[Child]:
     data = ("--data", str(files.directory / "tasks"))
     tasks = _fastcore("tasks", *data, "--listen", str(addresses.tasks), "--control", str(addresses.tasks_control))
     realtime = _fastcore("realtime", "-c", files.realtime(addresses.realtime, addresses.realtime_control))
@@ -123,7 +123,7 @@ def _services(addresses: Places, files: Files) -> list[Child]:
     ]
 
 
-def _demo(addresses: Places, files: Files) -> list[Child]:
+def _demo(addresses: ServiceAddresses, files: Files) -> list[Child]:
     realtime = {
         "FASTCORE_REALTIME_URL": url(addresses.realtime),
         "FASTCORE_REALTIME_API_KEY": files.api_key.read_text(),
@@ -171,7 +171,7 @@ def is_private(settings: Gateway) -> bool:
     return all(address.is_loopback for address in settings.listen)
 
 
-def greeting(settings: Gateway, addresses: Places, files: Files, with_demo: bool) -> str:
+def greeting(settings: Gateway, addresses: ServiceAddresses, files: Files, with_demo: bool) -> str:
     """Return the start-up banner, with the address of each service and example commands."""
     front = next((url(address) for address in settings.listen if not address.path), "")
     control = url(settings.control, tls=settings.control_tls is not None)

@@ -35,12 +35,12 @@ class Token:
     payload: bytes
 
     def claims(self) -> dict[str, Any]:
-        """Parse and return the claims. Verify the signature first. Raises `CredentialError` if the payload is malformed."""
+        """Parse and return the claims. Verify the signature first. Raises CredentialError if they are malformed."""
         return json_object(self.payload)
 
 
 def parse(text: bytes) -> Token:
-    """Parse a compact JWS. Raises `CredentialError` with the reason "malformed", "critical" or "algorithm"."""
+    """Parse a compact JWS. Raises CredentialError with the reason "malformed", "critical" or "algorithm"."""
     parts = text.split(b".")
     if len(parts) != 3:  # Encrypted tokens (JWE), which have five parts, are not supported.
         raise CredentialError("malformed", f"expected 3 parts, not {len(parts)}")
@@ -77,7 +77,7 @@ def base64url(part: bytes) -> bytes:
 
 
 def json_object(data: bytes) -> dict[str, Any]:
-    """Parse a UTF-8 JSON object. Raises `CredentialError` if it is invalid or has duplicate members, NaN or Infinity."""
+    """Parse a UTF-8 JSON object. Raises CredentialError if it is invalid or has duplicate members, NaN or Infinity."""
     try:
         # Given bytes, json.loads would also accept UTF-16 and UTF-32, which RFC 7515 does not allow.
         value = json.loads(data.decode("utf-8"), object_pairs_hook=_unique_members, parse_constant=_reject_constant)

@@ -82,7 +82,7 @@ def _listen_on(address: Address) -> socket.socket:
         listener.listen(1)  # With SO_REUSEADDR, two sockets can bind the same address, but only one can listen.
     except OSError as error:
         listener.close()
-        raise _bind_error(address, error) from None
+        raise bind_error(address, error) from None
     return listener
 
 
@@ -93,19 +93,19 @@ def _probe_path(address: Address) -> None:
     path = Path(address.path)
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         if client.connect_ex(str(path)) == 0:
-            raise _bind_error(address, OSError(errno.EADDRINUSE, ""))
+            raise bind_error(address, OSError(errno.EADDRINUSE, ""))
     try:
         if path.exists() and not path.is_socket():
             raise CommandError(f"{address}: the path exists and is not a socket", UNAVAILABLE)
         if not path.parent.is_dir():
-            raise _bind_error(address, OSError(errno.ENOENT, ""))
+            raise bind_error(address, OSError(errno.ENOENT, ""))
     except PermissionError as error:
-        raise _bind_error(address, error) from None
+        raise bind_error(address, error) from None
     if not os.access(path.parent, os.W_OK | os.X_OK):
-        raise _bind_error(address, OSError(errno.EACCES, ""))
+        raise bind_error(address, OSError(errno.EACCES, ""))
 
 
-def _bind_error(address: Address, error: OSError) -> CommandError:
+def bind_error(address: Address, error: OSError) -> CommandError:
     """Convert an error from bind() to a CommandError with a readable message and an exit status."""
     if isinstance(error, socket.gaierror):
         return CommandError(f"{address}: the host name cannot be resolved ({error.strerror})", UNAVAILABLE)
