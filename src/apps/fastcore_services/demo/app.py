@@ -7,8 +7,8 @@ import falcon
 
 from fastcore_services.common.control import problems
 from fastcore_services.demo import chat, pages
-from fastcore_services.demo.arrivals import Bytes, Echo, Slow
 from fastcore_services.demo.backend import Backend, BackendError
+from fastcore_services.demo.diagnostics import Bytes, Echo, Slow
 from fastcore_services.demo.settings import Settings
 
 
