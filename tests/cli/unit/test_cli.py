@@ -44,7 +44,7 @@ def test_version_flag_prints_the_version(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.parametrize(
-    "words", [["--help"], ["gateway", "--help"], ["up", "-h"], ["check", "-h"], ["bench", "-h"], ["demo", "-h"]]
+    "args", [["--help"], ["gateway", "--help"], ["up", "-h"], ["check", "-h"], ["bench", "-h"], ["demo", "-h"]]
 )
 def test_help_has_examples_and_statuses(args: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
@@ -56,7 +56,7 @@ def test_help_has_examples_and_statuses(args: list[str], capsys: pytest.CaptureF
 
 
 @pytest.mark.parametrize(
-    "words", [[], ["nonsense"], ["gateway", "--nope"], ["bench"], ["bench", "http://x/", "-c", "0"]]
+    "args", [[], ["nonsense"], ["gateway", "--nope"], ["bench"], ["bench", "http://x/", "-c", "0"]]
 )
 def test_invalid_usage_exits_with_status_2(args: list[str]) -> None:
     with pytest.raises(SystemExit) as exit_:

@@ -52,7 +52,7 @@ def run(capsys: pytest.CaptureFixture[str]):
     return run_
 
 
-@pytest.mark.parametrize("words", [["-h"], *([action, "--help"] for action in ACTIONS)])
+@pytest.mark.parametrize("args", [["-h"], *([action, "--help"] for action in ACTIONS)])
 def test_help_has_examples_and_statuses(args, capsys):
     with pytest.raises(SystemExit) as exit_:
         main(["store", *args])
@@ -62,7 +62,7 @@ def test_help_has_examples_and_statuses(args, capsys):
 
 
 @pytest.mark.parametrize(
-    "words", [[], ["nonsense"], ["verify"], ["dump", "x", "--limit", "0"], ["dump", "x", "--prefix", "\\q"]]
+    "args", [[], ["nonsense"], ["verify"], ["dump", "x", "--limit", "0"], ["dump", "x", "--prefix", "\\q"]]
 )
 def test_invalid_usage_exits_with_status_2(args, capsys):
     with pytest.raises(SystemExit) as exit_:

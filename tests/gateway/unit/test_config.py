@@ -203,7 +203,7 @@ def test_a_wrong_upstream(upstream: str, expected: str) -> None:
         ("control_token_file: /nonexistent/token", "control_token_file: /nonexistent/token: No such file"),
         ("[1, 2]", "the file must be a mapping of settings"),
         ("upstreams:", "upstreams: expected a mapping, but the value is empty"),
-        ("listen: []", "listen: nobody listens"),
+        ("listen: []", "listen: at least one address is required"),
     ],
 )
 def test_wrong_together(text: str, expected: str) -> None:

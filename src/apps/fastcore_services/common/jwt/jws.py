@@ -77,7 +77,7 @@ def base64url(part: bytes) -> bytes:
 
 
 def json_object(data: bytes) -> dict[str, Any]:
-    """Parse a UTF-8 JSON object. Raises CredentialError if it is invalid or has duplicate members, NaN or Infinity."""
+    """Parse a UTF-8 JSON object. Raises CredentialError for invalid JSON, duplicate members, NaN or Infinity."""
     try:
         # Given bytes, json.loads would also accept UTF-16 and UTF-32, which RFC 7515 does not allow.
         value = json.loads(data.decode("utf-8"), object_pairs_hook=_unique_members, parse_constant=_reject_constant)
