@@ -237,7 +237,7 @@ def test_progress_draws_and_clears_a_bar_on_a_terminal(monkeypatch):
             return True
 
     now = 100.0
-    monkeypatch.setattr(progress_module.time, "monotonic", lambda: now)
+    monkeypatch.setattr("tqdm.std.time", lambda: now)
     screen = Terminal()
     with Progress("verify", screen) as progress:
         progress(0, 1 << 30)
@@ -246,8 +246,8 @@ def test_progress_draws_and_clears_a_bar_on_a_terminal(monkeypatch):
         progress(1 << 29, 1 << 30)
         progress((1 << 29) + 1, 1 << 30)  # This update is too soon to be drawn.
     drawn = screen.getvalue()
-    assert drawn.count("verify [") == 1 and drawn.endswith("\r\033[K")
-    assert " 50 %  512MB of 1GB, 256MB/s, 0:02 left" in drawn
+    assert drawn.count("verify:") == 1 and drawn.endswith(" " * len(drawn.split("\r")[1]) + "\r")
+    assert " 50%|" in drawn and "512M/1.00G [00:02<00:02, 268MB/s]" in drawn
 
 
 def test_progress_prints_a_line_per_ten_percent_without_a_terminal(monkeypatch):
