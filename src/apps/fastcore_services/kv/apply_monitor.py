@@ -16,7 +16,7 @@ POLL_SECONDS = 0.5
 
 
 class ApplyMonitor:
-    """The server writes the current entry to shared memory, which outlives the worker. Stores there need no I/O."""
+    """Tracks the log entry that the server is applying, in shared memory that outlives the worker and needs no I/O."""
 
     def __init__(self, region: Region, advice: str):
         words = region.section("kv_apply", 7 * 8).cast("Q")

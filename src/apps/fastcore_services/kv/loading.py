@@ -1,7 +1,7 @@
-"""A node of a cluster while it reads its keys back.
+"""Rejects clients while a cluster node loads its data.
 
-Its port listens all the while. Clients who come to it would wait there for seconds, when others have long taken its
-place: so they are told what Redis tells them, and go to those.
+The port is already listening, so clients would otherwise wait for seconds although other nodes lead the groups by then.
+They receive a LOADING error, as from Redis, and can retry on another node.
 """
 
 import contextlib
@@ -15,27 +15,27 @@ from gevent.socket import wait_read
 
 from fastcore.reactor import descriptor_share
 
-LOADING = b"-LOADING this node reads its keys back: others answer for them meanwhile\r\n"
+LOADING = b"-LOADING this node is loading its data; try another node\r\n"
 PATIENCE = 0.5
-"""Seconds in which a node with few keys has them, and nobody need hear an error."""
+"""Seconds before rejections start, so that clients of a node that loads quickly see no error."""
 FIRST_WORD = 0.1
-"""Seconds for a client's request to come: closed before that, he would hear a reset instead of the answer."""
+"""Seconds to wait for a client's request. Closing earlier would send it a TCP reset instead of the error."""
 
 
 def send_clients_away(listeners: Sequence[socket], tls: bool) -> None:
-    """Until its greenlet is killed. Who expects TLS is closed without a word."""
+    """Reject new clients until the greenlet is killed. With `tls`, close connections without a reply."""
     gevent.sleep(PATIENCE)
     rejecting = Pool(descriptor_share())  # Loading the keys needs file descriptors too.
     while True:
         for listener in select.select(listeners, [], [])[0]:
             try:
-                rejecting.spawn(_send_away, listener.accept()[0], b"" if tls else LOADING)
-            except OSError:  # no descriptors are left, until some have been sent away
+                rejecting.spawn(_reject, listener.accept()[0], b"" if tls else LOADING)
+            except OSError:  # File descriptors are exhausted until some rejected clients have been closed.
                 gevent.sleep(FIRST_WORD)
 
 
-def _send_away(client: socket, answer: bytes) -> None:
+def _reject(client: socket, reply: bytes) -> None:
     with client, contextlib.suppress(OSError):
         wait_read(client.fileno(), FIRST_WORD)  # select() cannot wait for a descriptor above 1023.
         client.recv(1 << 16, MSG_DONTWAIT)
-        client.send(answer, MSG_DONTWAIT)
+        client.send(reply, MSG_DONTWAIT)

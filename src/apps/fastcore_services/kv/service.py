@@ -1,4 +1,6 @@
-"""What the one worker runs: the node, which speaks to clients without Python, and the callable of the control plane."""
+"""The service that the single worker runs: the C server, which handles clients without Python, and the control
+plane.
+"""
 
 import errno
 import logging
@@ -37,13 +39,13 @@ from fastcore_services.kv.storage_errors import log_storage_errors
 
 log = logging.getLogger("fastcore.kv")
 
-LEAVING = 5.0  # seconds; more than it may take a worker to end
-BEAT = 0.5
-"""Seconds between signs of life while the keys are loaded, which may take longer than gunicorn waits for a worker."""
+WORKER_EXIT_SECONDS = 5.0  # An upper bound on the time that a drained worker needs to exit.
+HEARTBEAT_INTERVAL = 0.5
+"""Seconds between worker heartbeats while the data loads, which may take longer than gunicorn's worker timeout."""
 
 
 class KvService:
-    """`fastcore.worker.Service`: started by the worker after fork."""
+    """Runs a key-value node. It implements `fastcore.worker.Service`, and the worker starts it after the fork."""
 
     succeeds = True
 
@@ -58,7 +60,10 @@ class KvService:
         self._loggers: list[Any] = []
 
     def start(self, worker: FastcoreWorker, reactor: Reactor, listeners: list[socket.socket]) -> list[socket.socket]:
-        """Ends the process, and with it the master, when the data cannot be used."""
+        """Load the data, start serving, and return the listeners that the node has taken over.
+
+        If the data directory is unusable, exit with a status that also stops the gunicorn master.
+        """
         assigned = assign_addresses(listeners, self.settings.addresses())
         clients = [sock for sock, address in assigned.items() if address in self.settings.listen]
         clustered = self.settings.is_clustered
@@ -71,17 +76,17 @@ class KvService:
             self._peer_tls = PeerTlsWatcher(self.settings.peer_tls, worker.region)
         repair = repair_command(self.settings.data)
         self._monitor = ApplyMonitor(worker.region, repair)
-        meanwhile = [background.spawn(_show_life, worker), background.spawn(forward_events)]
-        meanwhile.append(background.spawn(self._monitor.watch_startup))
+        startup_tasks = [background.spawn(_send_heartbeats, worker), background.spawn(forward_events)]
+        startup_tasks.append(background.spawn(self._monitor.watch_startup))
         if clustered:
-            meanwhile.append(background.spawn(send_clients_away, clients, tls is not None))
+            startup_tasks.append(background.spawn(send_clients_away, clients, tls is not None))
         try:
             in_thread(durable.make_directory, self.settings.data)
             check_no_pending_repair(Path(self.settings.data))
             self._monitor.check_predecessor()
-            patience = 0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + LEAVING
+            lock_timeout = 0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + WORKER_EXIT_SECONDS
             with worker.interruptible(before_exit=self._monitor.record_interruption):
-                self.node = self._open(patience)
+                self.node = self._open(lock_timeout)
             self.cluster = part(self.settings, self.node) if clustered else None
         except BlockingIOError:
             log.critical(DIRECTORY_IN_USE, self.settings.data)
@@ -89,9 +94,9 @@ class KvService:
         except OSError as error:
             advice = f". To recover what is left, run {repair}" if error.errno == errno.EILSEQ else ""
             log.critical("data: %s: %s%s", self.settings.data, error.strerror or error, advice)
-            sys.exit(Arbiter.WORKER_BOOT_ERROR)  # another try would find the same
+            sys.exit(Arbiter.WORKER_BOOT_ERROR)  # A new worker would fail in the same way.
         finally:
-            gevent.killall(meanwhile)
+            gevent.killall(startup_tasks)
             flush_events()
         self.figures = Figures(self.node, self.cluster, self.settings.limits, worker.metrics)
         self.history = History(worker.metrics, CHARTED, self.figures.count)
@@ -113,22 +118,25 @@ class KvService:
     def _is_disk_full(self) -> bool:
         return self.node is not None and bool(self.node.stats()["full"])
 
-    def _told(self, sender: int, text: bytes) -> None:
+    def _on_message(self, sender: int, payload: bytes) -> None:
         if self.cluster is not None:
-            self.cluster.told(sender, text)
+            self.cluster.told(sender, payload)
 
-    def _open(self, patience: float) -> Node:
-        """patience: seconds for the worker before, which a reload has told to end."""
-        until = time.monotonic() + patience
+    def _open(self, lock_timeout: float) -> Node:
+        """Open the node. After a reload, wait up to `lock_timeout` seconds for the old worker to release the
+        directory.
+        """
+        until = time.monotonic() + lock_timeout
         while True:
             try:
-                return in_thread(open_node, self.settings, self._told, self._peer_tls, self._monitor.current)
+                return in_thread(open_node, self.settings, self._on_message, self._peer_tls, self._monitor.current)
             except BlockingIOError:
                 if time.monotonic() > until:
                     raise
                 gevent.sleep(0.02)
 
     def drain(self) -> None:
+        """Stop accepting clients and transfer this node's leaderships."""
         self.draining = True
         if self.cluster is not None:
             self.cluster.retire()
@@ -136,10 +144,11 @@ class KvService:
             self.node.drain()
 
     def drained(self) -> bool:
-        """Connections stay open for as long as clients like: what was answered is kept, and that is enough."""
+        """Return whether pending writes and leadership transfers have finished. Idle connections are not waited for."""
         return self.node is None or self.node.quiet
 
     def stop(self) -> None:
+        """Stop the background work and close the node."""
         if self.history is not None:
             self.history.stop()
         gevent.killall(self._loggers, block=False)
@@ -153,13 +162,13 @@ class KvService:
         flush_events()
 
     def reopen_logs(self) -> None:
-        pass  # all of it goes to standard error
+        pass  # This service logs only to standard error.
 
 
-def _show_life(worker: FastcoreWorker) -> None:
+def _send_heartbeats(worker: FastcoreWorker) -> None:
     while True:
         worker.notify()
-        gevent.sleep(BEAT)
+        gevent.sleep(HEARTBEAT_INTERVAL)
 
 
 def open_node(
@@ -168,9 +177,15 @@ def open_node(
     tls: PeerTlsWatcher | None = None,
     progress: memoryview | None = None,
 ) -> Node:
-    """told: called with what other nodes say, and who did. tls: among them."""
+    """Open the data directory and load its keys. Blocks until they are loaded, and raises OSError as `Node` does.
+
+    Args:
+        on_message: Called with the sender's ID and the payload of each message from another node.
+        tls: The TLS contexts for connections between nodes.
+        progress: A buffer that receives the ID of the log entry being applied.
+    """
     limits = settings.limits
-    at = client_address(settings)
+    announced = client_address(settings)
     return Node(
         settings.data,
         write=settings.write,
@@ -188,8 +203,8 @@ def open_node(
         scripting=settings.scripting.enabled,
         script_busy=settings.scripting.busy_threshold / 1000,
         script_memory_bytes=settings.scripting.memory,
-        host=at.host,
-        port=at.port,
+        host=announced.host,
+        port=announced.port,
         password=settings.password.get_secret_value() if settings.password else None,
         id=identity(settings).node if settings.is_clustered else 0,
         told=told,
@@ -203,10 +218,14 @@ def open_node(
         election=settings.timeouts.election / 1000,
         read=settings.read,
         rules=[(rule.prefix, rule.read, rule.write) for rule in settings.rules],
-        available=[(one.prefix, one.kind, one.n, one.r, one.w, one.siblings) for one in settings.available],
+        available=[
+            (entry.prefix, entry.kind, entry.n, entry.r, entry.w, entry.siblings) for entry in settings.available
+        ],
     )
 
 
 class KvApp(ServiceApp[KvService]):
+    """The control plane's WSGI application, with the service that the worker starts."""
+
     def __init__(self, settings: Kv, file: str | None = None, flags: Flags | None = None):
         super().__init__(KvService(settings, file, flags), create_app)

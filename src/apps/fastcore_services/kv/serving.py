@@ -14,7 +14,7 @@ from fastcore_services.kv.service import KvApp
 
 
 def gunicorn_options(settings: Kv) -> dict[str, Any]:
-    """gunicorn's settings for these of ours: one worker, for the store is one process's at a time."""
+    """Return the gunicorn settings. There is one worker, because only one process can open the data directory."""
     return service_options(
         "kv",
         settings.addresses(),

@@ -16,7 +16,7 @@ MESSAGES = {
     "available_error": (logging.CRITICAL, "the leaderless keys are read-only until the node is restarted"),
     "copy_error": (logging.ERROR, "the last snapshot failed, so the write-ahead log cannot be truncated"),
 }
-"""By key of `Node.stats`."""
+"""The log level and message for each error key of `Node.stats`."""
 
 
 def log_storage_errors(node: Node, directory: str) -> None:

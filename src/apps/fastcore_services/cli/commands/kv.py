@@ -18,33 +18,37 @@ from fastcore_services.kv.serving import SERVICE
 
 EXAMPLES = """\
   fastcore kv                              keys in var/kv, for Redis clients on 127.0.0.1:6380
-  fastcore kv --data /srv/kv               keys elsewhere
-  fastcore kv --write memory               answers writes at once: a crash loses what came after the last copy
-  fastcore kv cluster --nodes 3            a cluster on this machine, to try
-  fastcore kv init --host 10.0.0.1         the first node of one on several machines; others `join` it
+  fastcore kv --data /srv/kv               use another data directory
+  fastcore kv --write memory               no log: a crash loses all writes since the last snapshot
+  fastcore kv cluster --nodes 3            run a local test cluster
+  fastcore kv init --host 10.0.0.1         prepare the first node of a cluster; others `join` it
   fastcore kv bootstrap -c kv.yaml         once, to create a cluster from the running nodes in `peers`
-  fastcore kv bench                        how much it can do
-  fastcore kv backup DIR                   all keys of a running node or cluster; `restore` brings them back
+  fastcore kv bench                        measure throughput and latency
+  fastcore kv backup DIR                   back up a running node or cluster; see also `restore`
   fastcore kv repair --data /srv/kv        recover a stopped node that no longer starts
   fastcore kv -c kv.yaml --listen :6380    for other machines: needs `password_file` in the file
 
   redis-cli -p 6380 set greeting hello     curl 127.0.0.1:6381/status
-  kill -TERM <pid>                         stop; what was answered is on the disk"""
+  kill -TERM <pid>                         stop after syncing all acknowledged writes"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "kv", "Run the key-value store, which Redis clients can talk to.", EXAMPLES)
-    parser.add_argument("-c", "--config", metavar="FILE", help=f"settings in YAML (or environment {CONFIG_VARIABLE})")
-    parser.add_argument("--data", metavar="DIR", help="where the keys are (var/kv)")
+    parser = command(subparsers, "kv", "Run the Redis-compatible key-value store.", EXAMPLES)
+    parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (${CONFIG_VARIABLE})")
+    parser.add_argument("--data", metavar="DIR", help="data directory (var/kv)")
     parser.add_argument(
-        "--write", choices=["flushed", "quorum", "local", "memory"], help="when a write is answered (flushed)"
+        "--write",
+        choices=["flushed", "quorum", "local", "memory"],
+        help="durability level at which writes are acknowledged (flushed)",
     )
     parser.add_argument(
         "--listen", metavar="ADDRESS", action="append", help="host:port, [ipv6]:port or unix:/path; may be repeated"
     )
-    parser.add_argument("--control", metavar="ADDRESS", help="address of health, metrics and settings")
+    parser.add_argument("--control", metavar="ADDRESS", help="address of the control plane (127.0.0.1:6381)")
     parser.add_argument(
-        "--read", choices=["linearizable", "lease", "session", "any"], help="what a leader in a cluster does first"
+        "--read",
+        choices=["linearizable", "lease", "session", "any"],
+        help="consistency level of reads in a cluster (linearizable)",
     )
     parser.set_defaults(run=run)
     commands = parser.add_subparsers(title="commands", metavar="COMMAND")

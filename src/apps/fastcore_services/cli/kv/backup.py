@@ -1,4 +1,4 @@
-"""`fastcore kv backup` and `fastcore kv restore`: all keys of a running store in a folder, and back."""
+"""`fastcore kv backup` and `fastcore kv restore`: online backup to a directory, and restore from it."""
 
 import argparse
 import ssl
@@ -16,66 +16,68 @@ if TYPE_CHECKING:
     from fastcore_services.kv.backup.client import Store
 
 BACKUP = """\
-  fastcore kv backup /mnt/backups/monday                       of the node on this machine, or its whole cluster
+  fastcore kv backup /mnt/backups/monday                       back up the local node, or its whole cluster
   fastcore kv backup /mnt/backups/monday --host 10.0.0.1 --password-file clients.secret
-  fastcore kv backup --verify /mnt/backups/monday              is every byte as it was written?
+  fastcore kv backup --verify /mnt/backups/monday              verify all checksums
 
-Clients are served meanwhile. What had been answered when it began is in it; each group of keys is as it was at one
-moment, and these moments lie close together."""
+The store keeps serving clients. The backup includes every write that was acknowledged before it started. Each group is
+a point-in-time snapshot, but the snapshots of different groups are taken at slightly different times."""
 RESTORE = """\
-  fastcore kv restore /mnt/backups/monday                      into the node on this machine, or its whole cluster
+  fastcore kv restore /mnt/backups/monday                      restore into the local node, or its whole cluster
   fastcore kv restore /mnt/backups/monday --host 10.0.0.1 --password-file clients.secret
 
-The store is a running one without keys: a single node, or a cluster with any number of nodes and groups. All of the
-backup is looked at first. One that was interrupted is begun again after FLUSHALL; if available keys were being
-written, which that leaves alone, with nodes on new folders."""
+The target must be running and empty. It may be a standalone node or a cluster of any size. The backup is verified
+first. If a restore is interrupted, run FLUSHALL and start again. FLUSHALL does not delete leaderless keys, so if some
+were already restored, start again with new data directories."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "backup", "Copy all keys of a running store into a folder.", BACKUP)
-    parser.add_argument("--verify", action="store_true", help="make none: look at the one that is there")
-    _add_common(parser, "the backup's folder: a new one for each")
+    parser = command(subparsers, "backup", "Back up all keys of a running store to a directory.", BACKUP)
+    parser.add_argument("--verify", action="store_true", help="verify an existing backup instead of creating one")
+    _add_common(parser, "backup directory; must be new or empty")
     parser.set_defaults(run=backup)
-    parser = command(subparsers, "restore", "Bring the keys of a backup into an empty store.", RESTORE)
-    _add_common(parser, "the backup's folder")
+    parser = command(subparsers, "restore", "Restore a backup into an empty store.", RESTORE)
+    _add_common(parser, "backup directory")
     parser.set_defaults(run=restore)
 
 
-def _add_common(parser: argparse.ArgumentParser, folder: str) -> None:
-    parser.add_argument("dir", metavar="DIR", help=folder)
-    parser.add_argument("--host", default="127.0.0.1", help="any node's address for clients (127.0.0.1)")
-    parser.add_argument("--port", type=int, default=6380, help="(6380)")
-    parser.add_argument("--password-file", metavar="FILE", help=f"or environment {PASSWORD_VARIABLE}")
-    parser.add_argument("--tls", action="store_true", help="the store speaks TLS")
-    parser.add_argument("--ca", metavar="FILE", help="who has signed its certificate, in PEM (whom the system trusts)")
-    parser.add_argument("--cert", metavar="FILE", help="certificate to show to it, with its key, in PEM")
+def _add_common(parser: argparse.ArgumentParser, directory_help: str) -> None:
+    parser.add_argument("dir", metavar="DIR", help=directory_help)
+    parser.add_argument("--host", default="127.0.0.1", help="client address of any node (127.0.0.1)")
+    parser.add_argument("--port", type=int, default=6380, help="client port (6380)")
+    parser.add_argument("--password-file", metavar="FILE", help=f"file with the password (${PASSWORD_VARIABLE})")
+    parser.add_argument("--tls", action="store_true", help="connect with TLS")
+    parser.add_argument("--ca", metavar="FILE", help="PEM file of trusted CAs (the system's CAs)")
+    parser.add_argument("--cert", metavar="FILE", help="PEM file with a client certificate and its key")
 
 
 def backup(arguments: argparse.Namespace) -> int:
     from fastcore_services.kv.backup.create import make
     from fastcore_services.kv.backup.manifest import verify
 
-    with _explained(), Progress("verify" if arguments.verify else "backup") as progress:
+    with _translate_errors(), Progress("verify" if arguments.verify else "backup") as progress:
         if arguments.verify:
-            made = verify(Path(arguments.dir), progress)
+            manifest = verify(Path(arguments.dir), progress)
         else:
-            with _store(arguments) as store:
-                made = make(store, Path(arguments.dir), progress)
-    print(f"{arguments.dir}: {'sound, ' if arguments.verify else ''}{made.keys:,} keys, {readable_bytes(made.bytes)}")
+            with _connect(arguments) as store:
+                manifest = make(store, Path(arguments.dir), progress)
+    print(
+        f"{arguments.dir}: {'verified, ' if arguments.verify else ''}{manifest.keys:,} keys, {readable_bytes(manifest.bytes)}"
+    )
     return OK
 
 
 def restore(arguments: argparse.Namespace) -> int:
-    from fastcore_services.kv.backup.restore import restore as bring_back
+    from fastcore_services.kv.backup.restore import restore as restore_backup
 
-    with _explained(), Progress("restore") as progress, _store(arguments) as store:
-        made = bring_back(Path(arguments.dir), store, progress)
-    print(f"restored {made.keys:,} keys from {arguments.dir}")
+    with _translate_errors(), Progress("restore") as progress, _connect(arguments) as store:
+        manifest = restore_backup(Path(arguments.dir), store, progress)
+    print(f"restored {manifest.keys:,} keys from {arguments.dir}")
     return OK
 
 
 @contextmanager
-def _store(arguments: argparse.Namespace) -> "Iterator[Store]":
+def _connect(arguments: argparse.Namespace) -> "Iterator[Store]":
     from fastcore_services.kv.backup.client import Store
 
     place = (arguments.host, arguments.port)
@@ -103,14 +105,14 @@ def _tls(arguments: argparse.Namespace) -> ssl.SSLContext | None:
 
 
 @contextmanager
-def _explained() -> Iterator[None]:
-    """Errors of the folder and of the store as one sentence."""
+def _translate_errors() -> Iterator[None]:
+    """Convert file, network and server errors to a CommandError."""
     from fastcore.resp import ReplyError
 
     try:
         yield
     except ReplyError as error:
-        raise CommandError(f"the store refuses: {error}", FAILED) from None
+        raise CommandError(f"the server returned an error: {error}", FAILED) from None
     except OSError as error:
         where = f"{error.filename}: " if error.filename else ""
         raise CommandError(f"{where}{error.strerror or error}", FAILED) from None

@@ -1,4 +1,4 @@
-"""`fastcore kv bench`: load on a key-value store, ours or another that speaks Redis' protocol."""
+"""`fastcore kv bench`: a load generator for any server that implements the Redis protocol."""
 
 import argparse
 import json
@@ -15,50 +15,53 @@ from fastcore_services.common.runtime.exits import FAILED, OK, UNAVAILABLE, USAG
 if TYPE_CHECKING:
     from fastcore._internal.respload import Report
 
-PASSWORD_VARIABLE = "REDISCLI_AUTH"  # noqa: S105  its name; redis-cli reads it too
+# redis-cli reads the same environment variable.
+PASSWORD_VARIABLE = "REDISCLI_AUTH"  # noqa: S105
 EXAMPLES = """\
   fastcore kv bench                                   64 clients for 10 s, nine reads for each write
-  fastcore kv bench --port 6379 --ratio 0:1           writes alone, on another server
+  fastcore kv bench --port 6379 --ratio 0:1           only writes, on another server
   fastcore kv bench --cluster --port 7001             a cluster: one node is enough to find the others
   fastcore kv bench --pipeline 16 --value 1000 --keys 1000000 --seconds 60
 
-It writes keys that begin with `key:`, and leaves them there. One client has one request under way, or as many as
---pipeline says, and sends the next when one is answered: many clients find out how much a server can do, few how
-quick it is. A generator on the same machine takes time from the server.
+The benchmark writes keys that start with `key:` and does not delete them. Each client keeps --pipeline requests in
+flight. Use many clients to measure throughput, and few to measure latency. On the server's machine, the benchmark
+competes with the server for CPU time.
 
-errors by their first word are the server's own, as in OOM; in lower case is what happened to a connection. They are not
-tried again. The status is 1 when there were any."""
+Server errors are counted by their prefix, such as OOM; connection errors are in lower case. Failed requests are not
+retried. The exit status is 1 if any request failed."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
-    parser = command(subparsers, "bench", "Put load on a key-value store and print rates and latencies.", EXAMPLES)
-    parser.add_argument("--host", default="127.0.0.1", help="(127.0.0.1)")
-    parser.add_argument("--port", type=int, default=6380, help="(6380)")
+    parser = command(subparsers, "bench", "Benchmark a key-value store and print its throughput and latency.", EXAMPLES)
+    parser.add_argument("--host", default="127.0.0.1", help="server address (127.0.0.1)")
+    parser.add_argument("--port", type=int, default=6380, help="server port (6380)")
     parser.add_argument("--cluster", action="store_true", help="send each key to the node that has it")
-    parser.add_argument("--clients", type=int, default=64, metavar="N", help="(64)")
-    parser.add_argument("--pipeline", type=int, default=1, metavar="N", help="requests under way of each client (1)")
-    parser.add_argument("--ratio", type=share, default=0.9, metavar="READS:WRITES", help="GETs to SETs (9:1)")
-    parser.add_argument("--value", type=int, default=100, metavar="BYTES", help="of each value (100)")
-    parser.add_argument("--keys", type=int, default=100_000, metavar="N", help="different ones, drawn evenly (100000)")
-    parser.add_argument("--no-fill", action="store_true", help="do not write each key once before the clock starts")
-    parser.add_argument("--seconds", type=float, default=10, metavar="N", help="of measuring (10)")
-    parser.add_argument("--warmup", type=float, default=0.5, metavar="SECONDS", help="load before measuring (0.5)")
-    parser.add_argument("--user", default="", help="who logs in, if not `default`")
-    parser.add_argument("--password-file", metavar="FILE", help=f"or environment {PASSWORD_VARIABLE}")
+    parser.add_argument("--clients", type=int, default=64, metavar="N", help="concurrent clients (64)")
+    parser.add_argument("--pipeline", type=int, default=1, metavar="N", help="requests in flight per client (1)")
+    parser.add_argument("--ratio", type=share, default=0.9, metavar="READS:WRITES", help="ratio of GET to SET (9:1)")
+    parser.add_argument("--value", type=int, default=100, metavar="BYTES", help="value size (100)")
+    parser.add_argument(
+        "--keys", type=int, default=100_000, metavar="N", help="number of keys, chosen uniformly (100000)"
+    )
+    parser.add_argument("--no-fill", action="store_true", help="do not write every key before the measurement")
+    parser.add_argument("--seconds", type=float, default=10, metavar="N", help="duration of the measurement (10)")
+    parser.add_argument("--warmup", type=float, default=0.5, metavar="SECONDS", help="duration of the warm-up (0.5)")
+    parser.add_argument("--user", default="", help="user name for AUTH (default)")
+    parser.add_argument("--password-file", metavar="FILE", help=f"file with the password (${PASSWORD_VARIABLE})")
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
     parser.set_defaults(run=run)
 
 
 def share(text: str) -> float:
-    """Of reads, in `9:1`."""
+    """Parse a ratio such as `9:1`, and return the fraction of reads."""
     reads, colon, writes = text.partition(":")
     if not colon or not reads.isdigit() or not writes.isdigit() or int(reads) + int(writes) == 0:
-        raise argparse.ArgumentTypeError(f"{text!r}: write READS:WRITES, as in 9:1")
+        raise argparse.ArgumentTypeError(f"must be READS:WRITES, such as 9:1, not {text!r}")
     return int(reads) / (int(reads) + int(writes))
 
 
 def run(arguments: argparse.Namespace) -> int:
-    from fastcore._internal import respload  # compiled, and only this command needs it
+    from fastcore._internal import respload  # Only this command needs the compiled module.
 
     on_terminal = sys.stderr.isatty()
     try:
@@ -91,29 +94,30 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def password(file: str | None) -> str:
+    """Return the password from `file`, or from the environment if `file` is None."""
     if file is None:
         return os.environ.get(PASSWORD_VARIABLE, "")
     return read_secret(Path(file))
 
 
-def show_progress(phase: str, seconds: float, answered: int, failed: int) -> None:
-    line = f"writing the keys: {answered}" if phase == "fill" else f"{seconds:.0f} s  {answered} answered"
+def show_progress(phase: str, seconds: float, completed: int, failed: int) -> None:
+    line = f"writing the keys: {completed}" if phase == "fill" else f"{seconds:.0f} s  {completed} completed"
     print(f"\r\033[K{line}  {failed} failed", end="", file=sys.stderr, flush=True)
 
 
 def text_of(report: "Report", cluster: bool) -> str:
-    """The report for people: only what happened has a line."""
+    """Format the report as text, omitting lines that do not apply."""
     lines = [f"{report['rate']:.0f} requests/s in {report['seconds']:.2f} s"]
     for name, part in (("reads", report["reads"]), ("writes", report["writes"])):
         if latency := part["latency_us"]:
-            figures = "  ".join(f"{quantile} {readable_us(us)}" for quantile, us in latency.items())
-            lines.append(f"  {name:<11}{part['answered']}  {figures}")
+            quantiles = "  ".join(f"{quantile} {readable_us(us)}" for quantile, us in latency.items())
+            lines.append(f"  {name:<11}{part['answered']}  {quantiles}")
     if report["reads"]["missing"]:
         lines.append(f"  missing    {report['reads']['missing']} reads found no key")
     errors = "; ".join(f"{word}: {count}" for word, count in report["errors"].items())
     lines.append(f"  failed     {report['failed']}" + (f"  ({errors})" if errors else ""))
     if report["redirected"]:
-        hint = "" if cluster else ": this is one node of a cluster, which --cluster follows"
+        hint = "" if cluster else ": the server is a cluster node; use --cluster to follow redirects"
         lines.append(f"  redirected {report['redirected']} times{hint}")
     if report["interrupted"]:
         lines.append("  interrupted")

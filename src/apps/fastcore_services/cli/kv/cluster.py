@@ -1,4 +1,4 @@
-"""`fastcore kv cluster`: several nodes of the key-value store on this machine, to try and to test with."""
+"""`fastcore kv cluster`: run a local cluster for development and testing."""
 
 import argparse
 from collections.abc import Sequence
@@ -20,24 +20,26 @@ CONFIG_FILES = "node-*.yaml"
 NODES_MAX = 15
 START_SECONDS = 30.0
 STOP_SECONDS = 15.0
-SMALL = {"request": "4MB", "segment": "16MB"}
-"""Each node takes 150 MB of the disk to begin with, and not 430."""
+SMALL_LIMITS = {"request": "4MB", "segment": "16MB"}
+"""These limits reduce each node's initial disk usage from 430 MB to 150 MB."""
 EXAMPLES = """\
-  fastcore kv cluster                          three nodes under var/kv-cluster, each with a file of settings
-  fastcore kv cluster --nodes 5 --data DIR     more, elsewhere"""
+  fastcore kv cluster                          three nodes under var/kv-cluster, each with a config file
+  fastcore kv cluster --nodes 5 --data DIR     five nodes under DIR"""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     parser = command(subparsers, "cluster", "Run a cluster of several nodes on this machine.", EXAMPLES)
-    parser.add_argument("--nodes", type=int, metavar="N", help="how many, when there are none yet (3)")
-    parser.add_argument("--data", metavar="DIR", default="var/kv-cluster", help="their folder (var/kv-cluster)")
+    parser.add_argument("--nodes", type=int, metavar="N", help="number of nodes in a new cluster (3)")
+    parser.add_argument(
+        "--data", metavar="DIR", default="var/kv-cluster", help="directory for all nodes (var/kv-cluster)"
+    )
     parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> int:
     folder = Path(arguments.data)
     if arguments.nodes is not None and not 1 <= arguments.nodes <= NODES_MAX:
-        raise CommandError(f"--nodes: 1 to {NODES_MAX}", CONFIG)
+        raise CommandError(f"--nodes must be between 1 and {NODES_MAX}, not {arguments.nodes}", CONFIG)
     files = write_settings(folder, arguments.nodes or 3)
     if arguments.nodes not in (None, len(files)):
         raise CommandError(f"{folder} has {len(files)} nodes, not {arguments.nodes}", CONFIG)
@@ -53,11 +55,12 @@ def run(arguments: argparse.Namespace) -> int:
                 f"node {node.node}",
                 helper_command("fastcore_services.cli.main", "kv", "-c", str(file)),
                 node.addresses(),
-                {logstream.HELPER_VARIABLE: "1"} if node is nodes[0] else {},  # It reports our dropped log lines.
+                # The first node also reports the log lines that the supervisor drops.
+                {logstream.HELPER_VARIABLE: "1"} if node is nodes[0] else {},
             )
             for node, file in zip(nodes, files, strict=True)
         ],
-        started=lambda: print(greeting(nodes, files), flush=True),
+        started=lambda: print(format_banner(nodes, files), flush=True),
         start_seconds=START_SECONDS,
         stop_seconds=STOP_SECONDS,
         replace=True,
@@ -87,14 +90,14 @@ def _make_settings(folder: Path, count: int) -> dict[Path, dict[str, Any]]:
             "listen": [client],
             "control": control,
             "data": str((folder / f"node-{i + 1:02}").resolve()),
-            "limits": SMALL,
+            "limits": SMALL_LIMITS,
         }
     return nodes
 
 
-def greeting(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
-    """Where what is, and what to type."""
-    lines = ["", f"{len(nodes)} nodes are one cluster.", ""]
+def format_banner(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
+    """Return the startup banner, with the nodes' addresses and example commands."""
+    lines = ["", f"A cluster of {len(nodes)} nodes is running.", ""]
     for node, file in zip(nodes, files, strict=True):
         scheme = "https" if node.control_tls else "http"
         lines.append(f"  node {node.node}   {node.listen[0]}   web UI {scheme}://{node.control}/   settings {file}")
@@ -105,6 +108,6 @@ def greeting(nodes: Sequence[Kv], files: Sequence[Path]) -> str:
         f"  redis-cli -c -p {port} set greeting hello",
         f"  fastcore kv status -c {files[0]}",
         "",
-        "Ctrl-C stops them all. A node that dies is started again.",
+        "Press Ctrl-C to stop all nodes. A node that exits is restarted.",
     ]
     return "\n".join(lines)

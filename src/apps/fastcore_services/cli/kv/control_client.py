@@ -1,4 +1,4 @@
-"""What commands ask a running node's control plane."""
+"""The HTTP client with which `fastcore kv` subcommands call a node's control plane."""
 
 import argparse
 import http.client
@@ -21,20 +21,20 @@ from fastcore_services.common.runtime.exits import CONFIG, FAILED, NO_INPUT, UNA
 from fastcore_services.kv.cluster.view import ClusterView
 from fastcore_services.kv.config import CONFIG_VARIABLE, checked
 
-SECONDS = 15.0
-"""More than a node waits for the others."""
+TIMEOUT = 15.0
+"""The request timeout in seconds. It exceeds the node's own timeout for cluster commands."""
 
 
 def add_node_flags(parser: argparse.ArgumentParser) -> None:
-    """Which node to ask. Suppressed defaults: `fastcore kv` has these flags as well, and they may stand there."""
+    """Add the flags that select a node. Defaults are suppressed, so that the same flags also work on `fastcore kv`."""
     parser.add_argument(
-        "-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help="the settings of any node of the cluster"
+        "-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help="config file of any node in the cluster"
     )
     parser.add_argument(
         "--control",
         metavar="ADDRESS",
         default=argparse.SUPPRESS,
-        help="or its control plane's address (127.0.0.1:6381)",
+        help="address of a node's control plane (127.0.0.1:6381)",
     )
     parser.add_argument("--tls", action="store_true", help="use HTTPS (the default if the settings have control_tls)")
     parser.add_argument(
@@ -44,7 +44,7 @@ def add_node_flags(parser: argparse.ArgumentParser) -> None:
 
 
 class Control:
-    """The control plane that the settings name."""
+    """A client of the control plane that the command-line flags or the config file select."""
 
     def __init__(self, arguments: argparse.Namespace):
         try:
@@ -62,31 +62,34 @@ class Control:
             raise CommandError(f"cannot load the TLS certificates: {describe_error(error)}", NO_INPUT) from None
 
     def cluster(self) -> ClusterView:
+        """Fetch the node's view of the cluster."""
         return msgspec.convert(self.ask("GET", "/cluster"), ClusterView, str_keys=True)
 
-    def ask(self, method: str, path: str, sent: Any = None) -> Any:
-        """The answer's document. Raises CommandError with what the node says."""
+    def ask(self, method: str, path: str, payload: Any = None) -> Any:
+        """Send a request and return the decoded JSON response. Raises CommandError with the node's error message."""
         headers = {"Content-Type": "application/json", "Host": "localhost"}
         if self._token:
             headers["Authorization"] = bearer_header(self._token.get_secret_value())
         try:
-            with closing(connect(self._address, SECONDS, self._tls)) as connection:
-                connection.request(method, path, json.dumps(sent or {}) if method == "POST" else None, headers)
-                answer = connection.getresponse()
-                body = answer.read()
+            with closing(connect(self._address, TIMEOUT, self._tls)) as connection:
+                connection.request(method, path, json.dumps(payload or {}) if method == "POST" else None, headers)
+                response = connection.getresponse()
+                body = response.read()
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "strerror", None) or error
             raise CommandError(
-                f"{self._address}: {reason}: does a node run there? Name it by -c", UNAVAILABLE
+                f"cannot reach the control plane at {self._address}: {reason}; select a running node with -c or "
+                "--control",
+                UNAVAILABLE,
             ) from None
-        if answer.status == 400 and b"HTTPS" in body and self._tls is None:
+        if response.status == 400 and b"HTTPS" in body and self._tls is None:
             raise CommandError(f"{self._address} requires HTTPS: use -c, --tls or --ca", UNAVAILABLE)
-        document = json.loads(body) if "json" in (answer.getheader("Content-Type") or "") else {}
-        if answer.status == 404 and path in ("/cluster", "/cluster/bootstrap"):
+        document = json.loads(body) if "json" in (response.getheader("Content-Type") or "") else {}
+        if response.status == 404 and path in ("/cluster", "/cluster/bootstrap"):
             raise CommandError(f"{self._address}: this node is standalone", FAILED)
-        if answer.status >= 400:
-            detail = document.get("detail") or f"{self._address}: {answer.status} {answer.reason}"
-            raise CommandError(detail, UNAVAILABLE if answer.status == 503 else FAILED)
+        if response.status >= 400:
+            detail = document.get("detail") or f"{self._address}: {response.status} {response.reason}"
+            raise CommandError(detail, UNAVAILABLE if response.status == 503 else FAILED)
         return document
 
 

@@ -1,4 +1,4 @@
-"""The folder of a node: settings, secrets and keys, as `fastcore kv init`, `join` and `cluster` write it."""
+"""Writes the config file, secrets and data directory of a node for `fastcore kv init`, `join` and `cluster`."""
 
 import fcntl
 import json
@@ -20,7 +20,8 @@ from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.startup import bootstrap_local
 from fastcore_services.kv.config import checked
 
-PEERS_SECRET = "peers.secret"  # noqa: S105  names of files
+# These are file names, not secrets.
+PEERS_SECRET = "peers.secret"  # noqa: S105
 CLIENTS_SECRET = "clients.secret"  # noqa: S105
 STAGED = ".staged"
 COMMENT = "# Written by `fastcore kv`; all keys: docs/kv/configuration.md\n"
@@ -112,17 +113,17 @@ def read_secret(file: Path) -> str:
         raise CommandError(str(error), CONFIG) from None
 
 
-def free_ports(host: str, count: int, usual: tuple[int, ...] = ()) -> list[int]:
-    """Ports that are free now: the usual ones if all of them are."""
-    for wanted in (usual, (0,) * count):
-        with ExitStack() as held:
+def free_ports(host: str, count: int, preferred: tuple[int, ...] = ()) -> list[int]:
+    """Return `count` ports that are currently free. Use the `preferred` ports if all of them are."""
+    for wanted in (preferred, (0,) * count):
+        with ExitStack() as stack:
             try:
-                return [held.enter_context(_listening(host, port)).getsockname()[1] for port in wanted or (0,) * count]
+                return [stack.enter_context(_listen(host, port)).getsockname()[1] for port in wanted or (0,) * count]
             except OSError:
                 continue
     raise OSError(f"{host}: no free ports")
 
 
-def _listening(host: str, port: int) -> socket.socket:
+def _listen(host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     return socket.create_server((host, port), family=family)

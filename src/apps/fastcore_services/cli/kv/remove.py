@@ -1,4 +1,4 @@
-"""`fastcore kv remove`: others get what a node has, then it is no part of the cluster any more."""
+"""`fastcore kv remove`: move a node's data to other nodes, then remove it from the cluster."""
 
 import argparse
 import sys
@@ -12,63 +12,67 @@ from fastcore_services.kv.cluster.view import NodeView
 
 LOOK_SECONDS = 0.5
 STUCK_SECONDS = 10.0
-"""Without any move that is wanted: then there is nobody who could take what it has."""
+"""If no move is planned for this long, check whether any node can take over the data."""
 EXAMPLES = """\
-  fastcore kv remove 4                    as `fastcore kv status` numbers them
-  fastcore kv remove 10.0.0.4:6380        or by its address
-  fastcore kv remove 4 -c kv.yaml         asks the node with these settings
+  fastcore kv remove 4                    by the ID that `fastcore kv status` shows
+  fastcore kv remove 10.0.0.4:6380        by address
+  fastcore kv remove 4 -c kv.yaml         through the node with these settings
 
-The node serves until others have what it has. One that is gone is taken for lost at once. Ctrl-C leaves it draining;
-the same command goes on with it."""
+The node keeps serving until its data has moved. A node that is down is marked as failed immediately. After Ctrl-C the
+node continues draining; run the command again to finish the removal."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     parser = command(
-        subparsers, "remove", "Take a node out of its cluster, with what it has given to others.", EXAMPLES
+        subparsers, "remove", "Move a node's data to other nodes and remove it from the cluster.", EXAMPLES
     )
-    parser.add_argument("node", metavar="NODE", help="its number or address")
+    parser.add_argument("node", metavar="NODE", help="node ID or address")
     add_node_flags(parser)
     parser.set_defaults(run=run)
 
 
 def run(arguments: argparse.Namespace) -> int:
     control = Control(arguments)
-    node = _look(control, arguments.node)
+    node = _fetch_node(control, arguments.node)
     if node.state in ("up", "silent"):
         control.ask("POST", f"/cluster/nodes/{node.id}/{'drain' if node.state == 'up' else 'fail'}")
     try:
-        _wait(control, str(node.id))
+        _wait_until_empty(control, str(node.id))
     except KeyboardInterrupt:
-        print(f"\nnode {node.id} goes on giving away what it has", file=sys.stderr)
+        print(f"\ninterrupted; node {node.id} continues draining", file=sys.stderr)
         return FAILED
     control.ask("POST", f"/cluster/nodes/{node.id}/remove")
-    print(f"Node {node.id} is no part of the cluster any more: stop it, and delete its folder.")
+    print(f"Node {node.id} has been removed from the cluster. Stop it and delete its directory.")
     return OK
 
 
-def _look(control: Control, name: str) -> NodeView:
+def _fetch_node(control: Control, name: str) -> NodeView:
     node = find(control.cluster(), name)
     if node is None:
-        raise CommandError(f"there is no node {name}: `fastcore kv status` shows them", FAILED)
+        raise CommandError(f"there is no node {name}; `fastcore kv status` lists the nodes", FAILED)
     return node
 
 
-def _wait(control: Control, name: str) -> None:
-    """Until it has nothing left, with a line for each step."""
+def _wait_until_empty(control: Control, name: str) -> None:
+    """Wait until the node has no data left, and print the progress."""
     shown, moved = "", time.monotonic()
-    while (node := _look(control, name)).copies or node.to_come or node.state not in ("drained", "failed"):
-        left = f"{node.copies} groups" + (f" and {node.available:,} available keys" if node.available else "")
+    while (node := _fetch_node(control, name)).copies or node.to_come or node.state not in ("drained", "failed"):
+        left = f"{node.copies} groups" + (f" and {node.available:,} leaderless keys" if node.available else "")
         if left != shown:
             shown, moved = left, time.monotonic()
             print(f"node {name}: {left} left", end="\033[K\r" if sys.stderr.isatty() else "\n", file=sys.stderr)
         if not node.to_go and time.monotonic() > moved + STUCK_SECONDS:
-            _check_takers(control, node)
+            _check_can_drain(control, node)
         time.sleep(LOOK_SECONDS)
 
 
-def _check_takers(control: Control, node: NodeView) -> None:
+def _check_can_drain(control: Control, node: NodeView) -> None:
     if node.copies or node.state == "up":
-        raise CommandError("no other node can take what it has: add one first, or keep fewer copies", FAILED)
+        raise CommandError(
+            "no other node can take over the replicas: add a node or lower the number of replicas", FAILED
+        )
     for other in control.cluster().nodes:
         if other.state in ("silent", "failed"):
-            raise CommandError(f"its available keys wait for node {other.id}: start that one, or remove it", FAILED)
+            raise CommandError(
+                f"leaderless keys cannot move while node {other.id} is down: start or remove that node", FAILED
+            )

@@ -1,4 +1,4 @@
-"""`fastcore kv init` and `fastcore kv join`: the folder of a node, ready to be started."""
+"""`fastcore kv init` and `fastcore kv join`: prepare the directory of a new cluster node."""
 
 import argparse
 import getpass
@@ -27,52 +27,54 @@ from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, OK, UNAVAIL
 from fastcore_services.kv.cluster.probe import call
 from fastcore_services.kv.config import SECRET_MIN
 
-FOLDER = "var/kv-node"
+DEFAULT_DIR = "var/kv-node"
 CONFIG_FILE = "kv.yaml"
 PORTS = (6380, 6381, 6382)
 INIT = f"""\
-  fastcore kv init                                  in {FOLDER}, for other nodes on this machine
-  fastcore kv init --host 10.0.0.1 --dir /srv/kv    for other machines, which find it there
+  fastcore kv init                                  in {DEFAULT_DIR}, for other nodes on this machine
+  fastcore kv init --host 10.0.0.1 --dir /srv/kv    reachable from other machines at 10.0.0.1
 
 It writes settings and secrets, bootstraps a cluster of one node in the data directory, and prints how to start the
 node and how others join it."""
 JOIN = f"""\
-  fastcore kv join 127.0.0.1:6382 --secrets {FOLDER} --dir {FOLDER}-2      on the same machine
+  fastcore kv join 127.0.0.1:6382 --secrets {DEFAULT_DIR} --dir {DEFAULT_DIR}-2      on the same machine
   fastcore kv join 10.0.0.1:6382 --dir /srv/kv                             with the secrets in /srv/kv
 
-Copy *.secret from the folder of a running node first; who has no {PEERS_SECRET} is asked for it. Once the node runs it
-gets its share of the keys by itself: `fastcore kv status --watch` shows that."""
+Copy *.secret from the directory of a running node first. If {PEERS_SECRET} is missing, you are prompted for it.
+Once started, the node receives its share of the keys automatically; see `fastcore kv status --watch`."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     parser = command(subparsers, "init", "Prepare the first node of a cluster that others will join.", INIT)
-    parser.add_argument("--host", default="127.0.0.1", help="where other nodes and clients find it (127.0.0.1)")
+    parser.add_argument("--host", default="127.0.0.1", help="address for other nodes and clients (127.0.0.1)")
     _add_common(parser)
     parser.set_defaults(run=init)
-    parser = command(subparsers, "join", "Prepare one more node for a cluster that runs.", JOIN)
-    parser.add_argument("address", nargs="+", metavar="ADDRESS", help="of one or more of its nodes, for other nodes")
-    parser.add_argument("--host", help="where they and clients find this one (this machine's address on the way there)")
-    parser.add_argument("--secrets", metavar="DIR", help="folder with the cluster's secrets (that of --dir)")
+    parser = command(subparsers, "join", "Prepare a node that will join a running cluster.", JOIN)
+    parser.add_argument("address", nargs="+", metavar="ADDRESS", help="peer address of a node in the cluster")
+    parser.add_argument("--host", help="address for other nodes and clients (the local address that reaches ADDRESS)")
+    parser.add_argument("--secrets", metavar="DIR", help="directory with the cluster's secrets (same as --dir)")
     _add_common(parser)
     parser.set_defaults(run=join)
 
 
 def _add_common(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--dir", metavar="DIR", default=FOLDER, help=f"the node's folder ({FOLDER})")
-    parser.add_argument("--zone", default="", help="what may fail as a whole: a rack, a data centre")
+    parser.add_argument("--dir", metavar="DIR", default=DEFAULT_DIR, help=f"the node's directory ({DEFAULT_DIR})")
+    parser.add_argument("--zone", default="", help="failure domain, such as a rack or a data centre")
 
 
 def init(arguments: argparse.Namespace) -> int:
-    at = Address(arguments.host, 0)
-    with _new_folder(arguments.dir) as folder:
+    address = Address(arguments.host, 0)
+    with _new_directory(arguments.dir) as folder:
         secret, file = write_secret(folder / PEERS_SECRET), folder / CONFIG_FILE
-        if not at.is_loopback:
+        if not address.is_loopback:
             write_secret(folder / CLIENTS_SECRET)
         peer, settings = _make_settings(folder, arguments, arguments.host, secret, {"node": 1})
         cluster_id = create_cluster({file: settings})
-    copied = [] if at.is_loopback else [f"  scp {shlex.quote(str(folder))}/*.secret MACHINE:DIR/"]
-    elsewhere = (
-        f"--secrets {shlex.quote(str(folder))} --dir {shlex.quote(str(folder))}-2" if at.is_loopback else "--dir DIR"
+    copy_step = [] if address.is_loopback else [f"  scp {shlex.quote(str(folder))}/*.secret MACHINE:DIR/"]
+    join_flags = (
+        f"--secrets {shlex.quote(str(folder))} --dir {shlex.quote(str(folder))}-2"
+        if address.is_loopback
+        else "--dir DIR"
     )
     print(
         "\n".join(
@@ -80,9 +82,9 @@ def init(arguments: argparse.Namespace) -> int:
                 f"Bootstrapped cluster {cluster_id}. Start its first node:",
                 f"  fastcore kv -c {shlex.quote(str(file))}",
                 "",
-                "Prepare each further one:",
-                *copied,
-                f"  fastcore kv join {peer} {elsewhere}",
+                "Prepare each additional node:",
+                *copy_step,
+                f"  fastcore kv join {peer} {join_flags}",
             ]
         )
     )
@@ -95,47 +97,49 @@ def join(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise CommandError(str(error), CONFIG) from None
     secrets = Path(arguments.secrets or arguments.dir)
-    secret = _secret(secrets)
-    known, own = _call(places, secret)
-    if not Address(arguments.host or own, 0).is_loopback and not (secrets / CLIENTS_SECRET).is_file():
+    secret = _read_peer_secret(secrets)
+    members_up, local_ip = _probe_seeds(places, secret)
+    if not Address(arguments.host or local_ip, 0).is_loopback and not (secrets / CLIENTS_SECRET).is_file():
         raise CommandError(
-            f"{secrets / CLIENTS_SECRET} is missing: other machines need a password, the same on all nodes", NO_INPUT
+            f"{secrets / CLIENTS_SECRET} is missing: a node that other machines can reach requires the cluster's "
+            "client password",
+            NO_INPUT,
         )
     password = read_secret(secrets / CLIENTS_SECRET) if (secrets / CLIENTS_SECRET).is_file() else None
-    with _new_folder(arguments.dir) as folder:
+    with _new_directory(arguments.dir) as folder:
         secret_file = write_secret(folder / PEERS_SECRET, secret)
         if password is not None:
             write_secret(folder / CLIENTS_SECRET, password)
         seeds = {"join": [str(place) for place in places]}
-        _, settings = _make_settings(folder, arguments, arguments.host or own, secret_file, seeds)
+        _, settings = _make_settings(folder, arguments, arguments.host or local_ip, secret_file, seeds)
         write_settings(folder / CONFIG_FILE, settings)
-    print(f"The cluster answers; nodes that are up: {known}. Start this one:")
+    print(f"The cluster is reachable; nodes that are up: {members_up}. Start the new node:")
     print(f"  fastcore kv -c {shlex.quote(str(folder / CONFIG_FILE))}")
     return OK
 
 
 @contextmanager
-def _new_folder(name: str) -> Iterator[Path]:
+def _new_directory(name: str) -> Iterator[Path]:
     folder = Path(name)
     with preparing(folder, CONFIG_FILE, "data"):
         if (folder / CONFIG_FILE).exists() or directories.identify(folder / "data") is not None:
-            raise CommandError(f"{folder} has a node already: name another folder by --dir", CONFIG)
+            raise CommandError(f"{folder} already contains a node; choose another directory with --dir", CONFIG)
         yield folder
 
 
 def _make_settings(
-    folder: Path, arguments: argparse.Namespace, host: str, secret: Path, part: dict[str, Any]
+    folder: Path, arguments: argparse.Namespace, host: str, secret: Path, membership: dict[str, Any]
 ) -> tuple[Address, dict[str, Any]]:
     """Return a new node's peer address and its settings."""
     try:
         client, control, peer = (Address(host, port) for port in free_ports(host, 3, PORTS))
     except OSError:
-        raise CommandError(f"--host: {host} is no address of this machine", UNAVAILABLE) from None
-    if "node" in part:
-        part |= {"peers": [f"{part['node']}={peer}"]}
+        raise CommandError(f"--host must be an address of this machine, not {host}", UNAVAILABLE) from None
+    if "node" in membership:
+        membership |= {"peers": [f"{membership['node']}={peer}"]}
     password = folder / CLIENTS_SECRET
     settings = {
-        **part,
+        **membership,
         "peer_listen": str(peer),
         "peer_secret_file": str(secret),
         "listen": [str(client)],
@@ -147,31 +151,34 @@ def _make_settings(
     return peer, settings
 
 
-def _secret(folder: Path) -> str:
+def _read_peer_secret(folder: Path) -> str:
     file = folder / PEERS_SECRET
     if file.is_file():
         secret = read_secret(file)
     elif sys.stdin.isatty():
-        secret = getpass.getpass(f"what {PEERS_SECRET} of a running node has: ").strip()
+        secret = getpass.getpass(f"Peer secret (from {PEERS_SECRET} on a running node): ").strip()
     else:
-        raise CommandError(f"{file} is missing: copy it from the folder of a running node", NO_INPUT)
+        raise CommandError(f"{file} is missing: copy it from the directory of a running node", NO_INPUT)
     if len(secret.encode()) < SECRET_MIN:
         raise CommandError(f"{file}: the secret must have at least {SECRET_MIN} bytes; copy it again", CONFIG)
     return secret
 
 
-def _call(places: list[Address], secret: str) -> tuple[int, str]:
-    """How many nodes there are, and how this machine is seen from there."""
-    troubles = []
+def _probe_seeds(places: list[Address], secret: str) -> tuple[int, str]:
+    """Return the number of live nodes, and the local IP address used to reach the first seed that responds."""
+    errors = []
     for place in places:
         try:
-            members_up, own = call((place.host, place.port), secret.encode())
+            members_up, local_ip = call((place.host, place.port), secret.encode())
         except socket.gaierror as error:
-            troubles.append(f"{place}: {error.strerror}")
+            errors.append(f"{place}: {error.strerror}")
         except OSError:
-            troubles.append(f"{place}: no node with this secret answers there (its peer_listen; it needs UDP as well)")
+            errors.append(
+                f"{place}: no response; check that this is a node's peer_listen address, that UDP is allowed, "
+                "and that the peer secret matches"
+            )
         else:
             if members_up:
-                return members_up, own
-            troubles.append(f"{place}: that node does not belong to a cluster yet")
-    raise CommandError("\n".join(troubles), UNAVAILABLE)
+                return members_up, local_ip
+            errors.append(f"{place}: that node does not belong to a cluster yet")
+    raise CommandError("\n".join(errors), UNAVAILABLE)

@@ -1,4 +1,4 @@
-"""`fastcore kv status`: the nodes of a cluster, and what is on its way."""
+"""`fastcore kv status`: show a cluster's nodes, replica moves and problems."""
 
 import argparse
 import sys
@@ -16,12 +16,12 @@ from fastcore_services.kv.control.diagnostics import of_cluster
 
 WATCH_SECONDS = 1.0
 LINES_MAX = 10
-"""Of groups that move; the others are counted."""
+"""Maximum number of moving groups that are listed individually."""
 HEALTHY = "healthy"
 CLEAR = "\033[H\033[J"
 EXAMPLES = """\
-  fastcore kv status                     asks the node on this machine
-  fastcore kv status -c kv.yaml --watch  the one with these settings, again each second
+  fastcore kv status                     query the node on this machine
+  fastcore kv status -c kv.yaml --watch  query the node with these settings every second
   fastcore kv status --json | jq '.nodes[] | select(.state != "up")'
 
 leads: groups that the node leads. replicas: groups that it stores. lag: log entries that it has not applied yet.
@@ -33,7 +33,7 @@ missing or has diverged, or a group has no leader), and 69 if the node does not 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
     parser = command(subparsers, "status", "Show the nodes of a cluster and whether it is healthy.", EXAMPLES)
     add_node_flags(parser)
-    parser.add_argument("--watch", action="store_true", help="again each second, until Ctrl-C")
+    parser.add_argument("--watch", action="store_true", help="refresh every second until Ctrl-C")
     parser.add_argument("--json", action="store_true", help="print the whole report as JSON")
     parser.set_defaults(run=run)
 
@@ -54,31 +54,35 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def assess(cluster: ClusterView) -> str:
-    """Return one word for the state of the cluster."""
+    """Return "healthy", "degraded" or "unavailable"."""
     if cluster.trouble or not all(group.leader for group in cluster.groups if group.slots):
         return "unavailable"
-    return "degraded" if any(trouble.severe or trouble.degraded for trouble in of_cluster(cluster)) else HEALTHY
+    return (
+        "degraded" if any(diagnostic.severe or diagnostic.degraded for diagnostic in of_cluster(cluster)) else HEALTHY
+    )
 
 
 def lines(cluster: ClusterView) -> Iterator[str]:
+    """Yield the lines of the text report."""
     if cluster.groups:
         groups = [group for group in cluster.groups if group.slots]
         yield f"Cluster {cluster.cluster_id}"
         yield f"{len(cluster.nodes)} nodes, {len(groups)} groups of keys, {cluster.replicas} replicas of each"
         yield ""
-        yield from table([HEAD, *(row(node) for node in cluster.nodes)])
+        yield from table([HEADER, *(row(node) for node in cluster.nodes)])
         yield ""
-    yield from _moving(cluster)
-    for trouble in of_cluster(cluster):
-        yield trouble.what if trouble.severe or trouble.degraded else f"Warning: {trouble.what}"
-        yield f"  {trouble.do}"
+    yield from _describe_moves(cluster)
+    for diagnostic in of_cluster(cluster):
+        yield diagnostic.what if diagnostic.severe or diagnostic.degraded else f"Warning: {diagnostic.what}"
+        yield f"  {diagnostic.do}"
     yield "The cluster is unavailable through this node." if cluster.trouble else f"The cluster is {assess(cluster)}."
 
 
-HEAD = ("node", "for clients", "zone", "state", "leads", "replicas", "keys", "memory", "lag", "load")
+HEADER = ("node", "address", "zone", "state", "leads", "replicas", "keys", "memory", "lag", "load")
 
 
 def row(node: NodeView) -> tuple[str, ...]:
+    """Return a node's cells for the status table."""
     state = f"{node.state}, overloaded" if node.stalled else node.state
     return (
         str(node.id),
@@ -95,35 +99,36 @@ def row(node: NodeView) -> tuple[str, ...]:
 
 
 def table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    """Numbers to the right, texts to the left."""
+    """Yield the lines of a table, with text columns aligned left and numeric columns aligned right."""
     widths = [max(len(row[i]) for row in rows) for i in range(len(rows[0]))]
     for cells in rows:
-        placed = [
+        aligned = [
             cell.ljust(width) if i < 4 else cell.rjust(width)
             for i, (cell, width) in enumerate(zip(cells, widths, strict=True))
         ]
-        yield "  ".join(placed).rstrip()
+        yield "  ".join(aligned).rstrip()
 
 
-def _moving(cluster: ClusterView) -> Iterator[str]:
+def _describe_moves(cluster: ClusterView) -> Iterator[str]:
     moving = [group for group in cluster.groups if set(group.goal) != set(group.voters) or group.learners]
     if not moving:
         return
-    yield f"{cluster.moves} replicas are to move:"
-    under_way = sorted(moving, key=lambda group: not group.learners)
-    for group in under_way[:LINES_MAX]:
-        yield f"  group {group.number:<4} {move(group)}"
+    yield f"{cluster.moves} replica moves are pending:"
+    ordered = sorted(moving, key=lambda group: not group.learners)
+    for group in ordered[:LINES_MAX]:
+        yield f"  group {group.number:<4} {describe_move(group)}"
     if len(moving) > LINES_MAX:
         yield f"  and {len(moving) - LINES_MAX} more"
 
 
-def move(group: GroupView) -> str:
-    come, go = sorted(set(group.goal) - set(group.voters)), sorted(set(group.voters) - set(group.goal))
-    to = f"to {_names(come)}" if come else ""
-    source = f"from {_names(go)}" if go else ""
+def describe_move(group: GroupView) -> str:
+    """Describe the source, target and stage of a group's replica move."""
+    added, removed = sorted(set(group.goal) - set(group.voters)), sorted(set(group.voters) - set(group.goal))
+    to = f"to {_names(added)}" if added else ""
+    source = f"from {_names(removed)}" if removed else ""
     learning = [node for node in group.learners if node in group.goal]
-    step = f"{_names(learning)} is getting it" if learning else "waits" if not group.learners else "nearly done"
-    return " ".join(part for part in (source, to) if part) + f"  ({step})" if come or go else f"({step})"
+    step = f"{_names(learning)} is catching up" if learning else "queued" if not group.learners else "finishing"
+    return " ".join(part for part in (source, to) if part) + f"  ({step})" if added or removed else f"({step})"
 
 
 def _names(nodes: Sequence[int]) -> str:
@@ -131,5 +136,5 @@ def _names(nodes: Sequence[int]) -> str:
 
 
 def find(cluster: ClusterView, name: str) -> NodeView | None:
-    """By number, or by an address."""
+    """Return the node whose ID, peer address or client address is `name`, or None."""
     return next((node for node in cluster.nodes if name in (str(node.id), node.address, node.clients)), None)

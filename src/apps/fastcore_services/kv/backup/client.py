@@ -1,4 +1,4 @@
-"""Commands to a store that stands alone, or to the nodes of a cluster: whoever leads a slot gets what is about it."""
+"""A blocking RESP client for backups. In a cluster, it routes each command to the leader of the command's slot."""
 
 import socket
 import ssl
@@ -9,20 +9,20 @@ from typing import Any
 from fastcore.resp import Reader, ReplyError, pack
 
 SLOTS = 16384
-SECONDS = 30.0
-"""For an answer, and for a cluster that elects leaders."""
-PAUSE = 0.05
+TIMEOUT = 30.0
+"""Seconds to wait for a reply, or for the cluster to elect a leader."""
+RETRY_DELAY = 0.05
 PASSING = ("MOVED", "TRYAGAIN", "CLUSTERDOWN")
-"""Errors that say: ask again, perhaps another."""
+"""Error prefixes after which a command may be retried, possibly on another node."""
 
 Place = tuple[str, int]
 
 
 class Connection:
-    """Raises OSError when it breaks, and ReplyError for errors."""
+    """A blocking connection to one node. Its methods raise OSError if the connection fails."""
 
     def __init__(self, place: Place, password: str, tls: ssl.SSLContext | None, timeout: float | None = None):
-        plain = socket.create_connection(place, timeout or SECONDS)
+        plain = socket.create_connection(place, timeout or TIMEOUT)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = tls.wrap_socket(plain, server_hostname=place[0]) if tls else plain
         self._reader = Reader(notEnoughData=self)
@@ -30,11 +30,12 @@ class Connection:
             self.ask("AUTH", password)
 
     def ask(self, *command: str | bytes | int) -> Any:
+        """Send a command and return its reply. Raises ReplyError for an error reply."""
         self.send(pack(*command))
         return self.result()
 
     def result(self) -> Any:
-        """The next answer, unless it is an error."""
+        """Return the next reply. Raises ReplyError for an error reply."""
         answer = self.answer()
         if isinstance(answer, ReplyError):
             raise answer
@@ -47,75 +48,85 @@ class Connection:
             rest = rest[self._socket.send(rest) :]
 
     def answer(self) -> Any:
-        """The next one. Errors are values here."""
-        while (found := self._reader.gets()) is self:
+        """Return the next reply. An error reply is returned as a ReplyError, not raised."""
+        while (reply := self._reader.gets()) is self:
             if not (data := self._socket.recv(1 << 18)):
                 raise ConnectionResetError("the node has closed the connection")
             self._reader.feed(data)
-        if isinstance(found, ReplyError) and str(found).startswith("LOADING"):  # as good as away, and it closes
-            raise ConnectionRefusedError("the node is still reading its keys back")
-        return found
+        # A node that is still loading closes the connection next, so treat it as unreachable.
+        if isinstance(reply, ReplyError) and str(reply).startswith("LOADING"):
+            raise ConnectionRefusedError("the node is still loading its data")
+        return reply
 
     def close(self) -> None:
         self._socket.close()
 
 
 class Store:
-    """A node that stands alone, or a cluster that one of its nodes tells us of."""
+    """A client of a standalone node or a cluster. It discovers the cluster through the node at `address`."""
 
     def __init__(self, place: Place, password: str = "", tls: ssl.SSLContext | None = None):
-        self._first, self._password, self._tls = place, password, tls
-        self._open: dict[Place, Connection] = {}
+        self._seed, self._password, self._tls = place, password, tls
+        self._connections: dict[Place, Connection] = {}
         self.leaders: list[tuple[int, int, Place]] = []
-        """First and last slot, and who leads them."""
+        """The first slot, the last slot and the leader's address of each slot range."""
         self.look()
 
     def look(self) -> None:
-        """Asks anew who leads what. Raises OSError and ReplyError."""
-        for place in dict.fromkeys((self._first, *self._open)):
+        """Reload `leaders` from the first node that responds. Raises OSError or ReplyError."""
+        for place in dict.fromkeys((self._seed, *self._connections)):
             try:
-                self.leaders = self._leaders(place)
+                self.leaders = self._fetch_leaders(place)
                 return
             except OSError as error:
                 self.lose(place)
-                trouble = error
-        raise trouble
+                last_error = error
+        raise last_error
 
-    def _leaders(self, place: Place) -> list[tuple[int, int, Place]]:
+    def _fetch_leaders(self, place: Place) -> list[tuple[int, int, Place]]:
         try:
             slots = self.at(place).ask("CLUSTER", "SLOTS")
-            asked = self.at(place).ask("CLUSTER", "MYID")  # it may be known by another address here than it tells
-        except ReplyError:  # Redis without a cluster
+            # The node may announce a different address from the one that reached it, so identify it by its ID.
+            node_id = self.at(place).ask("CLUSTER", "MYID")
+        except ReplyError:  # The server is a Redis with cluster mode disabled.
             slots = []
         return [
-            (first, last, place if name == asked else ((host or b"").decode() or place[0], port))
+            (first, last, place if name == node_id else ((host or b"").decode() or place[0], port))
             for first, last, (host, port, name, *_), *_ in slots
         ] or [(0, SLOTS - 1, place)]
 
     def nodes(self) -> list[Place]:
-        """Those that lead nothing, too."""
+        """Return the addresses of all nodes, including those that lead no slots."""
         lines = self.ask(0, "CLUSTER", "NODES").decode().splitlines()
-        named = [line.split()[1].partition("@")[0].rpartition(":") for line in lines]
-        return [(host, int(port)) for host, _, port in named if host] if len(named) > 1 else [self._first]
+        addresses = [line.split()[1].partition("@")[0].rpartition(":") for line in lines]
+        return [(host, int(port)) for host, _, port in addresses if host] if len(addresses) > 1 else [self._seed]
 
     def connect(self, place: Place, timeout: float | None = None) -> Connection:
-        """Open a connection that the caller must close. `timeout` is in seconds, and SECONDS by default."""
+        """Open a connection that the caller must close. `timeout` is in seconds, and defaults to TIMEOUT."""
         return Connection(place, self._password, self._tls, timeout)
 
     def at(self, place: Place) -> Connection:
-        if place not in self._open:
-            self._open[place] = self.connect(place)
-        return self._open[place]
+        """Return the cached connection to a node, and open it if necessary."""
+        if place not in self._connections:
+            self._connections[place] = self.connect(place)
+        return self._connections[place]
 
     def lose(self, place: Place) -> None:
-        if connection := self._open.pop(place, None):
+        """Close the cached connection to a node, if there is one."""
+        if connection := self._connections.pop(place, None):
             connection.close()
 
     def leader(self, slot: int) -> Place:
-        return next((place for first, last, place in self.leaders if first <= slot <= last), self._first)
+        """Return the address of the slot's leader, or of the seed node if the leader is unknown."""
+        return next((place for first, last, place in self.leaders if first <= slot <= last), self._seed)
 
     def ask(self, slot: int, *command: str | bytes | int) -> Any:
-        """The answer of who leads the slot, however often that changes. Raises OSError when it takes too long."""
+        """Run a command on the slot's leader and return the reply, retrying across leader changes.
+
+        Raises:
+            OSError: No leader responded within TIMEOUT.
+            ReplyError: The command failed with an error that is not retryable.
+        """
         for place in self.attempts(slot):
             try:
                 return self.at(place).ask(*command)
@@ -127,18 +138,24 @@ class Store:
         raise AssertionError
 
     def attempts(self, slot: int) -> Iterator[Place]:
-        """Who leads it, again and again: the caller stops when he has what he wants."""
-        return (self.leader(slot) for _ in self.tries(f"nobody has answered for slot {slot}"))
+        """Yield the slot's current leader for each attempt, until the caller stops. Raises TimeoutError after
+        TIMEOUT.
+        """
+        return (self.leader(slot) for _ in self.tries(f"no leader of slot {slot} responded"))
 
-    def tries(self, in_vain: str) -> Iterator[None]:
-        """With a pause and a new look between them. Raises TimeoutError, with this text."""
-        until = time.monotonic() + SECONDS
+    def tries(self, message: str) -> Iterator[None]:
+        """Yield once per attempt, pausing and refreshing the leaders in between.
+
+        Raises:
+            TimeoutError: TIMEOUT has passed. The error starts with `message`.
+        """
+        until = time.monotonic() + TIMEOUT
         while time.monotonic() < until:
             yield
-            time.sleep(PAUSE)
+            time.sleep(RETRY_DELAY)
             self.look()
-        raise TimeoutError(f"{in_vain} in {SECONDS:.0f} s")
+        raise TimeoutError(f"{message} within {TIMEOUT:.0f} s")
 
     def close(self) -> None:
-        for place in list(self._open):
+        for place in list(self._connections):
             self.lose(place)

@@ -1,8 +1,8 @@
-"""Keys that can always be written, into a backup and out of it.
+"""Backup and restore of leaderless (CRDT) keys.
 
-No node has the one true copy of them. So all are asked which there are, and each is read as a client would read it.
-What is kept are the commands that make it anew: its own history would be older than what another cluster has
-forgotten, which there means deleted (fc/kv/horizon.h).
+No replica is authoritative, so key names are collected from all nodes, and each value is read with ordinary client
+commands. The backup stores commands that recreate the keys, not their CRDT states. The states could be older than the
+target cluster's tombstone horizon, and would then count as deleted (fc/kv/horizon.h).
 """
 
 import contextlib
@@ -17,17 +17,17 @@ from fastcore.resp import ReplyError, RequestReader, pack
 from fastcore_services.kv.backup.client import Connection, Place, Store
 from fastcore_services.kv.backup.manifest import Space, digest
 
-PARTS = 64
-"""FC_AVAILABLE_PARTS. The names of one are in memory at a time."""
-AT_ONCE = 16
-"""Keys whose values are on their way: each may have megabytes."""
-MEMBERS = 10_000
-"""Of a set, in one command."""
+PARTITIONS = 64
+"""The server's number of partitions per prefix. The key names of one partition are held in memory at a time."""
+READ_BATCH = 16
+"""Keys per pipelined read. It is small because each value may have several megabytes."""
+SADD_BATCH = 10_000
+"""Maximum number of set members per SADD command."""
 WRITERS = 32
-"""Connections of a restore: each waits for a sync with every command, and together they share it."""
+"""Connections used by a restore. Each command waits for an fsync, which concurrent connections share."""
 PROBE_SECONDS = 5.0
 """How long an unresponsive node may delay the comparison of prefixes."""
-READS = {"register": ("GET", "PTTL"), "siblings": ("SIBLINGS",), "set": ("SMEMBERS",), "counter": ("GET",)}
+READ_COMMANDS = {"register": ("GET", "PTTL"), "siblings": ("SIBLINGS",), "set": ("SMEMBERS",), "counter": ("GET",)}
 
 
 def kinds(store: Store) -> dict[str, str]:
@@ -35,7 +35,7 @@ def kinds(store: Store) -> dict[str, str]:
     try:
         expected = _decode_kinds(store.ask(0, "BACKUP", "SPACES"))
     except ReplyError as error:
-        if "unknown command" in str(error):  # a Redis
+        if "unknown command" in str(error):  # The server is Redis, which has no leaderless keys.
             return {}
         raise
     for place in store.nodes():
@@ -54,102 +54,112 @@ def _decode_kinds(reply: list[list[bytes]]) -> dict[str, str]:
     return {prefix.decode(): kind.decode() for prefix, kind in reply}
 
 
-# --- which there are ---
+# --- listing keys ---
 
 
-def _names(store: Store, prefix: str) -> Iterator[dict[bytes, Place]]:
-    """For each part its keys, each with a node that has it."""
+def _list_keys(store: Store, prefix: str) -> Iterator[dict[bytes, Place]]:
+    """Yield, for each partition, a mapping from its keys to a node that stores them."""
     nodes = store.nodes()
-    for part in range(PARTS):
-        for _ in store.tries(f"too few nodes have answered for keys that begin with {prefix!r}"):
-            if (found := _names_of_part(store, nodes, prefix, part)) is not None:
+    for partition in range(PARTITIONS):
+        for _ in store.tries(f"too few replicas of the keys with prefix {prefix!r} responded"):
+            if (found := _list_partition(store, nodes, prefix, partition)) is not None:
                 yield found
                 break
             nodes = store.nodes()
 
 
-def _names_of_part(store: Store, nodes: list[Place], prefix: str, part: int) -> dict[bytes, Place] | None:
-    """None: fewer have answered than a read needs. Who cannot be reached is taken out of `nodes`."""
+def _list_partition(store: Store, nodes: list[Place], prefix: str, partition: int) -> dict[bytes, Place] | None:
+    """List a partition's keys, or return None without a read quorum. Remove unreachable nodes from `nodes`."""
     found: dict[bytes, Place] = {}
-    answered, needed = 0, 1
+    responses, needed = 0, 1
     for place in list(nodes):
         names: list[bytes] = []
-        after = b""
+        cursor = b""
         try:
-            while page := store.at(place).ask("BACKUP", "KEYS", prefix, part, after):
-                needed, after, *more = page
+            while page := store.at(place).ask("BACKUP", "KEYS", prefix, partition, cursor):
+                needed, cursor, *more = page
                 names += more
-                if not after:
+                if not cursor:
                     found |= dict.fromkeys(names, place)
-                    answered += 1
+                    responses += 1
                     break
         except OSError:
             store.lose(place)
             nodes.remove(place)
-    return found if answered >= needed else None
+    return found if responses >= needed else None
 
 
 def has_keys(store: Store) -> bool:
-    return any(any(_names(store, prefix)) for prefix in kinds(store))
+    """Return whether the store has any leaderless keys."""
+    return any(any(_list_keys(store, prefix)) for prefix in kinds(store))
 
 
-# --- making ---
+# --- backup ---
 
 
-def save(store: Store, prefix: str, kind: str, file: Path, written: Callable[[int, float], object]) -> Space:
-    """written: told of the bytes so far, and which share of all they are. Raises OSError and ReplyError."""
+def save(store: Store, prefix: str, kind: str, file: Path, progress: Callable[[int, float], object]) -> Space:
+    """Write the commands that recreate all keys with `prefix` to `file`. Raises OSError or ReplyError.
+
+    Args:
+        progress: Called with the bytes written so far and the completed fraction.
+    """
     count = 0
     with durable.replacing(file) as writer:
-        for done, names in enumerate(_names(store, prefix), 1):
+        for done, names in enumerate(_list_keys(store, prefix), 1):
             for place in set(names.values()):
-                keys = [key for key, holder in names.items() if holder == place]
-                for key, answers in _values(store.at(place), keys, READS[kind]):
-                    count += writer.write(b"".join(_commands(kind, key, *answers))) > 0
-            written(writer.tell(), done / PARTS)
+                keys = [key for key, replica in names.items() if replica == place]
+                for key, replies in _read_values(store.at(place), keys, READ_COMMANDS[kind]):
+                    count += writer.write(b"".join(_restore_commands(kind, key, *replies))) > 0
+            progress(writer.tell(), done / PARTITIONS)
     return Space(file.name, prefix, kind, count, file.stat().st_size, digest(file))
 
 
-def _values(node: Connection, keys: list[bytes], verbs: tuple[str, ...]) -> Iterator[tuple[bytes, list[Any]]]:
-    for start in range(0, len(keys), AT_ONCE):
-        some = keys[start : start + AT_ONCE]
-        node.send(b"".join(pack(verb, key) for key in some for verb in verbs))
-        for key in some:
-            yield key, [node.result() for _ in verbs]
+def _read_values(node: Connection, keys: list[bytes], commands: tuple[str, ...]) -> Iterator[tuple[bytes, list[Any]]]:
+    for start in range(0, len(keys), READ_BATCH):
+        batch = keys[start : start + READ_BATCH]
+        node.send(b"".join(pack(command, key) for key in batch for command in commands))
+        for key in batch:
+            yield key, [node.result() for _ in commands]
 
 
-def _commands(kind: str, key: bytes, value: Any, left_ms: int = -1) -> Iterable[bytes]:
-    """None of them for a key that has gone since it was named."""
-    if value is None or left_ms == -2:
+def _restore_commands(kind: str, key: bytes, value: Any, ttl_ms: int = -1) -> Iterable[bytes]:
+    """Return the commands that recreate a key, or none if it has been deleted since it was listed."""
+    if value is None or ttl_ms == -2:
         return ()
     if kind == "counter":
         return [pack("INCRBY", key, value)]
     if kind == "set":
-        return [pack("SADD", key, *value[start : start + MEMBERS]) for start in range(0, len(value), MEMBERS)]
-    if kind == "siblings":  # who has seen nothing writes beside the others
+        return [pack("SADD", key, *value[start : start + SADD_BATCH]) for start in range(0, len(value), SADD_BATCH)]
+    if kind == "siblings":  # A SET without a causal context adds a sibling instead of replacing the others.
         return [pack("SET", key, sibling) for sibling in value[1:]]
-    if left_ms < 0:
+    if ttl_ms < 0:
         return [pack("SET", key, value)]
-    return [pack("SET", key, value, "PXAT", time.time_ns() // 1_000_000 + left_ms)]
+    return [pack("SET", key, value, "PXAT", time.time_ns() // 1_000_000 + ttl_ms)]
 
 
-# --- restoring ---
+# --- restore ---
 
 
-def check_kinds(store: Store, spaces: list[Space]) -> None:
-    """Elsewhere all siblings but the last would be lost without a word. Raises OSError."""
-    there = kinds(store)
-    for space in spaces:
-        if space.keys and there.get(space.prefix) != space.kind:
-            setting = f"{{prefix: {space.prefix!r}, kind: {space.kind}}}"
-            raise OSError(errno.EINVAL, f"the backup has available keys: give each node {setting} under `available`")
+def check_kinds(store: Store, entries: list[Space]) -> None:
+    """Raise OSError unless the store defines each prefix with the same kind as the backup.
+
+    With another kind, all siblings except the last would be lost silently.
+    """
+    configured = kinds(store)
+    for entry in entries:
+        if entry.keys and configured.get(entry.prefix) != entry.kind:
+            setting = f"{{prefix: {entry.prefix!r}, kind: {entry.kind}}}"
+            raise OSError(errno.EINVAL, f"the backup has leaderless keys: give each node {setting} under `available`")
 
 
 def load(store: Store, file: Path) -> Iterator[int]:
-    """Tells how many bytes are done. Nothing is repeated, for an increment would count twice. Raises OSError and
-    ReplyError."""
+    """Run the commands in `file`, and yield the number of bytes processed. Raises OSError or ReplyError.
+
+    Commands are never retried, because an increment could be applied twice.
+    """
     requests = RequestReader()
-    with contextlib.ExitStack() as held, file.open("rb") as reader:
-        writers = [held.enter_context(contextlib.closing(store.connect(store.leader(0)))) for _ in range(WRITERS)]
+    with contextlib.ExitStack() as stack, file.open("rb") as reader:
+        writers = [stack.enter_context(contextlib.closing(store.connect(store.leader(0)))) for _ in range(WRITERS)]
         while data := reader.read(1 << 16):
             commands = list(requests.feed(data))
             for number, command in enumerate(commands):

@@ -1,8 +1,8 @@
-"""What a backup is made of.
+"""The files of a backup, and their verification.
 
-backup.json       which files, with a checksum over the list; written last, so without it there is no backup
-<number>.copy     all keys of a group, or of a node that stands alone, with checksums inside
-<number>.resp     available keys of one prefix, as commands; its checksum is in the list
+backup.json       The manifest, with its own checksum. It is written last, and marks the backup as complete.
+<number>.copy     The snapshot of a group or of a standalone node, with embedded checksums.
+<number>.resp     The leaderless keys of one prefix, as commands. The manifest has the file's checksum.
 """
 
 import errno
@@ -19,13 +19,13 @@ from fastcore import durable
 from fastcore._internal.kvsnapshot import Copy
 
 FORMAT = 1
-LIST = "backup.json"
+MANIFEST = "backup.json"
 
 Progress = Callable[[int, int], object]
 
 
 class Group(Struct, frozen=True):
-    """Keys of the slots from `first` to `last`, as they were after `position` of their log."""
+    """The manifest entry of a snapshot: the keys of slots `first` to `last`, as of log position `position`."""
 
     file: str
     first: int
@@ -36,7 +36,7 @@ class Group(Struct, frozen=True):
 
 
 class Space(Struct, frozen=True):
-    """Available keys that begin with `prefix`."""
+    """The manifest entry of the leaderless keys that start with `prefix`."""
 
     file: str
     prefix: str
@@ -47,19 +47,21 @@ class Space(Struct, frozen=True):
 
 
 class Backup(Struct, frozen=True):
+    """The contents of the manifest, `backup.json`."""
+
     created: float
-    """Seconds since 1970, when it was begun: what had been answered before is in it."""
+    """The Unix time at which the backup started. It includes all writes that were acknowledged before then."""
     groups: list[Group]
     spaces: list[Space] = []
     format: int = FORMAT
 
     @property
     def keys(self) -> int:
-        return sum(group.keys for group in self.groups) + sum(space.keys for space in self.spaces)
+        return sum(group.keys for group in self.groups) + sum(entry.keys for entry in self.spaces)
 
     @property
     def bytes(self) -> int:
-        return sum(group.bytes for group in self.groups) + sum(space.bytes for space in self.spaces)
+        return sum(group.bytes for group in self.groups) + sum(entry.bytes for entry in self.spaces)
 
 
 def _checksum(content: Any) -> str:
@@ -67,45 +69,47 @@ def _checksum(content: Any) -> str:
 
 
 def digest(file: Path) -> str:
+    """Return the SHA-256 of a file in hexadecimal."""
     with file.open("rb") as reader:
         return hashlib.file_digest(reader, "sha256").hexdigest()
 
 
 def write_list(folder: Path, backup: Backup) -> None:
+    """Write the manifest durably, which marks the backup as complete."""
     content = msgspec.to_builtins(backup)
-    durable.write(folder / LIST, json.dumps({**content, "checksum": _checksum(content)}, indent=1).encode() + b"\n")
+    durable.write(folder / MANIFEST, json.dumps({**content, "checksum": _checksum(content)}, indent=1).encode() + b"\n")
 
 
 def read_list(folder: Path) -> Backup:
-    """Raises OSError."""
-    file = folder / LIST
+    """Return the manifest of a backup. Raises OSError if it is missing, damaged or in a newer format."""
+    file = folder / MANIFEST
     if not file.exists():
-        raise FileNotFoundError(errno.ENOENT, "there is no backup here, or it was not finished", str(folder))
+        raise FileNotFoundError(errno.ENOENT, "there is no backup here, or it is incomplete", str(folder))
     try:
         content = json.loads(file.read_text())
-        sound = content.pop("checksum") == _checksum(content)
+        is_intact = content.pop("checksum") == _checksum(content)
         backup = msgspec.convert(content, Backup)
-    except (ValueError, KeyError, AttributeError):  # msgspec's errors are ValueErrors
-        sound = False
-    if not sound:
-        raise OSError(errno.EBADMSG, "the list of files is damaged", str(file))
+    except (ValueError, KeyError, AttributeError):  # msgspec's errors are subclasses of ValueError.
+        is_intact = False
+    if not is_intact:
+        raise OSError(errno.EBADMSG, "the backup manifest is damaged", str(file))
     if backup.format != FORMAT:
         raise OSError(errno.ENOTSUP, "the backup was made by a later version of fastcore", str(file))
     return backup
 
 
 def verify(folder: Path, progress: Progress = lambda done, total: None) -> Backup:
-    """Looks at every byte. Raises OSError, with the file that is damaged."""
+    """Verify the checksums of all files and return the manifest. Raises OSError, which names the damaged file."""
     backup, done = read_list(folder), 0
     for group in backup.groups:
-        with Copy(folder / group.file) as copy:
-            while copy.verify():
-                progress(done + copy.position, backup.bytes)
-            if copy.position != group.bytes:
-                raise OSError(errno.EBADMSG, "this is not the file that the list names", str(folder / group.file))
+        with Copy(folder / group.file) as snapshot:
+            while snapshot.verify():
+                progress(done + snapshot.position, backup.bytes)
+            if snapshot.position != group.bytes:
+                raise OSError(errno.EBADMSG, "the file size does not match the manifest", str(folder / group.file))
         done += group.bytes
-    for space in backup.spaces:
-        if digest(folder / space.file) != space.checksum:
-            raise OSError(errno.EBADMSG, "the file is damaged", str(folder / space.file))
-        progress(done := done + space.bytes, backup.bytes)
+    for entry in backup.spaces:
+        if digest(folder / entry.file) != entry.checksum:
+            raise OSError(errno.EBADMSG, "the file is damaged", str(folder / entry.file))
+        progress(done := done + entry.bytes, backup.bytes)
     return backup

@@ -1,4 +1,4 @@
-"""Keys of a backup into a store that has none: as commands, so that each goes where it belongs there."""
+"""Restores a backup into an empty store. Keys are sent as commands, so the target may have a different topology."""
 
 import errno
 from pathlib import Path
@@ -12,39 +12,39 @@ from fastcore_services.kv.backup.manifest import Backup, Progress, verify
 
 
 def restore(folder: Path, store: Store, progress: Progress = lambda done, total: None) -> Backup:
-    """All of the backup is looked at first. Raises OSError and ReplyError."""
+    """Verify the whole backup, restore it into `store` and return its manifest. Raises OSError or ReplyError."""
     backup = verify(folder)
     leaderless.check_kinds(store, backup.spaces)
     if any(store.at(place).ask("DBSIZE") for _, _, place in store.leaders) or leaderless.has_keys(store):
-        raise FileExistsError(errno.EEXIST, "the store has keys already: a backup is restored into an empty one")
+        raise FileExistsError(errno.EEXIST, "cannot restore: the store must be empty, but it already has keys")
     done = 0
     for group in backup.groups:
-        with Copy(folder / group.file) as copy:
-            while _restore_piece(copy, store):
-                progress(done + copy.position, backup.bytes)
+        with Copy(folder / group.file) as snapshot:
+            while _restore_block(snapshot, store):
+                progress(done + snapshot.position, backup.bytes)
         done += group.bytes
-    for space in backup.spaces:
-        for position in leaderless.load(store, folder / space.file):
+    for entry in backup.spaces:
+        for position in leaderless.load(store, folder / entry.file):
             progress(done + position, backup.bytes)
-        done += space.bytes
+        done += entry.bytes
     return backup
 
 
-def _restore_piece(copy: Copy, store: Store) -> bool:
+def _restore_block(snapshot: Copy, store: Store) -> bool:
     places = sorted({place for _, _, place in store.leaders})
     node_of_slot = bytearray(SLOTS)
     for first, last, place in store.leaders:
         node_of_slot[first : last + 1] = bytes([places.index(place)]) * (last + 1 - first)
-    parts = copy.read(bytes(node_of_slot))
+    parts = snapshot.read(bytes(node_of_slot))
     if parts is None:
         return False
-    given = [(place, *part) for place, part in zip(places, parts, strict=False) if part[1]]
-    for place, requests, _ in given:  # all nodes work at once
+    batches = [(place, *part) for place, part in zip(places, parts, strict=False) if part[1]]
+    for place, requests, _ in batches:  # Send before reading any reply, so that the nodes work in parallel.
         _send(store, place, requests)
-    # Repeated when nobody's answers wait any more: they would be taken for those of what is repeated.
-    failed = [requests for place, requests, count in given if not _were_done(store, place, count)]
+    # Read all outstanding replies before retrying, or they would be mistaken for replies to the retries.
+    failed = [requests for place, requests, count in batches if not _check_replies(store, place, count)]
     for requests in failed:
-        _repeat(store, requests)
+        _retry(store, requests)
     return True
 
 
@@ -55,8 +55,8 @@ def _send(store: Store, place: Place, requests: bytes) -> None:
         store.lose(place)
 
 
-def _were_done(store: Store, place: Place, count: int) -> bool:
-    """False: some were not, or nobody knows."""
+def _check_replies(store: Store, place: Place, count: int) -> bool:
+    """Read `count` replies. Return False if a command must be retried or its outcome is unknown."""
     try:
         connection = store.at(place)
         errors = [answer for _ in range(count) if isinstance(answer := connection.answer(), ReplyError)]
@@ -69,8 +69,10 @@ def _were_done(store: Store, place: Place, count: int) -> bool:
     return not errors
 
 
-def _repeat(store: Store, requests: bytes) -> None:
-    """One by one, to whoever leads now. What makes a key begins with its first value or its deletion, so that what was
-    done already is done anew."""
+def _retry(store: Store, requests: bytes) -> None:
+    """Resend the commands one at a time to the current leaders.
+
+    This is idempotent, because the first command for each key overwrites or deletes it.
+    """
     for command in RequestReader().feed(requests):
         store.ask(crc16_slot(command[1]), *command)

@@ -1,9 +1,9 @@
-"""The part of each node that runs the cluster: follows the document, tells how things are, and, while it leads group 0,
-decides what is next.
+"""The cluster agent of a node: applies the cluster metadata, broadcasts the node's status, and plans replica moves
+while the node leads group 0.
 
-No socket, file or clock: the owner (running.py) calls `turn` when it says, and `told` for each text of another node. He
-puts `unsaved` on the disk and says so by `saved`; only then it is followed. So a node that starts anew never goes back
-behind what it has done.
+The agent performs no I/O. Its owner (runtime.py) calls `tick` periodically and `receive` for each message from a peer.
+The owner also persists `unsaved` and then calls `mark_saved`. The agent acts only on persisted metadata, so a restarted
+node never reverts to an older version than one it has acted on.
 """
 
 import contextlib
@@ -46,26 +46,28 @@ from fastcore_services.kv.cluster.reports import Heard
 log = logging.getLogger("fastcore.kv.cluster")
 
 CALM = 1.0
-"""Seconds from one turn to the next."""
+"""Seconds between ticks while the cluster is stable."""
 BUSY = 0.2
-"""While something goes on: a copy moves in three steps, and each step waits for some turns."""
-ASKED_MAX = 1000
+"""Seconds between ticks during a change. A replica moves in three steps, each of which takes several ticks."""
+PENDING_MAX = 1000
 JOIN_SECONDS = 10.0
 """Time to join one cluster before an invitation from another is accepted."""
 
 
-class _Asked(NamedTuple):
+class _PendingRequest(NamedTuple):
     command: Command | None
     answered: Answered
     until: float
-    again: float = 0.0
+    retry_at: float = 0.0
 
 
 class Agent:
-    """Args:
-    me: This node's addresses, zone and weight. Its identity comes from `record`.
-    plan: The cluster that `bootstrap` would create, or None if the node can only join one.
-    wall_clock: Used only to measure skew. No decision depends on it.
+    """The state machine that manages one node's membership in the cluster.
+
+    Args:
+        me: This node's addresses, zone and weight. Its identity comes from `record`.
+        plan: The cluster that `bootstrap` would create, or None if the node can only join one.
+        wall_clock: Used only to measure skew. No decision depends on it.
     """
 
     def __init__(
@@ -74,30 +76,33 @@ class Agent:
         me: Node,
         record: Record,
         plan: BootstrapPlan | None,
-        pace: Pace = STOCK,
+        options: Pace = STOCK,
         wall_clock: Callable[[], float] = time.time,
     ):
         self.me = replace(me, id=record.node, home=record.home, alias=record.alias)
         self.record, self.heard, self.foreign = record, Heard(), ForeignNodes()
         self.unsaved: Record | None = None
         self.refused = ""
-        """Why the cluster does not take this node."""
-        self._host, self._plan, self._pace = host, plan, pace
-        self._copies, self._register = Copies(host, self.me.id), Register(host)
+        """Why the cluster rejected this node's last Join command, or "" if it did not."""
+        self._host, self._plan, self._options = host, plan, options
+        self._replicas, self._writer = Copies(host, self.me.id), Register(host)
         self.checksums, self.clocks = Checksums(host), Clocks(self.me.id, wall_clock)
-        self._seen: bytes | None = None
-        self._told: tuple[float, object] = (float("-inf"), None)
-        self._chair_since: float | None = None
-        self._levelled = float("-inf")
-        self._asked: dict[int, _Asked] = {}
-        self._number = secrets.randbits(48)  # an answer to who was here before a restart is not taken for another
-        self._joining = self._assuring = False
+        self._encoded_metadata: bytes | None = None
+        self._last_broadcast: tuple[float, object] = (float("-inf"), None)
+        self._leader_since: float | None = None
+        self._leaders_balanced_at = float("-inf")
+        self._pending: dict[int, _PendingRequest] = {}
+        # A random start prevents responses to requests from before a restart from matching new requests.
+        self._request_id = secrets.randbits(48)
+        self._joining = self._confirming = False
         self._now = 0.0
-        self._invited_at = self._presented_at = -inf
+        self._invited_at = self._join_sent_at = -inf
         if record.cluster:
-            self._follow(record.cluster)  # Marks a directory from `bootstrap_directories` as joined.
+            self._adopt_metadata(
+                record.cluster
+            )  # This marks a directory that `bootstrap_directories` created as joined.
 
-    # --- what the owner sees -----------------------------------------------------------------------------------------
+    # --- public interface ---
 
     @property
     def cluster(self) -> Cluster | None:
@@ -112,12 +117,13 @@ class Agent:
     @property
     def is_out(self) -> bool:
         """Whether this node has been removed from the cluster, which is permanent."""
-        return self.record.joined and not (self.cluster and self._is_named(self.cluster))
+        return self.record.joined and not (self.cluster and self._is_member(self.cluster))
 
     def is_reachable(self, node: int) -> bool:
+        """Return whether `node` is this node or is connected to it."""
         return node == self.me.id or self._host.is_connected(node)
 
-    def _is_named(self, cluster: Cluster) -> bool:
+    def _is_member(self, cluster: Cluster) -> bool:
         return self.me.id in cluster.nodes and cluster.nodes[self.me.id].home == self.me.home
 
     def trouble(self) -> str:
@@ -141,7 +147,10 @@ class Agent:
         return "waiting for a cluster: no member has responded at the addresses in `join`"
 
     def explain_mismatch(self) -> str:
-        """Return a reason if this node is alone among the nodes of a cluster that it has not superseded."""
+        """Describe the cluster ID mismatch if this node reaches only nodes of another cluster. Otherwise return "".
+
+        Clusters that this node has left with `--force-new-cluster` are ignored.
+        """
         foreign = [
             node for node in self.foreign.list_recent(self._now) if node.cluster_id not in self.record.supersedes
         ]
@@ -170,7 +179,7 @@ class Agent:
         if self._plan.coordinator == self.me.id:
             self.unsaved = replace(latest, cluster_id=new_cluster_id(), cluster=cluster, joined=True)
         else:
-            self._tell(self._plan.coordinator, Bootstrap())
+            self._send(self._plan.coordinator, Bootstrap())
 
     def accept_invitation(self, cluster_id: str, home: str) -> None:
         """Start to join the cluster of a member that has responded, unless this node already belongs to one.
@@ -179,12 +188,12 @@ class Agent:
         of one that voted under that ID, so it takes a new ID and joins as a learner.
 
         Args:
-            home: The data directory that the cluster has on record for this node's ID, if any.
+            directory_id: The data directory that the cluster has on record for this node's ID, if any.
         """
         latest = self.unsaved or self.record
         if latest.joined or self._now < self._invited_at + JOIN_SECONDS:
             return
-        self._invited_at, self._seen, self.heard, self.refused = self._now, None, Heard(), ""
+        self._invited_at, self._encoded_metadata, self.heard, self.refused = self._now, None, Heard(), ""
         self.unsaved = replace(latest, cluster_id=cluster_id, cluster=None)
         if home != self.me.home and (home or (self._plan and not latest.alias)):
             self._take_new_id()
@@ -195,37 +204,49 @@ class Agent:
         self.unsaved = replace(latest, node=new_node_id(), alias=alias, cluster=None)
 
     def saved(self, record: Record) -> None:
+        """Make `record`, a former value of `unsaved`, current after it has been persisted."""
         self.record = record
         if self.unsaved is record:
             self.unsaved = None
 
     def ask(self, command: Command | None, answered: Answered) -> None:
-        """Of whoever leads group 0, again and again for PATIENCE. None: only the latest document is wanted."""
-        if len(self._asked) >= ASKED_MAX:
-            answered(0, "too many questions at once")
+        """Send a command to the metadata leader, and retry for up to REQUEST_TIMEOUT seconds.
+
+        Args:
+            command: None only requests the latest metadata epoch.
+            callback: Receives the result; see `ResultCallback`.
+        """
+        if len(self._pending) >= PENDING_MAX:
+            answered(0, "too many cluster commands are pending; try again later")
             return
-        self._number += 1
-        self._asked[self._number] = _Asked(command, answered, self._now + PATIENCE)
-        self._press(self._number)
+        self._request_id += 1
+        self._pending[self._request_id] = _PendingRequest(command, answered, self._now + PATIENCE)
+        self._send_request(self._request_id)
 
     def request_checksums(self, groups: Iterable[int]) -> None:
+        """Request replica checksums from the leaders of `groups`."""
         request = ChecksumRequest(tuple(groups))
-        self._tell(0, request)
-        self._tell(self.me.id, request)
+        self._send(0, request)
+        self._send(self.me.id, request)
 
-    def _press(self, number: int) -> None:
-        asked = self._asked[number]
+    def _send_request(self, number: int) -> None:
+        request = self._pending[number]
         if chair := self.heard.chair(self._now):
-            self._asked[number] = asked._replace(again=self._now + CALM)
-            self._tell(chair, Ask(number, asked.command))
+            self._pending[number] = request._replace(retry_at=self._now + CALM)
+            self._send(chair, Ask(number, request.command))
 
-    # --- time --------------------------------------------------------------------------------------------------------
+    # --- periodic work ---
 
     def turn(self, now: float, alive: Collection[int] = (), unfit: Collection[int] = ()) -> float:
-        """Seconds until the next one, at most. alive: nodes that gossip believes to be up. unfit: plan.decide."""
+        """Run the periodic work, and return the maximum number of seconds until the next call.
+
+        Args:
+            alive: The nodes that are up according to gossip.
+            unfit: The nodes that should not lead any group.
+        """
         self._now = now
-        self._learn(self._host.document)
-        self._ask_again(now)
+        self._receive_metadata(self._host.document)
+        self._retry_requests(now)
         if self.cluster is None:
             self._announce_waiting()
             return BUSY
@@ -234,143 +255,150 @@ class Agent:
                 self._host.drop_group(number)
             return CALM
         pending = pending_skips(self.cluster, self.record.unappliable)
-        copies, leads = self._copies.follow(self.cluster, closed={number for number, _, _ in pending})
-        self._say(Word(self.cluster.epoch, "", copies, leads, self._host.stats()["available_keys"], pending))
+        copies, leads = self._replicas.follow(self.cluster, closed={number for number, _, _ in pending})
+        self._broadcast_status(
+            Word(self.cluster.epoch, "", copies, leads, self._host.stats()["available_keys"], pending)
+        )
         self.checksums.turn(self.cluster, self.me.id, self.heard.words(now), now)
-        self._present(self.cluster)
-        self._make_sure()
+        self._ensure_registered(self.cluster)
+        self._confirm_metadata()
         if META in leads:
-            self._preside(self.cluster, alive, {*unfit, *self.checksums.diverged})
+            self._coordinate(self.cluster, alive, {*unfit, *self.checksums.diverged})
         else:
-            self._chair_since = None
-        self._register.turn(now)
-        is_calm = self.heard.chair(now) and self._register.is_idle and not self.unsaved and not is_moving(self.cluster)
-        return CALM if is_calm else BUSY
+            self._leader_since = None
+        self._writer.turn(now)
+        is_stable = self.heard.chair(now) and self._writer.is_idle and not self.unsaved and not is_moving(self.cluster)
+        return CALM if is_stable else BUSY
 
     def _announce_waiting(self) -> None:
         plan = None if self.record.cluster_id else self._plan
-        self._say(Word(plan=plan.settings, candidate=self.me) if plan else Word())
+        self._broadcast_status(Word(plan=plan.settings, candidate=self.me) if plan else Word())
 
-    def _say(self, word: Word) -> None:
-        """At once when something has changed that others act on, else each second."""
+    def _broadcast_status(self, word: Word) -> None:
+        """Broadcast this node's status every second, and immediately if its epoch or leadership has changed."""
         self.heard.hear(self.me.id, word, self._now)
-        at, news = self._told
-        if self._now >= at + CALM or news != (word.epoch, word.leads):
-            self._told = self._now, (word.epoch, word.leads)
+        at, previous = self._last_broadcast
+        if self._now >= at + CALM or previous != (word.epoch, word.leads):
+            self._last_broadcast = self._now, (word.epoch, word.leads)
             ahead = self.clocks.list_ahead(self.heard.words(self._now))
-            self._tell(0, replace(word, time=self.clocks.read(), ahead=ahead))
+            self._send(0, replace(word, time=self.clocks.read(), ahead=ahead))
 
-    def _present(self, cluster: Cluster) -> None:
-        """The document is to have what this node says of itself."""
+    def _ensure_registered(self, cluster: Cluster) -> None:
+        """Submit a Join command if this node's entry in the cluster metadata is missing or outdated."""
         known = cluster.nodes.get(self.me.id)
         if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
             return
         # A leader of an older version drops `available` from every Join, so repeating it at once would never end.
         is_dropped = known and replace(known, draining=False) == replace(self.me, available=None)
-        if is_dropped and self._now < self._presented_at + JOIN_SECONDS:
+        if is_dropped and self._now < self._join_sent_at + JOIN_SECONDS:
             return
 
         def answered(epoch: int, refused: str) -> None:
             self._joining, self.refused = False, refused
 
-        self._joining, self._presented_at = True, self._now
+        self._joining, self._join_sent_at = True, self._now
         self.ask(Join(self.me), answered)
 
-    def _make_sure(self) -> None:
-        unsure = self._copies.unsure
-        if self._assuring or not unsure:
+    def _confirm_metadata(self) -> None:
+        """Fetch the latest metadata epoch, which a new group leader needs before it may change members."""
+        unsure = self._replicas.unsure
+        if self._confirming or not unsure:
             return
 
         def answered(epoch: int, refused: str) -> None:
-            self._assuring = False
+            self._confirming = False
             if epoch:
-                self._copies.assure(unsure, epoch)
+                self._replicas.assure(unsure, epoch)
 
-        self._assuring = True
+        self._confirming = True
         self.ask(None, answered)
 
-    # --- leading group 0 ---------------------------------------------------------------------------------------------
+    # --- metadata leader ---
 
-    def _preside(self, cluster: Cluster, alive: Collection[int], unfit: Collection[int]) -> None:
-        if self._chair_since is None:
-            self._chair_since = self._now
+    def _coordinate(self, cluster: Cluster, alive: Collection[int], unfit: Collection[int]) -> None:
+        if self._leader_since is None:
+            self._leader_since = self._now
         if self._host.document is None:
-            self._register.begin(cluster)
-        if self._seen is None or self._seen != self._host.document or not self._register.is_idle:
+            self._writer.begin(cluster)
+        if self._encoded_metadata is None or self._encoded_metadata != self._host.document or not self._writer.is_idle:
             return
-        cluster = state.decode(self._seen)
-        orders = decide(
-            cluster, self.heard.reports(self._now), self._silent(cluster.nodes.values(), alive), self._pace, unfit
+        cluster = state.decode(self._encoded_metadata)
+        actions = decide(
+            cluster,
+            self.heard.reports(self._now),
+            self._measure_silence(cluster.nodes.values(), alive),
+            self._options,
+            unfit,
         )
-        for command in (*orders.commands, *agreed_skips(cluster, self.heard.words(self._now))):
-            self._register.ask(command, lambda epoch, refused: None, self._now)
-        if self._now >= self._levelled + CALM:
-            self._levelled = self._now
-            for group, leader, to in orders.hand_overs:
-                self._tell(leader, HandOver(group, to))
+        for command in (*actions.commands, *agreed_skips(cluster, self.heard.words(self._now))):
+            self._writer.ask(command, lambda epoch, refused: None, self._now)
+        if self._now >= self._leaders_balanced_at + CALM:
+            self._leaders_balanced_at = self._now
+            for group, leader, to in actions.hand_overs:
+                self._send(leader, HandOver(group, to))
 
-    def _silent(self, nodes: Iterable[Node], alive: Collection[int]) -> dict[int, float]:
+    def _measure_silence(self, nodes: Iterable[Node], alive: Collection[int]) -> dict[int, float]:
         """Return the seconds of silence by node, counted from this node's election at the earliest."""
-        assert self._chair_since is not None
-        presiding = self._now - self._chair_since
+        assert self._leader_since is not None
+        leading_for = self._now - self._leader_since
         return {
-            node.id: min(self.heard.silence(node.id, self._now), presiding) for node in nodes if node.id not in alive
+            node.id: min(self.heard.silence(node.id, self._now), leading_for) for node in nodes if node.id not in alive
         }
 
-    # --- documents ---------------------------------------------------------------------------------------------------
+    # --- metadata updates ---
 
-    def _learn(self, text: bytes | None) -> None:
-        """Of group 0, here or elsewhere."""
-        if text is None or text == self._seen:
+    def _receive_metadata(self, payload: bytes | None) -> None:
+        """Adopt encoded metadata from the local replica of group 0 or from a peer, unless it is outdated."""
+        if payload is None or payload == self._encoded_metadata:
             return
-        cluster, latest = state.decode(text), (self.unsaved or self.record).cluster
+        cluster, latest = state.decode(payload), (self.unsaved or self.record).cluster
         if latest and cluster.epoch < latest.epoch:
             return
-        self._seen = text
-        self._follow(cluster)
+        self._encoded_metadata = payload
+        self._adopt_metadata(cluster)
         if self.heard.chair(self._now) == self.me.id:
-            self._tell(0, Document(text))
+            self._send(0, Document(payload))
 
-    def _follow(self, cluster: Cluster) -> None:
+    def _adopt_metadata(self, cluster: Cluster) -> None:
         latest = self.unsaved or self.record
-        updated = replace(latest, cluster=cluster, joined=latest.joined or self._is_named(cluster))
-        if not updated.joined and self.me.id in cluster.nodes:  # Another node has drawn the same ID.
+        updated = replace(latest, cluster=cluster, joined=latest.joined or self._is_member(cluster))
+        if not updated.joined and self.me.id in cluster.nodes:  # Another node has chosen the same random ID.
             self._take_new_id()
         elif updated != latest:
             self.unsaved = updated
 
-    # --- what others say ---------------------------------------------------------------------------------------------
+    # --- peer messages ---
 
-    def told(self, sender: int, text: bytes) -> bool:
-        """Handle a message from another node, and return whether a turn is due now."""
+    def told(self, sender: int, payload: bytes) -> bool:
+        """Handle a message from another node, and return whether `tick` should run now."""
         latest = self.unsaved or self.record
         if (latest.cluster_id, latest.node) != (self.record.cluster_id, self.me.id):
-            return False  # It arrived on a connection that was verified for the previous identity.
+            return False  # The message arrived on a connection that was verified for this node's previous identity.
         try:
-            return self._hear(sender, messages.decode(text))
+            return self._handle(sender, messages.decode(payload))
         except msgspec.DecodeError as error:
-            log.warning("node %d says what makes no sense here: %s", sender, error)
+            log.warning("cannot decode a message from node %d: %s", sender, error)
             return False
 
-    def _hear(self, sender: int, message: Message) -> bool:
+    def _handle(self, sender: int, message: Message) -> bool:
         match message:
             case Word():
                 self.heard.hear(sender, message, self._now)
                 self.clocks.observe(sender, message)
-                self._help(sender, message)
+                self._send_missing_metadata(sender, message)
                 return False
-            case Document(text):
-                self._learn(text)
+            case Document(payload):
+                self._receive_metadata(payload)
             case Ask(number, command):
                 if self.heard.chair(self._now) == self.me.id:
-                    self._register.ask(
-                        command, lambda epoch, refused: self._tell(sender, Answer(number, epoch, refused)), self._now
+                    self._writer.ask(
+                        command, lambda epoch, refused: self._send(sender, Answer(number, epoch, refused)), self._now
                     )
             case Answer(number, epoch, refused):
-                if number in self._asked:
-                    self._asked.pop(number).answered(epoch, refused)
+                if number in self._pending:
+                    self._pending.pop(number).answered(epoch, refused)
             case HandOver(group, to):
-                self._hand_over(group, to)
+                self._transfer_leadership(group, to)
             case ChecksumRequest(groups):
                 self.checksums.request(groups)
             case Bootstrap():
@@ -378,34 +406,38 @@ class Agent:
                     self.bootstrap()
         return True
 
-    def _help(self, sender: int, word: Word) -> None:
-        """Who has missed a document gets it from the leader of group 0, and who has none from everybody: he may know
-        nobody else."""
+    def _send_missing_metadata(self, sender: int, word: Word) -> None:
+        """Send the metadata to a node that reports an older epoch.
+
+        Normally only the metadata leader does this. Every node responds to one that has no metadata at all, because
+        that node may not be connected to the leader.
+        """
         if self.cluster is None or word.epoch >= self.cluster.epoch:
             return
         if not word.epoch or self.heard.chair(self._now) == self.me.id:
-            self._tell(sender, Document(self._seen or state.encode(self.cluster)))
+            self._send(sender, Document(self._encoded_metadata or state.encode(self.cluster)))
 
-    def _hand_over(self, group: int, to: int) -> None:
+    def _transfer_leadership(self, group: int, to: int) -> None:
         try:
             self._host.transfer(group, to)
         except (BlockingIOError, ValueError) as error:
-            log.debug("group %d is not handed over to node %d: %s", group, to, error)
+            log.debug("cannot transfer the leadership of group %d to node %d: %s", group, to, error)
 
-    def _tell(self, to: int, message: Message) -> None:
+    def _send(self, to: int, message: Message) -> None:
         if to == self.me.id:
-            self._hear(to, message)
+            self._handle(to, message)
         else:
             self._host.tell(to, messages.encode(message))
 
-    def _ask_again(self, now: float) -> None:
-        for number, asked in list(self._asked.items()):
-            if asked.until <= now:
-                del self._asked[number]
-                asked.answered(0, "")
-            elif asked.again <= now:
-                self._press(number)
+    def _retry_requests(self, now: float) -> None:
+        for number, request in list(self._pending.items()):
+            if request.until <= now:
+                del self._pending[number]
+                request.answered(0, "")
+            elif request.retry_at <= now:
+                self._send_request(number)
 
 
 def is_moving(cluster: Cluster) -> bool:
+    """Return whether any group has a replica move pending or in progress."""
     return any(group.learners or set(group.voters) != set(group.goal) for group in cluster.groups.values())

@@ -79,9 +79,9 @@ def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int
     for directory in nodes:
         if directories.identify(directory) is not None:
             raise OSError(errno.ENOTEMPTY, "the data directory of a new cluster must be empty", str(directory))
-    homes = {directory: replace(node, home=node_record.new_home()) for directory, node in nodes.items()}
-    cluster, cluster_id = found(list(homes.values()), groups=groups, replicas=replicas), new_cluster_id()
-    for directory, node in homes.items():
+    members = {directory: replace(node, home=node_record.new_home()) for directory, node in nodes.items()}
+    cluster, cluster_id = found(list(members.values()), groups=groups, replicas=replicas), new_cluster_id()
+    for directory, node in members.items():
         durable.make_directory(directory)
         node_record.save(directory, node_record.Record(node.id, node.home, cluster=cluster, cluster_id=cluster_id))
     return cluster_id

@@ -31,7 +31,7 @@ class Mismatch(Struct, frozen=True):
     group: int
     index: int
     checksums: dict[int, str]
-    """By node."""
+    """The checksum of each node's replica."""
 
     @property
     def diverged(self) -> list[int]:
@@ -41,6 +41,7 @@ class Mismatch(Struct, frozen=True):
         return sorted(node for node, checksum in self.checksums.items() if checksum != value or not has_majority)
 
     def describe(self) -> str:
+        """Return the group, the log index and all checksums as text for a message."""
         results = ", ".join(f"node {node}: {checksum}" for node, checksum in sorted(self.checksums.items()))
         return f"group {self.group} at log index {self.index} ({results})"
 
@@ -65,6 +66,7 @@ class Checksums:
 
     @property
     def diverged(self) -> set[int]:
+        """The nodes whose replica of any group differs from the majority."""
         return {node for mismatch in self.mismatches.values() for node in mismatch.diverged}
 
     def request(self, groups: Iterable[int]) -> None:

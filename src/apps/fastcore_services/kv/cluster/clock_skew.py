@@ -15,6 +15,8 @@ SKEW_MAX = 0.5
 
 
 class Clocks:
+    """Estimates the clock offsets of the nodes from their status messages."""
+
     def __init__(self, me: int, wall_clock: Callable[[], float]):
         self._me, self.read = me, wall_clock
         self._ahead: dict[int, float] = {}
@@ -35,4 +37,5 @@ class Clocks:
 
 
 def describe_offset(seconds: float) -> str:
+    """Format a clock offset, such as "2.0 s behind the cluster's median"."""
     return f"{abs(seconds):,.1f} s {'ahead of' if seconds > 0 else 'behind'} the cluster's median"

@@ -1,6 +1,6 @@
-"""What the cluster needs of `fastcore._internal.kvserver.Node`: many raft groups in a process, and texts to other nodes.
+"""The interface that the cluster agent requires of `fastcore._internal.kvserver.Node`.
 
-Everything returns at once, and what is called back comes from the event loop: it must not wait.
+No method blocks. Callbacks run on the event loop, so they must not block either.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -8,21 +8,21 @@ from typing import Literal, Protocol, TypedDict
 
 
 class Member(TypedDict):
-    """A group of which this node has a copy."""
+    """The state of a Raft group of which this node has a replica."""
 
     number: int
     leader: int
-    """0: none is known."""
+    """The leader's node ID, or 0 if it is unknown."""
     term: int
     members: dict[int, Literal["voter", "old voter", "learner"]]
-    """`old voter`: until a change is committed."""
+    """The role of each node. An `old voter` votes only until the current configuration change is committed."""
     changing: bool
     up: list[int]
-    """Of the members; only where it leads, and so is `ready`."""
+    """The members that have responded recently. Only the leader sets this and `ready`."""
     ready: list[int]
-    """Learners that have caught up."""
+    """The members that have caught up with the leader's log."""
     decided: int
-    """Entries of its log that have happened here."""
+    """The index of the last committed log entry on this node."""
     keys: int
     bytes: int
     checksum_index: int
@@ -31,23 +31,32 @@ class Member(TypedDict):
 
 
 class Host(Protocol):
-    def set_cluster_id(self, cluster_id: str) -> None: ...
+    """A server that runs many Raft groups and exchanges messages with other nodes."""
+
+    def set_cluster_id(self, cluster_id: str) -> None:
+        """Connect only to nodes that have this cluster ID."""
 
     def set_wrong_cluster(self, wrong: bool) -> None:
         """While this is set, clients' commands on keys are refused."""
 
-    def is_connected(self, id: int) -> bool: ...
+    def is_connected(self, id: int) -> bool:
+        """Return whether this node has a connection to node `id`."""
 
-    def peer(self, id: int, address: str, port: int) -> None: ...
+    def peer(self, id: int, address: str, port: int) -> None:
+        """Set or update the IP address and port of another node."""
 
-    def drop_peer(self, id: int) -> None: ...
+    def drop_peer(self, id: int) -> None:
+        """Disconnect from a node and discard its address."""
 
     def tell(self, to: int, text: bytes) -> None:
-        """to: 0 is everybody who is connected. May be lost; what arrives is in order."""
+        """Send a message to node `to`, or to all connected nodes if it is 0. Delivery is ordered but not guaranteed."""
 
     def open_group(self, number: int, founders: Collection[int] = ()) -> None:
-        """founders: all voters of a new group, the same for each. None: it exists. What is here of it is used. Raises
-        OSError."""
+        """Open this node's replica of a group, using any stored data. Raises OSError.
+
+        Args:
+            initial_voters: All voters of a new group, identical on each of them. Empty for an existing group.
+        """
 
     def skip_entry(self, number: int, index: int, term: int) -> None:
         """Ignore an entry of a group's log. Call it before the group is opened."""
@@ -56,38 +65,39 @@ class Host(Protocol):
         """Make an open group ignore a member, as if it were down."""
 
     def drop_group(self, number: int) -> None:
-        """What is here of it goes, open or not. REQUIRES: this node has no say in it any more."""
+        """Delete this node's replica of a group, whether open or not. The node must no longer be a voter."""
 
     @property
     def kept(self) -> list[int]:
-        """Groups of which something is here, open or not."""
+        """The groups that have data on this node, whether open or not."""
 
     def place(self, groups: Sequence[tuple[int, int, int, Collection[int]]]) -> None:
-        """Who answers clients: group, first slot, last slot, nodes."""
+        """Set the routing table for clients. Each item is (group, first slot, last slot, node IDs)."""
 
     def share(self, nodes: Iterable[tuple[int, bool]]) -> None:
-        """Who has the keys that can always be written: nodes, and whether they are to give theirs away."""
+        """Set the nodes that store leaderless keys. Each item is (node ID, whether it is draining)."""
 
     def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
         """Set how leaderless prefixes are served; see prefixes.py."""
 
     def stats(self) -> Mapping[str, int]:
-        """Among them `available_keys`."""
+        """Return the server's statistics, which include `leaderless_keys`."""
 
-    def groups(self) -> list[Member]: ...
+    def groups(self) -> list[Member]:
+        """Return the state of each open group."""
 
     def change(self, number: int, voters: Collection[int], learners: Collection[int]) -> None:
-        """Where it leads. Raises BlockingIOError: not now."""
+        """Start a configuration change. Raises BlockingIOError if this node is not the group's leader or is busy."""
 
     def transfer(self, number: int, to: int) -> None:
-        """The same; another is to lead."""
+        """Start a leadership transfer. Raises BlockingIOError if this node is not the group's leader or is busy."""
 
     def checksum(self, number: int) -> None:
         """Make all replicas compute a checksum. Raises BlockingIOError if this node is not the leader or is busy."""
 
     def call(self, number: int, args: Sequence[bytes], answered: Callable[[bytes], object]) -> None:
-        """A Redis command in this group; `answered` gets the reply as in RESP2."""
+        """Run a Redis command in a group, and pass the RESP2 reply to `callback`."""
 
     @property
     def document(self) -> bytes | None:
-        """Group 0's key `cluster`, as far as this node has got."""
+        """The encoded cluster metadata in the local replica of group 0, or None. It may be stale."""

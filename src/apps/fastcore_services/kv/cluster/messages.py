@@ -1,4 +1,4 @@
-"""What nodes of a cluster tell each other, on the connections that raft has."""
+"""The messages that cluster agents exchange over the Raft connections."""
 
 import msgspec
 from msgspec import Struct
@@ -8,19 +8,19 @@ from fastcore_services.kv.cluster.metadata.state import EntryId, Node
 
 
 class Copy(Struct, frozen=True, array_like=True):
-    """What a node has of a group."""
+    """The state of one node's replica of a group."""
 
     decided: int
     keys: int
     bytes: int
     leader: int
-    """0: none is known."""
+    """The leader's node ID, or 0 if it is unknown."""
     checksum_index: int = 0
     checksum: int = 0
 
 
 class Lead(Struct, frozen=True, array_like=True):
-    """What the leader of a group says of it; as in plan.Report."""
+    """The state of a group according to its leader. `planner.Report` describes the fields."""
 
     term: int
     version: int
@@ -31,17 +31,19 @@ class Lead(Struct, frozen=True, array_like=True):
 
 
 class Word(Struct, frozen=True, tag=1, array_like=True):
-    """How things are with a node. Everybody hears it each second. So everybody knows who leads what, and who begins to
-    lead group 0 knows at once what there is to do."""
+    """The status that each node broadcasts every second.
+
+    Every node therefore knows all group leaders, and a new metadata leader can start planning immediately.
+    """
 
     epoch: int = 0
-    """Of the document it has; 0: none."""
+    """The epoch of the sender's cluster metadata, or 0 if it has none."""
     plan: str = ""
     """Before bootstrap: `BootstrapPlan.settings`."""
     copies: dict[int, Copy] = {}
     leads: dict[int, Lead] = {}
     available: int = 0
-    """Keys that it has of those that can always be written, with what is left of deleted ones."""
+    """The number of leaderless keys on the sender, including tombstones."""
     unappliable: tuple[EntryId, ...] = ()
     """The log entries that this node waits to skip; see skipping.py."""
     candidate: Node | None = None
@@ -53,44 +55,46 @@ class Word(Struct, frozen=True, tag=1, array_like=True):
 
 
 class Document(Struct, frozen=True, tag=2, array_like=True):
-    """As group 0 has it."""
+    """Carries the encoded cluster metadata to a node that may have an older version."""
 
     text: bytes
 
 
 class Ask(Struct, frozen=True, tag=3, array_like=True):
-    """To the leader of group 0: do this, or nothing, and say which document came of it."""
+    """Requests that the metadata leader apply `command`, if there is one, and respond with the resulting epoch."""
 
     number: int
     command: Command | None
 
 
 class Answer(Struct, frozen=True, tag=4, array_like=True):
+    """The metadata leader's response to the `CommandRequest` with the same number."""
+
     number: int
     epoch: int
-    """Of a document that was the latest after the question had come."""
+    """A metadata epoch that was current at some point after the request arrived."""
     refused: str = ""
 
 
 class HandOver(Struct, frozen=True, tag=5, array_like=True):
-    """To the leader of a group: another is to lead it."""
+    """Requests that the leader of `group` transfer its leadership to node `to`."""
 
     group: int
     to: int
 
 
 class ChecksumRequest(Struct, frozen=True, tag=16, array_like=True):
-    """To all nodes: start checksums of those of these groups that the receiver leads."""
+    """Requests that the receiver start checksums of those of `groups` that it leads."""
 
     groups: tuple[int, ...]
 
 
 class Bootstrap(Struct, frozen=True, tag=9, array_like=True):
-    """To `BootstrapPlan.coordinator`: an operator has requested the bootstrap."""
+    """Notifies `BootstrapPlan.coordinator` that an operator has requested the bootstrap."""
 
 
 Message = Word | Document | Ask | Answer | HandOver | ChecksumRequest | Bootstrap
 
 encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(Message).decode
-"""Raises msgspec.DecodeError."""
+"""Decode a message. Raises msgspec.DecodeError."""

@@ -22,20 +22,24 @@ STANDALONE = (
     "with new directories"
 )
 IDS = range(100_000, 1_000_000)
-"""Drawn by who joins: short, as people type them. If one is taken the cluster refuses it, before it holds anything."""
+"""The range of random IDs for joining nodes. IDs are short because operators type them. A collision is detected before
+the node stores any data.
+"""
 
 
 class Record(Struct, frozen=True, omit_defaults=True):
+    """The contents of `cluster.json`."""
+
     node: NodeId
     home: str
-    """state.Node.home"""
+    """The random ID of this data directory; see `state.Node.directory_id`."""
     joined: bool = False
-    """A document has named this node. If later ones do not, it has been removed."""
+    """Whether the cluster metadata has ever listed this node. If it no longer does, the node has been removed."""
     cluster: Cluster | None = None
     cluster_id: str = ""
     """Random, created at bootstrap, and verified by peers. It is provisional until the node has joined."""
     alias: int = 0
-    """state.Node.alias"""
+    """The node's `node` setting, if that differs from its ID."""
     unappliable: tuple[EntryId, ...] = ()
     """Log entries that the operator has asked to skip; see skipping.py."""
     supersedes: tuple[str, ...] = ()

@@ -13,6 +13,8 @@ from fastcore_services.kv.cluster.metadata.state import Cluster, Leaderless, Nod
 
 
 class PrefixPolicy(NamedTuple):
+    """The read and write quorums with which this node serves a leaderless prefix, or why it refuses to."""
+
     prefix: str
     r: int = 0
     w: int = 0
@@ -24,19 +26,19 @@ def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPoli
     """Yield a policy for each prefix that this node defines or must refuse."""
     others = cluster.nodes.values() if cluster else ()
     nodes = [me, *(node for node in others if node.id != me.id and node.available is not None and not node.failed)]
-    settings = {node.id: {one.prefix: one for one in node.available or ()} for node in nodes}
+    settings = {node.id: {entry.prefix: entry for entry in node.available or ()} for node in nodes}
     for prefix in sorted({prefix for setting in settings.values() for prefix in setting}):
         definitions = {node: setting.get(prefix) for node, setting in settings.items()}
         own = _describe(definitions[me.id])
-        differing = [node for node, one in definitions.items() if _describe(one) != own]
+        differing = [node for node, entry in definitions.items() if _describe(entry) != own]
         if 2 * len(differing) >= len(nodes):
             refusal = (
                 f"the setting `available` must be the same on all nodes: prefix {prefix!r} is {own} on node {me.id}, "
                 f"but {_describe(definitions[differing[0]])} on node {differing[0]}"
             )
             yield PrefixPolicy(prefix, refusal=refusal)
-        elif alike := [one for node, one in definitions.items() if one and node not in differing]:
-            yield PrefixPolicy(prefix, max(one.r for one in alike), max(one.w for one in alike))
+        elif matching := [entry for node, entry in definitions.items() if entry and node not in differing]:
+            yield PrefixPolicy(prefix, max(entry.r for entry in matching), max(entry.w for entry in matching))
 
 
 def _describe(definition: Leaderless | None) -> str:

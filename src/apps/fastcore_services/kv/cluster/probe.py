@@ -1,4 +1,4 @@
-"""Knocks at a cluster from outside: is somebody there, and is this its secret?"""
+"""Probes a node's gossip port, to check that it is reachable and has the same peer secret."""
 
 import socket
 
@@ -9,25 +9,25 @@ ATTEMPTS = 5
 ANSWER_SECONDS = 0.6
 
 
-def call(place: Address, secret: bytes) -> tuple[int, str]:
-    """Return how many nodes are up in the cluster of the node at `place`, and this machine's address on the way there.
+def call(target: Address, secret: bytes) -> tuple[int, str]:
+    """Return the number of live nodes in the cluster of `target`, and the local IP address used to reach it.
 
     The number is 0 if that node has no cluster yet.
 
     Raises:
         OSError: There was no response. A node with another secret does not respond.
     """
-    family, kind, protocol, _, address = socket.getaddrinfo(*place, type=socket.SOCK_DGRAM)[0]
+    family, kind, protocol, _, address = socket.getaddrinfo(*target, type=socket.SOCK_DGRAM)[0]
     with socket.socket(family, kind, protocol) as sock:
         sock.settimeout(ANSWER_SECONDS)
         sock.connect(address)
         for _ in range(ATTEMPTS):
             sock.send(seal(secret, Datagram("", Ping(0, 0, [], 0))))
             try:
-                answer = unseal([secret], sock.recv(65535))
+                response = unseal([secret], sock.recv(65535))
             except TimeoutError:
                 continue
-            if answer:
-                members_up = answer.message.members_up if isinstance(answer.message, Greeting) else 0
+            if response:
+                members_up = response.message.members_up if isinstance(response.message, Greeting) else 0
                 return members_up, str(sock.getsockname()[0])
-    raise TimeoutError("no answer")
+    raise TimeoutError("the node did not respond to the gossip probe")

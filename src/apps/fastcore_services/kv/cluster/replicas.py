@@ -1,4 +1,4 @@
-"""The groups of which this node has copies, kept as the document orders (state.py)."""
+"""Keeps this node's replicas in line with the cluster metadata."""
 
 import errno
 import logging
@@ -14,18 +14,27 @@ LOG_GAP = "the log does not continue from the snapshot; stop the node and run `f
 
 
 class Copies:
+    """Opens, deletes and reconfigures the Raft groups of one node."""
+
     def __init__(self, host: Host, me: int):
         self._host, self._me = host, me
-        self._placed: Cluster | None = None
-        self._sure: dict[int, tuple[int, int]] = {}
+        self._routed_cluster: Cluster | None = None
+        self._confirmed: dict[int, tuple[int, int]] = {}
         self.unsure: dict[int, int] = {}
-        """Groups that this node leads and that have other members than its document says, with the term. Who has just
-        begun to lead may have missed a document that his predecessor has followed, and must not undo it: members are
-        changed only on a document that was the latest after the election. Ask for it, then call `assure`."""
+        """The term of each group that this node leads and whose members differ from the local metadata.
+
+        A new leader may have missed a metadata version that its predecessor applied, and must not undo that change. It
+        therefore changes members only with metadata that was current after its election. The caller must fetch the
+        latest epoch and pass it to `confirm`.
+        """
 
     def assure(self, unsure: Mapping[int, int], epoch: int) -> None:
-        """unsure: as it was before the question. epoch: of the answer."""
-        self._sure |= {number: (term, epoch) for number, term in unsure.items()}
+        """Allow member changes in these groups and terms once the local metadata has reached `epoch`.
+
+        Args:
+            unconfirmed: The value of `self.unconfirmed` before the epoch was requested.
+        """
+        self._confirmed |= {number: (term, epoch) for number, term in unsure.items()}
 
     def follow(self, cluster: Cluster, closed: Collection[int] = ()) -> tuple[dict[int, Copy], dict[int, Lead]]:
         """Open, drop and reconfigure groups as the metadata requires, and return the replicas and the led groups.
@@ -33,30 +42,37 @@ class Copies:
         Args:
             closed: Groups that must not be opened yet.
         """
-        here = {member["number"]: member for member in self._host.groups()}
+        local = {member["number"]: member for member in self._host.groups()}
         for number in self._host.kept:
-            if not self._is_named(cluster, number):
+            if not self._is_member(cluster, number):
                 self._host.drop_group(number)
-        here = {number: member for number, member in here.items() if self._is_named(cluster, number)}
+        local = {number: member for number, member in local.items() if self._is_member(cluster, number)}
         for number, group in cluster.groups.items():
-            if number not in here and self._is_named(cluster, number) and number not in closed:
+            if number not in local and self._is_member(cluster, number) and number not in closed:
                 self._open(number, group)
-        if cluster is not self._placed:
-            self._placed = cluster
+        if cluster is not self._routed_cluster:
+            self._routed_cluster = cluster
             self._host.place([(i, *group.slots, group.voters) for i, group in cluster.groups.items() if group.slots])
         self.unsure = {}
         leads = {
-            number: self._lead(cluster, number, member)
-            for number, member in here.items()
+            number: self._reconcile_members(cluster, number, member)
+            for number, member in local.items()
             if member["leader"] == self._me
         }
         copies = {
-            i: Copy(one["decided"], one["keys"], one["bytes"], one["leader"], one["checksum_index"], one["checksum"])
-            for i, one in here.items()
+            i: Copy(
+                member["decided"],
+                member["keys"],
+                member["bytes"],
+                member["leader"],
+                member["checksum_index"],
+                member["checksum"],
+            )
+            for i, member in local.items()
         }
         return copies, leads
 
-    def _is_named(self, cluster: Cluster, number: int) -> bool:
+    def _is_member(self, cluster: Cluster, number: int) -> bool:
         group = cluster.groups.get(number)
         return group is not None and self._me in group.members and self._me not in group.excluded
 
@@ -70,26 +86,26 @@ class Copies:
         except OSError as error:
             log.error("group %d: %s", number, LOG_GAP if error.errno == errno.EINVAL else error.strerror or error)
 
-    def _lead(self, cluster: Cluster, number: int, member: Member) -> Lead:
+    def _reconcile_members(self, cluster: Cluster, number: int, member: Member) -> Lead:
         group, term = cluster.groups[number], member["term"]
         voters, learners = (
             {node for node, role in member["members"].items() if role == wanted} for wanted in ("voter", "learner")
         )
         is_done = not member["changing"] and (voters, learners) == (set(group.voters), set(group.learners))
         if not is_done and not member["changing"]:
-            sure_term, epoch = self._sure.get(number, (0, 0))
-            if sure_term != term:
+            confirmed_term, epoch = self._confirmed.get(number, (0, 0))
+            if confirmed_term != term:
                 self.unsure[number] = term
             elif epoch <= cluster.epoch:
-                self._change(number, group)
+                self._change_members(number, group)
         return Lead(
             term, group.version - (not is_done), tuple(member["up"]), tuple(member["ready"]), tuple(sorted(voters))
         )
 
-    def _change(self, number: int, group: Group) -> None:
+    def _change_members(self, number: int, group: Group) -> None:
         try:
             self._host.change(number, group.voters, group.learners)
         except BlockingIOError:
-            pass  # not now: the next turn tries again
+            pass  # The group is busy. The next tick retries.
         except ValueError as error:
             log.error("group %d: %s", number, error)

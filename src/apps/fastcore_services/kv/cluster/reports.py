@@ -1,4 +1,4 @@
-"""What the nodes have said of themselves: the latest word of each."""
+"""Tracks the latest status message from each node."""
 
 from collections.abc import Mapping
 
@@ -7,29 +7,34 @@ from fastcore_services.kv.cluster.metadata.state import META
 from fastcore_services.kv.cluster.placement.planner import Report
 
 FRESH = 5.0
-"""Seconds after which a word says nothing any more."""
+"""Seconds after which a status message expires."""
 
 
 class Heard:
+    """The latest status of each node, and the group leaders that follow from them."""
+
     def __init__(self) -> None:
-        self._words: dict[int, tuple[Word, float]] = {}
-        self._there: dict[int, float] = {}
+        self._statuses: dict[int, tuple[Word, float]] = {}
+        self._last_seen: dict[int, float] = {}
 
     def hear(self, node: int, word: Word, now: float) -> None:
-        self._words[node] = word, now
-        if word.epoch:  # who has no document may have lost his disk, and is not back yet
-            self._there[node] = now
+        """Store a status message that arrived at time `now`."""
+        self._statuses[node] = word, now
+        if word.epoch:  # A node without metadata may have lost its disk, so it does not count as a live member.
+            self._last_seen[node] = now
 
     def words(self, now: float) -> Mapping[int, Word]:
-        return {node: word for node, (word, at) in self._words.items() if now - at < FRESH}
+        """Return the unexpired status of each node."""
+        return {node: word for node, (word, at) in self._statuses.items() if now - at < FRESH}
 
     def silence(self, node: int, now: float) -> float:
-        """Seconds since it last had its part in the cluster; infinite if this node has never heard of that."""
-        return now - self._there.get(node, float("-inf"))
+        """Return the seconds since `node` last reported as a cluster member, or infinity if it never has."""
+        return now - self._last_seen.get(node, float("-inf"))
 
     def leaders(self, now: float) -> dict[int, tuple[int, Lead]]:
-        """Who leads each group, and what it says of it. A leader that has been replaced may not know it yet: the later
-        term is right."""
+        """Return each group's leader and its report. The highest term wins, because a deposed leader may still
+        report.
+        """
         found: dict[int, tuple[int, Lead]] = {}
         for node, word in self.words(now).items():
             for number, lead in word.leads.items():
@@ -38,12 +43,12 @@ class Heard:
         return found
 
     def reports(self, now: float) -> dict[int, Report]:
-        """For plan.decide."""
+        """Return the leaders' reports by group, as input for the planner."""
         return {
             number: Report(node, lead.term, lead.version, lead.up, lead.ready)
             for number, (node, lead) in self.leaders(now).items()
         }
 
     def chair(self, now: float) -> int:
-        """The node that leads group 0; 0: nobody is known to."""
+        """Return the node that leads group 0, or 0 if it is unknown."""
         return self.leaders(now).get(META, (0,))[0]

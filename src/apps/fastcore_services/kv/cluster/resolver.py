@@ -1,4 +1,4 @@
-"""Where the other nodes are, while their names may come late and get other addresses."""
+"""Resolves the host names of peers periodically, because DNS records may appear late or change."""
 
 import ipaddress
 from collections.abc import Mapping
@@ -8,34 +8,36 @@ from gevent.event import Event
 
 from fastcore_services.kv.cluster.host import Host
 
-LOOK_SECONDS = 5.0
-"""Names of containers move."""
+RESOLVE_INTERVAL = 5.0
+"""Seconds between DNS lookups. Container addresses change often."""
 
 
 class Links:
+    """Keeps the server's peer IP addresses up to date."""
+
     def __init__(self, host: Host):
         self._host = host
-        self._places: dict[int, tuple[str, int]] = {}
+        self._addresses: dict[int, tuple[str, int]] = {}
         self._changed = Event()
 
     def aim(self, places: Mapping[int, tuple[str, int]]) -> None:
-        """These nodes, at these names or addresses and ports, and no others."""
-        if places != self._places:
-            self._places, before = dict(places), self._places
+        """Replace the set of peers. `addresses` maps each node ID to its host and port."""
+        if places != self._addresses:
+            self._addresses, before = dict(places), self._addresses
             for node in before.keys() - places.keys():
                 self._host.drop_peer(node)
             self._changed.set()
 
     def run(self) -> None:
-        """For a greenlet; does not return."""
+        """Resolve the peers' addresses in a loop. Run this in a greenlet; it does not return."""
         while True:
-            named = False
-            for node, (host, port) in list(self._places.items()):
-                named |= not _is_address(host)
-                ip = _looked_up(host)
-                if ip and self._places.get(node) == (host, port):  # looking it up took a while
+            has_names = False
+            for node, (host, port) in list(self._addresses.items()):
+                has_names |= not _is_address(host)
+                ip = _resolve(host)
+                if ip and self._addresses.get(node) == (host, port):  # The peer may have changed during the lookup.
                     self._host.peer(node, ip, port)
-            self._changed.wait(LOOK_SECONDS if named else None)
+            self._changed.wait(RESOLVE_INTERVAL if has_names else None)
             self._changed.clear()
 
 
@@ -47,8 +49,8 @@ def _is_address(host: str) -> bool:
     return True
 
 
-def _looked_up(host: str) -> str:
-    """Empty: not there yet; the node says that it is not connected."""
+def _resolve(host: str) -> str:
+    """Return the IP address of `host`, or "" if it cannot be resolved."""
     if _is_address(host):
         return host
     try:

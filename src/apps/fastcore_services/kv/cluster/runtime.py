@@ -1,4 +1,4 @@
-"""An agent at work: its greenlets, its file, its connections, and what gossip tells it."""
+"""Runs the cluster agent, and connects it to the disk, the peers and gossip."""
 
 import contextlib
 import logging
@@ -34,13 +34,20 @@ from fastcore_services.kv.events import log_events
 log = logging.getLogger("fastcore.kv.cluster")
 
 ANSWER_SECONDS = 10.0
-"""More than an agent waits for another."""
+"""Seconds to wait for a cluster command. It exceeds the agent's own timeout."""
 
 
 class Running:
-    """folder: where the agent's record is kept. gossip: a socket for it (transport.bound). seeds: where others may be,
-    besides those that the agent knows. figures: of this process and its disk. stall: as for `Strain`.
-    restart: Called when the node has taken a new ID, and must be opened again."""
+    """Drives an `Agent` from greenlets and performs its I/O.
+
+    Args:
+        directory: The data directory, which holds the node record.
+        gossip: A UDP socket from `transport.bind_socket`.
+        seeds: Gossip addresses to contact in addition to the known nodes.
+        read_usage: Returns the cumulative CPU and fsync usage of this process.
+        stall: The disk or scheduling delay, in seconds, above which the node counts as stalled.
+        restart: Called when the node has taken a new ID and must be reopened.
+    """
 
     def __init__(
         self,
@@ -50,57 +57,58 @@ class Running:
         gossip: socket.socket,
         secrets: Sequence[bytes],
         seeds: Collection[Address],
-        figures: Callable[[], Figures],
+        read_usage: Callable[[], Figures],
         stall: float,
         restart: Callable[[], None],
     ):
         self.agent = agent
-        self._folder, self._figures, self._restart = folder, figures, restart
+        self._directory, self._read_usage, self._restart = folder, read_usage, restart
         self._seeds = set(seeds) - {(agent.me.host, agent.me.port)}
         self._gossip = Gossip(gossip, self._create_member(), secrets, on_outsider=self._on_outsider)
-        self._links = Links(host)
+        self._resolver = Links(host)
         self._host = host
-        self._sharing: set[tuple[int, bool]] = set()
+        self._leaderless_nodes: set[tuple[int, bool]] = set()
         self._policies: list[PrefixPolicy] = []
-        self._strain = Strain(time.monotonic(), figures(), stall)
+        self._load = Strain(time.monotonic(), read_usage(), stall)
         self._wake = Event()
         self._left = False
         self._started = time.monotonic()
         self._down: set[int] = set()
         self._skewed: dict[int, float] = {}
-        self._logged_trouble = ""
+        self._logged_error = ""
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 
     def start(self) -> None:
-        """What the record says is there when it returns: groups are open, and clients can be told who has what."""
+        """Open the recorded groups and set the slot map, then start the background greenlets."""
         self._apply_cluster_id()
         self.agent.turn(time.monotonic())
         self._apply_prefixes()
         self._gossip.start()
-        self._greenlets = [background.spawn(self._run), background.spawn(self._links.run)]
+        self._greenlets = [background.spawn(self._run), background.spawn(self._resolver.run)]
 
     def retire(self) -> None:
-        """This node is to lead nothing any more."""
+        """Announce by gossip that this node is leaving, so that it is no longer chosen as a leader."""
         if not self._left:
             self._left = True
             self._gossip.leave()
 
     def stop(self) -> None:
+        """Stop the greenlets and close the gossip socket."""
         gevent.killall(self._greenlets)
         self._gossip.stop()
 
-    def told(self, sender: int, text: bytes) -> None:
-        """By another node; from the event loop."""
-        if self.agent.told(sender, text):
+    def told(self, sender: int, payload: bytes) -> None:
+        """Handle a message from another node. The server calls this on the event loop."""
+        if self.agent.told(sender, payload):
             self._wake.set()
 
     def ask(self, command: Command) -> tuple[int, str]:
-        """Waits for what becomes of it: register.Answered. Raises gevent.Timeout."""
+        """Submit a command, wait, and return the epoch and error as for `ResultCallback`. Raises gevent.Timeout."""
         result: AsyncResult[tuple[int, str]] = AsyncResult()
         self.agent.ask(command, lambda epoch, refused: result.set((epoch, refused)))
-        answer = result.get(timeout=ANSWER_SECONDS)
-        assert answer is not None
-        return answer
+        response = result.get(timeout=ANSWER_SECONDS)
+        assert response is not None
+        return response
 
     def bootstrap(self) -> str:
         """Create the cluster, and return its ID once this node has stored it.
@@ -122,7 +130,7 @@ class Running:
 
     @property
     def members(self) -> dict[int, Rumour]:
-        """What gossip believes of each node."""
+        """The gossip state of each node."""
         return self._gossip.member.members
 
     # --- cluster ID --------------------------------------------------------------------------------------------------
@@ -131,7 +139,7 @@ class Running:
         return Membership(self.agent.me.id, self._profile(), random.Random(), incarnation=int(time.time()))  # noqa: S311
 
     def _apply_cluster_id(self) -> None:
-        """Make connections and gossip verify the record's cluster ID, and forget what was heard without it."""
+        """Make connections and gossip verify the record's cluster ID. A new ID resets the gossip state."""
         cluster_id = self.agent.record.cluster_id
         if cluster_id != self._gossip.cluster_id:
             log.info("node %d: the cluster ID is %s", self.agent.me.id, cluster_id)
@@ -152,7 +160,7 @@ class Running:
             self._gossip.send(source, Ping(agent.me.id, 0, [], 0))
 
     def _greet(self, datagram: Datagram, source: Address) -> None:
-        """Tell an outsider which cluster this is, and report it if it is a member of another one."""
+        """Send the cluster ID to a non-member, and log an error if it belongs to another cluster."""
         agent, message = self.agent, datagram.message
         if agent.cluster is None or agent.is_out:
             return
@@ -166,56 +174,56 @@ class Running:
                 )
             if message.is_final:
                 return
-        known, members_up = agent.cluster.nodes.get(message.sender), sum(one.up for one in self.members.values())
+        known, members_up = agent.cluster.nodes.get(message.sender), sum(member.up for member in self.members.values())
         home = known.home if known else ""
         self._gossip.send(source, Greeting(agent.me.id, members_up, home, isinstance(message, Greeting)))
 
-    # --- each turn ---------------------------------------------------------------------------------------------------
+    # --- periodic work ---
 
     def _run(self) -> None:
         while self.agent.record.node == self.agent.me.id:
             pause = CALM
             try:
-                pause = self._turn()
+                pause = self._tick()
             except OSError as error:
-                log.error("%s: %s", self._folder, error.strerror or error)
-            except Exception:  # whatever it is, the others go on needing this node
-                log.exception("the agent of the cluster")
+                log.error("%s: %s", self._directory, error.strerror or error)
+            except Exception:  # Keep running after any error, because the other nodes depend on this one.
+                log.exception("unexpected error in the cluster agent")
             until = time.monotonic() + pause
             if not self._wake.wait(pause):
-                self._strain.woke(time.monotonic() - until)
+                self._load.woke(time.monotonic() - until)
             self._wake.clear()
 
-    def _turn(self) -> float:
+    def _tick(self) -> float:
         agent, now = self.agent, time.monotonic()
         if agent.unsaved and agent.unsaved.node != agent.me.id:
             self._change_node_id(agent.unsaved)
             return 0
         if record := agent.unsaved:
-            in_thread(save, self._folder, record)
+            in_thread(save, self._directory, record)
             if record.cluster:
                 log_events(describe_metadata(agent.cluster, record.cluster))
             agent.saved(record)
         self._apply_cluster_id()
-        alive = {one.node for one in self.members.values() if one.state == ALIVE and one.profile.joined}
-        unfit = {one.node for one in self.members.values() if one.state == LEFT or one.profile.stalled}
+        alive = {member.node for member in self.members.values() if member.state == ALIVE and member.profile.joined}
+        unfit = {member.node for member in self.members.values() if member.state == LEFT or member.profile.stalled}
         pause = agent.turn(now, alive, unfit)
         self._host.set_wrong_cluster(bool(agent.explain_mismatch()))
-        self._links.aim(self._places())
+        self._resolver.aim(self._peer_addresses())
         self._apply_prefixes()
-        self._share()
+        self._update_leaderless_nodes()
         self._log_liveness(now)
-        self._log_trouble()
+        self._log_membership_error()
         log_events(describe_skew(self._skewed, agent.clocks.estimate_offsets(agent.heard.words(now))))
         if agent.is_out:
             self.retire()
-        if self._strain.is_due(now):
-            self._strain.look(now, self._figures())
-        self._gossip.member.tell(self._profile(self._strain.load, self._strain.is_stalled(now)))
+        if self._load.is_due(now):
+            self._load.look(now, self._read_usage())
+        self._gossip.member.tell(self._profile(self._load.load, self._load.is_stalled(now)))
         return pause
 
     def _change_node_id(self, record: Record) -> None:
-        in_thread(save_with_new_node_id, self._folder, record)
+        in_thread(save_with_new_node_id, self._directory, record)
         self.agent.saved(record)
         log.warning(
             "this data directory is not that of node %d in cluster %s; restarting to join as the new node %d",
@@ -223,11 +231,11 @@ class Running:
         )
         self._restart()
 
-    def _log_trouble(self) -> None:
-        trouble = self.agent.trouble()
-        if trouble and trouble != self._logged_trouble:
-            log.warning("%s", trouble)
-        self._logged_trouble = trouble
+    def _log_membership_error(self) -> None:
+        error = self.agent.trouble()
+        if error and error != self._logged_error:
+            log.warning("%s", error)
+        self._logged_error = error
 
     def _log_liveness(self, now: float) -> None:
         agent = self.agent
@@ -246,27 +254,30 @@ class Running:
                 log.warning("refusing keys: %s", policy.refusal)
         self._policies = policies
 
-    def _share(self) -> None:
-        """A node that is silent keeps its share until it is removed: it may have what nobody else has."""
+    def _update_leaderless_nodes(self) -> None:
+        """Update the nodes that store leaderless keys.
+
+        A node that is down stays listed until it is removed, because it may have the only replica of a write.
+        """
         cluster = self.agent.cluster if self.agent.record.joined else None
-        sharing = {(node.id, node.draining) for node in cluster.nodes.values()} if cluster else set()
-        if sharing != self._sharing:
-            self._sharing = sharing
-            self._host.share(sharing)
+        nodes = {(node.id, node.draining) for node in cluster.nodes.values()} if cluster else set()
+        if nodes != self._leaderless_nodes:
+            self._leaderless_nodes = nodes
+            self._host.share(nodes)
 
     def _profile(self, load: int = 0, stalled: bool = False) -> Profile:
         return Profile(self.agent.me.host, self.agent.me.port, not self.agent.trouble(), load, stalled)
 
-    def _places(self) -> dict[int, Address]:
-        """Where the other nodes are: as they say themselves, else as the document has it."""
+    def _peer_addresses(self) -> dict[int, Address]:
+        """Return the address of each peer. Addresses from gossip take precedence over those in the metadata."""
         agent = self.agent
         if agent.is_out:
             return {}
         known = {node.id: (node.host, node.port) for node in agent.known_nodes()}
-        heard = {
-            node: (one.profile.host, one.profile.port)
-            for node, one in self.members.items()
-            if one.up and (node in known or agent.cluster is None)
+        gossiped = {
+            node: (member.profile.host, member.profile.port)
+            for node, member in self.members.items()
+            if member.up and (node in known or agent.cluster is None)
         }
         own = agent.me.host, agent.me.port
-        return {node: place for node, place in (known | heard).items() if node != agent.me.id and place != own}
+        return {node: place for node, place in (known | gossiped).items() if node != agent.me.id and place != own}

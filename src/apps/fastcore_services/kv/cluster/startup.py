@@ -1,4 +1,4 @@
-"""From settings to this node's part in a cluster."""
+"""Builds a node's cluster identity and runtime from its settings."""
 
 import errno
 import os
@@ -15,42 +15,46 @@ from fastcore_services.kv.cluster.bootstrap import BootstrapPlan, bootstrap_dire
 from fastcore_services.kv.cluster.gossip import transport
 from fastcore_services.kv.cluster.gossip.node_load import Figures
 from fastcore_services.kv.cluster.metadata.state import Leaderless
-from fastcore_services.kv.cluster.metadata.state import Node as Described
+from fastcore_services.kv.cluster.metadata.state import Node as NodeEntry
 from fastcore_services.kv.cluster.node_record import Record
 from fastcore_services.kv.cluster.runtime import Running
 from fastcore_services.kv.config import Kv
 
 
 def identity(settings: Kv) -> Record:
-    """Who the node in this directory is; a new one becomes somebody. Blocks for the disk. Raises OSError."""
+    """Return the data directory's node record, and create it if the directory is new. Blocks on disk I/O.
+
+    Raises:
+        OSError: The directory is unusable or belongs to another node.
+    """
     folder = Path(settings.data)
-    known = node_record.load(folder) or node_record.begin(folder, settings.node)
-    number = known.alias or known.node
+    record = node_record.load(folder) or node_record.begin(folder, settings.node)
+    number = record.alias or record.node
     if settings.node not in (0, number):
         raise OSError(errno.EINVAL, f"this is the directory of node {number}, not {settings.node}")
-    return known
+    return record
 
 
 def peer_address(settings: Kv) -> Address:
-    """Where other nodes find this one."""
-    named = next((peer.address for peer in settings.peers if peer.node == settings.node), settings.peer_listen)
-    return settings.peer_announce or named
+    """Return the address that this node announces to other nodes."""
+    listed = next((peer.address for peer in settings.peers if peer.node == settings.node), settings.peer_listen)
+    return settings.peer_announce or listed
 
 
 def client_address(settings: Kv) -> Address:
-    """Where clients are sent to. No host: where they have come to."""
+    """Return the address announced to clients. An empty host means the host that the client connected to."""
     port = next((address.port for address in settings.listen if not address.path), 0)
     return settings.announce or Address(peer_address(settings).host if settings.is_clustered else "", port)
 
 
-def describe_node(settings: Kv) -> Described:
+def describe_node(settings: Kv) -> NodeEntry:
     """Return this node's entry for the cluster metadata, without the identity of its data directory."""
-    at, clients = peer_address(settings), str(client_address(settings))
+    address, clients = peer_address(settings), str(client_address(settings))
     available = tuple(Leaderless(one.prefix, one.kind, one.n, one.r, one.w) for one in settings.available)
-    return Described(
+    return NodeEntry(
         settings.node,
-        at.host,
-        at.port,
+        address.host,
+        address.port,
         clients=clients,
         zone=settings.zone,
         weight=settings.weight,
@@ -65,13 +69,13 @@ def bootstrap_local(nodes: Sequence[Kv]) -> str:
 
 
 def part(settings: Kv, node: Node) -> Running:
-    """REQUIRES: `node` has the directory. Raises OSError."""
+    """Create the cluster runtime for `node`, which must have opened the data directory. Raises OSError."""
     assert settings.peer_secret is not None
-    peers = [Described(peer.node, peer.address.host, peer.address.port) for peer in settings.peers]
+    peers = [NodeEntry(peer.node, peer.address.host, peer.address.port) for peer in settings.peers]
     plan = BootstrapPlan(peers, settings.groups, settings.replicas) if peers else None
     seeds = [*settings.join, *(peer.address for peer in settings.peers if peer.node != settings.node)]
 
-    def figures() -> Figures:
+    def read_usage() -> Figures:
         stats = node.stats()
         return Figures(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9)
 
@@ -84,7 +88,7 @@ def part(settings: Kv, node: Node) -> Running:
         transport.bound(settings.peer_listen.host, settings.peer_listen.port),
         [one.get_secret_value().encode() for one in (settings.peer_secret, settings.peer_secret_alternate) if one],
         [(address.host, address.port) for address in seeds],
-        figures,
+        read_usage,
         settings.timeouts.stall / 1000,
         restart=lambda: os.kill(os.getpid(), signal.SIGTERM),  # gunicorn's master replaces the worker.
     )

@@ -1,4 +1,4 @@
-"""What operators are shown of a cluster: nodes, groups, and what is on its way."""
+"""The cluster state as `/cluster` and `fastcore kv status` show it."""
 
 from collections.abc import Mapping
 
@@ -18,49 +18,54 @@ LAG_MAX = 256
 
 
 class NodeView(Struct, frozen=True):
+    """The state of one node."""
+
     id: int
     address: str
-    """For other nodes."""
+    """The address for connections from other nodes."""
     clients: str
     state: str
-    """`up`; `silent`: nobody has heard of it lately; `failed`: given up, so that others get what it had; `draining`: it
-    gives away what it has; `drained`: it has nothing left, and can be removed."""
+    """One of `up`, `down` (not responding), `failed` (its replicas are rebuilt elsewhere), `draining` (its data is
+    moving to other nodes) and `drained` (empty and ready for removal).
+    """
     zone: str
     weight: float
     leads: int
-    """Groups."""
+    """The number of groups that the node leads."""
     copies: int
     to_come: int
-    """Copies that it is to get."""
+    """The number of replicas that will move to the node."""
     to_go: int
-    """That it is to give away."""
+    """The number of replicas that will move off the node."""
     keys: int
     bytes: int
     lag: int
-    """Entries of all logs that have been decided, and that it has not got yet."""
+    """The number of committed log entries that the node lacks, summed over its groups."""
     load: int
-    """In per cent of a processor."""
+    """CPU usage as a percentage of one core."""
     stalled: bool
-    """Its disk or its processor does not keep up, so it is to lead nothing."""
+    """Whether the node's disk or CPU is overloaded, so that it should not lead groups."""
     available: int = 0
-    """Keys that can always be written. They are in no group, and some may be here alone."""
+    """The number of leaderless keys on the node. They belong to no group, and some may have no other replica."""
     clock_offset: float = 0.0
     """Seconds that its clock is ahead of the cluster's median; negative if it is behind."""
 
 
 class GroupView(Struct, frozen=True):
+    """The state of one Raft group."""
+
     number: int
     slots: tuple[int, int] | None
-    """None: group 0, which keeps the cluster's document."""
+    """The first and last hash slot. None for group 0, which stores the cluster metadata."""
     leader: int
-    """0: nobody leads, so its keys can be neither read nor written."""
+    """The leader's node ID. 0 means no leader, so the group's keys can be neither read nor written."""
     voters: tuple[int, ...]
     learners: tuple[int, ...]
     goal: tuple[int, ...]
-    """Who is to have it in the end."""
+    """The nodes that will store the group when rebalancing has finished."""
     keys: int
     lag: dict[int, int]
-    """Entries that a copy lacks, by node."""
+    """The number of committed log entries that each node's replica lacks."""
     checksums: dict[int, tuple[int, str]] = {}
     """The log index and the value of each node's latest checksum."""
     mismatch: Mismatch | None = None
@@ -70,17 +75,19 @@ class GroupView(Struct, frozen=True):
 
 
 class ClusterView(Struct, frozen=True):
+    """The state of the cluster according to one node."""
+
     epoch: int
-    """Of the document; each change of it is one more."""
+    """The version of the cluster metadata. Each change increments it."""
     replicas: int
     node: int
-    """Who has been asked."""
+    """The ID of the node that produced this view."""
     leader: int
-    """Of group 0: it decides what moves."""
+    """The leader of group 0, which plans replica moves."""
     moves: int
-    """Copies that are not yet where they belong."""
+    """The number of replicas that still have to move."""
     trouble: str
-    """Why this node has no part in the cluster."""
+    """Why this node is not a working cluster member, or "" if it is one."""
     nodes: list[NodeView]
     groups: list[GroupView]
     cluster_id: str = ""
@@ -92,6 +99,7 @@ class ClusterView(Struct, frozen=True):
 
 
 def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView:
+    """Build the cluster view from the agent's metadata, the nodes' status messages and the gossip state."""
     cluster, words = agent.cluster, agent.heard.words(now)
     if cluster is None:
         return ClusterView(0, 0, agent.me.id, 0, 0, agent.trouble(), [], [], agent.record.cluster_id)
@@ -133,9 +141,9 @@ def _group(
     copies = {
         node: words[node].copies[number] for node in group.members if node in words and number in words[node].copies
     }
-    decided = max((copy.decided for copy in copies.values()), default=0)
-    # who has just handed over knows to whom; the new leader says so himself a moment later
-    successor = max((copy.leader for copy in copies.values()), default=0)
+    decided = max((replica.decided for replica in copies.values()), default=0)
+    # After a leadership transfer, the old leader reports its successor slightly before the successor does.
+    successor = max((replica.leader for replica in copies.values()), default=0)
 
     def is_healthy(node: int) -> bool:
         """Accept the leader's report or the replica's own, because either can be a second out of date."""
@@ -154,8 +162,8 @@ def _group(
         group.voters,
         group.learners,
         group.goal,
-        max((copy.keys for copy in copies.values()), default=0),
-        {node: decided - copy.decided for node, copy in copies.items()},
+        max((replica.keys for replica in copies.values()), default=0),
+        {node: decided - replica.decided for node, replica in copies.items()},
         checksums=reported(number, group.members, words),
         mismatch=mismatch,
         healthy=tuple(filter(is_healthy, group.voters)),
@@ -167,11 +175,11 @@ def _node(
     node: Node,
     groups: list[GroupView],
     words: Mapping[int, Word],
-    rumour: Rumour | None,
+    member: Rumour | None,
     clock_offset: float,
 ) -> NodeView:
     word = words.get(node.id, Word())
-    copies = [copy for number, copy in word.copies.items() if number != META]
+    copies = [replica for number, replica in word.copies.items() if number != META]
     held = [group for group in groups if node.id in group.voters or node.id in group.learners]
     return NodeView(
         node.id,
@@ -184,11 +192,11 @@ def _node(
         len(held),
         sum(node.id in group.goal and node.id not in group.voters for group in groups),
         sum(node.id not in group.goal for group in held),
-        sum(copy.keys for copy in copies),
-        sum(copy.bytes for copy in copies),
+        sum(replica.keys for replica in copies),
+        sum(replica.bytes for replica in copies),
         sum(group.lag.get(node.id, 0) for group in groups),
-        rumour.profile.load if rumour else 0,
-        rumour.profile.stalled if rumour else False,
+        member.profile.load if member else 0,
+        member.profile.stalled if member else False,
         word.available,
         clock_offset,
     )

@@ -21,25 +21,25 @@ PREFIX = "FASTCORE_KV_"
 CONFIG_VARIABLE = "FASTCORE_KV_CONFIG"
 
 REQUEST_MAX = 512 << 20
-"""Redis' own bound for a value."""
-SHARED_REQUEST_MAX = 32 << 20
-"""Among several nodes: an entry of the log goes to the others as a whole."""
+"""The maximum size of a value in Redis."""
+CLUSTER_REQUEST_MAX = 32 << 20
+"""The maximum request size in a cluster, where each log entry is replicated as a single message."""
 PEERS_MAX = 100
 SECRET_MIN = 16
-"""Bytes. It is used on the network, where it can be tried without end."""
+"""The minimum length of a peer secret in bytes. The secret is exposed to brute-force attacks over the network."""
 SECRET_MAX = 511
 PEER_SECRETS = ("peer_secret", "peer_secret_alternate")
 
 
-def _request(size: int) -> int:
+def _check_request_size(size: int) -> int:
     if not 16 << 10 <= size <= REQUEST_MAX:
-        raise ValueError("write 16KB to 512MB")
+        raise ValueError("must be between 16KB and 512MB")
     return size
 
 
-def _segment(size: int) -> int:
+def _check_segment_size(size: int) -> int:
     if not 1 << 20 <= size <= 1 << 30:
-        raise ValueError("write 1MB to 1GB")
+        raise ValueError("must be between 1MB and 1GB")
     return size
 
 
@@ -50,46 +50,57 @@ class Timeouts(Section):
     auth: Timeout = 10_000
     """A client that has not finished its TLS handshake and sent the password, if any, in this time is closed."""
     drain: Timeout = 10_000
-    """When stopping: answers that wait for the disk."""
+    """On shutdown, the maximum time to wait for pending writes to reach the disk."""
     linger: Annotated[Duration, Field(le=100)] = 2
-    """The most that a sync of the disk waits for the clients whom the last one has answered, so that all share it;
-    never longer than that one took, and not for a client who writes alone. 0: it begins at once."""
+    """Group commit delay: the maximum time that an fsync waits for further writes from the clients that the previous
+    one acknowledged. It never exceeds the duration of the previous fsync, and does not apply to a single writer. 0
+    disables it.
+    """
     election: Annotated[Duration, Field(ge=200, le=60_000)] = 750
     """In a cluster: followers start an election after one to two times this long without a message from the leader.
     Nodes may differ: a follower waits at least for its leader's value, which also sets the length of the lease."""
     stall: Annotated[Duration, Field(ge=10, le=60_000)] = 250
-    """In a cluster: a node that waits for its disk or its processor for so long has others lead for a while. More where
-    all nodes do now and then: each change of leaders ends blocking commands, and sends clients elsewhere."""
+    """In a cluster: a node whose disk or CPU stalls for this long temporarily transfers its leaderships to other nodes.
+    Raise it if all nodes stall occasionally, because each leader change interrupts blocking commands and redirects
+    clients.
+    """
 
 
 class Limits(Section):
     clients: Annotated[int, Field(ge=1, le=1_000_000), Whole] = 10_000
     """Maximum number of clients. Further ones receive an error and are closed. The limit on open files can lower it."""
-    request: Annotated[Size, AfterValidator(_request)] = 16 << 20
-    """A request, and a transaction; longer ones are refused. Redis allows 512MB: the log then takes room in pieces of
-    more than twice that."""
+    request: Annotated[Size, AfterValidator(_check_request_size)] = 16 << 20
+    """Maximum size of a request or a transaction. Larger ones are rejected. Up to 512MB is allowed, as in Redis, but
+    log segments grow to more than twice this size.
+    """
     output: Size = 256 << 20
-    """What may wait for a client who does not read; beyond it he is closed. Also the longest reply."""
+    """Maximum output buffer per client. A client that exceeds it is disconnected. Also limits the size of one reply.
+    Similar to Redis `client-output-buffer-limit`.
+    """
     memory: Size = 0
-    """Of keys and values; beyond it commands that may need more are refused. 0: as much as there is."""
-    segment: Annotated[Size, AfterValidator(_segment)] = 64 << 20
-    """The log takes room on the disk in such pieces, three to begin with, or larger ones where a request may need them.
-    A quarter of one may wait for the disk; who wants to write more waits."""
+    """Maximum memory for keys and values. Above it, commands that may use more memory are rejected. 0 means no
+    limit.
+    """
+    segment: Annotated[Size, AfterValidator(_check_segment_size)] = 64 << 20
+    """Size of a write-ahead log segment; three are preallocated. Segments are larger if `request` requires it. Writers
+    wait while a quarter of a segment is waiting to be written to disk.
+    """
 
 
 class Copies(Section):
     log: Size = 64 << 20
-    """All keys are copied to a file when the log has grown by so much, and by as much as the last copy had; what the
-    log has from before is then given back."""
+    """Write a snapshot and truncate the log when the log has grown by this much, and by at least the size of the
+    previous snapshot.
+    """
     every: Timeout = 300_000
-    """With `write: memory`, where there is no log: the time between copies, when anything has changed."""
+    """With `write: memory`, which has no log: the time between snapshots. None is written if nothing has changed."""
 
 
 class Slow(Section):
     over: Duration = 10
-    """Commands that took longer are kept for SLOWLOG. Times are told in steps of some milliseconds."""
+    """Commands that take longer are recorded in SLOWLOG. Durations have a resolution of a few milliseconds."""
     kept: Annotated[int, Field(ge=0, le=100_000), Whole] = 128
-    """How many of them."""
+    """Maximum number of SLOWLOG entries."""
 
 
 class Scripting(Section):
@@ -103,16 +114,16 @@ class Scripting(Section):
     A script that exceeds it fails without any effect."""
 
 
-Reading = Literal["linearizable", "lease", "session", "any"]
+ReadConsistency = Literal["linearizable", "lease", "session", "any"]
 
 
 class Rule(Section):
     prefix: Annotated[str, Field(min_length=1, max_length=1000)]
-    """Of the keys."""
-    read: Reading | None = None
-    """Instead of `read`."""
+    """The key prefix to which the rule applies."""
+    read: ReadConsistency | None = None
+    """Overrides the top-level `read` for these keys."""
     write: Literal["flushed", "quorum", "local"] | None = None
-    """Instead of `write`."""
+    """Overrides the top-level `write` for these keys."""
 
 
 class Kv(Section):
@@ -128,24 +139,24 @@ class Kv(Section):
     """Bearer token of the control plane; required when `control` is reachable from other machines. Without it,
     `password` serves as the token for everything but monitoring."""
     control_token_file: str | None = None
-    """File that holds the token, as secret stores mount them."""
+    """File that holds the control token, such as a mounted secret."""
     control_hosts: Annotated[tuple[str, ...], Listed] = ()
-    """Host names the control plane answers to besides its own address and localhost (against DNS rebinding)."""
+    """Host names that the control plane accepts besides its own address and localhost. This prevents DNS rebinding."""
     data: Annotated[str, Field(min_length=1)] = "var/kv"
-    """Directory of the keys; made when it is not there. One node has it at a time."""
+    """The data directory, which is created if it is missing. Only one node can use it at a time."""
     write: Literal["flushed", "quorum", "local", "memory"] = "flushed"
-    """When a write is answered. `flushed`: when it is on the disk, in a cluster on those of most nodes that keep the
-    key, so that nothing that was answered is ever lost. `quorum`: when most of them have it, and flush it within a
-    second: it survives their processes, not the power of most. `local`: when the leader has it; if he dies first it is
-    lost.
-    `memory`, only for a node that stands alone: at once, without a log; a crash loses what came after the last copy.
-    Connections may choose by `CONSISTENCY WRITE`."""
+    """When a write is acknowledged. `flushed`: after it is synced to disk (in a cluster, on a majority of the
+    replicas), so acknowledged writes are never lost. `quorum`: after a majority has received it; they sync within a
+    second, so it survives process crashes but not a power loss on the majority. `local`: after the leader has it; it is
+    lost if the leader fails before replicating it. `memory` (standalone only): immediately and without a log; a crash
+    loses all writes since the last snapshot. A connection can override this with `CONSISTENCY WRITE`.
+    """
     password: SecretStr | None = None
-    """What clients must know; required when `listen` is reachable from other machines."""
+    """The password for clients; required when `listen` is reachable from other machines."""
     password_file: str | None = None
     """File that holds the password."""
     tls: Tls | None = None
-    """With it all addresses of `listen` speak TLS, but unix sockets: clients say `rediss://`."""
+    """Enables TLS on all `listen` addresses except Unix sockets. Clients then use `rediss://`."""
     peers: Annotated[tuple[PeerAddress, ...], Listed, Field(max_length=PEERS_MAX)] = ()
     """The initial nodes of a cluster, including this one, as `1=10.0.0.1:6382`; the same on each. They wait until
     `fastcore kv bootstrap` has run once, and afterwards use the list to find each other. Later nodes use `join`. With
@@ -154,23 +165,27 @@ class Kv(Section):
     """With `peers`: this node's number in that list. A node that has lost its data keeps the setting, but rejoins
     under a new ID."""
     join: Annotated[tuple[SocketAddress, ...], Listed, Field(max_length=PEERS_MAX)] = ()
-    """Nodes of a running cluster, by their addresses for other nodes: this one gets its share of the keys."""
+    """Peer addresses of nodes in a running cluster. This node joins that cluster and receives a share of its keys."""
     groups: Annotated[int, Field(ge=1, lt=GROUPS_MAX), Whole] = 64
-    """With `peers`: into how many parts the keys are cut, for good. Each is kept, led and moved by itself."""
+    """With `peers`: the number of Raft groups (shards) into which the keys are divided. It cannot be changed later."""
     replicas: Annotated[int, Field(ge=1, le=REPLICAS_MAX), Whole] = 3
-    """With `peers`: how many nodes are to keep each key, to begin with."""
+    """With `peers`: the initial number of replicas of each key."""
     zone: Annotated[str, Field(max_length=64)] = ""
-    """What may fail as a whole: a rack, a data centre. No zone keeps more copies of a key than it must."""
+    """This node's failure domain, such as a rack or a data centre. Replicas are spread across zones as far as
+    possible.
+    """
     weight: Annotated[float, Field(ge=0.01, le=100)] = 1.0
-    """How much this node is to keep, compared with others."""
+    """This node's share of the replicas, relative to the other nodes."""
     peer_listen: SocketAddress = Address("127.0.0.1", 6382)
-    """Address for the other nodes: TCP, and UDP for what they say of each other."""
+    """Address for other nodes: TCP for replication, and UDP for gossip."""
     peer_announce: SocketAddress | None = None
-    """Where other nodes find this one. By itself what `peers` has for it; with `join`, `peer_listen`."""
+    """The address announced to other nodes. The default is this node's entry in `peers`, or `peer_listen` with
+    `join`.
+    """
     peer_secret: SecretStr | None = None
-    """What nodes must know to be one, at least 16 bytes; required with `peers` and `join`."""
+    """The shared secret that authenticates nodes, at least 16 bytes; required with `peers` and `join`."""
     peer_secret_file: str | None = None
-    """File that holds it."""
+    """File that holds the peer secret."""
     peer_secret_alternate: SecretStr | None = None
     """A second secret that is accepted from other nodes, so that `peer_secret` can be changed one node at a time."""
     peer_secret_alternate_file: str | None = None
@@ -178,30 +193,35 @@ class Kv(Section):
     peer_tls: PeerTls | None = None
     """Mutual TLS between nodes; set it on all of them. It requires `ca_file`, whose CA should sign only for nodes."""
     announce: SocketAddress | None = None
-    """In a cluster: where clients are sent to when this node has what they want. By itself the host where other nodes
-    find it, and the port of `listen`."""
-    read: Reading = "linearizable"
-    """In a cluster: what a read may tell. `linearizable`: all that anybody was told before; the leader asks the others
-    whether it still leads, once for all reads of a moment. `lease`: the same, as long as the nodes' clocks run alike.
-    `session`: all that this connection was told, by any node that has it. `any`: what the node has, which may be of the
-    past. Connections may choose by `CONSISTENCY READ`."""
+    """In a cluster: the address to which clients are redirected for this node's keys. The default is the host announced
+    to other nodes, with the port of `listen`.
+    """
+    read: ReadConsistency = "linearizable"
+    """In a cluster: the consistency of reads. `linearizable`: a read sees every acknowledged write; the leader confirms
+    its leadership with a quorum once per batch of reads (ReadIndex). `lease`: the same guarantee, provided that the
+    nodes' clocks run at about the same rate. `session`: any replica that has everything this connection has seen may
+    respond. `any`: any replica may respond, possibly with stale data. A connection can override this with `CONSISTENCY
+    READ`.
+    """
     rules: Annotated[tuple[Rule, ...], Field(max_length=64)] = ()
-    """Other levels for keys that begin in some way; the first that fits counts."""
+    """Consistency levels for particular key prefixes. The first matching rule applies."""
     available: Annotated[tuple[Available, ...], Field(max_length=SPACES_MAX)] = ()
-    """Keys that can always be written, on both sides of a partition too, by their prefixes; the same on each node."""
+    """Prefixes of leaderless (CRDT) keys, which stay writable on both sides of a partition. Must be the same on all
+    nodes.
+    """
     checksum_interval: Duration = 600_000
     """In a cluster: the time between comparisons of each group's replicas by checksum. 0 disables the background check;
     `fastcore kv verify` still works."""
     pid_file: str | None = None
     """The master writes its process id here."""
     timeouts: Timeouts = Timeouts()
-    """How long is waited for whom."""
+    """Timeouts for clients, the disk and elections."""
     limits: Limits = Limits()
-    """Bounds, each with what happens beyond it."""
+    """Limits on clients, memory and the log."""
     copies: Copies = Copies()
-    """When all keys are copied to a file of their own."""
+    """When snapshots are written."""
     slow: Slow = Slow()
-    """What SLOWLOG keeps."""
+    """The log of slow commands (SLOWLOG)."""
     scripting: Scripting = Scripting()
     """Lua scripts."""
 
@@ -214,7 +234,7 @@ class Kv(Section):
         return (*self.listen, self.control, *([self.peer_listen] if self.is_clustered else []))
 
 
-def _findings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
+def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
     has_token = settings.control_token is not None or settings.control_token_file is not None
     yield from check_addresses(settings.listen, (), settings.control, has_token)
     if settings.password is None and settings.password_file is None:
@@ -228,10 +248,10 @@ def _findings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Finding]:
     if settings.peer_tls is not None:
         yield from check_peer_tls(settings.peer_tls)
     if settings.peers or settings.join or settings.node:
-        yield from _findings_of_cluster(settings)
+        yield from _check_cluster(settings)
     yield from check_spaces(settings.available)
     if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():
-        yield ("data",), f"{settings.data} is no directory"
+        yield ("data",), f"{settings.data} is not a directory"
 
 
 def _check_secret_lengths(settings: Kv) -> Iterator[Finding]:
@@ -246,45 +266,45 @@ def _check_secret_lengths(settings: Kv) -> Iterator[Finding]:
             yield path, f"the secret must be at least {SECRET_MIN} bytes long, but has {length}"
 
 
-def _findings_of_cluster(settings: Kv) -> Iterator[Finding]:
-    yield from _findings_of_peers(settings)
+def _check_cluster(settings: Kv) -> Iterator[Finding]:
+    yield from _check_peers(settings)
     if settings.peer_secret is None and settings.peer_secret_file is None:
-        yield ("peers" if settings.peers else "join",), "nodes know each other by peer_secret: there is none"
+        yield ("peers" if settings.peers else "join",), "cluster mode requires peer_secret or peer_secret_file"
     if settings.write == "memory":
-        yield ("write",), "a cluster answers a write when most nodes that keep it have it on their disks: use `flushed`"
-    if settings.limits.request > SHARED_REQUEST_MAX:
-        yield ("limits", "request"), "in a cluster at most 32MB"
+        yield ("write",), "cluster mode does not support `memory`: use `flushed`, `quorum` or `local`"
+    if settings.limits.request > CLUSTER_REQUEST_MAX:
+        yield ("limits", "request"), "must be at most 32MB in a cluster"
     if settings.peer_listen.path:
-        yield ("peer_listen",), "other nodes cannot reach a unix socket"
+        yield ("peer_listen",), "must be a TCP address: other nodes cannot reach a unix socket"
     if any(collide(settings.peer_listen, other) for other in (*settings.listen, settings.control)):
         yield ("peer_listen",), f"{settings.peer_listen} is also an address of listen or control"
     if settings.announce is not None and (settings.announce.path or settings.announce.is_any):
-        yield ("announce",), f"clients cannot be sent to {settings.announce}"
+        yield ("announce",), f"must be a specific host and port to redirect clients to, not {settings.announce}"
     if settings.announce is None and all(address.path for address in settings.listen):
-        yield ("listen",), "clients that are sent to this node need a port"
+        yield ("listen",), "must include a TCP address, so that clients can be redirected to this node"
 
 
-def _findings_of_peers(settings: Kv) -> Iterator[Finding]:
-    """Who this node is, and where."""
+def _check_peers(settings: Kv) -> Iterator[Finding]:
+    """Check this node's number and the peer addresses."""
     numbers = [peer.node for peer in settings.peers]
     if settings.peers and settings.join:
-        yield ("join",), "a node begins a cluster (`peers`) or joins one (`join`), not both"
+        yield ("join",), "`peers` (create a cluster) and `join` (join an existing one) must not both be set"
     if settings.node not in numbers and not settings.join:
-        yield ("node",), f"`peers` has no node {settings.node}: say which of them this one is"
+        yield ("node",), f"`peers` has no node {settings.node}: `node` must be this node's number in that list"
     if settings.node and settings.join:
-        yield ("node",), "who joins draws a number of its own"
-    for place, number in enumerate(numbers):
-        if number in numbers[:place]:
-            yield ("peers", place), f"node {number} is there twice"
-    for place, address in enumerate(settings.join):
+        yield ("node",), "must not be set with `join`, because a joining node gets a random ID"
+    for index, number in enumerate(numbers):
+        if number in numbers[:index]:
+            yield ("peers", index), f"node {number} is listed twice"
+    for index, address in enumerate(settings.join):
         if address.path or address.is_any:
-            yield ("join", place), f"nobody is reached at {address}"
+            yield ("join", index), f"must be the host and port of another node, not {address}"
     announced = settings.peer_announce
     if announced is not None and (announced.path or announced.is_any):
-        yield ("peer_announce",), f"other nodes cannot reach {announced}"
+        yield ("peer_announce",), f"must be a host and port that other nodes can reach, not {announced}"
     if announced is None and settings.join and settings.peer_listen.is_any:
-        yield ("peer_listen",), "other nodes must find this one: name its address here, or in peer_announce"
+        yield ("peer_listen",), "must be a specific address that other nodes can reach, unless peer_announce is set"
 
 
-_settings = ServiceSettings(Kv, PREFIX, _findings, ("control_token", "password", *PEER_SECRETS))
+_settings = ServiceSettings(Kv, PREFIX, _check_settings, ("control_token", "password", *PEER_SECRETS))
 load_settings, checked = _settings.load, _settings.checked

@@ -1,4 +1,4 @@
-"""Settings of keys that can always be written: docs/kv/available.md."""
+"""Settings of leaderless (CRDT) keys; see docs/kv/available.md."""
 
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Literal
@@ -12,9 +12,9 @@ SPACES_MAX = 16
 REPLICAS_MAX = 32
 
 
-def _prefix(text: str) -> str:
+def _check_prefix(text: str) -> str:
     if not 1 <= len(text.encode()) <= 63 or "\0" in text:
-        raise ValueError("1 to 63 bytes, none of them null")
+        raise ValueError("the prefix must be 1 to 63 bytes long and must not contain NUL bytes")
     return text
 
 
@@ -22,25 +22,33 @@ Replicas = Annotated[int, Field(ge=1, le=REPLICAS_MAX), Whole]
 
 
 class Available(Section):
-    prefix: Annotated[str, AfterValidator(_prefix)]
-    """With which the keys begin."""
+    prefix: Annotated[str, AfterValidator(_check_prefix)]
+    """Keys that start with this prefix are leaderless."""
     kind: Literal["register", "siblings", "set", "counter"]
-    """What becomes of concurrent writes; for as long as the keys live."""
+    """The CRDT type, which determines how concurrent writes merge. It cannot change while such keys exist."""
     n: Replicas = 3
-    """How many nodes have a key."""
+    """The number of replicas of each key."""
     r: Replicas = 1
-    """How many of them answer a read."""
+    """The read quorum: the number of replicas that must respond to a read."""
     w: Replicas = 1
-    """How many must have a write before it is answered. 1: it can be written wherever one of them is reached."""
+    """The write quorum: the number of replicas that must store a write before it is acknowledged. With 1, a write
+    succeeds as long as any replica is reachable.
+    """
     siblings: Annotated[int, Field(ge=1, le=1000), Whole] = 16
-    """With `kind: siblings`: the most values side by side; beyond it a write must say what it has seen."""
+    """With `kind: siblings`: the maximum number of concurrent values. At the limit, a write must pass a causal
+    context.
+    """
 
 
-def check_spaces(spaces: Sequence[Available]) -> Iterator[Finding]:
-    for place, space in enumerate(spaces):
-        for name, needed in (("r", space.r), ("w", space.w)):
-            if needed > space.n:
-                yield ("available", place, name), f"{needed} of {space.n} nodes cannot answer"
-        for other in spaces[:place]:
-            if space.prefix.startswith(other.prefix) or other.prefix.startswith(space.prefix):
-                yield ("available", place, "prefix"), f"keys would belong to {other.prefix!r} and to {space.prefix!r}"
+def check_spaces(entries: Sequence[Available]) -> Iterator[Finding]:
+    """Yield an error for each quorum that exceeds `n`, and for each pair of overlapping prefixes."""
+    for index, entry in enumerate(entries):
+        for name, quorum in (("r", entry.r), ("w", entry.w)):
+            if quorum > entry.n:
+                yield ("available", index, name), f"the quorum must be at most n ({entry.n}), not {quorum}"
+        for other in entries[:index]:
+            if entry.prefix.startswith(other.prefix) or other.prefix.startswith(entry.prefix):
+                yield (
+                    ("available", index, "prefix"),
+                    (f"prefixes must not overlap, but {other.prefix!r} and {entry.prefix!r} do"),
+                )

@@ -16,6 +16,7 @@ class PeerTls(Tls):
 
 
 def check_peer_tls(tls: PeerTls) -> Iterator[Finding]:
+    """Yield the errors in `peer_tls`, which must require client certificates."""
     clients = tls.client_auth()
     if clients is None:
         yield ("peer_tls",), "required key ca_file is missing: nodes must verify each other's certificates"

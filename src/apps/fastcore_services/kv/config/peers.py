@@ -1,4 +1,4 @@
-"""The nodes that begin a cluster, as settings name them."""
+"""Parses the `peers` setting, which lists the initial nodes of a cluster."""
 
 from dataclasses import dataclass
 from typing import Annotated, Any
@@ -10,7 +10,7 @@ from fastcore_services.common.config.units import Address, parse_address
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A node's number, and where other nodes reach it."""
+    """A node's number and its address for other nodes."""
 
     node: int
     address: Address
@@ -20,15 +20,15 @@ class Peer:
 
 
 def parse_peer(value: Any) -> Peer:
-    """`1=host:port`. Raises ValueError with the reason."""
+    """Parse `NUMBER=host:port`. Raises ValueError if the value is invalid."""
     if isinstance(value, Peer):
         return value
     number, equals, address = value.partition("=") if isinstance(value, str) else ("", "", "")
     if not equals or not number.isascii() or not number.isdigit() or not 1 <= int(number) < 1 << 53:
-        raise ValueError(f"{value!r}: write NUMBER=host:port, the number from 1 on")
+        raise ValueError(f"a peer must be NUMBER=host:port with a positive number, not {value!r}")
     found = parse_address(address)
     if found.path or found.is_any:
-        raise ValueError(f"{value!r}: other nodes cannot reach {found}")
+        raise ValueError(f"{value!r}: the address must be a host and port that other nodes can reach")
     return Peer(int(number), found)
 
 

@@ -1,4 +1,4 @@
-"""The control plane: health, figures, settings."""
+"""Assembles the control plane's WSGI application."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -19,12 +19,13 @@ if TYPE_CHECKING:
 
 
 STATISTICS = (
-    "Lists of one length: clients, keys and their bytes, what there was a second, and how long the disk took to keep "
-    "what was written (seconds; null: nothing was)."
+    "Time series of equal length: clients, keys, memory, rates per second, and fsync latency in seconds (null if "
+    "there was no fsync)."
 )
 
 
 def create_app(service: "KvService") -> "falcon.App[Any, Any]":
+    """Create the control plane's Falcon application for `service`."""
     return create_control_app(
         "fastcore kv: control plane",
         Plane(service),
@@ -40,7 +41,7 @@ def create_app(service: "KvService") -> "falcon.App[Any, Any]":
 
 
 class Plane:
-    """Implements the `Plane` protocol of the shared control plane."""
+    """Provides the node's readiness, status and metrics to the shared control endpoints."""
 
     def __init__(self, service: "KvService"):
         self._service = service
@@ -50,21 +51,21 @@ class Plane:
         node = self._service.node
         if node is None:
             return ["the service has not started"]
-        figures, cluster = node.stats(), self._service.cluster
-        trouble = cluster.agent.trouble() if cluster else ""
-        is_leaderless = not figures["ready"] and not trouble
+        stats, cluster = node.stats(), self._service.cluster
+        error = cluster.agent.trouble() if cluster else ""
+        lacks_leader = not stats["ready"] and not error
         return [
             *(["stopping"] if self._service.draining else []),
-            *([trouble] if trouble else []),
-            *(["the log cannot be written: reads are answered, writes refused"] if has_failed(figures) else []),
-            *(["groups of keys have no leader: most of their nodes cannot be reached"] if is_leaderless else []),
+            *([error] if error else []),
+            *(["the node is read-only because the log cannot be written"] if has_failed(stats) else []),
+            *(["some groups have no leader: a majority of their replicas is unreachable"] if lacks_leader else []),
         ]
 
     def status(self) -> dict[str, Any]:
         node = self._service.node
         if node is None:
             return {}
-        figures = node.stats()
+        stats = node.stats()
         shown = (
             "clients",
             "blocked",
@@ -76,7 +77,7 @@ class Plane:
             "commands",
             *(("groups", "leads", "leaderless", "connected") if self._service.settings.is_clustered else ()),
         )
-        return {"node": node.id} | {name: figures[name] for name in shown}
+        return {"node": node.id} | {name: stats[name] for name in shown}
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
         self._service.figures.publish()

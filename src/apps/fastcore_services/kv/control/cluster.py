@@ -1,4 +1,4 @@
-"""The control plane's part about the cluster. Any node can be asked: changes go on to the one that leads group 0."""
+"""The `/cluster` endpoints. Every node serves them, and forwards changes to the leader of group 0."""
 
 import time
 from typing import TYPE_CHECKING
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 class Changed(Struct, frozen=True):
     epoch: int
-    """Of the document that has the change."""
+    """The epoch of the cluster metadata that includes the change."""
 
 
 class Bootstrapped(Struct, frozen=True):
     cluster_id: str
 
 
-class Wanted(Struct, frozen=True, forbid_unknown_fields=True):
+class ReplicaCount(Struct, frozen=True, forbid_unknown_fields=True):
     replicas: Replicas
 
 
@@ -42,18 +42,20 @@ class ChecksumsRequested(Struct, frozen=True):
     """By group: the last applied log index that this node knows of. The new checksums have higher indexes."""
 
 
-REFUSALS = {
+CHANGE_ERRORS = {
     404: "there is no such node",
-    409: "it cannot be done now; the detail says why",
-    503: "most nodes that keep the cluster's document cannot be reached: nobody knows whether it has happened",
+    409: "the cluster's current state does not allow the change; `detail` gives the reason",
+    503: "the metadata group has no quorum; the change may or may not have been applied",
 }
 
 
 class ClusterViews:
+    """The endpoints that show and change the cluster."""
+
     def __init__(self, service: "KvService"):
         self._service = service
         self.endpoints = [
-            Endpoint("/cluster", "Nodes, groups, and what is on its way.", self._show, schema=ClusterView),
+            Endpoint("/cluster", "Show the nodes, groups and pending replica moves.", self._show, schema=ClusterView),
             Endpoint(
                 "/cluster/bootstrap",
                 "Create a new cluster from the nodes in `peers`. This is needed once.",
@@ -65,18 +67,18 @@ class ClusterViews:
                     503: "a node in `peers` is not reachable yet",
                 },
             ),
-            self._change("/cluster/nodes/{node}/drain", "Others get what this node has; it serves until then.", Drain),
-            self._change("/cluster/nodes/{node}/resume", "It is to have its share after all.", Resume),
-            self._change("/cluster/nodes/{node}/fail", "It will not return: others get what it had now.", Fail),
-            self._change("/cluster/nodes/{node}/remove", "Forget a node that has nothing left.", Remove),
+            self._change("/cluster/nodes/{node}/drain", "Move all data off a node, which serves meanwhile.", Drain),
+            self._change("/cluster/nodes/{node}/resume", "Cancel the draining of a node.", Resume),
+            self._change("/cluster/nodes/{node}/fail", "Mark a node as failed and rebuild its replicas now.", Fail),
+            self._change("/cluster/nodes/{node}/remove", "Remove a drained or failed node from the cluster.", Remove),
             Endpoint(
                 "/cluster/replicas",
-                "How many nodes are to keep each key.",
+                "Set the number of replicas of each key.",
                 self._replicate,
                 method="POST",
                 schema=Changed,
-                body=Wanted,
-                errors=REFUSALS,
+                body=ReplicaCount,
+                errors=CHANGE_ERRORS,
             ),
             Endpoint(
                 "/cluster/checksums",
@@ -90,26 +92,32 @@ class ClusterViews:
         ]
 
     def _change(self, path: str, summary: str, kind: type[Drain | Resume | Fail | Remove]) -> Endpoint:
-        def answer(req: falcon.Request, resp: falcon.Response, node: str) -> None:
-            known = self._running().agent.cluster
+        def handle(req: falcon.Request, resp: falcon.Response, node: str) -> None:
+            known = self._runtime().agent.cluster
             if not node.isdecimal() or known is None or int(node) not in known.nodes:
                 raise falcon.HTTPNotFound(description=f"there is no node {node}")
             if kind is Remove:
                 self._check_empty(int(node))
-            self._ask(resp, kind(int(node)))
+            self._submit(resp, kind(int(node)))
 
-        return Endpoint(path, summary, answer, method="POST", schema=Changed, errors=REFUSALS)
+        return Endpoint(path, summary, handle, method="POST", schema=Changed, errors=CHANGE_ERRORS)
 
     def _check_empty(self, number: int) -> None:
-        """The document knows of groups alone. Whether a node has available keys, only that node can say."""
+        """Require the node to be drained or failed. The metadata alone does not show whether it has leaderless keys."""
         [state] = [node.state for node in self._view().nodes if node.id == number]
         if state not in ("drained", "failed"):
-            do = "give it up if it will not return" if state == "silent" else "drain it, and wait until it has nothing"
-            raise falcon.HTTPConflict(description=f"node {number} is {state}, and may have keys that others lack: {do}")
+            advice = (
+                ("mark it as failed if it will not return")
+                if state == "silent"
+                else "drain it and wait until it is drained"
+            )
+            raise falcon.HTTPConflict(
+                description=f"node {number} is {state}, and may have keys that others lack: {advice}"
+            )
 
     def _view(self) -> ClusterView:
-        running = self._running()
-        return view(running.agent, running.members, time.monotonic())
+        runtime = self._runtime()
+        return view(runtime.agent, runtime.members, time.monotonic())
 
     def _show(self, req: falcon.Request, resp: falcon.Response) -> None:
         resp.data = msgspec.json.encode(self._view())
@@ -117,7 +125,7 @@ class ClusterViews:
 
     def _bootstrap(self, req: falcon.Request, resp: falcon.Response) -> None:
         try:
-            resp.media = {"cluster_id": self._running().bootstrap()}
+            resp.media = {"cluster_id": self._runtime().bootstrap()}
         except PeersMissingError as error:
             raise falcon.HTTPServiceUnavailable(description=str(error)) from None
         except BootstrapError as error:
@@ -125,39 +133,43 @@ class ClusterViews:
 
     def _replicate(self, req: falcon.Request, resp: falcon.Response) -> None:
         try:
-            wanted = msgspec.json.decode(req.bounded_stream.read(), type=Wanted)
+            body = msgspec.json.decode(req.bounded_stream.read(), type=ReplicaCount)
         except msgspec.DecodeError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
-        self._ask(resp, Replicate(wanted.replicas))
+        self._submit(resp, Replicate(body.replicas))
 
     def _start_checksums(self, req: falcon.Request, resp: falcon.Response) -> None:
         try:
             groups = msgspec.json.decode(req.bounded_stream.read() or b"{}", type=ChecksumGroups).groups
         except msgspec.DecodeError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
-        agent = self._running().agent
+        agent = self._runtime().agent
         if agent.cluster is None or agent.trouble():
             raise falcon.HTTPServiceUnavailable(description=agent.trouble())
         numbers = set(agent.cluster.groups if groups is None else groups)
         if unknown := numbers - agent.cluster.groups.keys():
             raise falcon.HTTPNotFound(description=f"there is no group {min(unknown)}")
         words = agent.heard.words(time.monotonic()).values()
-        applied = {i: max((w.copies[i].decided for w in words if i in w.copies), default=0) for i in numbers}
+        applied = {
+            i: max((status.copies[i].decided for status in words if i in status.copies), default=0) for i in numbers
+        }
         agent.request_checksums(numbers)
         resp.data, resp.content_type = msgspec.json.encode(ChecksumsRequested(applied)), falcon.MEDIA_JSON
 
-    def _running(self) -> Running:
+    def _runtime(self) -> Running:
         if self._service.cluster is None:
             raise falcon.HTTPServiceUnavailable(description="no node runs in this process")
         return self._service.cluster
 
-    def _ask(self, resp: falcon.Response, command: Command) -> None:
+    def _submit(self, resp: falcon.Response, command: Command) -> None:
         try:
-            epoch, refused = self._running().ask(command)
+            epoch, refused = self._runtime().ask(command)
         except gevent.Timeout:
             epoch, refused = 0, ""
         if not epoch:
-            raise falcon.HTTPServiceUnavailable(description=refused or "no answer: it may have happened, or not")
+            raise falcon.HTTPServiceUnavailable(
+                description=refused or "the request timed out; the change may or may not have been applied"
+            )
         if refused:
             raise falcon.HTTPConflict(description=refused)
         resp.media = {"epoch": epoch}

@@ -1,4 +1,4 @@
-"""What is wrong with a node or its cluster, and what to do about it: for operators."""
+"""Detects problems of a node or its cluster, and gives operators advice on each."""
 
 from collections.abc import Collection, Iterator, Mapping
 
@@ -10,55 +10,57 @@ from fastcore_services.kv.cluster.entry_skipping import EXCLUDED
 from fastcore_services.kv.cluster.metadata.state import SLOTS
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView, find_degraded_groups
 
-NAMED_MAX = 5
-"""Of many nodes; the others are counted."""
+LISTED_MAX = 5
+"""Maximum number of nodes or prefixes that are listed individually."""
 
 
 class Trouble(Struct, frozen=True):
+    """A problem and the recommended action."""
+
     what: str
     do: str
     severe: bool = False
-    """Something cannot be read or written."""
+    """Whether some data cannot be read or written."""
     degraded: bool = False
     """The cluster tolerates fewer failures than it should, so no other node should be stopped."""
 
 
-def has_failed(figures: Mapping[str, int]) -> bool:
-    """One of its two logs takes nothing any more: that of the groups, or that of available keys."""
-    return bool(figures["error"] or figures["available_error"])
+def has_failed(stats: Mapping[str, int]) -> bool:
+    """Return whether the main write-ahead log or the store of leaderless keys has failed and rejects writes."""
+    return bool(stats["error"] or stats["available_error"])
 
 
-def of_node(figures: Mapping[str, int], memory_max: int) -> Iterator[Trouble]:
-    """figures: `Node.stats()`. memory_max: limits.memory."""
-    if has_failed(figures):
+def of_node(stats: Mapping[str, int], memory_max: int) -> Iterator[Trouble]:
+    """Yield the problems of a node, given `Node.stats()` and the setting `limits.memory`."""
+    if has_failed(stats):
         yield Trouble(
-            "The disk failed, so this node takes no writes.",
+            "The disk failed, so this node rejects writes.",
             "The server log has the error. Fix the disk and restart the node; acknowledged writes are intact.",
             True,
         )
-    elif figures["full"]:
+    elif stats["full"]:
         yield Trouble(
-            "The disk is full: soon this node takes only commands that make room.",
+            "The disk is full: this node will soon reject all writes except deletions.",
             "Free disk space; writes then resume without a restart. Deleting keys does not free a full disk.",
             True,
         )
-    if figures["copy_error"]:
+    if stats["copy_error"]:
         yield Trouble(
-            "The last copy of all keys failed, so the log grows.",
-            "The log says why. Most often there is no room for a second copy beside the first.",
+            "The last snapshot failed, so the write-ahead log cannot be truncated.",
+            "See the server log for the cause; usually the disk has no space for a second snapshot.",
         )
-    if memory_max and figures["bytes"] > 0.9 * memory_max:
+    if memory_max and stats["bytes"] > 0.9 * memory_max:
         yield Trouble(
-            f"Keys take {figures['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
-            "Raise it, delete keys, or give them an end (EXPIRE). In a cluster, add a node.",
+            f"Keys take {stats['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
+            "Raise the limit, delete keys, or set TTLs with EXPIRE. In a cluster, add a node.",
         )
-    if error := figures["clock_error_ms"]:
+    if error := stats["clock_error_ms"]:
         yield Trouble(
             f"This node's system clock is {abs(error) / 1000:.0f} s {'behind' if error < 0 else 'ahead of'} the "
             "cluster's time, so the node uses the cluster's time.",
             "Correct the system clock, for example with NTP. No restart is needed.",
         )
-    if jump := figures["clock_jump_ms"]:
+    if jump := stats["clock_jump_ms"]:
         yield Trouble(
             f"The clock jumped {'back' if jump < 0 else 'forward'} by {abs(jump) / 1000:.0f} s within the last hour, "
             f"so keys from before the jump may expire {'late' if jump < 0 else 'early'}.",
@@ -70,39 +72,39 @@ def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
     """Yield the problems of a cluster, the most urgent first."""
     if cluster.trouble:
         yield Trouble(f"This node is not a working cluster member: {cluster.trouble}.", _advise_outsider(cluster), True)
-        return  # Its view is stale, so advice based on it could harm the working nodes.
+        return  # This node's view is stale, so advice based on it could harm the working nodes.
     if not cluster.nodes:
         return
-    yield from _leaderless(cluster.groups)
-    yield from _diverged(cluster.groups)
-    yield from _down(cluster)
+    yield from _check_leaders(cluster.groups)
+    yield from _check_checksums(cluster.groups)
+    yield from _check_liveness(cluster)
     if groups := find_degraded_groups(cluster):
         yield Trouble(
             f"{len(groups)} of {len(cluster.groups)} groups are degraded: a replica is down, lagging or missing.",
-            "Do not stop another node. Replicas catch up by themselves once their nodes are up.",
+            "Do not stop another node. Replicas catch up automatically once their nodes are up.",
             degraded=True,
         )
-    for refusal in cluster.refused_prefixes[:NAMED_MAX]:
+    for refusal in cluster.refused_prefixes[:LISTED_MAX]:
         yield Trouble(  # The cluster does not count as degraded, so that a rolling change can proceed.
             f"This node refuses some keys, because {refusal}.",
             "Finish the rolling change, or correct this node's setting and restart it.",
         )
-    for foreign in cluster.foreign[:NAMED_MAX]:
+    for foreign in cluster.foreign[:LISTED_MAX]:
         yield Trouble(
             f"Node {foreign.id} at {foreign.address} was refused: it belongs to another cluster, {foreign.cluster_id}.",
             "Stop the node that has the wrong data directory, move that directory away, and start the node again.",
         )
-    for node in [node for node in cluster.nodes if abs(node.clock_offset) > SKEW_MAX][:NAMED_MAX]:
+    for node in [node for node in cluster.nodes if abs(node.clock_offset) > SKEW_MAX][:LISTED_MAX]:
         yield Trouble(
             f"Clock skew: the clock of node {node.id} is {describe_offset(node.clock_offset)}.",
             "Correct its clock, for example with NTP; no restart is needed. Expiry and leaderless keys depend on it.",
         )
     if nodes := [node for node in cluster.nodes if node.stalled]:
         yield Trouble(
-            f"{_names(nodes)} {_agree('is', nodes)} overloaded and will lead no groups for a while.",
+            f"{_names(nodes)} {_conjugate('is', nodes)} overloaded and will lead no groups for a while.",
             "Its disk or CPU is too slow, or shared with other processes: see log_sync_seconds and the load.",
         )
-    yield from _capacity(cluster)
+    yield from _check_capacity(cluster)
 
 
 def _advise_outsider(cluster: ClusterView) -> str:
@@ -116,10 +118,10 @@ def _advise_outsider(cluster: ClusterView) -> str:
     return "If this persists, check that the nodes reach each other by TCP and UDP and have the same peer_secret."
 
 
-def _capacity(cluster: ClusterView) -> Iterator[Trouble]:
+def _check_capacity(cluster: ClusterView) -> Iterator[Trouble]:
     if nodes := [node for node in cluster.nodes if node.state == "drained"]:
         yield Trouble(
-            f"{_names(nodes)} {_agree('has', nodes)} been drained.",
+            f"{_names(nodes)} {_conjugate('has', nodes)} been drained.",
             "Remove it with `fastcore kv remove` and stop it, or resume it.",
         )
     if nodes := [node for node in cluster.nodes if node.state == "draining" and node.copies and not node.to_go]:
@@ -134,7 +136,7 @@ def _capacity(cluster: ClusterView) -> Iterator[Trouble]:
         )
 
 
-def _diverged(groups: Collection[GroupView]) -> Iterator[Trouble]:
+def _check_checksums(groups: Collection[GroupView]) -> Iterator[Trouble]:
     """Report the groups whose replicas have different checksums."""
     if mismatches := [group.mismatch for group in groups if group.mismatch]:
         nodes = ", ".join(map(str, sorted({node for mismatch in mismatches for node in mismatch.diverged})))
@@ -142,25 +144,25 @@ def _diverged(groups: Collection[GroupView]) -> Iterator[Trouble]:
         yield Trouble(f"{what} Diverged node(s): {nodes}.", checksums.ADVICE, True)
 
 
-def _leaderless(groups: Collection[GroupView]) -> Iterator[Trouble]:
-    leaderless = [group for group in groups if not group.leader]
-    slots = sum(group.slots[1] - group.slots[0] + 1 for group in leaderless if group.slots)
+def _check_leaders(groups: Collection[GroupView]) -> Iterator[Trouble]:
+    without_leader = [group for group in groups if not group.leader]
+    slots = sum(group.slots[1] - group.slots[0] + 1 for group in without_leader if group.slots)
     if slots:
         yield Trouble(
             f"{max(1, round(100 * slots / SLOTS))} % of the keys can be neither read nor written: "
-            f"{len(leaderless)} groups have no leader.",
+            f"{len(without_leader)} groups have no leader.",
             "Unless this is an election, which takes seconds, a majority of their nodes is down: start them again. "
             "If they are lost for good, stop all survivors and run `fastcore kv repair --force-new-cluster` on one.",
             True,
         )
-    elif leaderless:
+    elif without_leader:
         yield Trouble("Group 0 has no leader, so no replica can move.", "Start the nodes that are down.", degraded=True)
 
 
-def _down(cluster: ClusterView) -> Iterator[Trouble]:
+def _check_liveness(cluster: ClusterView) -> Iterator[Trouble]:
     if nodes := [node for node in cluster.nodes if node.state == "silent"]:
         yield Trouble(
-            f"{_names(nodes)} {_agree('is', nodes)} down.",
+            f"{_names(nodes)} {_conjugate('is', nodes)} down.",
             "Start it again; if its disk is lost, with an empty data directory. After five minutes its replicas are "
             "rebuilt on other nodes. If it will not return, run `fastcore kv remove`.",
             degraded=True,
@@ -168,7 +170,7 @@ def _down(cluster: ClusterView) -> Iterator[Trouble]:
     if nodes := [node for node in cluster.nodes if node.state == "failed"]:
         left = sum(node.copies for node in nodes)
         yield Trouble(
-            f"{_names(nodes)} {_agree('has', nodes)} been marked as failed.",
+            f"{_names(nodes)} {_conjugate('has', nodes)} been marked as failed.",
             f"{left} replicas remain to be rebuilt. If there are fewer other nodes than replicas, add a node."
             if left
             else "Its replicas have been rebuilt. Start it again, or run `fastcore kv remove`.",
@@ -177,10 +179,10 @@ def _down(cluster: ClusterView) -> Iterator[Trouble]:
 
 
 def _names(nodes: Collection[NodeView]) -> str:
-    named = [str(node.id) for node in nodes][:NAMED_MAX]
-    more = f" and {len(nodes) - NAMED_MAX} more" if len(nodes) > NAMED_MAX else ""
+    named = [str(node.id) for node in nodes][:LISTED_MAX]
+    more = f" and {len(nodes) - LISTED_MAX} more" if len(nodes) > LISTED_MAX else ""
     return f"{'Nodes' if len(nodes) > 1 else 'Node'} {', '.join(named)}{more}"
 
 
-def _agree(verb: str, nodes: Collection[NodeView]) -> str:
+def _conjugate(verb: str, nodes: Collection[NodeView]) -> str:
     return {"is": "are", "has": "have"}[verb] if len(nodes) > 1 else verb

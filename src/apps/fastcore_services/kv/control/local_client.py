@@ -1,4 +1,4 @@
-"""The control plane as a client of its own node, for what Redis' commands tell operators."""
+"""A RESP client with which the control plane runs administrative commands on its own node."""
 
 from typing import Any
 
@@ -8,39 +8,39 @@ from gevent import socket
 from fastcore.resp import Reader, ReplyError, pack_many
 from fastcore_services.kv.config import Kv
 
-SECONDS = 5.0
-PIECE = 65536
+TIMEOUT = 5.0
+READ_BYTES = 65536
 NAME = "control-plane"
-"""Among the node's clients."""
+"""The name of this connection in CLIENT LIST."""
 
 
 class Unanswered(Exception):
-    """The text says why."""
+    """The local node did not respond, or returned an error."""
 
 
 def ask(settings: Kv, *command: str | int) -> Any:
-    """The reply, with texts as str. Raises Unanswered."""
+    """Run a command on a new connection and return the reply, with strings decoded. Raises LocalCommandError."""
     secret = settings.password.get_secret_value() if settings.password else None
     commands: list[tuple[str | int, ...]] = [("AUTH", secret)] if secret else []
     commands.append(("CLIENT", "SETNAME", NAME))
     reader = Reader(encoding="utf-8", errors="replace")
     reply: Any = False
     try:
-        with gevent.Timeout(SECONDS), _connected(settings) as node:
+        with gevent.Timeout(TIMEOUT), _connect(settings) as node:
             node.sendall(pack_many([*commands, command]))
             for _ in (*commands, command):
                 while (reply := reader.gets()) is False:
-                    if not (data := node.recv(PIECE)):
+                    if not (data := node.recv(READ_BYTES)):
                         raise Unanswered("the node has closed the connection")
                     reader.feed(data)
     except (OSError, gevent.Timeout) as error:
-        raise Unanswered(f"the node does not answer: {error}") from None
+        raise Unanswered(f"the node did not respond: {error}") from None
     if isinstance(reply, ReplyError):
         raise Unanswered(str(reply))
     return reply
 
 
-def _connected(settings: Kv) -> "socket.socket":
+def _connect(settings: Kv) -> "socket.socket":
     address = settings.listen[0]
     if address.path:
         node = socket.socket(socket.AF_UNIX)

@@ -1,4 +1,4 @@
-"""The control plane's part about this node: what is wrong, slow commands, and clients."""
+"""The endpoints for this node's diagnostics, slow log and clients."""
 
 import time
 from datetime import UTC, datetime
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
     from fastcore_services.kv.service import KvService
 
 CLIENTS_MAX = 10_000
-"""More are not listed: it would hold up the others."""
-SHOWN = 100
+"""With more clients than this, listing them is refused because it would block the server for too long."""
+RESULTS_MAX = 100
 
 
-class Slow(Struct, frozen=True):
+class SlowlogEntry(Struct, frozen=True):
     id: int
     at: str
     seconds: float
     command: list[str]
-    """Shortened as SLOWLOG has it."""
+    """The command and its arguments, truncated as in SLOWLOG."""
     address: str
     name: str
 
@@ -37,90 +37,102 @@ class Client(Struct, frozen=True):
     address: str
     name: str
     age: int
-    """Seconds, as `idle`."""
+    """Seconds since the client connected. `idle` is also in seconds."""
     idle: int
-    waiting: int
-    """Bytes that it has not read yet."""
+    output_bytes: int
+    """The size of the client's output buffer."""
     command: str
-    """The last one."""
+    """The client's last command."""
     library: str
 
 
-AWAY = {503: "the node does not answer"}
+UNAVAILABLE = {503: "the node did not respond"}
 
 
 class NodeViews:
+    """The endpoints that inspect this node."""
+
     def __init__(self, service: "KvService"):
         self._service = service
         self.endpoints = [
-            Endpoint("/trouble", "What is wrong, and what to do about it.", self._trouble, schema=list[Trouble]),
-            Endpoint("/slow", "The last commands that took long.", self._slow, schema=list[Slow], errors=AWAY),
+            Endpoint(
+                "/trouble", "List the current problems, with advice on each.", self._diagnostics, schema=list[Trouble]
+            ),
+            Endpoint(
+                "/slowlog",
+                "List the most recent slow commands.",
+                self._slowlog,
+                schema=list[SlowlogEntry],
+                errors=UNAVAILABLE,
+            ),
             Endpoint(
                 "/clients",
-                f"Connections; {SHOWN} of them, first those that read too slowly, then those that were heard last.",
+                f"List up to {RESULTS_MAX} clients, ordered by output buffer size and then by most recent activity.",
                 self._clients,
                 schema=list[Client],
-                errors=AWAY | {409: f"there are more than {CLIENTS_MAX}"},
+                errors=UNAVAILABLE | {409: f"there are more than {CLIENTS_MAX} clients"},
             ),
             Endpoint(
                 "/clients/{client}",
                 "Close a connection.",
                 self._close,
                 method="DELETE",
-                responses={204: "it is closed"},
-                errors=AWAY | {404: "there is no such client"},
+                responses={204: "the connection was closed"},
+                errors=UNAVAILABLE | {404: "there is no such client"},
             ),
         ]
 
-    def _trouble(self, req: falcon.Request, resp: falcon.Response) -> None:
+    def _diagnostics(self, req: falcon.Request, resp: falcon.Response) -> None:
         service, found = self._service, list[Trouble]()
         if service.cluster is not None:
             found += diagnostics.of_cluster(view(service.cluster.agent, service.cluster.members, time.monotonic()))
         if service.node is not None:
             found += diagnostics.of_node(service.node.stats(), service.settings.limits.memory)
-        _answer(resp, found)
+        _send_json(resp, found)
 
-    def _slow(self, req: falcon.Request, resp: falcon.Response) -> None:
-        _answer(
+    def _slowlog(self, req: falcon.Request, resp: falcon.Response) -> None:
+        _send_json(
             resp,
             [
-                Slow(number, datetime.fromtimestamp(at, UTC).isoformat(), took / 1e6, command, address, name)
-                for number, at, took, command, address, name in self._ask("SLOWLOG", "GET", SHOWN)
+                SlowlogEntry(number, datetime.fromtimestamp(at, UTC).isoformat(), took / 1e6, command, address, name)
+                for number, at, took, command, address, name in self._execute("SLOWLOG", "GET", RESULTS_MAX)
             ],
         )
 
     def _clients(self, req: falcon.Request, resp: falcon.Response) -> None:
         if self._service.node is not None and self._service.node.stats()["clients"] > CLIENTS_MAX:
-            raise falcon.HTTPConflict(description=f"more than {CLIENTS_MAX} clients: CLIENT LIST has them")
-        clients = [one for line in self._ask("CLIENT", "LIST").splitlines() if (one := _client(line)).name != NAME]
-        clients.sort(key=lambda client: (-client.waiting, client.idle, client.id))
-        _answer(resp, clients[:SHOWN])
+            raise falcon.HTTPConflict(description=f"cannot list more than {CLIENTS_MAX} clients; use CLIENT LIST")
+        clients = [
+            one for line in self._execute("CLIENT", "LIST").splitlines() if (one := _parse_client(line)).name != NAME
+        ]
+        clients.sort(key=lambda client: (-client.output_bytes, client.idle, client.id))
+        _send_json(resp, clients[:RESULTS_MAX])
 
     def _close(self, req: falcon.Request, resp: falcon.Response, client: str) -> None:
-        if not client.isdecimal() or not self._ask("CLIENT", "KILL", "ID", client):
+        if not client.isdecimal() or not self._execute("CLIENT", "KILL", "ID", client):
             raise falcon.HTTPNotFound(description=f"there is no client {client}")
         resp.status = falcon.HTTP_204
 
-    def _ask(self, *command: str | int) -> Any:
+    def _execute(self, *command: str | int) -> Any:
         try:
             return ask(self._service.settings, *command)
         except Unanswered as error:
             raise falcon.HTTPServiceUnavailable(description=str(error)) from None
 
 
-def _client(line: str) -> Client:
-    has = dict(word.partition("=")[::2] for word in line.split(" "))
+def _parse_client(line: str) -> Client:
+    fields = dict(field.partition("=")[::2] for field in line.split(" "))
     return Client(
-        int(has["id"]),
-        has["addr"],
-        has["name"],
-        int(has["age"]),
-        int(has["idle"]),
-        int(has["omem"]),
-        has["cmd"],
-        f"{has['lib-name']} {has['lib-ver']}".strip(),
+        int(fields["id"]),
+        fields["addr"],
+        fields["name"],
+        int(fields["age"]),
+        int(fields["idle"]),
+        int(fields["omem"]),
+        fields["cmd"],
+        f"{fields['lib-name']} {fields['lib-ver']}".strip(),
     )
 
 
-def _answer(resp: falcon.Response, found: Any) -> None:
+def _send_json(resp: falcon.Response, found: Any) -> None:
     resp.data, resp.content_type = msgspec.json.encode(found), falcon.MEDIA_JSON

@@ -87,6 +87,7 @@ class Diagnosis:
         return group.skipped if group else ()
 
     def read_entries(self, number: int) -> Iterable[Entry]:
+        """Return the log entries of a group that follow its snapshot."""
         return self.sources[number].read_log(self.outcomes[number].snapshot_term)[1]
 
     # --- files ---

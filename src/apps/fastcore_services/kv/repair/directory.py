@@ -36,6 +36,7 @@ class RepairError(Exception):
 
 
 def repair_command(path: Path | str, flags: str = "") -> str:
+    """Return the `fastcore kv repair` command line for `path`, quoted for use in a message."""
     return f"`fastcore kv repair --data {shlex.quote(str(Path(path).absolute()))} {flags}".rstrip() + "`"
 
 
@@ -46,6 +47,7 @@ def check_no_pending_repair(path: Path) -> None:
 
 
 def names_matching(path: Path, pattern: re.Pattern[str]) -> list[re.Match[str]]:
+    """Return the match for each file in `path` whose whole name matches `pattern`, sorted by name."""
     return [match for file in sorted(path.iterdir()) if (match := pattern.fullmatch(file.name))]
 
 

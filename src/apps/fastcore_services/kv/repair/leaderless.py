@@ -17,21 +17,25 @@ from fastcore.lsm import integrity
 from fastcore_services.kv.repair.diagnosis import Diagnosis
 from fastcore_services.kv.repair.directory import LEADERLESS, RepairError
 
-PARTS = 64
-PLACE_BYTES = 3
-"""A stored key starts with its part and its leaf. The leaf depends on the peer secret; a node corrects it on start."""
-MORTAL = 0x80
-"""Added to the part, it marks the index entry of a tombstone or an expiring value."""
+PARTITIONS = 64
+KEY_HEADER_BYTES = 3
+"""A stored key starts with its partition and its Merkle leaf. The leaf depends on the peer secret; a node corrects it
+on startup.
+"""
+EXPIRY_INDEX_FLAG = 0x80
+"""A flag in the partition byte that marks the index entry of a tombstone or an expiring value."""
 SEGMENT_BYTES = 16 << 20
 
 
 @dataclass(frozen=True)
 class Replica:
+    """One node's store of leaderless keys, as an input of the merge."""
+
     store: lsm.Store
     has_valid_horizons: bool
 
     def read_horizon(self, record_key: bytes) -> int:
-        """Return the first varint of a part's record."""
+        """Return a partition's tombstone horizon, which is the first varint of its record."""
         horizon = 0
         for index, byte in enumerate(self.store.get(record_key, b"") if self.has_valid_horizons else b""):
             horizon |= (byte & 0x7F) << 7 * index
@@ -77,24 +81,25 @@ def _merge_prefix(replicas: Sequence[Replica], prefix: str, merged: lsm.Store) -
     for kind in kinds:
         merged.put(prefix.encode(), kind)
     target = merged.keyspace(prefix)
-    for part in range(PARTS):
-        record_key, horizon = prefix.encode() + bytes([part]), 0
+    for partition in range(PARTITIONS):
+        record_key, horizon = prefix.encode() + bytes([partition]), 0
         states: dict[bytes, bytes] = {}
-        places: dict[bytes, bytes] = {}
+        stored_keys: dict[bytes, bytes] = {}
         for replica in replicas:
-            theirs, their_horizon = {}, replica.read_horizon(record_key)
-            for stored, state in replica.store.keyspace(prefix).scan(prefix=bytes([part])):
-                theirs[stored[PLACE_BYTES:]], places[stored[PLACE_BYTES:]] = state, stored
+            replica_states, replica_horizon = {}, replica.read_horizon(record_key)
+            for stored, state in replica.store.keyspace(prefix).scan(prefix=bytes([partition])):
+                replica_states[stored[KEY_HEADER_BYTES:]], stored_keys[stored[KEY_HEADER_BYTES:]] = state, stored
             states = {
-                key: crdt_merge(states.get(key, b""), horizon, theirs.get(key, b""), their_horizon) for key in places
+                key: crdt_merge(states.get(key, b""), horizon, replica_states.get(key, b""), replica_horizon)
+                for key in stored_keys
             }
-            horizon = max(horizon, their_horizon)
+            horizon = max(horizon, replica_horizon)
         for key, state in states.items():
             if state:
-                target.put(places[key], state, durability="memory")
+                target.put(stored_keys[key], state, durability="memory")
                 if not crdt_is_permanent(state):
-                    target.put(bytes([part | MORTAL]) + places[key][1:], b"", durability="memory")
-        # Without flags and partners, the node compares the part with all other nodes before it serves it.
+                    target.put(bytes([partition | EXPIRY_INDEX_FLAG]) + stored_keys[key][1:], b"", durability="memory")
+        # The record has no flags or peers, so the node runs anti-entropy with all nodes before it serves the partition.
         merged.put(record_key, _encode_varint(horizon) + b"\0")
 
 

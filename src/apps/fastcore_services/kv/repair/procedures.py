@@ -32,6 +32,8 @@ FIRST_INDEX = 2
 
 @dataclass(frozen=True)
 class Options:
+    """The flags of `fastcore kv repair`."""
+
     dry_run: bool = False
     truncate: bool = False
     replace: bool = False
@@ -47,6 +49,8 @@ class Options:
 
 @dataclass(frozen=True)
 class Plan:
+    """A repair that has been chosen but not yet performed."""
+
     description: list[str]
     replaced: list[str]
     """The files that move to the backup."""
@@ -73,16 +77,18 @@ def repair(path: Path, options: Options, report: Callable[[str], object]) -> boo
         if not directory.data_files(path):
             report("The directory has no data. The node joins its cluster as a new member when it starts.")
             return False
-        found = Diagnosis(path, options.entry_timeout)
-        for problem in [*found.damage, *found.unappliable.values()]:
+        diagnosis = Diagnosis(path, options.entry_timeout)
+        for problem in [*diagnosis.damage, *diagnosis.unappliable.values()]:
             report(f"problem: {problem}")
-        if found.log.torn_bytes:
-            report(f"note: the log ends with {found.log.torn_bytes} bytes of an incomplete write, which are ignored")
-        survivors = [stack.enter_context(_open_survivor(other, found)) for other in options.merge]
+        if diagnosis.log.torn_bytes:
+            report(
+                f"note: the log ends with {diagnosis.log.torn_bytes} bytes of an incomplete write, which are ignored"
+            )
+        survivors = [stack.enter_context(_open_survivor(other, diagnosis)) for other in options.merge]
         for other in survivors:
             for problem in [*other.damage, *other.unappliable.values()]:
                 report(f"problem in {other.path}: {problem}")
-        plan = _choose(found, survivors, options)
+        plan = _choose(diagnosis, survivors, options)
         if plan is None:
             report("Nothing to repair.")
             return False
@@ -99,64 +105,64 @@ def repair(path: Path, options: Options, report: Callable[[str], object]) -> boo
 
 
 @contextlib.contextmanager
-def _open_survivor(path: Path, found: Diagnosis) -> Iterator[Diagnosis]:
+def _open_survivor(path: Path, diagnosis: Diagnosis) -> Iterator[Diagnosis]:
     """Lock and read the directory of another node of the same cluster."""
     with contextlib.ExitStack() as stack:
         try:
-            if path.samefile(found.path):
+            if path.samefile(diagnosis.path):
                 raise RepairError("this is the directory that is being repaired")
             directory.check_format(path)
             stack.enter_context(directory.locked(path, create=False))
             directory.check_no_pending_repair(path)
-            other = Diagnosis(path, found.timeout)
-            if found.record and other.record:
-                if other.record.cluster_id != found.record.cluster_id:
+            other = Diagnosis(path, diagnosis.timeout)
+            if diagnosis.record and other.record:
+                if other.record.cluster_id != diagnosis.record.cluster_id:
                     raise RepairError("both directories must have the same cluster ID")
-            elif not (other.is_clustered and found.cluster and other.node_id in found.cluster.nodes):
+            elif not (other.is_clustered and diagnosis.cluster and other.node_id in diagnosis.cluster.nodes):
                 raise RepairError("it does not belong to a node of this cluster")
         except RepairError as error:
             raise RepairError(f"cannot merge {path}: {error}") from None
         yield other
 
 
-def _choose(found: Diagnosis, survivors: Sequence[Diagnosis], options: Options) -> Plan | None:
-    if not found.is_clustered:
-        if options.has_cluster_settings and found.node_name:
+def _choose(diagnosis: Diagnosis, survivors: Sequence[Diagnosis], options: Options) -> Plan | None:
+    if not diagnosis.is_clustered:
+        if options.has_cluster_settings and diagnosis.node_name:
             raise RepairError(node_record.STANDALONE)
         if options.replace or options.force_new_cluster or options.skip_entries:
             raise RepairError("--replace, --skip-entry and --force-new-cluster require a cluster node's directory")
-        return _rebuild_standalone(found, options.truncate) if found.damage or found.unappliable else None
+        return _rebuild_standalone(diagnosis, options.truncate) if diagnosis.damage or diagnosis.unappliable else None
     if options.truncate:
         raise RepairError("--truncate requires a standalone node's directory")
     if options.force_new_cluster:
-        return _force_new_cluster(found, survivors, options)
+        return _force_new_cluster(diagnosis, survivors, options)
     if options.replace:
-        return _replace(found)
+        return _replace(diagnosis)
     if options.skip_entries:
-        return _skip_entries(found, options.skip_entries)
-    if not (found.damage or found.unappliable):
+        return _skip_entries(diagnosis, options.skip_entries)
+    if not (diagnosis.damage or diagnosis.unappliable):
         return None
-    groups = _voting_groups(found)
-    if found.record and groups and all(group.members == (found.record.node,) for group in groups.values()):
+    groups = _voting_groups(diagnosis)
+    if diagnosis.record and groups and all(group.members == (diagnosis.record.node,) for group in groups.values()):
         description = ["No other node has a replica of this node's groups."]
-        return _rebuild_groups(found, found.record, dict.fromkeys(groups, found), description)
-    if found.damage and found.cluster is None and found.sources:
+        return _rebuild_groups(diagnosis, diagnosis.record, dict.fromkeys(groups, diagnosis), description)
+    if diagnosis.damage and diagnosis.cluster is None and diagnosis.sources:
         raise RepairError(
             "nothing was changed, because without cluster metadata it is unknown whether other nodes have this data.\n"
             "If `fastcore kv status` on another node shows a leader for every group, run "
-            f"{repair_command(found.path, '--replace')}.\n"
+            f"{repair_command(diagnosis.path, '--replace')}.\n"
             "Otherwise stop all nodes, and repair another one with --force-new-cluster and a --merge DIR for each of "
             "the rest."
         )
-    if found.damage:
-        return _replace(found)
-    flags = " ".join(f"--skip-entry {group}:{index}:{term}" for group, index, term in found.unappliable)
-    shared = repair_command(found.path, flags)
-    if any(group == META for group, _, _ in found.unappliable):
-        shared = repair_command(found.path, "--force-new-cluster")
+    if diagnosis.damage:
+        return _replace(diagnosis)
+    flags = " ".join(f"--skip-entry {group}:{index}:{term}" for group, index, term in diagnosis.unappliable)
+    shared = repair_command(diagnosis.path, flags)
+    if any(group == META for group, _, _ in diagnosis.unappliable):
+        shared = repair_command(diagnosis.path, "--force-new-cluster")
     raise RepairError(
         "nothing was changed, because the right repair depends on the other replicas.\n"
-        f"If they have applied the entry and are running, run {repair_command(found.path, '--replace')}.\n"
+        f"If they have applied the entry and are running, run {repair_command(diagnosis.path, '--replace')}.\n"
         f"If it fails on all of them, stop them and run {shared}; --skip-entry must be run on each."
     )
 
@@ -164,57 +170,61 @@ def _choose(found: Diagnosis, survivors: Sequence[Diagnosis], options: Options) 
 # --- rebuilding in place ---
 
 
-def _describe_losses(found: Diagnosis) -> list[str]:
+def _describe_losses(diagnosis: Diagnosis) -> list[str]:
     lines = []
-    if lost := sum(outcome.lost_bytes for outcome in found.outcomes.values()):
+    if lost := sum(outcome.lost_bytes for outcome in diagnosis.outcomes.values()):
         lines.append(f"LOST: the keys in {readable_bytes(lost)} of damaged snapshot blocks.")
-    if found.log.damage or any(outcome.has_gap for outcome in found.outcomes.values()):
+    if diagnosis.log.damage or any(outcome.has_gap for outcome in diagnosis.outcomes.values()):
         lines.append("LOST: the writes in the damaged or missing part of the log, unless a snapshot has them.")
-    if found.unappliable:
+    if diagnosis.unappliable:
         lines.append("LOST: all commands of the entries that cannot be applied.")
-    if lines and (failures := sum(outcome.watch_failures for outcome in found.outcomes.values())):
+    if lines and (failures := sum(outcome.watch_failures for outcome in diagnosis.outcomes.values())):
         lines.append(f"Possibly LOST: {failures} transaction(s) whose WATCH fails without the lost writes.")
-    if found.leaderless_damaged:
+    if diagnosis.leaderless_damaged:
         lines.append("LOST: the leaderless keys in damaged or missing files.")
     return lines
 
 
-def _leaderless_sources(found: Diagnosis, others: Sequence[Diagnosis] = ()) -> list[Diagnosis]:
+def _leaderless_sources(diagnosis: Diagnosis, others: Sequence[Diagnosis] = ()) -> list[Diagnosis]:
     """Return the directories from which to rebuild the store of leaderless keys, or none if it stays as it is."""
-    is_rebuilt = found.leaderless_damaged or any(other.has_leaderless for other in others)
-    return [one for one in (found, *others) if is_rebuilt and one.has_leaderless]
+    is_rebuilt = diagnosis.leaderless_damaged or any(other.has_leaderless for other in others)
+    return [one for one in (diagnosis, *others) if is_rebuilt and one.has_leaderless]
 
 
-def _replaced_files(found: Diagnosis, leaderless_sources: Sequence[Diagnosis] = ()) -> list[str]:
-    names = directory.data_files(found.path)
-    if found.leaderless_damaged or leaderless_sources:
-        names += [name for name in (directory.LEADERLESS, directory.LEADERLESS_MARKER) if (found.path / name).exists()]
+def _replaced_files(diagnosis: Diagnosis, leaderless_sources: Sequence[Diagnosis] = ()) -> list[str]:
+    names = directory.data_files(diagnosis.path)
+    if diagnosis.leaderless_damaged or leaderless_sources:
+        names += [
+            name for name in (directory.LEADERLESS, directory.LEADERLESS_MARKER) if (diagnosis.path / name).exists()
+        ]
     return names
 
 
-def _rebuild_standalone(found: Diagnosis, truncate: bool) -> Plan:
-    source, outcome, losses = found.sources[0], found.outcomes[0], _describe_losses(found)
+def _rebuild_standalone(diagnosis: Diagnosis, truncate: bool) -> Plan:
+    source, outcome, losses = diagnosis.sources[0], diagnosis.outcomes[0], _describe_losses(diagnosis)
     skip = set(outcome.unappliable)
     if truncate:
-        ends = [position for position in found.damaged_positions if position >= source.position]
+        ends = [position for position in diagnosis.damaged_positions if position >= source.position]
         ends += [position - 1 for position, _ in skip] + [source.position] * outcome.has_gap
-        source = truncated(source, min(ends, default=found.log.end))
-        outcome = replay(source, found.timeout)
+        source = truncated(source, min(ends, default=diagnosis.log.end))
+        outcome = replay(source, diagnosis.timeout)
         losses.append(f"LOST: all writes after log position {outcome.position}.")
 
     def stage(staged: Path) -> None:
         # The new log starts after every old position, so it cannot be mistaken for the complete history.
-        end = create_log(staged, (max(found.log.beyond, source.position) + 8) // 8 * 8)
-        if replay(source, found.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
+        end = create_log(staged, (max(diagnosis.log.beyond, source.position) + 8) // 8 * 8)
+        if replay(source, diagnosis.timeout, skip, lambda keys, _: keys.save(staged, end)).unappliable:
             raise RepairError("another entry failed on the second replay; run the repair again")
-        durable.write(staged / node_record.SERVER_ID_FILE, found.node_name or secrets.token_hex(20).encode())
-        leaderless.rebuild(_leaderless_sources(found), staged)
+        durable.write(staged / node_record.SERVER_ID_FILE, diagnosis.node_name or secrets.token_hex(20).encode())
+        leaderless.rebuild(_leaderless_sources(diagnosis), staged)
 
-    return Plan([*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."], _replaced_files(found), stage)
+    return Plan(
+        [*losses, f"Repair: write a new snapshot with {outcome.keys:,} keys."], _replaced_files(diagnosis), stage
+    )
 
 
 def _rebuild_groups(
-    found: Diagnosis,
+    diagnosis: Diagnosis,
     identity: Record,
     origins: Mapping[int, Diagnosis],
     description: list[str],
@@ -227,7 +237,7 @@ def _rebuild_groups(
         others: The other survivors, whose leaderless keys are merged with this node's.
     """
     replayed = {number: origin for number, origin in origins.items() if number != META and number in origin.sources}
-    sources = _leaderless_sources(found, others)
+    sources = _leaderless_sources(diagnosis, others)
 
     def stage(staged: Path) -> None:
         def save(keys: Replay, index: int) -> None:
@@ -238,7 +248,7 @@ def _rebuild_groups(
                 save(Replay(number), 0)
                 continue
             skip = {*origin.outcomes[number].unappliable, *origin.agreed_skips(number)}
-            if replay(origin.sources[number], found.timeout, skip, save).unappliable:
+            if replay(origin.sources[number], diagnosis.timeout, skip, save).unappliable:
                 raise RepairError("another entry failed on the second replay; run the repair again")
         create_log(staged, 0)
         durable.write(staged / node_record.SERVER_ID_FILE, b"%040x" % identity.node)
@@ -246,16 +256,16 @@ def _rebuild_groups(
         leaderless.rebuild(sources, staged)
 
     keys = sum(origin.outcomes[number].keys for number, origin in replayed.items())
-    losses = {line for origin in {found, *replayed.values()} for line in _describe_losses(origin)}
+    losses = {line for origin in {diagnosis, *replayed.values()} for line in _describe_losses(origin)}
     summary = f"Repair: write new snapshots of {len(replayed)} group(s) with {keys:,} keys."
-    return Plan([*description, *sorted(losses), summary], _replaced_files(found, sources), stage)
+    return Plan([*description, *sorted(losses), summary], _replaced_files(diagnosis, sources), stage)
 
 
-def _has_replica(found: Diagnosis, number: int) -> bool:
-    """A voter without entries or damage has a replica of a group that was never written to."""
-    if number in found.outcomes and found.outcomes[number].position:
+def _has_replica(diagnosis: Diagnosis, number: int) -> bool:
+    """Return whether the directory has a replica of a group. An undamaged voter without entries has an empty one."""
+    if number in diagnosis.outcomes and diagnosis.outcomes[number].position:
         return True
-    return number in _voting_groups(found) and not found.damage
+    return number in _voting_groups(diagnosis) and not diagnosis.damage
 
 
 def _find_latest_replica(survivors: Sequence[Diagnosis], number: int) -> Diagnosis:
@@ -268,14 +278,14 @@ def _find_latest_replica(survivors: Sequence[Diagnosis], number: int) -> Diagnos
     return max(survivors, key=rank)
 
 
-def _force_new_cluster(found: Diagnosis, others: Sequence[Diagnosis], options: Options) -> Plan:
-    old, node = found.cluster, found.node_id
+def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], options: Options) -> Plan:
+    old, node = diagnosis.cluster, diagnosis.node_id
     if old is None or node not in old.nodes:
         raise RepairError("the directory has no cluster metadata that names this node; use another node's directory")
     me = replace(old.nodes[node], draining=False, failed=False, replaced=False)
     groups = {number: Group((node,), (node,), group.slots) for number, group in old.groups.items()}
     cluster = Cluster(old.epoch + 1, old.replicas, {node: me}, groups)
-    survivors = [found, *others]
+    survivors = [diagnosis, *others]
     old_ids = {name for one in survivors if one.record for name in (one.record.cluster_id, *one.record.supersedes)}
     identity = Record(node, me.home, True, cluster, new_cluster_id(), me.alias, supersedes=tuple(sorted(old_ids)))
     description = [
@@ -283,7 +293,7 @@ def _force_new_cluster(found: Diagnosis, others: Sequence[Diagnosis], options: O
         "Possibly LOST: writes that the old cluster acknowledged but had not yet replicated to the surviving data.",
         "Writes that were received but never acknowledged take effect.",
     ]
-    origins = {number: found if number == META else _find_latest_replica(survivors, number) for number in groups}
+    origins = {number: diagnosis if number == META else _find_latest_replica(survivors, number) for number in groups}
     description += [
         f"Group(s) {format_ranges(taken)} are taken from {other.path}."
         for other in others
@@ -303,64 +313,65 @@ def _force_new_cluster(found: Diagnosis, others: Sequence[Diagnosis], options: O
                 f"nothing was changed, because there is no replica here of {missing}.\n"
                 "Stop the other surviving nodes, copy their data directories to this machine, and add --merge DIR for "
                 "each. If no replica has survived, give up these keys with "
-                f"{repair_command(found.path, f'--force-new-cluster {flags}--allow-empty-groups')}"
+                f"{repair_command(diagnosis.path, f'--force-new-cluster {flags}--allow-empty-groups')}"
             )
         description.append(f"LOST: all keys of {missing}. There is no replica here; see --merge.")
     if any(survivor.has_leaderless for survivor in survivors):
         description.append("Possibly LOST: leaderless keys of which the surviving data has no current replica.")
     description += [f"The leaderless keys of {other.path} are merged." for other in others if other.has_leaderless]
     description.append("To add an old member again, first run `fastcore kv repair --replace` on it.")
-    return _rebuild_groups(found, identity, origins, description, others)
+    return _rebuild_groups(diagnosis, identity, origins, description, others)
 
 
 # --- replicas ---
 
 
-def _voting_groups(found: Diagnosis) -> dict[int, Group]:
+def _voting_groups(diagnosis: Diagnosis) -> dict[int, Group]:
     """Return the groups in which the node votes. An excluded node is still listed, but has deleted its replica."""
-    groups, node = found.cluster.groups if found.cluster else {}, found.node_id
+    groups, node = diagnosis.cluster.groups if diagnosis.cluster else {}, diagnosis.node_id
     return {number: group for number, group in groups.items() if node in group.voters and node not in group.excluded}
 
 
-def _check_others_have_quorum(found: Diagnosis) -> None:
-    nodes = found.cluster.nodes if found.cluster else {}
+def _check_others_have_quorum(diagnosis: Diagnosis) -> None:
+    nodes = diagnosis.cluster.nodes if diagnosis.cluster else {}
     stuck = [
         number
-        for number, group in _voting_groups(found).items()
-        if 2 * sum(voter != found.node_id and not nodes[voter].failed for voter in group.voters) <= len(group.voters)
+        for number, group in _voting_groups(diagnosis).items()
+        if 2 * sum(voter != diagnosis.node_id and not nodes[voter].failed for voter in group.voters)
+        <= len(group.voters)
     ]
     if stuck:
         raise RepairError(
-            f"nothing was changed, because the other replicas of group(s) {format_ranges(stuck)} are no majority "
+            f"nothing was changed, because the other replicas of group(s) {format_ranges(stuck)} have no quorum "
             "without this node. Choose the node with the most complete data; if that is this one, run "
-            f"{repair_command(found.path, '--force-new-cluster')}.\n"
+            f"{repair_command(diagnosis.path, '--force-new-cluster')}.\n"
             "If another node has started a new cluster, move this directory away and start this node again."
         )
 
 
-def _replace(found: Diagnosis) -> Plan:
-    _check_others_have_quorum(found)
+def _replace(diagnosis: Diagnosis) -> Plan:
+    _check_others_have_quorum(diagnosis)
     description = [
         "Repair: set this node's data aside. It rejoins under a new ID and receives the data from the other nodes.",
         "This requires a majority of them. Wait until `fastcore kv status` succeeds before you repair another node.",
     ]
-    if found.has_leaderless:
+    if diagnosis.has_leaderless:
         description.append("Its leaderless keys are kept, and merged with those of the cluster that it joins.")
     # The node may join another cluster, whose leaderless keys its horizons would declare deleted.
-    sources = [found] * found.has_leaderless
+    sources = [diagnosis] * diagnosis.has_leaderless
     return Plan(
         description,
-        _replaced_files(found, sources),
+        _replaced_files(diagnosis, sources),
         lambda staged: leaderless.rebuild(sources, staged, keep_horizons=False),
     )
 
 
-def _skip_entries(found: Diagnosis, entries: Collection[EntryId]) -> Plan | None:
+def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | None:
     """Record that this replica has not applied the entries. cluster/skipping.py skips them once all replicas agree."""
-    identity, cluster = found.record, found.cluster
-    if found.damage or identity is None or cluster is None:
+    identity, cluster = diagnosis.record, diagnosis.cluster
+    if diagnosis.damage or identity is None or cluster is None:
         raise RepairError(
-            f"the directory is damaged; skip the entry on the others, and run {repair_command(found.path)}"
+            f"the directory is damaged; skip the entry on the others, and run {repair_command(diagnosis.path)}"
         )
     requested = set(identity.unappliable)
     for entry in entries:
@@ -368,17 +379,17 @@ def _skip_entries(found: Diagnosis, entries: Collection[EntryId]) -> Plan | None
         name = f"entry {number}:{index}:{term}"
         if number == META or number not in cluster.groups:
             raise RepairError(f"{name} cannot be skipped: the group must be between 1 and {len(cluster.groups) - 1}")
-        if identity.node not in cluster.groups[number].members or (index, term) in found.agreed_skips(number):
+        if identity.node not in cluster.groups[number].members or (index, term) in diagnosis.agreed_skips(number):
             continue
-        if number in found.sources and entry not in found.unappliable:
-            in_log = any(other[:2] == (index, term) for other in found.read_entries(number))
-            if in_log or index <= found.sources[number].position:
+        if number in diagnosis.sources and entry not in diagnosis.unappliable:
+            in_log = any(other[:2] == (index, term) for other in diagnosis.read_entries(number))
+            if in_log or index <= diagnosis.sources[number].position:
                 raise RepairError(
                     f"{name} cannot be skipped, because this replica can apply it. Start this node, and run "
                     "`fastcore kv repair --replace` on those that fail"
                 )
         requested.add(entry)
-    if others := [":".join(map(str, entry)) for entry in found.unappliable if entry not in requested]:
+    if others := [":".join(map(str, entry)) for entry in diagnosis.unappliable if entry not in requested]:
         raise RepairError(
             f"more entries cannot be applied; add --skip-entry {' --skip-entry '.join(others)} on each node"
         )

@@ -18,7 +18,7 @@ Entry = tuple[int, int, bytes]
 """The log position (in a cluster, the index), the term or 0, and the payload."""
 
 UNAPPLIABLE_MAX = 100
-"""More than this many suggest another cause, such as too little memory."""
+"""The replay stops after this many failed entries, which suggest another cause such as too little memory."""
 MALFORMED = "it is malformed or has an unknown command"
 OLD_SCRIPTS = (
     "the log has the format of another version of fastcore, which logged scripts instead of their effects. Start that "
@@ -44,10 +44,12 @@ class Source:
 
 @dataclass
 class Outcome:
+    """The result of replaying one group."""
+
     position: int = 0
     """The position of the last entry."""
     term: int = 0
-    """Its Raft term."""
+    """The Raft term of the last entry."""
     keys: int = 0
     watch_failures: int = 0
     """Transactions whose WATCH failed during the replay."""

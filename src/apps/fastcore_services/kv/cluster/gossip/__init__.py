@@ -1,0 +1,1 @@
+"""Failure detection and node discovery with the SWIM gossip protocol."""

@@ -23,10 +23,12 @@ class Greeting(Struct, tag=5, frozen=True, array_like=True):
     home: str
     """The data directory that the cluster has on record for the recipient's node ID, if any."""
     is_final: bool = False
-    """It responds to another greeting, and gets no response."""
+    """Whether this greeting responds to another one, and therefore needs no response."""
 
 
 class Datagram(Struct, frozen=True, array_like=True):
+    """The authenticated contents of a gossip packet."""
+
     cluster_id: Annotated[str, Meta(pattern=r"^([0-9a-f]{32})?\Z")]
     """Empty if the sender has no cluster."""
     message: Message | Greeting
@@ -37,10 +39,12 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def mac(secret: bytes, body: bytes) -> bytes:
+    """Return the truncated HMAC-SHA256 of `body`."""
     return hmac.digest(secret, body, "sha256")[:MAC]
 
 
 def seal(secret: bytes, datagram: Datagram) -> bytes:
+    """Encode a datagram and prepend its MAC."""
     body = _encode(datagram)
     return mac(secret, body) + body
 

@@ -1,20 +1,21 @@
-"""Who seems to be up: SWIM (Das, Gupta and Motivala 2002) with Lifeguard's remedies for slow members (Dadgar, Phillips
-and Currey 2018).
+"""Failure detection with SWIM (Das, Gupta and Motivala 2002) and the Lifeguard extensions (Dadgar, Phillips and Currey
+2018).
 
-Each member pings one other at a time. When no answer comes, it asks some others to try; when they get none either, it
-suspects the member, and tells so. The suspect hears of it and takes it back with a new incarnation. Who does not within
-some time is given up as dead, but still pinged now and then, so that the halves of a partition find each other again.
+Each member probes one other member at a time. Without an ack, it requests indirect probes from a few others. If those
+fail too, it gossips that the target is suspect. The target refutes this by incrementing its incarnation, or is declared
+dead after a timeout. Dead members are still pinged occasionally, so that a partitioned cluster can merge again.
 
-Most false alarms are raised by members who are slow themselves, and hear late what others have answered in time:
+Most false positives come from members that are slow themselves and process acks late. There are three countermeasures:
 
-* the more reason a member has to think that it is slow (`health`), the longer it waits and the less often it asks;
-* a suspicion begins with much time, which gets shorter with each other member who confirms it;
-* time in which a member did not run does not count for it.
+* A member with evidence that it is slow (`health`) uses longer timeouts and probes less often.
+* The suspicion timeout starts long, and shrinks with each independent confirmation.
+* Time during which the member's process was paused does not count towards its timeouts.
 
-This is a hint: for where to send requests, and for when to copy what a silent node holds. Whether a write counts and
-who leads is raft's affair alone.
+The result is only a hint, used for routing and for deciding when to rebuild replicas. Raft alone determines commits and
+leadership.
 
-The owner calls `step` about ten times a second and for each message, and does what it answers (transport.py).
+The owner (transport.py) calls `step` about ten times per second and for each message, and executes the returned
+actions.
 """
 
 from collections.abc import Collection
@@ -39,9 +40,9 @@ from fastcore_services.kv.cluster.gossip.updates import (
 from fastcore_services.kv.cluster.metadata.state import Host, Port
 
 RELAYS_MAX = 256
-"""Pings under way for others; beyond it they are not helped."""
+"""Maximum number of indirect probes in flight for other members. Further requests are ignored."""
 TOLD_MAX = 64
-"""Rumours in one message."""
+"""Maximum number of membership updates in one message."""
 
 Address = tuple[str, int]
 
@@ -49,17 +50,19 @@ Address = tuple[str, int]
 class _Message(Struct, frozen=True, array_like=True):
     sender: int
     number: Count
-    """Of a ping; its answers have the same."""
+    """The sequence number of the probe. Responses repeat it."""
     rumours: Annotated[list[Rumour], Meta(max_length=TOLD_MAX)]
 
 
 class Ping(_Message, tag=1, frozen=True, array_like=True):
+    """A direct probe."""
+
     to: int
-    """Others who have got the address do not answer. 0: whoever is there."""
+    """The intended node, so that another node at the same address does not respond. 0 means any node."""
 
 
 class Ask(_Message, tag=2, frozen=True, array_like=True):
-    """Ping this member for me."""
+    """Requests an indirect probe of node `to` (ping-req in SWIM)."""
 
     to: int
     host: Host
@@ -67,43 +70,47 @@ class Ask(_Message, tag=2, frozen=True, array_like=True):
 
 
 class Ack(_Message, tag=3, frozen=True, array_like=True):
-    pass
+    """The response to a successful direct or indirect probe."""
 
 
 class Nack(_Message, tag=4, frozen=True, array_like=True):
-    """I have asked, and heard nothing. It shows that sender and network are well."""
+    """Reports that an indirect probe timed out. It proves that the requester can still reach the helper."""
 
 
 Message = Ping | Ask | Ack | Nack
 
 
 class Options(NamedTuple):
+    """The parameters of the gossip protocol."""
+
     interval: float = 1.0
-    """Seconds from one ping to the next."""
+    """Seconds between probes."""
     timeout: float = 0.5
-    """Seconds until others are asked to try. They have the rest of the interval."""
+    """Seconds to wait for an ack before requesting indirect probes, which get the rest of the interval."""
     helpers: int = 3
     rumours: int = 24
-    """In one message, 4 to 64. They have about 40 bytes each, and a message should fit into 1,400."""
+    """Membership updates per message, from 4 to 64. Each takes about 40 bytes, and a message should fit in 1,400."""
     patience: float = 4.0
-    """A suspicion that others confirm ends after so many intervals, times the decimal logarithm of the members."""
+    """The timeout of a fully confirmed suspicion is this many intervals, multiplied by log10 of the cluster size."""
     doubt: float = 6.0
-    """One that nobody confirms has so many times as long; 1: SWIM without Lifeguard."""
+    """The timeout of an unconfirmed suspicion is this many times longer. 1 gives plain SWIM."""
     health_max: int = 8
-    """All times are up to so many times longer while the member seems to be slow; 0: SWIM without Lifeguard."""
+    """The maximum of `Membership.health`. 0 gives plain SWIM."""
     step_max: float = 0.25
-    """Between two steps no more seconds pass than this: what is longer was a pause."""
+    """The maximum seconds that count between two steps. Anything longer is treated as a process pause."""
     memory: float = 3600.0
-    """Seconds until one who is gone is forgotten."""
+    """Seconds for which dead and departed members stay in the member table."""
 
 
 class Send(NamedTuple):
+    """An action: the owner must send `message` to the address `to`."""
+
     to: Address
     message: Message
 
 
 class Changed(NamedTuple):
-    """Something is believed of a member that was not before: its state, or what it says of itself."""
+    """An action: reports that a member's state or profile has changed."""
 
     now: Rumour
     before: Rumour | None
@@ -113,17 +120,17 @@ Action = Send | Changed
 
 
 class _Probe(NamedTuple):
-    """The ping whose answer is waited for."""
+    """The probe that is waiting for an ack."""
 
     node: int
     number: int
     until: float
-    """Then others are asked to try; inf: they have been."""
-    asked: int = 0
+    """The time at which to request indirect probes, or infinity once they have been requested."""
+    helpers: int = 0
 
 
 class _Relay(NamedTuple):
-    """A ping for another."""
+    """An indirect probe on behalf of another member."""
 
     to: Address
     number: int
@@ -134,8 +141,13 @@ STOCK = Options()
 
 
 class Membership:
-    """incarnation: greater than at the last start, as seconds since 1970 are; what is wrong with it is soon mended.
-    seeds: where other members may be, for the first time and whenever both sides have given each other up."""
+    """The SWIM state machine of one member. It performs no I/O.
+
+    Args:
+        incarnation: Should be higher than on the previous start, for example the Unix time. The protocol corrects a
+            value that is too low.
+        seeds: Addresses for the first contact, and for reconnecting after a partition.
+    """
 
     def __init__(
         self,
@@ -149,15 +161,15 @@ class Membership:
     ):
         self.node, self.options = node, options
         self.health = 0
-        """0: this member seems to be well; the slower it seems, the greater, up to health_max."""
+        """Lifeguard's local health multiplier. 0 is healthy; probe intervals and timeouts scale by 1 + health."""
         self._random = random
         self.seeds = seeds
-        self._rumours = Rumours()
-        self._rumours.hear(Rumour(node, incarnation, ALIVE, profile))
+        self._table = Rumours()
+        self._table.hear(Rumour(node, incarnation, ALIVE, profile))
         self._actions: list[Action] = []
         self._now: float | None = None
         self._time = 0.0
-        self._next = 0.0
+        self._next_probe_at = 0.0
         self._number = random.getrandbits(32)
         self._round: list[int] = []
         self._probe: _Probe | None = None
@@ -165,77 +177,83 @@ class Membership:
         self._relays: dict[int, _Relay] = {}
         self._silent_since: dict[int, float] = {}
 
-    # --- what the owner asks and says --------------------------------------------------------------------------------
+    # --- public interface ---
 
     @property
     def members(self) -> dict[int, Rumour]:
-        """What is believed of each, this one included; who is gone stays for some time."""
-        return dict(self._rumours.known)
+        """The state of each member, including this one and those that died or left recently."""
+        return dict(self._table.known)
 
     def silent(self) -> dict[int, float]:
-        """For how many seconds each has been suspected or gone, of those who are."""
+        """Return, for each member that is suspect, dead or has left, the seconds since it last counted as alive."""
         return {node: self._time - since for node, since in self._silent_since.items()}
 
     def tell(self, profile: Profile) -> None:
-        """What this member says of itself from now on. Each change goes through the whole cluster: round what changes
-        often, and tell it every few seconds."""
-        me = self._rumours.known[self.node]
+        """Set this member's profile.
+
+        Every change is gossiped to the whole cluster, so round volatile values and update them only every few seconds.
+        """
+        me = self._table.known[self.node]
         if profile != me.profile:
-            self._rumours.hear(replace(me, incarnation=me.incarnation + 1, profile=profile))
+            self._table.hear(replace(me, incarnation=me.incarnation + 1, profile=profile))
 
     def leave(self) -> list[Action]:
-        """Tells some others that nobody need look for this member. It goes on answering until it stops."""
-        self._rumours.hear(replace(self._rumours.known[self.node], state=LEFT))
-        for node in self._some(self.options.helpers):
+        """Announce a graceful departure to a few members. This member keeps responding until it stops."""
+        self._table.hear(replace(self._table.known[self.node], state=LEFT))
+        for node in self._sample_members(self.options.helpers):
             self._ping(node)
-        return self._done()
+        return self._take_actions()
 
     def step(self, now: float, message: Message | None = None, source: Address = ("", 0)) -> list[Action]:
-        """now: seconds of a clock that does not go back. source: where the message came from."""
+        """Handle `message` from the address `source`, or run the timers if it is None. Return the resulting actions.
+
+        Args:
+            now: The time of a monotonic clock, in seconds.
+        """
         if self._now is not None:
             self._time += min(max(0.0, now - self._now), self.options.step_max)
         self._now = now
         if message is not None:
-            self._hear(message, source)
+            self._handle(message, source)
         else:
-            self._look_at_the_clock()
-        return self._done()
+            self._run_timers()
+        return self._take_actions()
 
-    def _done(self) -> list[Action]:
+    def _take_actions(self) -> list[Action]:
         actions, self._actions = self._actions, []
         return actions
 
     # --- messages ----------------------------------------------------------------------------------------------------
 
-    def _hear(self, message: Message, source: Address) -> None:
+    def _handle(self, message: Message, source: Address) -> None:
         for rumour in message.rumours:
-            self._believe(rumour)
+            self._apply_update(rumour)
         match message:
             case Ping(sender, number, to=to):
                 if to in (0, self.node):
-                    self._say(source, Ack(self.node, number, self._news(sender)))
+                    self._send(source, Ack(self.node, number, self._select_updates(sender)))
             case Ask(_, number, to=to, host=host, port=port):
                 if len(self._relays) < RELAYS_MAX:
-                    # its answer must be there before who asked gives up, at the end of his interval
+                    # The nack must arrive before the requester's probe interval ends.
                     until = self._time + 0.6 * (self.options.interval - self.options.timeout)
                     self._number += 1
                     self._relays[self._number] = _Relay(source, number, until)
-                    self._say((host, port), Ping(self.node, self._number, self._news(to), to))
+                    self._send((host, port), Ping(self.node, self._number, self._select_updates(to), to))
             case Ack(sender, number):
                 if relay := self._relays.pop(number, None):
-                    self._say(relay.to, Ack(self.node, relay.number, self._news(sender)))
+                    self._send(relay.to, Ack(self.node, relay.number, self._select_updates(sender)))
                 elif self._probe and self._probe.number == number:
                     self._probe = None
-                    self._feel(-1)
+                    self._adjust_health(-1)
             case Nack(_, number):
                 self._nacks += bool(self._probe and self._probe.number == number)
 
-    def _believe(self, rumour: Rumour) -> None:
-        before = self._rumours.known.get(rumour.node)
+    def _apply_update(self, rumour: Rumour) -> None:
+        before = self._table.known.get(rumour.node)
         if rumour.node == self.node:
-            self._answer_for_myself(rumour)
-        elif self._rumours.hear(rumour):
-            now = self._rumours.known[rumour.node]
+            self._refute(rumour)
+        elif self._table.hear(rumour):
+            now = self._table.known[rumour.node]
             if now.state == ALIVE:
                 self._silent_since.pop(now.node, None)
             elif before is None or before.state == ALIVE or before.incarnation < now.incarnation:
@@ -243,117 +261,120 @@ class Membership:
             if before is None or (before.state, before.profile) != (now.state, now.profile):
                 self._actions.append(Changed(now, before))
 
-    def _answer_for_myself(self, rumour: Rumour) -> None:
-        """Others may remember an earlier start, or think that this member is dead."""
-        me = self._rumours.known[self.node]
+    def _refute(self, rumour: Rumour) -> None:
+        """Refute an update that declares this member suspect or dead, or that describes a previous run of it."""
+        me = self._table.known[self.node]
         if rumour.incarnation < me.incarnation:
             return
         if rumour.incarnation == me.incarnation and rumour.state <= me.state and rumour.profile == me.profile:
             return
-        self._rumours.hear(replace(me, incarnation=rumour.incarnation + 1))
+        self._table.hear(replace(me, incarnation=rumour.incarnation + 1))
         if rumour.state in (SUSPECT, DEAD):
-            self._feel(+1)  # whatever was asked, the answer came too late
-            for node in self._some(self.options.helpers):  # there may be little time left
+            self._adjust_health(+1)  # Being suspected suggests that this member responds slowly.
+            # Spread the refutation now, because the suspicion may time out soon.
+            for node in self._sample_members(self.options.helpers):
                 self._ping(node)
 
-    # --- time --------------------------------------------------------------------------------------------------------
+    # --- timers ---
 
-    def _look_at_the_clock(self) -> None:
-        for number, relay in [one for one in self._relays.items() if one[1].until <= self._time]:
+    def _run_timers(self) -> None:
+        for number, relay in [item for item in self._relays.items() if item[1].until <= self._time]:
             del self._relays[number]
-            self._say(relay.to, Nack(self.node, relay.number, self._news()))
-        self._give_up_suspects()
-        if self._time >= self._next:
+            self._send(relay.to, Nack(self.node, relay.number, self._select_updates()))
+        self._expire_suspects()
+        if self._time >= self._next_probe_at:
             self._end_probe()
-            self._next = self._time + self.options.interval * (1 + self.health)
+            self._next_probe_at = self._time + self.options.interval * (1 + self.health)
             self._begin_probe()
-            self._look_for_the_lost()
+            self._ping_dead_members()
         elif self._probe and self._time >= self._probe.until:
-            self._ask_others(self._probe)
+            self._probe_indirectly(self._probe)
 
     def _begin_probe(self) -> None:
-        """Everybody has his turn, in an order that is drawn anew each time (SWIM 4.3): nobody waits for more than two
-        rounds."""
-        known = self._rumours.known
+        """Probe the next member in a shuffled round-robin order (SWIM section 4.3).
+
+        At most two rounds pass between probes of the same member.
+        """
+        known = self._table.known
         while self._round and not ((node := self._round[-1]) in known and known[node].up):
             self._round.pop()
         if not self._round:
-            self._round = self._some(len(known))
+            self._round = self._sample_members(len(known))
         if self._round:
             node = self._round.pop()
             self._probe = _Probe(node, self._ping(node), self._time + self.options.timeout * (1 + self.health))
             self._nacks = 0
 
-    def _ask_others(self, probe: _Probe) -> None:
-        helpers = [node for node in self._some(self.options.helpers + 1) if node != probe.node]
+    def _probe_indirectly(self, probe: _Probe) -> None:
+        helpers = [node for node in self._sample_members(self.options.helpers + 1) if node != probe.node]
         helpers = helpers[: self.options.helpers]
-        target = self._rumours.known[probe.node].profile
+        target = self._table.known[probe.node].profile
         for node in helpers:
-            news = self._news(probe.node)
-            self._say(self._address(node), Ask(self.node, probe.number, news, probe.node, target.host, target.port))
-        self._probe = probe._replace(asked=len(helpers), until=inf)
+            updates = self._select_updates(probe.node)
+            self._send(self._address(node), Ask(self.node, probe.number, updates, probe.node, target.host, target.port))
+        self._probe = probe._replace(helpers=len(helpers), until=inf)
 
     def _end_probe(self) -> None:
         if not self._probe:
             return
         probe, self._probe = self._probe, None
-        # helpers who say nothing at all: then it is rather this member who does not hear
-        self._feel(probe.asked - self._nacks if probe.asked else 1)
-        rumour = self._rumours.known.get(probe.node)
+        # Missing nacks suggest that the fault lies with this member rather than with the target.
+        self._adjust_health(probe.helpers - self._nacks if probe.helpers else 1)
+        rumour = self._table.known.get(probe.node)
         if rumour and rumour.up:
-            self._believe(replace(rumour, state=SUSPECT, witnesses=(self.node,)))
+            self._apply_update(replace(rumour, state=SUSPECT, witnesses=(self.node,)))
 
-    def _give_up_suspects(self) -> None:
+    def _expire_suspects(self) -> None:
         for node, since in list(self._silent_since.items()):
-            rumour = self._rumours.known[node]
-            if rumour.state == SUSPECT and self._time >= since + self._time_to_answer(rumour):
-                self._believe(replace(rumour, state=DEAD, witnesses=()))
+            rumour = self._table.known[node]
+            if rumour.state == SUSPECT and self._time >= since + self._suspicion_timeout(rumour):
+                self._apply_update(replace(rumour, state=DEAD, witnesses=()))
             elif not rumour.up and self._time >= since + self.options.memory:
-                self._rumours.forget(node)
+                self._table.forget(node)
                 del self._silent_since[node]
 
-    def _time_to_answer(self, rumour: Rumour) -> float:
-        """Lifeguard's formula: from the longest to the shortest, by the logarithm of those who have confirmed it."""
-        others = sum(one.up for one in self._rumours) - 2
-        least = self.options.patience * max(1.0, log10(others + 2)) * self.options.interval
+    def _suspicion_timeout(self, rumour: Rumour) -> float:
+        """Return Lifeguard's suspicion timeout, which shrinks logarithmically with the number of confirmations."""
+        others = sum(member.up for member in self._table) - 2
+        minimum = self.options.patience * max(1.0, log10(others + 2)) * self.options.interval
         expected = min(WITNESSES - 1, others)
         if expected < 1:
-            return least
-        sure = log(max(1, len(rumour.witnesses))) / log(expected + 1)
-        return least * max(1.0, self.options.doubt - (self.options.doubt - 1) * sure)
+            return minimum
+        confidence = log(max(1, len(rumour.witnesses))) / log(expected + 1)
+        return minimum * max(1.0, self.options.doubt - (self.options.doubt - 1) * confidence)
 
-    def _look_for_the_lost(self) -> None:
-        """Who was given up may only have been cut off. When it hears what is said of it, it takes it back."""
-        lost = [one for one in self._rumours if one.state == DEAD]
+    def _ping_dead_members(self) -> None:
+        """Ping dead members and seeds. A member that was only partitioned then refutes its death."""
+        dead = [member for member in self._table if member.state == DEAD]
         seeds = [seed for seed in self.seeds if seed != self._address(self.node)]
-        places = [(one.node, self._address(one.node)) for one in lost] + [(0, seed) for seed in seeds]
-        alone = not any(one.up and one.node != self.node for one in self._rumours)
-        for node, place in places if alone else self._random.sample(places, min(1, len(places))):
+        targets = [(member.node, self._address(member.node)) for member in dead] + [(0, seed) for seed in seeds]
+        alone = not any(member.up and member.node != self.node for member in self._table)
+        for node, place in targets if alone else self._random.sample(targets, min(1, len(targets))):
             self._number += 1
-            self._say(place, Ping(self.node, self._number, self._news(node), node))
+            self._send(place, Ping(self.node, self._number, self._select_updates(node), node))
 
-    # --- parts -------------------------------------------------------------------------------------------------------
+    # --- helpers ---
 
-    def _feel(self, change: int) -> None:
+    def _adjust_health(self, change: int) -> None:
         self.health = min(max(0, self.health + change), self.options.health_max)
 
-    def _some(self, count: int) -> list[int]:
-        """Others who are up, in any order."""
-        others = [one.node for one in self._rumours if one.up and one.node != self.node]
+    def _sample_members(self, count: int) -> list[int]:
+        """Return up to `count` other live members in random order."""
+        others = [member.node for member in self._table if member.up and member.node != self.node]
         return self._random.sample(others, min(count, len(others)))
 
     def _ping(self, node: int) -> int:
         self._number += 1
-        self._say(self._address(node), Ping(self.node, self._number, self._news(node), node))
+        self._send(self._address(node), Ping(self.node, self._number, self._select_updates(node), node))
         return self._number
 
-    def _news(self, reader: int = 0) -> list[Rumour]:
-        """This member itself, and what is said of the reader: so a suspect hears of it at once."""
-        return self._rumours.to_tell(self.options.rumours, (self.node, reader))
+    def _select_updates(self, recipient: int = 0) -> list[Rumour]:
+        """Select the updates to piggyback. The recipient's own state is included, so that it can refute a suspicion."""
+        return self._table.to_tell(self.options.rumours, (self.node, recipient))
 
     def _address(self, node: int) -> Address:
-        profile = self._rumours.known[node].profile
+        profile = self._table.known[node].profile
         return profile.host, profile.port
 
-    def _say(self, to: Address, message: Message) -> None:
+    def _send(self, to: Address, message: Message) -> None:
         self._actions.append(Send(to, message))

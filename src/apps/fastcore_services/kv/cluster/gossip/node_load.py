@@ -1,47 +1,52 @@
-"""How busy this node is, and whether it keeps up: what gossip tells of it."""
+"""Measures this node's CPU load and detects stalls. Gossip distributes both."""
 
 from typing import NamedTuple
 
 SPAN = 5.0
-"""Seconds that a look is about. More often there would be too much to tell."""
+"""Seconds between load samples. More frequent samples would cause too many gossip updates."""
 REST = 15.0
-"""A node that did not keep up leads nothing for so long: else leaders would go to and fro."""
+"""Seconds for which a node stays marked as stalled, so that leadership does not flap."""
 
 
 class Figures(NamedTuple):
-    """Counted since the start."""
+    """Cumulative resource usage since the process started."""
 
     cpu: float
-    """Seconds."""
+    """CPU time in seconds."""
     syncs: int
     sync_seconds: float
 
 
 class Strain:
-    def __init__(self, now: float, figures: Figures, stall: float):
-        """stall: seconds that it may wait for its disk or its processor."""
+    """Tracks CPU load, and marks the node as stalled if fsyncs or scheduling take longer than `stall` seconds."""
+
+    def __init__(self, now: float, usage: Figures, stall: float):
         self._stall = stall
         self.load = 0
-        """In per cent of a processor, in steps of ten."""
-        self._at, self._figures = now, figures
-        self._late = 0.0
-        self._well_at = now
+        """CPU usage as a percentage of one core, rounded to a multiple of ten."""
+        self._sampled_at, self._usage = now, usage
+        self._max_delay = 0.0
+        self._stalled_until = now
 
     def is_stalled(self, now: float) -> bool:
-        return now < self._well_at
+        """Return whether a stall was detected within the last STALL_COOLDOWN seconds."""
+        return now < self._stalled_until
 
-    def woke(self, late: float) -> None:
-        """A greenlet that wanted to sleep ran so many seconds later than it should."""
-        self._late = max(self._late, late)
+    def woke(self, delay: float) -> None:
+        """Record that a sleeping greenlet woke up `delay` seconds late."""
+        self._max_delay = max(self._max_delay, delay)
 
-    def look(self, now: float, figures: Figures) -> None:
-        """When nobody has looked for SPAN."""
-        before, self._figures = self._figures, figures
-        self.load = min(100, 10 * round(10 * (figures.cpu - before.cpu) / max(now - self._at, SPAN)))
-        syncs = figures.syncs - before.syncs
-        if self._late > self._stall or (syncs and (figures.sync_seconds - before.sync_seconds) / syncs > self._stall):
-            self._well_at = now + REST
-        self._at, self._late = now, 0.0
+    def look(self, now: float, usage: Figures) -> None:
+        """Update the load and the stall state. Call this when `is_due` returns True."""
+        before, self._usage = self._usage, usage
+        self.load = min(100, 10 * round(10 * (usage.cpu - before.cpu) / max(now - self._sampled_at, SPAN)))
+        syncs = usage.syncs - before.syncs
+        if self._max_delay > self._stall or (
+            syncs and (usage.sync_seconds - before.sync_seconds) / syncs > self._stall
+        ):
+            self._stalled_until = now + REST
+        self._sampled_at, self._max_delay = now, 0.0
 
     def is_due(self, now: float) -> bool:
-        return now >= self._at + SPAN
+        """Return whether it is time for the next sample."""
+        return now >= self._sampled_at + SPAN

@@ -1,7 +1,7 @@
-"""Carries the messages of membership.py by UDP, sealed with the cluster's secret (sealing.py).
+"""Sends and receives gossip messages over UDP, authenticated with the peer secret.
 
-They are not encrypted: they say who is there and how busy. One that somebody repeats does no harm: rumours are only
-believed while they are the latest, and answers have the number of a ping under way.
+Messages are not encrypted; they reveal only membership and load. Replays are harmless, because outdated updates are
+ignored and a response must match the sequence number of a probe in flight.
 """
 
 import time
@@ -19,15 +19,15 @@ from fastcore_services.kv.cluster.metadata.state import NODES_MAX
 
 TICK = 0.1
 SECRET_MIN = 16
-"""Bytes."""
+"""The minimum length of a secret in bytes."""
 LOOKUPS_MAX = 32
-"""Names looked up at the same time; beyond it messages are lost."""
-LOOKUP_VALID = 60.0
-"""Seconds: names of containers move."""
+"""Maximum number of concurrent DNS lookups. Messages that need a further lookup are dropped."""
+DNS_TTL = 60.0
+"""Seconds for which a DNS result is cached. Container addresses change often."""
 
 
 def bound(host: str, port: int) -> socket.socket:
-    """A socket for `Gossip`, of IPv6 when the address is. Raises OSError."""
+    """Return a bound UDP socket for `Gossip`, which is dual-stack if `host` is IPv6. Raises OSError."""
     family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
     sock = socket.socket(family, kind, protocol)
     try:
@@ -41,11 +41,15 @@ def bound(host: str, port: int) -> socket.socket:
 
 
 class Gossip:
-    """Runs a member, in greenlets of its own.
+    """Runs a `Membership` state machine on a UDP socket, in background greenlets.
 
-    secrets: The first one signs outgoing datagrams; all are accepted on incoming ones.
-    changed: called with what is newly believed of a member; it must not wait. ValueError: the secret is too short.
-    on_outsider: Called with each authentic datagram that has another cluster ID. `member` never sees those.
+    Args:
+        secrets: The first one signs outgoing datagrams; all are accepted on incoming ones.
+        changed: Called when a member's state or profile changes. It must not block.
+        on_outsider: Called with each authentic datagram that has another cluster ID. `member` never sees those.
+
+    Raises:
+        ValueError: A secret is too short.
     """
 
     def __init__(
@@ -57,27 +61,28 @@ class Gossip:
         on_outsider: Callable[[Datagram, Address], None] = lambda datagram, source: None,
     ):
         if any(len(secret) < SECRET_MIN for secret in secrets):
-            raise ValueError(f"a secret of at least {SECRET_MIN} bytes")
+            raise ValueError(f"the gossip secret must be at least {SECRET_MIN} bytes long")
         self.member, self.cluster_id = member, ""
         self._on_outsider = on_outsider
         self.refused = 0
-        """Datagrams of another secret, or that cannot be read."""
+        """The number of datagrams that failed authentication or decoding."""
         self.unsent = 0
-        """Messages that the system did not take, or whose receiver's name is not known."""
+        """The number of messages dropped because sending or the DNS lookup failed."""
         self._socket, self._secrets, self._changed = sock, secrets, changed
-        self._places: dict[str, tuple[str, float]] = {}
+        self._dns_cache: dict[str, tuple[str, float]] = {}
         self._lookups = Pool(LOOKUPS_MAX)
         self._greenlets: list[gevent.Greenlet[[], None]] = []
 
     def start(self) -> None:
+        """Start the timer and receiver greenlets."""
         self._greenlets = [background.spawn(self._tick), background.spawn(self._receive)]
 
     def leave(self) -> None:
-        """Tells that this member goes. It still answers."""
-        self._do(self.member.leave())
+        """Announce that this member is leaving. It keeps responding to probes."""
+        self._execute(self.member.leave())
 
     def stop(self) -> None:
-        """Takes its leave, and closes the socket."""
+        """Stop the greenlets, announce the departure and close the socket."""
         gevent.killall(self._greenlets)
         self.leave()
         self._lookups.join(timeout=1)
@@ -86,7 +91,7 @@ class Gossip:
 
     def _tick(self) -> None:
         while True:
-            self._do(self.member.step(time.monotonic()))
+            self._execute(self.member.step(time.monotonic()))
             gevent.sleep(TICK)
 
     def _receive(self) -> None:
@@ -101,10 +106,10 @@ class Gossip:
             elif datagram.cluster_id != self.cluster_id:
                 self._on_outsider(datagram, source[:2])
             elif not isinstance(datagram.message, Greeting):
-                self._do(self.member.step(time.monotonic(), datagram.message, source[:2]))
+                self._execute(self.member.step(time.monotonic(), datagram.message, source[:2]))
             time_slice.charge(began)
 
-    def _do(self, actions: list[Action]) -> None:
+    def _execute(self, actions: list[Action]) -> None:
         for action in actions:
             if isinstance(action, Send):
                 self.send(action.to, action.message)
@@ -114,29 +119,29 @@ class Gossip:
     def send(self, to: Address, message: Message | Greeting) -> None:
         """Send a message without waiting. It may be lost."""
         packet = seal(self._secrets[0], Datagram(self.cluster_id, message))
-        place, until = self._places.get(to[0], ("", 0.0))
-        if time.monotonic() < until:
-            self._put(packet, (place, to[1]))
+        ip, expires_at = self._dns_cache.get(to[0], ("", 0.0))
+        if time.monotonic() < expires_at:
+            self._send_packet(packet, (ip, to[1]))
         elif self._lookups.full():
             self.unsent += 1
         else:
-            self._lookups.spawn(self._look_up_and_send, packet, to)
+            self._lookups.spawn(self._resolve_and_send, packet, to)
 
-    def _look_up_and_send(self, packet: bytes, to: Address) -> None:
+    def _resolve_and_send(self, packet: bytes, to: Address) -> None:
         flags = socket.AI_V4MAPPED if self._socket.family == socket.AF_INET6 else 0
         try:
             found = socket.getaddrinfo(*to, self._socket.family, socket.SOCK_DGRAM, flags=flags)
         except OSError:
             self.unsent += 1
             return
-        if len(self._places) >= 2 * NODES_MAX:
-            self._places.clear()
-        place = str(found[0][4][0])
-        self._places[to[0]] = (place, time.monotonic() + LOOKUP_VALID)
-        self._put(packet, (place, to[1]))
+        if len(self._dns_cache) >= 2 * NODES_MAX:
+            self._dns_cache.clear()
+        ip = str(found[0][4][0])
+        self._dns_cache[to[0]] = (ip, time.monotonic() + DNS_TTL)
+        self._send_packet(packet, (ip, to[1]))
 
-    def _put(self, packet: bytes, to: Address) -> None:
+    def _send_packet(self, packet: bytes, to: Address) -> None:
         try:
             self._socket.sendto(packet, to)
-        except OSError:  # no way there just now: as lost as any datagram may be
+        except OSError:  # The protocol tolerates this like any other lost datagram.
             self.unsent += 1

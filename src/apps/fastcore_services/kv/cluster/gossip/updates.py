@@ -1,8 +1,8 @@
-"""What members tell each other about members.
+"""Membership updates, and their dissemination by piggybacking on gossip messages.
 
-Of two rumours about a node the greater is right: the one of the later incarnation, and of the same one the graver. So
-it does not matter in which order they arrive, how often, or from whom: who has heard the same believes the same. Only
-the node itself begins a new incarnation, and by that takes back whatever was said about an earlier one.
+Of two updates about a node, the higher incarnation wins, and then the more severe state. Merging is therefore
+commutative and idempotent, and members that have received the same updates agree. Only the node itself increments its
+incarnation, which overrides all earlier updates about it.
 """
 
 from collections.abc import Iterator
@@ -17,98 +17,104 @@ from fastcore_services.kv.cluster.metadata.state import NODES_MAX, Host, NodeId,
 
 ALIVE, SUSPECT, DEAD, LEFT = range(4)
 WITNESSES = 4
-"""Who suspects a member counts up to this: the first, and three who confirm it."""
-RETOLD = 4
-"""News goes out this often, times the decimal logarithm of the number of members, before it waits its turn."""
+"""Maximum number of members recorded for a suspicion: the first reporter and three confirmations."""
+RETRANSMIT_MULTIPLIER = 4
+"""A new update has priority for this many transmissions, multiplied by log10 of the cluster size."""
 
 Count = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class Profile(Struct, frozen=True, array_like=True):
-    """What a member says of itself. A hint: nobody waits for it, and it may be some seconds old."""
+    """The information that a member publishes about itself. It is only a hint, and may be several seconds old."""
 
     host: Host
     port: Port
-    """For gossip."""
+    """The gossip port."""
     joined: bool = False
-    """It has its part in the cluster; else it only looks for one."""
+    """Whether the node is a working cluster member, as opposed to waiting to join."""
     load: Annotated[int, Meta(ge=0, le=100)] = 0
-    """How busy it is, in per cent of a processor."""
+    """CPU usage as a percentage of one core."""
     stalled: bool = False
-    """Its disk or its processor does not keep up: it should lead nothing (plan.decide)."""
+    """Whether the node's disk or CPU is overloaded, so that it should not lead groups."""
 
 
 class Rumour(Struct, frozen=True, array_like=True):
+    """The state of one member at a given incarnation."""
+
     node: NodeId
     incarnation: Count
     state: Annotated[int, Meta(ge=ALIVE, le=LEFT)]
     profile: Profile
     witnesses: Annotated[tuple[int, ...], Meta(max_length=WITNESSES)] = ()
-    """Who has found it silent; of a suspect."""
+    """For a suspect, the members whose probes of it have failed."""
 
     @property
     def up(self) -> bool:
-        """As long as nobody has given it up."""
+        """Whether the member is alive or only suspected."""
         return self.state in (ALIVE, SUSPECT)
 
 
-def agreed(one: Rumour, other: Rumour) -> Rumour:
-    """What who has heard both believes; `one` itself when the other says nothing new."""
-    if (one.incarnation, one.state) != (other.incarnation, other.state):
-        return max(one, other, key=lambda rumour: (rumour.incarnation, rumour.state))
-    if one.witnesses == other.witnesses:
-        return one
-    witnesses = tuple(sorted({*one.witnesses, *other.witnesses})[:WITNESSES])
-    return one if witnesses == one.witnesses else replace(one, witnesses=witnesses)
+def agreed(current: Rumour, other: Rumour) -> Rumour:
+    """Merge two updates about the same member. Return `current` itself if `other` adds nothing."""
+    if (current.incarnation, current.state) != (other.incarnation, other.state):
+        return max(current, other, key=lambda rumour: (rumour.incarnation, rumour.state))
+    if current.witnesses == other.witnesses:
+        return current
+    witnesses = tuple(sorted({*current.witnesses, *other.witnesses})[:WITNESSES])
+    return current if witnesses == current.witnesses else replace(current, witnesses=witnesses)
 
 
 class Rumours:
-    """What one member believes, and what it tells next."""
+    """The known state of all members, and the queue of updates to gossip."""
 
     def __init__(self) -> None:
         self.known: dict[int, Rumour] = {}
-        self._turns: dict[int, None] = {}
-        """Whatever was told longest ago comes first."""
-        self._news: dict[int, int] = {}
-        """How often it has been told."""
+        self._send_order: dict[int, None] = {}
+        """All node IDs, with the least recently gossiped first."""
+        self._transmissions: dict[int, int] = {}
+        """The number of times that each new update has been sent."""
 
     def __iter__(self) -> Iterator[Rumour]:
         return iter(self.known.values())
 
     def hear(self, rumour: Rumour) -> bool:
-        """Is it news? Of somebody unknown who is gone it is not: who has been forgotten stays so."""
+        """Merge an update, and return whether it changed the table.
+
+        Updates about unknown members that are dead or have left are ignored, so that expired entries do not return.
+        """
         known = self.known.get(rumour.node)
         if known is None and (not rumour.up or len(self.known) >= NODES_MAX):
             return False
-        believed = rumour if known is None else agreed(known, rumour)
-        if believed is known:
+        merged = rumour if known is None else agreed(known, rumour)
+        if merged is known:
             return False
-        self.known[rumour.node] = believed
-        self._turns.setdefault(rumour.node)
-        self._news[rumour.node] = 0
+        self.known[rumour.node] = merged
+        self._send_order.setdefault(rumour.node)
+        self._transmissions[rumour.node] = 0
         return True
 
     def forget(self, node: int) -> None:
-        del self.known[node], self._turns[node]
-        self._news.pop(node, None)
+        """Remove a member from the table."""
+        del self.known[node], self._send_order[node]
+        self._transmissions.pop(node, None)
 
     def to_tell(self, count: int, first: tuple[int, ...]) -> list[Rumour]:
-        """Those about `first`, then news, and at least a quarter of whatever was told longest ago.
+        """Select up to `count` updates: those about `first`, then new ones, then the least recently sent.
 
-        So everything is told again and again, which costs no message, and after a partition or much loss all agree
-        without ever comparing what they know.
+        A quarter is reserved for the least recently sent. All state is thus repeated without extra messages, and
+        members converge after a partition or packet loss without a separate anti-entropy exchange.
         """
         chosen = dict.fromkeys(node for node in first if node in self.known)
-        news = sorted(self._news, key=self._news.__getitem__)
-        chosen |= dict.fromkeys(news[: count - count // 4 - len(chosen)])
-        others = (node for node in self._turns if node not in chosen)
+        fresh = sorted(self._transmissions, key=self._transmissions.__getitem__)
+        chosen |= dict.fromkeys(fresh[: count - count // 4 - len(chosen)])
+        others = (node for node in self._send_order if node not in chosen)
         chosen |= dict.fromkeys(islice(others, count - len(chosen)))
-        often = RETOLD * ceil(log10(len(self.known) + 1))
+        limit = RETRANSMIT_MULTIPLIER * ceil(log10(len(self.known) + 1))
         for node in chosen:
-            del self._turns[node]
-            self._turns[node] = None
-            if node in self._news:
-                self._news[node] += 1
-                if self._news[node] >= often:
-                    del self._news[node]
+            del self._send_order[node]
+            self._send_order[node] = None
+            if node in self._transmissions:
+                self._transmissions[node] += 1
+                if self._transmissions[node] >= limit:
+                    del self._transmissions[node]
         return [self.known[node] for node in chosen]

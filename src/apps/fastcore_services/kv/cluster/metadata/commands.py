@@ -1,8 +1,7 @@
-"""What changes the document of state.py: asked of the leader of group 0, who writes the document that follows
-(register.py).
+"""Commands that change the cluster metadata. The leader of group 0 applies them; see writer.py.
 
-A command says what is to be, in full, and for which document it was thought out, if that matters. So one that is asked
-twice, or late, does no harm.
+Each command states the complete desired value and, where it matters, the version that it is based on. Duplicate and
+delayed commands are therefore harmless.
 """
 
 from typing import assert_never
@@ -15,23 +14,25 @@ from fastcore_services.kv.cluster.metadata.state import NODES_MAX, Cluster, Grou
 
 
 class Refused(ValueError):
-    """The document stays as it is. The text is for whoever asked, and the same on every node."""
+    """A command was rejected, and the metadata is unchanged. The message is deterministic and is sent to the
+    requester.
+    """
 
 
 class Join(Struct, tag=True, frozen=True):
-    """A node is there, with this address, zone and weight; said whenever the document has others."""
+    """Add a node, or update its addresses, zone and weight."""
 
     node: Node
 
 
 class Drain(Struct, tag=True, frozen=True):
-    """The node is to hold nothing. It serves until others have what it has."""
+    """Move all data off a node. The node keeps serving until its replicas have moved."""
 
     node: NodeId
 
 
 class Resume(Struct, tag=True, frozen=True):
-    """Drain is taken back."""
+    """Cancel the draining of a node."""
 
     node: NodeId
 
@@ -43,38 +44,40 @@ class Fail(Struct, tag=True, frozen=True):
 
 
 class Remove(Struct, tag=True, frozen=True):
-    """Forget a node that holds nothing. One that is not there has been: who asks again gets the same answer."""
+    """Remove a node that has no replicas. Removing an unknown node succeeds, so the command can be retried."""
 
     node: NodeId
 
 
 class Replicate(Struct, tag=True, frozen=True):
-    """How many copies of each group there are to be, as soon as there are as many nodes. Odd numbers are best: of 4
-    copies no more may fail than of 3."""
+    """Set the replication factor, which takes effect as soon as there are enough nodes.
+
+    Odd numbers are best, because 4 replicas tolerate no more failures than 3.
+    """
 
     count: Replicas
 
 
 class Assign(Struct, tag=True, frozen=True):
-    """Who is to hold these groups."""
+    """Set the nodes that should store each of the given groups."""
 
     epoch: int
-    """Of the document that this was made for."""
+    """The metadata epoch that the assignment is based on."""
     goals: dict[int, tuple[int, ...]]
 
 
 class Move(Struct, tag=True, frozen=True):
-    """A group's voters and learners from now on."""
+    """Set the voters and learners of a group."""
 
     group: int
     version: int
-    """Of those it has now."""
+    """The group's current configuration version. The command is rejected if it differs."""
     voters: tuple[int, ...]
     learners: tuple[int, ...] = ()
 
 
 class SkipEntry(Struct, tag=True, frozen=True):
-    """All replicas of a group are to ignore a log entry; see skipping.py."""
+    """Make all replicas of a group ignore a log entry; see entry_skipping.py."""
 
     group: int
     index: int
@@ -87,23 +90,30 @@ Command = Join | Drain | Resume | Fail | Remove | Replicate | Assign | Move | Sk
 
 encode = msgspec.json.Encoder().encode
 decode = msgspec.json.Decoder(Command).decode
-"""Raises msgspec.DecodeError, which tells the place."""
+"""Decode a command from JSON. Raises msgspec.DecodeError."""
 
 
 def apply(cluster: Cluster, command: Command) -> Cluster:
-    """The document that follows, with the next epoch; the same object when nothing changes. Raises Refused."""
-    changed = _changed(cluster, command)
+    """Return the metadata after `command`, with the next epoch, or `cluster` itself if nothing changes.
+
+    Raises:
+        CommandRejectedError: The command is invalid for this metadata.
+    """
+    changed = _execute(cluster, command)
     return cluster if changed == cluster else replace(changed, epoch=cluster.epoch + 1)
 
 
-def _changed(cluster: Cluster, command: Command) -> Cluster:
+def _execute(cluster: Cluster, command: Command) -> Cluster:
     match command:
         case Join(node):
             return _join(cluster, node)
         case Drain(number):
             node = _node(cluster, number)
             if node.usable and len(cluster.usable()) <= cluster.replicas:
-                raise Refused(f"{cluster.replicas} nodes are needed for as many copies: add one first, or keep fewer")
+                raise Refused(
+                    f"cannot drain node {number}: {cluster.replicas} nodes are needed for {cluster.replicas} "
+                    "replicas; add a node or lower the number of replicas first"
+                )
             return _with_node(cluster, replace(node, draining=True))
         case Resume(number):
             return _with_node(cluster, replace(_node(cluster, number), draining=False))
@@ -111,7 +121,7 @@ def _changed(cluster: Cluster, command: Command) -> Cluster:
             return _with_node(cluster, replace(_node(cluster, number), failed=True))
         case Remove(number):
             if held := cluster.held_by(number):
-                raise Refused(f"node {number} has to do with {len(held)} groups: drain it, and wait until it has none")
+                raise Refused(f"node {number} is still assigned to {len(held)} groups: drain it before removing it")
             return _without_node(cluster, number)
         case Replicate(count):
             return replace(cluster, replicas=count)
@@ -128,14 +138,15 @@ def _changed(cluster: Cluster, command: Command) -> Cluster:
 def _join(cluster: Cluster, node: Node) -> Cluster:
     known = cluster.nodes.get(node.id)
     if not known and len(cluster.nodes) >= NODES_MAX:
-        raise Refused(f"at most {NODES_MAX} nodes")
+        raise Refused(f"a cluster must have at most {NODES_MAX} nodes")
     if known and known.home != node.home:
         raise Refused(f"node ID {node.id} belongs to another data directory")
     if cluster.is_excluded(node.id):
         raise Refused(f"node {node.id} may have applied a log entry that the other replicas skipped")
-    if known:  # Its new address may be one that another node has not yet reported leaving.
+    if known:  # Skip the address check: the node's new address may still be listed for another node that has moved.
         return _with_node(cluster, replace(node, draining=known.draining))
-    # A new node in the place of an old one means that the old disk is lost. If it is not, its own Join undoes this.
+    # A new node with an old node's number or address implies that the old disk is lost. If the old node is still
+    # running, its own Join undoes this.
     for other in list(cluster.nodes.values()):
         if node.alias == (other.alias or other.id) or (node.host, node.port) == (other.host, other.port):
             cluster = _with_node(cluster, replace(other, failed=True, replaced=True))
@@ -144,7 +155,7 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
 
 def _assign(cluster: Cluster, epoch: int, goals: dict[int, tuple[int, ...]]) -> Cluster:
     if epoch != cluster.epoch:
-        raise Refused(f"made for epoch {epoch}, and this is {cluster.epoch}")
+        raise Refused(f"the assignment is based on epoch {epoch}, but the current epoch is {cluster.epoch}")
     groups = dict(cluster.groups)
     for number, goal in goals.items():
         _check_members(cluster, goal)
@@ -155,12 +166,15 @@ def _assign(cluster: Cluster, epoch: int, goals: dict[int, tuple[int, ...]]) -> 
 def _move(cluster: Cluster, move: Move) -> Cluster:
     group = _group(cluster, move.group)
     if move.version != group.version:
-        raise Refused(f"group {move.group}: made for version {move.version}, and this is {group.version}")
+        raise Refused(
+            f"group {move.group}: the move is based on version {move.version}, but the current version is "
+            f"{group.version}"
+        )
     _check_members(cluster, move.voters, move.learners)
     if new := set(move.voters) - set(group.members):
-        raise Refused(f"group {move.group}: node {min(new)} must learn before it votes")
-    if gone := set(group.voters) - {*move.voters, *move.learners}:
-        raise Refused(f"group {move.group}: node {min(gone)} votes, and must be a learner before it goes")
+        raise Refused(f"group {move.group}: node {min(new)} must be a learner before it becomes a voter")
+    if removed := set(group.voters) - {*move.voters, *move.learners}:
+        raise Refused(f"group {move.group}: voter {min(removed)} must be demoted to a learner before it is removed")
     moved = replace(group, voters=move.voters, learners=move.learners, version=group.version + 1)
     return replace(cluster, groups={**cluster.groups, move.group: moved})
 
@@ -179,7 +193,7 @@ def _skip_entry(cluster: Cluster, skip: SkipEntry) -> Cluster:
 def _check_members(cluster: Cluster, voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> None:
     members = voters + learners
     if not voters or len(set(members)) < len(members):
-        raise Refused("at least one voter, and no node twice")
+        raise Refused("a group must have at least one voter and no duplicate members")
     for number in members:
         _node(cluster, number)
 

@@ -1,14 +1,14 @@
-"""The document that group 0 keeps: nodes, groups, and who holds each group.
+"""The cluster metadata, which group 0 stores: the nodes, the groups, and the members of each group.
 
-What stands in a group is an order, not a report. Each node looks at every new document and does its part:
+The metadata describes the desired state. Each node reconciles its replicas with every new version:
 
-* a node that is named in a group it has no copy of opens a member of it: one that begins with these voters while the
-  group's version is 0, an empty one that learns the rest after that;
-* a group's leader whose members are other ones than `voters` and `learners` changes them to these;
-* a node that has a copy of a group that no longer names it deletes the copy. Whoever is no voter any more stays a
-  learner until the change has been committed (commands.Move), so this is never a vote that counts.
+* A node that is listed in a group opens a replica of it. At group version 0, the replica starts with the listed voters.
+  At later versions, it starts empty and catches up from the leader.
+* A group's leader changes the Raft configuration to match `voters` and `learners`.
+* A node that is no longer listed deletes its replica. A departing voter stays listed as a learner until its demotion is
+  committed (commands.Move), so a voting replica is never deleted.
 
-Documents follow each other by `epoch`; a node never goes back to an earlier one.
+Versions are ordered by `epoch`, and a node never reverts to an earlier one.
 """
 
 from bisect import bisect_right
@@ -20,16 +20,18 @@ from msgspec import Meta, Struct
 from fastcore.hashing import crc16_slot
 
 SLOTS = 16384
-"""As in Redis Cluster; crc16_slot of a key."""
+"""The number of hash slots, as in Redis Cluster."""
 META = 0
-"""The group that keeps this document. It has no slots, and is placed like the others."""
+"""The number of the group that stores the metadata. It has no slots, but is placed like any other group."""
 GROUPS_MAX = 1024
 NODES_MAX = 1000
 REPLICAS_MAX = 7
-"""With a learner and the old voters of a change, fewer than FC_RAFT_MEMBERS."""
+"""Leaves capacity for a learner and for the old voters of a joint configuration within Raft's member limit."""
 
 NodeId = Annotated[int, Meta(ge=1, le=(1 << 53) - 1)]
-"""Drawn when a node's data directory is made; also its id in raft. What readers of JSON keep exactly."""
+"""A node's ID in the cluster and in Raft. The maximum is the largest integer that all JSON parsers represent
+exactly.
+"""
 Host = Annotated[str, Meta(pattern=r"^[0-9A-Za-z._:-]{1,253}\Z")]
 Port = Annotated[int, Meta(ge=1, le=65535)]
 EntryId = tuple[int, int, int]
@@ -48,19 +50,22 @@ class Leaderless(Struct, frozen=True, array_like=True):
 
 
 class Node(Struct, frozen=True, omit_defaults=True):
+    """A node's entry in the cluster metadata."""
+
     id: NodeId
     host: Host
     port: Port
-    """For other nodes."""
+    """The port for connections from other nodes."""
     clients: Annotated[str, Meta(max_length=300)] = ""
-    """Where Redis clients are sent to, as `host:port`. Empty: it has not said so yet."""
+    """The `host:port` to which Redis clients are redirected. Empty until the node has announced it."""
     home: Annotated[str, Meta(max_length=64)] = ""
-    """Of its data directory, drawn when that is made: a node that has lost its disk must not go on under its id, for it
-    may have promised something that it no longer knows."""
+    """The random ID of the node's data directory. A node that has lost its disk must not reuse its node ID, because it
+    has lost its Raft votes and acknowledged entries.
+    """
     zone: Annotated[str, Meta(max_length=64)] = ""
-    """Nodes that may fail together: a rack, a power supply, a data centre."""
+    """The failure domain, such as a rack or a data centre."""
     weight: Annotated[float, Meta(ge=0.01, le=100)] = 1.0
-    """How much it should hold, compared with others."""
+    """The node's share of the replicas, relative to the other nodes."""
     draining: bool = False
     failed: bool = False
     alias: int = 0
@@ -72,18 +77,21 @@ class Node(Struct, frozen=True, omit_defaults=True):
 
     @property
     def usable(self) -> bool:
+        """Whether replicas may be placed on the node."""
         return not (self.draining or self.failed)
 
 
 class Group(Struct, frozen=True, omit_defaults=True):
+    """A Raft group's entry in the cluster metadata."""
+
     voters: tuple[int, ...]
     goal: tuple[int, ...]
-    """Who is to hold it; plan.decide leads there."""
+    """The nodes that should store the group. The planner moves `voters` towards them."""
     slots: tuple[int, int] | None = None
-    """First and last."""
+    """The first and last hash slot."""
     learners: tuple[int, ...] = ()
     version: int = 0
-    """Of voters and learners."""
+    """The configuration version, which increases with each change of `voters` or `learners`."""
     skipped: tuple[tuple[int, int], ...] = ()
     """The index and term of log entries that every replica ignores; see skipping.py."""
     excluded: tuple[int, ...] = ()
@@ -95,16 +103,19 @@ class Group(Struct, frozen=True, omit_defaults=True):
 
 
 class Cluster(Struct, frozen=True):
+    """One version of the cluster metadata."""
+
     epoch: int
     replicas: Replicas
     nodes: dict[int, Node]
     groups: dict[int, Group]
 
     def usable(self) -> list[Node]:
+        """Return the nodes that are neither draining nor failed."""
         return [node for node in self.nodes.values() if node.usable]
 
     def held_by(self, node: int) -> list[int]:
-        """Groups that it has a copy of, or is to get one. Of a node that is being drained: what is left to do."""
+        """Return the groups of which the node has a replica or is going to receive one."""
         return [number for number, group in self.groups.items() if node in group.members or node in group.goal]
 
     def is_excluded(self, node: int) -> bool:
@@ -112,8 +123,9 @@ class Cluster(Struct, frozen=True):
         return any(node in group.excluded for group in self.groups.values())
 
     def group_of(self, key: str | bytes) -> int:
-        """The group of a key: by CRC16 of its hash tag, as Redis Cluster has it. Who asks for each request makes a
-        table of all slots instead."""
+        """Return the group that owns a key's hash slot. This sorts the groups on each call, so avoid it on hot
+        paths.
+        """
         slot = crc16_slot(key)
         ranges = sorted((group.slots[0], number) for number, group in self.groups.items() if group.slots)
         return ranges[bisect_right(ranges, (slot, GROUPS_MAX)) - 1][1]
@@ -121,4 +133,4 @@ class Cluster(Struct, frozen=True):
 
 encode = msgspec.json.Encoder().encode
 decode = msgspec.json.Decoder(Cluster).decode
-"""Raises msgspec.DecodeError, which tells the place."""
+"""Decode the metadata from JSON. Raises msgspec.DecodeError."""

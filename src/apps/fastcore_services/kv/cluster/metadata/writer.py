@@ -1,8 +1,7 @@
-"""Changes the document where it is kept: in group 0, whose leader this node is.
+"""Writes the cluster metadata to group 0, on the node that leads that group.
 
-All that has been asked for goes into one new document, which takes the place of the one it was made from, or of none:
-`SET cluster NEW IFEQ OLD`. When that fails, or nobody knows whether it did, it is done once more with what is there by
-then; commands are such that this does no harm.
+All pending commands are batched into one compare-and-set: `SET cluster NEW IFEQ OLD`. If it fails or its outcome is
+unknown, the commands are applied again to the latest metadata. This is safe because they are idempotent.
 """
 
 from collections.abc import Callable
@@ -14,71 +13,76 @@ from fastcore_services.kv.cluster.metadata.commands import Command, Refused, app
 from fastcore_services.kv.cluster.metadata.state import META
 
 KEY = b"cluster"
-WAITING_MAX = 1000
+PENDING_MAX = 1000
 PATIENCE = 5.0
-"""Seconds until a question is forgotten: who asked has given up, and may have asked another."""
+"""Seconds until a pending command is dropped. By then the requester has timed out, or has retried with another
+leader.
+"""
 
 Answered = Callable[[int, str], None]
-"""Gets the epoch of the latest document, or of the one that came of it, and why it was refused, if it was. Epoch 0: no
-answer, so nobody knows whether it has happened."""
+"""Receives the resulting metadata epoch, and the reason if the command was rejected. Epoch 0 means that the outcome is
+unknown.
+"""
 
 
-class _Asked(NamedTuple):
+class _PendingCommand(NamedTuple):
     command: Command | None
     answered: Answered
     until: float
 
 
 class Register:
+    """Queues metadata commands and writes them in batches, one batch at a time."""
+
     def __init__(self, host: Host):
         self._host = host
-        self._waiting: list[_Asked] = []
+        self._pending: list[_PendingCommand] = []
         self._busy = False
 
     @property
     def is_idle(self) -> bool:
-        return not self._waiting and not self._busy
+        return not self._pending and not self._busy
 
     def ask(self, command: Command | None, answered: Answered, now: float) -> None:
-        """None: nothing is to change, only the latest document to be known."""
-        if len(self._waiting) >= WAITING_MAX:
-            answered(0, "too many changes at once")
+        """Queue a command. With None, `callback` receives the latest epoch and nothing changes."""
+        if len(self._pending) >= PENDING_MAX:
+            answered(0, "too many metadata changes are pending; try again later")
             return
-        self._waiting.append(_Asked(command, answered, now + PATIENCE))
+        self._pending.append(_PendingCommand(command, answered, now + PATIENCE))
         self._write()
 
     def turn(self, now: float) -> None:
-        """To be called now and then, while this node leads group 0."""
-        late = [asked for asked in self._waiting if asked.until <= now]
-        self._waiting = [asked for asked in self._waiting if asked.until > now]
-        for asked in late:
-            asked.answered(0, "")
+        """Expire old commands and retry the pending ones. Call this periodically."""
+        expired = [pending for pending in self._pending if pending.until <= now]
+        self._pending = [pending for pending in self._pending if pending.until > now]
+        for pending in expired:
+            pending.answered(0, "")
         self._write()
 
     def begin(self, first: state.Cluster) -> None:
-        """The first document, unless there is one."""
+        """Store the first version of the metadata, unless one exists."""
         if not self._busy:
             self._busy = True
-            self._host.call(META, (b"SET", KEY, state.encode(first), b"NX"), lambda _: self._rest())
+            self._host.call(META, (b"SET", KEY, state.encode(first), b"NX"), lambda _: self._mark_idle())
 
-    def _rest(self) -> None:
+    def _mark_idle(self) -> None:
         self._busy = False
 
     def _write(self) -> None:
         old = self._host.document
-        if self._busy or not self._waiting or old is None:
+        if self._busy or not self._pending or old is None:
             return
         before = cluster = state.decode(old)
-        answers: list[tuple[Answered, str]] = []
-        for asked in self._waiting:
+        results: list[tuple[Answered, str]] = []
+        for pending in self._pending:
             refused = ""
             try:
-                cluster = apply(cluster, asked.command) if asked.command else cluster
+                cluster = apply(cluster, pending.command) if pending.command else cluster
             except Refused as error:
                 refused = str(error)
-            answers.append((asked.answered, refused))
-        written, self._waiting = self._waiting, []
-        # A read is answered by the latest document (linearizable): so also what changes nothing is judged by that.
+            results.append((pending.answered, refused))
+        written, self._pending = self._pending, []
+        # If nothing changes, a linearizable read confirms that the commands were checked against the latest metadata.
         command: tuple[bytes, ...] = (b"GET", KEY)
         expected = b"$%d\r\n%b\r\n" % (len(old), old)
         if cluster is not before:
@@ -87,9 +91,10 @@ class Register:
         def done(reply: bytes) -> None:
             self._busy = False
             if reply != expected:
-                self._waiting = written + self._waiting  # until the next turn: what is there now has to arrive
+                # Retry on the next tick, to give the newer metadata time to arrive.
+                self._pending = written + self._pending
                 return
-            for answered, refused in answers:
+            for answered, refused in results:
                 answered(cluster.epoch, refused)
             self._write()
 

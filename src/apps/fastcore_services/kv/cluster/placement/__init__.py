@@ -1,0 +1,1 @@
+"""Replica placement and rebalancing. These modules perform no I/O."""

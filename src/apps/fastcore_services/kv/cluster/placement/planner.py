@@ -1,16 +1,17 @@
-"""The way from where copies are to where they belong, in steps after each of which every group is safe.
+"""Plans the steps from the current replica placement to the target placement. Every step keeps each group safe.
 
-The leader of group 0 asks `decide` once a second, with the latest document and what it has heard. What it answers is
-made for that document: propose the commands, send the hand-overs to the leaders they name, forget the rest, and ask
-again. A new leader goes on where the last one stopped, for all there is to remember stands in the document.
+The leader of group 0 calls `plan_actions` periodically with the latest metadata and status reports. The result is valid
+only for that metadata: the caller submits the commands, sends the leadership transfers, and calls again. The planner is
+stateless, so a new leader continues where its predecessor stopped.
 
-A copy moves in three changes of members, each begun when the group's leader reports that the last one is committed:
+A replica moves in three configuration changes. Each starts when the group's leader reports the previous one as
+committed:
 
-1. the newcomer becomes a learner, and gets what the group has;
-2. when it has caught up, it votes in the place of who leaves, by joint consensus; that one becomes a learner;
-3. who leaves is named no more, and deletes its copy.
+1. The new node becomes a learner and receives the group's data.
+2. Once it has caught up, it replaces the old voter by joint consensus, and the old voter becomes a learner.
+3. The old node is removed from the group and deletes its replica.
 
-So there are never fewer copies than before, and one group moves one copy at a time.
+The number of replicas therefore never drops during a move, and each group moves one replica at a time.
 """
 
 from collections import defaultdict
@@ -26,33 +27,36 @@ from fastcore_services.kv.cluster.placement.targets import goals
 
 
 class Report(Struct, frozen=True):
-    """What a group's leader tells that of group 0 each second. Keep that of the highest term for each group, and none
-    that is older than some seconds."""
+    """The state of a group according to its leader. Callers must pass only recent reports from the highest term."""
 
     leader: int
     term: int
     version: int
-    """Of the last members in the document that are the group's own, committed."""
+    """The latest `Group.version` whose configuration the group has committed."""
     up: tuple[int, ...]
-    """Members that have answered it lately, and itself."""
+    """The leader and the members that have responded to it recently."""
     ready: tuple[int, ...] = ()
-    """Learners that have all but the log's last moments (fc_raft_peer.match)."""
+    """The learners that have caught up with the leader's log."""
 
 
 class Pace(NamedTuple):
+    """The concurrency limit and timeouts of the planner."""
+
     moving: int = 4
-    """Groups that may move at once: each sends one copy of its data."""
+    """Maximum number of groups that move concurrently. Each move transfers one snapshot."""
     patience: float = 300.0
-    """Seconds after which a silent node is replaced. A restart should be shorter: all that the node holds is copied."""
+    """Seconds until an unresponsive node is marked as failed and all its replicas are rebuilt. Restarts should be
+    faster.
+    """
     silence: float = 5.0
-    """Seconds after which a node counts as not there, and is given nothing new."""
+    """Seconds until an unresponsive node stops receiving new replicas."""
 
 
 STOCK = Pace()
 
 
 class HandOver(NamedTuple):
-    """fc_raft_transfer, to be called by the group's leader."""
+    """A planned transfer of a group's leadership from node `leader` to node `to`."""
 
     group: int
     leader: int
@@ -60,6 +64,8 @@ class HandOver(NamedTuple):
 
 
 class Orders(NamedTuple):
+    """The metadata commands and leadership transfers to execute next."""
+
     commands: Sequence[Command] = ()
     hand_overs: Sequence[HandOver] = ()
 
@@ -68,72 +74,77 @@ def decide(
     cluster: Cluster,
     reports: Mapping[int, Report],
     silent: Mapping[int, float],
-    pace: Pace = STOCK,
+    options: Pace = STOCK,
     unfit: Collection[int] = (),
 ) -> Orders:
-    """What to do next; nothing: all is where it belongs, or something has to be waited for.
+    """Return the next actions. There are none if the placement is complete or a step is still in progress.
 
-    silent: seconds since anybody heard of a node, be it the gossip or a group's leader; who is not named is there.
-    Count from when you began to lead at the earliest. unfit: nodes that should lead nothing now, as their disk or
-    processor does not keep up.
+    Args:
+        silent: Seconds since each unresponsive node was last seen, counted from the caller's election at the earliest.
+            Nodes that are not listed are up.
+        unfit: Nodes that should not lead groups, for example because they are overloaded.
     """
-    if changes := list(_retire_lost_nodes(cluster, silent, pace)):
+    if changes := list(_retire_lost_nodes(cluster, silent, options)):
         return Orders(changes)
     wanted = goals(cluster)
     if changed := {number: goal for number, goal in wanted.items() if goal != cluster.groups[number].goal}:
         return Orders([Assign(cluster.epoch, changed)])
-    there = {i for i, node in cluster.nodes.items() if not node.failed and silent.get(i, 0) < pace.silence}
-    return Orders(list(_moves(cluster, reports, there, pace.moving)), _hand_overs(cluster, reports, pace.moving, unfit))
+    live = {i for i, node in cluster.nodes.items() if not node.failed and silent.get(i, 0) < options.silence}
+    return Orders(
+        list(_plan_moves(cluster, reports, live, options.moving)),
+        _plan_transfers(cluster, reports, options.moving, unfit),
+    )
 
 
-def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], pace: Pace) -> Iterator[Command]:
+def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], options: Pace) -> Iterator[Command]:
     for number, node in cluster.nodes.items():
-        if not node.failed and silent.get(number, 0) >= pace.patience:
+        if not node.failed and silent.get(number, 0) >= options.patience:
             yield Fail(number)
-        elif node.replaced and silent.get(number, 0) >= pace.silence and not cluster.held_by(number):
+        elif node.replaced and silent.get(number, 0) >= options.silence and not cluster.held_by(number):
             yield Remove(number)
 
 
 # --- members ---------------------------------------------------------------------------------------------------------
 
 
-def _moves(cluster: Cluster, reports: Mapping[int, Report], there: set[int], most: int) -> Iterator[Move]:
+def _plan_moves(cluster: Cluster, reports: Mapping[int, Report], live: set[int], limit: int) -> Iterator[Move]:
     def urgency(number: int) -> tuple[bool, bool, int]:
-        """Groups that have lost somebody first, then those on nodes that are to be emptied."""
+        """Sort groups with a failed voter first, then those with a draining voter."""
         voters = [cluster.nodes[i] for i in cluster.groups[number].voters]
         return not any(node.failed for node in voters), not any(node.draining for node in voters), number
 
     waiting, moving = [], 0
     for number, group in cluster.groups.items():
         report = reports.get(number)
-        if report is None:  # nobody leads it, so nothing is sent: it must not keep the others from being mended
+        # A group without a leader transfers no data, so it must not count towards the limit on concurrent moves.
+        if report is None:
             continue
-        under_way = bool(group.learners) or report.version < group.version
-        moving += under_way
-        if report.version == group.version and (move := next_move(number, group, report, there)):
-            if under_way:
+        in_progress = bool(group.learners) or report.version < group.version
+        moving += in_progress
+        if report.version == group.version and (move := next_move(number, group, report, live)):
+            if in_progress:
                 yield move
             else:
                 waiting.append(move)
     waiting.sort(key=lambda move: urgency(move.group))
-    yield from waiting[: max(0, most - moving)]
+    yield from waiting[: max(0, limit - moving)]
 
 
-def next_move(number: int, group: Group, report: Report, there: Collection[int]) -> Move | None:
-    """None: it is where it belongs, or waits for a learner, or for members who are away."""
+def next_move(number: int, group: Group, report: Report, live: Collection[int]) -> Move | None:
+    """Return the group's next configuration change, or None if it needs none or must wait for a learner or a quorum."""
     voters, learners, goal = set(group.voters), set(group.learners), set(group.goal)
-    leaving = sorted(voters - goal, key=lambda i: (i in report.up, i))  # who is away first
+    leaving = sorted(voters - goal, key=lambda i: (i in report.up, i))  # Unreachable voters leave first.
     newcomers = learners & goal
     if ready := newcomers & set(report.ready):
         new = min(ready)
-        gone = set(leaving[:1])
-        voters, learners = voters - gone | {new}, learners - {new} | gone
+        demoted = set(leaving[:1])
+        voters, learners = voters - demoted | {new}, learners - {new} | demoted
     elif newcomers:
         return None
     elif learners:
         learners = set()
     elif missing := goal - voters:
-        if not (missing := missing & set(there)):
+        if not (missing := missing & set(live)):
             return None
         learners = {min(missing)}
     elif leaving:
@@ -148,20 +159,22 @@ def next_move(number: int, group: Group, report: Report, there: Collection[int])
 # --- leaders ---------------------------------------------------------------------------------------------------------
 
 
-def _hand_overs(cluster: Cluster, reports: Mapping[int, Report], most: int, unfit: Collection[int]) -> list[HandOver]:
-    """So that each node leads its share of the groups it votes in. Groups that move are left alone."""
-    able: dict[int, set[int]] = {}
+def _plan_transfers(
+    cluster: Cluster, reports: Mapping[int, Report], limit: int, unfit: Collection[int]
+) -> list[HandOver]:
+    """Plan leadership transfers so that each node leads its share of its groups. Skip groups that are moving."""
+    eligible: dict[int, set[int]] = {}
     for number, report in reports.items():
         group = cluster.groups[number]
         if report.version == group.version and not group.learners and report.leader in group.voters:
             up = set(group.voters) & set(report.up)
-            able[number] = {i for i in up if i not in unfit and not cluster.nodes[i].draining} or up
+            eligible[number] = {i for i in up if i not in unfit and not cluster.nodes[i].draining} or up
     shares: dict[int, float] = defaultdict(float)
-    for nodes in able.values():
+    for nodes in eligible.values():
         for node in nodes:
             shares[node] += 1 / len(nodes)
-    # who should not lead hands over anyway, to anybody; that is levelled with the rest
-    leaders = {i: {reports[i].leader} if reports[i].leader in nodes else {min(nodes)} for i, nodes in able.items()}
-    level(leaders, shares, lambda hop: hop[2] in able[hop[0]], lambda hop: hop[0])
+    # Replace each ineligible leader with any eligible node. Rebalancing then evens out the result.
+    leaders = {i: {reports[i].leader} if reports[i].leader in nodes else {min(nodes)} for i, nodes in eligible.items()}
+    level(leaders, shares, lambda hop: hop[2] in eligible[hop[0]], lambda hop: hop[0])
     changed = [(i, nodes.pop()) for i, nodes in sorted(leaders.items())]
-    return [HandOver(i, reports[i].leader, to) for i, to in changed if to != reports[i].leader][:most]
+    return [HandOver(i, reports[i].leader, to) for i, to in changed if to != reports[i].leader][:limit]

@@ -1,4 +1,4 @@
-"""Items lie with nodes; each node should have its share, with as few of them moved as can be."""
+"""Balances items, such as replicas or leaderships, across nodes with as few moves as possible."""
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -7,69 +7,71 @@ from math import ceil, floor
 Holders = dict[int, set[int]]
 """The nodes that have each item."""
 Hop = tuple[int, int, int]
-"""An item, from whom, to whom."""
+"""One move: the item, the source node and the target node."""
 
 
 def level(
-    holders: Holders, shares: Mapping[int, float], may: Callable[[Hop], bool], rank: Callable[[Hop], int]
+    assignment: Holders, shares: Mapping[int, float], is_allowed: Callable[[Hop], bool], rank: Callable[[Hop], int]
 ) -> None:
-    """Moves items until each node has its share, rounded up or down.
+    """Modify `assignment` until each node has its share of the items, rounded up or down.
 
-    shares: of all nodes; they add up to the number of items held. may: is the item allowed there, the rest staying as
-    it is? rank: which item of several goes, the lowest first.
+    This solves a flow problem whose edges are the allowed moves, by augmenting along shortest paths (Edmonds and Karp
+    1972). An overloaded node passes an item to an underloaded one, through other nodes if necessary. A balanced
+    assignment is found whenever one exists. The hops of a shortest path never conflict, even for the same item, because
+    a conflict would imply a shorter path.
 
-    This is a flow in a graph whose edges are allowed moves, made by augmenting along shortest paths (Edmonds and Karp
-    1972): a node that has too much gives to one that has too little, if need be by way of others. Whenever some
-    placement keeps all shares, one is found. Hops of a shortest path do not get in each other's way, even those of the
-    same item: where they would, there is a shorter one.
+    Args:
+        shares: The target of every node. The shares must add up to the number of items held.
+        is_allowed: Returns whether a move is allowed, assuming that nothing else changes.
+        rank: Chooses between possible moves. The lowest rank wins.
     """
     low = {node: floor(share + 1e-6) for node, share in shares.items()}
     high = {node: ceil(share - 1e-6) for node, share in shares.items()}
-    # first who has too much to who has too little, as that mends both
-    for most, least in ((high, low), (high, high), (low, low)):
-        while path := _path(holders, most, least, may, rank):
+    # Move from overloaded to underloaded nodes first, because each such move helps both.
+    for upper, lower in ((high, low), (high, high), (low, low)):
+        while path := _find_path(assignment, upper, lower, is_allowed, rank):
             for item, source, target in path:
-                holders[item].remove(source)
-                holders[item].add(target)
+                assignment[item].remove(source)
+                assignment[item].add(target)
 
 
-def _path(
-    holders: Holders,
-    most: Mapping[int, int],
-    least: Mapping[int, int],
-    may: Callable[[Hop], bool],
+def _find_path(
+    assignment: Holders,
+    upper: Mapping[int, int],
+    lower: Mapping[int, int],
+    is_allowed: Callable[[Hop], bool],
     rank: Callable[[Hop], int],
 ) -> list[Hop]:
-    """The shortest from a node with more than `most` to one with less than `least`. Empty: there is none."""
+    """Return the shortest path from a node above `upper` to a node below `lower`, or [] if there is none."""
     held = defaultdict(list)
-    for item, nodes in holders.items():
+    for item, nodes in assignment.items():
         for node in nodes:
             held[node].append(item)
-    wanting = [node for node in least if len(held[node]) < least[node]]
-    frontier = [node for node in most if len(held[node]) > most[node]]
-    if not wanting:
+    underloaded = [node for node in lower if len(held[node]) < lower[node]]
+    frontier = [node for node in upper if len(held[node]) > upper[node]]
+    if not underloaded:
         return []
-    came: dict[int, Hop | None] = dict.fromkeys(frontier)
+    reached_by: dict[int, Hop | None] = dict.fromkeys(frontier)
     while frontier:
-        following = []
-        for targets in (wanting, most):
+        next_frontier = []
+        for targets in (underloaded, upper):
             for target in targets:
-                if target in came:
+                if target in reached_by:
                     continue
                 hops = [(item, source, target) for source in frontier for item in held[source]]
-                hops = [hop for hop in hops if target not in holders[hop[0]] and may(hop)]
+                hops = [hop for hop in hops if target not in assignment[hop[0]] and is_allowed(hop)]
                 if hops:
-                    came[target] = min(hops, key=lambda hop: (rank(hop), hop))
-                    following.append(target)
-                    if targets is wanting:
-                        return _walked(came, target)
-        frontier = following
+                    reached_by[target] = min(hops, key=lambda hop: (rank(hop), hop))
+                    next_frontier.append(target)
+                    if targets is underloaded:
+                        return _trace_path(reached_by, target)
+        frontier = next_frontier
     return []
 
 
-def _walked(came: Mapping[int, Hop | None], target: int) -> list[Hop]:
+def _trace_path(reached_by: Mapping[int, Hop | None], target: int) -> list[Hop]:
     path = []
-    while hop := came[target]:
+    while hop := reached_by[target]:
         path.append(hop)
         target = hop[1]
     return path
