@@ -9,29 +9,29 @@
 #include "fc/base/clock.h"
 #include "kv/server/internal.h"
 
-#define CHECKSUM_MARK UINT64_C(0x6d75736b63656863) /* in place of the entry's random seed */
+#define CHECKSUM_MARK UINT64_C(0x6d75736b63656863) /* Replaces the random seed in a checksum request. */
 #define STEP_BYTES 32768u
-#define SLICE_NS 500000u /* of work, after which the loop serves clients for PAUSE_MS */
+#define SLICE_NS 500000u /* Length of one work slice, after which the loop serves clients for PAUSE_MS. */
 #define PAUSE_MS 2u
 
 int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
 {
     shard *sh = s->host && number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
-    char entry[ENTRY_HEAD] = {0};
-    if (!sh || !sh->replica.leads || sh->checksum.running_index || sh->checksum.proposed_index > sh->decided)
+    char entry[ENTRY_HEADER_BYTES] = {0};
+    if (!sh || !sh->replica.is_leader || sh->checksum.running_index || sh->checksum.proposed_index > sh->committed)
         return -EAGAIN;
     if (sh->queued) /* Script effects already have a timestamp, so they must precede this entry. */
         return -EAGAIN;
-    fc_put64(entry, server_clock(s));
+    fc_put64(entry, kvs_clock_ms(s));
     fc_put64(entry + 8, CHECKSUM_MARK);
     if (fc_raft_group_propose(sh->replica.group, entry, sizeof entry, 0, &sh->checksum.proposed_index))
         return -EAGAIN;
-    /* The commit of this entry must not count as a confirmation of reads that arrive later (shard.c, is_decided). */
+    /* The commit of this entry must not count as a confirmation of reads that arrive later (shard.c, is_committed). */
     sh->last_proposed = sh->checksum.proposed_index;
     return 0;
 }
 
-void checksum_abandon(shard *sh)
+void kvs_checksum_cancel(shard *sh)
 {
     if (sh->checksum.running_index)
         fc_keyspace_copy_end(sh->keyspace);
@@ -43,7 +43,7 @@ static void step(shard *sh)
     if (fc_keyspace_checksum_next(sh->keyspace, STEP_BYTES, &sh->checksum.value))
         return;
     sh->checksum.index = sh->checksum.running_index;
-    checksum_abandon(sh);
+    kvs_checksum_cancel(sh);
 }
 
 static void on_timer(fc_timer *timer, void *ctx)
@@ -62,12 +62,13 @@ static void on_timer(fc_timer *timer, void *ctx)
     }
 }
 
-void checksum_if_requested(shard *sh, const fc_raft_decided *e)
+void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e)
 {
     server *s = sh->s;
-    if (e->entry.n != ENTRY_HEAD || fc_get64(e->entry.p + 8) != CHECKSUM_MARK || sh->error || !shard_is_settled(sh))
+    if (e->entry.n != ENTRY_HEADER_BYTES || fc_get64(e->entry.p + 8) != CHECKSUM_MARK || sh->error ||
+        !shard_is_committed(sh))
         return;
-    checksum_abandon(sh);
+    kvs_checksum_cancel(sh);
     if (fc_keyspace_checksum_begin(sh->keyspace, fc_get64(e->entry.p)) < 0)
         return;
     sh->checksum.running_index = e->index;

@@ -1,26 +1,26 @@
-/* Commands about all keys (SCAN, DBSIZE, FLUSHALL ...) where a node has them in several shards. As in Redis Cluster
- * they are about the keys that this node answers for, and clients ask each node. What only reads looks at what has been
- * decided here, and does not ask the others whether they know better. */
+/* Whole-keyspace commands (SCAN, DBSIZE, FLUSHALL and others) on a cluster node. As in Redis Cluster, they cover only
+ * the keys that this node serves, so clients send them to every node. Reads use local state without confirming
+ * leadership. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "kv/server/internal.h"
 
 #define SCAN_ARGS_MAX 16u
-#define CURSOR_SHARDS FC_KV_GROUPS_MAX /* of a cursor the lowest digit says in which shard it is */
+#define CURSOR_SHARDS FC_KV_GROUPS_MAX /* A SCAN cursor modulo this value is the shard number. */
 
-/* There is no key whose rule could count. */
-static levels levels_here(const client *c) { return levels_of(c, (fc_slice){NULL, 0}); }
+/* Prefix rules do not apply, because these commands name no key. */
+static levels connection_levels(const client *c) { return kvs_levels_of(c, (fc_slice){NULL, 0}); }
 
-static bool is_asked(const client *c, const shard *sh)
+static bool is_served(const client *c, const shard *sh)
 {
-    return sh->number && (sh->replica.leads || (levels_here(c).read == FC_KV_ANY && sh->replica.group));
+    return sh->number && (sh->replica.is_leader || (connection_levels(c).read == FC_KV_ANY && sh->replica.group));
 }
 
-static shard *next_asked(const client *c, uint32_t from)
+static shard *next_served(const client *c, uint32_t from)
 {
     shard *sh = shard_next(c->s, from);
-    while (sh && !is_asked(c, sh))
+    while (sh && !is_served(c, sh))
         sh = shard_next(c->s, sh->number + 1);
     return sh;
 }
@@ -30,43 +30,43 @@ static shard *next_asked(const client *c, uint32_t from)
 static void count_keys(client *c)
 {
     uint64_t keys = 0;
-    for (shard *sh = next_asked(c, 1); sh; sh = next_asked(c, sh->number + 1))
+    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1))
         keys += fc_keyspace_stats_of(sh->keyspace).keys;
     fc_resp_put_integer(&c->s->out, (int64_t)keys);
 }
 
-/* One of some shard's, which is chosen by how many each has. */
+/* RANDOMKEY: picks a shard with a probability proportional to its number of keys. */
 static void random_key(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
     uint64_t keys = 0;
     shard *chosen = NULL;
-    for (shard *sh = next_asked(c, 1); sh; sh = next_asked(c, sh->number + 1)) {
-        uint64_t here = fc_keyspace_stats_of(sh->keyspace).keys;
-        keys += here;
-        if (here && fc_hash_next(&s->chance) % keys < here)
+    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
+        uint64_t shard_keys = fc_keyspace_stats_of(sh->keyspace).keys;
+        keys += shard_keys;
+        if (shard_keys && fc_hash_next(&s->rng) % keys < shard_keys)
             chosen = sh;
     }
     if (!chosen) {
         fc_resp_put_null(&s->out);
         return;
     }
-    fc_call call = shard_call(chosen);
-    run_command(chosen, command, args, argc, &call);
+    fc_call call = kvs_shard_call(chosen);
+    kvs_run_command(chosen, command, args, argc, &call);
 }
 
-/* Behind this line of a reply. */
+/* Returns the start of the next line of a RESP reply. */
 static const char *next_line(const char *p) { return (const char *)rawmemchr(p, '\n') + 1; }
 
-/* KEYS: what all shards have, one after the other. An error of one is the answer. */
+/* KEYS: concatenates the results of all shards. If one shard fails, its error is the reply. */
 static void join_keys(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out, all = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
     uint64_t total = 0;
     size_t begin = out->n;
-    for (shard *sh = next_asked(c, 1); sh; sh = next_asked(c, sh->number + 1)) {
-        fc_call call = shard_call(sh);
-        run_command(sh, command, args, argc, &call);
+    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
+        fc_call call = kvs_shard_call(sh);
+        kvs_run_command(sh, command, args, argc, &call);
         if (out->failed || out->p[begin] == FC_RESP_ERROR)
             break;
         const char *keys = next_line(out->p + begin);
@@ -82,11 +82,11 @@ static void join_keys(client *c, const fc_command *command, const fc_slice *args
     fc_resp_out_free(&all);
 }
 
-/* SCAN goes from shard to shard. Its cursor is the shard's own times CURSOR_SHARDS, and the shard's number. */
+/* SCAN visits the shards in order. Its cursor is (cursor within the shard) * CURSOR_SHARDS + (shard number). */
 static void scan(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out, one = fc_resp_out_growing(c->s->settings.output_bytes, out->protocol);
-    fc_slice own[SCAN_ARGS_MAX];
+    fc_slice shard_args[SCAN_ARGS_MAX];
     char digits[FC_RESP_INTEGER_MAX];
     int64_t cursor;
     if (!arg_number(args[1], &cursor) || cursor < 0 || argc > SCAN_ARGS_MAX) {
@@ -94,27 +94,27 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
         return;
     }
     uint32_t number = (uint32_t)((uint64_t)cursor % CURSOR_SHARDS);
-    shard *sh = next_asked(c, number ? number : 1);
+    shard *sh = next_served(c, number ? number : 1);
     bool past_end = !sh;
-    if (past_end && !(sh = next_asked(c, 1))) { /* Any shard can check the options. */
+    if (past_end && !(sh = next_served(c, 1))) { /* Any shard can check the options. */
         PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
         return;
     }
-    uint64_t within = sh->number == number ? (uint64_t)cursor / CURSOR_SHARDS : 0;
-    memcpy(own, args, argc * sizeof *own);
-    own[1] = (fc_slice){digits, fc_resp_format_integer(digits, (int64_t)within)};
-    fc_call call = shard_call(sh);
-    fc_keyspace_run(sh->keyspace, command, own, argc, &call, &one);
+    uint64_t shard_cursor = sh->number == number ? (uint64_t)cursor / CURSOR_SHARDS : 0;
+    memcpy(shard_args, args, argc * sizeof *shard_args);
+    shard_args[1] = (fc_slice){digits, fc_resp_format_integer(digits, (int64_t)shard_cursor)};
+    fc_call call = kvs_shard_call(sh);
+    fc_keyspace_run(sh->keyspace, command, shard_args, argc, &call, &one);
     if (one.failed || one.p[0] == FC_RESP_ERROR) {
         out->failed |= one.failed;
         fc_resp_put_raw(out, one.p, one.n);
     } else if (past_end) {
         PUT_RAW(out, "*2\r\n$1\r\n0\r\n*0\r\n");
-    } else { /* *2, $n, the cursor, then the keys */
+    } else { /* The reply has the lines "*2", "$<length>" and the cursor, followed by the keys. */
         const char *next = next_line(next_line(one.p)), *keys = next_line(next);
-        within = strtoull(next, NULL, 10);
-        const shard *then = within ? sh : next_asked(c, sh->number + 1);
-        uint64_t all = then ? within * CURSOR_SHARDS + then->number : 0;
+        shard_cursor = strtoull(next, NULL, 10);
+        const shard *next_shard = shard_cursor ? sh : next_served(c, sh->number + 1);
+        uint64_t all = next_shard ? shard_cursor * CURSOR_SHARDS + next_shard->number : 0;
         PUT_RAW(out, "*2\r\n");
         fc_resp_put_blob(out, digits, fc_resp_format_integer(digits, (int64_t)all));
         fc_resp_put_raw(out, keys, (size_t)(one.p + one.n - keys));
@@ -122,11 +122,11 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
     fc_resp_out_free(&one);
 }
 
-/* --- in order ----------------------------------------------------------------------------------------------------- */
+/* --- KEYRANGE */
 
-typedef struct found { /* of KEYRANGE: as it stands in a reply, and its bytes */
+typedef struct range_item { /* `key` and `value` are RESP-encoded; `text` is the raw key. */
     fc_slice key, value, text;
-} found;
+} range_item;
 
 static fc_slice read_blob(const char **p, fc_slice *text)
 {
@@ -137,16 +137,16 @@ static fc_slice read_blob(const char **p, fc_slice *text)
     return (fc_slice){begin, (size_t)(*p - begin)};
 }
 
-static int upwards(const void *a, const void *b)
+static int compare_ascending(const void *a, const void *b)
 {
-    fc_slice x = ((const found *)a)->text, y = ((const found *)b)->text;
+    fc_slice x = ((const range_item *)a)->text, y = ((const range_item *)b)->text;
     int order = memcmp(x.p, y.p, x.n < y.n ? x.n : y.n);
     return order ? order : (x.n > y.n) - (x.n < y.n);
 }
 
-static int downwards(const void *a, const void *b) { return upwards(b, a); }
+static int compare_descending(const void *a, const void *b) { return compare_ascending(b, a); }
 
-/* Each shard's keys come in order; here they are put in one. */
+/* KEYRANGE: merges the results of all shards in key order. */
 static void join_ranges(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out, all = fc_resp_out_growing(c->s->settings.output_bytes, 2);
@@ -156,17 +156,18 @@ static void join_ranges(client *c, const fc_command *command, const fc_slice *ar
         values |= arg_is(args[i], "withvalues");
         backwards |= arg_is(args[i], "rev");
         if (arg_is(args[i], "limit") && i + 1 < argc && !arg_number(args[++i], &limit))
-            limit = 0; /* which the command will say */
+            limit = 0; /* The command itself reports the invalid limit. */
     }
     size_t last = 0;
-    for (shard *sh = next_asked(c, 1); sh && !all.failed; sh = next_asked(c, sh->number + 1)) {
-        fc_call call = shard_call(sh);
+    for (shard *sh = next_served(c, 1); sh && !all.failed; sh = next_served(c, sh->number + 1)) {
+        fc_call call = kvs_shard_call(sh);
         last = all.n;
         fc_keyspace_run(sh->keyspace, command, args, argc, &call, &all);
         if (!all.failed && all.p[last] == FC_RESP_ERROR)
             break;
     }
-    found *items = all.failed ? NULL : malloc((all.n / 4 + 1) * sizeof *items); /* a key takes more bytes than that */
+    /* An encoded key has more than 4 bytes. */
+    range_item *items = all.failed ? NULL : malloc((all.n / 4 + 1) * sizeof *items);
     if (!items) {
         out->failed = true;
     } else if (all.n && all.p[last] == FC_RESP_ERROR) {
@@ -182,7 +183,7 @@ static void join_ranges(client *c, const fc_command *command, const fc_slice *ar
                     items[n].value = read_blob(&p, &ignored);
             }
         }
-        qsort(items, n, sizeof *items, backwards ? downwards : upwards);
+        qsort(items, n, sizeof *items, backwards ? compare_descending : compare_ascending);
         n = n < (uint64_t)limit ? n : (uint64_t)limit;
         bool pairs = values && out->protocol == 3;
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, n << (values && !pairs));
@@ -202,7 +203,7 @@ static void join_ranges(client *c, const fc_command *command, const fc_slice *ar
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
-bool part_answered(client *c, size_t from)
+bool kvs_cross_shard_part_done(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
     c->part_failed |= out->n > from && out->p[from] == FC_RESP_ERROR;
@@ -212,7 +213,7 @@ bool part_answered(client *c, size_t from)
     }
     if (c->part_failed) {
         out->n = from;
-        PUT_ERROR(out, "UNKNOWN It was not done for all keys of this node, or nobody knows: say it again");
+        PUT_ERROR(out, "UNKNOWN The command may not have been applied to all shards of this node. Retry it");
     }
     c->part_failed = false;
     return true;
@@ -220,26 +221,27 @@ bool part_answered(client *c, size_t from)
 
 static bool write_all(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    uint32_t turn = c->last_turn;
-    for (shard *sh = next_asked(c, 1); sh; sh = next_asked(c, sh->number + 1)) {
-        if (!sh->replica.leads || !gather(c, sh, command, ITEM_PART, args, argc, levels_here(c).write))
+    uint32_t seq = c->last_seq;
+    for (shard *sh = next_served(c, 1); sh; sh = next_served(c, sh->number + 1)) {
+        if (!sh->replica.is_leader ||
+            !kvs_enqueue_command(c, sh, command, ITEM_PART, args, argc, connection_levels(c).write))
             continue;
         c->parts++;
-        c->last_turn = turn; /* one answer for all */
+        c->last_seq = seq; /* All parts share one reply. */
     }
     if (!c->parts) {
         PUT_OK(&c->s->out);
         return true;
     }
-    c->last_turn = turn + 1;
-    client_hold(c, HELD_ORDER);
+    c->last_seq = seq + 1;
+    kvs_client_hold(c, HELD_ORDER);
     return true;
 }
 
-bool run_everywhere(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    if (c->unanswered) {
-        client_hold(c, HELD_ORDER);
+    if (c->pending) {
+        kvs_client_hold(c, HELD_ORDER);
         return false;
     }
     if (command->flags & FC_COMMAND_WRITES)

@@ -1,18 +1,18 @@
-/* What nodes tell each other besides the log: where each one's clients find it, which groups it leads, and what is
- * published.
+/* Messages between nodes outside the Raft log. The first byte is the type, and the payload follows:
  *
- * A text begins with what it is: NODE_ADDRESS, then the port (2 bytes) and the host; NODE_LEADS, then group and term of
- * each (varints); NODE_MESSAGE or NODE_SHARD_MESSAGE, then the channel's length as a varint, the channel and the
- * message; NODE_CLOCK, then the sender's system clock in milliseconds (8 bytes); or NODE_MANAGEMENT or NODE_AVAILABLE,
- * and what the cluster's management or fc/kv/available.h has to say. */
+ *     PEER_ADDRESS                  the client port (2 bytes) and host
+ *     PEER_LEADERSHIP               the number and term (varints) of each group that the sender leads
+ *     PEER_PUBLISH, PEER_SPUBLISH   the channel's length (varint), the channel and the message
+ *     PEER_CLOCK                    the sender's system clock in milliseconds (8 bytes)
+ *     PEER_AGENT, PEER_LEADERLESS   opaque data for the cluster agent or the store of leaderless keys */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "kv/server/internal.h"
 
-#define TELL_MS 1000u
-#define TOLD_KEPT 65536u
+#define ANNOUNCE_INTERVAL_MS 1000u
+#define RETAINED_BYTES 65536u
 
 void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
 {
@@ -28,27 +28,27 @@ bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
     return s->host && fc_raft_host_next_peer(s->host, id - 1, &p) && p.id == id && p.connected;
 }
 
-/* --- looking ------------------------------------------------------------------------------------------------------ */
+/* --- lookup */
 
-static known_node *find(server *s, uint64_t id)
+static peer_info *find(server *s, uint64_t id)
 {
-    for (uint32_t i = 0; i < NODES_KNOWN; i++)
-        if (s->known[i].id == id)
-            return &s->known[i];
+    for (uint32_t i = 0; i < PEERS_MAX; i++)
+        if (s->peers[i].id == id)
+            return &s->peers[i];
     return NULL;
 }
 
-const known_node *node_known(const server *s, uint64_t id)
+const peer_info *kvs_peers_find(const server *s, uint64_t id)
 {
-    const known_node *n = find((server *)(uintptr_t)s, id);
+    const peer_info *n = find((server *)(uintptr_t)s, id);
     return n && n->port ? n : NULL;
 }
 
-void nodes_forget(server *s, uint64_t id)
+void kvs_peers_remove(server *s, uint64_t id)
 {
-    known_node *n = find(s, id);
+    peer_info *n = find(s, id);
     if (n)
-        *n = (known_node){0};
+        *n = (peer_info){0};
 }
 
 static void name_of(uint64_t id, char name[41]) { snprintf(name, 41, "%040llx", (unsigned long long)id); }
@@ -56,8 +56,8 @@ static void name_of(uint64_t id, char name[41]) { snprintf(name, 41, "%040llx", 
 static node_view *view_of(server *s, uint32_t count, uint64_t id)
 {
     for (uint32_t i = 0; i < count; i++)
-        if (s->seen[i].id == id)
-            return &s->seen[i];
+        if (s->node_views[i].id == id)
+            return &s->node_views[i];
     return NULL;
 }
 
@@ -65,151 +65,151 @@ static void count_groups(server *s, uint32_t count)
 {
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
         const slot_group *g = &s->groups[number];
-        node_view *leader = g->holders_count ? view_of(s, count, leader_of(s, number)) : NULL;
+        node_view *leader = g->replica_count ? view_of(s, count, kvs_leader_of(s, number)) : NULL;
         if (leader)
-            leader->leads++;
-        for (uint32_t i = 0; i < g->holders_count; i++) {
-            node_view *holder = view_of(s, count, g->holders[i]);
-            if (holder)
-                holder->holds++;
+            leader->leader_count++;
+        for (uint32_t i = 0; i < g->replica_count; i++) {
+            node_view *node = view_of(s, count, g->replicas[i]);
+            if (node)
+                node->replica_count++;
         }
     }
 }
 
-uint32_t nodes_view(server *s, const node_view **all)
+uint32_t kvs_list_nodes(server *s, const node_view **all)
 {
-    node_view *me = &s->seen[0];
-    *all = s->seen;
-    *me = (node_view){.id = s->settings.id,
-                      .host = s->settings.host[0] ? s->settings.host : NULL,
-                      .port = s->settings.port,
-                      .me = true,
-                      .up = true,
-                      .leads = 1,
-                      .holds = 1};
-    memcpy(me->name, s->node, sizeof me->name);
+    node_view *self = &s->node_views[0];
+    *all = s->node_views;
+    *self = (node_view){.id = s->settings.id,
+                        .host = s->settings.host[0] ? s->settings.host : NULL,
+                        .port = s->settings.port,
+                        .is_self = true,
+                        .up = true,
+                        .leader_count = 1,
+                        .replica_count = 1};
+    memcpy(self->name, s->node, sizeof self->name);
     if (!s->host)
         return 1;
-    me->leads = me->holds = 0;
+    self->leader_count = self->replica_count = 0;
     uint32_t count = 1;
-    for (fc_raft_peer_status p = {0}; count <= NODES_KNOWN && fc_raft_host_next_peer(s->host, p.id, &p);) {
-        const known_node *known = node_known(s, p.id);
-        s->seen[count] = (node_view){
-            .id = p.id, .host = known ? known->host : "", .port = known ? known->port : 0, .up = p.connected};
-        name_of(p.id, s->seen[count++].name);
+    for (fc_raft_peer_status p = {0}; count <= PEERS_MAX && fc_raft_host_next_peer(s->host, p.id, &p);) {
+        const peer_info *peer = kvs_peers_find(s, p.id);
+        s->node_views[count] =
+            (node_view){.id = p.id, .host = peer ? peer->host : "", .port = peer ? peer->port : 0, .up = p.connected};
+        name_of(p.id, s->node_views[count++].name);
     }
     count_groups(s, count);
     return count;
 }
 
-/* --- telling ------------------------------------------------------------------------------------------------------ */
+/* --- sending */
 
-static void tell(server *s, uint64_t to)
+static void send_buffer(server *s, uint64_t to)
 {
-    fc_raft_host_tell(s->host, to, (fc_slice){s->told.p, s->told.len});
-    fc_grow_reset(&s->told, TOLD_KEPT);
+    fc_raft_host_send(s->host, to, (fc_slice){s->peer_message.p, s->peer_message.len});
+    fc_grow_reset(&s->peer_message, RETAINED_BYTES);
 }
 
-static void tell_address(server *s)
+static void send_address(server *s)
 {
-    char text[3 + FC_KV_HOST_MAX] = {NODE_ADDRESS, (char)s->settings.port, (char)(s->settings.port >> 8)};
+    char text[3 + FC_KV_HOST_MAX] = {PEER_ADDRESS, (char)s->settings.port, (char)(s->settings.port >> 8)};
     size_t n = strlen(s->settings.host);
     memcpy(text + 3, s->settings.host, n);
-    fc_raft_host_tell(s->host, 0, (fc_slice){text, 3 + n});
+    fc_raft_host_send(s->host, 0, (fc_slice){text, 3 + n});
 }
 
 static void send_clock(server *s)
 {
-    char text[9] = {NODE_CLOCK};
+    char text[9] = {PEER_CLOCK};
     fc_put64(text + 1, fc_wall_ns() / FC_NS_PER_MS);
-    fc_raft_host_tell(s->host, 0, (fc_slice){text, sizeof text});
+    fc_raft_host_send(s->host, 0, (fc_slice){text, sizeof text});
 }
 
-static void tell_leads(server *s)
+static void send_leadership(server *s)
 {
-    if (!fc_grow_room(&s->told, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
+    if (!fc_grow_room(&s->peer_message, 1 + 2 * FC_VARINT64_MAX * (size_t)s->shards_end))
         return;
-    char *p = s->told.p;
-    *p++ = NODE_LEADS;
+    char *p = s->peer_message.p;
+    *p++ = PEER_LEADERSHIP;
     FOR_SHARDS(s, sh)
-    if (sh->number && sh->replica.leads) {
+    if (sh->number && sh->replica.is_leader) {
         p = fc_put_varint(p, sh->number);
         p = fc_put_varint(p, fc_raft_group_status_of(sh->replica.group).raft.term);
     }
-    s->told.len = (size_t)(p - s->told.p);
-    tell(s, 0);
+    s->peer_message.len = (size_t)(p - s->peer_message.p);
+    send_buffer(s, 0);
 }
 
-void nodes_tell_soon(server *s) { fc_loop_later(s->loop, &s->tell); }
+void kvs_peers_schedule_announce(server *s) { fc_loop_later(s->loop, &s->announce); }
 
-void nodes_tick(server *s)
+void kvs_peers_tick(server *s)
 {
     uint64_t now = fc_loop_now_ms(s->loop);
     uint32_t count = fc_raft_host_stats_of(s->host).connected;
-    if (count == s->told_count && now < s->told_ms + TELL_MS)
+    if (count == s->announced_peers && now < s->announced_ms + ANNOUNCE_INTERVAL_MS)
         return;
-    s->told_count = count;
-    s->told_ms = now;
-    tell_address(s);
+    s->announced_peers = count;
+    s->announced_ms = now;
+    send_address(s);
     send_clock(s);
-    tell_leads(s);
+    send_leadership(s);
 }
 
-void on_tell(fc_loop *loop, fc_task *task)
+void kvs_peers_on_announce(fc_loop *loop, fc_task *task)
 {
     (void)loop;
-    server *s = FC_CONTAINER_OF(task, server, tell);
+    server *s = FC_CONTAINER_OF(task, server, announce);
     if (!s->stopped)
-        tell_leads(s);
+        send_leadership(s);
 }
 
-void nodes_publish(server *s, bool shard, fc_slice channel, fc_slice text)
+void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text)
 {
-    fc_grow *out = &s->told;
+    fc_grow *out = &s->peer_message;
     if (!s->host || !fc_grow_room(out, 1 + FC_VARINT32_MAX + channel.n + text.n))
         return;
-    out->p[0] = shard ? NODE_SHARD_MESSAGE : NODE_MESSAGE;
+    out->p[0] = shard ? PEER_SPUBLISH : PEER_PUBLISH;
     out->len = (size_t)(fc_put_varint(out->p + 1, channel.n) - out->p);
     fc_grow_add(out, channel.p, channel.n);
     fc_grow_add(out, text.p, text.n);
-    tell(s, 0);
+    send_buffer(s, 0);
 }
 
-void nodes_say(server *s, node_text what, uint64_t to, fc_slice text)
+void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text)
 {
-    if (!s->host || !fc_grow_room(&s->told, 1 + text.n))
+    if (!s->host || !fc_grow_room(&s->peer_message, 1 + text.n))
         return;
-    s->told.p[0] = (char)what;
-    s->told.len = 1;
-    fc_grow_add(&s->told, text.p, text.n);
-    tell(s, to);
+    s->peer_message.p[0] = (char)type;
+    s->peer_message.len = 1;
+    fc_grow_add(&s->peer_message, text.p, text.n);
+    send_buffer(s, to);
 }
 
-void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text) { nodes_say(s, NODE_MANAGEMENT, to, text); }
+void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text) { kvs_peers_send(s, PEER_AGENT, to, text); }
 
-/* --- being told --------------------------------------------------------------------------------------------------- */
+/* --- receiving */
 
 static void on_address(server *s, uint64_t from, fc_slice text)
 {
-    known_node *known = find(s, from);
-    if (!known)
-        known = find(s, 0);
-    if (!known || text.n < 2 || text.n - 2 >= sizeof known->host)
+    peer_info *peer = find(s, from);
+    if (!peer)
+        peer = find(s, 0);
+    if (!peer || text.n < 2 || text.n - 2 >= sizeof peer->host)
         return;
-    known->id = from;
-    known->port = (uint16_t)((uint8_t)text.p[0] | (uint8_t)text.p[1] << 8);
-    memcpy(known->host, text.p + 2, text.n - 2);
-    known->host[text.n - 2] = 0;
+    peer->id = from;
+    peer->port = (uint16_t)((uint8_t)text.p[0] | (uint8_t)text.p[1] << 8);
+    memcpy(peer->host, text.p + 2, text.n - 2);
+    peer->host[text.n - 2] = 0;
 }
 
 static void on_clock(server *s, uint64_t from, fc_slice text)
 {
-    known_node *known = find(s, from);
-    if (known && text.n == 8 && fc_get64(text.p) <= INT64_MAX / 2)
-        clock_observe_peer(s, &known->clock, fc_get64(text.p));
+    peer_info *peer = find(s, from);
+    if (peer && text.n == 8 && fc_get64(text.p) <= INT64_MAX / 2)
+        kvs_clock_observe_peer(s, &peer->clock, fc_get64(text.p));
 }
 
-static void on_leads(server *s, uint64_t from, fc_slice text)
+static void on_leadership(server *s, uint64_t from, fc_slice text)
 {
     const char *p = text.p, *end = p + text.n;
     while (p < end) {
@@ -227,42 +227,43 @@ static void on_leads(server *s, uint64_t from, fc_slice text)
     }
 }
 
-static void on_message(server *s, bool shard, fc_slice text)
+static void on_publish(server *s, bool shard, fc_slice text)
 {
     uint32_t n;
     const char *end = text.p + text.n, *p = fc_get_varint32(text.p, end, &n);
     if (p && n <= (size_t)(end - p))
-        (shard ? pubsub_publish_shard : pubsub_publish)(s, (fc_slice){p, n}, (fc_slice){p + n, (size_t)(end - p) - n});
+        (shard ? kvs_pubsub_publish_shard : kvs_pubsub_publish)(s, (fc_slice){p, n},
+                                                                (fc_slice){p + n, (size_t)(end - p) - n});
 }
 
-void nodes_told(void *owner, uint64_t from, fc_slice text)
+void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
 {
     server *s = owner;
     if (!text.n)
         return;
     fc_slice rest = {text.p + 1, text.n - 1};
     switch (text.p[0]) {
-    case NODE_ADDRESS:
+    case PEER_ADDRESS:
         on_address(s, from, rest);
         break;
-    case NODE_CLOCK:
+    case PEER_CLOCK:
         on_clock(s, from, rest);
         break;
-    case NODE_LEADS:
-        on_leads(s, from, rest);
+    case PEER_LEADERSHIP:
+        on_leadership(s, from, rest);
         break;
-    case NODE_MESSAGE:
-    case NODE_SHARD_MESSAGE:
-        on_message(s, text.p[0] == NODE_SHARD_MESSAGE, rest);
+    case PEER_PUBLISH:
+    case PEER_SPUBLISH:
+        on_publish(s, text.p[0] == PEER_SPUBLISH, rest);
         break;
-    case NODE_MANAGEMENT:
+    case PEER_AGENT:
         if (s->settings.ops)
             s->settings.ops->told(s->settings.owner, from, rest);
         break;
-    case NODE_AVAILABLE:
-        available_told(s, from, rest);
+    case PEER_LEADERLESS:
+        kvs_leaderless_receive(s, from, rest);
         break;
     default:
-        break; /* of a newer node */
+        break; /* Ignore message types from newer versions. */
     }
 }

@@ -1,4 +1,5 @@
-/* What the other nodes' `available` settings require of this node: larger quorums, or refusing a prefix altogether. */
+/* Handles leaderless prefixes that nodes have configured differently, by raising quorums or rejecting their
+ * commands. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -16,13 +17,13 @@ int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint3
     for (const fc_kv_prefix *p = prefixes; p < prefixes + count; p++) {
         if (p->error[0])
             refused[s->refused_count++] = *p;
-        if (available_keys(s))
-            fc_available_adjust(available_keys(s), p->prefix, p->r, p->w, p->error[0]);
+        if (kvs_leaderless_store(s))
+            fc_available_adjust(kvs_leaderless_store(s), p->prefix, p->r, p->w, p->error[0]);
     }
     return 0;
 }
 
-static const char *find_key_refusal(const server *s, fc_slice key)
+static const char *find_key_error(const server *s, fc_slice key)
 {
     for (const fc_kv_prefix *p = s->refused; p < s->refused + s->refused_count; p++) {
         size_t n = strlen(p->prefix);
@@ -32,18 +33,18 @@ static const char *find_key_refusal(const server *s, fc_slice key)
     return NULL;
 }
 
-const char *find_prefix_refusal(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+const char *kvs_find_prefix_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     if (!command) /* Leaderless keys have commands of their own. */
-        return argc > 1 ? find_key_refusal(s, args[1]) : NULL;
-    if (own_of(command) || !has_arity(command, argc))
+        return argc > 1 ? find_key_error(s, args[1]) : NULL;
+    if (as_server_command(command) || !has_arity(command, argc))
         return NULL;
     uint32_t *at = malloc(argc * sizeof *at);
     if (!at)
-        return "OOM no memory for so many arguments";
+        return "OOM not enough memory for the command's arguments";
     const char *error = NULL;
-    for (int i = 0, n = command_keys(command, args, argc, at, argc); i < n && !error; i++)
-        error = find_key_refusal(s, args[at[i]]);
+    for (int i = 0, n = kvs_command_keys(command, args, argc, at, argc); i < n && !error; i++)
+        error = find_key_error(s, args[at[i]]);
     free(at);
     return error;
 }

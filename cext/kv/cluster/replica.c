@@ -1,8 +1,7 @@
-/* The log of a group: an entry is decided when most members have it on their disks (fc/raft/raft_host.h). The one who
- * leads takes what clients want; this file knows whether that is this node.
+/* Implements kv_log on a Raft group (fc/raft/raft_host.h), and tracks whether this node is its leader.
  *
- * Who begins to lead may have entries before him that he has not seen decided, and clocks differ: so he serves nobody
- * until all that is done. Then whatever he stamps comes after it. */
+ * A new leader may have entries from earlier terms that it has not applied yet, with timestamps from another clock. It
+ * serves no clients until it has applied them, so that its own timestamps are taken after theirs. */
 #include <errno.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -12,101 +11,101 @@
 #include "fc/base/event.h"
 #include "kv/server/internal.h"
 
-#define PATIENCE 2u /* elections that clients wait for before they are told that there is no leader */
+#define ELECTIONS_TO_WAIT 2u /* Election timeouts for which clients are held before they get a CLUSTERDOWN error. */
 #define ENTRY_EXTRA (4u << 20)
-#define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* a host has no group 0 */
+#define RAFT_NUMBER(sh) ((sh)->number + 1ull) /* The Raft host numbers groups from 1. */
 #define UNBLOCKED "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 
 static shard *shard_of_log(kv_log *log) { return FC_CONTAINER_OF(log, shard, replica.log); }
 
-bool replica_is_electing(const shard *sh)
+bool kvs_replica_is_electing(const shard *sh)
 {
     const server *s = sh->s;
     return sh->replica.group && !sh->error && !s->stats.error &&
-           fc_loop_now_ms(s->loop) < sh->replica.since_ms + PATIENCE * s->settings.election_ms;
+           fc_loop_now_ms(s->loop) < sh->replica.leader_lost_ms + ELECTIONS_TO_WAIT * s->settings.election_ms;
 }
 
-/* --- who leads ---------------------------------------------------------------------------------------------------- */
+/* --- leadership */
 
-typedef struct round {
-    fc_raft_reading reading;
+typedef struct read_round {
+    fc_raft_pending_read reading;
     shard *sh;
     uint64_t number;
-} round;
+} read_round;
 
-static void on_round(fc_raft_reading *reading, int error)
+static void on_read_index(fc_raft_pending_read *reading, int error)
 {
-    round *one = FC_CONTAINER_OF(reading, round, reading);
-    shard *sh = one->sh;
+    read_round *request = FC_CONTAINER_OF(reading, read_round, reading);
+    shard *sh = request->sh;
     replica *r = &sh->replica;
-    uint64_t number = one->number;
-    free(one);
-    if (error || number < r->first_round) /* on_led_by has answered who asked */
+    uint64_t number = request->number;
+    free(request);
+    if (error || number < r->first_round) /* on_leader_changed has already replied to this round's clients. */
         return;
     if (number == r->first_round) {
-        r->leads = true;
-        sh->last_proposed = sh->decided;
-        nodes_tell_soon(sh->s);
+        r->is_leader = true;
+        sh->last_proposed = sh->committed;
+        kvs_peers_schedule_announce(sh->s);
     }
-    shard_confirmed(sh, number);
+    kvs_shard_confirm_reads(sh, number);
 }
 
-static int ask(shard *sh, uint64_t *number)
+static int start_read_round(shard *sh, uint64_t *number)
 {
     replica *r = &sh->replica;
-    round *one = malloc(sizeof *one);
-    if (!one)
+    read_round *request = malloc(sizeof *request);
+    if (!request)
         return -ENOMEM;
-    *one = (round){.reading.done = on_round, .sh = sh, .number = r->rounds + 1};
-    if (fc_raft_group_read(r->group, &one->reading) < 0) {
-        free(one);
+    *request = (read_round){.reading.done = on_read_index, .sh = sh, .number = r->rounds + 1};
+    if (fc_raft_group_read(r->group, &request->reading) < 0) {
+        free(request);
         return -EREMOTE;
     }
     *number = ++r->rounds;
     return 0;
 }
 
-static int confirm(kv_log *log, uint64_t *number)
+static int read_index(kv_log *log, uint64_t *number)
 {
     shard *sh = shard_of_log(log);
-    return sh->replica.leads ? ask(sh, number) : -EREMOTE;
+    return sh->replica.is_leader ? start_read_round(sh, number) : -EREMOTE;
 }
 
-static void on_led_by(void *owner, uint64_t leader)
+static void on_leader_changed(void *owner, uint64_t leader)
 {
     shard *sh = owner;
     replica *r = &sh->replica;
     server *s = sh->s;
-    bool led = r->leads;
-    r->leads = false;
+    bool was_leader = r->is_leader;
+    r->is_leader = false;
     r->leader = leader;
     r->first_round = r->rounds + 1;
     sh->checksum.proposed_index = 0;
     if (!leader)
-        r->since_ms = fc_loop_now_ms(s->loop);
-    shard_lost(sh, KV_UNKNOWN_LEADER);
-    shard_refuse_waiting(sh, NULL);
-    if (!shard_is_settled(sh) && !sh->astray) {
-        sh->astray = true;
-        fc_raft_group_astray(r->group);
+        r->leader_lost_ms = fc_loop_now_ms(s->loop);
+    kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
+    kvs_shard_reject_waiting(sh, NULL);
+    if (!shard_is_committed(sh) && !sh->diverged) {
+        sh->diverged = true;
+        fc_raft_group_rollback(r->group);
     }
-    if (led) {
-        wait_leadership_lost(sh);
-        unblock_all(sh, UNBLOCKED);
+    if (was_leader) {
+        kvs_wait_leadership_lost(sh);
+        kvs_unblock_all(sh, UNBLOCKED);
     }
     uint64_t first;
     if (leader == s->settings.id && !sh->error)
-        ask(sh, &first);
-    clients_release_held(s);
+        start_read_round(sh, &first);
+    kvs_clients_release_held(s);
 }
 
-/* --- what is decided ---------------------------------------------------------------------------------------------- */
+/* --- committed entries */
 
-/* Nothing that follows can be right here. The others go on. */
-static void leave(shard *sh, int error)
+/* Stops this replica after a fatal error. The other replicas continue. */
+static void fail_replica(shard *sh, int error)
 {
     sh->error = sh->s->stats.error = error;
-    on_led_by(sh, 0);
+    on_leader_changed(sh, 0);
 }
 
 static bool is_next(const shard *sh, uint64_t index)
@@ -117,59 +116,59 @@ static bool is_next(const shard *sh, uint64_t index)
     return b && b->position == index;
 }
 
-static void replay_entry(shard *sh, const fc_raft_decided *e)
+static void replay_entry(shard *sh, const fc_raft_committed_entry *e)
 {
-    if (FC_UNLIKELY(sh->skipped_count) && shard_skips(sh, e->index, e->term)) {
+    if (FC_UNLIKELY(sh->skipped_count) && kvs_shard_skips(sh, e->index, e->term)) {
         fc_event_log(FC_EVENT_WARNING, sh->number, "skipped log entry %u:%" PRIu64 ":%" PRIu64 ", as all replicas do",
                      sh->number, e->index, e->term);
-        sh->copy_asked = true;
-    } else if (shard_replay(sh, e->index, e->term, e->entry) < 0) {
+        sh->snapshot_requested = true;
+    } else if (kvs_shard_replay(sh, e->index, e->term, e->entry) < 0) {
         fc_event_log(
             FC_EVENT_CRITICAL, sh->number,
             "log entry %u:%" PRIu64 ":%" PRIu64 " is malformed or has an unknown command. If it comes from a "
             "newer version, upgrade this node; otherwise stop it and run `fastcore kv repair` with its settings",
             sh->number, e->index, e->term);
-        leave(sh, -EILSEQ);
+        fail_replica(sh, -EILSEQ);
         return;
     }
-    sh->decided = e->index;
+    sh->committed = e->index;
 }
 
-static void on_decided(void *owner, const fc_raft_decided *e)
+static void on_committed(void *owner, const fc_raft_committed_entry *e)
 {
     shard *sh = owner;
     if (sh->error)
         return;
-    if (e->ours && e->index <= sh->ahead)
-        shard_decided(sh, sh->decided = e->index); /* it was carried out when it was proposed */
-    else if (e->ours && is_next(sh, e->index))
-        shard_decided(sh, e->index);
+    if (e->is_local && e->index <= sh->speculative)
+        kvs_shard_commit(sh, sh->committed = e->index); /* The entry was applied when it was proposed. */
+    else if (e->is_local && is_next(sh, e->index))
+        kvs_shard_commit(sh, e->index);
     else
         replay_entry(sh, e);
-    checksum_if_requested(sh, e);
+    kvs_checksum_if_requested(sh, e);
     if (e->index == sh->checksum.proposed_index && !sh->error)
-        shard_decided(sh, e->index); /* Reads may be waiting for this entry, which belongs to no batch. */
+        kvs_shard_commit(sh, e->index); /* Reads may be waiting for this entry, which belongs to no batch. */
     if (sh->s->held_first)
-        clients_release_held(sh->s);
+        kvs_clients_release_held(sh->s);
     if (sh->number == 0)
-        document_changed(sh->s);
+        kvs_notify_metadata_changed(sh->s);
 }
 
-static void on_failed(void *owner, int error) { leave(owner, error); }
+static void on_failed(void *owner, int error) { fail_replica(owner, error); }
 
-static void on_copy_wanted(void *owner) { ((shard *)owner)->copy_asked = true; }
+static void on_snapshot_requested(void *owner) { ((shard *)owner)->snapshot_requested = true; }
 
-/* --- a log -------------------------------------------------------------------------------------------------------- */
+/* --- kv_log operations */
 
-static int propose(kv_log *log, fc_slice entry, uint32_t how, uint64_t *position)
+static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
     replica *r = &shard_of_log(log)->replica;
-    int error = r->leads ? fc_raft_group_propose(r->group, entry.p, entry.n, how, position) : FC_RAFT_ENOTLEADER;
+    int error = r->is_leader ? fc_raft_group_propose(r->group, entry.p, entry.n, flags, position) : FC_RAFT_ENOTLEADER;
     switch (error) {
     case FC_RAFT_ENOTLEADER:
         return -EREMOTE;
     case FC_RAFT_ENOMEM:
-    case FC_RAFT_EBUSY: /* another is about to lead */
+    case FC_RAFT_EBUSY: /* A leadership transfer is in progress. */
     case FC_RAFT_EFULL:
         return -EAGAIN;
     default:
@@ -177,16 +176,18 @@ static int propose(kv_log *log, fc_slice entry, uint32_t how, uint64_t *position
     }
 }
 
-static void settle(kv_log *log, uint64_t position) { (void)log, (void)position; } /* it will be, in a second at most */
+/* Nothing is needed here, because Raft commits every entry within a second. */
+static void request_commit(kv_log *log, uint64_t position) { (void)log, (void)position; }
 
-static void forget(kv_log *log, uint64_t position)
+static void compact(kv_log *log, uint64_t position)
 {
     (void)position;
     shard *sh = shard_of_log(log);
-    fc_raft_group_copied(sh->replica.group, &sh->copied.place);
+    fc_raft_group_snapshot_saved(sh->replica.group, &sh->snapshot.raft);
 }
 
-static int finish(kv_log *log) /* all of them end together: fc_raft_host_stop, replica_end */
+/* Nothing is needed here, because fc_raft_host_stop and kvs_replica_stop stop all groups together. */
+static int finish(kv_log *log)
 {
     (void)log;
     return 0;
@@ -194,90 +195,98 @@ static int finish(kv_log *log) /* all of them end together: fc_raft_host_stop, r
 
 static void free_log(kv_log *log) { (void)log; }
 
-static const kv_log_ops log_ops = {
-    .propose = propose, .confirm = confirm, .settle = settle, .forget = forget, .finish = finish, .free = free_log};
+static const kv_log_ops log_ops = {.propose = propose,
+                                   .read_index = read_index,
+                                   .request_commit = request_commit,
+                                   .compact = compact,
+                                   .finish = finish,
+                                   .free = free_log};
 
-static const fc_raft_group_ops group_ops = {.decided = on_decided,
-                                            .led_by = on_led_by,
+static const fc_raft_group_ops group_ops = {.apply = on_committed,
+                                            .leader_changed = on_leader_changed,
                                             .failed = on_failed,
-                                            .copy_wanted = on_copy_wanted,
-                                            .copy_open = replica_copy_open,
-                                            .copy_read = replica_copy_read,
-                                            .copy_close = replica_copy_close,
-                                            .take_begin = replica_take_begin,
-                                            .take = replica_take};
+                                            .snapshot_needed = on_snapshot_requested,
+                                            .snapshot_open = kvs_snapshot_send_open,
+                                            .snapshot_read = kvs_snapshot_send_read,
+                                            .snapshot_close = kvs_snapshot_send_close,
+                                            .receive_begin = kvs_snapshot_receive_begin,
+                                            .receive_chunk = kvs_snapshot_receive_chunk};
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle */
 
-int replicas_open(server *s, fc_kv_trouble *trouble)
+int kvs_open_raft_host(server *s, fc_kv_trouble *diagnostic)
 {
     fc_kv_settings *o = &s->settings;
     fc_raft_host_options options = {.id = o->id,
                                     .heartbeat_ms = o->election_ms < 800 ? o->election_ms / 8 : 100,
                                     .election_ms = o->election_ms,
                                     .stall_ms = o->stall_ms,
-                                    .lease = true, /* to be asked for by who trusts it */
-                                    .peers_max = NODES_KNOWN,
+                                    .lease = true, /* Only FC_KV_LEASE reads rely on it. */
+                                    .peers_max = PEERS_MAX,
                                     .log = FC_WAL_OPTIONS,
                                     .outgoing = o->outgoing,
                                     .incoming = o->incoming,
-                                    .told = nodes_told,
+                                    .on_message = kvs_peers_receive,
                                     .owner = s};
     memcpy(options.secret, o->secret, sizeof options.secret - 1);
     memcpy(options.alternate_secret, o->alternate_secret, sizeof options.alternate_secret - 1);
-    /* What is gathered while the log takes nothing becomes one entry. */
-    options.log.record_bytes_max = s->flight_bytes + o->request_bytes + ENTRY_EXTRA;
+    /* All commands that accumulate while the log is busy become one entry. */
+    options.log.record_bytes_max = s->waiting_bytes_max + o->request_bytes + ENTRY_EXTRA;
     options.log.buffer_bytes_max = 4 * options.log.record_bytes_max;
     options.log.segment_bytes = 4 * (uint64_t)options.log.record_bytes_max;
     if (options.log.segment_bytes < o->segment_bytes)
         options.log.segment_bytes = o->segment_bytes;
     options.log.linger_ms = o->linger_ms;
     options.log.ballast = true;
-    options.log.must_exist = data_dir_has(s->disk, "node");
+    options.log.must_exist = kvs_data_dir_has(s->disk, "node");
     fc_wal_report recovery = {0};
     options.log.recovery = &recovery;
     int error = fc_raft_host_open(s->disk, &options, &s->host);
-    data_dir_report_log(error, &recovery, trouble);
+    kvs_data_dir_report_log(error, &recovery, diagnostic);
     return error;
 }
 
-int replica_open(shard *sh, const fc_raft_members *founders)
+int kvs_replica_open(shard *sh, const fc_raft_members *initial_members)
 {
     server *s = sh->s;
     replica *r = &sh->replica;
-    fc_raft_group_options options = {
-        .ops = &group_ops, .owner = sh, .members = *founders, .copy = sh->copied.place, .event_group = sh->number};
-    *r = (replica){.log.ops = &log_ops, .since_ms = fc_loop_now_ms(s->loop), .first_round = 1};
+    fc_raft_group_options options = {.ops = &group_ops,
+                                     .owner = sh,
+                                     .members = *initial_members,
+                                     .snapshot = sh->snapshot.raft,
+                                     .event_group = sh->number};
+    *r = (replica){.log.ops = &log_ops, .leader_lost_ms = fc_loop_now_ms(s->loop), .first_round = 1};
     int error = fc_raft_group_open(s->host, RAFT_NUMBER(sh), &options, &r->group);
     if (!error)
         sh->log = &r->log;
     return error;
 }
 
-void replica_tick(shard *sh)
+void kvs_replica_tick(shard *sh)
 {
     if (!sh->replica.group)
         return;
-    if (sh->gathering || sh->queued)
-        shard_propose(sh);
+    if (sh->open_batch || sh->queued)
+        kvs_shard_propose(sh);
 }
 
-void replica_end(shard *sh)
+void kvs_replica_stop(shard *sh)
 {
-    replica_take_end(sh);
-    shard_lost(sh, KV_UNKNOWN_LEADER);
-    shard_refuse_waiting(sh, NULL);
+    kvs_snapshot_receive_cancel(sh);
+    kvs_shard_fail_proposed(sh, KV_UNKNOWN_LEADER);
+    kvs_shard_reject_waiting(sh, NULL);
 }
 
-void replica_drop(shard *sh)
+void kvs_replica_drop(shard *sh)
 {
     server *s = sh->s;
-    fc_raft_host_forget(s->host, RAFT_NUMBER(sh)); /* After a restart, the log can have a group that is not open. */
-    sh->error = -ENOENT;                           /* whatever is on its way finds nobody */
-    if (sh->replica.leads)
-        wait_leadership_lost(sh);
-    sh->replica.leads = false;
+    fc_raft_host_delete_group(s->host,
+                              RAFT_NUMBER(sh)); /* After a restart, the log can have a group that is not open. */
+    sh->error = -ENOENT;                        /* This makes late callbacks do nothing. */
+    if (sh->replica.is_leader)
+        kvs_wait_leadership_lost(sh);
+    sh->replica.is_leader = false;
     sh->replica.leader = 0;
-    replica_end(sh);
-    unblock_all(sh, UNBLOCKED);
+    kvs_replica_stop(sh);
+    kvs_unblock_all(sh, UNBLOCKED);
 }

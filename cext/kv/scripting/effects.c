@@ -2,7 +2,7 @@
  *
  * A batch that contains scripts never goes to the log. When all earlier entries have been applied, it runs as a trial
  * (fc_keyspace_trial_begin) that produces another batch. There each script is replaced by the write commands that it
- * executed, and its reply and messages wait beside the entry. The trial is rolled back, and the new batch is committed
+ * executed, and its reply and messages are kept in `unlogged`. The trial is rolled back, and the new batch is committed
  * and applied like any other. So a script runs once, and nothing that it does is visible before the commit.
  *
  * The trial runs on a fiber and yields to the event loop between time slices, which keeps Raft and the control plane
@@ -21,7 +21,7 @@
 #define WRITES_NS (5 * FC_NS_PER_S)   /* Applying an entry cannot yield, so its commands must not take too long. */
 #define DRAIN_NS FC_NS_PER_S          /* A script that has run this long does not delay a shutdown. */
 #define REPLIES_MAX (1u << 30)        /* Offsets in a batch have 32 bits. */
-#define KEPT_BYTES 65536u
+#define RETAINED_BYTES 65536u
 
 #define NO_EFFECT " The script had no effect."
 static const char KILLED[] = "ERR Script killed by user with SCRIPT KILL..." NO_EFFECT;
@@ -58,7 +58,7 @@ static size_t total_bytes(const fc_slice *args, uint32_t argc)
     return bytes;
 }
 
-void script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out)
+void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out)
 {
     fc_keyspace *k = x->s->scripting->keyspace;
     fc_grow *entry = &x->output->entry;
@@ -68,7 +68,7 @@ void script_execute(scripts *x, const fc_command *command, const fc_slice *args,
     uint64_t memory_max = x->s->settings.script_memory_bytes;
     call.memory = x->memory;
     if (!writes)
-        call.chance = fc_hash_next(&x->s->chance);
+        call.chance = fc_hash_next(&x->s->rng);
     else if ((command->flags & FC_COMMAND_GROWS) && is_disk_full(x->s)) /* The log would refuse the whole batch. */
         x->stop = KV_DISK_FULL;
     else if (memory_max && before.bytes - x->memory_before > (int64_t)memory_max)
@@ -77,38 +77,38 @@ void script_execute(scripts *x, const fc_command *command, const fc_slice *args,
         x->stop = WRITES_TOO_SLOW;
     if (writes && !effects_fit(x, total_bytes(args, argc)))
         return;
-    uint64_t started_ns = writes ? coarse_ns() : 0;
+    uint64_t started_ns = writes ? kvs_coarse_ns() : 0;
     if (fc_keyspace_run(k, command, args, argc, &call, out) == 1) /* XREAD does not block in a script. */
-        answer_nothing(out);
+        kvs_reply_null_array(out);
     if (writes && fc_keyspace_trial_stats(k).changes != before.changes && !is_oom_error(out)) {
-        x->memory = transaction_memory_limits(x->batch_memory); /* A script should rarely fail halfway. */
-        require_memory(args_pack(entry, args, argc));
+        x->memory = kvs_transaction_memory_limits(x->batch_memory); /* A script should rarely fail halfway. */
+        require_memory(kvs_args_pack(entry, args, argc));
         x->output->grows |= (command->flags & FC_COMMAND_GROWS) != 0;
         x->applied++;
-        x->writes_ns += coarse_ns() - started_ns;
+        x->writes_ns += kvs_coarse_ns() - started_ns;
     }
 }
 
-void script_publish(scripts *x, const fc_slice *args)
+void kvs_script_publish(scripts *x, const fc_slice *args)
 {
     if (effects_fit(x, total_bytes(args, 3)))
-        require_memory(args_pack(&x->output->beside, args, 3));
+        require_memory(kvs_args_pack(&x->output->unlogged, args, 3));
 }
 
 /* --- the trial ---------------------------------------------------------------------------------------------------- */
 
 static script_result begin_result(scripts *x, const item *it)
 {
-    return (script_result){.slot = x->s->host ? slot_of_batch(x->s, x->input, it) : NO_SLOT,
+    return (script_result){.slot = x->s->host ? kvs_slot_of_batch(x->s, x->input, it) : NO_SLOT,
                            .effects = (uint32_t)x->output->entry.len,
-                           .messages = (uint32_t)x->output->beside.len};
+                           .messages = (uint32_t)x->output->unlogged.len};
 }
 
 static void limit_reply(scripts *x)
 {
     fc_resp_out *out = &x->s->out;
     uint64_t max = x->s->settings.output_bytes < REPLIES_MAX ? x->s->settings.output_bytes : REPLIES_MAX;
-    if (!out->failed && out->n + x->output->beside.len <= max + ENTRY_STEP)
+    if (!out->failed && out->n + x->output->unlogged.len <= max + ENTRY_TARGET_BYTES)
         return;
     out->failed = false;
     out->n = 0;
@@ -120,7 +120,7 @@ static void end_result(scripts *x, const item *it, script_result *result)
 {
     fc_resp_out *out = &x->s->out;
     limit_reply(x);
-    require_memory(batch_add_result(x->output, it, result, (fc_slice){out->p, out->n}));
+    require_memory(kvs_batch_add_result(x->output, it, result, (fc_slice){out->p, out->n}));
     x->output_before += out->n + sizeof *result;
     out->n = 0;
 }
@@ -129,11 +129,11 @@ static void end_result(scripts *x, const item *it, script_result *result)
 static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->s->out;
-    if (once_put_stored_reply(x->s->scripting, args, batch_time(x->output)))
+    if (kvs_once_put_stored_reply(x->s->scripting, args, batch_time(x->output)))
         return;
     size_t entry_before = x->output->entry.len;
     out->protocol = 2;
-    if (!script_run(x, command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER) || x->stop)
+    if (!kvs_script_run(x, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER) || x->stop)
         return;
     if (is_oom_error(out) && x->output->entry.len == entry_before)
         return;
@@ -141,31 +141,31 @@ static void run_script_once(scripts *x, const fc_slice *args, uint32_t argc)
     limit_reply(x);
     x->memory = (fc_memory_limits){0, 0};
     x->reply.n = 0;
-    once_record_reply(&record, args, (fc_slice){out->p, out->n});
-    script_execute(x, fc_command_find(record.args[0]), record.args, FC_ARRAY_LEN(record.args), &x->reply);
-    x->memory = transaction_memory_limits(x->batch_memory);
+    kvs_once_record_reply(&record, args, (fc_slice){out->p, out->n});
+    kvs_script_execute(x, fc_command_find(record.args[0]), record.args, FC_ARRAY_LEN(record.args), &x->reply);
+    x->memory = kvs_transaction_memory_limits(x->batch_memory);
 }
 
 static void run_script(scripts *x, const item *it)
 {
     server *s = x->s;
     script_result result = begin_result(x, it);
-    uint64_t started_ns = coarse_ns(), took_us;
+    uint64_t started_ns = kvs_coarse_ns(), took_us;
     uint32_t argc;
-    const fc_slice *args = batch_args(s, x->input, it, &argc);
+    const fc_slice *args = kvs_batch_args(s, x->input, it, &argc);
     require_memory(args != NULL);
-    x->client = it->who;
+    x->client = it->client;
     x->slot = result.slot;
-    s->out.protocol = it->who->protocol;
-    if (own_of(it->command)) /* SCRIPT in a transaction */
-        own_of(it->command)->run(it->who, args, argc);
-    else if (it->command == &once_command)
+    s->out.protocol = it->client->protocol;
+    if (as_server_command(it->command)) /* SCRIPT in a transaction */
+        as_server_command(it->command)->run(it->client, args, argc);
+    else if (it->command == &kvs_once_command)
         run_script_once(x, args, argc);
     else
-        script_run(x, it->command, args, argc);
+        kvs_script_run(x, it->command, args, argc);
     s->coarse_ns = started_ns;
-    if (slow_look(s, it->command, &took_us))
-        slow_note(it->who, it->command, args, argc, took_us);
+    if (kvs_record_timing(s, it->command, &took_us))
+        kvs_slowlog_add(it->client, it->command, args, argc, took_us);
     end_result(x, it, &result);
 }
 
@@ -174,14 +174,14 @@ static void copy_command(scripts *x, const item *it)
 {
     server *s = x->s;
     uint32_t argc;
-    const fc_slice *args = batch_args(s, x->input, it, &argc);
+    const fc_slice *args = kvs_batch_args(s, x->input, it, &argc);
     require_memory(args != NULL);
     if (it->logged) {
         fc_call call = entry_call(x->output->entry.p, x->output->entry.len, x->applied + 1);
         call.waited = it->kind == ITEM_RETRY;
         if (!call.waited)
             call.memory = x->memory;
-        run_command(s->scripting, it->command, args, argc, &call);
+        kvs_run_command(s->scripting, it->command, args, argc, &call);
         if (is_oom_error(&s->out)) {
             script_result result = begin_result(x, it);
             end_result(x, it, &result);
@@ -192,16 +192,16 @@ static void copy_command(scripts *x, const item *it)
         s->out.failed = false;
     }
     x->has_plain_reads |= !it->logged && it->command->run;
-    require_memory(batch_add_copy(x->output, x->input, it, args[argc - 1].p + args[argc - 1].n));
+    require_memory(kvs_batch_add_copy(x->output, x->input, it, args[argc - 1].p + args[argc - 1].n));
 }
 
 /* The trial sees the state to which the entry will be applied, so WATCH is checked here and is not logged. */
 static void run_transaction(scripts *x, const item *it)
 {
     batch *b = x->output;
-    const fc_grow *from = it->logged ? &x->input->entry : &x->input->beside;
+    const fc_grow *from = it->logged ? &x->input->entry : &x->input->unlogged;
     const char *p = from->p + it->at + 1;
-    if (!watches_hold(x->s->scripting, &p, from->p + from->len, batch_time(b))) {
+    if (!kvs_watches_unchanged(x->s->scripting, &p, from->p + from->len, batch_time(b))) {
         script_result result = begin_result(x, it);
         fc_resp_put_null_array(&x->s->out);
         end_result(x, it, &result);
@@ -210,8 +210,8 @@ static void run_transaction(scripts *x, const item *it)
     size_t entry_before = b->entry.len;
     uint32_t first = b->count;
     bool has_scripts = false;
-    x->memory = transaction_memory_limits(x->batch_memory);
-    require_memory(batch_add_copy(b, x->input, it, from->p + it->at));
+    x->memory = kvs_transaction_memory_limits(x->batch_memory);
+    require_memory(kvs_batch_add_copy(b, x->input, it, from->p + it->at));
     for (uint32_t i = 1; i <= it->count && !x->stop; i++) {
         has_scripts |= it[i].script;
         if (it[i].script)
@@ -230,15 +230,15 @@ static void run_request(scripts *x, const item *it)
 {
     batch *b = x->output;
     fc_resp_out *out = &x->s->out;
-    size_t entry_before = b->entry.len, beside_before = b->beside.len;
+    size_t entry_before = b->entry.len, unlogged_before = b->unlogged.len;
     uint32_t count_before = b->count;
-    x->started_ns = coarse_ns();
+    x->started_ns = kvs_coarse_ns();
     x->writes_ns = 0;
     x->output_before = batch_bytes(b);
     x->memory_before = fc_keyspace_trial_stats(x->s->scripting->keyspace).bytes;
     x->memory = x->batch_memory;
     x->reported_busy = false;
-    out->protocol = it->who->protocol;
+    out->protocol = it->client->protocol;
     if (it->kind == ITEM_TRANSACTION)
         run_transaction(x, it);
     else if (it->script)
@@ -248,11 +248,11 @@ static void run_request(scripts *x, const item *it)
     if (!x->stop)
         return;
     b->entry.len = entry_before;
-    b->beside.len = beside_before;
+    b->unlogged.len = unlogged_before;
     b->count = count_before;
     script_result result = begin_result(x, it);
-    answer_error(out, "%s%s", it->kind == ITEM_TRANSACTION ? "EXECABORT Transaction discarded because of: " : "",
-                 x->stop);
+    kvs_reply_error(out, "%s%s", it->kind == ITEM_TRANSACTION ? "EXECABORT Transaction discarded because of: " : "",
+                    x->stop);
     end_result(x, it, &result);
 }
 
@@ -262,9 +262,9 @@ static void run_trial(void *arg)
     scripts *x = arg;
     const batch *b = x->input;
     shard *sh = x->s->scripting;
-    uint64_t until_ns = coarse_ns() + BATCH_NS;
+    uint64_t until_ns = kvs_coarse_ns() + BATCH_NS;
     x->applied = sh->applied;
-    x->batch_memory = shard_memory_limits(sh);
+    x->batch_memory = kvs_shard_memory_limits(sh);
     x->has_plain_reads = false;
     x->next_item = b->first;
     fc_keyspace_trial_begin(sh->keyspace);
@@ -274,20 +274,21 @@ static void run_trial(void *arg)
         const item *it = &b->items[x->next_item];
         run_request(x, it);
         x->next_item += 1 + it->count;
-    } while (x->next_item < b->count && !x->stop && batch_bytes(x->output) < ENTRY_STEP && coarse_ns() < until_ns);
+    } while (x->next_item < b->count && !x->stop && batch_bytes(x->output) < ENTRY_TARGET_BYTES &&
+             kvs_coarse_ns() < until_ns);
     bool may_report_expiry = x->has_plain_reads || fc_keyspace_trial_stats(sh->keyspace).changes > 0;
     fc_keyspace_trial_rollback(sh->keyspace);
     /* An entry without commands is needed only to make the expiry of keys final (expiry.c). */
-    if (x->output->entry.len == ENTRY_HEAD && !(may_report_expiry && shard_may_have_overdue_keys(sh)))
+    if (x->output->entry.len == ENTRY_HEADER_BYTES && !(may_report_expiry && kvs_shard_may_have_overdue_keys(sh)))
         x->output->entry.len = 0;
 }
 
 /* --- time slices -------------------------------------------------------------------------------------------------- */
 
-void script_yield_if_due(scripts *x)
+void kvs_script_yield_if_due(scripts *x)
 {
-    if (x->on_fiber && coarse_ns() >= x->yield_at_ns)
-        fiber_yield(x->fiber);
+    if (x->on_fiber && kvs_coarse_ns() >= x->yield_at_ns)
+        kvs_fiber_yield(x->fiber);
 }
 
 #define SWAP(a, b)                 \
@@ -310,7 +311,7 @@ static bool run_until(scripts *x, uint64_t yield_at_ns)
 {
     x->yield_at_ns = yield_at_ns;
     swap_buffers(x);
-    bool ended = fiber_run(x->fiber);
+    bool ended = kvs_fiber_run(x->fiber);
     swap_buffers(x);
     return ended;
 }
@@ -321,7 +322,7 @@ static void end_trial(scripts *x)
     if (x->was_suspended) {
         if (s->host)
             fc_raft_group_pause(s->scripting->replica.group, false);
-        clients_release_all_held(s); /* before the next trial can start */
+        kvs_clients_release_all_held(s); /* Held clients must run before the next trial starts. */
         FOR_SHARDS(s, sh)
         if (shard_is_busy(sh))
             fc_loop_later(s->loop, &sh->propose);
@@ -329,16 +330,16 @@ static void end_trial(scripts *x)
     s->scripting = NULL;
     x->stop = NULL;
     x->was_suspended = false;
-    if (x->out.room > KEPT_BYTES)
+    if (x->out.room > RETAINED_BYTES)
         fc_resp_out_free(&x->out);
-    if (x->reply.room > KEPT_BYTES)
+    if (x->reply.room > RETAINED_BYTES)
         fc_resp_out_free(&x->reply);
 }
 
 static bool is_busy(const scripts *x)
 {
     uint64_t threshold_ms = x->s->settings.script_busy_ms;
-    return !x->stop && threshold_ms && coarse_ns() - x->started_ns >= threshold_ms * FC_NS_PER_MS;
+    return !x->stop && threshold_ms && kvs_coarse_ns() - x->started_ns >= threshold_ms * FC_NS_PER_MS;
 }
 
 static void suspend_trial(scripts *x)
@@ -348,16 +349,16 @@ static void suspend_trial(scripts *x)
     x->was_suspended = true;
     if (s->host)
         fc_raft_group_pause(sh->replica.group, true);
-    if (s->host && !sh->replica.leads && !x->stop && coarse_ns() - x->started_ns >= FOLLOWER_NS)
+    if (s->host && !sh->replica.is_leader && !x->stop && kvs_coarse_ns() - x->started_ns >= FOLLOWER_NS)
         x->stop = TOO_SLOW_FOR_FOLLOWER;
-    if (s->draining_ms && !x->stop && coarse_ns() - x->started_ns >= DRAIN_NS)
+    if (s->draining_ms && !x->stop && kvs_coarse_ns() - x->started_ns >= DRAIN_NS)
         x->stop = SHUTTING_DOWN;
     if (!x->reported_busy && is_busy(x)) {
         x->reported_busy = true;
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
                      "a script has run for %" PRIu32 " ms, so clients receive BUSY; SCRIPT KILL stops it",
                      s->settings.script_busy_ms);
-        clients_release_all_held(s);
+        kvs_clients_release_all_held(s);
     }
     fc_loop_later(s->loop, &x->resume);
 }
@@ -369,34 +370,34 @@ static void continue_trial(fc_loop *loop, fc_task *task)
     shard *sh = x->s->scripting;
     if (!sh)
         return;
-    if (!run_until(x, coarse_ns() + SLICE_NS)) {
+    if (!run_until(x, kvs_coarse_ns() + SLICE_NS)) {
         suspend_trial(x);
         return;
     }
     end_trial(x);
-    shard_scripts_ran(sh, x->output, x->next_item);
+    kvs_shard_scripts_done(sh, x->output, x->next_item);
 }
 
-scripts *scripts_of(server *s)
+scripts *kvs_scripts_of(server *s)
 {
     if (s->scripts)
         return s->scripts;
     scripts *x = calloc(1, sizeof *x);
-    if (!x || !(x->fiber = fiber_new(run_trial, x))) {
+    if (!x || !(x->fiber = kvs_fiber_new(run_trial, x))) {
         free(x);
         return NULL;
     }
     x->s = s;
     x->resume.fn = continue_trial;
     x->out = x->reply = /* Errors must always fit. */
-        fc_resp_out_growing(s->settings.output_bytes > KEPT_BYTES ? s->settings.output_bytes : KEPT_BYTES, 2);
+        fc_resp_out_growing(s->settings.output_bytes > RETAINED_BYTES ? s->settings.output_bytes : RETAINED_BYTES, 2);
     return s->scripts = x;
 }
 
-bool scripts_start(shard *sh, const batch *input, batch *output)
+bool kvs_scripts_start(shard *sh, const batch *input, batch *output)
 {
-    scripts *x = scripts_of(sh->s);
-    if (!x || !batch_begin_entry(sh->s, output))
+    scripts *x = kvs_scripts_of(sh->s);
+    if (!x || !kvs_batch_begin_entry(sh->s, output))
         return false;
     sh->s->scripting = sh;
     x->input = input;
@@ -405,7 +406,7 @@ bool scripts_start(shard *sh, const batch *input, batch *output)
     return true;
 }
 
-void scripts_cancel(shard *sh)
+void kvs_scripts_cancel(shard *sh)
 {
     scripts *x = sh->s->scripts;
     if (sh->s->scripting != sh)
@@ -413,15 +414,15 @@ void scripts_cancel(shard *sh)
     x->stop = KILLED;
     run_until(x, UINT64_MAX);
     end_trial(x);
-    batch_free(x->output);
+    kvs_batch_free(x->output);
 }
 
-void scripts_free(scripts *x)
+void kvs_scripts_free(scripts *x)
 {
     if (!x)
         return;
-    script_close_interpreter(x);
-    fiber_free(x->fiber);
+    kvs_script_close_interpreter(x);
+    kvs_fiber_free(x->fiber);
     fc_resp_out_free(&x->out);
     fc_resp_out_free(&x->reply);
     free(x->args);
@@ -430,7 +431,7 @@ void scripts_free(scripts *x)
 
 /* --- other clients ------------------------------------------------------------------------------------------------ */
 
-bool script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     static const char *const ALLOWED[] = {"auth", "hello", "quit", "reset", "client", "multi", "discard"};
     for (size_t i = 0; i < FC_ARRAY_LEN(ALLOWED); i++)
@@ -439,10 +440,10 @@ bool script_blocks(const fc_command *command, const fc_slice *args, uint32_t arg
     return !(argc == 2 && !strcmp(command->name, "script") && arg_is(args[1], "kill"));
 }
 
-const char *script_busy_error(const server *s) { return is_busy(s->scripts) ? BUSY : NULL; }
+const char *kvs_script_busy_error(const server *s) { return is_busy(s->scripts) ? BUSY : NULL; }
 
 /* Unlike in Redis, a script that has written can be killed too: its changes are rolled back. */
-void script_kill(server *s)
+void kvs_script_kill(server *s)
 {
     if (!s->scripting || s->scripts->on_fiber) {
         PUT_ERROR(&s->out, "NOTBUSY No scripts in execution right now.");

@@ -6,7 +6,7 @@
 #include "interpreter.h"
 
 #define CACHE_MAX (32u << 20)     /* A larger cache is flushed. Clients send their scripts again after NOSCRIPT. */
-#define ENVIRONMENT "environment" /* in the registry */
+#define ENVIRONMENT "environment" /* Lua registry key of the scripts' environment table. */
 #define CHUNK_NAME "@user_script"
 #define SOURCE_PIECE 1024u
 #define LOAD_CPU_NS FC_NS_PER_S /* SCRIPT LOAD cannot yield, and the compiler takes quadratic time for some input. */
@@ -21,7 +21,7 @@ static const char HEAP_FULL[] =
 
 /* --- interruption ------------------------------------------------------------------------------------------------- */
 
-scripts *script_context(lua_State *L)
+scripts *kvs_script_context(lua_State *L)
 {
     void *x;
     lua_getallocf(L, &x);
@@ -31,16 +31,16 @@ scripts *script_context(lua_State *L)
 static void on_hook(lua_State *L, lua_Debug *where)
 {
     (void)where;
-    scripts *x = script_context(L);
+    scripts *x = kvs_script_context(L);
     x->rehook_at = 2 * x->used + HOOK_HEAP_MIN;
     lua_sethook(L, on_hook, LUA_MASKCOUNT, (int)(HOOK_WORK_BYTES / x->rehook_at) + 1);
-    script_check(L);
+    kvs_script_check(L);
 }
 
-void script_check(lua_State *L)
+void kvs_script_check(lua_State *L)
 {
-    scripts *x = script_context(L);
-    script_yield_if_due(x);
+    scripts *x = kvs_script_context(L);
+    kvs_script_yield_if_due(x);
     if (!x->stop)
         return;
     lua_sethook(L, on_hook, LUA_MASKCOUNT, 1); /* Raise again at the next instruction if pcall catches this. */
@@ -53,7 +53,7 @@ static void *allocate(void *ctx, void *p, size_t before, size_t n)
 {
     scripts *x = ctx;
     if (n >= 4096 || ++x->allocations % 1024 == 0)
-        script_yield_if_due(x);
+        kvs_script_yield_if_due(x);
     if (!n) {
         free(p);
         x->used -= before;
@@ -61,19 +61,19 @@ static void *allocate(void *ctx, void *p, size_t before, size_t n)
     }
     if (n > before && (x->used > x->limit || n - before > x->limit - x->used))
         return NULL;
-    void *made = realloc(p, n);
-    if (made)
+    void *resized = realloc(p, n);
+    if (resized)
         x->used += n - before;
     if (FC_UNLIKELY(x->used > x->rehook_at))
         lua_sethook(x->L, on_hook, LUA_MASKCOUNT, 1);
-    return made;
+    return resized;
 }
 
 /* --- the interpreter ---------------------------------------------------------------------------------------------- */
 
 static int open_libraries(lua_State *L)
 {
-    script_open_sandbox(L);
+    kvs_script_open_sandbox(L);
     lua_setfield(L, LUA_REGISTRYINDEX, ENVIRONMENT);
     return 0;
 }
@@ -85,18 +85,18 @@ static bool open_interpreter(scripts *x)
     x->limit = x->rehook_at = SIZE_MAX;
     x->L = lua_newstate(allocate, x);
     if (x->L && lua_cpcall(x->L, open_libraries, NULL))
-        script_close_interpreter(x);
+        kvs_script_close_interpreter(x);
     return x->L != NULL;
 }
 
-void script_close_interpreter(scripts *x)
+void kvs_script_close_interpreter(scripts *x)
 {
     if (x->L)
         lua_close(x->L);
     x->L = NULL;
 }
 
-void script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
+void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES])
 {
     uint8_t digest[SHA_DIGEST_LENGTH];
     SHA1((const uint8_t *)text.p, text.n, digest);
@@ -132,10 +132,10 @@ static uint64_t thread_cpu_ns(void)
 /* Gives the source to the compiler in pieces, and ends it early if compilation must stop. */
 static const char *read_source(lua_State *L, void *ctx, size_t *n)
 {
-    scripts *x = script_context(L);
+    scripts *x = kvs_script_context(L);
     task *t = ctx;
     const char *piece = t->source.p;
-    script_yield_if_due(x);
+    kvs_script_yield_if_due(x);
     if (x->on_fiber ? x->stop != NULL : thread_cpu_ns() > t->compile_until_ns)
         return NULL;
     *n = t->source.n < SOURCE_PIECE ? t->source.n : SOURCE_PIECE;
@@ -154,7 +154,7 @@ static void compile(lua_State *L, task *t)
     lua_pushliteral(L, CHUNK_NAME);
     t->compile_until_ns = thread_cpu_ns() + LOAD_CPU_NS;
     int error = lua_load(L, read_source, t, CHUNK_NAME);
-    if (error != LUA_ERRMEM && t->source.n && (script_context(L)->stop || thread_cpu_ns() > t->compile_until_ns))
+    if (error != LUA_ERRMEM && t->source.n && (kvs_script_context(L)->stop || thread_cpu_ns() > t->compile_until_ns))
         luaL_error(L, "Error compiling script (new function): compilation takes too long");
     if (error || t->source.n)
         luaL_error(L, "Error compiling script (new function): %s", lua_tostring(L, -1));
@@ -190,7 +190,7 @@ static void set_strings(lua_State *L, const char *name, const fc_slice *strings,
 static int run_task(lua_State *L)
 {
     task *t = lua_touserdata(L, 1);
-    fc_resp_out *out = &script_context(L)->s->out;
+    fc_resp_out *out = &kvs_script_context(L)->s->out;
     fc_slice error;
     load_task(L);
     if (!t->found) {
@@ -204,13 +204,13 @@ static int run_task(lua_State *L)
     on_hook(L, NULL);
     t->started = true;
     int status = lua_pcall(L, 0, 1, 0);
-    if (status == LUA_ERRMEM && !script_context(L)->stop)
-        script_context(L)->stop = HEAP_FULL;
+    if (status == LUA_ERRMEM && !kvs_script_context(L)->stop)
+        kvs_script_context(L)->stop = HEAP_FULL;
     if (!status)
-        script_put_value(L, out, 0);
-    else if (lua_istable(L, -1) && script_string_field(L, "err", &error))
+        kvs_script_put_value(L, out, 0);
+    else if (lua_istable(L, -1) && kvs_script_string_field(L, "err", &error))
         fc_resp_put_error(out, error.p, error.n);
-    else if (lua_isstring(L, -1) && lua_tostring(L, -1)) /* which converts a number */
+    else if (lua_isstring(L, -1) && lua_tostring(L, -1)) /* lua_tostring converts a number in place. */
         lua_error(L);
     else
         luaL_error(L, "unknown error");
@@ -231,7 +231,7 @@ static int collect_garbage(lua_State *L)
  * functions that cannot raise an error are called. */
 static bool run_protected(server *s, lua_CFunction function, task *t)
 {
-    scripts *x = scripts_of(s);
+    scripts *x = kvs_scripts_of(s);
     size_t from = s->out.n;
     if (!x || !open_interpreter(x)) {
         PUT_ERROR(&s->out, NO_MEMORY);
@@ -246,17 +246,17 @@ static bool run_protected(server *s, lua_CFunction function, task *t)
         const char *message = lua_type(x->L, -1) == LUA_TSTRING ? lua_tostring(x->L, -1) : "unknown error";
         s->out.n = from;
         s->out.failed = false;
-        answer_error(&s->out, "ERR %s script: %s", message, t->name);
+        kvs_reply_error(&s->out, "ERR %s script: %s", message, t->name);
     }
     lua_settop(x->L, 0);
     if (x->used > CACHE_MAX && (lua_cpcall(x->L, collect_garbage, NULL) || x->used > CACHE_MAX))
-        script_close_interpreter(x);
+        kvs_script_close_interpreter(x);
     return ok;
 }
 
 /* --- commands ----------------------------------------------------------------------------------------------------- */
 
-bool script_run(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->s->out;
     task t = {.args = args + 3, .argc = argc - 3};
@@ -271,12 +271,12 @@ bool script_run(scripts *x, const fc_command *command, const fc_slice *args, uin
         PUT_ERROR(out, "ERR Number of keys can't be negative");
     } else {
         t.keys = (uint32_t)keys;
-        if (command == &evalsha_command || command == &evalsha_ro_command)
+        if (command == &kvs_evalsha_command || command == &kvs_evalsha_ro_command)
             name_from_digest(&t, args[1]);
         else
-            script_name(t.source = args[1], t.name);
+            kvs_script_name(t.source = args[1], t.name);
         x->read_only = !(command->flags & FC_COMMAND_WRITES);
-        x->random = fc_hash_next(&x->s->chance);
+        x->random = fc_hash_next(&x->s->rng);
         run_protected(x->s, run_task, &t);
     }
     return t.started;
@@ -293,16 +293,16 @@ static bool is_cached(scripts *x, fc_slice digest)
     return t.found;
 }
 
-static void manage(client *c, const fc_slice *args, uint32_t argc)
+static void script_command(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
     if (s->settings.scripting_disabled) {
         PUT_ERROR(&s->out, DISABLED);
     } else if (arg_is(args[1], "load") && argc == 3) {
         task t = {.source = args[2]};
-        script_name(t.source, t.name);
+        kvs_script_name(t.source, t.name);
         if (run_protected(s, load_task, &t))
-            answer_text(&s->out, t.name);
+            kvs_reply_text(&s->out, t.name);
     } else if (arg_is(args[1], "exists") && argc > 2) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, argc - 2);
         for (uint32_t i = 2; i < argc; i++)
@@ -313,12 +313,12 @@ static void manage(client *c, const fc_slice *args, uint32_t argc)
             return;
         }
         if (s->scripts)
-            script_close_interpreter(s->scripts);
+            kvs_script_close_interpreter(s->scripts);
         PUT_OK(&s->out);
     } else if (arg_is(args[1], "kill") && argc == 2) {
-        script_kill(s);
+        kvs_script_kill(s);
     } else {
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
     }
 }
 
@@ -329,27 +329,27 @@ static int eval(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_ca
     abort();
 }
 
-#define EVAL(words, how, first, text, version)     \
-    {.name = words,                                \
-     .arity = -3,                                  \
-     .flags = how | FC_COMMAND_SCRIPT,             \
-     .run = eval,                                  \
-     .summary = text,                              \
-     .syntax = first " numkeys [key...] [arg...]", \
-     .group = "scripting",                         \
-     .since = version,                             \
+#define EVAL(words, command_flags, first, text, version) \
+    {.name = words,                                      \
+     .arity = -3,                                        \
+     .flags = command_flags | FC_COMMAND_SCRIPT,         \
+     .run = eval,                                        \
+     .summary = text,                                    \
+     .syntax = first " numkeys [key...] [arg...]",       \
+     .group = "scripting",                               \
+     .since = version,                                   \
      .count_at = 2}
 
-const fc_command eval_command =
+const fc_command kvs_eval_command =
     EVAL("eval", FC_COMMAND_WRITES | FC_COMMAND_GROWS, "script", "Runs a Lua script.", "2.6.0");
-const fc_command evalsha_command =
+const fc_command kvs_evalsha_command =
     EVAL("evalsha", FC_COMMAND_WRITES | FC_COMMAND_GROWS, "sha1", "Runs a Lua script by its SHA1.", "2.6.0");
-const fc_command eval_ro_command =
+const fc_command kvs_eval_ro_command =
     EVAL("eval_ro", FC_COMMAND_READS, "script", "Runs a Lua script that only reads.", "7.0.0");
-const fc_command evalsha_ro_command =
+const fc_command kvs_evalsha_ro_command =
     EVAL("evalsha_ro", FC_COMMAND_READS, "sha1", "Runs a Lua script that only reads, by its SHA1.", "7.0.0");
 
-/* There are scripts, and no libraries of functions. */
+/* Redis Functions are not supported, so FUNCTION reports an empty list. */
 static void functions(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
@@ -358,9 +358,9 @@ static void functions(client *c, const fc_slice *args, uint32_t argc)
     else if (arg_is(args[1], "flush") && argc <= 3)
         PUT_OK(out);
     else if (arg_is(args[1], "load"))
-        PUT_ERROR(out, "ERR this server has no functions: use EVAL, or SCRIPT LOAD and EVALSHA");
+        PUT_ERROR(out, "ERR Redis Functions are not supported: use EVAL, or SCRIPT LOAD and EVALSHA");
     else
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
 }
 
 static void modules(client *c, const fc_slice *args, uint32_t argc)
@@ -368,25 +368,33 @@ static void modules(client *c, const fc_slice *args, uint32_t argc)
     if (arg_is(args[1], "list") && argc == 2)
         fc_resp_put_aggregate(&c->s->out, FC_RESP_ARRAY, 0);
     else if (arg_is(args[1], "load") || arg_is(args[1], "loadex"))
-        PUT_ERROR(&c->s->out, "ERR this server takes no modules");
+        PUT_ERROR(&c->s->out, "ERR Redis modules are not supported");
     else
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
 }
 
-const own_command script_commands[] = {
+const server_command kvs_script_commands[] = {
     {.c = {.name = "script",
            .arity = -2,
            .flags = FC_COMMAND_SCRIPT,
            .summary = "Manages Lua scripts.",
            .group = "scripting",
            .since = "2.6.0"},
-     .run = manage,
-     .forms = "EXISTS sha1...\nFLUSH [ASYNC|SYNC]\nKILL\nLOAD script"},
-    {.c = {.name = "function", .arity = -2, .summary = "Tells of functions.", .group = "scripting", .since = "7.0.0"},
+     .run = script_command,
+     .subcommands = "EXISTS sha1...\nFLUSH [ASYNC|SYNC]\nKILL\nLOAD script"},
+    {.c = {.name = "function",
+           .arity = -2,
+           .summary = "Returns an empty list, because Redis Functions are not supported.",
+           .group = "scripting",
+           .since = "7.0.0"},
      .run = functions,
-     .forms = "FLUSH [ASYNC|SYNC]\nLIST"},
-    {.c = {.name = "module", .arity = -2, .summary = "Tells of modules.", .group = "server", .since = "4.0.0"},
+     .subcommands = "FLUSH [ASYNC|SYNC]\nLIST"},
+    {.c = {.name = "module",
+           .arity = -2,
+           .summary = "Returns an empty list, because modules are not supported.",
+           .group = "server",
+           .since = "4.0.0"},
      .run = modules,
-     .forms = "LIST"},
+     .subcommands = "LIST"},
     {.c = {0}},
 };

@@ -39,7 +39,7 @@ static void fiber_main(unsigned high, unsigned low)
     for (;;) {
         f->function(f->arg);
         f->returned = true;
-        fiber_yield(f);
+        kvs_fiber_yield(f);
     }
 }
 
@@ -53,7 +53,7 @@ static __attribute__((noinline)) bool prepare(fiber *f)
     return true;
 }
 
-fiber *fiber_new(void (*function)(void *arg), void *arg)
+fiber *kvs_fiber_new(void (*function)(void *arg), void *arg)
 {
     fiber *f = calloc(1, sizeof *f);
     if (!f)
@@ -63,18 +63,18 @@ fiber *fiber_new(void (*function)(void *arg), void *arg)
     f->mapping = mmap(NULL, GUARD_BYTES + STACK_BYTES, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_STACK, -1, 0);
     if (f->mapping != MAP_FAILED && prepare(f))
         return f;
-    fiber_free(f);
+    kvs_fiber_free(f);
     return NULL;
 }
 
-void fiber_free(fiber *f)
+void kvs_fiber_free(fiber *f)
 {
     if (f && f->mapping != MAP_FAILED)
         munmap(f->mapping, GUARD_BYTES + STACK_BYTES);
     free(f);
 }
 
-bool fiber_run(fiber *f)
+bool kvs_fiber_run(fiber *f)
 {
     void *saved = NULL;
     f->returned = false;
@@ -84,7 +84,7 @@ bool fiber_run(fiber *f)
     return f->returned;
 }
 
-void fiber_yield(fiber *f)
+void kvs_fiber_yield(fiber *f)
 {
     void *saved = NULL;
     __sanitizer_start_switch_fiber(&saved, f->caller_stack, f->caller_bytes);

@@ -1,4 +1,4 @@
-/* fiber.h - a function with a stack of its own, which can return to the event loop at any depth and continue later.
+/* A fiber is a function with a stack of its own, which can return to the event loop at any depth and continue later.
  *
  * Code on a fiber must not call Python: greenlets assume the thread's own stack. */
 #ifndef FC_KV_SCRIPTING_FIBER_H
@@ -9,12 +9,12 @@
 typedef struct fiber fiber;
 
 /* Returns NULL if there is no memory. */
-fiber *fiber_new(void (*function)(void *arg), void *arg);
+fiber *kvs_fiber_new(void (*function)(void *arg), void *arg);
 /* REQUIRES: the function is not suspended. */
-void fiber_free(fiber *f);
+void kvs_fiber_free(fiber *f);
 /* Calls the function, or resumes it if it is suspended. Returns true if it has returned, false if it has yielded. */
-bool fiber_run(fiber *f);
-/* Suspends the function until the next fiber_run. */
-void fiber_yield(fiber *f);
+bool kvs_fiber_run(fiber *f);
+/* Suspends the function until the next kvs_fiber_run. */
+void kvs_fiber_yield(fiber *f);
 
 #endif

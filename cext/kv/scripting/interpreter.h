@@ -1,10 +1,11 @@
-/* scripts.h - what the files of Lua scripting share.
+/* State and functions shared by the implementation of Lua scripting.
  *
- * script_batch.c     runs the scripts of a batch and turns them into their effects; BUSY and SCRIPT KILL
- * scripts.c          the interpreter, the script cache, and the commands EVAL and SCRIPT
- * script_api.c       the `redis` table; script_values.c  conversions between replies and Lua values
- * script_sandbox.c   the standard library that scripts see; script_patterns.c  its pattern matching
- */
+ * effects.c     runs the scripts of a batch and turns them into their effects; BUSY and SCRIPT KILL
+ * eval.c        the interpreter, the script cache, and the commands EVAL and SCRIPT
+ * redis_api.c   the `redis` table
+ * values.c      conversions between replies and Lua values
+ * sandbox.c     the standard library that scripts see
+ * patterns.c    interruptible pattern matching */
 #ifndef FC_KV_SCRIPTING_INTERPRETER_H
 #define FC_KV_SCRIPTING_INTERPRETER_H
 
@@ -31,74 +32,74 @@ struct scripts {
     bool on_fiber, was_suspended;
     const batch *input;
     batch *output;
-    uint32_t next_item; /* of `input` */
-    uint64_t applied;   /* as shard.applied will be */
+    uint32_t next_item; /* Index of the next item of `input`. */
+    uint64_t applied;   /* The value of shard.applied once the effects so far are applied. */
     uint64_t yield_at_ns;
     fc_memory_limits batch_memory;
     bool has_plain_reads;
-    fc_resp_out out; /* These three replace the server's while the fiber runs. */
+    fc_resp_out out; /* out, args and args_max are swapped with the server's while the fiber runs. */
     fc_slice *args;
     uint32_t args_max;
 
     /* The request that is running: a script, or a transaction. */
     uint64_t started_ns;
-    uint64_t writes_ns;   /* spent in the commands that it has recorded */
+    uint64_t writes_ns;   /* Time spent in the request's write commands. */
     size_t output_before; /* batch_bytes(output) at its start, plus the bytes of its replies */
     int64_t memory_before;
-    fc_memory_limits memory; /* for its next write */
-    const char *stop;        /* The error with which it must end, without effects. NULL: it may continue. */
+    fc_memory_limits memory; /* Limits for the request's next write. */
+    const char *stop;        /* The error that aborts the request and discards its effects, or NULL. */
     bool reported_busy;
 
     /* The script that is running. */
     client *client;
-    uint32_t slot; /* In a cluster: of its declared keys. */
+    uint32_t slot; /* In a cluster, the hash slot of the declared keys. */
     bool read_only;
     uint64_t random;   /* the state of math.random */
-    fc_resp_out reply; /* of redis.call */
+    fc_resp_out reply; /* The reply to the current redis.call. */
 };
 
 /* --- script_batch.c */
 
 /* Returns NULL if there is no memory. */
-scripts *scripts_of(server *s);
+scripts *kvs_scripts_of(server *s);
 /* Lets the event loop run if the time slice is used up. */
-void script_yield_if_due(scripts *x);
+void kvs_script_yield_if_due(scripts *x);
 /* Executes a command of the keyspace for the script, and records it if it changes anything. `out` must be empty. */
-void script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out);
+void kvs_script_execute(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc, fc_resp_out *out);
 /* Records a PUBLISH or SPUBLISH command, which is executed after the commit. */
-void script_publish(scripts *x, const fc_slice *args);
+void kvs_script_publish(scripts *x, const fc_slice *args);
 /* Replies to SCRIPT KILL. */
-void script_kill(server *s);
+void kvs_script_kill(server *s);
 
 /* --- scripts.c */
 
 /* Runs EVAL or one of its variants, and adds the reply to the server's output. Returns false if the script never
  * started. */
-bool script_run(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc);
+bool kvs_script_run(scripts *x, const fc_command *command, const fc_slice *args, uint32_t argc);
 /* Frees the interpreter and with it the script cache. */
-void script_close_interpreter(scripts *x);
-scripts *script_context(lua_State *L);
+void kvs_script_close_interpreter(scripts *x);
+scripts *kvs_script_context(lua_State *L);
 /* Yields if that is due, and raises an error if the script must stop. Every loop in C that a script controls calls it.
  */
-void script_check(lua_State *L);
-void script_name(fc_slice text, char name[SCRIPT_NAME_BYTES]);
+void kvs_script_check(lua_State *L);
+void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES]);
 
 /* --- script_api.c, script_sandbox.c, script_patterns.c. All of these may raise Lua errors. */
 
 /* Creates the global table `redis`. */
-void script_open_api(lua_State *L);
+void kvs_script_open_api(lua_State *L);
 /* Loads the libraries, and pushes the environment table of scripts. */
-void script_open_sandbox(lua_State *L);
+void kvs_script_open_sandbox(lua_State *L);
 /* The functions of the `string` table that match patterns. */
-extern const luaL_Reg script_pattern_functions[];
+extern const luaL_Reg kvs_script_pattern_functions[];
 
 /* --- script_values.c */
 
 /* Pushes the reply at `p` and returns its end. */
-const char *script_push_reply(lua_State *L, const char *p);
+const char *kvs_script_push_reply(lua_State *L, const char *p);
 /* Pops a value and writes it as a reply. */
-void script_put_value(lua_State *L, fc_resp_out *out, int depth);
+void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth);
 /* Gets a string field of the table on top of the stack, ignoring metamethods. Returns false if there is none. */
-bool script_string_field(lua_State *L, const char *name, fc_slice *value);
+bool kvs_script_string_field(lua_State *L, const char *name, fc_slice *value);
 
 #endif

@@ -1,7 +1,7 @@
 /* string.find, match, gmatch and gsub (Lua 5.1 reference manual, section 5.4.1).
  *
  * The library's own matcher recurses without a limit, and can backtrack for years without a chance to interrupt it.
- * This one limits its depth and calls script_check as it works. */
+ * This one limits its depth and calls kvs_script_check as it works. */
 #include <ctype.h>
 
 #include "interpreter.h"
@@ -18,7 +18,7 @@ typedef struct capture {
 
 typedef struct matcher {
     lua_State *L;
-    const char *begin, *end; /* of the subject */
+    const char *begin, *end; /* Bounds of the subject string. */
     size_t steps;
     int depth, count;
     capture captures[LUA_MAXCAPTURES];
@@ -29,13 +29,13 @@ static void charge(matcher *m, size_t steps)
     m->steps += steps;
     if (m->steps >= CHECK_STEPS) {
         m->steps = 0;
-        script_check(m->L);
+        kvs_script_check(m->L);
     }
 }
 
 /* --- character classes. As in Lua 5.1, a pattern ends at its first NUL. ------------------------------------------- */
 
-/* Does `c` match "%" followed by `name`? */
+/* Returns whether `c` matches "%" followed by `name`. */
 static bool in_named_class(unsigned char c, unsigned char name)
 {
     static const char NAMES[] = "acdlpsuwx";
@@ -108,7 +108,7 @@ static const char *match_balanced(matcher *m, const char *s, const char *pair)
     return NULL;
 }
 
-/* %1 to %9 */
+/* Matches a back-reference, %1 to %9. */
 static const char *match_repeated_capture(matcher *m, const char *s, int index)
 {
     if (index < 0 || index >= m->count || m->captures[index].n == OPEN)
@@ -337,7 +337,7 @@ static void add_template(matcher *m, luaL_Buffer *result, fc_slice whole)
 static void add_looked_up(matcher *m, luaL_Buffer *result, fc_slice whole)
 {
     lua_State *L = m->L;
-    script_check(L); /* A C function runs no instructions that the hook could count. */
+    kvs_script_check(L); /* A C function runs no instructions that the hook could count. */
     if (lua_istable(L, 3)) {
         push_capture(m, 0, whole);
         lua_gettable(L, 3);
@@ -361,13 +361,13 @@ static int string_gsub(lua_State *L)
     luaL_Buffer result;
     begin(&m, L, 1);
     const char *pattern = luaL_checkstring(L, 2), *copied = m.begin, *from = m.begin;
-    lua_Integer count = 0, most = lua_isnoneornil(L, 4) ? PTRDIFF_MAX : luaL_checkint(L, 4);
+    lua_Integer count = 0, limit = lua_isnoneornil(L, 4) ? PTRDIFF_MAX : luaL_checkint(L, 4);
     bool anchored = *pattern == '^', is_template = lua_isstring(L, 3);
     luaL_argcheck(L, is_template || lua_istable(L, 3) || lua_isfunction(L, 3), 3, "string/function/table expected");
-    if (anchored && most > 1)
-        most = 1;
+    if (anchored && limit > 1)
+        limit = 1;
     luaL_buffinit(L, &result);
-    for (fc_slice found; count < most && (found = search(&m, from, pattern + anchored, anchored)).p; count++) {
+    for (fc_slice found; count < limit && (found = search(&m, from, pattern + anchored, anchored)).p; count++) {
         luaL_addlstring(&result, copied, (size_t)(found.p - copied));
         (is_template ? add_template : add_looked_up)(&m, &result, found);
         copied = found.p + found.n;
@@ -379,5 +379,5 @@ static int string_gsub(lua_State *L)
     return 2;
 }
 
-const luaL_Reg script_pattern_functions[] = {
+const luaL_Reg kvs_script_pattern_functions[] = {
     {"find", string_find}, {"match", string_match}, {"gmatch", string_gmatch}, {"gsub", string_gsub}, {NULL, NULL}};

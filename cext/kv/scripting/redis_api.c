@@ -15,7 +15,7 @@ static bool is_within_slot(const scripts *x, const fc_command *c, const fc_slice
     uint32_t slot;
     if (c->flags & FC_COMMAND_ALL)
         return !(c->flags & FC_COMMAND_WRITES);
-    return slot_of_keys(c, args, argc, &slot) && (slot == NO_SLOT || slot == x->slot);
+    return kvs_slot_of_keys(c, args, argc, &slot) && (slot == NO_SLOT || slot == x->slot);
 }
 
 /* Runs a command that is not about keys. As in Redis, TIME advances, while keys expire by the time at which the script
@@ -25,8 +25,8 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
     static const char *const HARMLESS[] = {"echo", "info", "ping", "pubsub", "select", "time"};
     bool sharded = !strcmp(c->name, "spublish");
     if (sharded || !strcmp(c->name, "publish")) {
-        script_publish(x, args);
-        fc_resp_put_integer(&x->reply, pubsub_count_receivers(x->s, sharded, args[1]));
+        kvs_script_publish(x, args);
+        fc_resp_put_integer(&x->reply, kvs_pubsub_count_receivers(x->s, sharded, args[1]));
         return;
     }
     /* Scripts read the replication ID to detect lost writes, but a cluster's ID does not change when it is restored. */
@@ -38,7 +38,7 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
         if (!strcmp(c->name, HARMLESS[i])) {
             fc_resp_out outer = x->s->out;
             x->s->out = x->reply;
-            own_of(c)->run(x->client, args, argc);
+            as_server_command(c)->run(x->client, args, argc);
             x->reply = x->s->out;
             x->s->out = outer;
             return;
@@ -49,26 +49,26 @@ static void run_server_command(scripts *x, const fc_command *c, const fc_slice *
 static void run(scripts *x, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &x->reply;
-    const fc_command *c = command_find(args[0]);
+    const fc_command *c = kvs_command_find(args[0]);
     const char *refusal;
     if (!c) {
         PUT_ERROR(out, "ERR Unknown Redis command called from script");
     } else if (!has_arity(c, argc)) {
         PUT_ERROR(out, "ERR Wrong number of args calling Redis command from script");
-    } else if (own_of(c) || c == &once_command || (c->flags & FC_COMMAND_SCRIPT)) {
+    } else if (as_server_command(c) || c == &kvs_once_command || (c->flags & FC_COMMAND_SCRIPT)) {
         run_server_command(x, c, args, argc);
     } else if ((c->flags & FC_COMMAND_BLOCKS) && (c->flags & FC_COMMAND_WRITES)) {
         PUT_ERROR(out, NOT_ALLOWED);
     } else if (x->read_only && (c->flags & FC_COMMAND_WRITES)) {
         PUT_ERROR(out, "ERR Write commands are not allowed from read-only scripts.");
-    } else if (x->s->refused_count && (refusal = find_prefix_refusal(x->s, c, args, argc))) {
+    } else if (x->s->refused_count && (refusal = kvs_find_prefix_error(x->s, c, args, argc))) {
         fc_resp_put_error(out, refusal, strlen(refusal));
-    } else if (x->s->available && is_available(x->s, c, args, argc)) {
-        PUT_ERROR(out, "ERR Available keys cannot be used in scripts");
+    } else if (x->s->leaderless && kvs_has_leaderless_key(x->s, c, args, argc)) {
+        PUT_ERROR(out, "ERR Leaderless keys cannot be used in scripts");
     } else if (x->s->host && !is_within_slot(x, c, args, argc)) {
-        PUT_ERROR(out, "ERR Script attempted to access a key of another slot than those it was given");
+        PUT_ERROR(out, "ERR Script attempted to access a key outside the slot of its declared keys");
     } else {
-        script_execute(x, c, args, argc, out);
+        kvs_script_execute(x, c, args, argc, out);
     }
 }
 
@@ -94,7 +94,7 @@ static void replace_number_with_text(lua_State *L, int index)
 
 static int call(lua_State *L, bool raise)
 {
-    scripts *x = script_context(L);
+    scripts *x = kvs_script_context(L);
     int argc = lua_gettop(L);
     if (argc == 0)
         return fail(L, "ERR Please specify at least one argument for this redis lib call");
@@ -110,11 +110,11 @@ static int call(lua_State *L, bool raise)
     x->reply.n = 0;
     x->reply.failed = false;
     run(x, args, (uint32_t)argc);
-    script_check(L);
+    kvs_script_check(L);
     if (x->reply.failed || !fc_resp_reserve(&x->reply, 1))
         return fail(L, "ERR The reply to a script's command must not exceed limits.output");
     x->reply.p[x->reply.n] = 0;
-    script_push_reply(L, x->reply.p);
+    kvs_script_push_reply(L, x->reply.p);
     return raise && x->reply.p[0] == FC_RESP_ERROR ? lua_error(L) : 1;
 }
 
@@ -126,12 +126,12 @@ static int redis_sha1hex(lua_State *L)
     char name[SCRIPT_NAME_BYTES];
     fc_slice text;
     text.p = luaL_checklstring(L, 1, &text.n);
-    script_name(text, name);
+    kvs_script_name(text, name);
     lua_pushstring(L, name);
     return 1;
 }
 
-void script_open_api(lua_State *L)
+void kvs_script_open_api(lua_State *L)
 {
     static const luaL_Reg functions[] = {
         {"call", redis_call}, {"pcall", redis_pcall}, {"sha1hex", redis_sha1hex}, {NULL, NULL}};

@@ -62,7 +62,7 @@ static int base_pcall(lua_State *L)
 {
     fc_slice error;
     int results = call_original(L);
-    if (!lua_toboolean(L, 1) && lua_istable(L, -1) && script_string_field(L, "err", &error)) {
+    if (!lua_toboolean(L, 1) && lua_istable(L, -1) && kvs_script_string_field(L, "err", &error)) {
         lua_pushlstring(L, error.p, error.n);
         lua_replace(L, -2);
     }
@@ -80,7 +80,7 @@ static int base_xpcall(lua_State *L)
     if (ok) {
         lua_remove(L, 1);
     } else {
-        script_check(L);
+        kvs_script_check(L);
         if (lua_pcall(L, 1, 1, 0)) {
             lua_pop(L, 1);
             lua_pushliteral(L, "error in error handling");
@@ -115,7 +115,7 @@ static int check_writable(lua_State *L)
 static void move_element(lua_State *L, int from, int to)
 {
     if (from % 1024 == 0)
-        script_check(L);
+        kvs_script_check(L);
     lua_rawgeti(L, 1, from);
     lua_rawseti(L, 1, to);
 }
@@ -148,7 +148,7 @@ static int table_remove(lua_State *L)
 /* The upvalue is the script's comparison function, or nil. */
 static int compare(lua_State *L)
 {
-    script_check(L);
+    kvs_script_check(L);
     if (lua_isnil(L, lua_upvalueindex(1))) {
         lua_pushboolean(L, lua_lessthan(L, 1, 2));
     } else {
@@ -188,7 +188,7 @@ static int string_rep(lua_State *L)
 /* The C library's generator would be shared with other scripts and with the rest of the process. */
 static int math_random(lua_State *L)
 {
-    double part = (double)(fc_hash_next(&script_context(L)->random) >> 11) / (double)(1ull << 53);
+    double part = (double)(fc_hash_next(&kvs_script_context(L)->random) >> 11) / (double)(1ull << 53);
     int argc = lua_gettop(L);
     if (argc > 2)
         return luaL_error(L, "wrong number of arguments");
@@ -200,7 +200,7 @@ static int math_random(lua_State *L)
 
 static int math_randomseed(lua_State *L)
 {
-    script_context(L)->random = (uint64_t)luaL_checkinteger(L, 1);
+    kvs_script_context(L)->random = (uint64_t)luaL_checkinteger(L, 1);
     return 0;
 }
 
@@ -217,11 +217,11 @@ static void open_library(lua_State *L, lua_CFunction open, const char *name, con
         lua_setfield(L, -2, r->name);
     }
     if (open == luaopen_string)
-        luaL_register(L, NULL, script_pattern_functions);
+        luaL_register(L, NULL, kvs_script_pattern_functions);
     lua_pop(L, 1);
 }
 
-void script_open_sandbox(lua_State *L)
+void kvs_script_open_sandbox(lua_State *L)
 {
     static const luaL_Reg
         base[] = {{"unpack", base_unpack}, {"pcall", base_pcall}, {"xpcall", base_xpcall}, {NULL, NULL}},
@@ -232,7 +232,7 @@ void script_open_sandbox(lua_State *L)
     open_library(L, luaopen_table, "table", table);
     open_library(L, luaopen_string, "string", string);
     open_library(L, luaopen_math, "math", math);
-    script_open_api(L);
+    kvs_script_open_api(L);
     if (luaL_loadbuffer(L, PRELUDE, sizeof PRELUDE - 1, "=sandbox"))
         lua_error(L);
     lua_newtable(L);

@@ -1,11 +1,10 @@
-/* Replies as Lua sees them, and what a script returns as a reply; both as in Redis' manual ("Redis Lua API reference").
- */
+/* Converts RESP replies to Lua values and script results to replies, as specified in the Redis Lua API reference. */
 #include <math.h>
 #include <stdlib.h>
 
 #include "interpreter.h"
 
-#define DEPTH_MAX 1000 /* of nested tables in a script's result */
+#define DEPTH_MAX 1000 /* Maximum nesting of tables in a script's result. */
 
 static void push_table_of(lua_State *L, const char *name, const char *p, size_t n)
 {
@@ -15,12 +14,12 @@ static void push_table_of(lua_State *L, const char *name, const char *p, size_t 
 }
 
 /* The reply is RESP2 that this server wrote, so it needs no validation. */
-const char *script_push_reply(lua_State *L, const char *p)
+const char *kvs_script_push_reply(lua_State *L, const char *p)
 {
     char *line = strchr(p, '\r');
     const char *next = line + 2;
     long long n = strtoll(p + 1, NULL, 10);
-    luaL_checkstack(L, 4, "a reply with too many levels");
+    luaL_checkstack(L, 4, "the reply is too deeply nested");
     switch (*p) {
     case FC_RESP_INTEGER:
         lua_pushnumber(L, (lua_Number)n);
@@ -42,18 +41,18 @@ const char *script_push_reply(lua_State *L, const char *p)
     }
     lua_createtable(L, (int)n, 0);
     for (int i = 1; i <= n; i++) {
-        next = script_push_reply(L, next);
+        next = kvs_script_push_reply(L, next);
         lua_rawseti(L, -2, i);
     }
     return next;
 }
 
-bool script_string_field(lua_State *L, const char *name, fc_slice *value)
+bool kvs_script_string_field(lua_State *L, const char *name, fc_slice *value)
 {
     lua_pushstring(L, name);
     lua_rawget(L, -2);
     value->p = lua_type(L, -1) == LUA_TSTRING ? lua_tolstring(L, -1, &value->n) : NULL;
-    lua_pop(L, 1); /* the table keeps it */
+    lua_pop(L, 1); /* The table keeps the string alive. */
     return value->p != NULL;
 }
 
@@ -74,13 +73,13 @@ static void put_pairs(lua_State *L, fc_resp_out *out, bool is_map, int depth)
     for (lua_pushnil(L); lua_next(L, -2); lua_pop(L, 1))
         count++;
     fc_resp_put_aggregate(out, is_map ? FC_RESP_MAP : FC_RESP_SET, count);
-    script_check(L);
+    kvs_script_check(L);
     int table = lua_gettop(L);
     for (lua_pushnil(L); !out->failed && lua_next(L, table); lua_settop(L, table + 1), count--) {
         lua_pushvalue(L, -2);
-        script_put_value(L, out, depth + 1);
+        kvs_script_put_value(L, out, depth + 1);
         if (is_map)
-            script_put_value(L, out, depth + 1);
+            kvs_script_put_value(L, out, depth + 1);
     }
     for (count *= is_map ? 2 : 1; count > 0; count--) /* A weak table can lose entries after they were counted. */
         fc_resp_put_null(out);
@@ -91,7 +90,7 @@ static void put_pairs(lua_State *L, fc_resp_out *out, bool is_map, int depth)
 static bool put_verbatim(lua_State *L, fc_resp_out *out)
 {
     fc_slice format, text;
-    bool valid = script_string_field(L, "format", &format) && script_string_field(L, "string", &text);
+    bool valid = kvs_script_string_field(L, "format", &format) && kvs_script_string_field(L, "string", &text);
     if (valid) {
         char padded[3] = {' ', ' ', ' '};
         memcpy(padded, format.p, format.n < sizeof padded ? format.n : sizeof padded);
@@ -104,11 +103,11 @@ static bool put_verbatim(lua_State *L, fc_resp_out *out)
 static void put_table(lua_State *L, fc_resp_out *out, int depth)
 {
     fc_slice text;
-    if (script_string_field(L, "err", &text)) {
+    if (kvs_script_string_field(L, "err", &text)) {
         fc_resp_put_error(out, text.p, text.n);
         return;
     }
-    if (script_string_field(L, "ok", &text)) {
+    if (kvs_script_string_field(L, "ok", &text)) {
         fc_resp_put_simple(out, text.p, text.n);
         return;
     }
@@ -117,7 +116,7 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
         lua_pop(L, 1);
         return;
     }
-    if (script_string_field(L, "big_number", &text)) {
+    if (kvs_script_string_field(L, "big_number", &text)) {
         fc_resp_put_big_number(out, text.p, text.n);
         return;
     }
@@ -129,20 +128,20 @@ static void put_table(lua_State *L, fc_resp_out *out, int depth)
         return;
     }
     int count = 0;
-    for (bool more = true; more; count += more) { /* up to the first nil, as Redis does */
+    for (bool more = true; more; count += more) { /* As in Redis, an array ends at the first nil. */
         lua_rawgeti(L, -1, count + 1);
         more = !lua_isnil(L, -1);
         lua_pop(L, 1);
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, (uint64_t)count);
-    script_check(L); /* Tables that share their elements can expand to an exponentially long reply. */
+    kvs_script_check(L); /* Tables that share their elements can expand to an exponentially long reply. */
     for (int i = 1; i <= count && !out->failed; i++) {
         lua_rawgeti(L, -1, i);
-        script_put_value(L, out, depth + 1);
+        kvs_script_put_value(L, out, depth + 1);
     }
 }
 
-void script_put_value(lua_State *L, fc_resp_out *out, int depth)
+void kvs_script_put_value(lua_State *L, fc_resp_out *out, int depth)
 {
     size_t n;
     const char *p;

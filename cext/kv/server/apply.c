@@ -1,16 +1,16 @@
-/* Carrying out what a log has decided: here, where clients wait for answers, or anywhere else from the entry alone. */
+/* Applies committed log entries, either from a batch whose clients await replies or by replaying the entry's bytes. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "fc/base/event.h"
 #include "internal.h"
 
-#define OUT_STEP 262144u /* replies gathered before they are sent */
+#define OUT_FLUSH_BYTES 262144u /* Accumulated replies are sent when they reach this size. */
 
 static fc_call call_at(shard *sh, const batch *b, const item *it)
 {
     if (!b->entry.len)
-        return shard_call(sh);
+        return kvs_shard_call(sh);
     fc_call call = entry_call(b->entry.p, it->at, it->logged ? ++sh->applied : sh->applied);
     if (it->logged)
         call.memory = b->memory;
@@ -19,73 +19,73 @@ static fc_call call_at(shard *sh, const batch *b, const item *it)
 
 static int replay(shard *sh, const char *entry, size_t from, size_t to);
 
-/* --- for clients -------------------------------------------------------------------------------------------------- */
+/* --- batches with clients */
 
 /* Applies a script's effects exactly as a follower does, then sends its messages and its reply. */
 static void run_result(shard *sh, const batch *b, const item *it)
 {
     server *s = sh->s;
-    script_result result = batch_result(b, it);
+    script_result result = kvs_batch_result(b, it);
     if (it->logged && replay(sh, b->entry.p, result.effects, result.effects_end) < 0)
         fc_out_of_memory(0);
-    for (const char *p = b->beside.p + result.messages, *end = b->beside.p + result.reply; p < end;) {
+    for (const char *p = b->unlogged.p + result.messages, *end = b->unlogged.p + result.reply; p < end;) {
         uint32_t argc = 0;
         p = fc_get_varint32(p, end, &argc);
-        const fc_slice *args = args_unpack(s, &p, end, argc);
+        const fc_slice *args = kvs_args_unpack(s, &p, end, argc);
         if (!args)
             fc_out_of_memory(0);
         bool sharded = arg_is(args[0], "spublish");
-        (sharded ? pubsub_publish_shard : pubsub_publish)(s, args[1], args[2]);
-        nodes_publish(s, sharded, args[1], args[2]);
+        (sharded ? kvs_pubsub_publish_shard : kvs_pubsub_publish)(s, args[1], args[2]);
+        kvs_peers_publish(s, sharded, args[1], args[2]);
     }
     size_t from = s->out.n;
-    fc_resp_put_raw(&s->out, b->beside.p + result.reply, it->at - result.reply);
-    count_answer(s, it->command, from);
+    fc_resp_put_raw(&s->out, b->unlogged.p + result.reply, it->at - result.reply);
+    count_if_error(s, it->command, from);
 }
 
 static void run_item(shard *sh, const batch *b, const item *it, bool in_transaction)
 {
     server *s = sh->s;
-    client *c = it->who;
+    client *c = it->client;
     if (FC_UNLIKELY(it->kind == ITEM_RESULT)) {
         run_result(sh, b, it);
         return;
     }
     uint32_t argc;
-    fc_slice *args = batch_args(s, b, it, &argc);
+    fc_slice *args = kvs_batch_args(s, b, it, &argc);
     size_t from = s->out.n;
-    if (!args) /* no memory for a list of what is in memory; to go on would be to forget what is in the log */
+    if (!args) /* Abort, because skipping a logged command would make this replica diverge. */
         fc_out_of_memory(0);
     if (!it->command->run) {
         if (!c->conn.dead)
-            own_of(it->command)->run(c, args, argc);
-        count_answer(s, it->command, from);
+            as_server_command(it->command)->run(c, args, argc);
+        count_if_error(s, it->command, from);
         return;
     }
     fc_call call = call_at(sh, b, it);
     call.waited = it->kind == ITEM_RETRY;
     if (in_transaction)
-        call.memory = transaction_memory_limits(call.memory);
-    bool nothing = run_command(sh, it->command, args, argc, &call) == 1;
+        call.memory = kvs_transaction_memory_limits(call.memory);
+    bool would_block = kvs_run_command(sh, it->command, args, argc, &call) == 1;
     uint64_t took_us;
-    count_answer(s, it->command, from);
-    if (slow_look(s, it->command, &took_us))
-        slow_note(c, it->command, args, argc, took_us);
+    count_if_error(s, it->command, from);
+    if (kvs_record_timing(s, it->command, &took_us))
+        kvs_slowlog_add(c, it->command, args, argc, took_us);
     if (it->kind == ITEM_RETRY)
-        blocked_answered(c, !nothing);
-    else if (nothing && in_transaction && it->command->last_key == 2) /* BLMOVE acts as LMOVE. */
+        kvs_blocked_retry_done(c, !would_block);
+    else if (would_block && in_transaction && it->command->last_key == 2) /* BLMOVE acts as LMOVE. */
         fc_resp_put_null(&s->out);
-    else if (nothing && in_transaction)
-        answer_nothing(&s->out);
-    else if (nothing && !c->conn.dead)
-        block_client(c, sh, it->command, args, argc);
+    else if (would_block && in_transaction)
+        kvs_reply_null_array(&s->out);
+    else if (would_block && !c->conn.dead)
+        kvs_block_client(c, sh, it->command, args, argc);
 }
 
 static bool check_watches(shard *sh, const batch *b, const item *it)
 {
-    const fc_grow *from = it->logged ? &b->entry : &b->beside;
+    const fc_grow *from = it->logged ? &b->entry : &b->unlogged;
     const char *p = from->p + it->at + 1;
-    return watches_hold(sh, &p, from->p + from->len, b->entry.len ? batch_time(b) : shard_read_time(sh));
+    return kvs_watches_unchanged(sh, &p, from->p + from->len, b->entry.len ? batch_time(b) : kvs_shard_read_time(sh));
 }
 
 static void run_transaction(shard *sh, const batch *b, const item *it)
@@ -100,88 +100,87 @@ static void run_transaction(shard *sh, const batch *b, const item *it)
     }
 }
 
-void batch_run_transaction(shard *sh, const batch *b) { run_transaction(sh, b, b->items); }
+void kvs_batch_run_transaction(shard *sh, const batch *b) { run_transaction(sh, b, b->items); }
 
-/* What to say of a command that was not done. Among several nodes, what has not been done for sure may be asked of
- * another. */
-static void put_refusal(server *s, const batch *b, const item *it, const char *why)
+/* Writes the error for a rejected command. In a cluster, a command that certainly had no effect is redirected. */
+static void put_rejection(server *s, const batch *b, const item *it, const char *reason)
 {
-    if (s->host && (!why || !it->logged))
-        why = route_elsewhere(s, slot_of_batch(s, b, it));
-    fc_resp_put_error(&s->out, why, strlen(why));
+    if (s->host && (!reason || !it->logged))
+        reason = kvs_redirect_error(s, kvs_slot_of_batch(s, b, it));
+    fc_resp_put_error(&s->out, reason, strlen(reason));
 }
 
-static void refuse_item(shard *sh, const batch *b, const item *it, const char *why)
+static void reject_item(shard *sh, const batch *b, const item *it, const char *reason)
 {
-    if (own_of(it->command))
+    if (as_server_command(it->command))
         run_item(sh, b, it, false);
     else
-        put_refusal(sh->s, b, it, why);
+        put_rejection(sh->s, b, it, reason);
     if (it->kind == ITEM_RETRY)
-        blocked_answered(it->who, true);
+        kvs_blocked_retry_done(it->client, true);
 }
 
-/* Each client's answers go out together. */
-static void answer_all(shard *sh, const batch *b, bool refused, const char *why)
+/* Executes or rejects every item of a batch. Consecutive replies to one client are sent together. */
+static void process_items(shard *sh, const batch *b, bool rejected, const char *reason)
 {
     server *s = sh->s;
     client *before = s->current;
-    slow_begin(s);
+    kvs_start_timing(s);
     for (uint32_t i = b->first; i < b->count;) {
-        client *c = b->items[i].who;
-        uint32_t answered = 0;
+        client *c = b->items[i].client;
+        uint32_t completed = 0;
         size_t begin = s->out.n;
         s->current = c;
         s->out.protocol = c->protocol;
         do {
             size_t from = s->out.n;
             const item *it = &b->items[i];
-            if (FC_UNLIKELY(refused))
-                refuse_item(sh, b, it, why);
+            if (FC_UNLIKELY(rejected))
+                reject_item(sh, b, it, reason);
             else if (it->kind == ITEM_TRANSACTION)
                 run_transaction(sh, b, it);
             else
                 run_item(sh, b, it, false);
             i += 1 + it->count;
-            answered++;
-            if (FC_UNLIKELY(it->kind == ITEM_PART) && !part_answered(c, from))
+            completed++;
+            if (FC_UNLIKELY(it->kind == ITEM_PART) && !kvs_cross_shard_part_done(c, from))
                 continue;
-            client_answer_done(c, from);
-            client_in_turn(c, it->turn, from);
-        } while (i < b->count && b->items[i].who == c && s->out.n - begin < OUT_STEP);
-        client_deliver(c, begin);
-        client_answered(c, answered);
+            kvs_client_finish_reply(c, from);
+            kvs_client_order_reply(c, it->reply_seq, from);
+        } while (i < b->count && b->items[i].client == c && s->out.n - begin < OUT_FLUSH_BYTES);
+        kvs_client_deliver(c, begin);
+        kvs_client_complete_pending(c, completed);
     }
     s->current = before;
     if (before)
         s->out.protocol = before->protocol;
 }
 
-void batch_run(shard *sh, batch *b)
+void kvs_batch_run(shard *sh, batch *b)
 {
     if (b->entry.len) {
         if (FC_UNLIKELY(batch_time(b) < sh->written_ms))
-            clock_report_jump(sh->s, (int64_t)(batch_time(b) - sh->written_ms));
-        shard_set_time(sh, batch_time(b));
+            kvs_clock_report_jump(sh->s, (int64_t)(batch_time(b) - sh->written_ms));
+        kvs_shard_set_time(sh, batch_time(b));
         sh->admitted_cost = 0;
     }
-    answer_all(sh, b, false, NULL);
+    process_items(sh, b, false, NULL);
 }
 
-void batch_refuse(shard *sh, batch *b, const char *why) { answer_all(sh, b, true, why); }
+void kvs_batch_reject(shard *sh, batch *b, const char *reason) { process_items(sh, b, true, reason); }
 
-/* --- from the entry alone ----------------------------------------------------------------------------------------- */
+/* --- replay */
 
 static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_call *call)
 {
     server *s = sh->s;
-    const fc_command *command = command_find(args[0]);
+    const fc_command *command = kvs_command_find(args[0]);
     if (!command || !is_logged(command) || needs_interpreter(command, args))
         return -1;
     size_t replies = s->out.n;
     bool failed = s->out.failed;
     call->index = ++sh->applied;
-    run_command(sh, command, args, argc, call);
+    kvs_run_command(sh, command, args, argc, call);
     s->out.n = replies;
     s->out.failed = failed;
     return 0;
@@ -190,14 +189,14 @@ static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_cal
 /* Applies the commands between two offsets of an entry. */
 static int replay(shard *sh, const char *entry, size_t from, size_t to)
 {
-    const char *p = entry + from, *end = entry + to, *ahead = p;
+    const char *p = entry + from, *end = entry + to, *prefetched = p;
     uint64_t now_ms = fc_get64(entry);
     uint32_t in_transaction = 0; /* commands of a transaction that are still to come */
     bool skips = false;
     fc_memory_limits memory = {0, 0};
     while (p < end) {
-        if (p >= ahead)
-            ahead = look_ahead_entry(sh, p, end);
+        if (p >= prefetched)
+            prefetched = kvs_prefetch_entry(sh, p, end);
         size_t at = (size_t)(p - entry);
         uint32_t argc;
         p = fc_get_varint32(p, end, &argc);
@@ -211,7 +210,7 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
             continue;
         }
         if (argc == 0) {
-            skips = !watches_hold(sh, &p, end, now_ms);
+            skips = !kvs_watches_unchanged(sh, &p, end, now_ms);
             if (!p || !(p = fc_get_varint32(p, end, &in_transaction)))
                 return -1;
             sh->watch_failures += skips;
@@ -219,7 +218,7 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
         }
         bool waited = argc & ENTRY_WAITED;
         argc &= ~ENTRY_WAITED;
-        fc_slice *args = args_unpack(sh->s, &p, end, argc);
+        fc_slice *args = kvs_args_unpack(sh->s, &p, end, argc);
         if (!args)
             return -1;
         fc_call call = entry_call(entry, at, 0);
@@ -229,7 +228,7 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
             in_transaction--;
             if (skips)
                 continue;
-            call.memory = transaction_memory_limits(memory);
+            call.memory = kvs_transaction_memory_limits(memory);
         }
         if (replay_command(sh, args, argc, &call) < 0)
             return -1;
@@ -237,14 +236,14 @@ static int replay(shard *sh, const char *entry, size_t from, size_t to)
     return 0;
 }
 
-int batch_replay(shard *sh, fc_slice entry)
+int kvs_batch_replay(shard *sh, fc_slice entry)
 {
-    if (entry.n < ENTRY_HEAD)
+    if (entry.n < ENTRY_HEADER_BYTES)
         return -1;
-    shard_set_time(sh, fc_get64(entry.p));
-    int error = replay(sh, entry.p, ENTRY_HEAD, entry.n);
+    kvs_shard_set_time(sh, fc_get64(entry.p));
+    int error = replay(sh, entry.p, ENTRY_HEADER_BYTES, entry.n);
     if (error)
         return error;
-    sh->decided_bytes += entry.n;
+    sh->applied_bytes += entry.n;
     return 0;
 }

@@ -1,26 +1,26 @@
-/* Commands that wait for the log together.
+/* Encodes batches of commands as log entries.
  *
- * An entry of the log is what one turn of the loop has to write: its time (8 bytes) and its chance (8 bytes), then
- *     a command       argument count, then each argument's length and bytes; with ENTRY_WAITED in the count it is for
- *                     somebody who has waited
- *     a transaction   0, what it was based on (a count, then length, key and 8 bytes of version for each), the count of
- *                     its commands, and these
+ * An entry holds the writes of one event loop iteration. It has a timestamp (8 bytes) and a random seed (8 bytes),
+ * followed by any number of these records:
+ *     command         the argument count, then the length and bytes of each argument; ENTRY_WAITED in the count
+ *                     marks the retry of a blocked command
+ *     transaction     0, the watched keys (a count, then the length, key and 8-byte version of each), the number
+ *                     of commands, and the commands
  *     memory limits   ENTRY_LIMITS, then the soft and the hard limit (8 bytes each) for the commands that follow
- * with all counts and lengths as varints (fc/base/varint.h).
+ * All counts and lengths are varints (fc/base/varint.h).
  *
- * It is carried out from these bytes (run.c), now and by whoever runs the log again; both come to the same because
- * nothing else goes in. What clients asked beside their writes (reads behind them in a pipeline, PUBLISH in a
- * transaction) waits in the same order, and is not in the log. Neither are scripts: script_batch.c replaces them with
- * the commands that they execute. */
+ * Execution (apply.c) depends only on these bytes, so a replay gives the same result. Other commands, such as reads
+ * pipelined after a write or PUBLISH in a transaction, keep their order in the batch but are not logged. Scripts are
+ * not logged either: scripting/effects.c replaces them with the commands that they execute. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "internal.h"
 
-#define KEPT_BYTES 65536u /* of memory, by a batch that is done */
+#define RETAINED_BYTES 65536u /* Buffer capacity that a cleared batch keeps for reuse. */
 
-bool args_pack(fc_grow *to, const fc_slice *args, uint32_t argc)
+bool kvs_args_pack(fc_grow *to, const fc_slice *args, uint32_t argc)
 {
     size_t n = FC_VARINT32_MAX;
     for (uint32_t i = 0; i < argc; i++)
@@ -38,9 +38,9 @@ bool args_pack(fc_grow *to, const fc_slice *args, uint32_t argc)
     return true;
 }
 
-fc_slice *args_unpack(server *s, const char **p, const char *end, uint32_t argc)
+fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t argc)
 {
-    fc_slice *args = argc <= (size_t)(end - *p) ? args_room(s, argc) : NULL;
+    fc_slice *args = argc <= (size_t)(end - *p) ? kvs_reserve_args(s, argc) : NULL;
     for (uint32_t i = 0; args && i < argc; i++) {
         uint32_t n;
         *p = fc_get_varint32(*p, end, &n);
@@ -52,26 +52,26 @@ fc_slice *args_unpack(server *s, const char **p, const char *end, uint32_t argc)
     return args;
 }
 
-/* A batch grows by a request at a time, and what is in flight is bounded before each (dispatch.c). */
-bool batch_begin_entry(server *s, batch *b)
+/* No size check is needed here, because dispatch.c limits the pending bytes before each request. */
+bool kvs_batch_begin_entry(server *s, batch *b)
 {
     if (b->entry.len)
         return true;
-    if (!fc_grow_room(&b->entry, ENTRY_HEAD))
+    if (!fc_grow_room(&b->entry, ENTRY_HEADER_BYTES))
         return false;
-    fc_put64(b->entry.p, server_clock(s));
-    fc_put64(b->entry.p + 8, fc_hash_next(&s->chance));
-    b->entry.len = ENTRY_HEAD;
+    fc_put64(b->entry.p, kvs_clock_ms(s));
+    fc_put64(b->entry.p + 8, fc_hash_next(&s->rng));
+    b->entry.len = ENTRY_HEADER_BYTES;
     return true;
 }
 
-bool batch_add_limits(batch *b, const shard *sh)
+bool kvs_batch_add_limits(batch *b, const shard *sh)
 {
     if (b->memory.hard)
         return true;
-    if (!batch_begin_entry(sh->s, b) || !fc_grow_room(&b->entry, FC_VARINT32_MAX + ENTRY_LIMITS_BYTES))
+    if (!kvs_batch_begin_entry(sh->s, b) || !fc_grow_room(&b->entry, FC_VARINT32_MAX + ENTRY_LIMITS_BYTES))
         return false;
-    b->memory = shard_memory_limits(sh);
+    b->memory = kvs_shard_memory_limits(sh);
     char *p = fc_put_varint(b->entry.p + b->entry.len, ENTRY_LIMITS);
     fc_put64(p, b->memory.soft);
     fc_put64(p + 8, b->memory.hard);
@@ -81,13 +81,13 @@ bool batch_add_limits(batch *b, const shard *sh)
 
 static item *add_item(batch *b)
 {
-    if (b->count == b->room) {
-        uint32_t room = b->room ? b->room * 2 : 64;
-        item *items = realloc(b->items, room * sizeof *items);
+    if (b->count == b->capacity) {
+        uint32_t capacity = b->capacity ? b->capacity * 2 : 64;
+        item *items = realloc(b->items, capacity * sizeof *items);
         if (!items)
             return NULL;
         b->items = items;
-        b->room = room;
+        b->capacity = capacity;
     }
     return &b->items[b->count];
 }
@@ -96,40 +96,40 @@ static bool add_command(batch *b, client *c, const fc_command *command, item_kin
 {
     item *it = add_item(b);
     bool logged = is_logged(command);
-    if (!it || (logged && !batch_begin_entry(c->s, b)))
+    if (!it || (logged && !kvs_batch_begin_entry(c->s, b)))
         return false;
-    *to = logged ? &b->entry : &b->beside;
-    *it = (item){.who = c,
+    *to = logged ? &b->entry : &b->unlogged;
+    *it = (item){.client = c,
                  .command = command,
                  .at = (uint32_t)(*to)->len,
-                 .turn = c->last_turn + 1,
+                 .reply_seq = c->last_seq + 1,
                  .kind = (uint8_t)kind,
                  .logged = logged};
     return true;
 }
 
-static void added(batch *b, const fc_command *command)
+static void finish_item(batch *b, const fc_command *command)
 {
     b->grows |= is_logged(command) && (command->flags & FC_COMMAND_GROWS);
     b->count++;
 }
 
-bool batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc)
+bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc)
 {
     fc_grow *to;
-    bool ok = add_command(b, c, command, kind, &to) && args_pack(to, args, argc);
+    bool ok = add_command(b, c, command, kind, &to) && kvs_args_pack(to, args, argc);
     if (!ok)
         return false;
     if (FC_UNLIKELY(needs_interpreter(command, args)))
         b->scripts = b->items[b->count].script = true;
-    added(b, command);
+    finish_item(b, command);
     return true;
 }
 
-bool batch_add_copy(batch *b, const batch *from, const item *it, const char *end)
+bool kvs_batch_add_copy(batch *b, const batch *from, const item *it, const char *end)
 {
-    const char *p = (it->logged ? from->entry.p : from->beside.p) + it->at;
-    fc_grow *to = it->logged ? &b->entry : &b->beside;
+    const char *p = (it->logged ? from->entry.p : from->unlogged.p) + it->at;
+    fc_grow *to = it->logged ? &b->entry : &b->unlogged;
     item *copy = add_item(b);
     if (!copy)
         return false;
@@ -140,29 +140,29 @@ bool batch_add_copy(batch *b, const batch *from, const item *it, const char *end
     return fc_grow_add(to, p, (size_t)(end - p));
 }
 
-bool batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply)
+bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply)
 {
     result->effects_end = (uint32_t)b->entry.len;
-    result->reply = (uint32_t)b->beside.len;
-    if (!add_item(b) || !fc_grow_add(&b->beside, reply.p, reply.n))
+    result->reply = (uint32_t)b->unlogged.len;
+    if (!add_item(b) || !fc_grow_add(&b->unlogged, reply.p, reply.n))
         return false;
-    b->items[b->count++] = (item){.who = it->who,
+    b->items[b->count++] = (item){.client = it->client,
                                   .command = it->command,
-                                  .at = (uint32_t)b->beside.len,
-                                  .turn = it->turn,
+                                  .at = (uint32_t)b->unlogged.len,
+                                  .reply_seq = it->reply_seq,
                                   .kind = ITEM_RESULT,
                                   .logged = result->effects_end > result->effects};
-    return fc_grow_add(&b->beside, (const char *)result, sizeof *result);
+    return fc_grow_add(&b->unlogged, (const char *)result, sizeof *result);
 }
 
-script_result batch_result(const batch *b, const item *it)
+script_result kvs_batch_result(const batch *b, const item *it)
 {
     script_result result;
-    memcpy(&result, b->beside.p + it->at, sizeof result);
+    memcpy(&result, b->unlogged.p + it->at, sizeof result);
     return result;
 }
 
-bool batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded)
+bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded)
 {
     fc_grow *to;
     uint32_t argc = 0;
@@ -172,48 +172,48 @@ bool batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice en
               fc_grow_add(to, head, (size_t)(fc_put_varint(head, argc | ENTRY_WAITED) - head)) &&
               fc_grow_add(to, args, encoded.n - (size_t)(args - encoded.p));
     if (ok)
-        added(b, command);
+        finish_item(b, command);
     return ok;
 }
 
-bool batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count)
+bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count)
 {
-    uint32_t logged = 0, was = b->count;
+    uint32_t logged = 0, count_before = b->count;
     for (uint32_t i = 0; i < commands->count; i++)
         logged += commands->items[i].logged;
-    if (!add_item(b) || (logged && !batch_begin_entry(c->s, b)))
+    if (!add_item(b) || (logged && !kvs_batch_begin_entry(c->s, b)))
         return false;
-    fc_grow *to = logged ? &b->entry : &b->beside;
-    size_t entry_was = b->entry.len, beside_was = b->beside.len;
-    size_t skipped = commands->entry.len ? ENTRY_HEAD : 0;
+    fc_grow *to = logged ? &b->entry : &b->unlogged;
+    size_t entry_before = b->entry.len, unlogged_before = b->unlogged.len;
+    size_t skipped = commands->entry.len ? ENTRY_HEADER_BYTES : 0;
     char head[1 + FC_VARINT32_MAX], count[FC_VARINT32_MAX];
     head[0] = 0;
-    *add_item(b) = (item){.who = c,
+    *add_item(b) = (item){.client = c,
                           .at = (uint32_t)to->len,
                           .count = commands->count,
-                          .turn = c->last_turn + 1,
+                          .reply_seq = c->last_seq + 1,
                           .kind = ITEM_TRANSACTION,
                           .logged = logged > 0};
     b->count++;
     bool ok = fc_grow_add(to, head, (size_t)(fc_put_varint(head + 1, watched_count) - head)) &&
               fc_grow_add(to, watched.p, watched.n) &&
               fc_grow_add(to, count, (size_t)(fc_put_varint(count, logged) - count));
-    size_t entry_at = b->entry.len, beside_at = b->beside.len;
+    size_t entry_at = b->entry.len, unlogged_at = b->unlogged.len;
     ok = ok && (!logged || fc_grow_add(&b->entry, commands->entry.p + skipped, commands->entry.len - skipped)) &&
-         fc_grow_add(&b->beside, commands->beside.p, commands->beside.len);
+         fc_grow_add(&b->unlogged, commands->unlogged.p, commands->unlogged.len);
     for (uint32_t i = 0; ok && i < commands->count; i++) {
         item *it = add_item(b);
         ok = it != NULL;
         if (!ok)
             break;
         *it = commands->items[i];
-        it->at += (uint32_t)(it->logged ? entry_at - skipped : beside_at);
+        it->at += (uint32_t)(it->logged ? entry_at - skipped : unlogged_at);
         b->count++;
     }
     if (!ok) {
-        b->count = was;
-        b->entry.len = entry_was;
-        b->beside.len = beside_was;
+        b->count = count_before;
+        b->entry.len = entry_before;
+        b->unlogged.len = unlogged_before;
         return false;
     }
     b->grows |= commands->grows;
@@ -221,45 +221,45 @@ bool batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice 
     return true;
 }
 
-void batch_clear(batch *b)
+void kvs_batch_clear(batch *b)
 {
-    fc_grow_reset(&b->entry, KEPT_BYTES);
-    fc_grow_reset(&b->beside, KEPT_BYTES);
+    fc_grow_reset(&b->entry, RETAINED_BYTES);
+    fc_grow_reset(&b->unlogged, RETAINED_BYTES);
     b->count = b->first = 0;
-    b->round = 0;
-    b->counted = 0;
+    b->read_round = 0;
+    b->accounted_bytes = 0;
     b->write = FC_KV_LOCAL;
     b->grows = b->scripts = b->effects = b->on_follower = false;
     b->memory = (fc_memory_limits){0, 0};
     b->next = NULL;
 }
 
-batch *batch_new(void)
+batch *kvs_batch_new(void)
 {
     batch *b = calloc(1, sizeof *b);
     if (b) {
         b->write = FC_KV_LOCAL;
         fc_grow_init(&b->entry, UINT32_MAX);
-        fc_grow_init(&b->beside, UINT32_MAX);
+        fc_grow_init(&b->unlogged, UINT32_MAX);
     }
     return b;
 }
 
-void batch_free(batch *b)
+void kvs_batch_free(batch *b)
 {
     if (!b)
         return;
     free(b->entry.p);
-    free(b->beside.p);
+    free(b->unlogged.p);
     free(b->items);
     free(b);
 }
 
-fc_slice *batch_args(server *s, const batch *b, const item *it, uint32_t *argc)
+fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc)
 {
-    const fc_grow *from = it->logged ? &b->entry : &b->beside;
+    const fc_grow *from = it->logged ? &b->entry : &b->unlogged;
     const char *p = from->p + it->at, *end = from->p + from->len;
     p = fc_get_varint32(p, end, argc);
     *argc &= ~ENTRY_WAITED;
-    return args_unpack(s, &p, end, *argc);
+    return kvs_args_unpack(s, &p, end, *argc);
 }

@@ -1,4 +1,4 @@
-/* batch.h - commands of clients that wait for a log together, and run when it has decided them. */
+/* Batches of client commands that share one log entry and are executed when it is committed. */
 #ifndef FC_KV_SERVER_BATCH_H
 #define FC_KV_SERVER_BATCH_H
 
@@ -17,61 +17,61 @@ typedef enum item_kind {
     ITEM_RETRY,
     ITEM_TRANSACTION,
     ITEM_PART,
-    ITEM_RESULT, /* A script that has already run (script_batch.c). `at` locates a script_result beside the entry. */
+    ITEM_RESULT, /* A script that has already run. `at` is the offset of its script_result in batch.unlogged. */
 } item_kind;
 
 typedef struct item {
-    client *who;
+    client *client;
     const fc_command *command;
-    uint32_t at;    /* of its arguments, in the entry or beside it */
-    uint32_t count; /* ITEM_TRANSACTION: of items that follow and belong to it */
-    uint32_t turn;  /* of its answer among the client's */
+    uint32_t at;        /* Offset of the arguments in batch.entry or batch.unlogged. */
+    uint32_t count;     /* ITEM_TRANSACTION: the number of following items that belong to the transaction. */
+    uint32_t reply_seq; /* Position of the reply in the client's reply order. */
     uint8_t kind;
     bool logged;
-    bool script;          /* It needs the Lua interpreter. */
+    bool script;          /* The command needs the Lua interpreter. */
     bool watches_checked; /* ITEM_TRANSACTION: it has no header, because its watched keys are known to be unchanged. */
 } item;
 
 /* All fields but `slot` are offsets. The reply ends where this structure is stored. */
 typedef struct script_result {
     uint32_t slot;
-    uint32_t effects, effects_end; /* write commands, in the entry */
-    uint32_t messages, reply;      /* beside the entry: (S)PUBLISH commands, followed by the reply */
+    uint32_t effects, effects_end; /* Write commands, in batch.entry. */
+    uint32_t messages, reply;      /* (S)PUBLISH commands followed by the reply, in batch.unlogged. */
 } script_result;
 
 typedef struct batch {
     struct batch *next;
-    uint64_t position; /* in the log; of one that only reads: that of the entry before it */
-    uint64_t round;    /* it only reads, and waits for kv_log_ops.confirm; 0: it does not */
-    fc_grow entry;     /* what the log is given */
-    fc_grow beside;    /* arguments of what need not be there: it only reads, or is about this client */
+    uint64_t position;   /* Log position. A read-only batch has the position of the preceding entry. */
+    uint64_t read_round; /* The ReadIndex round that a read-only batch waits for, or 0. */
+    fc_grow entry;       /* The encoded log entry. */
+    fc_grow unlogged;    /* Arguments of commands that are not logged: reads and server commands. */
     item *items;
-    uint32_t count, room;
-    size_t counted;    /* bytes of it in the server's waiting_bytes */
-    fc_kv_write write; /* the surest level that somebody in it wants; what it is when it has no writes does not count */
-    bool grows;        /* has a command that may need more memory, and disk */
+    uint32_t count, capacity;
+    size_t accounted_bytes;  /* This batch's share of server.waiting_bytes. */
+    fc_kv_write write;       /* The strictest durability requested by any write in the batch. */
+    bool grows;              /* Some command may need more memory and disk space. */
     fc_memory_limits memory; /* as recorded in the entry; zero if it has no such record */
-    bool scripts;            /* It has items that need the interpreter, so it must not go to the log. */
-    bool effects; /* It was made from such a batch, and is valid only for the state and time at which it was made. */
-    bool on_follower; /* It was started on a follower, where every read has accepted stale data. */
+    bool scripts;            /* The batch contains scripts, so it must not be logged as it is. */
+    bool effects; /* The batch holds script effects, which are valid only for the state and time that produced them. */
+    bool on_follower; /* The batch was started on a follower, so all of its reads accept stale data. */
     uint32_t first;   /* The items before this one have moved to another batch. */
 } batch;
 
-#define ENTRY_STEP (1u << 20)     /* An entry of this size takes no more commands. */
-#define ENTRY_HEAD 16u            /* bytes in front of an entry's commands: its time and its chance */
-#define ENTRY_WAITED (1u << 31)   /* in a command's count of arguments: fc_call.waited */
-#define ENTRY_LIMITS ENTRY_WAITED /* in place of a count: fc_memory_limits follow */
+#define ENTRY_TARGET_BYTES (1u << 20) /* An entry of this size takes no more commands. */
+#define ENTRY_HEADER_BYTES 16u        /* An entry starts with a timestamp and a random seed. */
+#define ENTRY_WAITED (1u << 31)       /* Flag in a command's argument count that sets fc_call.waited. */
+#define ENTRY_LIMITS ENTRY_WAITED     /* An argument count of this value introduces an fc_memory_limits record. */
 #define ENTRY_LIMITS_BYTES 16u
 
-/* Does the log need it? */
+/* Returns whether the command must be written to the log. */
 static inline bool is_logged(const fc_command *c) { return c->run && (c->flags & FC_COMMAND_WRITES); }
 
 static inline bool batch_has_work(const batch *b) { return b && (b->count || b->entry.len); }
 /* Give the batch a log entry with the current time, unless it has one. False: out of memory. */
-bool batch_begin_entry(server *s, batch *b);
+bool kvs_batch_begin_entry(server *s, batch *b);
 /* Record the shard's memory limits in the entry, unless it has them. They apply to the commands that are added later.
  * False: out of memory. */
-bool batch_add_limits(batch *b, const shard *sh);
+bool kvs_batch_add_limits(batch *b, const shard *sh);
 /* The call for the command at offset `at` of an entry. Each command has its own seed, the same on all replicas. */
 static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
 {
@@ -79,44 +79,48 @@ static inline fc_call entry_call(const char *entry, size_t at, uint64_t index)
 }
 
 /* Copies an item of another batch, with its bytes up to `end`. False: out of memory. */
-bool batch_add_copy(batch *b, const batch *from, const item *it, const char *end);
+bool kvs_batch_add_copy(batch *b, const batch *from, const item *it, const char *end);
 /* Adds the result of the request `it`, whose effects and messages were the last bytes added. False: out of memory. */
-bool batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply);
-script_result batch_result(const batch *b, const item *it);
-/* False: no memory, nothing was added. */
-bool batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc);
-/* A blocking command once more, in the form of args_pack. */
-bool batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded);
-/* Arguments as they stand in entries; false: no memory. */
-bool args_pack(fc_grow *to, const fc_slice *args, uint32_t argc);
-/* Those at *p in the server's room for them, *p behind. NULL: damaged, or no memory. */
-fc_slice *args_unpack(server *s, const char **p, const char *end, uint32_t argc);
-/* A transaction's commands, with the versions it was based on. */
-bool batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count);
-void batch_clear(batch *b);
-batch *batch_new(void);
-void batch_free(batch *b);
+bool kvs_batch_add_result(batch *b, const item *it, script_result *result, fc_slice reply);
+script_result kvs_batch_result(const batch *b, const item *it);
+/* Appends a command. Returns false, without adding it, if memory is exhausted. */
+bool kvs_batch_add(batch *b, client *c, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc);
+/* Appends a retry of a blocked command, whose arguments were encoded by kvs_args_pack. */
+bool kvs_batch_add_retry(batch *b, client *c, const fc_command *command, fc_slice encoded);
+/* Appends arguments in the log entry format. Returns false if memory is exhausted. */
+bool kvs_args_pack(fc_grow *to, const fc_slice *args, uint32_t argc);
+/* Decodes the arguments at *p into server.args and advances *p. Returns NULL if they are malformed or memory is
+ * exhausted. */
+fc_slice *kvs_args_unpack(server *s, const char **p, const char *end, uint32_t argc);
+/* Appends the commands of a transaction and the versions of its watched keys. */
+bool kvs_batch_add_transaction(batch *b, client *c, const batch *commands, fc_slice watched, uint32_t watched_count);
+void kvs_batch_clear(batch *b);
+batch *kvs_batch_new(void);
+void kvs_batch_free(batch *b);
 static inline uint64_t batch_time(const batch *b) { return fc_get64(b->entry.p); }
-static inline size_t batch_bytes(const batch *b) { return b->entry.len + b->beside.len; }
-/* Arguments of one of its commands, in the server's room for them. */
-fc_slice *batch_args(server *s, const batch *b, const item *it, uint32_t *argc);
+static inline size_t batch_bytes(const batch *b) { return b->entry.len + b->unlogged.len; }
+/* Decodes the arguments of an item into server.args. */
+fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc);
 
-/* --- run.c -------------------------------------------------------------------------------------------------------- */
+/* --- apply.c */
 
-/* Carries it out, and answers. */
-void batch_run(shard *sh, batch *b);
-/* One that is a transaction of the client whose command runs: it answers for that. */
-void batch_run_transaction(shard *sh, const batch *b);
-/* An entry that nobody here waits for: 0 or -1. */
-int batch_replay(shard *sh, fc_slice entry);
-/* Answers all with an error, and does nothing but what is not about keys. why: NULL, no entry was made of it, so that
- * another node may be asked. */
-void batch_refuse(shard *sh, batch *b, const char *why);
+/* Executes a batch and replies to its clients. */
+void kvs_batch_run(shard *sh, batch *b);
+/* Executes a batch that consists of one transaction of the current client. The reply is left in server.out. */
+void kvs_batch_run_transaction(shard *sh, const batch *b);
+/* Applies a log entry for which no local client is waiting. Returns 0, or -1 if it is malformed. */
+int kvs_batch_replay(shard *sh, fc_slice entry);
+/* Fails all keyspace commands of a batch with `reason`; server commands still run. A NULL `reason` means that nothing
+ * was logged, so the clients are redirected to another node. */
+void kvs_batch_reject(shard *sh, batch *b, const char *reason);
 
-#define KV_DISK_FULL "MISCONF The disk is full: only commands that make room are accepted"
-#define KV_READ_ONLY "MISCONF The log cannot be written, so nothing can be changed: see the server's log"
-#define KV_TOO_LONG "ERR Too much was asked for at once for an entry of the log: try again"
-#define KV_UNKNOWN "UNKNOWN The log failed before this was on the disk: it may have happened, or not"
-#define KV_UNKNOWN_LEADER "UNKNOWN Another node leads before this was decided: it may have happened, or not"
+#define KV_DISK_FULL "MISCONF The disk is full: only reads and commands that free space are accepted"
+#define KV_READ_ONLY \
+    "MISCONF Writes are disabled because the write-ahead log cannot be written. See the server log for the cause"
+#define KV_TOO_LONG "ERR The pending writes are too large for one log entry. Retry the command"
+#define KV_UNKNOWN \
+    "UNKNOWN The write-ahead log failed before the write was synced. The write may or may not have been applied"
+#define KV_UNKNOWN_LEADER \
+    "UNKNOWN The leader changed before the write was committed. The write may or may not have been applied"
 
 #endif

@@ -37,7 +37,7 @@ static uint64_t resource_limit(int resource, uint64_t used)
     return limit.rlim_cur - smaller(used, limit.rlim_cur / 2);
 }
 
-uint64_t memory_capacity(void)
+uint64_t kvs_memory_capacity(void)
 {
     uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE), mapped = mapped_pages() * page;
     uint64_t bytes = smaller((uint64_t)sysconf(_SC_PHYS_PAGES) * page, fc_cgroup_memory_limit(""));
@@ -47,7 +47,7 @@ uint64_t memory_capacity(void)
 
 /* An entry may use half of the free capacity. Its share halves again for each other shard with entries in flight,
  * because their growth is not known yet. Limits are at least 1, since 0 means none. */
-fc_memory_limits shard_memory_limits(const shard *sh)
+fc_memory_limits kvs_shard_memory_limits(const shard *sh)
 {
     const server *s = sh->s;
     uint64_t own = fc_keyspace_stats_of(sh->keyspace).bytes, others = 0, busy = 0;
@@ -64,7 +64,7 @@ fc_memory_limits shard_memory_limits(const shard *sh)
                               .hard = 1 + own + (unused >> smaller(1 + busy, SHARE_SHIFT_MAX))};
 }
 
-fc_memory_limits transaction_memory_limits(fc_memory_limits limits)
+fc_memory_limits kvs_transaction_memory_limits(fc_memory_limits limits)
 {
     return (fc_memory_limits){limits.soft ? limits.soft + TRANSACTION_SLACK : 0, limits.hard};
 }
@@ -74,15 +74,15 @@ fc_memory_limits transaction_memory_limits(fc_memory_limits limits)
 /* `pending` is the size of the requests that may enlarge the command's keys before it runs. */
 static uint64_t cost_of(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t pending)
 {
-    if (command == &once_command) {
-        command = command_find(args[ONCE_INNER]);
+    if (command == &kvs_once_command) {
+        command = kvs_command_find(args[ONCE_INNER]);
         args += ONCE_INNER;
         argc -= ONCE_INNER;
     }
     return command->flags & FC_COMMAND_COSTLY ? pending + fc_keyspace_cost(sh->keyspace, command, args, argc) : 0;
 }
 
-bool admit_cost(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_admit_cost(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint64_t cost = cost_of(sh, command, args, argc, sh->s->waiting_bytes);
     if (!shard_is_busy(sh))
@@ -101,7 +101,7 @@ static bool has_costly_command(const batch *commands)
     return false;
 }
 
-bool is_transaction_too_costly(shard *sh, const batch *commands)
+bool kvs_is_transaction_too_costly(shard *sh, const batch *commands)
 {
     if (FC_LIKELY(!has_costly_command(commands)))
         return false;
@@ -109,7 +109,7 @@ bool is_transaction_too_costly(shard *sh, const batch *commands)
     uint32_t written[1024] = {0}; /* bytes of the transaction's earlier writes, by a hash of their first key */
     for (uint32_t i = 0, argc; i < commands->count; i++) {
         const item *it = &commands->items[i];
-        const fc_slice *args = it->logged ? batch_args(sh->s, commands, it, &argc) : NULL;
+        const fc_slice *args = it->logged ? kvs_batch_args(sh->s, commands, it, &argc) : NULL;
         if (!args || argc < 2)
             continue;
         uint32_t *bytes = &written[fc_hash(&sh->s->hash_key, args[1].p, args[1].n) % FC_ARRAY_LEN(written)];

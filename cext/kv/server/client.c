@@ -1,4 +1,4 @@
-/* A connection: requests come in, replies go out, and each may have to wait for the other. */
+/* Client connections: reading requests, sending replies in order, timeouts and backpressure. */
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -9,42 +9,42 @@
 
 #include "internal.h"
 
-#define IN_BYTES 65536u          /* read at a time */
-#define HELD_IN_BYTES (1u << 20) /* requests behind one that waits: more stay in the socket */
-#define OUT_STEP 262144u         /* replies gathered before they are sent */
-#define OUT_HIGH (1u << 20)      /* a client that leaves so much unread is not served until it has read some */
+#define IN_BYTES 65536u          /* Size of one read. */
+#define HELD_IN_BYTES (1u << 20) /* Maximum input buffered for a held client. */
+#define OUT_FLUSH_BYTES 262144u  /* Accumulated replies are sent when they reach this size. */
+#define OUT_HIGH (1u << 20)      /* A client with this much unsent output is held until it drains to OUT_LOW. */
 #define OUT_LOW (OUT_HIGH / 4)
 #define LAST_REPLY_MS 60000u /* write timeout of a closing client if there is no idle timeout */
 #define LINGER_MS 1000u
-#define KEEPALIVE_S 300 /* as in Redis */
+#define KEEPALIVE_S 300 /* The default of tcp-keepalive in Redis. */
 #define KEEPALIVE_PROBES 3
-#define ARGS_STRANGER 10u /* Redis' limits before AUTH (CVE-2021-32675) */
-#define BULK_STRANGER 16384u
+#define UNAUTHENTICATED_ARGS_MAX 10u /* Redis' limits before AUTH (CVE-2021-32675) */
+#define UNAUTHENTICATED_BULK_MAX 16384u
 #define UNAUTHENTICATED_OUT_MAX 16384u /* Unread replies before AUTH (CVE-2025-21605). */
-#define SLICE_NS (5 * FC_NS_PER_MS)    /* A pipeline then yields to other clients. Measured with the coarse clock. */
+#define SLICE_NS (5 * FC_NS_PER_MS)    /* Time after which a pipeline yields to other clients, by the coarse clock. */
 
 static void on_read(fc_conn *conn);
-static void on_drain(fc_conn *conn) { client_release(FC_CONTAINER_OF(conn, client, conn), HELD_OUTPUT); }
+static void on_drain(fc_conn *conn) { kvs_client_release(FC_CONTAINER_OF(conn, client, conn), HELD_OUTPUT); }
 static void on_broken(fc_conn *conn, int error)
 {
     (void)error;
-    client_close(FC_CONTAINER_OF(conn, client, conn));
+    kvs_client_close(FC_CONTAINER_OF(conn, client, conn));
 }
 
 static void on_sent(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
-    if (c->closing || c->at_end)
-        fc_loop_later(c->s->loop, &c->turn);
+    if (c->closing || c->read_eof)
+        fc_loop_later(c->s->loop, &c->resume);
 }
 
 /* Return when the client was last active. As in Redis, blocked clients and subscribers are never idle. */
 static uint64_t active_ms(client *c)
 {
-    if (!c->closing && (c->unanswered || c->waiting || subscriptions(c)))
+    if (!c->closing && (c->pending || c->blocked || kvs_subscription_count(c)))
         return fc_loop_now_ms(c->s->loop);
     uint64_t read = fc_conn_progress_ms(&c->conn);
-    uint64_t sent = c->conn.received_ms > c->heard_ms ? c->conn.received_ms : c->heard_ms;
+    uint64_t sent = c->conn.received_ms > c->last_input_ms ? c->conn.received_ms : c->last_input_ms;
     return c->closing || read > sent ? read : sent; /* The input of a closing client is discarded. */
 }
 
@@ -53,7 +53,7 @@ static uint64_t login_deadline_ms(const client *c)
 {
     const fc_transport *tls = c->conn.transport;
     uint32_t auth_ms = c->s->settings.auth_ms;
-    return auth_ms && tls && tls->ops->handshaking(&c->conn) ? c->since_ms + auth_ms : c->auth_deadline_ms;
+    return auth_ms && tls && tls->ops->handshaking(&c->conn) ? c->connected_ms + auth_ms : c->auth_deadline_ms;
 }
 
 /* Close a client that is idle or has not authenticated in time. */
@@ -64,7 +64,7 @@ static void on_timeout(fc_conn *conn)
     uint64_t now = fc_loop_now_ms(c->s->loop), login_ms = login_deadline_ms(c);
     if (login_ms && !c->closing) {
         if (now >= login_ms)
-            client_close(c);
+            kvs_client_close(c);
         else
             fc_conn_deadline(conn, login_ms);
         return;
@@ -72,7 +72,7 @@ static void on_timeout(fc_conn *conn)
     if (!idle_ms && !c->closing)
         return;
     if (c->closing && !fc_conn_backlog(conn)) {
-        client_close(c);
+        kvs_client_close(c);
         return;
     }
     uint64_t at = active_ms(c) + (idle_ms ? idle_ms : LAST_REPLY_MS);
@@ -80,15 +80,15 @@ static void on_timeout(fc_conn *conn)
         fc_conn_deadline(conn, at);
     } else {
         c->s->stats.timed_out++;
-        client_close(c);
+        kvs_client_close(c);
     }
 }
 
 static void free_client(client *c)
 {
-    for (uint32_t i = 0; i < c->early_room; i++)
-        free(c->early[i]);
-    free(c->early);
+    for (uint32_t i = 0; i < c->reorder_capacity; i++)
+        free(c->reorder[i]);
+    free(c->reorder);
     fc_resp_request_free(&c->request);
     free(c->in.p);
     free(c->seen);
@@ -99,18 +99,18 @@ static void free_client(client *c)
     free(c);
 }
 
-/* Batches and the loop may still point at it. */
-static void let_go(client *c)
+/* Frees a closed client once no batch or loop task refers to it. */
+static void free_if_unused(client *c)
 {
-    if (c->gone && !c->unanswered && !c->turn.queued)
+    if (c->closed && !c->pending && !c->resume.queued)
         free_client(c);
 }
 
 static void on_closed(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
-    c->gone = true;
-    let_go(c);
+    c->closed = true;
+    free_if_unused(c);
 }
 
 static const fc_conn_ops conn_ops = {
@@ -122,14 +122,14 @@ static const fc_conn_ops conn_ops = {
     .closed = on_closed,
 };
 
-static void on_turn(fc_loop *loop, fc_task *task);
+static void on_resume(fc_loop *loop, fc_task *task);
 
-void client_limits(client *c)
+void kvs_client_update_limits(client *c)
 {
     uint32_t max = c->s->settings.request_bytes;
     c->request.limits = (fc_resp_request_limits){
-        .args_max = c->authenticated ? 1u << 20 : ARGS_STRANGER,
-        .bulk_max = c->authenticated || max < BULK_STRANGER ? max : BULK_STRANGER,
+        .args_max = c->authenticated ? 1u << 20 : UNAUTHENTICATED_ARGS_MAX,
+        .bulk_max = c->authenticated || max < UNAUTHENTICATED_BULK_MAX ? max : UNAUTHENTICATED_BULK_MAX,
         .bytes_max = max,
         .inline_max = 65536u,
     };
@@ -151,7 +151,7 @@ static void enable_keepalive(int fd)
     setsockopt(fd, IPPROTO_TCP, TCP_KEEPCNT, &(int){KEEPALIVE_PROBES}, sizeof(int));
 }
 
-int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
+int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
 {
     client *c = calloc(1, sizeof *c);
     if (!c)
@@ -160,9 +160,9 @@ int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     c->peer = *peer;
     c->protocol = 2;
     c->authenticated = !s->settings.password[0];
-    c->turn.fn = on_turn;
+    c->resume.fn = on_resume;
     c->slot = NO_SLOT;
-    c->next_turn = 1;
+    c->next_seq = 1;
     c->read = c->write = -1;
     fc_resp_request_init(&c->request, &FC_RESP_REQUEST_LIMITS);
     fc_grow_init(&c->in, (size_t)s->settings.request_bytes + HELD_IN_BYTES + IN_BYTES);
@@ -176,23 +176,23 @@ int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer)
     c->conn.out_high = OUT_HIGH;
     c->conn.out_low = OUT_LOW;
     c->id = ++s->next_id;
-    c->since_ms = c->heard_ms = fc_loop_now_ms(s->loop);
+    c->connected_ms = c->last_input_ms = fc_loop_now_ms(s->loop);
     uint32_t first_ms = s->settings.idle_ms;
     if (securer && s->settings.auth_ms && (!first_ms || s->settings.auth_ms < first_ms))
         first_ms = s->settings.auth_ms;
     if (first_ms)
-        fc_conn_deadline(&c->conn, c->since_ms + first_ms);
-    client_limits(c);
+        fc_conn_deadline(&c->conn, c->connected_ms + first_ms);
+    kvs_client_update_limits(c);
     c->prev = s->last_client;
     *(s->last_client ? &s->last_client->next : &s->clients) = c;
     s->last_client = c;
     s->stats.clients++;
     if (securer && securer->secure(securer, &c->conn, NULL, 0) < 0)
-        client_close(c);
+        kvs_client_close(c);
     return 0;
 }
 
-client *client_for_call(server *s, fc_kv_call *call)
+client *kvs_client_for_call(server *s, fc_kv_call *call)
 {
     client *c = calloc(1, sizeof *c);
     if (!c)
@@ -200,9 +200,9 @@ client *client_for_call(server *s, fc_kv_call *call)
     c->s = s;
     c->call = call;
     c->protocol = 2;
-    c->next_turn = 1;
+    c->next_seq = 1;
     c->read = c->write = -1;
-    c->conn.dead = c->gone = true; /* it goes with its answer */
+    c->conn.dead = c->closed = true; /* The client is freed after its reply. */
     return c;
 }
 
@@ -213,15 +213,15 @@ static void drop_tail(client *c)
     c->tail = NULL;
 }
 
-void client_close(client *c)
+void kvs_client_close(client *c)
 {
     server *s = c->s;
     if (c->conn.dead)
         return;
-    client_forget(c);
-    replicas_waited(c);
+    kvs_client_clear_state(c);
+    kvs_wait_end(c);
     drop_tail(c);
-    if (c->held & HELD_ROOM) {
+    if (c->held & HELD_RETRY) {
         client **at = &s->held_first;
         while (*at != c)
             at = &(*at)->next_held;
@@ -233,18 +233,18 @@ void client_close(client *c)
     fc_conn_close(&c->conn);
 }
 
-void client_close_soon(client *c)
+void kvs_client_close_after_reply(client *c)
 {
     if (c->conn.dead)
         return;
     c->closing = true;
-    fc_loop_later(c->s->loop, &c->turn);
+    fc_loop_later(c->s->loop, &c->resume);
 }
 
 /* --- replies ------------------------------------------------------------------------------------------------------ */
 
-/* Behind what is queued, in a buffer that it shares with what follows. */
-static int queue(client *c, const char *p, size_t n)
+/* Appends bytes to the output queue. Consecutive replies share a buffer. */
+static int queue_output(client *c, const char *p, size_t n)
 {
     while (n) {
         if (!c->tail || !fc_buf_room(c->tail)) {
@@ -266,27 +266,27 @@ static int queue(client *c, const char *p, size_t n)
     return 0;
 }
 
-/* Sends what is queued. False: the client is closed. */
+/* Sends queued output. Returns false if the client was closed. */
 static bool flush(client *c)
 {
     server *s = c->s;
     if (fc_conn_flush(&c->conn) < 0) {
-        client_close(c);
+        kvs_client_close(c);
         return false;
     }
     if (!c->conn.out.len)
         drop_tail(c);
     if (FC_UNLIKELY(c->conn.out.bytes > (c->authenticated ? s->settings.output_bytes : UNAUTHENTICATED_OUT_MAX))) {
         s->stats.too_slow++;
-        client_close(c);
+        kvs_client_close(c);
         return false;
     }
     if (fc_conn_full(&c->conn))
-        client_hold(c, HELD_OUTPUT);
+        kvs_client_hold(c, HELD_OUTPUT);
     return true;
 }
 
-void client_deliver(client *c, size_t begin)
+void kvs_client_deliver(client *c, size_t begin)
 {
     server *s = c->s;
     size_t n = s->out.n - begin;
@@ -300,7 +300,7 @@ void client_deliver(client *c, size_t begin)
     if (!c->conn.out.len && !c->conn.transport) {
         ssize_t sent = fc_conn_send(&c->conn, p, n);
         if (sent < 0) {
-            client_close(c);
+            kvs_client_close(c);
             return;
         }
         if ((size_t)sent == n)
@@ -308,13 +308,13 @@ void client_deliver(client *c, size_t begin)
         p += sent;
         n -= (size_t)sent;
     }
-    if (queue(c, p, n) < 0)
-        client_close(c);
+    if (queue_output(c, p, n) < 0)
+        kvs_client_close(c);
     else
         flush(c);
 }
 
-void client_push(client *c, const char *p, size_t n)
+void kvs_client_push(client *c, const char *p, size_t n)
 {
     if (c == c->s->current) {
         fc_resp_put_raw(&c->s->out, p, n);
@@ -323,19 +323,19 @@ void client_push(client *c, const char *p, size_t n)
     if (c->conn.dead)
         return;
     c->s->stats.bytes_out += n;
-    if (queue(c, p, n) < 0)
-        client_close(c);
+    if (queue_output(c, p, n) < 0)
+        kvs_client_close(c);
     else
-        fc_loop_later(c->s->loop, &c->turn);
+        fc_loop_later(c->s->loop, &c->resume);
 }
 
-void client_answer_done(client *c, size_t from)
+void kvs_client_finish_reply(client *c, size_t from)
 {
     fc_resp_out *out = &c->s->out;
     if (FC_UNLIKELY(out->failed)) {
         out->failed = false;
         out->n = from;
-        PUT_ERROR(out, "ERR The reply is longer than may wait for a client (limits.output)");
+        PUT_ERROR(out, "ERR The reply must not exceed the client output buffer limit (limits.output)");
     }
     if (FC_LIKELY(c->reply == REPLY_ON))
         return;
@@ -344,204 +344,205 @@ void client_answer_done(client *c, size_t from)
         c->reply = REPLY_ON;
 }
 
-/* --- the order of answers ----------------------------------------------------------------------------------------- */
+/* --- reply ordering */
 
-void client_expects(client *c, const shard *sh)
+void kvs_client_add_pending(client *c, const shard *sh)
 {
-    c->last_turn++;
+    c->last_seq++;
     c->last_shard = sh->number;
-    c->unanswered++;
+    c->pending++;
 }
 
-/* What follows the answer that was just given. */
-static void add_early(client *c)
+/* Appends the buffered replies that are now next in sequence. */
+static void flush_reordered(client *c)
 {
-    while (c->early_count) {
-        early **at = &c->early[c->next_turn & (c->early_room - 1)], *e = *at;
+    while (c->reorder_count) {
+        buffered_reply **at = &c->reorder[c->next_seq & (c->reorder_capacity - 1)], *e = *at;
         if (!e)
             return;
         fc_resp_put_raw(&c->s->out, e->p, e->n);
-        c->early_bytes -= e->n;
-        c->early_count--;
-        c->next_turn++;
+        c->reorder_bytes -= e->n;
+        c->reorder_count--;
+        c->next_seq++;
         *at = NULL;
         free(e);
     }
-    free(c->early);
-    c->early = NULL;
-    c->early_room = 0;
+    free(c->reorder);
+    c->reorder = NULL;
+    c->reorder_capacity = 0;
 }
 
-/* Each turn that is out has a place of its own. A pipeline may have a million. */
-static bool early_room_for(client *c, uint32_t out)
+/* Grows the reorder buffer to one element per outstanding reply. A pipeline may have a million of them. */
+static bool reserve_reorder(client *c, uint32_t outstanding)
 {
-    uint32_t room = c->early_room ? c->early_room : 16;
-    while (room <= out)
-        room *= 2;
-    if (room == c->early_room)
+    uint32_t capacity = c->reorder_capacity ? c->reorder_capacity : 16;
+    while (capacity <= outstanding)
+        capacity *= 2;
+    if (capacity == c->reorder_capacity)
         return true;
-    early **wider = calloc(room, sizeof *wider);
-    if (!wider)
+    buffered_reply **grown = calloc(capacity, sizeof *grown);
+    if (!grown)
         return false;
-    for (uint32_t i = 0; i < c->early_room; i++)
-        if (c->early[i])
-            wider[c->early[i]->turn & (room - 1)] = c->early[i];
-    free(c->early);
-    c->early = wider;
-    c->early_room = room;
+    for (uint32_t i = 0; i < c->reorder_capacity; i++)
+        if (c->reorder[i])
+            grown[c->reorder[i]->seq & (capacity - 1)] = c->reorder[i];
+    free(c->reorder);
+    c->reorder = grown;
+    c->reorder_capacity = capacity;
     return true;
 }
 
-void client_in_turn(client *c, uint32_t turn, size_t from)
+void kvs_client_order_reply(client *c, uint32_t seq, size_t from)
 {
     fc_resp_out *out = &c->s->out;
-    if (FC_LIKELY(turn == c->next_turn)) {
-        c->next_turn++;
-        if (FC_UNLIKELY(c->early != NULL))
-            add_early(c);
+    if (FC_LIKELY(seq == c->next_seq)) {
+        c->next_seq++;
+        if (FC_UNLIKELY(c->reorder != NULL))
+            flush_reordered(c);
         return;
     }
     size_t n = out->n - from;
     out->n = from;
     if (c->conn.dead)
         return;
-    bool fits = c->early_bytes + n <= c->s->settings.output_bytes && early_room_for(c, c->last_turn - c->next_turn);
-    early *e = fits ? malloc(sizeof *e + n) : NULL;
+    bool fits = c->reorder_bytes + n <= c->s->settings.output_bytes && reserve_reorder(c, c->last_seq - c->next_seq);
+    buffered_reply *e = fits ? malloc(sizeof *e + n) : NULL;
     if (!e) {
-        client_close(c); /* without this one the others would be taken for it */
+        kvs_client_close(c); /* Dropping one reply would pair later replies with the wrong requests. */
         return;
     }
-    *e = (early){.turn = turn, .n = n};
+    *e = (buffered_reply){.seq = seq, .n = n};
     memcpy(e->p, out->p + from, n);
-    c->early[turn & (c->early_room - 1)] = e;
-    c->early_bytes += n;
-    c->early_count++;
+    c->reorder[seq & (c->reorder_capacity - 1)] = e;
+    c->reorder_bytes += n;
+    c->reorder_count++;
 }
 
-void client_answered(client *c, uint32_t count)
+void kvs_client_complete_pending(client *c, uint32_t count)
 {
-    c->unanswered -= count;
-    if (c->unanswered)
+    c->pending -= count;
+    if (c->pending)
         return;
     if (c->conn.dead) {
-        let_go(c);
+        free_if_unused(c);
         return;
     }
-    client_release(c, HELD_ORDER);
-    if (c->closing || c->at_end)
-        fc_loop_later(c->s->loop, &c->turn);
+    kvs_client_release(c, HELD_ORDER);
+    if (c->closing || c->read_eof)
+        fc_loop_later(c->s->loop, &c->resume);
 }
 
 /* --- requests ----------------------------------------------------------------------------------------------------- */
 
-void client_hold(client *c, uint8_t why)
+void kvs_client_hold(client *c, uint8_t reason)
 {
-    if (why == HELD_ROOM && !(c->held & HELD_ROOM)) {
+    if (reason == HELD_RETRY && !(c->held & HELD_RETRY)) {
         c->next_held = c->s->held_first;
         c->s->held_first = c;
     }
-    c->held |= why;
+    c->held |= reason;
 }
 
-void client_release(client *c, uint8_t why)
+void kvs_client_release(client *c, uint8_t reason)
 {
-    if (!(c->held & why))
+    if (!(c->held & reason))
         return;
-    c->held &= (uint8_t)~why;
+    c->held &= (uint8_t)~reason;
     if (!c->held && !c->conn.dead)
-        fc_loop_later(c->s->loop, &c->turn);
+        fc_loop_later(c->s->loop, &c->resume);
 }
 
-void clients_release_held(server *s)
+void kvs_clients_release_held(server *s)
 {
-    if (s->waiting_bytes < s->flight_bytes / 2)
-        clients_release_all_held(s);
+    if (s->waiting_bytes < s->waiting_bytes_max / 2)
+        kvs_clients_release_all_held(s);
 }
 
-void clients_release_all_held(server *s)
+void kvs_clients_release_all_held(server *s)
 {
     while (s->held_first) {
         client *c = s->held_first;
         s->held_first = c->next_held;
-        client_release(c, HELD_ROOM);
+        kvs_client_release(c, HELD_RETRY);
     }
 }
 
-/* p: the request. */
-static void refuse_protocol(client *c, const char *p)
+/* Replies with a protocol error for the request at `p`, and closes the connection. */
+static void reply_protocol_error(client *c, const char *p)
 {
-    const char *what = fc_resp_error_text((fc_resp_error)c->request.error);
-    if (c->request.error == FC_RESP_BAD_ARGUMENT) /* as Redis says it */
-        answer_error(&c->s->out, "ERR Protocol error: expected '$', got '%c'", p[c->request.error_at]);
+    const char *message = fc_resp_error_text((fc_resp_error)c->request.error);
+    if (c->request.error == FC_RESP_BAD_ARGUMENT) /* This matches the message of Redis. */
+        kvs_reply_error(&c->s->out, "ERR Protocol error: expected '$', got '%c'", p[c->request.error_at]);
     else
-        answer_error(&c->s->out, "ERR Protocol error: %s", what);
+        kvs_reply_error(&c->s->out, "ERR Protocol error: %s", message);
     c->s->stats.errors++;
-    client_close_soon(c);
+    kvs_client_close_after_reply(c);
 }
 
 /* Executes the requests at `p` until one must wait or the time slice is used up. Returns the bytes consumed. */
-static size_t handle(client *c, const char *p, size_t n)
+static size_t process_requests(client *c, const char *p, size_t n)
 {
     server *s = c->s;
-    size_t at = 0, begin = s->out.n, ahead = 1; /* not before the first request: most are alone */
+    /* Prefetching starts at the second request, because most requests are not pipelined. */
+    size_t at = 0, begin = s->out.n, prefetched = 1;
     s->current = c;
     s->out.protocol = c->protocol;
-    slow_begin(s);
+    kvs_start_timing(s);
     uint64_t slice_end_ns = s->coarse_ns + SLICE_NS;
     while (at < n && !c->held && !c->closing) {
-        if (FC_UNLIKELY(s->coarse_ns >= slice_end_ns)) { /* slow_look updates the clock after each command. */
-            client_hold(c, HELD_SLICE);
-            fc_loop_later(s->loop, &c->turn);
+        if (FC_UNLIKELY(s->coarse_ns >= slice_end_ns)) { /* kvs_record_timing updates the clock after each command. */
+            kvs_client_hold(c, HELD_SLICE);
+            fc_loop_later(s->loop, &c->resume);
             break;
         }
-        if (at >= ahead)
-            ahead = at + look_ahead(s, p + at, n - at);
+        if (at >= prefetched)
+            prefetched = at + kvs_prefetch_requests(s, p + at, n - at);
         int64_t used = fc_resp_request_parse(&c->request, p + at, n - at);
         if (used <= 0) {
             if (used < 0)
-                refuse_protocol(c, p + at);
+                reply_protocol_error(c, p + at);
             break;
         }
-        if (c->request.argc && !handle_request(c))
+        if (c->request.argc && !kvs_handle_request(c))
             break;
         at += (size_t)used;
-        if (s->out.n - begin >= OUT_STEP)
-            client_deliver(c, begin);
+        if (s->out.n - begin >= OUT_FLUSH_BYTES)
+            kvs_client_deliver(c, begin);
         if (c->conn.dead)
             break;
     }
     s->current = NULL;
-    client_deliver(c, begin);
+    kvs_client_deliver(c, begin);
     return at;
 }
 
-/* Requests that were kept; false: the client is closed. */
-static bool handle_kept(client *c)
+/* Executes buffered requests. Returns false if the client was closed. */
+static bool process_buffered(client *c)
 {
-    c->in_at += handle(c, c->in.p + c->in_at, c->in.len - c->in_at);
+    c->in_at += process_requests(c, c->in.p + c->in_at, c->in.len - c->in_at);
     if (c->in_at == c->in.len) {
         c->in_at = 0;
-        fc_grow_reset(&c->in, 0); /* an idle connection has no buffer */
+        fc_grow_reset(&c->in, 0); /* Idle connections keep no input buffer. */
     }
     return !c->conn.dead;
 }
 
-/* Room behind what is kept, for at least what its request needs. */
-static char *room_behind(client *c, size_t *room)
+/* Reserves space at the end of the input buffer. Returns its start and sets *capacity, or returns NULL. */
+static char *reserve_input(client *c, size_t *capacity)
 {
-    size_t kept = c->in.len - c->in_at;
+    size_t buffered = c->in.len - c->in_at;
     if (c->in_at) {
-        memmove(c->in.p, c->in.p + c->in_at, kept);
-        c->in.len = kept;
+        memmove(c->in.p, c->in.p + c->in_at, buffered);
+        c->in.len = buffered;
         c->in_at = 0;
     }
-    size_t want = !c->held && c->request.need > kept ? c->request.need - kept : 0;
-    /* Not all at once for what was only announced: the buffer doubles as bytes come. */
-    if (want > kept + IN_BYTES)
-        want = kept + IN_BYTES;
+    size_t want = !c->held && c->request.need > buffered ? c->request.need - buffered : 0;
+    /* The announced length is not trusted: the buffer at most doubles as data arrives. */
+    if (want > buffered + IN_BYTES)
+        want = buffered + IN_BYTES;
     if (!fc_grow_room(&c->in, want > IN_BYTES / 4 ? want : IN_BYTES / 4))
         return NULL;
-    *room = c->in.cap - c->in.len;
+    *capacity = c->in.cap - c->in.len;
     return c->in.p + c->in.len;
 }
 
@@ -549,46 +550,46 @@ static void on_read(fc_conn *conn)
 {
     client *c = FC_CONTAINER_OF(conn, client, conn);
     server *s = c->s;
-    /* A client that was just released may have a full buffer. Its turn executes those requests and resumes reading. */
-    if (c->in.len - c->in_at >= HELD_IN_BYTES && (c->held || (c->turn.queued && !c->closing))) {
-        if (!c->waiting)
+    /* A client that was just released may have a full buffer. on_resume executes those requests and resumes reading. */
+    if (c->in.len - c->in_at >= HELD_IN_BYTES && (c->held || (c->resume.queued && !c->closing))) {
+        if (!c->blocked)
             fc_conn_pause(conn);
         else if (conn->peer_closed)
-            client_close(c);
+            kvs_client_close(c);
         return;
     }
-    bool kept = c->in.len > 0;
-    size_t room = IN_BYTES;
-    char *p = kept ? room_behind(c, &room) : s->in;
-    ssize_t got = p ? fc_conn_recv(conn, p, room) : -ENOMEM;
+    bool buffered = c->in.len > 0;
+    size_t capacity = IN_BYTES;
+    char *p = buffered ? reserve_input(c, &capacity) : s->in;
+    ssize_t got = p ? fc_conn_recv(conn, p, capacity) : -ENOMEM;
     if (got == -EAGAIN)
         return;
-    if (got == 0 && !c->waiting && !c->closing) { /* it says no more, and may still want its answers */
-        c->at_end = true;
-        fc_loop_later(s->loop, &c->turn);
+    if (got == 0 && !c->blocked && !c->closing) { /* A half-closed client still receives its replies. */
+        c->read_eof = true;
+        fc_loop_later(s->loop, &c->resume);
         return;
     }
     if (got <= 0) {
-        client_close(c);
+        kvs_client_close(c);
         return;
     }
     s->stats.bytes_in += (uint64_t)got;
-    c->heard_ms = fc_loop_now_ms(s->loop);
+    c->last_input_ms = fc_loop_now_ms(s->loop);
     if (c->closing) {
         if (conn->readable)
             fc_conn_again(conn);
         return;
     }
-    if (kept) {
+    if (buffered) {
         c->in.len += (size_t)got;
-        if (!c->held && !handle_kept(c))
+        if (!c->held && !process_buffered(c))
             return;
     } else {
-        size_t used = c->held ? 0 : handle(c, p, (size_t)got);
+        size_t used = c->held ? 0 : process_requests(c, p, (size_t)got);
         if (conn->dead)
             return;
         if (used < (size_t)got && !fc_grow_add(&c->in, p + used, (size_t)got - used)) {
-            client_close(c);
+            kvs_client_close(c);
             return;
         }
     }
@@ -596,35 +597,35 @@ static void on_read(fc_conn *conn)
         fc_conn_again(conn);
 }
 
-/* Closing with bytes unread would reset the connection, and take from the client what it has not read yet: after an
- * error it is to see why. So it gets the end first, and a moment to notice. */
-static void leave(client *c)
+/* Closing a socket with unread input resets the connection, and the client could lose its final error reply. So shut
+ * down the write side first, and close after a delay. */
+static void close_gracefully(client *c)
 {
-    if (c->at_end) {
-        client_close(c);
+    if (c->read_eof) {
+        kvs_client_close(c);
         return;
     }
     fc_conn_shutdown_write(&c->conn);
     fc_conn_deadline(&c->conn, fc_loop_now_ms(c->s->loop) + LINGER_MS);
 }
 
-/* What kept it is over, or something was queued for it. */
-static void on_turn(fc_loop *loop, fc_task *task)
+/* Runs when a client has been released or has new output. */
+static void on_resume(fc_loop *loop, fc_task *task)
 {
     (void)loop;
-    client *c = FC_CONTAINER_OF(task, client, turn);
+    client *c = FC_CONTAINER_OF(task, client, resume);
     if (c->conn.dead) {
-        let_go(c);
+        free_if_unused(c);
         return;
     }
     c->held &= (uint8_t)~HELD_SLICE;
     if (c->conn.out.len && !flush(c))
         return;
-    if (!c->closing && !c->held && c->in.len && !handle_kept(c))
+    if (!c->closing && !c->held && c->in.len && !process_buffered(c))
         return;
-    if (c->closing || c->at_end) {
-        if (!c->conn.out.len && !c->unanswered && !c->held)
-            leave(c);
+    if (c->closing || c->read_eof) {
+        if (!c->conn.out.len && !c->pending && !c->held)
+            close_gracefully(c);
     } else if (!c->held) {
         fc_conn_resume(&c->conn);
         if (c->conn.readable) /* A blocked client stops reading without pausing. */

@@ -1,4 +1,4 @@
-/* client.h - a connection: requests in, replies out, and what keeps it from going on. */
+/* The state of a client connection. */
 #ifndef FC_KV_SERVER_CLIENT_H
 #define FC_KV_SERVER_CLIENT_H
 
@@ -9,118 +9,123 @@
 #include "fc/proto/resp.h"
 #include "registry.h"
 
-enum {                   /* client.held: why its next request must wait */
-       HELD_ORDER = 1,   /* until those before it are answered */
-       HELD_BLOCKED = 2, /* it waits for a key */
-       HELD_OUTPUT = 4,  /* until the client has read some of its replies */
-       HELD_ROOM = 8,    /* until the log has taken some of what waits for it, or somebody leads */
-       HELD_SLICE = 16,  /* It has used up its time slice, and continues in the next loop iteration. */
+enum {                   /* Flags of client.held: reasons why the next request must wait. */
+       HELD_ORDER = 1,   /* Earlier commands have not been replied to yet. */
+       HELD_BLOCKED = 2, /* The client is blocked on a key. */
+       HELD_OUTPUT = 4,  /* The output buffer is full. */
+       /* The server cannot take the request yet, for example because the log is busy or has no leader. */
+       HELD_RETRY = 8,
+       HELD_SLICE = 16, /* The client has used up its time slice, and continues in the next loop iteration. */
 };
 
 typedef enum reply_mode { REPLY_ON, REPLY_OFF, REPLY_SKIP } reply_mode;
 
-typedef struct waiting { /* of a blocking command */
-    client *who;
-    shard *at;
+typedef struct blocked_state { /* The command on which a client is blocked. */
+    client *client;
+    shard *shard;
     const fc_command *command;
     fc_grow args;
     fc_timer timer;
-    bool asked; /* it is in a batch once more */
-    bool ended; /* while it was asked: this is the last time, then answer `error`, or nothing if there is none */
+    bool retry_pending; /* A retry of the command is in a batch. */
+    /* The client was unblocked during a retry. If the retry finds nothing, the reply is `error`, or null. */
+    bool last_retry;
     const char *error;
-} waiting;
+} blocked_state;
 
-typedef struct early { /* an answer that has to wait for one before it */
-    uint32_t turn;
+typedef struct buffered_reply { /* A reply that completed before an earlier one. */
+    uint32_t seq;
     size_t n;
     char p[];
-} early;
+} buffered_reply;
 
 #define NO_SLOT UINT32_MAX
 
 struct client {
-    fc_conn conn; /* first: callbacks come with its address */
+    fc_conn conn; /* Connection callbacks find the client from this field's address. */
     server *s;
     client *next, *prev;
-    client *next_held; /* for HELD_ROOM */
+    client *next_held; /* Link in the list of clients with HELD_RETRY. */
     uint64_t id;
     fc_resp_request request;
-    fc_grow in; /* requests that wait: from in_at on */
+    fc_grow in; /* Input buffer. Unprocessed requests start at in_at. */
     size_t in_at;
-    fc_task turn;                  /* to go on, and to flush */
-    fc_buf *tail;                  /* of the connection's queue, with room for more */
-    uint32_t unanswered;           /* its commands in batches */
-    uint32_t last_turn, next_turn; /* given to a command in a batch; whose answer is next */
-    early **early;                 /* each at its turn modulo early_room, a power of two; NULL: none came too early */
-    uint32_t early_room, early_count;
-    size_t early_bytes;
-    uint32_t last_shard; /* number of that whose batch has its last command */
-    uint32_t parts;      /* of one command in several shards, that have not been answered */
+    fc_task resume;              /* Flushes output and continues with buffered requests. */
+    fc_buf *tail;                /* Last buffer of the output queue, to which replies are appended. */
+    uint32_t pending;            /* Commands that are still waiting for their replies. */
+    uint32_t last_seq, next_seq; /* Reply sequence numbers: the last assigned, and the next to send. */
+    /* Out-of-order replies, indexed by seq modulo reorder_capacity (a power of two). NULL if there are none. */
+    buffered_reply **reorder;
+    uint32_t reorder_capacity, reorder_count;
+    size_t reorder_bytes;
+    uint32_t last_shard; /* Number of the shard that received the client's last batched command. */
+    uint32_t parts;      /* Unfinished parts of a cross-shard command. */
     uint8_t held;
     uint8_t protocol;
     uint8_t reply;
     bool authenticated, no_evict;
-    bool readonly;          /* READONLY: what this node has is good enough */
-    int8_t read, write;     /* fc_kv_read, fc_kv_write, as it has chosen; negative: it has not */
-    bool closing;           /* nothing more is read, and it goes when what is queued has been sent */
-    bool at_end;            /* it has said all it will, and goes when it has its answers */
-    bool gone;              /* closed; it is here for its commands in batches */
-    bool spoilt;            /* a command since MULTI was wrong */
-    bool part_failed;       /* one of the parts was */
-    bool saves;             /* SAVE: copies are being made */
-    uint32_t copy_failures; /* The server's count when this client last asked for a snapshot. */
-    batch *transaction;     /* commands since MULTI */
-    uint32_t slot;          /* of all keys that are watched or in the transaction, among several nodes */
+    bool readonly;              /* Set by READONLY: the client accepts stale reads. */
+    int8_t read, write;         /* Levels set with CONSISTENCY (fc_kv_read, fc_kv_write); negative if unset. */
+    bool closing;               /* Input is discarded, and the connection closes once its output is sent. */
+    bool read_eof;              /* The client has finished sending. The connection closes after the last reply. */
+    bool closed;                /* The connection is closed, but batches may still refer to this struct. */
+    bool transaction_failed;    /* A command since MULTI was rejected. */
+    bool part_failed;           /* A part of the current cross-shard command failed. */
+    bool saving;                /* SAVE is waiting for snapshots. */
+    uint32_t snapshot_failures; /* server.snapshot_failures when this client last requested a snapshot. */
+    batch *transaction;         /* Commands queued since MULTI. */
+    uint32_t slot;              /* In a cluster, the hash slot of all watched and queued keys. */
     fc_grow watched;
     uint32_t watched_count;
-    waiting *waiting;
-    joined joined[ROSTERS];
+    blocked_state *blocked;
+    membership_list memberships[REGISTRY_KINDS];
     const fc_command *last;
-    uint64_t since_ms, heard_ms;
+    uint64_t connected_ms, last_input_ms;
     uint64_t auth_deadline_ms; /* 0: authenticated, or no deadline is configured */
-    uint64_t *seen;            /* of each group's log, by number: what it has been told by other nodes */
-    uint32_t seen_room;
-    uint64_t session_until_ms;   /* this node is to have that; 0: it has */
+    uint64_t *seen;            /* By group number, the log index that session reads must see (CONSISTENCY AFTER). */
+    uint32_t seen_capacity;
+    uint64_t session_until_ms;   /* Deadline for this node to catch up with `seen`; 0 if it has caught up. */
     uint64_t written_groups;     /* for WAIT: bit (number % 64) of each group that may hold an uncommitted write */
     bool writes_in_doubt;        /* this node has lost leadership of one of those groups */
-    struct wait_point *wait_for; /* WAIT: NULL, it is not under way */
+    struct wait_point *wait_for; /* Log indexes that the current WAIT is waiting for, or NULL. */
     uint32_t wait_count;
-    uint64_t wait_until_ms; /* 0: any time */
-    fc_file *backup;        /* BACKUP OPEN */
-    fc_kv_call *call;       /* it is no connection: this hears its answer */
+    uint64_t wait_until_ms; /* Deadline of WAIT; 0 if there is none. */
+    fc_file *backup;        /* The snapshot opened by BACKUP OPEN. */
+    fc_kv_call *call;       /* Receives the reply if this is an internal client without a connection. */
     char *name, *lib_name, *lib_version;
     fc_addr peer;
 };
 
-/* securer: NULL, it speaks plainly. 0 or -errno: fd stays the caller's. */
-int client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer);
-/* One without a connection, for a single command. NULL: no memory. */
-client *client_for_call(server *s, fc_kv_call *call);
-/* What the server's `out` has from `begin` on, to him. */
-void client_deliver(client *c, size_t begin);
-/* Bytes that are no answer of the command that runs. */
-void client_push(client *c, const char *p, size_t n);
-void client_hold(client *c, uint8_t why);
-void client_release(client *c, uint8_t why);
-/* Those who waited for a log may write again, if there is room. */
-void clients_release_held(server *s);
-/* Lets every client that is held with HELD_ROOM try again. */
-void clients_release_all_held(server *s);
-/* A reply is complete, which `out` has from there on: a client may have wished for none. */
-void client_answer_done(client *c, size_t from);
-/* A command has gone into a batch of this shard. */
-void client_expects(client *c, const shard *sh);
-/* The answer with this turn is complete. Commands of different shards may be done in another order than they were asked
- * in: what comes too early is kept, and follows the one before it. */
-void client_in_turn(client *c, uint32_t turn, size_t from);
-/* So many of its commands in batches have been answered. May free it. */
-void client_answered(client *c, uint32_t count);
-void client_close(client *c);
-/* Request limits follow from who it is. */
-void client_limits(client *c);
-/* What it had begun is over: subscriptions, transaction, waiting. */
-void client_forget(client *c);
-/* After what is queued has been sent. */
-void client_close_soon(client *c);
+/* Creates a client for an accepted socket, with TLS unless `securer` is NULL. Returns 0 or -errno. On failure, the
+ * caller still owns `fd`. */
+int kvs_client_open(server *s, int fd, const fc_addr *peer, fc_securer *securer);
+/* Creates an internal client, without a connection, for one command. Returns NULL if memory is exhausted. */
+client *kvs_client_for_call(server *s, fc_kv_call *call);
+/* Sends the bytes of server.out from offset `begin` to the client, and removes them from that buffer. */
+void kvs_client_deliver(client *c, size_t begin);
+/* Sends out-of-band data, such as a Pub/Sub message. */
+void kvs_client_push(client *c, const char *p, size_t n);
+void kvs_client_hold(client *c, uint8_t reason);
+void kvs_client_release(client *c, uint8_t reason);
+/* Resumes the clients held with HELD_RETRY if the log has enough free capacity. */
+void kvs_clients_release_held(server *s);
+/* Lets every client that is held with HELD_RETRY try again. */
+void kvs_clients_release_all_held(server *s);
+/* Completes the reply at offset `from` of server.out: replaces it with an error if it overflowed, and drops it if
+ * CLIENT REPLY has disabled replies. */
+void kvs_client_finish_reply(client *c, size_t from);
+/* Records that a command of the client was added to a batch of `sh`. */
+void kvs_client_add_pending(client *c, const shard *sh);
+/* Keeps replies in request order, although shards commit independently. If the reply at offset `from` of server.out is
+ * not the next one, it is buffered until its predecessors are complete. */
+void kvs_client_order_reply(client *c, uint32_t seq, size_t from);
+/* Records that `count` pending commands have been replied to. May free the client. */
+void kvs_client_complete_pending(client *c, uint32_t count);
+void kvs_client_close(client *c);
+/* Sets the request limits and the login deadline according to whether the client is authenticated. */
+void kvs_client_update_limits(client *c);
+/* Ends the client's transaction, watches, blocking command, subscriptions and backup. */
+void kvs_client_clear_state(client *c);
+/* Closes the connection once its queued output has been sent. */
+void kvs_client_close_after_reply(client *c);
 
 #endif

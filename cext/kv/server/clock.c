@@ -1,4 +1,4 @@
-/* The time that a node goes by.
+/* The node's clock, cross-checked against its peers.
  *
  * A leader whose clock is a day ahead would expire a day's worth of keys. Nodes therefore exchange their clocks, and a
  * node that is far from the median uses the median. With an even number of clocks the earlier of the middle two counts,
@@ -17,19 +17,19 @@
 static int64_t wall_ms(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_MS); }
 static int64_t monotonic_ms(void) { return (int64_t)(fc_monotonic_ns() / FC_NS_PER_MS); }
 
-uint64_t server_clock_us(const server *s)
+uint64_t kvs_clock_us(const server *s)
 {
     int64_t own = (int64_t)(fc_wall_ns() / FC_NS_PER_US), base_ms = s->clock.cluster_base_ms;
     int64_t cluster = base_ms ? base_ms * 1000 + (int64_t)(fc_monotonic_ns() / FC_NS_PER_US) : own;
     return (uint64_t)(llabs(own - cluster) > TOLERANCE_MS * 1000 ? cluster : own);
 }
 
-uint64_t server_clock(server *s)
+uint64_t kvs_clock_ms(server *s)
 {
     node_clock *c = &s->clock;
     if (c->read_ns != s->loop->now_ns) {
         c->read_ns = s->loop->now_ns;
-        c->now_ms = server_clock_us(s) / 1000;
+        c->now_ms = kvs_clock_us(s) / 1000;
     }
     return c->now_ms;
 }
@@ -42,16 +42,16 @@ static int ascending(const void *a, const void *b)
 
 static int64_t median_base(const server *s, int64_t own_base_ms)
 {
-    int64_t bases[NODES_KNOWN + 1] = {own_base_ms};
+    int64_t bases[PEERS_MAX + 1] = {own_base_ms};
     size_t n = 1;
-    for (uint32_t i = 0; s->host && i < NODES_KNOWN; i++)
-        if (s->known[i].clock.sampled_ms)
-            bases[n++] = s->known[i].clock.base_ms;
+    for (uint32_t i = 0; s->host && i < PEERS_MAX; i++)
+        if (s->peers[i].clock.sampled_ms)
+            bases[n++] = s->peers[i].clock.base_ms;
     qsort(bases, n, sizeof *bases, ascending);
     return n > 1 ? bases[(n - 1) / 2] : 0;
 }
 
-void clock_report_jump(server *s, int64_t jump_ms)
+void kvs_clock_report_jump(server *s, int64_t jump_ms)
 {
     uint64_t now_ms = fc_loop_now_ms(s->loop);
     /* One jump is noticed by the tick and by each shard. */
@@ -78,7 +78,7 @@ static void report_error(server *s, int64_t error_ms)
     s->stats.clock_error_ms = error_ms;
 }
 
-void clock_tick(server *s)
+void kvs_clock_tick(server *s)
 {
     node_clock *c = &s->clock;
     int64_t before = monotonic_ms(), own = wall_ms() - before;
@@ -88,7 +88,7 @@ void clock_tick(server *s)
     int64_t error_ms =
         c->cluster_base_ms && llabs(own - c->cluster_base_ms) > TOLERANCE_MS ? own - c->cluster_base_ms : 0;
     if (c->base_ms)
-        clock_report_jump(s, own - error_ms - c->base_ms);
+        kvs_clock_report_jump(s, own - error_ms - c->base_ms);
     c->base_ms = own - error_ms;
     report_error(s, error_ms);
     if (fc_loop_now_ms(s->loop) > c->jumped_ms + JUMP_SHOWN_MS)
@@ -97,7 +97,7 @@ void clock_tick(server *s)
 
 /* A delayed message makes the sender's clock look behind, so an earlier base counts only once a later message confirms
  * it. */
-void clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms)
+void kvs_clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms)
 {
     int64_t now_ms = monotonic_ms(), base_ms = (int64_t)wall_ms - now_ms;
     bool first = !peer->sampled_ms;
@@ -108,8 +108,8 @@ void clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms)
     peer->sample_ms = base_ms;
     peer->sampled_ms = (uint64_t)now_ms;
     if (first) {
-        s->clock.base_ms = 0; /* Adopting the cluster's time is no jump. */
+        s->clock.base_ms = 0; /* Adopting the cluster's time is not reported as a jump. */
         s->clock.read_ns = 0;
-        clock_tick(s);
+        kvs_clock_tick(s);
     }
 }

@@ -1,4 +1,4 @@
-/* counts.h - how often each command was asked for, and which errors were answered. */
+/* Call counts per command and error counts per error code. */
 #ifndef FC_KV_SERVER_COMMAND_STATS_H
 #define FC_KV_SERVER_COMMAND_STATS_H
 
@@ -9,17 +9,17 @@
 
 typedef struct command_count {
     const fc_command *command;
-    uint64_t asked, refused, failed, took_us;
+    uint64_t received, rejected, failed, took_us;
 } command_count;
 
 typedef struct error_count {
     char code[32];
-    uint64_t times;
+    uint64_t count;
 } error_count;
 
 typedef struct counts {
-    command_count commands[COUNTED_COMMANDS]; /* each at the first free place from that of its address on */
-    error_count errors[COUNTED_ERRORS];       /* the first words of errors; others than these are not told apart */
+    command_count commands[COUNTED_COMMANDS]; /* Hash table with linear probing, keyed by the command's address. */
+    error_count errors[COUNTED_ERRORS];       /* Keyed by error code. Codes that do not fit share the last element. */
 } counts;
 
 static inline command_count *count_of(counts *n, const fc_command *c)

@@ -13,7 +13,7 @@
 
 #define AVAILABLE_MARKER "available.expected"
 
-bool data_dir_has(fc_disk *disk, const char *name)
+bool kvs_data_dir_has(fc_disk *disk, const char *name)
 {
     fc_file *file;
     int error = fc_disk_file(disk, name, FC_FILE_READ, &file);
@@ -32,19 +32,21 @@ static void create_marker(fc_disk *disk, const char *name)
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
 
-void data_dir_report_log(int error, const fc_wal_report *r, fc_kv_trouble *trouble)
+void kvs_data_dir_report_log(int error, const fc_wal_report *r, fc_kv_trouble *diagnostic)
 {
-    char place[64];
-    snprintf(place, sizeof place, r->corrupt_offset ? "%s, byte %" PRIu64 : "%s", r->corrupt_name, r->corrupt_offset);
+    char location[64];
+    snprintf(location, sizeof location, r->corrupt_offset ? "%s, byte %" PRIu64 : "%s", r->corrupt_name,
+             r->corrupt_offset);
     if (error == FC_WAL_ECORRUPT && r->corrupt_what)
-        snprintf(trouble->text, sizeof trouble->text, "%s (%s); " REPAIR_ADVICE, r->corrupt_what, place);
+        snprintf(diagnostic->text, sizeof diagnostic->text, "%s (%s); " REPAIR_ADVICE, r->corrupt_what, location);
     else if (error)
-        snprintf(trouble->text, sizeof trouble->text, "cannot open the write-ahead log: %s", fc_wal_strerror(error));
+        snprintf(diagnostic->text, sizeof diagnostic->text, "cannot open the write-ahead log: %s",
+                 fc_wal_strerror(error));
     else
-        data_dir_report_torn_tail("", r);
+        kvs_data_dir_report_torn_tail("", r);
 }
 
-void data_dir_report_torn_tail(const char *directory, const fc_wal_report *r)
+void kvs_data_dir_report_torn_tail(const char *directory, const fc_wal_report *r)
 {
     if (r->torn_bytes)
         fc_event_log(FC_EVENT_WARNING, FC_EVENT_NO_GROUP,
@@ -55,36 +57,36 @@ void data_dir_report_torn_tail(const char *directory, const fc_wal_report *r)
 
 /* --- snapshots ---------------------------------------------------------------------------------------------------- */
 
-static void snapshot_marker(char name[COPY_NAME], uint32_t number)
+static void snapshot_marker(char name[SNAPSHOT_NAME_MAX], uint32_t number)
 {
-    snprintf(name, COPY_NAME, "snapshot-%" PRIu32 ".expected", number);
+    snprintf(name, SNAPSHOT_NAME_MAX, "snapshot-%" PRIu32 ".expected", number);
 }
 
-void data_dir_expect_snapshot(fc_disk *disk, uint32_t number)
+void kvs_data_dir_expect_snapshot(fc_disk *disk, uint32_t number)
 {
-    char name[COPY_NAME];
+    char name[SNAPSHOT_NAME_MAX];
     snapshot_marker(name, number);
     create_marker(disk, name);
 }
 
-void data_dir_remove_snapshots(fc_disk *disk, uint32_t number)
+void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number)
 {
-    char name[COPY_NAME];
+    char name[SNAPSHOT_NAME_MAX];
     snapshot_marker(name, number);
     int error = fc_disk_remove(disk, name);
     if (error == -ENOENT || (!error && fc_disk_sync_dir(disk, "") == 0))
-        copies_remove_but(disk, (copy_id){number, COPY_NONE});
+        kvs_snapshot_remove_others(disk, (snapshot_id){number, SNAPSHOT_NONE});
 }
 
-int data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_trouble *trouble)
+int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_trouble *diagnostic)
 {
-    char name[COPY_NAME];
+    char name[SNAPSHOT_NAME_MAX];
     snapshot_marker(name, number);
     if (found) {
         create_marker(disk, name);
-    } else if (data_dir_has(disk, name)) {
-        snprintf(trouble->text, sizeof trouble->text, "a snapshot is missing (%" PRIu32 "-*.copy); " REPAIR_ADVICE,
-                 number);
+    } else if (kvs_data_dir_has(disk, name)) {
+        snprintf(diagnostic->text, sizeof diagnostic->text,
+                 "a snapshot is missing (%" PRIu32 "-*.copy); " REPAIR_ADVICE, number);
         return -EILSEQ;
     }
     return 0;
@@ -98,15 +100,15 @@ static int is_data_file(void *ctx, const char *name)
     return strcmp(name, FC_STORE_LOCK) != 0;
 }
 
-int data_dir_check_available(fc_disk *disk, fc_kv_trouble *trouble)
+int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_trouble *diagnostic)
 {
     int found = fc_disk_list(disk, "available", is_data_file, NULL);
-    if ((found != 0 && found != -ENOENT) || !data_dir_has(disk, AVAILABLE_MARKER))
+    if ((found != 0 && found != -ENOENT) || !kvs_data_dir_has(disk, AVAILABLE_MARKER))
         return 0;
-    snprintf(trouble->text, sizeof trouble->text,
+    snprintf(diagnostic->text, sizeof diagnostic->text,
              "the store of leaderless keys (available/) is missing; put it back, or delete " AVAILABLE_MARKER
              " to start without these keys");
     return -EILSEQ;
 }
 
-void data_dir_expect_available(fc_disk *disk) { create_marker(disk, AVAILABLE_MARKER); }
+void kvs_data_dir_expect_leaderless(fc_disk *disk) { create_marker(disk, AVAILABLE_MARKER); }

@@ -1,4 +1,4 @@
-/* A request: whose command it is, and whether it may run now. */
+/* Command lookup, admission checks and dispatch. */
 #include <ctype.h>
 #include <errno.h>
 #include <stdarg.h>
@@ -9,21 +9,22 @@
 
 #include "internal.h"
 
-/* --- names -------------------------------------------------------------------------------------------------------- */
+/* --- command lookup */
 
-static const own_command *const OWN[] = {session_commands, transaction_commands, pubsub_commands, catalogue_commands,
-                                         config_commands,  operating_commands,   slow_commands,   cluster_commands,
-                                         script_commands,  level_commands,       user_commands,   backup_commands};
+static const server_command *const SERVER_COMMANDS[] = {
+    kvs_connection_commands, kvs_transaction_commands, kvs_pubsub_commands,  kvs_introspection_commands,
+    kvs_config_commands,     kvs_admin_commands,       kvs_slowlog_commands, kvs_cluster_commands,
+    kvs_script_commands,     kvs_consistency_commands, kvs_acl_commands,     kvs_backup_commands};
 
-/* About keys, but more than a keyspace can do. */
-static const fc_command *const KEYED[] = {&eval_command, &evalsha_command, &eval_ro_command, &evalsha_ro_command,
-                                          &once_command};
+/* Commands that have keys but are not implemented by the keyspace. */
+static const fc_command *const KEYED[] = {&kvs_eval_command, &kvs_evalsha_command, &kvs_eval_ro_command,
+                                          &kvs_evalsha_ro_command, &kvs_once_command};
 
-/* Some fifty, of which a client says a few when it connects. */
-static const fc_command *find_own(fc_slice name)
+/* A linear search suffices: there are about fifty server commands, mostly used during connection setup. */
+static const fc_command *find_server_command(fc_slice name)
 {
-    for (size_t i = 0; i < FC_ARRAY_LEN(OWN); i++)
-        for (const own_command *c = OWN[i]; c->c.name; c++)
+    for (size_t i = 0; i < FC_ARRAY_LEN(SERVER_COMMANDS); i++)
+        for (const server_command *c = SERVER_COMMANDS[i]; c->c.name; c++)
             if (arg_is(name, c->c.name))
                 return &c->c;
     for (size_t i = 0; i < FC_ARRAY_LEN(KEYED); i++)
@@ -32,38 +33,38 @@ static const fc_command *find_own(fc_slice name)
     return NULL;
 }
 
-const fc_command *command_find(fc_slice name)
+const fc_command *kvs_command_find(fc_slice name)
 {
     const fc_command *c = fc_command_find(name);
-    return c ? c : find_own(name);
+    return c ? c : find_server_command(name);
 }
 
-const own_command *keyless_of(const fc_command *c)
+const server_command *kvs_find_keyless(const fc_command *c)
 {
-    for (const own_command *own = keyless_commands; own->c.name; own++)
-        if (c->run && !strcmp(own->c.name, c->name))
-            return own;
+    for (const server_command *handler = kvs_keyless_commands; handler->c.name; handler++)
+        if (c->run && !strcmp(handler->c.name, c->name))
+            return handler;
     return NULL;
 }
 
-uint32_t commands_all(const fc_command **to, uint32_t room)
+uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity)
 {
     uint32_t count;
     const fc_command *const *all = fc_commands(&count);
     uint32_t n = 0;
-    for (uint32_t i = 0; i < count && n < room; i++)
+    for (uint32_t i = 0; i < count && n < capacity; i++)
         to[n++] = all[i];
-    for (size_t i = 0; i < FC_ARRAY_LEN(OWN); i++)
-        for (const own_command *c = OWN[i]; c->c.name && n < room; c++)
+    for (size_t i = 0; i < FC_ARRAY_LEN(SERVER_COMMANDS); i++)
+        for (const server_command *c = SERVER_COMMANDS[i]; c->c.name && n < capacity; c++)
             to[n++] = &c->c;
-    for (size_t i = 0; i < FC_ARRAY_LEN(KEYED) && n < room; i++)
+    for (size_t i = 0; i < FC_ARRAY_LEN(KEYED) && n < capacity; i++)
         to[n++] = KEYED[i];
     return n;
 }
 
-/* --- answers ------------------------------------------------------------------------------------------------------ */
+/* --- replies */
 
-void answer_error(fc_resp_out *out, const char *format, ...)
+void kvs_reply_error(fc_resp_out *out, const char *format, ...)
 {
     char text[512];
     va_list values;
@@ -73,12 +74,12 @@ void answer_error(fc_resp_out *out, const char *format, ...)
     fc_resp_put_error(out, text, (size_t)n < sizeof text ? (size_t)n : sizeof text - 1);
 }
 
-void answer_text(fc_resp_out *out, const char *text) { fc_resp_put_blob(out, text, strlen(text)); }
+void kvs_reply_text(fc_resp_out *out, const char *text) { fc_resp_put_blob(out, text, strlen(text)); }
 
 /* Return whether `word`, which may contain NUL bytes, is the first word of one of the lines. */
-static bool is_form(const char *forms, fc_slice word)
+static bool is_subcommand(const char *subcommands, fc_slice word)
 {
-    for (const char *line = forms; line; line = strchr(line, '\n')) {
+    for (const char *line = subcommands; line; line = strchr(line, '\n')) {
         line += *line == '\n';
         if (strcspn(line, " \n") == word.n && !strncasecmp(line, word.p, word.n))
             return true;
@@ -86,34 +87,34 @@ static bool is_form(const char *forms, fc_slice word)
     return false;
 }
 
-void answer_no_such_form(client *c, const fc_slice *args)
+void kvs_reply_subcommand_error(client *c, const fc_slice *args)
 {
-    const fc_command *command = command_find(args[0]);
-    const own_command *own = command->run ? keyless_of(command) : own_of(command);
-    const char *name = own->c.name;
+    const fc_command *command = kvs_command_find(args[0]);
+    const server_command *handler = command->run ? kvs_find_keyless(command) : as_server_command(command);
+    const char *name = handler->c.name;
     int n = (int)(args[1].n < 128 ? args[1].n : 128);
     char upper[32] = {0}, lower[32] = {0};
     for (size_t i = 0; name[i] && i < sizeof upper - 1; i++)
         upper[i] = (char)toupper((unsigned char)name[i]);
     for (int i = 0; i < n && i < (int)sizeof lower - 1; i++)
         lower[i] = (char)tolower((unsigned char)args[1].p[i]);
-    if (is_form(own->forms, args[1]))
-        answer_error(&c->s->out, "ERR wrong number of arguments for '%s|%s' command", name, lower);
+    if (is_subcommand(handler->subcommands, args[1]))
+        kvs_reply_error(&c->s->out, "ERR wrong number of arguments for '%s|%s' command", name, lower);
     else
-        answer_error(&c->s->out, "ERR unknown subcommand '%.*s'. Try %s HELP.", n, args[1].p, upper);
+        kvs_reply_error(&c->s->out, "ERR unknown subcommand '%.*s'. Try %s HELP.", n, args[1].p, upper);
 }
 
-static void put_forms(fc_resp_out *out, const char *forms)
+static void put_help(fc_resp_out *out, const char *subcommands)
 {
     uint64_t count = 1;
-    for (const char *p = forms; *p; p++)
+    for (const char *p = subcommands; *p; p++)
         count += *p == '\n';
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
-    for (const char *line = forms; count--; line += strcspn(line, "\n") + 1)
+    for (const char *line = subcommands; count--; line += strcspn(line, "\n") + 1)
         fc_resp_put_simple(out, line, strcspn(line, "\n"));
 }
 
-/* As Redis says it: the name, and 128 bytes of what follows. */
+/* As in Redis, the error quotes the command name and the first 128 bytes of the arguments. */
 static void put_unknown(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 {
     char rest[160];
@@ -122,142 +123,143 @@ static void put_unknown(fc_resp_out *out, const fc_slice *args, uint32_t argc)
         n += (size_t)snprintf(rest + n, sizeof rest - n, "'%.*s' ", (int)(args[i].n < 128 - n ? args[i].n : 128 - n),
                               args[i].p);
     rest[n] = 0;
-    answer_error(out, "ERR unknown command '%.*s', with args beginning with: %s",
-                 (int)(args[0].n < 128 ? args[0].n : 128), args[0].p, rest);
+    kvs_reply_error(out, "ERR unknown command '%.*s', with args beginning with: %s",
+                    (int)(args[0].n < 128 ? args[0].n : 128), args[0].p, rest);
 }
 
-/* --- may it run --------------------------------------------------------------------------------------------------- */
+/* --- admission and execution */
 
 static const char SUBSCRIBED[] =
     "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
     "allowed in this context";
 
-static const char WRONG_CLUSTER[] = "CLUSTERDOWN This node's data directory belongs to another cluster than its peers";
+static const char WRONG_CLUSTER[] =
+    "CLUSTERDOWN This node's data directory belongs to a different cluster than its peers";
 
-/* NULL: it may. */
-static const char *why_not(const client *c, const fc_command *command, uint8_t own_flags, const fc_slice *args,
-                           uint32_t argc)
+/* Returns the error with which the command must be rejected, or NULL if it may run. */
+static const char *check_admission(const client *c, const fc_command *command, uint8_t server_flags,
+                                   const fc_slice *args, uint32_t argc)
 {
-    const char *why;
+    const char *reason;
     const server *s = c->s;
-    if (FC_UNLIKELY(!c->authenticated) && !(own_flags & OWN_ANYBODY))
+    if (FC_UNLIKELY(!c->authenticated) && !(server_flags & CMD_NO_AUTH))
         return "NOAUTH Authentication required.";
-    if (FC_UNLIKELY(c->protocol < 3 && subscriptions(c)) && !(own_flags & OWN_SUBSCRIBED))
+    if (FC_UNLIKELY(c->protocol < 3 && kvs_subscription_count(c)) && !(server_flags & CMD_PUBSUB_OK))
         return SUBSCRIBED;
     if (!(command->flags & FC_COMMAND_WRITES) || !command->run)
         return NULL;
-    if (FC_UNLIKELY(s->stats.error) && !s->host) /* else others can */
+    if (FC_UNLIKELY(s->stats.error) && !s->host) /* A cluster node redirects the write instead. */
         return KV_READ_ONLY;
     if (!(command->flags & FC_COMMAND_GROWS))
         return NULL;
-    if (FC_UNLIKELY(command == &once_command) && (why = once_wrong(s, args, argc)))
-        return why;
+    if (FC_UNLIKELY(command == &kvs_once_command) && (reason = kvs_once_validate(s, args, argc)))
+        return reason;
     /* A script may only delete, as when it releases a lock. Its commands are checked when it runs. */
     bool is_script = command->flags & FC_COMMAND_SCRIPT;
     if (is_disk_full(s) && !is_script)
         return KV_DISK_FULL;
-    bool full = s->alone ? fc_keyspace_full(s->alone->keyspace) : s->over_memory;
+    bool full = s->standalone ? fc_keyspace_full(s->standalone->keyspace) : s->over_memory;
     if (FC_LIKELY(!full))
         return NULL;
     return is_script && !c->transaction ? NULL : FC_KEYSPACE_FULL;
 }
 
-fc_slice *args_room(server *s, uint32_t argc)
+fc_slice *kvs_reserve_args(server *s, uint32_t argc)
 {
     if (FC_UNLIKELY(argc > s->args_max)) {
-        fc_slice *wider = realloc(s->args, argc * sizeof *wider);
-        if (!wider)
+        fc_slice *grown = realloc(s->args, argc * sizeof *grown);
+        if (!grown)
             return NULL;
-        s->args = wider;
+        s->args = grown;
         s->args_max = argc;
     }
     return s->args;
 }
 
-bool gather(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args, uint32_t argc,
-            fc_kv_write write)
+bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args,
+                         uint32_t argc, fc_kv_write write)
 {
     server *s = c->s;
-    if (s->waiting_bytes > s->flight_bytes ||
-        (FC_UNLIKELY(may_be_costly(command)) && !admit_cost(sh, command, args, argc))) {
+    if (s->waiting_bytes > s->waiting_bytes_max ||
+        (FC_UNLIKELY(may_be_costly(command)) && !kvs_admit_cost(sh, command, args, argc))) {
         if (!c->call)
-            client_hold(c, HELD_ROOM);
+            kvs_client_hold(c, HELD_RETRY);
         return false;
     }
-    batch *b = shard_gathering(sh);
+    batch *b = kvs_shard_open_batch(sh);
     bool grows = is_logged(command) && (command->flags & FC_COMMAND_GROWS);
-    bool logs_time = command->run && !is_logged(command) && has_overdue_key(sh, command, args, argc);
-    if (!b || (grows && !batch_add_limits(b, sh)) || (logs_time && !batch_begin_entry(s, b)) ||
-        !batch_add(b, c, command, kind, args, argc)) {
-        PUT_ERROR(&s->out, "OOM no memory for this command");
+    bool logs_time = command->run && !is_logged(command) && kvs_has_overdue_key(sh, command, args, argc);
+    if (!b || (grows && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
+        !kvs_batch_add(b, c, command, kind, args, argc)) {
+        PUT_ERROR(&s->out, "OOM not enough memory to queue the command");
         return true;
     }
-    client_expects(c, sh);
+    kvs_client_add_pending(c, sh);
     if (is_logged(command) || logs_time || b->scripts) /* A read-only script may log the time too. */
         b->write = b->write < write ? b->write : write;
     if (is_logged(command)) {
         c->written_groups |= group_bit(sh);
-        ask_waiting(s, command, args, argc);
+        kvs_retry_blocked(s, command, args, argc);
     }
-    shard_propose_soon(sh);
+    kvs_shard_propose_soon(sh);
     return true;
 }
 
-int run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call)
+int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
-    if (FC_LIKELY(command != &once_command))
+    if (FC_LIKELY(command != &kvs_once_command))
         return fc_keyspace_run(sh->keyspace, command, args, argc, call, &sh->s->out);
-    once_run(sh, args, argc, call);
+    kvs_once_run(sh, args, argc, call);
     return 0;
 }
 
 static void run_now(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
 {
-    fc_call call = shard_call(sh);
+    fc_call call = kvs_shard_call(sh);
     if (!sh->log && (command->flags & FC_COMMAND_WRITES)) {
         call.index = ++sh->applied;
-        call.memory = shard_memory_limits(sh);
+        call.memory = kvs_shard_memory_limits(sh);
     }
     size_t from = c->s->out.n;
-    if (run_command(sh, command, args, argc, &call) == 1)
-        block_client(c, sh, command, args, argc);
-    count_answer(c->s, command, from);
+    if (kvs_run_command(sh, command, args, argc, &call) == 1)
+        kvs_block_client(c, sh, command, args, argc);
+    count_if_error(c->s, command, from);
 }
 
-/* Behind the client's last command, if that waits in a batch. */
-static bool run_own(client *c, const own_command *own, const fc_slice *args, uint32_t argc)
+/* Runs a server command after the client's pending commands. Returns false if it must wait. */
+static bool run_server_command(client *c, const server_command *handler, const fc_slice *args, uint32_t argc)
 {
-    shard *last = c->unanswered && (own->flags & OWN_IN_ORDER) ? c->s->shards[c->last_shard] : NULL;
+    shard *last = c->pending && (handler->flags & CMD_BATCHABLE) ? c->s->shards[c->last_shard] : NULL;
     if (last)
-        return gather(c, last, &own->c, ITEM_COMMAND, args, argc, FC_KV_LOCAL);
-    if (c->unanswered) {
-        client_hold(c, HELD_ORDER);
+        return kvs_enqueue_command(c, last, &handler->c, ITEM_COMMAND, args, argc, FC_KV_LOCAL);
+    if (c->pending) {
+        kvs_client_hold(c, HELD_ORDER);
         return false;
     }
-    if (own->waits && own->waits(c, args)) {
-        client_hold(c, HELD_ROOM);
+    if (handler->must_wait && handler->must_wait(c, args)) {
+        kvs_client_hold(c, HELD_RETRY);
         return false;
     }
     size_t from = c->s->out.n;
-    if (own->forms && argc == 2 && arg_is(args[1], "help"))
-        put_forms(&c->s->out, own->forms);
+    if (handler->subcommands && argc == 2 && arg_is(args[1], "help"))
+        put_help(&c->s->out, handler->subcommands);
     else
-        own->run(c, args, argc);
-    count_answer(c->s, &own->c, from);
+        handler->run(c, args, argc);
+    count_if_error(c->s, &handler->c, from);
     return true;
 }
 
-/* If there is nothing for it, it changes nothing and waits: that needs no log. */
-static bool takes_or_waits(const fc_command *c)
+/* Returns whether the command is a blocking write, such as BLPOP. */
+static bool is_blocking_write(const fc_command *c)
 {
     return (c->flags & (FC_COMMAND_WRITES | FC_COMMAND_BLOCKS)) == (FC_COMMAND_WRITES | FC_COMMAND_BLOCKS);
 }
 
-/* GET is what most requests are: the value goes from its key to the socket's buffer without a detour. */
-static bool get(server *s, shard *sh, fc_slice key)
+/* Fast path for GET, which copies the value straight into the output buffer. Returns false to use the general path. */
+static bool try_fast_get(server *s, shard *sh, fc_slice key)
 {
     fc_slice value;
-    int found = fc_keyspace_get(sh->keyspace, key, shard_read_time(sh), &value);
+    int found = fc_keyspace_get(sh->keyspace, key, kvs_shard_read_time(sh), &value);
     if (found < 0)
         return false;
     if (value.p)
@@ -267,20 +269,19 @@ static bool get(server *s, shard *sh, fc_slice key)
     return true;
 }
 
-uint64_t coarse_ns(void)
+uint64_t kvs_coarse_ns(void)
 {
     struct timespec t;
     clock_gettime(CLOCK_MONOTONIC_COARSE, &t);
     return (uint64_t)t.tv_sec * FC_NS_PER_S + (uint64_t)t.tv_nsec;
 }
 
-void slow_begin(server *s) { s->coarse_ns = coarse_ns(); }
+void kvs_start_timing(server *s) { s->coarse_ns = kvs_coarse_ns(); }
 
-/* Which commands are slow is asked of the clock that costs nothing and moves with the kernel's tick, some milliseconds:
- * what is worth a line in the slow log takes longer. */
-bool slow_look(server *s, const fc_command *command, uint64_t *took_us)
+/* The coarse clock is almost free to read. Its resolution of a few milliseconds is enough for the slow log. */
+bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us)
 {
-    uint64_t now = coarse_ns();
+    uint64_t now = kvs_coarse_ns();
     if (FC_LIKELY(now == s->coarse_ns) || !command)
         return false;
     *took_us = (now - s->coarse_ns) / FC_NS_PER_US;
@@ -292,7 +293,7 @@ bool slow_look(server *s, const fc_command *command, uint64_t *took_us)
 static fc_slice *args_of(client *c)
 {
     const fc_resp_request *r = &c->request;
-    fc_slice *args = args_room(c->s, r->argc);
+    fc_slice *args = kvs_reserve_args(c->s, r->argc);
     for (uint32_t i = 0; args && i < r->argc; i++)
         args[i] = (fc_slice){r->base + r->args[i].off, r->args[i].len};
     return args;
@@ -314,96 +315,100 @@ static bool is_http(const fc_slice *args, uint32_t argc)
     return is_http_word(args[0]) || (argc == 3 && has_prefix(args[2], "http/"));
 }
 
-/* An error has its place among the answers. False: it has to wait for those before it. */
-static bool refuse(client *c, const fc_command *command, const char *why, const fc_slice *args, uint32_t argc)
+/* Replies with an error. Returns false if the error must wait for the replies to earlier commands. */
+static bool reject(client *c, const fc_command *command, const char *reason, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     size_t from = out->n;
-    if (c->unanswered) {
-        client_hold(c, HELD_ORDER);
+    if (c->pending) {
+        kvs_client_hold(c, HELD_ORDER);
         return false;
     }
     if ((!command || !has_arity(command, argc)) && is_http(args, argc)) {
         c->s->stats.http_requests++;
-        client_close_soon(c);
+        kvs_client_close_after_reply(c);
         return true;
     }
-    if (!command && !why)
+    if (!command && !reason)
         put_unknown(out, args, argc);
     else if (command && !has_arity(command, argc))
-        answer_error(out, "ERR wrong number of arguments for '%s' command", command->name);
-    else if (why == SUBSCRIBED)
-        answer_error(out, SUBSCRIBED, command->name);
+        kvs_reply_error(out, "ERR wrong number of arguments for '%s' command", command->name);
+    else if (reason == SUBSCRIBED)
+        kvs_reply_error(out, SUBSCRIBED, command->name);
     else
-        fc_resp_put_error(out, why, strlen(why));
-    count_error(c->s, command, from, true);
-    c->spoilt = true;
+        fc_resp_put_error(out, reason, strlen(reason));
+    kvs_count_error(c->s, command, from, true);
+    c->transaction_failed = true;
     return true;
 }
 
-/* Which shard? NULL: the request is dealt with; *done: what that came to. */
+/* Returns the shard for a request and sets *mode. Returns NULL if the request was handled here (*done is true) or must
+ * wait (*done is false). */
 static shard *find_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, levels wanted,
-                         source *from, bool *done)
+                         exec_mode *mode, bool *done)
 {
     server *s = c->s;
     bool writes = command->flags & FC_COMMAND_WRITES;
-    if (FC_LIKELY(s->alone != NULL)) {
-        *from = source_of(c, s->alone, writes, wanted.read);
-        return s->alone;
+    if (FC_LIKELY(s->standalone != NULL)) {
+        *mode = exec_mode_of(c, s->standalone, writes, wanted.read);
+        return s->standalone;
     }
     if (FC_UNLIKELY(s->wrong_cluster)) {
-        *done = refuse(c, command, WRONG_CLUSTER, args, argc);
+        *done = reject(c, command, WRONG_CLUSTER, args, argc);
         return NULL;
     }
     if (command->flags & FC_COMMAND_ALL) {
-        *done = c->transaction ? refuse(c, command, "ERR it is not about one slot, as transactions are", args, argc)
-                               : run_everywhere(c, command, args, argc);
+        *done = c->transaction ? reject(c, command,
+                                        "ERR Commands on the whole keyspace are not allowed in a cluster transaction, "
+                                        "which must use one slot",
+                                        args, argc)
+                               : kvs_run_cross_shard(c, command, args, argc);
         return NULL;
     }
-    route r = route_command(c, command, args, argc);
-    *from = r.why ? FROM_OTHERS : source_of(c, r.to, writes, wanted.read);
-    if (*from == FROM_LATER) {
-        client_hold(c, HELD_ROOM);
+    route r = kvs_route_command(c, command, args, argc);
+    *mode = r.error ? EXEC_REDIRECT : exec_mode_of(c, r.shard, writes, wanted.read);
+    if (*mode == EXEC_WAIT) {
+        kvs_client_hold(c, HELD_RETRY);
         *done = false;
         return NULL;
     }
-    if (*from == FROM_OTHERS) {
-        *done = refuse(c, command, r.why ? r.why : route_elsewhere(s, r.slot), args, argc);
+    if (*mode == EXEC_REDIRECT) {
+        *done = reject(c, command, r.error ? r.error : kvs_redirect_error(s, r.slot), args, argc);
         return NULL;
     }
     if (c->transaction && r.slot != NO_SLOT)
         c->slot = r.slot;
-    return r.to;
+    return r.shard;
 }
 
 static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
-    source from;
+    exec_mode mode;
     bool done = true;
-    levels wanted = levels_of(c, command->first_key > 0 ? args[command->first_key] : (fc_slice){NULL, 0});
-    if (FC_UNLIKELY(c->s->settings.rules_count) && !has_one_place(command))
-        wanted = levels_raised(c, wanted, command, args, argc);
-    shard *sh = find_shard(c, command, args, argc, wanted, &from, &done);
+    levels wanted = kvs_levels_of(c, command->first_key > 0 ? args[command->first_key] : (fc_slice){NULL, 0});
+    if (FC_UNLIKELY(c->s->settings.rules_count) && !has_fixed_key(command))
+        wanted = kvs_strictest_levels(c, wanted, command, args, argc);
+    shard *sh = find_shard(c, command, args, argc, wanted, &mode, &done);
     if (!sh)
         return done;
     if (c->transaction)
-        return transaction_queue(c, command, args, argc);
-    if (!c->unanswered && from == FROM_HERE && !has_overdue_key(sh, command, args, argc)) {
-        if (command == c->s->get && get(c->s, sh, args[1]))
+        return kvs_transaction_queue(c, command, args, argc);
+    if (!c->pending && mode == EXEC_LOCAL && !kvs_has_overdue_key(sh, command, args, argc)) {
+        if (command == c->s->get && try_fast_get(c->s, sh, args[1]))
             return true;
         if (FC_LIKELY(!needs_interpreter(command, args))) {
             run_now(c, sh, command, args, argc);
             return true;
         }
     }
-    if (!c->unanswered && takes_or_waits(command) && keys_missing(sh, command, args, argc)) {
+    if (!c->pending && is_blocking_write(command) && kvs_keys_missing(sh, command, args, argc)) {
         run_now(c, sh, command, args, argc);
         return true;
     }
-    if (!gather(c, sh, command, ITEM_COMMAND, args, argc, wanted.write))
+    if (!kvs_enqueue_command(c, sh, command, ITEM_COMMAND, args, argc, wanted.write))
         return false;
-    if (command->flags & FC_COMMAND_BLOCKS) /* who knows when it is answered */
-        client_hold(c, HELD_ORDER);
+    if (command->flags & FC_COMMAND_BLOCKS) /* The command may block, so later requests must wait. */
+        kvs_client_hold(c, HELD_ORDER);
     return true;
 }
 
@@ -411,69 +416,70 @@ static bool run_keyed(client *c, const fc_command *command, fc_slice *args, uint
  * transaction. */
 static bool wait_for_script(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
-    const char *busy = script_busy_error(c->s);
+    const char *busy = kvs_script_busy_error(c->s);
     if (!busy) {
-        client_hold(c, HELD_ROOM);
+        kvs_client_hold(c, HELD_RETRY);
         return false;
     }
     if (!c->transaction || strcmp(command->name, "exec"))
-        return refuse(c, command, busy, args, argc);
-    answer_error(&c->s->out, "EXECABORT Transaction discarded because of: %s", busy);
-    transaction_end(c);
-    watches_end(c);
+        return reject(c, command, busy, args, argc);
+    kvs_reply_error(&c->s->out, "EXECABORT Transaction discarded because of: %s", busy);
+    kvs_transaction_end(c);
+    kvs_unwatch_all(c);
     return true;
 }
 
-static bool carry_out(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
+static bool dispatch(client *c, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
-    const own_command *own = own_of(command);
-    const char *why = NULL;
-    if (FC_UNLIKELY(s->refused_count) && c->authenticated && (why = find_prefix_refusal(s, command, args, argc)))
-        return refuse(c, command, why, args, argc);
-    if (FC_UNLIKELY(s->available != NULL) && c->authenticated && (c->protocol > 2 || !subscriptions(c)) &&
-        is_available(s, command, args, argc) && !is_http_word(args[0]))
-        return s->wrong_cluster ? refuse(c, command, WRONG_CLUSTER, args, argc) : run_available(c, args, argc);
+    const server_command *handler = as_server_command(command);
+    const char *reason = NULL;
+    if (FC_UNLIKELY(s->refused_count) && c->authenticated && (reason = kvs_find_prefix_error(s, command, args, argc)))
+        return reject(c, command, reason, args, argc);
+    if (FC_UNLIKELY(s->leaderless != NULL) && c->authenticated && (c->protocol > 2 || !kvs_subscription_count(c)) &&
+        kvs_has_leaderless_key(s, command, args, argc) && !is_http_word(args[0]))
+        return s->wrong_cluster ? reject(c, command, WRONG_CLUSTER, args, argc) : kvs_leaderless_run(c, args, argc);
     if (FC_UNLIKELY(!command || !has_arity(command, argc) ||
-                    (why = why_not(c, command, own ? own->flags : 0, args, argc))))
-        return refuse(c, command, why, args, argc);
-    if (FC_UNLIKELY(s->paused_until_ms) && is_paused(s, command)) {
-        client_hold(c, HELD_ROOM);
+                    (reason = check_admission(c, command, handler ? handler->flags : 0, args, argc))))
+        return reject(c, command, reason, args, argc);
+    if (FC_UNLIKELY(s->paused_until_ms) && kvs_is_paused(s, command)) {
+        kvs_client_hold(c, HELD_RETRY);
         return false;
     }
-    if (FC_UNLIKELY(s->scripting != NULL) && script_blocks(command, args, argc))
+    if (FC_UNLIKELY(s->scripting != NULL) && kvs_script_blocks(command, args, argc))
         return wait_for_script(c, command, args, argc);
-    if (c->transaction && own && !(own->flags & OWN_NOT_QUEUED))
-        return transaction_queue(c, command, args, argc);
-    return own ? run_own(c, own, args, argc) : run_keyed(c, command, args, argc);
+    if (c->transaction && handler && !(handler->flags & CMD_NOT_QUEUED))
+        return kvs_transaction_queue(c, command, args, argc);
+    return handler ? run_server_command(c, handler, args, argc) : run_keyed(c, command, args, argc);
 }
 
-bool handle_request(client *c)
+bool kvs_handle_request(client *c)
 {
     server *s = c->s;
     fc_slice *args = args_of(c);
     if (!args) {
-        PUT_ERROR(&s->out, "OOM no memory for so many arguments");
+        PUT_ERROR(&s->out, "OOM not enough memory for the command's arguments");
         return true;
     }
     uint32_t argc = c->request.argc;
-    const fc_command *command = command_find(args[0]);
-    if (FC_UNLIKELY(command && command->first_key >= (int)argc) && keyless_of(command))
-        command = &keyless_of(command)->c;
+    const fc_command *command = kvs_command_find(args[0]);
+    if (FC_UNLIKELY(command && command->first_key >= (int)argc) && kvs_find_keyless(command))
+        command = &kvs_find_keyless(command)->c;
     size_t from = s->out.n;
-    if (!carry_out(c, command, args, argc))
+    if (!dispatch(c, command, args, argc))
         return false;
     s->stats.commands++;
     c->last = command;
     if (s->out.n != from || s->out.failed)
-        client_answer_done(c, from);
+        kvs_client_finish_reply(c, from);
     uint64_t took_us;
     if (FC_LIKELY(command != NULL))
-        count_of(&s->counts, command)->asked++;
-    if (slow_look(s, command, &took_us) && (args = args_of(c))) /* anew: a transaction's have been there since */
-        slow_note(c, command, args, argc, took_us);
-    if (FC_UNLIKELY(s->alone && !s->alone->log && s->alone->gathering)) /* who waited for a key has it before anybody's
-                                                                           next command */
-        shard_propose(s->alone);
+        count_of(&s->counts, command)->received++;
+    /* The arguments are rebuilt because EXEC overwrites server.args. */
+    if (kvs_record_timing(s, command, &took_us) && (args = args_of(c)))
+        kvs_slowlog_add(c, command, args, argc, took_us);
+    /* Without a log, serve unblocked clients now, before any other command can take their data. */
+    if (FC_UNLIKELY(s->standalone && !s->standalone->log && s->standalone->open_batch))
+        kvs_shard_propose(s->standalone);
     return true;
 }

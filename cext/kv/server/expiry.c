@@ -11,67 +11,67 @@
 #define LOG_TIME_MS 250u /* minimum interval between entries that only carry the time */
 #define KEYS_MAX 64u     /* A command with more keys is assumed to name an overdue one. */
 
-static bool logs_time(const shard *sh) { return sh->s->host ? sh->replica.leads : sh->log && !sh->s->stats.error; }
+static bool logs_time(const shard *sh) { return sh->s->host ? sh->replica.is_leader : sh->log && !sh->s->stats.error; }
 
-void shard_set_time(shard *sh, uint64_t now_ms)
+void kvs_shard_set_time(shard *sh, uint64_t now_ms)
 {
     sh->written_ms = now_ms;
     fc_keyspace_set_time(sh->keyspace, now_ms);
 }
 
-uint64_t shard_read_time(shard *sh)
+uint64_t kvs_shard_read_time(shard *sh)
 {
     if (logs_time(sh))
         return sh->written_ms;
-    uint64_t now_ms = server_clock(sh->s);
-    if (sh == sh->s->alone && !sh->log && now_ms != sh->written_ms && !sh->s->scripting) {
+    uint64_t now_ms = kvs_clock_ms(sh->s);
+    if (sh == sh->s->standalone && !sh->log && now_ms != sh->written_ms && !sh->s->scripting) {
         if (now_ms < sh->written_ms)
-            clock_report_jump(sh->s, (int64_t)(now_ms - sh->written_ms));
-        shard_set_time(sh, now_ms);
+            kvs_clock_report_jump(sh->s, (int64_t)(now_ms - sh->written_ms));
+        kvs_shard_set_time(sh, now_ms);
     }
     return now_ms;
 }
 
-fc_call shard_call(shard *sh)
+fc_call kvs_shard_call(shard *sh)
 {
     server *s = sh->s;
-    return (fc_call){.now_ms = shard_read_time(sh),
-                     .clock_ms = server_clock(s),
-                     .chance = fc_hash_next(&s->chance),
+    return (fc_call){.now_ms = kvs_shard_read_time(sh),
+                     .clock_ms = kvs_clock_ms(s),
+                     .chance = fc_hash_next(&s->rng),
                      .index = sh->applied};
 }
 
-bool shard_may_have_overdue_keys(shard *sh)
+bool kvs_shard_may_have_overdue_keys(shard *sh)
 {
     uint64_t next_ms = fc_keyspace_next_expiry(sh->keyspace);
-    return next_ms != UINT64_MAX && logs_time(sh) && next_ms <= server_clock(sh->s) &&
-           sh->written_ms < server_clock(sh->s);
+    return next_ms != UINT64_MAX && logs_time(sh) && next_ms <= kvs_clock_ms(sh->s) &&
+           sh->written_ms < kvs_clock_ms(sh->s);
 }
 
-bool has_overdue_key(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_has_overdue_key(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
-    if (FC_LIKELY(!shard_may_have_overdue_keys(sh)))
+    if (FC_LIKELY(!kvs_shard_may_have_overdue_keys(sh)))
         return false;
-    int n = command_keys(command, args, argc, at, KEYS_MAX);
+    int n = kvs_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++)
-        if (fc_keyspace_is_overdue(sh->keyspace, args[at[i]], server_clock(sh->s)))
+        if (fc_keyspace_is_overdue(sh->keyspace, args[at[i]], kvs_clock_ms(sh->s)))
             return true;
     return n == (int)KEYS_MAX;
 }
 
-void shard_log_time(shard *sh)
+void kvs_shard_log_time(shard *sh)
 {
-    uint64_t now_ms = server_clock(sh->s);
+    uint64_t now_ms = kvs_clock_ms(sh->s);
     if (!logs_time(sh)) {
-        shard_read_time(sh);
+        kvs_shard_read_time(sh);
         return;
     }
     bool rewinds = now_ms + LOG_TIME_MS < sh->written_ms;
-    bool expires = now_ms >= sh->written_ms + LOG_TIME_MS && shard_may_have_overdue_keys(sh);
-    batch *b = (rewinds || expires) && !shard_is_busy(sh) ? shard_gathering(sh) : NULL;
-    if (b && batch_begin_entry(sh->s, b)) {
+    bool expires = now_ms >= sh->written_ms + LOG_TIME_MS && kvs_shard_may_have_overdue_keys(sh);
+    batch *b = (rewinds || expires) && !shard_is_busy(sh) ? kvs_shard_open_batch(sh) : NULL;
+    if (b && kvs_batch_begin_entry(sh->s, b)) {
         b->write = FC_KV_FLUSHED;
-        shard_propose_soon(sh);
+        kvs_shard_propose_soon(sh);
     }
 }

@@ -31,16 +31,16 @@ static const char *skip_transaction_header(const char *p, const char *end)
 static int find_script(void *ctx, const fc_wal_record *record)
 {
     (void)ctx;
-    if (record->type != KV_RECORD || record->payload.n < ENTRY_HEAD)
+    if (record->type != KV_RECORD || record->payload.n < ENTRY_HEADER_BYTES)
         return 0;
-    const char *p = record->payload.p + ENTRY_HEAD, *end = record->payload.p + record->payload.n;
+    const char *p = record->payload.p + ENTRY_HEADER_BYTES, *end = record->payload.p + record->payload.n;
     for (uint32_t argc; p && p < end && (p = fc_get_varint32(p, end, &argc));) {
         fc_slice first[ONCE_INNER + 1] = {{"", 0}, {"", 0}, {"", 0}, {"", 0}}, later;
         if (argc == 0)
             p = skip_transaction_header(p, end);
         for (uint32_t i = 0; p && i < (argc & ~ENTRY_WAITED); i++)
             p = read_text(p, end, i <= ONCE_INNER ? &first[i] : &later);
-        if (p && needs_interpreter(command_find(first[0]), first))
+        if (p && needs_interpreter(kvs_command_find(first[0]), first))
             return -EILSEQ;
     }
     return 0;
@@ -49,23 +49,23 @@ static int find_script(void *ctx, const fc_wal_record *record)
 static int note_snapshot(void *ctx, const char *name)
 {
     uint64_t *position = ctx;
-    copy_id id;
-    if (copies_read_name(name, &id) && id.position > *position)
+    snapshot_id id;
+    if (kvs_snapshot_parse_name(name, &id) && id.position > *position)
         *position = id.position;
     return 0;
 }
 
-/* Opening the log reports it. */
+/* Corruption is reported later, when the log is opened. */
 static void ignore_damage(void *ctx, const char *name, uint64_t offset, const char *what)
 {
     (void)ctx, (void)name, (void)offset, (void)what;
 }
 
-int old_log_check(fc_disk *disk, fc_kv_trouble *trouble)
+int kvs_legacy_log_check(fc_disk *disk, fc_kv_trouble *diagnostic)
 {
     fc_wal_scan *scan;
     uint64_t snapshot = 0;
-    bool is_old = data_dir_has(disk, "node") && !data_dir_has(disk, "wal.state");
+    bool is_old = kvs_data_dir_has(disk, "node") && !kvs_data_dir_has(disk, "wal.state");
     if (!is_old || fc_disk_list(disk, "", note_snapshot, &snapshot) != 0 || fc_wal_scan_open(disk, &scan) != 0)
         return 0;
     int result;
@@ -76,7 +76,7 @@ int old_log_check(fc_disk *disk, fc_kv_trouble *trouble)
     fc_wal_scan_close(scan);
     if (result != -EILSEQ)
         return 0;
-    snprintf(trouble->text, sizeof trouble->text,
+    snprintf(diagnostic->text, sizeof diagnostic->text,
              "the write-ahead log has an older format that contains Lua scripts. Start the version that wrote it, "
              "disconnect all applications, send SAVE, and stop it. This version can then open the directory");
     return result;

@@ -18,8 +18,8 @@ fc_kv_replay *fc_kv_replay_new(uint32_t group)
     fc_kv_replay *r = group < FC_KV_GROUPS_MAX ? calloc(1, sizeof *r) : NULL;
     if (!r)
         return NULL;
-    r->s = server_new(NULL, &(fc_kv_settings){.output_bytes = REPLY_BYTES_MAX});
-    r->sh = r->s ? shard_new(r->s, group) : NULL;
+    r->s = kvs_server_new(NULL, &(fc_kv_settings){.output_bytes = REPLY_BYTES_MAX});
+    r->sh = r->s ? kvs_shard_new(r->s, group) : NULL;
     if (r->sh)
         return r;
     fc_kv_replay_free(r);
@@ -34,36 +34,36 @@ void fc_kv_replay_free(fc_kv_replay *r)
 }
 
 /* Moves past a damaged block. Its stored checksum continues the chain. False: the next block cannot be found. */
-static bool skip_block(copy_reader *reader)
+static bool skip_block(snapshot_reader *reader)
 {
-    char mark[COPY_MARK_BYTES];
-    if (fc_file_read(reader->file, mark, sizeof mark, reader->head.bytes) != 0)
+    char mark[BLOCK_HEADER_BYTES];
+    if (fc_file_read(reader->file, mark, sizeof mark, reader->header.bytes) != 0)
         return false;
-    uint64_t next = reader->head.bytes + sizeof mark + fc_get32(mark);
+    uint64_t next = reader->header.bytes + sizeof mark + fc_get32(mark);
     if ((int64_t)next >= fc_file_size(reader->file))
         return false;
     reader->crc = fc_crc32c_unmask(fc_get32(mark + 4));
-    reader->head.bytes = next;
+    reader->header.bytes = next;
     return true;
 }
 
-static int load_blocks(copy_reader *reader, fc_keyspace *k, fc_kv_snapshot_report *report)
+static int load_blocks(snapshot_reader *reader, fc_keyspace *k, fc_kv_snapshot_report *report)
 {
     for (;;) {
-        uint64_t at = reader->head.bytes;
+        uint64_t at = reader->header.bytes;
         size_t used;
-        int more = copy_reader_next(reader);
+        int more = kvs_snapshot_reader_next(reader);
         if (more == 0)
             return 0;
-        if (more == 1 && fc_keyspace_load(k, reader->piece.p, reader->piece.len, &used) == 0)
+        if (more == 1 && fc_keyspace_load(k, reader->block.p, reader->block.len, &used) == 0)
             continue;
         if (more < 0 && more != -EILSEQ && more != -EIO)
             return more;
         bool found = more == 1 || skip_block(reader);
-        int64_t lost = (found ? (int64_t)reader->head.bytes : fc_file_size(reader->file)) - (int64_t)at;
+        int64_t lost = (found ? (int64_t)reader->header.bytes : fc_file_size(reader->file)) - (int64_t)at;
         if (!report->lost_bytes)
-            report->damaged_at = at > COPY_HEAD_BYTES ? at : 0;
-        report->lost_bytes += lost > 0 ? (uint64_t)lost : COPY_MARK_BYTES;
+            report->damaged_at = at > SNAPSHOT_HEADER_BYTES ? at : 0;
+        report->lost_bytes += lost > 0 ? (uint64_t)lost : BLOCK_HEADER_BYTES;
         if (!found)
             return 0;
         fc_keyspace_load_gap(k);
@@ -72,21 +72,21 @@ static int load_blocks(copy_reader *reader, fc_keyspace *k, fc_kv_snapshot_repor
 
 int fc_kv_replay_load(fc_kv_replay *r, fc_disk *disk, const char *name, fc_kv_snapshot_report *report)
 {
-    copy_reader reader;
-    int error = copy_reader_open(&reader, disk, name);
-    copy_head *head = &reader.head;
-    *report = (fc_kv_snapshot_report){.applied = head->applied, .keys = head->keys, .term = head->place.term};
-    head->bytes = COPY_HEAD_BYTES; /* A damaged header shows as a damaged first block. */
+    snapshot_reader reader;
+    int error = kvs_snapshot_reader_open(&reader, disk, name);
+    snapshot_header *header = &reader.header;
+    *report = (fc_kv_snapshot_report){.applied = header->applied, .keys = header->keys, .term = header->raft.term};
+    header->bytes = SNAPSHOT_HEADER_BYTES; /* A damaged header shows as a damaged first block. */
     if (error == 0 || error == -EILSEQ)
         error = load_blocks(&reader, r->sh->keyspace, report);
     if (report->lost_bytes && !report->damaged_at)
-        *head = (copy_head){.applied = fc_keyspace_index(r->sh->keyspace)};
-    copies_follow(r->sh, head);
-    copy_reader_close(&reader);
+        *header = (snapshot_header){.applied = fc_keyspace_index(r->sh->keyspace)};
+    kvs_snapshot_restore_position(r->sh, header);
+    kvs_snapshot_reader_close(&reader);
     return error;
 }
 
-int fc_kv_replay_apply(fc_kv_replay *r, fc_slice entry) { return batch_replay(r->sh, entry); }
+int fc_kv_replay_apply(fc_kv_replay *r, fc_slice entry) { return kvs_batch_replay(r->sh, entry); }
 
 fc_kv_replay_status fc_kv_replay_status_of(const fc_kv_replay *r)
 {
@@ -102,9 +102,9 @@ fc_slice fc_kv_replay_metadata(fc_kv_replay *r)
 
 int fc_kv_replay_save(fc_kv_replay *r, fc_disk *disk, uint64_t position, uint64_t voter)
 {
-    fc_raft_copy place = {.index = position, .term = 1, .members = {1, {{voter, FC_RAFT_VOTER}}}};
+    fc_raft_snapshot_meta raft = {.index = position, .term = 1, .members = {1, {{voter, FC_RAFT_VOTER}}}};
     r->s->disk = disk;
-    r->sh->decided = position;
-    r->sh->copied.place = voter ? place : (fc_raft_copy){0};
-    return copies_now(r->sh);
+    r->sh->committed = position;
+    r->sh->snapshot.raft = voter ? raft : (fc_raft_snapshot_meta){0};
+    return kvs_snapshot_save_blocking(r->sh);
 }

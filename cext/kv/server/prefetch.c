@@ -1,11 +1,11 @@
-/* Of a pipeline the keys of the next requests are fetched together: a command on a random key waits for memory twice,
- * and sixteen of them can wait at the same time. Nothing is decided here: a request that looks odd ends the look. */
+/* Prefetches the keys of pipelined requests. A lookup of a random key has two cache misses, and the misses of 16
+ * lookups can overlap. This is only an optimization, so scanning simply stops at any unusual request. */
 #include "internal.h"
 
-#define AHEAD 16u
-#define ARGS_MAX 8u /* longer requests have enough to do by themselves */
+#define PREFETCH_KEYS 16u
+#define ARGS_MAX 8u /* Requests with more arguments gain little from prefetching. */
 
-/* Digits and CR LF. NULL: there is something else, or not yet all. */
+/* Parses digits followed by CRLF. Returns the end, or NULL if the input is invalid or incomplete. */
 static const char *read_count(const char *p, const char *end, uint32_t *v)
 {
     for (*v = 0; p < end && *p >= '0' && *p <= '9' && *v < 1u << 20; p++)
@@ -13,7 +13,7 @@ static const char *read_count(const char *p, const char *end, uint32_t *v)
     return end - p >= 2 && *p == '\r' ? p + 2 : NULL;
 }
 
-/* The byte behind a request, whose first argument is its key in most cases. */
+/* Sets *key to a request's first argument, which is usually its key. Returns the end of the request, or NULL. */
 static const char *read_key(const char *p, const char *end, fc_slice *key)
 {
     uint32_t argc, n;
@@ -31,14 +31,14 @@ static const char *read_key(const char *p, const char *end, fc_slice *key)
     return p;
 }
 
-size_t look_ahead(const server *s, const char *p, size_t n)
+size_t kvs_prefetch_requests(const server *s, const char *p, size_t n)
 {
-    fc_slice keys[AHEAD];
+    fc_slice keys[PREFETCH_KEYS];
     uint32_t count = 0;
     const char *at = p, *end = p + n;
-    if (!s->alone)
+    if (!s->standalone)
         return n;
-    for (uint32_t i = 0; i < AHEAD && at < end; i++) {
+    for (uint32_t i = 0; i < PREFETCH_KEYS && at < end; i++) {
         keys[count].p = NULL;
         const char *next = read_key(at, end, &keys[count]);
         if (next == NULL)
@@ -46,16 +46,16 @@ size_t look_ahead(const server *s, const char *p, size_t n)
         count += keys[count].p != NULL;
         at = next;
     }
-    fc_keyspace_warm(s->alone->keyspace, keys, count);
+    fc_keyspace_warm(s->standalone->keyspace, keys, count);
     return (size_t)(at - p);
 }
 
-/* The same of an entry's commands, when the log is read again. A transaction ends the look. */
-const char *look_ahead_entry(const shard *sh, const char *p, const char *end)
+/* Scanning stops at a transaction. */
+const char *kvs_prefetch_entry(const shard *sh, const char *p, const char *end)
 {
-    fc_slice keys[AHEAD];
+    fc_slice keys[PREFETCH_KEYS];
     uint32_t count = 0;
-    while (count < AHEAD && p < end) {
+    while (count < PREFETCH_KEYS && p < end) {
         uint32_t argc, n;
         const char *at = fc_get_varint32(p, end, &argc);
         if (at == NULL || argc < 2 || argc > ARGS_MAX)

@@ -1,57 +1,57 @@
-/* Names, and who stands under each: a chained hash table whose entries go with their last member. */
+/* A chained hash table from names to lists of clients. An entry is removed together with its last client. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "internal.h"
 
-#define ROOM_FIRST 16u
+#define INITIAL_CAPACITY 16u
 
-static place **slot_of(const roster *r, uint64_t hash) { return &r->slots[hash & (r->room - 1)]; }
+static registry_entry **slot_of(const registry *r, uint64_t hash) { return &r->slots[hash & (r->capacity - 1)]; }
 
-static place *find(const roster *r, uint64_t hash, fc_slice name)
+static registry_entry *find(const registry *r, uint64_t hash, fc_slice name)
 {
     if (!r->count)
         return NULL;
-    for (place *p = *slot_of(r, hash); p; p = p->next)
+    for (registry_entry *p = *slot_of(r, hash); p; p = p->next)
         if (p->hash == hash && p->n == name.n && !memcmp(p->name, name.p, name.n))
             return p;
     return NULL;
 }
 
-place *roster_find(const server *s, roster_kind kind, fc_slice name)
+registry_entry *kvs_registry_find(const server *s, registry_kind kind, fc_slice name)
 {
-    const roster *r = &s->rosters[kind];
+    const registry *r = &s->registries[kind];
     return r->count ? find(r, fc_hash(&s->hash_key, name.p, name.n), name) : NULL;
 }
 
-static bool widen(roster *r)
+static bool grow(registry *r)
 {
-    uint32_t room = r->room ? r->room * 2 : ROOM_FIRST;
-    roster wider = {.slots = calloc(room, sizeof(place *)), .room = room, .count = r->count};
-    if (!wider.slots)
+    uint32_t capacity = r->capacity ? r->capacity * 2 : INITIAL_CAPACITY;
+    registry grown = {.slots = calloc(capacity, sizeof(registry_entry *)), .capacity = capacity, .count = r->count};
+    if (!grown.slots)
         return false;
-    for (uint32_t i = 0; i < r->room; i++)
-        for (place *p = r->slots[i], *next; p; p = next) {
+    for (uint32_t i = 0; i < r->capacity; i++)
+        for (registry_entry *p = r->slots[i], *next; p; p = next) {
             next = p->next;
-            place **slot = slot_of(&wider, p->hash);
+            registry_entry **slot = slot_of(&grown, p->hash);
             p->next = *slot;
             *slot = p;
         }
     free(r->slots);
-    *r = wider;
+    *r = grown;
     return true;
 }
 
-static place *add(roster *r, uint64_t hash, fc_slice name)
+static registry_entry *add(registry *r, uint64_t hash, fc_slice name)
 {
-    if (r->count == r->room && !widen(r) && !r->room)
-        return NULL; /* a table that stays narrow is slow and right */
-    place *p = malloc(sizeof *p + name.n);
+    if (r->count == r->capacity && !grow(r) && !r->capacity)
+        return NULL; /* A failed resize is an error only if there is no table yet; an overfull table still works. */
+    registry_entry *p = malloc(sizeof *p + name.n);
     if (!p)
         return NULL;
-    place **slot = slot_of(r, hash);
-    *p = (place){.next = *slot, .hash = hash, .n = (uint32_t)name.n};
+    registry_entry **slot = slot_of(r, hash);
+    *p = (registry_entry){.next = *slot, .hash = hash, .n = (uint32_t)name.n};
     if (name.n)
         memcpy(p->name, name.p, name.n);
     *slot = p;
@@ -59,94 +59,94 @@ static place *add(roster *r, uint64_t hash, fc_slice name)
     return p;
 }
 
-static void drop(roster *r, place *p)
+static void drop(registry *r, registry_entry *p)
 {
-    place **at = slot_of(r, p->hash);
+    registry_entry **at = slot_of(r, p->hash);
     while (*at != p)
         at = &(*at)->next;
     *at = p->next;
     free(p);
     if (--r->count == 0)
-        roster_free(r);
+        kvs_registry_free(r);
 }
 
-/* Whichever list is shorter: neither a client of many channels nor a channel of many clients costs others their time.
- */
-static member *member_of(const client *c, roster_kind kind, const place *p)
+/* Searches the shorter of the two lists, so that neither a client with many channels nor a channel with many clients
+ * makes the lookup slow. */
+static membership *find_membership(const client *c, registry_kind kind, const registry_entry *p)
 {
-    if (p->count < c->joined[kind].count) {
-        for (member *m = p->first; m; m = m->next)
-            if (m->who == c)
+    if (p->count < c->memberships[kind].count) {
+        for (membership *m = p->first; m; m = m->next)
+            if (m->client == c)
                 return m;
     } else {
-        for (member *m = c->joined[kind].first; m; m = m->sibling)
-            if (m->at == p)
+        for (membership *m = c->memberships[kind].first; m; m = m->client_next)
+            if (m->entry == p)
                 return m;
     }
     return NULL;
 }
 
-int roster_join(client *c, roster_kind kind, fc_slice name)
+int kvs_registry_add(client *c, registry_kind kind, fc_slice name)
 {
-    roster *r = &c->s->rosters[kind];
+    registry *r = &c->s->registries[kind];
     uint64_t hash = fc_hash(&c->s->hash_key, name.p, name.n);
-    place *p = find(r, hash, name);
-    if (p && member_of(c, kind, p))
+    registry_entry *p = find(r, hash, name);
+    if (p && find_membership(c, kind, p))
         return 0;
-    member *m = malloc(sizeof *m);
+    membership *m = malloc(sizeof *m);
     if (m && !p)
         p = add(r, hash, name);
     if (!m || !p) {
         free(m);
         return -ENOMEM;
     }
-    joined *mine = &c->joined[kind];
-    *m = (member){.who = c, .at = p, .prev = p->last, .sibling = mine->first};
+    membership_list *list = &c->memberships[kind];
+    *m = (membership){.client = c, .entry = p, .prev = p->last, .client_next = list->first};
     if (p->last)
         p->last->next = m;
     else
         p->first = m;
     p->last = m;
     p->count++;
-    if (mine->first)
-        mine->first->brother = m;
-    mine->first = m;
-    mine->count++;
+    if (list->first)
+        list->first->client_prev = m;
+    list->first = m;
+    list->count++;
     return 1;
 }
 
-static void leave(client *c, roster_kind kind, member *m)
+static void remove_membership(client *c, registry_kind kind, membership *m)
 {
-    place *p = m->at;
-    joined *mine = &c->joined[kind];
+    registry_entry *p = m->entry;
+    membership_list *list = &c->memberships[kind];
     *(m->prev ? &m->prev->next : &p->first) = m->next;
     *(m->next ? &m->next->prev : &p->last) = m->prev;
-    *(m->brother ? &m->brother->sibling : &mine->first) = m->sibling;
-    if (m->sibling)
-        m->sibling->brother = m->brother;
-    mine->count--;
+    *(m->client_prev ? &m->client_prev->client_next : &list->first) = m->client_next;
+    if (m->client_next)
+        m->client_next->client_prev = m->client_prev;
+    list->count--;
     free(m);
     if (--p->count == 0)
-        drop(&c->s->rosters[kind], p);
+        drop(&c->s->registries[kind], p);
 }
 
-bool roster_leave(client *c, roster_kind kind, fc_slice name)
+bool kvs_registry_remove(client *c, registry_kind kind, fc_slice name)
 {
-    place *p = roster_find(c->s, kind, name);
-    member *m = p ? member_of(c, kind, p) : NULL;
+    registry_entry *p = kvs_registry_find(c->s, kind, name);
+    membership *m = p ? find_membership(c, kind, p) : NULL;
     if (m)
-        leave(c, kind, m);
+        remove_membership(c, kind, m);
     return m != NULL;
 }
 
-void roster_leave_all(client *c, roster_kind kind)
+void kvs_registry_remove_all(client *c, registry_kind kind)
 {
-    while (c->joined[kind].first)
-        leave(c, kind, c->joined[kind].first);
+    while (c->memberships[kind].first)
+        remove_membership(c, kind, c->memberships[kind].first);
 }
 
-void roster_free(roster *r)
+void kvs_registry_free(registry *r)
 {
     free(r->slots);
-    *r = (roster){0};
+    *r = (registry){0};
 }

@@ -1,4 +1,4 @@
-/* roster.h - names and who stands under each: subscribers of channels, clients that wait for keys. */
+/* Maps names to clients: channels to their subscribers, and keys to the clients that are blocked on them. */
 #ifndef FC_KV_SERVER_REGISTRY_H
 #define FC_KV_SERVER_REGISTRY_H
 
@@ -6,42 +6,42 @@
 
 typedef struct fc_kvserver server;
 typedef struct client client;
-typedef struct place place;
+typedef struct registry_entry registry_entry;
 
-typedef struct member { /* a client under a name */
-    client *who;
-    place *at;
-    struct member *next, *prev;       /* under the name, in the order they came */
-    struct member *sibling, *brother; /* of the client: the next and the one before */
-} member;
+typedef struct membership { /* Links one client to one name. */
+    client *client;
+    registry_entry *entry;
+    struct membership *next, *prev;               /* Other clients with this name, in order of arrival. */
+    struct membership *client_next, *client_prev; /* Other names of this client. */
+} membership;
 
-struct place {
-    place *next;
+struct registry_entry {
+    registry_entry *next;
     uint64_t hash;
-    member *first, *last;
+    membership *first, *last;
     uint32_t count;
     uint32_t n;
     char name[];
 };
 
-typedef struct roster {
-    place **slots; /* a power of two of them; NULL: it is empty */
-    uint32_t room, count;
-} roster;
+typedef struct registry {
+    registry_entry **slots; /* Hash buckets, a power of two in number. NULL if the registry is empty. */
+    uint32_t capacity, count;
+} registry;
 
-typedef struct joined { /* of one client */
-    member *first;
+typedef struct membership_list { /* The names of one client. */
+    membership *first;
     uint32_t count;
-} joined;
+} membership_list;
 
-typedef enum roster_kind { CHANNELS, PATTERNS, SHARD_CHANNELS, WAITED_KEYS, ROSTERS } roster_kind;
+typedef enum registry_kind { CHANNELS, PATTERNS, SHARD_CHANNELS, BLOCKING_KEYS, REGISTRY_KINDS } registry_kind;
 
-place *roster_find(const server *s, roster_kind kind, fc_slice name);
-/* 1; 0: it was there already; -ENOMEM. */
-int roster_join(client *c, roster_kind kind, fc_slice name);
-bool roster_leave(client *c, roster_kind kind, fc_slice name);
-void roster_leave_all(client *c, roster_kind kind);
-void roster_free(roster *r);
-static inline fc_slice place_name(const place *p) { return (fc_slice){p->name, p->n}; }
+registry_entry *kvs_registry_find(const server *s, registry_kind kind, fc_slice name);
+/* Registers the client under `name`. Returns 1, 0 if it was already registered, or -ENOMEM. */
+int kvs_registry_add(client *c, registry_kind kind, fc_slice name);
+bool kvs_registry_remove(client *c, registry_kind kind, fc_slice name);
+void kvs_registry_remove_all(client *c, registry_kind kind);
+void kvs_registry_free(registry *r);
+static inline fc_slice registry_entry_name(const registry_entry *p) { return (fc_slice){p->name, p->n}; }
 
 #endif

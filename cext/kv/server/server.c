@@ -1,4 +1,4 @@
-/* Beginning and end: what is on the disk becomes a keyspace, listeners become clients, and all of it goes in order. */
+/* The server's lifecycle: recovery from disk, listeners, periodic maintenance, shutdown and statistics. */
 #include <errno.h>
 #include <inttypes.h>
 #include <malloc.h>
@@ -17,44 +17,46 @@
 
 #define IN_BYTES 65536u
 #define ACCEPT_BATCH 16
-#define ACCEPT_BACKOFF_MS 100  /* out of descriptors: the kernel's queue holds the clients meanwhile */
-#define SWEEP_NS 1000000u      /* of that */
-#define ENTRY_EXTRA (2u << 20) /* an entry may have this much before a request that is as long as allowed */
-#define OUT_KEPT (1u << 20)
-#define FLIGHT_BYTES_MAX (16u << 20)
-#define LEFT_MS 100u /* a client who says nothing for so long has gone where he was sent */
+#define ACCEPT_BACKOFF_MS 100  /* Pause after running out of descriptors. New clients wait in the listen backlog. */
+#define SWEEP_NS 1000000u      /* Time budget for removing expired keys in each housekeeping run. */
+#define ENTRY_EXTRA (2u << 20) /* Space for the commands that precede a maximum-size request in an entry. */
+#define OUT_RETAINED_BYTES (1u << 20)
+#define WAITING_BYTES_MAX (16u << 20)
+#define DRAIN_IDLE_MS \
+    100u /* During a drain, a client that is idle for this long is assumed to have moved to another node. */
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
-/* Among several nodes: the number. Else 160 bits of chance, which are no such number. */
+/* Formats the node's name: the zero-padded ID in a cluster, and 160 random bits on a standalone node. */
 static int make_name(const server *s, char name[41])
 {
-    uint64_t chance[3] = {0, 0, s->settings.id};
-    if (!s->settings.id && getrandom(chance, sizeof chance, 0) != sizeof chance)
+    uint64_t entropy[3] = {0, 0, s->settings.id};
+    if (!s->settings.id && getrandom(entropy, sizeof entropy, 0) != sizeof entropy)
         return -EIO;
-    snprintf(name, 41, "%08" PRIx32 "%016" PRIx64 "%016" PRIx64, (uint32_t)chance[0], chance[1], chance[2]);
+    snprintf(name, 41, "%08" PRIx32 "%016" PRIx64 "%016" PRIx64, (uint32_t)entropy[0], entropy[1], entropy[2]);
     return 0;
 }
 
-/* The log of one is not that of another. */
-static int check_node(const server *s, fc_kv_trouble *trouble)
+/* Fails if the data directory belongs to a different node. */
+static int check_node(const server *s, fc_kv_trouble *diagnostic)
 {
-    bool shares = !strncmp(s->node, "000000000000000000000000", 24);
-    uint64_t id = shares ? strtoull(s->node + 24, NULL, 16) : 0;
+    bool in_cluster = !strncmp(s->node, "000000000000000000000000", 24);
+    uint64_t id = in_cluster ? strtoull(s->node + 24, NULL, 16) : 0;
     if (id == s->settings.id)
         return 0;
-    if (shares)
-        snprintf(trouble->text, sizeof trouble->text,
+    if (in_cluster)
+        snprintf(diagnostic->text, sizeof diagnostic->text,
                  "this directory belongs to node %" PRIu64 " of a cluster; start it with its cluster settings. To move "
                  "the keys to a standalone node, use `fastcore kv backup` and `fastcore kv restore`",
                  id);
     else
-        snprintf(trouble->text, sizeof trouble->text, "these are the keys of a node that stands alone");
+        snprintf(diagnostic->text, sizeof diagnostic->text,
+                 "this directory belongs to a standalone node and cannot be opened in cluster mode");
     return -EINVAL;
 }
 
-/* -ENOENT: this folder has had no node yet. */
-static int read_node(server *s, fc_kv_trouble *trouble)
+/* Reads and checks the `node` file. Returns -ENOENT if the directory is new. */
+static int read_node_file(server *s, fc_kv_trouble *diagnostic)
 {
     fc_file *file;
     int error = fc_disk_file(s->disk, "node", FC_FILE_READ, &file);
@@ -62,15 +64,15 @@ static int read_node(server *s, fc_kv_trouble *trouble)
         return error;
     error = fc_file_read(file, s->node, 40, 0);
     fc_file_close(file);
-    return error ? error : check_node(s, trouble);
+    return error ? error : check_node(s, diagnostic);
 }
 
-static int make_node(server *s)
+static int create_node_file(server *s)
 {
     fc_file *file;
-    int named = make_name(s, s->node);
-    if (named)
-        return named;
+    int name_error = make_name(s, s->node);
+    if (name_error)
+        return name_error;
     fc_disk_remove(s->disk, "node~");
     int error = fc_disk_file(s->disk, "node~", FC_FILE_CREATE, &file);
     if (error)
@@ -84,133 +86,134 @@ static int make_node(server *s)
     return error ? error : fc_disk_sync_dir(s->disk, "");
 }
 
-static int open_wal(server *s, fc_wal_report *recovery, fc_kv_trouble *trouble)
+static int open_wal(server *s, fc_wal_report *recovery, fc_kv_trouble *diagnostic)
 {
     fc_wal_options options = FC_WAL_OPTIONS;
     options.record_bytes_max = s->settings.request_bytes + ENTRY_EXTRA;
-    options.buffer_bytes_max = 2 * s->flight_bytes + 2 * options.record_bytes_max;
+    options.buffer_bytes_max = 2 * s->waiting_bytes_max + 2 * options.record_bytes_max;
     options.segment_bytes = s->settings.segment_bytes;
     while (options.segment_bytes < 2 * (uint64_t)options.record_bytes_max + 4096)
         options.segment_bytes *= 2;
     options.linger_ms = s->settings.linger_ms;
-    options.must_exist = data_dir_has(s->disk, "node");
+    options.must_exist = kvs_data_dir_has(s->disk, "node");
     options.recovery = recovery;
     options.ballast = s->settings.write != FC_KV_MEMORY;
     int error = fc_wal_open(s->disk, &options, &s->wal);
-    data_dir_report_log(error, recovery, trouble);
+    kvs_data_dir_report_log(error, recovery, diagnostic);
     return error;
 }
 
-/* What the log has decided since the copy. */
-static int replay(server *s, uint64_t position, fc_kv_trouble *trouble)
+/* Replays the log entries after the snapshot at `position`. */
+static int replay(server *s, uint64_t position, fc_kv_trouble *diagnostic)
 {
     fc_wal_reader *reader;
     fc_wal_record record = {.pos = position};
     fc_wal_report r;
     fc_wal_get_report(s->wal, &r);
     if (position > r.end || position < r.first) {
-        snprintf(trouble->text, sizeof trouble->text,
+        snprintf(diagnostic->text, sizeof diagnostic->text,
                  "the write-ahead log does not continue from the last snapshot, so a file is missing; " REPAIR_ADVICE);
         return -EILSEQ;
     }
     int error = fc_wal_reader_open(s->wal, position, &reader);
     while (!error && (error = fc_wal_reader_next(reader, &record)) == 1)
-        error = record.type == KV_RECORD && shard_replay(s->alone, record.pos, 0, record.payload) == 0 ? 0 : -EILSEQ;
+        error = record.type == KV_RECORD && kvs_shard_replay(s->standalone, record.pos, 0, record.payload) == 0
+                    ? 0
+                    : -EILSEQ;
     if (error)
-        snprintf(trouble->text, sizeof trouble->text, "cannot apply the log entry at position %llu: %s",
+        snprintf(diagnostic->text, sizeof diagnostic->text, "cannot apply the log entry at position %llu: %s",
                  (unsigned long long)record.pos,
                  error == -EILSEQ ? "it is malformed or has an unknown command" : fc_wal_strerror(error));
     else
         fc_wal_reader_close(reader);
-    s->alone->decided = s->alone->last_proposed = r.end;
+    s->standalone->committed = s->standalone->last_proposed = r.end;
     return error;
 }
 
-/* A folder that has had no node may bring a copy from another one, as a backup: the log begins here, and so must that.
- */
-static int adopt(server *s)
+/* A new directory may contain a snapshot restored from another node. Rewrite it at the position of the new log. */
+static int adopt_snapshot(server *s)
 {
-    s->alone->decided = s->alone->last_proposed = fc_wal_end(s->wal);
-    return copies_now(s->alone);
+    s->standalone->committed = s->standalone->last_proposed = fc_wal_end(s->wal);
+    return kvs_snapshot_save_blocking(s->standalone);
 }
 
-static int load_alone(server *s, fc_kv_trouble *trouble)
+static int load_standalone(server *s, fc_kv_trouble *diagnostic)
 {
     fc_wal_report log = {0};
-    int error = old_log_check(s->disk, trouble);
+    int error = kvs_legacy_log_check(s->disk, diagnostic);
     if (!error)
-        error = open_wal(s, &log, trouble);
+        error = open_wal(s, &log, diagnostic);
     if (error)
         return error;
-    int known = read_node(s, trouble);
-    if (known && known != -ENOENT)
-        return known;
-    s->alone = shard_new(s, 0);
-    error = s->alone ? copies_load(s, trouble) : -ENOMEM;
+    int node_error = read_node_file(s, diagnostic);
+    if (node_error && node_error != -ENOENT)
+        return node_error;
+    s->standalone = kvs_shard_new(s, 0);
+    error = s->standalone ? kvs_snapshot_load_all(s, diagnostic) : -ENOMEM;
     if (error)
         return error;
-    bool restored = known == -ENOENT && s->alone->copied.bytes > 0 && log.records == 0;
-    error = restored ? adopt(s) : replay(s, s->alone->copied.position, trouble);
-    return error || !known ? error : make_node(s);
+    bool restored = node_error == -ENOENT && s->standalone->snapshot.bytes > 0 && log.records == 0;
+    error = restored ? adopt_snapshot(s) : replay(s, s->standalone->snapshot.position, diagnostic);
+    return error || !node_error ? error : create_node_file(s);
 }
 
-/* The log is read on when it is known what of it counts: once there is a leader. */
-static int load_shared(server *s, fc_kv_trouble *trouble)
+/* Loads only the snapshots. Log entries are applied later, once a leader has established the commit index. */
+static int load_cluster_node(server *s, fc_kv_trouble *diagnostic)
 {
-    int known = read_node(s, trouble);
-    if (known && known != -ENOENT)
-        return known;
+    int node_error = read_node_file(s, diagnostic);
+    if (node_error && node_error != -ENOENT)
+        return node_error;
     s->groups = calloc(FC_KV_GROUPS_MAX, sizeof *s->groups);
     s->group_of = calloc(FC_CRC16_SLOTS, sizeof *s->group_of);
-    int error = s->groups && s->group_of ? replicas_open(s, trouble) : -ENOMEM;
+    int error = s->groups && s->group_of ? kvs_open_raft_host(s, diagnostic) : -ENOMEM;
     if (!error)
-        error = copies_load(s, trouble);
-    return error || !known ? error : make_node(s);
+        error = kvs_snapshot_load_all(s, diagnostic);
+    return error || !node_error ? error : create_node_file(s);
 }
 
-static void keep_house(fc_timer *timer, void *ctx);
+static void on_housekeeping(fc_timer *timer, void *ctx);
 
-static bool make_parts(server *s)
+static bool init_buffer_and_seeds(server *s)
 {
     s->in = malloc(IN_BYTES);
     return s->in && getrandom(&s->hash_key, sizeof s->hash_key, 0) == sizeof s->hash_key &&
-           getrandom(&s->chance, sizeof s->chance, 0) == sizeof s->chance;
+           getrandom(&s->rng, sizeof s->rng, 0) == sizeof s->rng;
 }
 
-server *server_new(fc_disk *disk, const fc_kv_settings *settings)
+server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
 {
     server *s = calloc(1, sizeof *s);
     if (!s)
         return NULL;
     s->disk = disk;
     s->settings = *settings;
-    s->flight_bytes = FLIGHT_BYTES_MAX;
-    if (s->flight_bytes > settings->segment_bytes / 4) /* room for it is kept on the disk */
-        s->flight_bytes = (uint32_t)(settings->segment_bytes / 4);
-    s->memory_capacity = memory_capacity();
-    s->tell.fn = on_tell;
-    fc_grow_init(&s->told, UINT32_MAX);
-    s->housekeeping.fn = keep_house;
+    s->waiting_bytes_max = WAITING_BYTES_MAX;
+    if (s->waiting_bytes_max > settings->segment_bytes / 4) /* The log reserves disk space for pending writes. */
+        s->waiting_bytes_max = (uint32_t)(settings->segment_bytes / 4);
+    s->memory_capacity = kvs_memory_capacity();
+    s->announce.fn = kvs_peers_on_announce;
+    fc_grow_init(&s->peer_message, UINT32_MAX);
+    s->housekeeping.fn = on_housekeeping;
     s->out = fc_resp_out_growing(settings->output_bytes, 2);
     s->get = fc_command_find((fc_slice){"get", 3});
-    if (make_parts(s))
+    if (init_buffer_and_seeds(s))
         return s;
     fc_kvserver_free(s);
     return NULL;
 }
 
-int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *trouble, fc_kvserver **out)
+int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *diagnostic, fc_kvserver **out)
 {
-    server *s = server_new(disk, settings);
-    trouble->text[0] = 0;
+    server *s = kvs_server_new(disk, settings);
+    diagnostic->text[0] = 0;
     if (!s)
         return -ENOMEM;
-    int error = settings->id ? load_shared(s, trouble) : load_alone(s, trouble);
+    int error = settings->id ? load_cluster_node(s, diagnostic) : load_standalone(s, diagnostic);
     if (!error)
-        error = available_open(s, trouble);
+        error = kvs_leaderless_open(s, diagnostic);
     if (error) {
-        if (!trouble->text[0])
-            snprintf(trouble->text, sizeof trouble->text, "%s",
+        if (!diagnostic->text[0])
+            snprintf(diagnostic->text, sizeof diagnostic->text, "%s",
                      error > -10000 ? strerror(-error) : fc_wal_strerror(error));
         fc_kvserver_free(s);
         return error;
@@ -219,17 +222,18 @@ int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_troubl
     return 0;
 }
 
-/* glibc keeps small pieces that are freed as they are, and joins them all when a large one comes or goes: after a
- * million deleted members that command stood still for 30 ms. Joined at once, each takes some 10 ns more. */
-static void join_freed_memory(void)
+/* glibc keeps small freed chunks in fastbins and coalesces all of them when a large chunk is allocated or freed. After
+ * a million deletions, that stalled one command for 30 ms. Without fastbins, each free costs about 10 ns more. */
+static void disable_fastbins(void)
 {
 #ifdef M_MXFAST
     mallopt(M_MXFAST, 0);
 #endif
 }
 
-/* glibc gives each thread a heap, which grows by one mprotect a page, and what is freed there no other thread takes.
- * Keys are loaded by other threads than the one that serves them: with 1 GB that cost a second, and 280 MB for good. */
+/* glibc gives each thread an arena, which grows by one mprotect call per page and whose free memory other threads do
+ * not reuse. Keys are loaded and served by different threads, so with 1 GB of data the arenas cost one second and
+ * permanently wasted 280 MB. */
 void fc_kvserver_use_one_heap(void)
 {
 #ifdef M_ARENA_MAX
@@ -239,19 +243,20 @@ void fc_kvserver_use_one_heap(void)
 
 int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
 {
-    join_freed_memory();
+    disable_fastbins();
     s->loop = loop;
     fc_loop_touch(loop);
     int error = s->host ? fc_raft_host_start(s->host, loop) : make_name(s, s->replication_id);
     if (error)
         return error;
-    if (s->alone && s->settings.write != FC_KV_MEMORY && !(s->alone->log = log_of_wal(s->alone, s->wal)))
+    if (s->standalone && s->settings.write != FC_KV_MEMORY &&
+        !(s->standalone->log = kvs_standalone_log_new(s->standalone, s->wal)))
         return -EMFILE;
-    s->started_ms = s->copied_ms = fc_loop_now_ms(loop);
-    error = available_start(s);
+    s->started_ms = s->last_snapshot_ms = fc_loop_now_ms(loop);
+    error = kvs_leaderless_start(s);
     if (error)
         return error;
-    fc_loop_timer(loop, &s->housekeeping, fc_loop_now_ms(loop) + KEEP_HOUSE_MS);
+    fc_loop_timer(loop, &s->housekeeping, fc_loop_now_ms(loop) + HOUSEKEEPING_MS);
     return 0;
 }
 
@@ -282,7 +287,7 @@ static void on_accept(fc_loop *loop, fc_io *io, uint32_t events)
             break;
         }
         s->stats.connections++;
-        if (s->stats.clients >= s->settings.clients_max || client_open(s, fd, &peer, l->securer) < 0)
+        if (s->stats.clients >= s->settings.clients_max || kvs_client_open(s, fd, &peer, l->securer) < 0)
             fc_reject(loop, fd, rejection);
     }
     s->stats.refused += loop->stats.rejected - rejected;
@@ -316,77 +321,77 @@ void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id)
     if (!s->host)
         return;
     fc_raft_host_drop_peer(s->host, id);
-    nodes_forget(s, id);
+    kvs_peers_remove(s, id);
 }
 
-/* --- from time to time -------------------------------------------------------------------------------------------- */
+/* --- housekeeping */
 
-static bool wants_copy(const shard *sh)
+static bool is_snapshot_due(const shard *sh)
 {
     const server *s = sh->s;
-    uint64_t since = sh->decided_bytes - sh->copied_bytes;
-    if (sh->applied == sh->copied.applied)
+    uint64_t since = sh->applied_bytes - sh->applied_bytes_at_snapshot;
+    if (sh->applied == sh->snapshot.applied)
         return false;
     if (!sh->log)
-        return fc_loop_now_ms(s->loop) >= s->copied_ms + s->settings.copy_every_ms;
-    return since >= s->settings.copy_log_bytes / s->shards_end && since >= sh->copied.bytes;
+        return fc_loop_now_ms(s->loop) >= s->last_snapshot_ms + s->settings.copy_every_ms;
+    return since >= s->settings.copy_log_bytes / s->shards_end && since >= sh->snapshot.bytes;
 }
 
-/* One after the other: a copy takes its time, and a thread. */
-static void copy_next(server *s)
+/* Starts the next snapshot that is due. Only one runs at a time, because each needs a thread and event loop time. */
+static void start_next_snapshot(server *s)
 {
-    if (fc_monotonic_ns() / FC_NS_PER_MS < s->copy_after_ms)
+    if (fc_monotonic_ns() / FC_NS_PER_MS < s->snapshot_retry_ms)
         return;
-    for (uint32_t i = 0; i < s->shards_end && !s->copying; i++) {
-        shard *sh = s->shards[s->copied_next++ % s->shards_end];
-        if (!sh || (s->host && !sh->replica.group) || sh->astray || sh->error == -EILSEQ ||
-            !(sh->copy_asked || wants_copy(sh)))
+    for (uint32_t i = 0; i < s->shards_end && !s->snapshot_writer; i++) {
+        shard *sh = s->shards[s->next_snapshot_shard++ % s->shards_end];
+        if (!sh || (s->host && !sh->replica.group) || sh->diverged || sh->error == -EILSEQ ||
+            !(sh->snapshot_requested || is_snapshot_due(sh)))
             continue;
-        sh->copy_asked = !shard_is_settled(sh);
-        if (sh->copy_asked)
-            sh->log->ops->settle(sh->log, sh->ahead);
+        sh->snapshot_requested = !shard_is_committed(sh);
+        if (sh->snapshot_requested)
+            sh->log->ops->request_commit(sh->log, sh->speculative);
         else
-            copies_begin(sh);
+            kvs_snapshot_start(sh);
     }
 }
 
-static void keep_house(fc_timer *timer, void *ctx)
+static void on_housekeeping(fc_timer *timer, void *ctx)
 {
     fc_loop *loop = ctx;
     server *s = FC_CONTAINER_OF(timer, server, housekeeping);
     uint64_t bytes = 0, until_ns = fc_monotonic_ns() + SWEEP_NS;
-    clock_tick(s);
+    kvs_clock_tick(s);
     FOR_SHARDS(s, sh)
     {
-        shard_log_time(sh);
+        kvs_shard_log_time(sh);
         uint64_t now_ns = fc_monotonic_ns();
         if (now_ns < until_ns)
             fc_keyspace_sweep(sh->keyspace, sh->written_ms, until_ns - now_ns);
         bytes += fc_keyspace_stats_of(sh->keyspace).bytes;
-        replica_tick(sh);
+        kvs_replica_tick(sh);
     }
     s->over_memory = s->settings.memory_bytes && bytes > s->settings.memory_bytes;
     if (s->host) {
-        nodes_tick(s);
+        kvs_peers_tick(s);
         if (s->draining_ms || s->stats.error)
-            fc_raft_host_retire(s->host);
+            fc_raft_host_transfer_all(s->host);
     }
-    clients_release_held(s);
+    kvs_clients_release_held(s);
     s->bytes_peak = bytes > s->bytes_peak ? bytes : s->bytes_peak;
-    s->commands_a_second = (s->stats.commands - s->commands_before) * 1000 / KEEP_HOUSE_MS;
+    s->commands_per_second = (s->stats.commands - s->commands_before) * 1000 / HOUSEKEEPING_MS;
     s->commands_before = s->stats.commands;
-    if (s->out.room > OUT_KEPT)
+    if (s->out.room > OUT_RETAINED_BYTES)
         fc_resp_out_free(&s->out);
-    copy_next(s);
-    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + KEEP_HOUSE_MS);
+    start_next_snapshot(s);
+    fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + HOUSEKEEPING_MS);
 }
 
-/* --- the end ------------------------------------------------------------------------------------------------------ */
+/* --- shutdown */
 
 static void free_listener(fc_loop *loop, fc_task *task)
 {
     (void)loop;
-    free(FC_CONTAINER_OF(task, listener, gone));
+    free(FC_CONTAINER_OF(task, listener, free_task));
 }
 
 void fc_kvserver_drain(fc_kvserver *s)
@@ -396,61 +401,61 @@ void fc_kvserver_drain(fc_kvserver *s)
         s->listeners = l->next;
         fc_loop_timer_cancel(s->loop, &l->retry);
         fc_loop_unwatch(s->loop, &l->io);
-        l->gone.fn = free_listener;
-        fc_loop_later(s->loop, &l->gone);
+        l->free_task.fn = free_listener;
+        fc_loop_later(s->loop, &l->free_task);
     }
     if (s->loop && !s->draining_ms) {
         s->draining_ms = fc_loop_now_ms(s->loop);
         if (s->host)
-            fc_raft_host_retire(s->host);
+            fc_raft_host_transfer_all(s->host);
     }
 }
 
-/* If nobody can take over, who leads ends as he is. */
-static bool has_handed_over(const server *s)
+/* Returns whether this node leads no group any more, or has tried to transfer leadership for one election timeout. */
+static bool is_transfer_done(const server *s)
 {
-    return !s->host || !fc_raft_host_leads(s->host) ||
+    return !s->host || !fc_raft_host_leader_count(s->host) ||
            fc_loop_now_ms(s->loop) >= s->draining_ms + s->settings.election_ms;
 }
 
-/* Who has not been told yet that others lead would find his next request broken with the connection. Some stay whatever
- * they are told, as those who read from any node do: nobody waits for them for long. */
+/* Active clients should be redirected before their connections close. Some never leave, such as those that read from
+ * followers, so the wait is limited to two election timeouts. */
 static bool have_clients_left(const server *s)
 {
     uint64_t now_ms = s->host ? fc_loop_now_ms(s->loop) : 0;
     if (!s->host || now_ms >= s->draining_ms + 2 * (uint64_t)s->settings.election_ms)
         return true;
     for (const client *c = s->clients; c; c = c->next)
-        if (now_ms < c->heard_ms + LEFT_MS)
+        if (now_ms < c->last_input_ms + DRAIN_IDLE_MS)
             return false;
     return true;
 }
 
 bool fc_kvserver_quiet(const fc_kvserver *s)
 {
-    return !s->waiting_bytes && available_quiet(s) && has_handed_over(s) && have_clients_left(s);
+    return !s->waiting_bytes && kvs_leaderless_is_idle(s) && is_transfer_done(s) && have_clients_left(s);
 }
 
-/* Closing the log takes as long as the disk does: who asks meanwhile should see that nobody listens. */
+/* Closes idle clients first, so that they do not send requests while the server is blocked closing the log. */
 static void close_idle(server *s)
 {
     for (client *c = s->clients, *next; c; c = next) {
         next = c->next;
-        if (!c->unanswered && !c->in.len)
-            client_close(c);
+        if (!c->pending && !c->in.len)
+            kvs_client_close(c);
     }
 }
 
-/* The log is closed, and everybody has his answer. */
-static int end_logs(server *s)
+/* Closes the log and replies to all pending commands. */
+static int close_logs(server *s)
 {
-    if (s->alone)
-        return s->alone->log                                   ? s->alone->log->ops->finish(s->alone->log)
-               : s->alone->applied != s->alone->copied.applied ? copies_now(s->alone)
-                                                               : 0;
+    if (s->standalone)
+        return s->standalone->log ? s->standalone->log->ops->finish(s->standalone->log)
+               : s->standalone->applied != s->standalone->snapshot.applied ? kvs_snapshot_save_blocking(s->standalone)
+                                                                           : 0;
     int error = fc_raft_host_stop(s->host);
     FOR_SHARDS(s, sh)
-    replica_end(sh);
+    kvs_replica_stop(sh);
     return error;
 }
 
@@ -462,18 +467,18 @@ int fc_kvserver_stop(fc_kvserver *s)
     fc_loop_timer_cancel(s->loop, &s->housekeeping);
     FOR_SHARDS(s, sh)
     {
-        copies_abandon(sh);
-        shard_propose(sh);
-        shard_refuse_waiting(sh, s->host ? NULL : "ERR The server is shutting down. The command was not executed.");
+        kvs_snapshot_cancel(sh);
+        kvs_shard_propose(sh);
+        kvs_shard_reject_waiting(sh, s->host ? NULL : "ERR The server is shutting down. The command was not executed.");
     }
-    if (available_quiet(s))
+    if (kvs_leaderless_is_idle(s))
         close_idle(s);
-    int error = end_logs(s), another = available_stop(s);
+    int error = close_logs(s), leaderless_error = kvs_leaderless_stop(s);
     fc_loop_timer_cancel(s->loop, &s->checksum_timer);
     while (s->clients)
-        client_close(s->clients);
+        kvs_client_close(s->clients);
     s->stopped = true;
-    return error ? error : another;
+    return error ? error : leaderless_error;
 }
 
 void fc_kvserver_free(fc_kvserver *s)
@@ -481,34 +486,34 @@ void fc_kvserver_free(fc_kvserver *s)
     s->stopped = true;
     FOR_SHARDS(s, sh)
     {
-        batch_free(sh->gathering);
-        sh->gathering = NULL;
+        kvs_batch_free(sh->open_batch);
+        sh->open_batch = NULL;
     }
     for (shard *sh; (sh = shard_next(s, 0));)
-        shard_free(sh);
+        kvs_shard_free(sh);
     if (s->wal)
         fc_wal_close(s->wal);
     if (s->host)
         fc_raft_host_free(s->host);
-    slow_clear(s);
-    scripts_free(s->scripts);
-    available_free(s);
+    kvs_slowlog_clear(s);
+    kvs_scripts_free(s->scripts);
+    kvs_leaderless_free(s);
     free(s->refused);
     fc_resp_out_free(&s->out);
     while (s->spares) {
         batch *b = s->spares;
         s->spares = b->next;
-        batch_free(b);
+        kvs_batch_free(b);
     }
     free(s->groups);
     free(s->group_of);
-    free(s->told.p);
+    free(s->peer_message.p);
     free(s->args);
     free(s->in);
     free(s);
 }
 
-/* --- figures ------------------------------------------------------------------------------------------------------ */
+/* --- statistics */
 
 const char *fc_kvserver_node(const fc_kvserver *s) { return s->node; }
 
@@ -517,12 +522,12 @@ static void count_groups(server *s, fc_kv_stats *stats)
     bool placed = false;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
         const shard *sh = s->shards[number];
-        if (!s->groups[number].holders_count)
+        if (!s->groups[number].replica_count)
             continue;
         placed = true;
         stats->groups += sh && sh->replica.group;
-        stats->leads += sh && sh->replica.leads;
-        stats->leaderless += !(sh && sh->replica.leads) && !node_known(s, leader_of(s, number));
+        stats->leads += sh && sh->replica.is_leader;
+        stats->leaderless += !(sh && sh->replica.is_leader) && !kvs_peers_find(s, kvs_leader_of(s, number));
     }
     stats->ready = placed && !stats->leaderless;
 }
@@ -532,7 +537,7 @@ static void count_peers(const server *s, fc_kv_stats *stats)
     fc_raft_peer_status peer = {.id = 0};
     while (fc_raft_host_next_peer(s->host, peer.id, &peer)) {
         stats->connected += peer.connected;
-        stats->peers_waiting += peer.waiting;
+        stats->peers_waiting += peer.queued_bytes;
     }
 }
 
@@ -541,18 +546,19 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     fc_kv_stats stats = s->stats;
     FOR_SHARDS(s, sh)
     {
-        bool is_ours = sh != s->alone && sh->number == 0; /* the cluster's document is no key of clients */
-        fc_keyspace_stats one = is_ours ? (fc_keyspace_stats){0} : fc_keyspace_stats_of(sh->keyspace);
+        bool is_metadata =
+            sh != s->standalone && sh->number == 0; /* The cluster metadata is not counted as user data. */
+        fc_keyspace_stats one = is_metadata ? (fc_keyspace_stats){0} : fc_keyspace_stats_of(sh->keyspace);
         fc_keyspace_stats *all = &stats.keyspace;
         *all = (fc_keyspace_stats){all->keys + one.keys, all->expires + one.expires, all->bytes + one.bytes,
                                    all->hits + one.hits, all->misses + one.misses,   all->expired + one.expired};
-        stats.log_bytes += sh->decided_bytes - sh->copied_bytes;
-        stats.copy_bytes += sh->copied.bytes;
+        stats.log_bytes += sh->applied_bytes - sh->applied_bytes_at_snapshot;
+        stats.copy_bytes += sh->snapshot.bytes;
     }
     stats.ready = true;
-    stats.available = available_stats(s);
+    stats.available = kvs_leaderless_stats(s);
     stats.waiting = s->waiting_bytes;
-    stats.slow = s->slow_id;
+    stats.slow = s->slowlog_id;
     if (s->host) {
         count_groups(s, &stats);
         count_peers(s, &stats);
@@ -561,7 +567,7 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     fc_kvserver_log_report(s, &log);
     stats.syncs = log.syncs;
     stats.sync_ns = log.sync_ns_total;
-    stats.full = log.full || available_is_full(s);
+    stats.full = log.full || kvs_leaderless_is_full(s);
     return stats;
 }
 
@@ -574,7 +580,7 @@ void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out)
         fc_wal_get_report(s->wal, out);
 }
 
-void server_reset_stats(server *s)
+void kvs_reset_stats(server *s)
 {
     fc_kv_stats *n = &s->stats;
     n->connections = n->refused = n->too_slow = n->timed_out = n->commands = n->errors = n->bytes_in = n->bytes_out = 0;

@@ -1,5 +1,4 @@
-/* Keys that are decided about together: what clients want is gathered, goes to the log, and is carried out when it
- * comes back from there. */
+/* The write path of a shard: commands are batched, proposed to the log, and executed once they are committed. */
 #include <errno.h>
 #include <pthread.h>
 #include <stdlib.h>
@@ -8,11 +7,11 @@
 #include "internal.h"
 
 #define SPARES_MAX 64u
-#define FULL_MS 1000u /* how long a full disk is left alone by what needs room */
+#define FULL_MS 1000u /* How long writes that add data are rejected after ENOSPC. */
 
-/* --- life --------------------------------------------------------------------------------------------------------- */
+/* --- lifecycle */
 
-fc_keyspace *server_make_keyspace(server *s)
+fc_keyspace *kvs_keyspace_new(server *s)
 {
     fc_keyspace_options options = {.memory_max = s->settings.id ? 0 : s->settings.memory_bytes};
     if (getrandom(&options.seed, sizeof options.seed, 0) != sizeof options.seed)
@@ -26,23 +25,23 @@ static void *free_keyspace(void *keyspace)
     return NULL;
 }
 
-/* Which may take long. */
-static void give_keyspace(fc_keyspace *k)
+/* Frees a keyspace, on a background thread if it is large. */
+static void release_keyspace(fc_keyspace *k)
 {
     pthread_t thread;
     if (!k)
         return;
-    if (fc_keyspace_stats_of(k).keys > 1000 && run_thread(&thread, free_keyspace, k) == 0)
+    if (fc_keyspace_stats_of(k).keys > 1000 && kvs_start_thread(&thread, free_keyspace, k) == 0)
         pthread_detach(thread);
     else
         fc_keyspace_free(k);
 }
 
-void shard_use_keyspace(shard *sh, fc_keyspace *k)
+void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k)
 {
-    static const fc_keyspace_ops ops = {.ready = on_key_ready};
-    scripts_cancel(sh); /* Their batch stays queued, and starts again on the new keyspace. */
-    give_keyspace(sh->keyspace);
+    static const fc_keyspace_ops ops = {.ready = kvs_on_key_ready};
+    kvs_scripts_cancel(sh); /* The scripts' batch stays queued, and starts again on the new keyspace. */
+    release_keyspace(sh->keyspace);
     sh->keyspace = k;
     sh->checksum = (replica_checksum){0};
     fc_keyspace_listen(k, &ops, sh->s);
@@ -55,10 +54,10 @@ static void on_linger_over(fc_timer *timer, void *loop)
     fc_loop_later(loop, &FC_CONTAINER_OF(timer, shard, linger)->propose);
 }
 
-shard *shard_new(server *s, uint32_t number)
+shard *kvs_shard_new(server *s, uint32_t number)
 {
     shard *sh = calloc(1, sizeof *sh);
-    fc_keyspace *k = sh ? server_make_keyspace(s) : NULL;
+    fc_keyspace *k = sh ? kvs_keyspace_new(s) : NULL;
     if (!k) {
         free(sh);
         return NULL;
@@ -68,20 +67,20 @@ shard *shard_new(server *s, uint32_t number)
     sh->proposed_end = &sh->proposed;
     sh->propose.fn = on_propose;
     sh->linger.fn = on_linger_over;
-    shard_use_keyspace(sh, k);
+    kvs_shard_set_keyspace(sh, k);
     s->shards[number] = sh;
     if (s->shards_end <= number)
         s->shards_end = number + 1;
     return sh;
 }
 
-static void on_gone(fc_loop *loop, fc_task *task)
+static void on_free(fc_loop *loop, fc_task *task)
 {
     (void)loop;
     free(FC_CONTAINER_OF(task, shard, propose));
 }
 
-void shard_free(shard *sh)
+void kvs_shard_free(shard *sh)
 {
     server *s = sh->s;
     if (sh->log)
@@ -91,64 +90,64 @@ void shard_free(shard *sh)
         s->shards_end--;
     if (fc_timer_armed(&sh->linger))
         fc_loop_timer_cancel(s->loop, &sh->linger);
-    give_keyspace(sh->keyspace);
+    release_keyspace(sh->keyspace);
     free(sh->skipped);
-    sh->propose.fn = on_gone;
+    sh->propose.fn = on_free;
     if (!s->loop || s->stopped)
         free(sh);
-    else if (!sh->propose.queued) /* else the loop has it already */
+    else if (!sh->propose.queued) /* A task that is already queued will free the shard. */
         fc_loop_later(s->loop, &sh->propose);
 }
 
-/* --- to the log --------------------------------------------------------------------------------------------------- */
+/* --- proposing */
 
 static batch *take_spare(server *s)
 {
     batch *b = s->spares;
     if (!b)
-        return batch_new();
+        return kvs_batch_new();
     s->spares = b->next;
     s->spares_count--;
     b->next = NULL;
     return b;
 }
 
-batch *shard_gathering(shard *sh)
+batch *kvs_shard_open_batch(shard *sh)
 {
-    if (FC_UNLIKELY(!sh->gathering) && (sh->gathering = take_spare(sh->s)))
-        sh->gathering->on_follower = sh->s->host && !sh->replica.leads;
-    return sh->gathering;
+    if (FC_UNLIKELY(!sh->open_batch) && (sh->open_batch = take_spare(sh->s)))
+        sh->open_batch->on_follower = sh->s->host && !sh->replica.is_leader;
+    return sh->open_batch;
 }
 
 /* The oldest batch that is not in the log yet, or NULL. */
 static batch *first_waiting(const shard *sh)
 {
-    return sh->queued ? sh->queued : batch_has_work(sh->gathering) ? sh->gathering : NULL;
+    return sh->queued ? sh->queued : batch_has_work(sh->open_batch) ? sh->open_batch : NULL;
 }
 
 static batch *take_waiting(shard *sh)
 {
-    batch **from = sh->queued ? &sh->queued : &sh->gathering, *b = *from;
+    batch **from = sh->queued ? &sh->queued : &sh->open_batch, *b = *from;
     *from = b->next;
     b->next = NULL;
     return b;
 }
 
-static void queue_gathering(shard *sh)
+static void queue_open_batch(shard *sh)
 {
     batch **end = &sh->queued;
     while (*end)
         end = &(*end)->next;
-    *end = sh->gathering;
-    sh->gathering = NULL;
+    *end = sh->open_batch;
+    sh->open_batch = NULL;
 }
 
-static void give_back(server *s, batch *b)
+static void recycle_batch(server *s, batch *b)
 {
-    s->waiting_bytes -= b->counted;
-    batch_clear(b);
+    s->waiting_bytes -= b->accounted_bytes;
+    kvs_batch_clear(b);
     if (s->spares_count >= SPARES_MAX) {
-        batch_free(b);
+        kvs_batch_free(b);
         return;
     }
     b->next = s->spares;
@@ -156,64 +155,64 @@ static void give_back(server *s, batch *b)
     s->spares_count++;
 }
 
-void shard_propose_soon(shard *sh)
+void kvs_shard_propose_soon(shard *sh)
 {
-    batch *b = sh->gathering;
-    sh->s->waiting_bytes += batch_bytes(b) - b->counted;
-    b->counted = batch_bytes(b);
-    if (b->counted >= ENTRY_STEP)
-        shard_propose(sh);
+    batch *b = sh->open_batch;
+    sh->s->waiting_bytes += batch_bytes(b) - b->accounted_bytes;
+    b->accounted_bytes = batch_bytes(b);
+    if (b->accounted_bytes >= ENTRY_TARGET_BYTES)
+        kvs_shard_propose(sh);
     else
         fc_loop_later(sh->s->loop, &sh->propose);
 }
 
 static void run_now(shard *sh, batch *b)
 {
-    batch_run(sh, b);
-    give_back(sh->s, b);
+    kvs_batch_run(sh, b);
+    recycle_batch(sh->s, b);
 }
 
-static void refuse(shard *sh, batch *b, const char *why)
+static void reject(shard *sh, batch *b, const char *reason)
 {
-    batch_refuse(sh, b, why);
-    give_back(sh->s, b);
+    kvs_batch_reject(sh, b, reason);
+    recycle_batch(sh->s, b);
 }
 
-/* 0, or an error of kv_log_ops. */
-static int give_to_log(shard *sh, batch *b)
+/* Proposes a batch, or starts a ReadIndex round if it only reads. Returns 0 or an error of kv_log_ops. */
+static int submit_to_log(shard *sh, batch *b)
 {
     kv_log *log = sh->log;
-    uint32_t how = (b->grows ? 0 : PROPOSE_URGENT) | (b->write != FC_KV_FLUSHED ? PROPOSE_UNFLUSHED : 0);
+    uint32_t flags = (b->grows ? 0 : PROPOSE_URGENT) | (b->write != FC_KV_FLUSHED ? PROPOSE_UNFLUSHED : 0);
     if (b->entry.len)
-        return log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, how, &b->position);
+        return log->ops->propose(log, (fc_slice){b->entry.p, b->entry.len}, flags, &b->position);
     b->position = sh->last_proposed;
-    return log->ops->confirm ? log->ops->confirm(log, &b->round) : 0;
+    return log->ops->read_index ? log->ops->read_index(log, &b->read_round) : 0;
 }
 
-static bool runs_now(const shard *sh, const batch *b)
+static bool can_run_now(const shard *sh, const batch *b)
 {
     if (!sh->log)
         return true;
-    return !b->entry.len && !sh->proposed && (!sh->log->ops->confirm || (b->on_follower && !sh->replica.leads));
+    return !b->entry.len && !sh->proposed && (!sh->log->ops->read_index || (b->on_follower && !sh->replica.is_leader));
 }
 
-/* Is it to be done before it is decided? Most of the nodes that have the log of one are that one. A copy is made of
- * decided state alone, so it begins when nothing is ahead any more. */
-static bool runs_ahead(const shard *sh, const batch *b)
+/* Returns whether a batch may be applied before its commit. A standalone node is a quorum by itself. Snapshots and
+ * checksums must cover only committed state, so speculation pauses while one is requested. */
+static bool can_run_speculatively(const shard *sh, const batch *b)
 {
-    return b->write >= (sh->s->alone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !sh->proposed &&
-           !sh->copy_asked && sh->checksum.proposed_index <= sh->decided;
+    return b->write >= (sh->s->standalone ? FC_KV_QUORUM : FC_KV_LOCAL) && b->entry.len && !sh->proposed &&
+           !sh->snapshot_requested && sh->checksum.proposed_index <= sh->committed;
 }
 
-static void run_ahead(shard *sh, batch *b)
+static void run_speculatively(shard *sh, batch *b)
 {
-    sh->ahead = b->position;
-    sh->decided_bytes += b->entry.len;
+    sh->speculative = b->position;
+    sh->applied_bytes += b->entry.len;
     run_now(sh, b);
 }
 
-/* What to say of a batch that the log has not taken. NULL: ask others. */
-static const char *why_not_taken(shard *sh, int error)
+/* Returns the error reply for a batch that the log rejected, or NULL if its clients should be redirected. */
+static const char *handle_propose_error(shard *sh, int error)
 {
     server *s = sh->s;
     switch (error) {
@@ -222,7 +221,7 @@ static const char *why_not_taken(shard *sh, int error)
     case -EMSGSIZE:
     case FC_WAL_ELARGE:
     case FC_WAL_EFULL:
-        return KV_TOO_LONG; /* one turn has asked for more than it may */
+        return KV_TOO_LONG; /* One loop iteration produced more writes than the log accepts. */
     case -ENOSPC:
         s->full_until_ms = fc_loop_now_ms(s->loop) + FULL_MS;
         return KV_DISK_FULL;
@@ -237,32 +236,33 @@ static bool propose_waiting(shard *sh)
 {
     server *s = sh->s;
     for (batch *b; (b = first_waiting(sh));) {
-        if (FC_UNLIKELY(b->scripts || sh->queued) && sh->gathering && batch_bytes(sh->gathering) >= ENTRY_STEP)
-            queue_gathering(sh);
+        if (FC_UNLIKELY(b->scripts || sh->queued) && sh->open_batch &&
+            batch_bytes(sh->open_batch) >= ENTRY_TARGET_BYTES)
+            queue_open_batch(sh);
         if (b->scripts)
             return true;
-        if (b->entry.len && !b->effects) /* It may have waited for scripts, whose entries have a later time. */
-            fc_put64(b->entry.p, server_clock(s));
-        if (runs_now(sh, b)) {
-            run_now(sh, take_waiting(sh)); /* which may gather more: commands of clients that waited for a key */
+        if (b->entry.len && !b->effects) /* The batch may have waited for scripts, whose entries have a later time. */
+            fc_put64(b->entry.p, kvs_clock_ms(s));
+        if (can_run_now(sh, b)) {
+            run_now(sh, take_waiting(sh)); /* This may queue retries for blocked clients. */
             continue;
         }
-        int error = give_to_log(sh, b);
-        if (error == -EAGAIN) /* more may come to it meanwhile */
+        int error = submit_to_log(sh, b);
+        if (error == -EAGAIN) /* The batch is retried later, and may grow until then. */
             break;
         take_waiting(sh);
         if (error < 0) {
-            refuse(sh, b, why_not_taken(sh, error));
+            reject(sh, b, handle_propose_error(sh, error));
             continue;
         }
         s->stats.entries += b->entry.len > 0;
         sh->last_proposed = b->position;
-        if (runs_ahead(sh, b)) {
-            run_ahead(sh, b);
+        if (can_run_speculatively(sh, b)) {
+            run_speculatively(sh, b);
             continue;
         }
         if (b->entry.len && b->write != FC_KV_FLUSHED && !sh->proposed) /* Nothing else would report its commit. */
-            sh->log->ops->settle(sh->log, b->position);
+            sh->log->ops->request_commit(sh->log, b->position);
         *sh->proposed_end = b;
         sh->proposed_end = &b->next;
     }
@@ -277,7 +277,7 @@ static bool can_run_scripts(const shard *sh)
 }
 
 /* Scripts start only from the shard's task, never while another command or entry is being executed. */
-void shard_propose(shard *sh)
+void kvs_shard_propose(shard *sh)
 {
     if (propose_waiting(sh) && can_run_scripts(sh))
         fc_loop_later(sh->s->loop, &sh->propose);
@@ -290,32 +290,32 @@ static void on_propose(fc_loop *loop, fc_task *task)
         return;
     fc_loop_timer_cancel(loop, &sh->linger);
     if (!sh->queued)
-        queue_gathering(sh);
+        queue_open_batch(sh);
     batch *output = take_spare(sh->s);
-    if (output && scripts_start(sh, sh->queued, output))
+    if (output && kvs_scripts_start(sh, sh->queued, output))
         return;
-    batch_free(output);
-    shard_refuse_waiting(sh, "OOM No memory to run scripts");
+    kvs_batch_free(output);
+    kvs_shard_reject_waiting(sh, "OOM No memory to run scripts");
 }
 
-void shard_scripts_ran(shard *sh, batch *output, uint32_t next_item)
+void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
 {
     batch *input = sh->queued;
     output->effects = true;
     output->write = input->write;
     output->on_follower = input->on_follower;
-    output->counted = batch_bytes(output);
-    sh->s->waiting_bytes += output->counted;
+    output->accounted_bytes = batch_bytes(output);
+    sh->s->waiting_bytes += output->accounted_bytes;
     input->first = next_item;
     if (next_item == input->count)
-        give_back(sh->s, take_waiting(sh));
+        recycle_batch(sh->s, take_waiting(sh));
     output->next = sh->queued;
     sh->queued = output;
     sh->effects_proposed_ns = fc_monotonic_ns();
-    shard_propose(sh);
+    kvs_shard_propose(sh);
 }
 
-/* --- and back ----------------------------------------------------------------------------------------------------- */
+/* --- committing */
 
 static batch *take_proposed(shard *sh)
 {
@@ -327,16 +327,16 @@ static batch *take_proposed(shard *sh)
     return b;
 }
 
-/* Reads whose round is not through are as good when an entry behind them is decided: it was made after they came, and
- * only who leads can have it decided. */
-static bool is_decided(const shard *sh, const batch *b, uint64_t position)
+/* A read need not wait for its ReadIndex round once a later entry is committed: that entry was proposed after the read
+ * arrived, so its commit also proves leadership. */
+static bool is_committed(const shard *sh, const batch *b, uint64_t position)
 {
-    return b->position < position || (b->position == position && b->round <= sh->confirmed);
+    return b->position < position || (b->position == position && b->read_round <= sh->confirmed_round);
 }
 
-/* Only one entry with script effects is in flight at a time. The clients that it answers would return just after the
- * next one has started, and wait for two commits each. So the next one waits for them, no longer than this commit took.
- */
+/* Only one entry with script effects is in flight at a time. Its clients would send their next scripts just after the
+ * next entry has started, and wait for two commits each. The next entry is therefore delayed for them, at most for as
+ * long as this commit took. */
 static void linger_for_clients(shard *sh, const batch *committed)
 {
     server *s = sh->s;
@@ -348,25 +348,25 @@ static void linger_for_clients(shard *sh, const batch *committed)
         fc_loop_timer(s->loop, &sh->linger, fc_loop_now_ms(s->loop) + wait_ms);
 }
 
-void shard_decided(shard *sh, uint64_t position)
+void kvs_shard_commit(shard *sh, uint64_t position)
 {
-    if (FC_UNLIKELY(sh->ahead > sh->decided) && position >= sh->ahead)
-        sh->decided = sh->ahead;
-    while (sh->proposed && is_decided(sh, sh->proposed, position)) {
+    if (FC_UNLIKELY(sh->speculative > sh->committed) && position >= sh->speculative)
+        sh->committed = sh->speculative;
+    while (sh->proposed && is_committed(sh, sh->proposed, position)) {
         batch *b = take_proposed(sh);
-        if (b->position > sh->decided) /* A read can complete after a later checksum request has been applied. */
-            sh->decided = b->position;
-        sh->decided_bytes += b->entry.len;
+        if (b->position > sh->committed) /* A read can complete after a later checksum request has been applied. */
+            sh->committed = b->position;
+        sh->applied_bytes += b->entry.len;
         if (b->effects && b->entry.len)
             linger_for_clients(sh, b);
         run_now(sh, b);
     }
     if (!sh->proposed && first_waiting(sh))
         fc_loop_later(sh->s->loop, &sh->propose);
-    clients_release_held(sh->s);
+    kvs_clients_release_held(sh->s);
 }
 
-bool shard_skips(const shard *sh, uint64_t index, uint64_t term)
+bool kvs_shard_skips(const shard *sh, uint64_t index, uint64_t term)
 {
     for (uint32_t i = 0; i < sh->skipped_count; i++)
         if (sh->skipped[i].position == index && sh->skipped[i].term == term)
@@ -374,35 +374,35 @@ bool shard_skips(const shard *sh, uint64_t index, uint64_t term)
     return false;
 }
 
-int shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry)
+int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry)
 {
     volatile fc_kv_entry_id *progress = sh->s->settings.progress;
     if (progress)
         *progress = (fc_kv_entry_id){sh->number, position, term};
-    int error = batch_replay(sh, entry);
+    int error = kvs_batch_replay(sh, entry);
     if (progress)
         *progress = (fc_kv_entry_id){0};
     return error;
 }
 
-void shard_confirmed(shard *sh, uint64_t round)
+void kvs_shard_confirm_reads(shard *sh, uint64_t round)
 {
-    sh->confirmed = round;
-    shard_decided(sh, sh->decided);
+    sh->confirmed_round = round;
+    kvs_shard_commit(sh, sh->committed);
 }
 
-void shard_refuse_waiting(shard *sh, const char *why)
+void kvs_shard_reject_waiting(shard *sh, const char *reason)
 {
-    scripts_cancel(sh);
+    kvs_scripts_cancel(sh);
     while (first_waiting(sh))
-        refuse(sh, take_waiting(sh), why);
+        reject(sh, take_waiting(sh), reason);
 }
 
-void shard_lost(shard *sh, const char *why)
+void kvs_shard_fail_proposed(shard *sh, const char *reason)
 {
     while (sh->proposed)
-        refuse(sh, take_proposed(sh), why);
+        reject(sh, take_proposed(sh), reason);
     if (first_waiting(sh))
         fc_loop_later(sh->s->loop, &sh->propose);
-    clients_release_held(sh->s);
+    kvs_clients_release_held(sh->s);
 }

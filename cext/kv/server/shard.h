@@ -1,7 +1,7 @@
-/* shard.h - keys that are decided about together: a keyspace, the log that its writes come from, and copies of it.
+/* A shard is a keyspace together with its log and its snapshots.
  *
- * A node that stands alone has one shard with all keys. One of several has one for each group it is a member of: group
- * 0 keeps the cluster's document, the others keep the keys of a range of slots. */
+ * A standalone node has one shard. A cluster node has one for each Raft group that it is a member of: group 0 stores
+ * the cluster metadata, and every other group stores a range of hash slots. */
 #ifndef FC_KV_SERVER_SHARD_H
 #define FC_KV_SERVER_SHARD_H
 
@@ -11,184 +11,192 @@
 #include "fc/storage/wal.h"
 #include "kv/snapshot/format.h"
 
-#define KV_RECORD 1 /* type of our entries in fc/storage/wal.h */
+#define KV_RECORD 1 /* The record type of log entries in fc/storage/wal.h. */
 
-/* --- log.c -------------------------------------------------------------------------------------------------------- */
+/* --- the log interface */
 
-/* Where writes get their order and are kept. Entries are decided in the order they were proposed. */
+/* Orders and persists writes. Entries are committed in the order in which they were proposed. */
 typedef struct kv_log kv_log;
 enum {
-    PROPOSE_URGENT = FC_RAFT_URGENT,      /* it only makes room */
-    PROPOSE_UNFLUSHED = FC_RAFT_UNFLUSHED /* counts before it is on disks */
+    PROPOSE_URGENT = FC_RAFT_URGENT,     /* The entry only frees space, so it is accepted on a full disk. */
+    PROPOSE_UNFLUSHED = FC_RAFT_UNSYNCED /* The entry may be committed before it is synced. */
 };
 typedef struct kv_log_ops {
-    /* 0 and its position: shard_decided or shard_lost follows, never from inside. how: of PROPOSE_*. Errors: -ENOSPC,
-     * -EMSGSIZE this one was not taken, others may be; -EAGAIN ask again later; -EREMOTE another node takes them; any
-     * other is for good. */
-    int (*propose)(kv_log *l, fc_slice entry, uint32_t how, uint64_t *position);
-    /* Does what has been decided here hold all that anybody was told? 0: shard_confirmed says so, with this round.
-     * -EREMOTE, -ENOMEM. NULL: it always does. */
-    int (*confirm)(kv_log *l, uint64_t *round);
-    void (*settle)(kv_log *l, uint64_t position); /* somebody waits for this one: it is to be decided soon */
-    void (*forget)(kv_log *l, uint64_t position); /* a copy has everything up to there */
-    int (*finish)(kv_log *l);                     /* all that was proposed is decided when it returns; 0 or an error */
+    /* Appends an entry with PROPOSE_* flags. On success, returns 0 and sets *position; kvs_shard_commit or
+     * kvs_shard_fail_proposed is called later, never from within this call.
+     *
+     * -ENOSPC and -EMSGSIZE reject only this entry, -EAGAIN means retry later, and -EREMOTE means that this node is not
+     * the leader. Any other error is permanent. */
+    int (*propose)(kv_log *l, fc_slice entry, uint32_t flags, uint64_t *position);
+    /* Starts a ReadIndex round, whose completion is reported to kvs_shard_confirm_reads. Returns 0, -EREMOTE or
+     * -ENOMEM. NULL for a log whose local state is always current. */
+    int (*read_index)(kv_log *l, uint64_t *round);
+    void (*request_commit)(kv_log *l, uint64_t position); /* Asks for `position` to be committed soon. */
+    void (*compact)(kv_log *l, uint64_t position);        /* Discards the entries that a snapshot covers. */
+    int (*finish)(kv_log *l); /* Blocks until all entries are committed. Returns 0 or an error. */
     void (*free)(kv_log *l);
 } kv_log_ops;
 struct kv_log {
     const kv_log_ops *ops;
 };
 
-/* fc/storage/wal.h as a log: decided is what is on this disk. */
-kv_log *log_of_wal(shard *sh, fc_wal *wal);
+/* Creates a log whose entries are committed once `wal` has synced them. Returns NULL on failure. */
+kv_log *kvs_standalone_log_new(shard *sh, fc_wal *wal);
 
 /* --- copy.c, copy_load.c ------------------------------------------------------------------------------------------ */
 
-typedef struct copying copying;
+typedef struct snapshot_writer snapshot_writer;
 
-/* A shard for each that the folder has copies of, the newest loaded. 0 or an error. */
-int copies_load(server *s, fc_kv_trouble *trouble);
-/* One file into an empty keyspace. In any thread. */
-int copies_load_file(fc_disk *disk, const char *name, fc_keyspace *k, copy_head *head);
-#define COPY_NAME 40u
-/* Which copy of which shard. */
-typedef struct copy_id {
+/* Creates a shard for each group that has snapshots, and loads the latest one. Returns 0 or a negative error code. */
+int kvs_snapshot_load_all(server *s, fc_kv_trouble *diagnostic);
+/* Loads a snapshot file into an empty keyspace. May be called on any thread. */
+int kvs_snapshot_load_file(fc_disk *disk, const char *name, fc_keyspace *k, snapshot_header *head);
+#define SNAPSHOT_NAME_MAX 40u
+/* Identifies a snapshot by shard number and log position. */
+typedef struct snapshot_id {
     uint32_t number;
     uint64_t position;
-} copy_id;
-void copies_name(char name[COPY_NAME], copy_id id);
-bool copies_read_name(const char *name, copy_id *id); /* false: it is no copy */
-/* Those of this shard but this one; COPY_NONE: all of them. */
-void copies_remove_but(fc_disk *disk, copy_id id);
-#define COPY_NONE UINT64_MAX
-/* What the shard has now is this copy's. */
-void copies_follow(shard *sh, const copy_head *head);
-/* Begin one, if there is none under way. */
-void copies_begin(shard *sh);
-/* Give up the one of this shard that is under way. */
-void copies_abandon(shard *sh);
-/* A whole one, at once. */
-int copies_now(shard *sh);
+} snapshot_id;
+void kvs_snapshot_name(char name[SNAPSHOT_NAME_MAX], snapshot_id id);
+/* Returns false if `name` is not that of a snapshot. */
+bool kvs_snapshot_parse_name(const char *name, snapshot_id *id);
+/* Removes all snapshots of a shard except `id`. The position SNAPSHOT_NONE removes all of them. */
+void kvs_snapshot_remove_others(fc_disk *disk, snapshot_id id);
+#define SNAPSHOT_NONE UINT64_MAX
+/* Sets the shard's log position and time to those of the snapshot that it has loaded. */
+void kvs_snapshot_restore_position(shard *sh, const snapshot_header *head);
+/* Starts a background snapshot, or leaves it requested if it cannot start now. */
+void kvs_snapshot_start(shard *sh);
+/* Cancels the shard's background snapshot, if there is one. */
+void kvs_snapshot_cancel(shard *sh);
+/* Writes a complete snapshot on the calling thread. Returns 0 or -errno. */
+int kvs_snapshot_save_blocking(shard *sh);
 
 /* --- replica.c ---------------------------------------------------------------------------------------------------- */
 
-/* This node's part in a group. */
+/* This node's replica of a Raft group. */
 typedef struct replica {
     kv_log log;
-    fc_raft_group *group;  /* NULL: it is not open */
-    uint64_t leader;       /* 0: none known */
-    uint64_t since_ms;     /* no leader is known */
-    bool leads;            /* and has all that was decided under others: its clients are served */
-    uint64_t rounds;       /* of questions whether it leads */
-    uint64_t first_round;  /* after which it is sure */
-    struct taking *taking; /* replica_copy.c */
+    fc_raft_group *group;               /* NULL until the group is opened. */
+    uint64_t leader;                    /* 0 if unknown. */
+    uint64_t leader_lost_ms;            /* Loop time since which no leader has been known. */
+    bool is_leader;                     /* This node is the leader and has applied all entries of earlier terms. */
+    uint64_t rounds;                    /* ReadIndex rounds started so far. */
+    uint64_t first_round;               /* The round whose completion lets a new leader serve clients. */
+    struct snapshot_receiver *receiver; /* The snapshot being received from the leader, or NULL. */
 } replica;
 
-/* The host of all groups. */
-int replicas_open(server *s, fc_kv_trouble *trouble);
-/* 0 or an error of fc_raft_group_open. */
-int replica_open(shard *sh, const fc_raft_members *founders);
-/* From time to time. */
-void replica_tick(shard *sh);
-/* The host has stopped. */
-void replica_end(shard *sh);
-/* This node is no member any more. */
-void replica_drop(shard *sh);
-bool replica_is_electing(const shard *sh);
+/* Opens the Raft host that all groups share. */
+int kvs_open_raft_host(server *s, fc_kv_trouble *diagnostic);
+/* Opens the shard's Raft group. Returns 0 or an error of fc_raft_group_open. */
+int kvs_replica_open(shard *sh, const fc_raft_members *initial_members);
+/* Retries proposing the waiting batches. Called periodically. */
+void kvs_replica_tick(shard *sh);
+/* Fails all pending commands after the Raft host has stopped. */
+void kvs_replica_stop(shard *sh);
+/* Discards the group's Raft state after this node has been removed from the group. */
+void kvs_replica_drop(shard *sh);
+bool kvs_replica_is_electing(const shard *sh);
 
-/* For fc_raft_group_ops. */
-void *replica_copy_open(void *owner, fc_raft_copy *copy);
-int64_t replica_copy_read(void *owner, void *reading, uint64_t offset, char *p, size_t n);
-void replica_copy_close(void *owner, void *reading);
-int replica_take_begin(void *owner, const fc_raft_copy *copy);
-int replica_take(void *owner, uint64_t offset, const char *p, size_t n, bool last);
-void replica_take_end(shard *sh);
+/* Snapshot transfer callbacks for fc_raft_group_ops. */
+void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *copy);
+int64_t kvs_snapshot_send_read(void *owner, void *reading, uint64_t offset, char *p, size_t n);
+void kvs_snapshot_send_close(void *owner, void *reading);
+int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *copy);
+int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size_t n, bool last);
+void kvs_snapshot_receive_cancel(shard *sh);
 
 /* --- checksum.c --------------------------------------------------------------------------------------------------- */
 
 typedef struct replica_checksum {
-    uint64_t proposed_index; /* Of this leader's last request. No later write may be applied before it. */
-    uint64_t running_index;  /* 0: none is running. */
-    uint64_t index, value;   /* The latest result. */
+    /* Index of this leader's last checksum request. No later write may be applied before it. */
+    uint64_t proposed_index;
+    uint64_t running_index; /* Index of the checksum being computed, or 0. */
+    uint64_t index, value;  /* The latest result. */
 } replica_checksum;
 
 /* Starts a checksum if the entry that was just applied requests one. */
-void checksum_if_requested(shard *sh, const fc_raft_decided *e);
-void checksum_abandon(shard *sh);
+void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e);
+void kvs_checksum_cancel(shard *sh);
 
 /* --- shard.c ------------------------------------------------------------------------------------------------------ */
 
 struct shard {
     server *s;
-    uint32_t number; /* of its group; 0 as well for a node that stands alone */
+    uint32_t number; /* Group number; 0 on a standalone node. */
     fc_keyspace *keyspace;
-    kv_log *log; /* NULL: a write is decided by being asked for */
+    kv_log *log; /* NULL if there is no log, in which case writes are applied immediately. */
     replica replica;
     replica_checksum checksum;
-    int error; /* it cannot go on here */
+    int error; /* The fatal error that stopped this replica, or 0. */
 
-    batch *gathering;                /* NULL: nothing */
+    batch *open_batch;               /* The batch that takes new commands, or NULL. */
     batch *queued;                   /* Older batches that take no more commands and wait for scripts to run. */
-    batch *proposed, **proposed_end; /* in the log, and not decided yet */
+    batch *proposed, **proposed_end; /* Batches that are in the log but not committed yet. */
     uint64_t last_proposed;
-    uint64_t confirmed; /* round */
+    uint64_t confirmed_round; /* The last completed ReadIndex round. */
     fc_task propose;
     uint64_t effects_proposed_ns; /* when the last batch of script effects went to the log */
     uint32_t awaited;             /* While `linger` is armed, scripts wait until their batch has this many items. */
     fc_timer linger;
 
-    uint64_t applied;       /* writes so far: their fc_call.index */
-    uint64_t decided;       /* position of the last entry that the log has decided, and that was applied */
-    uint64_t ahead;         /* of the last that was applied before that: if it is behind `decided`, it may be lost */
-    bool astray;            /* one was; all there is here is being replaced */
-    uint64_t decided_bytes; /* of entries so far */
-    uint64_t written_ms;    /* when the last one was stamped */
+    uint64_t applied;   /* Number of applied writes, which is the last write's fc_call.index. */
+    uint64_t committed; /* Position of the last entry that is both committed and applied. */
+    /* Position of the last entry applied before its commit. It can be lost while it exceeds `committed`. */
+    uint64_t speculative;
+    bool diverged;          /* A speculatively applied entry may be lost, so the keyspace is being replaced. */
+    uint64_t applied_bytes; /* Total size of the applied entries. */
+    uint64_t written_ms;    /* Timestamp of the last applied entry. */
 
     fc_kv_entry_id *skipped; /* Entries that all replicas have agreed to ignore. */
     uint32_t skipped_count;
-    uint64_t watch_failures; /* Of replayed transactions. */
-    uint64_t admitted_cost;  /* of the COSTLY commands that were admitted since the last entry was applied */
+    uint64_t watch_failures; /* Replayed transactions that were aborted by WATCH. */
+    uint64_t admitted_cost;  /* Cost of the FC_COMMAND_COSTLY commands admitted since the last entry was applied. */
 
-    bool copy_asked;
-    copy_head copied;      /* the last one */
-    uint64_t copied_bytes; /* value of `decided_bytes` then */
+    bool snapshot_requested;
+    snapshot_header snapshot; /* Header of the latest snapshot. */
+    uint64_t applied_bytes_at_snapshot;
 };
 
-/* With an empty keyspace. NULL: no memory. */
-shard *shard_new(server *s, uint32_t number);
-/* In a thread of its own, if it can be: it may take long. REQUIRES: nothing waits in it. */
-void shard_free(shard *sh);
-/* An empty one; NULL: no memory. */
-fc_keyspace *server_make_keyspace(server *s);
-/* In place of the one there was, which is given back. */
-void shard_use_keyspace(shard *sh, fc_keyspace *k);
+/* Creates a shard with an empty keyspace. Returns NULL if memory is exhausted. */
+shard *kvs_shard_new(server *s, uint32_t number);
+/* Frees a shard, which must have no pending batches. A large keyspace is freed on a background thread. */
+void kvs_shard_free(shard *sh);
+/* Creates an empty keyspace. Returns NULL on failure. */
+fc_keyspace *kvs_keyspace_new(server *s);
+/* Replaces the shard's keyspace and frees the old one. */
+void kvs_shard_set_keyspace(shard *sh, fc_keyspace *k);
 
-/* Where commands of this turn gather. NULL: no memory. */
-batch *shard_gathering(shard *sh);
-/* What was gathered is to go to the log: at the end of the turn. */
-void shard_propose_soon(shard *sh);
-/* Now; without a log it is done. */
-void shard_propose(shard *sh);
+/* Returns the batch that takes this loop iteration's commands, or NULL if memory is exhausted. */
+batch *kvs_shard_open_batch(shard *sh);
+/* Schedules the open batch to be proposed at the end of the loop iteration. A full batch is proposed immediately. */
+void kvs_shard_propose_soon(shard *sh);
+/* Proposes the waiting batches now. If the shard has no log, executes them. */
+void kvs_shard_propose(shard *sh);
 /* The scripts of the first queued batch have run up to `next_item`, and `output` takes the place of those items. */
-void shard_scripts_ran(shard *sh, batch *output, uint32_t next_item);
-/* Refuses all commands that are not in the log yet, and cancels running scripts. why: as for batch_refuse. */
-void shard_refuse_waiting(shard *sh, const char *why);
-/* All entries up to a position are decided. */
-void shard_decided(shard *sh, uint64_t position);
-/* Reads up to this round of kv_log_ops.confirm may be answered. */
-void shard_confirmed(shard *sh, uint64_t round);
-/* Nobody knows what becomes of the entries that wait; `why` says so. Nothing else was done. */
-void shard_lost(shard *sh, const char *why);
-bool shard_skips(const shard *sh, uint64_t index, uint64_t term);
-/* Calls batch_replay, and names the entry in settings.progress meanwhile. */
-int shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry);
-/* It has to do with clients. */
+void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item);
+/* Rejects all commands that are not in the log yet, and cancels running scripts. See kvs_batch_reject for `reason`. */
+void kvs_shard_reject_waiting(shard *sh, const char *reason);
+/* Executes the batches that are committed up to `position`. */
+void kvs_shard_commit(shard *sh, uint64_t position);
+/* Executes the reads that were waiting for ReadIndex rounds up to `round`. */
+void kvs_shard_confirm_reads(shard *sh, uint64_t round);
+/* Fails all proposed batches with `reason`, because their outcome is unknown. */
+void kvs_shard_fail_proposed(shard *sh, const char *reason);
+bool kvs_shard_skips(const shard *sh, uint64_t index, uint64_t term);
+/* Calls kvs_batch_replay, and names the entry in settings.progress meanwhile. */
+int kvs_shard_replay(shard *sh, uint64_t position, uint64_t term, fc_slice entry);
+/* Returns whether the shard has pending batches. */
 static inline bool shard_is_busy(const shard *sh)
 {
-    return sh->proposed || sh->queued || batch_has_work(sh->gathering);
+    return sh->proposed || sh->queued || batch_has_work(sh->open_batch);
 }
-/* Has it applied only what is decided? */
-static inline bool shard_is_settled(const shard *sh) { return sh->ahead <= sh->decided; }
+/* Returns whether every applied entry is committed. */
+static inline bool shard_is_committed(const shard *sh) { return sh->speculative <= sh->committed; }
 /* The index of the last applied entry. A write at the level `local` is applied before it is committed. */
-static inline uint64_t shard_visible_index(const shard *sh) { return shard_is_settled(sh) ? sh->decided : sh->ahead; }
+static inline uint64_t shard_visible_index(const shard *sh)
+{
+    return shard_is_committed(sh) ? sh->committed : sh->speculative;
+}
 
 #endif

@@ -1,4 +1,4 @@
-/* The log of a node that stands alone: an entry is decided when it is on this disk. */
+/* The log of a standalone node. An entry is committed once it is synced to the local disk. */
 #include <errno.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
@@ -9,7 +9,7 @@
 #include "internal.h"
 
 _Static_assert((int)PROPOSE_URGENT == (int)FC_WAL_URGENT && (int)PROPOSE_UNFLUSHED == (int)FC_WAL_LAZY,
-               "they are handed on");
+               "PROPOSE_* flags must equal the corresponding FC_WAL_* flags");
 
 typedef struct wal_log {
     kv_log log;
@@ -17,23 +17,23 @@ typedef struct wal_log {
     fc_wal *wal;
     fc_wal_watch watch;
     fc_io io;
-    fc_task later; /* something is decided already */
+    fc_task later; /* Reports entries that were already durable when they were awaited. */
 } wal_log;
 
-static void lose(shard *sh, int error)
+static void fail_log(shard *sh, int error)
 {
     sh->s->stats.error = error;
-    shard_lost(sh, KV_UNKNOWN);
+    kvs_shard_fail_proposed(sh, KV_UNKNOWN);
 }
 
-/* Tells what is decided, and waits for the next that is not. */
-static void look(wal_log *l)
+/* Commits the durable entries, and watches for the next pending one. */
+static void poll_commits(wal_log *l)
 {
     shard *sh = l->sh;
     int error = fc_wal_error(l->wal);
-    shard_decided(sh, fc_wal_durable(l->wal));
+    kvs_shard_commit(sh, fc_wal_durable(l->wal));
     if (error)
-        lose(sh, error);
+        fail_log(sh, error);
     else if (sh->proposed && !fc_wal_watch_for(l->wal, &l->watch, sh->proposed->position))
         fc_loop_later(sh->s->loop, &l->later);
 }
@@ -44,7 +44,7 @@ static void on_event(fc_loop *loop, fc_io *io, uint32_t events)
     wal_log *l = FC_CONTAINER_OF(io, wal_log, io);
     uint64_t count;
     if (read(io->fd, &count, sizeof count) == sizeof count)
-        look(l);
+        poll_commits(l);
 }
 
 static void on_later(fc_loop *loop, fc_task *task)
@@ -52,28 +52,28 @@ static void on_later(fc_loop *loop, fc_task *task)
     (void)loop;
     wal_log *l = FC_CONTAINER_OF(task, wal_log, later);
     if (l->io.fn)
-        look(l);
+        poll_commits(l);
 }
 
-static void settle(kv_log *log, uint64_t position)
+static void request_commit(kv_log *log, uint64_t position)
 {
     wal_log *l = FC_CONTAINER_OF(log, wal_log, log);
     if (!fc_wal_watch_for(l->wal, &l->watch, position))
         fc_loop_later(l->sh->s->loop, &l->later);
 }
 
-static int propose(kv_log *log, fc_slice entry, uint32_t how, uint64_t *position)
+static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
     wal_log *l = FC_CONTAINER_OF(log, wal_log, log);
-    int error = fc_wal_append(l->wal, KV_RECORD, &entry, 1, how, position);
+    int error = fc_wal_append(l->wal, KV_RECORD, &entry, 1, flags, position);
     if (error < 0)
         return error;
-    if (!(how & PROPOSE_UNFLUSHED))
-        settle(log, *position);
+    if (!(flags & PROPOSE_UNFLUSHED))
+        request_commit(log, *position);
     return 0;
 }
 
-static void forget(kv_log *log, uint64_t position)
+static void compact(kv_log *log, uint64_t position)
 {
     fc_wal_truncate_before(FC_CONTAINER_OF(log, wal_log, log)->wal, position);
     fc_event_log(FC_EVENT_INFO, FC_EVENT_NO_GROUP,
@@ -84,9 +84,9 @@ static int finish(kv_log *log)
 {
     wal_log *l = FC_CONTAINER_OF(log, wal_log, log);
     int error = fc_wal_stop(l->wal);
-    shard_decided(l->sh, fc_wal_durable(l->wal));
+    kvs_shard_commit(l->sh, fc_wal_durable(l->wal));
     if (error)
-        lose(l->sh, error);
+        fail_log(l->sh, error);
     return error;
 }
 
@@ -100,9 +100,9 @@ static void free_log(kv_log *log)
 }
 
 static const kv_log_ops ops = {
-    .propose = propose, .settle = settle, .forget = forget, .finish = finish, .free = free_log};
+    .propose = propose, .request_commit = request_commit, .compact = compact, .finish = finish, .free = free_log};
 
-kv_log *log_of_wal(shard *sh, fc_wal *wal)
+kv_log *kvs_standalone_log_new(shard *sh, fc_wal *wal)
 {
     wal_log *l = calloc(1, sizeof *l);
     int fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);

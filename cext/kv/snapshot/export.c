@@ -1,5 +1,5 @@
-/* A copy that has left its node: looked at, or turned into commands for another store. One piece at a time is in
- * memory, and of a value that has parts all of them. */
+/* Verifies a backup's snapshot file, or converts it to commands for a restore. Only one block is held in memory at a
+ * time, except for values that span several blocks. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -7,7 +7,7 @@
 #include "format.h"
 
 struct fc_kv_copy {
-    copy_reader reader;
+    snapshot_reader reader;
     fc_keyspace *keyspace;
 };
 
@@ -16,33 +16,34 @@ int fc_kv_copy_open(fc_disk *disk, const char *name, fc_kv_copy **out)
     fc_kv_copy *c = calloc(1, sizeof *c);
     if (!c)
         return -ENOMEM;
-    int error = copy_reader_open(&c->reader, disk, name);
+    int error = kvs_snapshot_reader_open(&c->reader, disk, name);
     if (error) {
         fc_kv_copy_close(c);
         return error;
     }
-    c->keyspace = fc_keyspace_new(&(fc_keyspace_options){0}); /* for some hundred keys at a time: no secret is needed */
+    /* No random hash seed is needed, because the keyspace holds only a few hundred keys at a time. */
+    c->keyspace = fc_keyspace_new(&(fc_keyspace_options){0});
     *out = c;
     return 0;
 }
 
 int fc_kv_copy_next(fc_kv_copy *c, fc_keyspace_command_fn command, void *owner)
 {
-    int more = copy_reader_next(&c->reader);
+    int more = kvs_snapshot_reader_next(&c->reader);
     size_t used;
     if (more != 1 || !command)
         return more;
-    if (fc_keyspace_load(c->keyspace, c->reader.piece.p, c->reader.piece.len, &used) < 0)
+    if (fc_keyspace_load(c->keyspace, c->reader.block.p, c->reader.block.len, &used) < 0)
         return -EILSEQ;
     fc_keyspace_unload(c->keyspace, command, owner);
     return 1;
 }
 
-uint64_t fc_kv_copy_at(const fc_kv_copy *c) { return c->reader.head.bytes; }
+uint64_t fc_kv_copy_at(const fc_kv_copy *c) { return c->reader.header.bytes; }
 
 void fc_kv_copy_close(fc_kv_copy *c)
 {
-    copy_reader_close(&c->reader);
+    kvs_snapshot_reader_close(&c->reader);
     fc_keyspace_free(c->keyspace);
     free(c);
 }

@@ -1,8 +1,10 @@
-/* copy_file.h - a file with all keys and values of a shard, as they were after some entry of its log.
+/* The snapshot file format: all keys and values of a shard at one log position.
  *
- * A head: magic, time, count of writes, position, count of keys (8 bytes each), of several nodes the length of
- * fc_raft_copy_write's text (8 bytes), and that text in FC_RAFT_COPY_TEXT bytes. Then pieces (fc_keyspace_load) with 8
- * bytes in front: length, and a checksum that goes on from that of the piece before. Then one without bytes. */
+ * The header has six 8-byte fields: magic, timestamp, number of applied writes, log position, number of keys, and
+ * length of the Raft metadata (0 on a standalone node). The Raft metadata follows, padded to a fixed size.
+ *
+ * The rest of the file is blocks for fc_keyspace_load. Each starts with a 4-byte length and a 4-byte CRC-32C that
+ * continues from the previous block. An empty block ends the file. */
 #ifndef FC_KV_SNAPSHOT_FORMAT_H
 #define FC_KV_SNAPSHOT_FORMAT_H
 
@@ -11,32 +13,32 @@
 #include "fc/raft/raft_host.h"
 #include "fc/storage/disk.h"
 
-#define COPY_HEAD_BYTES (48u + FC_RAFT_COPY_TEXT)
-#define COPY_MARK_BYTES 8u
-#define COPY_PIECE_MAX (1u << 31)
+#define SNAPSHOT_HEADER_BYTES (48u + FC_RAFT_SNAPSHOT_META_MAX)
+#define BLOCK_HEADER_BYTES 8u
+#define SNAPSHOT_BLOCK_MAX (1u << 31)
 
-/* What a copy says of itself. */
-typedef struct copy_head {
+typedef struct snapshot_header {
     uint64_t clock_ms, applied, position, keys;
-    fc_raft_copy place; /* among several nodes; index 0: this one stands alone */
-    uint64_t bytes;     /* of the file */
-} copy_head;
+    fc_raft_snapshot_meta raft; /* Raft index, term and membership. The index is 0 on a standalone node. */
+    uint64_t bytes;             /* File size. */
+} snapshot_header;
 
-void copy_head_write(const copy_head *h, char to[COPY_HEAD_BYTES]);
-/* What stands before a piece. *crc: of all that comes before it, and with it. */
-void copy_mark(char to[COPY_MARK_BYTES], const char *p, size_t n, uint32_t *crc);
+void kvs_snapshot_encode_header(const snapshot_header *h, char to[SNAPSHOT_HEADER_BYTES]);
+/* Encodes the length and checksum that precede a block, and updates the running checksum *crc. */
+void kvs_snapshot_encode_block_header(char to[BLOCK_HEADER_BYTES], const char *p, size_t n, uint32_t *crc);
 
-typedef struct copy_reader {
+typedef struct snapshot_reader {
     fc_file *file;
-    copy_head head; /* bytes: how far it was sound */
-    fc_grow piece;
+    snapshot_header header; /* header.bytes is the number of bytes verified so far. */
+    fc_grow block;
     uint32_t crc;
-} copy_reader;
+} snapshot_reader;
 
-/* 0 or an error, -EILSEQ: it is damaged. To be closed in any case. */
-int copy_reader_open(copy_reader *r, fc_disk *disk, const char *name);
-/* 1: r->piece has the next; 0: that was all; or an error. */
-int copy_reader_next(copy_reader *r);
-void copy_reader_close(copy_reader *r);
+/* Opens a snapshot and reads its header. Returns 0 or -errno (-EILSEQ if it is corrupt). The reader must be closed even
+ * after a failure. */
+int kvs_snapshot_reader_open(snapshot_reader *r, fc_disk *disk, const char *name);
+/* Reads the next block into r->block. Returns 1, 0 at the end of the snapshot, or a negative error code. */
+int kvs_snapshot_reader_next(snapshot_reader *r);
+void kvs_snapshot_reader_close(snapshot_reader *r);
 
 #endif

@@ -1,4 +1,4 @@
-/* What a restart reads: the newest copy of each shard. */
+/* Loads the latest snapshot of each shard at startup. */
 #include <errno.h>
 #include <inttypes.h>
 #include <pthread.h>
@@ -9,129 +9,129 @@
 #include "fc/base/cgroup.h"
 #include "kv/server/internal.h"
 
-#define RECORD_MIN 12u /* bytes that a key has in a copy at least */
+#define RECORD_MIN 12u /* Minimum size of one key in a snapshot. */
 #define THREADS_MAX 8u
 
-static int load_pieces(copy_reader *r, fc_keyspace *k)
+static int load_blocks(snapshot_reader *r, fc_keyspace *k)
 {
     int more;
-    if (r->head.keys < (uint64_t)fc_file_size(r->file) / RECORD_MIN)
-        fc_keyspace_expect(k, r->head.keys);
-    while ((more = copy_reader_next(r)) == 1) {
+    if (r->header.keys < (uint64_t)fc_file_size(r->file) / RECORD_MIN)
+        fc_keyspace_expect(k, r->header.keys);
+    while ((more = kvs_snapshot_reader_next(r)) == 1) {
         size_t used;
-        if (fc_keyspace_load(k, r->piece.p, r->piece.len, &used) < 0)
+        if (fc_keyspace_load(k, r->block.p, r->block.len, &used) < 0)
             return -EILSEQ;
     }
     return more;
 }
 
-int copies_load_file(fc_disk *disk, const char *name, fc_keyspace *k, copy_head *head)
+int kvs_snapshot_load_file(fc_disk *disk, const char *name, fc_keyspace *k, snapshot_header *header)
 {
-    copy_reader r;
-    int error = copy_reader_open(&r, disk, name);
+    snapshot_reader r;
+    int error = kvs_snapshot_reader_open(&r, disk, name);
     if (!error)
-        error = load_pieces(&r, k);
-    *head = r.head;
-    copy_reader_close(&r);
+        error = load_blocks(&r, k);
+    *header = r.header;
+    kvs_snapshot_reader_close(&r);
     return error;
 }
 
-typedef struct newest { /* copy of each shard */
-    copy_id ids[FC_KV_GROUPS_MAX];
+typedef struct latest_snapshots {
+    snapshot_id ids[FC_KV_GROUPS_MAX];
     bool found[FC_KV_GROUPS_MAX];
-} newest;
+} latest_snapshots;
 
-static int look_at(void *ctx, const char *name)
+static int track_latest(void *ctx, const char *name)
 {
-    newest *n = ctx;
-    copy_id id;
-    if (copies_read_name(name, &id) && (!n->found[id.number] || id.position > n->ids[id.number].position)) {
+    latest_snapshots *n = ctx;
+    snapshot_id id;
+    if (kvs_snapshot_parse_name(name, &id) && (!n->found[id.number] || id.position > n->ids[id.number].position)) {
         n->ids[id.number] = id;
         n->found[id.number] = true;
     }
     return 0;
 }
 
-typedef struct load {
+typedef struct load_job {
     shard *sh;
-    copy_id id;
-    copy_head head;
+    snapshot_id id;
+    snapshot_header header;
     int error;
-} load;
+} load_job;
 
-/* Shards have nothing in common, so each thread takes the next. */
-typedef struct loads {
+/* A work queue for the loader threads. Shards share no state, so they are loaded in parallel. */
+typedef struct load_queue {
     server *s;
-    load *all;
+    load_job *all;
     uint32_t count, next;
-} loads;
+} load_queue;
 
-static void load_one(server *s, load *l)
+static void load_one(server *s, load_job *l)
 {
-    char name[COPY_NAME];
-    copies_name(name, l->id);
-    l->error = copies_load_file(s->disk, name, l->sh->keyspace, &l->head);
-    if (!l->error && (l->head.position != l->id.position || !l->head.place.index != !s->settings.id))
+    char name[SNAPSHOT_NAME_MAX];
+    kvs_snapshot_name(name, l->id);
+    l->error = kvs_snapshot_load_file(s->disk, name, l->sh->keyspace, &l->header);
+    if (!l->error && (l->header.position != l->id.position || !l->header.raft.index != !s->settings.id))
         l->error = -EILSEQ;
 }
 
 static void *load_next(void *arg)
 {
-    loads *all = arg;
+    load_queue *all = arg;
     for (uint32_t i; (i = __atomic_fetch_add(&all->next, 1, __ATOMIC_RELAXED)) < all->count;)
         load_one(all->s, &all->all[i]);
     return NULL;
 }
 
-static void load_together(loads *all)
+static void load_in_parallel(load_queue *all)
 {
     pthread_t threads[THREADS_MAX];
-    uint32_t cpus = fc_available_cpus("").count, others = 0;
-    while (others < THREADS_MAX && others + 1 < all->count && others + 1 < cpus &&
-           run_thread(&threads[others], load_next, all) == 0)
-        others++;
+    uint32_t cpus = fc_available_cpus("").count, started = 0;
+    while (started < THREADS_MAX && started + 1 < all->count && started + 1 < cpus &&
+           kvs_start_thread(&threads[started], load_next, all) == 0)
+        started++;
     load_next(all);
-    while (others)
-        pthread_join(threads[--others], NULL);
+    while (started)
+        pthread_join(threads[--started], NULL);
 }
 
-static int prepare(loads *all, const newest *n)
+static int prepare(load_queue *all, const latest_snapshots *n)
 {
     for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++) {
         if (!n->found[i])
             continue;
-        shard *sh = all->s->shards[i] ? all->s->shards[i] : shard_new(all->s, i);
+        shard *sh = all->s->shards[i] ? all->s->shards[i] : kvs_shard_new(all->s, i);
         if (!sh)
             return -ENOMEM;
-        all->all[all->count++] = (load){.sh = sh, .id = n->ids[i]};
+        all->all[all->count++] = (load_job){.sh = sh, .id = n->ids[i]};
     }
     return 0;
 }
 
-static int follow(const load *l, fc_kv_trouble *trouble)
+static int finish_load(const load_job *l, fc_kv_trouble *diagnostic)
 {
-    char name[COPY_NAME];
-    copies_name(name, l->id);
+    char name[SNAPSHOT_NAME_MAX];
+    kvs_snapshot_name(name, l->id);
     if (l->error)
-        snprintf(trouble->text, sizeof trouble->text, "a snapshot is damaged (%s, byte %" PRIu64 "); " REPAIR_ADVICE,
-                 name, l->head.bytes);
-    copies_follow(l->sh, &l->head);
+        snprintf(diagnostic->text, sizeof diagnostic->text,
+                 "a snapshot is damaged (%s, byte %" PRIu64 "); " REPAIR_ADVICE, name, l->header.bytes);
+    kvs_snapshot_restore_position(l->sh, &l->header);
     return l->error;
 }
 
-int copies_load(server *s, fc_kv_trouble *trouble)
+int kvs_snapshot_load_all(server *s, fc_kv_trouble *diagnostic)
 {
-    newest *n = calloc(1, sizeof *n);
-    loads all = {.s = s, .all = calloc(FC_KV_GROUPS_MAX, sizeof *all.all)};
-    int error = n && all.all ? fc_disk_list(s->disk, "", look_at, n) : -ENOMEM;
+    latest_snapshots *n = calloc(1, sizeof *n);
+    load_queue all = {.s = s, .all = calloc(FC_KV_GROUPS_MAX, sizeof *all.all)};
+    int error = n && all.all ? fc_disk_list(s->disk, "", track_latest, n) : -ENOMEM;
     for (uint32_t i = 0; !error && i < FC_KV_GROUPS_MAX; i++)
-        error = data_dir_check_snapshot(s->disk, i, n->found[i], trouble);
+        error = kvs_data_dir_check_snapshot(s->disk, i, n->found[i], diagnostic);
     if (!error)
         error = prepare(&all, n);
     if (!error)
-        load_together(&all);
+        load_in_parallel(&all);
     for (uint32_t i = 0; !error && i < all.count; i++)
-        error = follow(&all.all[i], trouble);
+        error = finish_load(&all.all[i], diagnostic);
     free(all.all);
     free(n);
     return error;

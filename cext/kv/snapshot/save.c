@@ -1,10 +1,10 @@
-/* Making copies: all keys and values in one file (copy_file.h), as they were after some entry of the log.
+/* Writes snapshots (see format.h).
  *
- * `<number of the shard>-<position, 16 hex digits>.copy` is written under another name and synced before it gets its
- * own, so one with this name is whole unless the disk has harmed it.
+ * A snapshot is written and synced under a temporary name, then renamed to `<shard>-<position as 16 hex digits>.copy`,
+ * so a file with such a name is always complete.
  *
- * The loop makes a piece, a thread writes it, the loop makes the next: so a copy takes from those who wait for answers
- * no more than a piece at a time, and no second copy of the memory, as a fork would. */
+ * The event loop serializes one block at a time, and a background thread writes it. Clients are therefore delayed by at
+ * most one block, and memory use cannot double as it can with fork(). */
 #include <errno.h>
 #include <inttypes.h>
 #include <pthread.h>
@@ -16,298 +16,303 @@
 #include "fc/base/crc32c.h"
 #include "kv/server/internal.h"
 
-#define PIECE_BYTES (256u << 10)
-#define UNFINISHED "unfinished.copy~"
-#define AGAIN_MS 1000u /* after one that failed: its disk is full, as a rule */
+#define BLOCK_BYTES (256u << 10)
+#define TEMP_NAME "unfinished.copy~"
+#define RETRY_MS 1000u /* Delay before a failed snapshot is retried. The usual cause is a full disk. */
 
-struct copying {
+struct snapshot_writer {
     shard *sh;
-    copy_head head;
-    uint64_t decided_bytes; /* of the server then */
+    snapshot_header header;
+    uint64_t applied_bytes; /* shard.applied_bytes when the snapshot started. */
     fc_file *file;
-    fc_grow piece; /* with its mark in front */
+    fc_grow block; /* The current block, including its header. */
     uint32_t crc;
-    bool last;     /* the piece is */
-    bool given_up; /* by the loop */
-    bool returned; /* the thread has posted its job, and nobody has looked */
+    bool last;       /* The current block is the last one. */
+    bool cancelled;  /* Set by the event loop to stop the thread. */
+    bool job_posted; /* The thread has posted `job`, and the loop has not run it yet. */
     int error;
     pthread_t thread;
     sem_t ready;
     fc_job job;
 };
 
-void copies_name(char name[COPY_NAME], copy_id id)
+void kvs_snapshot_name(char name[SNAPSHOT_NAME_MAX], snapshot_id id)
 {
-    snprintf(name, COPY_NAME, "%u-%016" PRIx64 ".copy", id.number, id.position);
+    snprintf(name, SNAPSHOT_NAME_MAX, "%u-%016" PRIx64 ".copy", id.number, id.position);
 }
 
-bool copies_read_name(const char *name, copy_id *id)
+bool kvs_snapshot_parse_name(const char *name, snapshot_id *id)
 {
-    char again[COPY_NAME];
+    char canonical[SNAPSHOT_NAME_MAX];
     if (sscanf(name, "%u-%16" SCNx64, &id->number, &id->position) != 2 || id->number >= FC_KV_GROUPS_MAX)
         return false;
-    copies_name(again, *id);
-    return !strcmp(name, again);
+    kvs_snapshot_name(canonical, *id);
+    return !strcmp(name, canonical);
 }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
-static int write_bytes(copying *c, const char *p, size_t n)
+static int write_bytes(snapshot_writer *w, const char *p, size_t n)
 {
-    int error = fc_file_write(c->file, p, n, c->head.bytes);
+    int error = fc_file_write(w->file, p, n, w->header.bytes);
     if (!error)
-        error = fc_file_write_out(c->file, c->head.bytes, n);
-    c->head.bytes += n;
+        error = fc_file_write_out(w->file, w->header.bytes, n);
+    w->header.bytes += n;
     return error;
 }
 
-static int begin_file(copying *c)
+static int begin_file(snapshot_writer *w)
 {
-    fc_disk *disk = c->sh->s->disk;
-    char head[COPY_HEAD_BYTES];
-    copy_head_write(&c->head, head);
-    fc_disk_remove(disk, UNFINISHED);
-    int error = fc_disk_file(disk, UNFINISHED, FC_FILE_CREATE, &c->file);
+    fc_disk *disk = w->sh->s->disk;
+    char header[SNAPSHOT_HEADER_BYTES];
+    kvs_snapshot_encode_header(&w->header, header);
+    fc_disk_remove(disk, TEMP_NAME);
+    int error = fc_disk_file(disk, TEMP_NAME, FC_FILE_CREATE, &w->file);
     if (error)
         return error;
-    c->crc = fc_crc32c(0, head, sizeof head);
-    return write_bytes(c, head, sizeof head);
+    w->crc = fc_crc32c(0, header, sizeof header);
+    return write_bytes(w, header, sizeof header);
 }
 
-/* On the loop: what the keyspace has next. */
-static void make_piece(copying *c)
+/* Serializes the next block of the keyspace. Runs on the event loop. */
+static void serialize_block(snapshot_writer *w)
 {
-    c->piece.len = 0;
-    int more = fc_grow_room(&c->piece, COPY_MARK_BYTES) ? 0 : -ENOMEM;
+    w->block.len = 0;
+    int more = fc_grow_room(&w->block, BLOCK_HEADER_BYTES) ? 0 : -ENOMEM;
     if (!more) {
-        c->piece.len = COPY_MARK_BYTES;
-        more = fc_keyspace_copy_next(c->sh->keyspace, PIECE_BYTES, &c->piece);
+        w->block.len = BLOCK_HEADER_BYTES;
+        more = fc_keyspace_copy_next(w->sh->keyspace, BLOCK_BYTES, &w->block);
     }
-    c->error = more < 0 ? -ENOMEM : 0;
-    c->last = !more;
+    w->error = more < 0 ? -ENOMEM : 0;
+    w->last = !more;
 }
 
-static int write_piece(copying *c)
+static int write_block(snapshot_writer *w)
 {
-    size_t n = c->piece.len - COPY_MARK_BYTES;
+    size_t n = w->block.len - BLOCK_HEADER_BYTES;
     if (!n)
         return 0;
-    copy_mark(c->piece.p, c->piece.p + COPY_MARK_BYTES, n, &c->crc);
-    return write_bytes(c, c->piece.p, c->piece.len);
+    kvs_snapshot_encode_block_header(w->block.p, w->block.p + BLOCK_HEADER_BYTES, n, &w->crc);
+    return write_bytes(w, w->block.p, w->block.len);
 }
 
-typedef struct kept {
+typedef struct remove_context {
     fc_disk *disk;
-    copy_id id;
-} kept;
+    snapshot_id id;
+} remove_context;
 
 static int remove_other(void *ctx, const char *name)
 {
-    kept *k = ctx;
-    copy_id id;
-    if (copies_read_name(name, &id) && id.number == k->id.number && id.position != k->id.position)
-        fc_disk_remove(k->disk, name); /* one that stays is removed after the next copy */
+    remove_context *k = ctx;
+    snapshot_id id;
+    if (kvs_snapshot_parse_name(name, &id) && id.number == k->id.number && id.position != k->id.position)
+        fc_disk_remove(k->disk, name); /* If this fails, the file is removed after the next snapshot. */
     return 0;
 }
 
-void copies_remove_but(fc_disk *disk, copy_id id) { fc_disk_list(disk, "", remove_other, &(kept){disk, id}); }
-
-static int seal(copying *c)
+void kvs_snapshot_remove_others(fc_disk *disk, snapshot_id id)
 {
-    fc_disk *disk = c->sh->s->disk;
-    copy_id id = {c->sh->number, c->head.position};
-    char name[COPY_NAME], end[COPY_MARK_BYTES];
-    copies_name(name, id);
-    copy_mark(end, NULL, 0, &c->crc);
-    int error = write_bytes(c, end, sizeof end);
+    fc_disk_list(disk, "", remove_other, &(remove_context){disk, id});
+}
+
+static int finalize_file(snapshot_writer *w)
+{
+    fc_disk *disk = w->sh->s->disk;
+    snapshot_id id = {w->sh->number, w->header.position};
+    char name[SNAPSHOT_NAME_MAX], terminator[BLOCK_HEADER_BYTES];
+    kvs_snapshot_name(name, id);
+    kvs_snapshot_encode_block_header(terminator, NULL, 0, &w->crc);
+    int error = write_bytes(w, terminator, sizeof terminator);
     if (!error)
-        error = fc_file_sync(c->file);
+        error = fc_file_sync(w->file);
     if (!error)
-        error = fc_disk_rename(disk, UNFINISHED, name);
+        error = fc_disk_rename(disk, TEMP_NAME, name);
     if (!error)
         error = fc_disk_sync_dir(disk, "");
     if (!error) {
-        data_dir_expect_snapshot(disk, id.number);
-        copies_remove_but(disk, id);
+        kvs_data_dir_expect_snapshot(disk, id.number);
+        kvs_snapshot_remove_others(disk, id);
     }
     return error;
 }
 
-/* In the thread, or in who cannot go on without. */
-static int write_next(copying *c)
+/* Writes the current block, and finalizes the file after the last one. Blocks on disk I/O. */
+static int write_next(snapshot_writer *w)
 {
-    int error = write_piece(c);
-    return !error && c->last ? seal(c) : error;
+    int error = write_block(w);
+    return !error && w->last ? finalize_file(w) : error;
 }
 
-static void *write_pieces(void *arg)
+static void *writer_main(void *arg)
 {
-    copying *c = arg;
-    for (bool over = false; !over;) {
-        while (sem_wait(&c->ready) < 0)
+    snapshot_writer *w = arg;
+    for (bool done = false; !done;) {
+        while (sem_wait(&w->ready) < 0)
             ;
-        if (__atomic_load_n(&c->given_up, __ATOMIC_RELAXED))
+        if (__atomic_load_n(&w->cancelled, __ATOMIC_RELAXED))
             break;
-        c->error = write_next(c);
-        over = c->error || c->last;
-        c->returned = true;
-        fc_loop_post(c->sh->s->loop, &c->job);
+        w->error = write_next(w);
+        done = w->error || w->last;
+        w->job_posted = true;
+        fc_loop_post(w->sh->s->loop, &w->job);
     }
     return NULL;
 }
 
-/* --- the loop's part ---------------------------------------------------------------------------------------------- */
+/* --- event loop side */
 
-static void free_copying(copying *c)
+static void free_writer(snapshot_writer *w)
 {
-    if (c->file)
-        fc_file_close(c->file);
-    free(c->piece.p);
-    sem_destroy(&c->ready);
-    free(c);
+    if (w->file)
+        fc_file_close(w->file);
+    free(w->block.p);
+    sem_destroy(&w->ready);
+    free(w);
 }
 
-/* NULL: not now. */
-static copying *begin(shard *sh)
+/* Creates a writer. Returns NULL if a snapshot cannot start now. */
+static snapshot_writer *new_writer(shard *sh)
 {
     server *s = sh->s;
-    if (s->copying || fc_keyspace_copy_begin(sh->keyspace) < 0)
+    if (s->snapshot_writer || fc_keyspace_copy_begin(sh->keyspace) < 0)
         return NULL;
-    copying *c = calloc(1, sizeof *c);
-    if (!c) {
+    snapshot_writer *w = calloc(1, sizeof *w);
+    if (!w) {
         fc_keyspace_copy_end(sh->keyspace);
         return NULL;
     }
-    if (s->host && !fc_raft_group_place(sh->replica.group).index) { /* there is nothing yet, or it is being replaced */
+    if (s->host &&
+        /* The group has applied nothing yet, or its state is being replaced. */
+        !fc_raft_group_snapshot_meta(sh->replica.group).index) {
         fc_keyspace_copy_end(sh->keyspace);
-        free(c);
+        free(w);
         return NULL;
     }
-    c->sh = sh;
-    c->head =
-        (copy_head){.applied = sh->applied, .position = sh->decided, .keys = fc_keyspace_stats_of(sh->keyspace).keys};
-    c->head.clock_ms = sh->written_ms;
+    w->sh = sh;
+    w->header = (snapshot_header){
+        .applied = sh->applied, .position = sh->committed, .keys = fc_keyspace_stats_of(sh->keyspace).keys};
+    w->header.clock_ms = sh->written_ms;
     if (s->host) {
-        c->head.place = fc_raft_group_place(sh->replica.group);
-        c->head.position = c->head.place.index;
+        w->header.raft = fc_raft_group_snapshot_meta(sh->replica.group);
+        w->header.position = w->header.raft.index;
     } else {
-        c->head.place = sh->copied.place; /* Empty, unless fc_kv_replay_save has set it. */
+        w->header.raft = sh->snapshot.raft; /* Empty, unless fc_kv_replay_save has set it. */
     }
-    c->decided_bytes = sh->decided_bytes;
-    fc_grow_init(&c->piece, COPY_PIECE_MAX);
-    sem_init(&c->ready, 0, 0);
-    return c;
+    w->applied_bytes = sh->applied_bytes;
+    fc_grow_init(&w->block, SNAPSHOT_BLOCK_MAX);
+    sem_init(&w->ready, 0, 0);
+    return w;
 }
 
-static int end(copying *c)
+static int finish_writer(snapshot_writer *w)
 {
-    shard *sh = c->sh;
+    shard *sh = w->sh;
     server *s = sh->s;
-    int error = c->error;
+    int error = w->error;
     fc_keyspace_copy_end(sh->keyspace);
     s->stats.copy_error = error;
     if (!error) {
-        sh->copied = c->head;
-        sh->copied_bytes = c->decided_bytes;
+        sh->snapshot = w->header;
+        sh->applied_bytes_at_snapshot = w->applied_bytes;
         s->stats.copies++;
         s->stats.last_copy_ms = fc_wall_ns() / FC_NS_PER_MS;
-        s->copied_ms = fc_monotonic_ns() / FC_NS_PER_MS;
+        s->last_snapshot_ms = fc_monotonic_ns() / FC_NS_PER_MS;
         if (sh->log)
-            sh->log->ops->forget(sh->log, c->head.position);
+            sh->log->ops->compact(sh->log, w->header.position);
         else if (s->wal)
-            fc_wal_truncate_before(s->wal, c->head.position);
+            fc_wal_truncate_before(s->wal, w->header.position);
     } else {
-        fc_disk_remove(s->disk, UNFINISHED);
-        s->copy_failures++;
-        sh->copy_asked = true; /* the log's host asks once for each copy that it gets */
-        s->copy_after_ms = fc_monotonic_ns() / FC_NS_PER_MS + AGAIN_MS;
+        fc_disk_remove(s->disk, TEMP_NAME);
+        s->snapshot_failures++;
+        sh->snapshot_requested = true; /* Retry, because the Raft host does not repeat its request. */
+        s->snapshot_retry_ms = fc_monotonic_ns() / FC_NS_PER_MS + RETRY_MS;
     }
-    free_copying(c);
+    free_writer(w);
     return error;
 }
 
 static void on_written(fc_loop *loop, fc_job *job)
 {
-    copying *c = FC_CONTAINER_OF(job, copying, job);
-    if (!c->given_up && c->sh->s->scripting == c->sh) { /* The keyspace has uncommitted changes. */
+    snapshot_writer *w = FC_CONTAINER_OF(job, snapshot_writer, job);
+    if (!w->cancelled && w->sh->s->scripting == w->sh) { /* The keyspace has uncommitted changes. */
         fc_loop_post(loop, job);
         return;
     }
-    c->returned = false;
-    if (c->given_up) {
-        free_copying(c);
+    w->job_posted = false;
+    if (w->cancelled) {
+        free_writer(w);
         return;
     }
-    bool over = c->error || c->last;
-    if (!over) {
-        make_piece(c);
-        if (!c->error) {
-            sem_post(&c->ready);
+    bool done = w->error || w->last;
+    if (!done) {
+        serialize_block(w);
+        if (!w->error) {
+            sem_post(&w->ready);
             return;
         }
-        __atomic_store_n(&c->given_up, true, __ATOMIC_RELAXED); /* the thread waits to hear it */
-        sem_post(&c->ready);
+        __atomic_store_n(&w->cancelled, true, __ATOMIC_RELAXED); /* Stop the thread, which is waiting for a block. */
+        sem_post(&w->ready);
     }
-    pthread_join(c->thread, NULL);
-    c->sh->s->copying = NULL;
-    end(c);
+    pthread_join(w->thread, NULL);
+    w->sh->s->snapshot_writer = NULL;
+    finish_writer(w);
 }
 
-void copies_begin(shard *sh)
+void kvs_snapshot_start(shard *sh)
 {
-    copying *c = begin(sh);
-    if (!c) {
-        sh->copy_asked = true;
+    snapshot_writer *w = new_writer(sh);
+    if (!w) {
+        sh->snapshot_requested = true;
         return;
     }
-    c->job.done = on_written;
-    c->error = begin_file(c);
-    if (!c->error)
-        make_piece(c);
-    if (!c->error)
-        c->error = run_thread(&c->thread, write_pieces, c);
-    if (c->error) {
-        end(c);
+    w->job.done = on_written;
+    w->error = begin_file(w);
+    if (!w->error)
+        serialize_block(w);
+    if (!w->error)
+        w->error = kvs_start_thread(&w->thread, writer_main, w);
+    if (w->error) {
+        finish_writer(w);
         return;
     }
-    sh->s->copying = c;
-    sem_post(&c->ready);
+    sh->s->snapshot_writer = w;
+    sem_post(&w->ready);
 }
 
-void copies_abandon(shard *sh)
+void kvs_snapshot_cancel(shard *sh)
 {
-    copying *c = sh->s->copying;
-    if (!c || c->sh != sh)
+    snapshot_writer *w = sh->s->snapshot_writer;
+    if (!w || w->sh != sh)
         return;
-    sh->s->copying = NULL;
-    __atomic_store_n(&c->given_up, true, __ATOMIC_RELAXED);
-    sem_post(&c->ready);
-    pthread_join(c->thread, NULL);
+    sh->s->snapshot_writer = NULL;
+    __atomic_store_n(&w->cancelled, true, __ATOMIC_RELAXED);
+    sem_post(&w->ready);
+    pthread_join(w->thread, NULL);
     fc_keyspace_copy_end(sh->keyspace);
-    if (!c->returned) /* else its job is on the way to the loop */
-        free_copying(c);
+    if (!w->job_posted) /* Otherwise on_written frees the writer. */
+        free_writer(w);
 }
 
-int copies_now(shard *sh)
+int kvs_snapshot_save_blocking(shard *sh)
 {
-    copies_abandon(sh);
-    copying *c = begin(sh);
-    if (!c)
+    kvs_snapshot_cancel(sh);
+    snapshot_writer *w = new_writer(sh);
+    if (!w)
         return -ENOMEM;
-    c->error = begin_file(c);
-    while (!c->error && !c->last) {
-        make_piece(c);
-        if (!c->error)
-            c->error = write_next(c);
+    w->error = begin_file(w);
+    while (!w->error && !w->last) {
+        serialize_block(w);
+        if (!w->error)
+            w->error = write_next(w);
     }
-    return end(c);
+    return finish_writer(w);
 }
 
-void copies_follow(shard *sh, const copy_head *head)
+void kvs_snapshot_restore_position(shard *sh, const snapshot_header *header)
 {
-    sh->copied = *head;
-    sh->copied_bytes = sh->decided_bytes;
-    sh->applied = head->applied;
-    sh->decided = head->position;
-    shard_set_time(sh, head->clock_ms);
+    sh->snapshot = *header;
+    sh->applied_bytes_at_snapshot = sh->applied_bytes;
+    sh->applied = header->applied;
+    sh->committed = header->position;
+    kvs_shard_set_time(sh, header->clock_ms);
 }

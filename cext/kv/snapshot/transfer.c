@@ -1,6 +1,6 @@
-/* Copies among nodes. Who lacks what the leader's log has no more gets his last copy: the same file that a restart
- * reads. It is written here as it comes; a thread reads it into a keyspace of its own, which then takes the place of
- * the one there was. */
+/* Snapshot transfer between nodes (Raft InstallSnapshot). A follower that needs compacted log entries receives the
+ * leader's latest snapshot file and writes it to disk. A background thread loads it into a new keyspace, which then
+ * replaces the shard's current one. */
 #include <errno.h>
 #include <pthread.h>
 #include <signal.h>
@@ -9,61 +9,61 @@
 
 #include "kv/server/internal.h"
 
-static void unfinished_name(char name[COPY_NAME], const shard *sh)
+static void temp_name(char name[SNAPSHOT_NAME_MAX], const shard *sh)
 {
-    snprintf(name, COPY_NAME, "taken-%u.copy~", sh->number);
+    snprintf(name, SNAPSHOT_NAME_MAX, "taken-%u.copy~", sh->number);
 }
 
-/* --- to others ---------------------------------------------------------------------------------------------------- */
+/* --- sending */
 
-void *replica_copy_open(void *owner, fc_raft_copy *copy)
+void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *meta)
 {
     const shard *sh = owner;
-    char name[COPY_NAME];
+    char name[SNAPSHOT_NAME_MAX];
     fc_file *file;
-    if (!sh->copied.place.index)
+    if (!sh->snapshot.raft.index)
         return NULL;
-    copies_name(name, (copy_id){sh->number, sh->copied.position});
+    kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
     if (fc_disk_file(sh->s->disk, name, FC_FILE_READ, &file) < 0)
         return NULL;
-    *copy = sh->copied.place;
+    *meta = sh->snapshot.raft;
     return file;
 }
 
-int64_t replica_copy_read(void *owner, void *reading, uint64_t offset, char *p, size_t n)
+int64_t kvs_snapshot_send_read(void *owner, void *file, uint64_t offset, char *p, size_t n)
 {
     (void)owner;
-    int64_t left = fc_file_size(reading) - (int64_t)offset;
+    int64_t left = fc_file_size(file) - (int64_t)offset;
     if (left <= 0)
         return left < 0 ? -EINVAL : 0;
     n = n < (size_t)left ? n : (size_t)left;
-    int error = fc_file_read(reading, p, n, offset);
+    int error = fc_file_read(file, p, n, offset);
     return error ? error : (int64_t)n;
 }
 
-void replica_copy_close(void *owner, void *reading)
+void kvs_snapshot_send_close(void *owner, void *file)
 {
     (void)owner;
-    fc_file_close(reading);
+    fc_file_close(file);
 }
 
-/* --- from others -------------------------------------------------------------------------------------------------- */
+/* --- receiving */
 
-typedef struct taking {
+typedef struct snapshot_receiver {
     shard *sh;
     fc_file *file;
     uint64_t written;
-    fc_raft_copy place;
+    fc_raft_snapshot_meta raft;
     fc_keyspace *keyspace;
-    copy_head head;
+    snapshot_header header;
     int error;
-    bool loads;    /* the thread does */
-    bool given_up; /* it has to end */
+    bool loading;   /* The loader thread has been started. */
+    bool cancelled; /* The loaded keyspace must be discarded. */
     pthread_t thread;
     fc_job job;
-} taking;
+} snapshot_receiver;
 
-static void free_taking(taking *t)
+static void free_receiver(snapshot_receiver *t)
 {
     if (t->file)
         fc_file_close(t->file);
@@ -72,7 +72,7 @@ static void free_taking(taking *t)
     free(t);
 }
 
-int run_thread(pthread_t *thread, void *(*run)(void *), void *arg)
+int kvs_start_thread(pthread_t *thread, void *(*run)(void *), void *arg)
 {
     sigset_t all, before;
     sigfillset(&all);
@@ -82,52 +82,52 @@ int run_thread(pthread_t *thread, void *(*run)(void *), void *arg)
     return error;
 }
 
-int replica_take_begin(void *owner, const fc_raft_copy *copy)
+int kvs_snapshot_receive_begin(void *owner, const fc_raft_snapshot_meta *meta)
 {
     shard *sh = owner;
     fc_disk *disk = sh->s->disk;
-    char name[COPY_NAME];
-    if (sh->replica.taking && sh->replica.taking->loads)
+    char name[SNAPSHOT_NAME_MAX];
+    if (sh->replica.receiver && sh->replica.receiver->loading)
         return -EBUSY;
-    replica_take_end(sh);
-    taking *t = calloc(1, sizeof *t);
+    kvs_snapshot_receive_cancel(sh);
+    snapshot_receiver *t = calloc(1, sizeof *t);
     if (!t)
         return -ENOMEM;
     t->sh = sh;
-    t->place = *copy; /* the file says it again, if it has a byte */
-    unfinished_name(name, sh);
+    t->raft = *meta; /* Needed only for an empty snapshot, which has no header. */
+    temp_name(name, sh);
     fc_disk_remove(disk, name);
     int error = fc_disk_file(disk, name, FC_FILE_CREATE, &t->file);
     if (error) {
         free(t);
         return error;
     }
-    sh->replica.taking = t;
+    sh->replica.receiver = t;
     return 0;
 }
 
 static void *load(void *arg)
 {
-    taking *t = arg;
+    snapshot_receiver *t = arg;
     server *s = t->sh->s;
-    char name[COPY_NAME], unfinished[COPY_NAME];
-    unfinished_name(unfinished, t->sh);
-    if (!t->written) { /* of a group that had nothing then */
-        t->head.place = t->place;
-        t->head.position = t->place.index;
+    char name[SNAPSHOT_NAME_MAX], temp[SNAPSHOT_NAME_MAX];
+    temp_name(temp, t->sh);
+    if (!t->written) { /* An empty snapshot means that the group had no data. */
+        t->header.raft = t->raft;
+        t->header.position = t->raft.index;
         fc_loop_post(s->loop, &t->job);
         return NULL;
     }
     t->error = fc_file_sync(t->file);
     if (!t->error)
-        t->error = copies_load_file(s->disk, unfinished, t->keyspace, &t->head);
-    copies_name(name, (copy_id){t->sh->number, t->head.position});
+        t->error = kvs_snapshot_load_file(s->disk, temp, t->keyspace, &t->header);
+    kvs_snapshot_name(name, (snapshot_id){t->sh->number, t->header.position});
     if (!t->error)
-        t->error = fc_disk_rename(s->disk, unfinished, name);
+        t->error = fc_disk_rename(s->disk, temp, name);
     if (!t->error)
         t->error = fc_disk_sync_dir(s->disk, "");
     if (!t->error)
-        data_dir_expect_snapshot(s->disk, t->sh->number);
+        kvs_data_dir_expect_snapshot(s->disk, t->sh->number);
     fc_loop_post(s->loop, &t->job);
     return NULL;
 }
@@ -135,38 +135,38 @@ static void *load(void *arg)
 static void on_loaded(fc_loop *loop, fc_job *job)
 {
     (void)loop;
-    taking *t = FC_CONTAINER_OF(job, taking, job);
-    if (t->given_up) {
-        free_taking(t);
+    snapshot_receiver *t = FC_CONTAINER_OF(job, snapshot_receiver, job);
+    if (t->cancelled) {
+        free_receiver(t);
         return;
     }
     shard *sh = t->sh;
     server *s = sh->s;
     pthread_join(t->thread, NULL);
-    sh->replica.taking = NULL;
+    sh->replica.receiver = NULL;
     s->stats.copy_error = t->error;
     if (t->error) {
-        fc_raft_group_refuse(sh->replica.group);
-    } else if (fc_raft_group_restore(sh->replica.group, &t->head.place) == 0) {
-        copies_abandon(sh);
-        shard_use_keyspace(sh, t->keyspace);
+        fc_raft_group_snapshot_reject(sh->replica.group);
+    } else if (fc_raft_group_restore(sh->replica.group, &t->header.raft) == 0) {
+        kvs_snapshot_cancel(sh);
+        kvs_shard_set_keyspace(sh, t->keyspace);
         t->keyspace = NULL;
-        copies_follow(sh, &t->head);
-        sh->ahead = 0;
-        sh->astray = false;
+        kvs_snapshot_restore_position(sh, &t->header);
+        sh->speculative = 0;
+        sh->diverged = false;
         s->stats.copies_taken++;
-        copies_remove_but(s->disk, (copy_id){sh->number, t->head.position});
+        kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
         if (sh->number == 0)
-            document_changed(s);
+            kvs_notify_metadata_changed(s);
     }
-    free_taking(t);
+    free_receiver(t);
 }
 
-int replica_take(void *owner, uint64_t offset, const char *p, size_t n, bool last)
+int kvs_snapshot_receive_chunk(void *owner, uint64_t offset, const char *p, size_t n, bool last)
 {
     shard *sh = owner;
-    taking *t = sh->replica.taking;
-    if (!t || t->loads || offset != t->written)
+    snapshot_receiver *t = sh->replica.receiver;
+    if (!t || t->loading || offset != t->written)
         return -EINVAL;
     int error = fc_file_write(t->file, p, n, offset);
     if (!error)
@@ -174,25 +174,25 @@ int replica_take(void *owner, uint64_t offset, const char *p, size_t n, bool las
     if (error)
         return error;
     t->written += n;
-    fc_raft_group_taken(sh->replica.group, t->written);
+    fc_raft_group_snapshot_ack(sh->replica.group, t->written);
     if (!last)
         return 0;
     t->job.done = on_loaded;
-    t->keyspace = server_make_keyspace(sh->s);
-    t->loads = t->keyspace && run_thread(&t->thread, load, t) == 0;
-    return t->loads ? 0 : -ENOMEM;
+    t->keyspace = kvs_keyspace_new(sh->s);
+    t->loading = t->keyspace && kvs_start_thread(&t->thread, load, t) == 0;
+    return t->loading ? 0 : -ENOMEM;
 }
 
-void replica_take_end(shard *sh)
+void kvs_snapshot_receive_cancel(shard *sh)
 {
-    taking *t = sh->replica.taking;
-    sh->replica.taking = NULL;
+    snapshot_receiver *t = sh->replica.receiver;
+    sh->replica.receiver = NULL;
     if (!t)
         return;
-    if (!t->loads) {
-        free_taking(t);
+    if (!t->loading) {
+        free_receiver(t);
         return;
     }
-    t->given_up = true; /* its job is on the way to the loop */
+    t->cancelled = true; /* on_loaded frees the receiver. */
     pthread_join(t->thread, NULL);
 }

@@ -72,9 +72,9 @@ int main(int argc, char **argv)
                                .election_ms = 750};
     fc_disk *disk;
     fc_kvserver *s;
-    fc_kv_trouble trouble = {"cannot open the directory"};
-    if (fc_disk_open(argv[1], true, &disk) < 0 || fc_kvserver_open(disk, &settings, &trouble, &s) < 0) {
-        fprintf(stderr, "%s\n", trouble.text);
+    fc_kv_trouble diagnostic = {"cannot open the directory"};
+    if (fc_disk_open(argv[1], true, &disk) < 0 || fc_kvserver_open(disk, &settings, &diagnostic, &s) < 0) {
+        fprintf(stderr, "%s\n", diagnostic.text);
         return 1;
     }
     fc_loop *loop = fc_loop_new(256 << 20);

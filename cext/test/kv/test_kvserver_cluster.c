@@ -1,5 +1,5 @@
-/* Three servers that keep the same groups of keys, on disks whose power goes: two go on, and whoever comes back catches
- * up. */
+/* Tests a three-node cluster under simulated power loss: two nodes keep accepting writes, and the restarted node
+ * catches up. */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <stdlib.h>
@@ -17,33 +17,33 @@
 #define KEYS 40u
 #define VALUE_BYTES 20000u
 
-typedef struct place {
+typedef struct endpoint {
     int fd;
     struct sockaddr_in at;
-} place;
+} endpoint;
 
 typedef struct node {
     fc_disk *disk;
     fc_kvserver *s;
-    place clients, peers;
+    endpoint clients, peers;
 } node;
 
 static fc_loop *loop;
 static node nodes[NODES + 1];
-static uint64_t chance = 3;
-static unsigned written, answered[KEYS]; /* the last value each key was answered for */
+static uint64_t rng = 3;
+static unsigned written, acked[KEYS]; /* acked holds the last acknowledged value of each key. */
 
-static place listen_somewhere(void)
+static endpoint listen_on_free_port(void)
 {
-    place p = {.fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0),
-               .at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)}};
+    endpoint p = {.fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0),
+                  .at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)}};
     socklen_t n = sizeof p.at;
     CHECK(bind(p.fd, (struct sockaddr *)&p.at, n) == 0 && listen(p.fd, 10) == 0);
     CHECK(getsockname(p.fd, (struct sockaddr *)&p.at, &n) == 0);
     return p;
 }
 
-static void tell_addresses(void)
+static void set_peer_addresses(void)
 {
     for (uint64_t a = 1; a <= NODES; a++)
         for (uint64_t b = 1; b <= NODES; b++) {
@@ -53,25 +53,25 @@ static void tell_addresses(void)
         }
 }
 
-/* Each group has its share of slots, and all nodes have all groups. */
-static void share_slots(fc_kvserver *s)
+/* Splits the slots evenly among the groups, and replicates every group on all nodes. */
+static void assign_slots(fc_kvserver *s)
 {
-    static const uint64_t founders[NODES] = {1, 2, 3};
-    fc_kv_place places[GROUPS];
+    static const uint64_t members[NODES] = {1, 2, 3};
+    fc_kv_place placements[GROUPS];
     for (uint32_t i = 0; i < GROUPS; i++) {
         uint32_t first = i * 16384 / GROUPS, last = (i + 1) * 16384 / GROUPS - 1;
-        places[i] = (fc_kv_place){i + 1, (uint16_t)first, (uint16_t)last, {1, 2, 3}, NODES};
-        CHECK(fc_kvserver_open_group(s, i + 1, founders, NODES) == 0);
+        placements[i] = (fc_kv_place){i + 1, (uint16_t)first, (uint16_t)last, {1, 2, 3}, NODES};
+        CHECK(fc_kvserver_open_group(s, i + 1, members, NODES) == 0);
     }
-    CHECK(fc_kvserver_place(s, places, GROUPS) == 0);
+    CHECK(fc_kvserver_place(s, placements, GROUPS) == 0);
 }
 
 static void start(uint64_t id)
 {
     node *n = &nodes[id];
-    fc_kv_trouble trouble;
-    n->clients = listen_somewhere();
-    n->peers = listen_somewhere();
+    fc_kv_trouble diagnostic;
+    n->clients = listen_on_free_port();
+    n->peers = listen_on_free_port();
     fc_kv_settings settings = {.clients_max = 10,
                                .request_bytes = 65536,
                                .output_bytes = 1 << 20,
@@ -80,22 +80,22 @@ static void start(uint64_t id)
                                .port = ntohs(n->clients.at.sin_port),
                                .host = "127.0.0.1",
                                .id = id,
-                               .secret = "among ourselves",
+                               .secret = "a test secret",
                                .election_ms = 200};
-    int error = fc_kvserver_open(n->disk, &settings, &trouble, &n->s);
+    int error = fc_kvserver_open(n->disk, &settings, &diagnostic, &n->s);
     if (error)
-        fprintf(stderr, "node %u: %s\n", (unsigned)id, trouble.text);
+        fprintf(stderr, "node %u: %s\n", (unsigned)id, diagnostic.text);
     CHECK(error == 0);
     CHECK(fc_kvserver_start(n->s, loop) == 0);
     CHECK(fc_kvserver_listen(n->s, n->clients.fd, NULL) == 0 && fc_kvserver_listen_peers(n->s, n->peers.fd) == 0);
-    share_slots(n->s);
-    tell_addresses();
+    assign_slots(n->s);
+    set_peer_addresses();
 }
 
-static void stop(uint64_t id, bool kills)
+static void stop(uint64_t id, bool power_loss)
 {
     node *n = &nodes[id];
-    if (kills)
+    if (power_loss)
         fc_disk_sim_set(n->disk, &(fc_disk_sim_options){.seed = id, .crash_at = 1});
     fc_kvserver_stop(n->s);
     for (int i = 0; i < 3; i++)
@@ -104,12 +104,12 @@ static void stop(uint64_t id, bool kills)
     n->s = NULL;
     close(n->clients.fd);
     close(n->peers.fd);
-    if (kills)
+    if (power_loss)
         CHECK(fc_disk_sim_crash(n->disk) == 0);
 }
 
-/* Up to a second's work for an answer, of which the beginning is kept. False: none came. */
-static bool ask(uint64_t id, const char *text, size_t n, char answer[64])
+/* Sends a request and stores the start of the reply. Returns false if none arrives within a second. */
+static bool request(uint64_t id, const char *text, size_t n, char reply[64])
 {
     int fd = socket(AF_INET, SOCK_STREAM, 0);
     ssize_t got = -1;
@@ -117,51 +117,52 @@ static bool ask(uint64_t id, const char *text, size_t n, char answer[64])
     CHECK(send(fd, text, n, MSG_NOSIGNAL) == (ssize_t)n);
     for (uint64_t until = fc_monotonic_ns() + FC_NS_PER_S; got < 0 && fc_monotonic_ns() < until;) {
         fc_loop_run(loop, 1, FC_NS_PER_MS);
-        got = recv(fd, answer, 63, MSG_DONTWAIT);
+        got = recv(fd, reply, 63, MSG_DONTWAIT);
     }
-    answer[got > 0 ? got : 0] = 0;
+    reply[got > 0 ? got : 0] = 0;
     close(fd);
     return got > 0;
 }
 
-/* Goes from node to node until one takes it. */
+/* Writes a random key, trying random nodes until one accepts it. */
 static void write_one(void)
 {
     static char text[VALUE_BYTES + 128];
-    char answer[64] = "";
-    unsigned key = (unsigned)(fc_hash_next(&chance) % KEYS), value = ++written;
+    char reply[64] = "";
+    unsigned key = (unsigned)(fc_hash_next(&rng) % KEYS), value = ++written;
     int n = snprintf(text, sizeof text, "*3\r\n$3\r\nSET\r\n$3\r\nk%02u\r\n$%u\r\n%08u", key, VALUE_BYTES, value);
     memset(text + n, 'x', VALUE_BYTES - 8);
     memcpy(text + n + VALUE_BYTES - 8, "\r\n", 2);
-    for (uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S; answer[0] != '+' && fc_monotonic_ns() < until;) {
-        uint64_t id = 1 + fc_hash_next(&chance) % NODES;
+    for (uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S; reply[0] != '+' && fc_monotonic_ns() < until;) {
+        uint64_t id = 1 + fc_hash_next(&rng) % NODES;
         if (nodes[id].s)
-            ask(id, text, (size_t)n + VALUE_BYTES - 6, answer);
+            request(id, text, (size_t)n + VALUE_BYTES - 6, reply);
     }
-    CHECK(answer[0] == '+');
-    answered[key] = value;
+    CHECK(reply[0] == '+');
+    acked[key] = value;
 }
 
-static bool has_all(uint64_t id)
+static bool is_caught_up(uint64_t id)
 {
-    char text[64], answer[64];
+    char text[64], reply[64];
     for (unsigned key = 0; key < KEYS; key++) {
         int n = snprintf(text, sizeof text, "READONLY\r\nGETRANGE k%02u 0 7\r\n", key);
-        if (!ask(id, text, (size_t)n, answer))
+        if (!request(id, text, (size_t)n, reply))
             return false;
-        const char *value = strstr(answer, "$8\r\n");
-        if ((value ? (unsigned)atol(value + 4) : 0) != answered[key])
+        const char *value = strstr(reply, "$8\r\n");
+        if ((value ? (unsigned)atol(value + 4) : 0) != acked[key])
             return false;
     }
     return true;
 }
 
-static void await_all(uint64_t id)
+static void wait_until_caught_up(uint64_t id)
 {
-    bool has = false;
-    for (uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S; !(has = has_all(id)) && fc_monotonic_ns() < until;)
+    bool caught_up = false;
+    for (uint64_t until = fc_monotonic_ns() + 10 * FC_NS_PER_S;
+         !(caught_up = is_caught_up(id)) && fc_monotonic_ns() < until;)
         fc_loop_run(loop, 20, FC_NS_PER_MS);
-    CHECK(has);
+    CHECK(caught_up);
 }
 
 int main(void)
@@ -171,21 +172,21 @@ int main(void)
         nodes[id].disk = fc_disk_sim_new(&(fc_disk_sim_options){.seed = id});
         start(id);
     }
-    uint64_t taken = 0;
-    for (int life = 0; life < 6; life++) {
-        uint64_t victim = 1 + fc_hash_next(&chance) % NODES;
+    uint64_t snapshots = 0;
+    for (int restart = 0; restart < 6; restart++) {
+        uint64_t victim = 1 + fc_hash_next(&rng) % NODES;
         for (int i = 0; i < 20; i++)
             write_one();
-        stop(victim, life % 2 == 0);
-        for (int i = 0; i < 200; i++) /* more than is kept of the log behind a copy */
+        stop(victim, restart % 2 == 0);
+        for (int i = 0; i < 200; i++) /* Write enough to compact the log, so that the stopped node needs a snapshot. */
             write_one();
         start(victim);
-        await_all(victim);
-        taken += fc_kvserver_stats(nodes[victim].s).copies_taken;
+        wait_until_caught_up(victim);
+        snapshots += fc_kvserver_stats(nodes[victim].s).copies_taken;
     }
-    CHECK(taken > 0);
+    CHECK(snapshots > 0);
     for (uint64_t id = 1; id <= NODES; id++)
-        await_all(id);
+        wait_until_caught_up(id);
     for (uint64_t id = 1; id <= NODES; id++)
         stop(id, false);
     for (uint64_t id = 1; id <= NODES; id++)

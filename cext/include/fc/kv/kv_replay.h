@@ -1,10 +1,9 @@
-/* fc/kv/kv_replay.h - rebuilds the keys of one group from a snapshot and log entries, without a running server.
+/* Rebuilds the keys of one group from a snapshot and log entries, without a running server.
  *
- * `fastcore kv repair` uses it. Entries are applied by the same code as in a server, so one that crashes a server
- * crashes the caller too. Only fc_kv_replay_save writes to a disk.
+ * `fastcore kv repair` uses this. Entries are applied by the same code as in a server, so an entry that crashes a
+ * server crashes the caller too. Only fc_kv_replay_save writes to disk.
  *
- * Thread safety: one owner.
- */
+ * Thread safety: an instance must be used by one thread at a time. */
 #ifndef FC_KV_KV_REPLAY_H
 #define FC_KV_KV_REPLAY_H
 
@@ -19,19 +18,20 @@ typedef struct fc_kv_snapshot_report {
 } fc_kv_snapshot_report;
 
 typedef struct fc_kv_replay_status {
-    uint64_t applied, keys;  /* Write commands so far, and keys. */
+    uint64_t applied, keys;  /* Numbers of applied write commands and of keys. */
     uint64_t watch_failures; /* Transactions that were not applied because a watched key had another version. */
 } fc_kv_replay_status;
 
-/* Starts without keys. NULL: out of memory. */
+/* Creates a replay with an empty keyspace. Returns NULL if `group` is out of range or memory is exhausted. */
 fc_kv_replay *fc_kv_replay_new(uint32_t group);
 void fc_kv_replay_free(fc_kv_replay *r);
-/* Loads a snapshot, or the intact blocks of a damaged one. 0 or -errno. */
+/* Loads a snapshot, or the intact blocks of a damaged one. Returns 0 or -errno. */
 int fc_kv_replay_load(fc_kv_replay *r, fc_disk *disk, const char *name, fc_kv_snapshot_report *report);
-/* 0, or -1 if the entry is malformed or has an unknown command. Part of it may have been applied then. */
+/* Applies a log entry. Returns 0, or -1 if it is malformed or has an unknown command; it may then be partly applied. */
 int fc_kv_replay_apply(fc_kv_replay *r, fc_slice entry);
+/* Returns the counters of the replay so far. */
 fc_kv_replay_status fc_kv_replay_status_of(const fc_kv_replay *r);
-/* The cluster metadata, if this is group 0. p is NULL if there is none. */
+/* Returns the cluster metadata, which only group 0 stores. p is NULL if there is none. */
 fc_slice fc_kv_replay_metadata(fc_kv_replay *r);
 /* Writes a snapshot at a log position. Unless `voter` is 0, it is for a Raft group with only that node, and `position`
  * is its index. 0 or -errno. */

@@ -1,26 +1,26 @@
-/* BACKUP: a copy of a shard as its node makes them for itself, given out piece by piece to who asks.
+/* BACKUP: lets a client download the snapshot of a shard in chunks.
  *
- *     BACKUP BEGIN slot              how many writes there have been: the copy is to have them
- *     BACKUP OPEN slot writes        nothing while it is being made; then number, first and last slot, position, keys,
- *                                    bytes. The file stays there for this connection, whatever follows it
- *     BACKUP READ offset count
+ *     BACKUP BEGIN slot              requests a snapshot; returns the number of writes that it must include
+ *     BACKUP OPEN slot writes        returns null until the snapshot is ready, then the group, first and last slot,
+ *                                    position, keys and bytes; the file stays readable even if it is superseded
+ *     BACKUP READ offset count       returns a chunk of the open snapshot
  *
- * Available keys are in no shard. They are named, and then read as by any client:
+ * Leaderless keys belong to no shard. The client lists them, and reads them with ordinary commands:
  *
- *     BACKUP SPACES                  prefix and kind of each
- *     BACKUP KEYS prefix part after  as fc_available_list says; nothing where other nodes have that part
+ *     BACKUP SPACES                  returns each prefix and its CRDT type
+ *     BACKUP KEYS prefix part after  see fc_available_list; returns null if the partition is on other nodes
  *
- * Who asks for one piece after the other, and writes them down, takes no more of the loop than any other client. */
+ * The client requests one chunk at a time, so a backup takes no more event loop time than any other client. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "kv/server/internal.h"
 
-#define PART_MAX (256u << 10)
+#define CHUNK_MAX (256u << 10)
 
-/* The shard whose leader this node is; NULL: answered. */
-static shard *led_shard(client *c, fc_slice text)
+/* Returns the shard of a slot if this node leads it. Otherwise replies with an error and returns NULL. */
+static shard *require_leader(client *c, fc_slice text)
 {
     server *s = c->s;
     int64_t slot;
@@ -28,79 +28,86 @@ static shard *led_shard(client *c, fc_slice text)
         PUT_ERROR(&s->out, "ERR Invalid or out of range slot");
         return NULL;
     }
-    if (s->alone)
-        return s->alone;
-    /* By its lease: one that has lost its place without knowing would lack what was answered since. */
-    shard *sh = shard_of_slot(s, (uint32_t)slot);
-    if (source_of(c, sh, false, FC_KV_LEASE) == FROM_HERE)
+    if (s->standalone)
+        return s->standalone;
+    /* Check the lease, because a deposed leader would lack recently acknowledged writes. */
+    shard *sh = kvs_shard_of_slot(s, (uint32_t)slot);
+    if (exec_mode_of(c, sh, false, FC_KV_LEASE) == EXEC_LOCAL)
         return sh;
-    const char *why = route_elsewhere(s, (uint32_t)slot);
-    fc_resp_put_error(&s->out, why, strlen(why));
+    const char *reason = kvs_redirect_error(s, (uint32_t)slot);
+    fc_resp_put_error(&s->out, reason, strlen(reason));
     return NULL;
 }
 
-static bool has_copy(const shard *sh, uint64_t writes) { return sh->copied.bytes && sh->copied.applied >= writes; }
+static bool has_snapshot(const shard *sh, uint64_t writes)
+{
+    return sh->snapshot.bytes && sh->snapshot.applied >= writes;
+}
 
 static void begin(client *c, const fc_slice *args)
 {
-    shard *sh = led_shard(c, args[2]);
+    shard *sh = require_leader(c, args[2]);
     if (!sh)
         return;
-    sh->copy_asked |= !has_copy(sh, sh->applied);
-    c->copy_failures = c->s->copy_failures;
+    sh->snapshot_requested |= !has_snapshot(sh, sh->applied);
+    c->snapshot_failures = c->s->snapshot_failures;
     fc_resp_put_integer(&c->s->out, (int64_t)sh->applied);
 }
 
-static void put_copy(client *c, const shard *sh)
+static void put_snapshot_info(client *c, const shard *sh)
 {
     server *s = c->s;
     const slot_group *g = s->groups ? &s->groups[sh->number] : &(slot_group){.last = FC_CRC16_SLOTS - 1};
-    const uint64_t figures[] = {sh->number, g->first, g->last, sh->copied.position, sh->copied.keys, sh->copied.bytes};
-    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, FC_ARRAY_LEN(figures));
-    for (size_t i = 0; i < FC_ARRAY_LEN(figures); i++)
-        fc_resp_put_integer(&s->out, (int64_t)figures[i]);
+    const uint64_t fields[] = {sh->number,        g->first,          g->last, sh->snapshot.position,
+                               sh->snapshot.keys, sh->snapshot.bytes};
+    fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, FC_ARRAY_LEN(fields));
+    for (size_t i = 0; i < FC_ARRAY_LEN(fields); i++)
+        fc_resp_put_integer(&s->out, (int64_t)fields[i]);
 }
 
-bool copies_failed_for(const client *c) { return c->s->stats.copy_error && c->copy_failures != c->s->copy_failures; }
+bool kvs_snapshot_failed_for(const client *c)
+{
+    return c->s->stats.copy_error && c->snapshot_failures != c->s->snapshot_failures;
+}
 
-void backup_end(client *c)
+void kvs_backup_end(client *c)
 {
     if (c->backup)
         fc_file_close(c->backup);
     c->backup = NULL;
 }
 
-static void open_copy(client *c, const fc_slice *args)
+static void open_snapshot(client *c, const fc_slice *args)
 {
     server *s = c->s;
-    char name[COPY_NAME];
+    char name[SNAPSHOT_NAME_MAX];
     int64_t writes;
-    const shard *sh = led_shard(c, args[2]);
+    const shard *sh = require_leader(c, args[2]);
     if (!sh)
         return;
-    backup_end(c);
+    kvs_backup_end(c);
     if (!arg_number(args[3], &writes) || writes < 0) {
-        PUT_ERROR(&s->out, "ERR say how many writes it is to have, as BACKUP BEGIN has answered");
-    } else if (has_copy(sh, (uint64_t)writes)) {
-        copies_name(name, (copy_id){sh->number, sh->copied.position});
+        PUT_ERROR(&s->out, "ERR writes must be the non-negative integer that BACKUP BEGIN returned");
+    } else if (has_snapshot(sh, (uint64_t)writes)) {
+        kvs_snapshot_name(name, (snapshot_id){sh->number, sh->snapshot.position});
         int error = fc_disk_file(s->disk, name, FC_FILE_READ, &c->backup);
         if (error)
-            answer_error(&s->out, "ERR the copy cannot be read: %s", strerror(-error));
+            kvs_reply_error(&s->out, "ERR cannot open the snapshot: %s", strerror(-error));
         else
-            put_copy(c, sh);
-    } else if (copies_failed_for(c) || (s->stats.copy_error && !sh->copy_asked && !s->copying)) {
-        answer_error(&s->out, "ERR no copy can be made: %s", strerror(-s->stats.copy_error));
+            put_snapshot_info(c, sh);
+    } else if (kvs_snapshot_failed_for(c) || (s->stats.copy_error && !sh->snapshot_requested && !s->snapshot_writer)) {
+        kvs_reply_error(&s->out, "ERR cannot create a snapshot: %s", strerror(-s->stats.copy_error));
     } else {
         fc_resp_put_null(&s->out);
     }
 }
 
-static void read_part(client *c, const fc_slice *args)
+static void read_chunk(client *c, const fc_slice *args)
 {
     fc_resp_out *out = &c->s->out;
     int64_t at, n;
     if (!c->backup) {
-        PUT_ERROR(out, "ERR no copy is open: say BACKUP OPEN first");
+        PUT_ERROR(out, "ERR no snapshot is open: send BACKUP OPEN first");
         return;
     }
     if (!arg_number(args[2], &at) || !arg_number(args[3], &n) || at < 0 || n < 0) {
@@ -108,15 +115,15 @@ static void read_part(client *c, const fc_slice *args)
         return;
     }
     int64_t left = fc_file_size(c->backup) - at;
-    n = n < PART_MAX ? n : PART_MAX;
+    n = n < CHUNK_MAX ? n : CHUNK_MAX;
     n = n < left ? n : left > 0 ? left : 0;
-    char *part = malloc((size_t)n + 1);
-    int error = part ? fc_file_read(c->backup, part, (size_t)n, (uint64_t)at) : -ENOMEM;
+    char *chunk = malloc((size_t)n + 1);
+    int error = chunk ? fc_file_read(c->backup, chunk, (size_t)n, (uint64_t)at) : -ENOMEM;
     if (error)
-        answer_error(out, "ERR the copy cannot be read: %s", strerror(-error));
+        kvs_reply_error(out, "ERR cannot read the snapshot: %s", strerror(-error));
     else
-        fc_resp_put_blob(out, part, (size_t)n);
-    free(part);
+        fc_resp_put_blob(out, chunk, (size_t)n);
+    free(chunk);
 }
 
 static void list_spaces(server *s)
@@ -136,18 +143,19 @@ static void list_spaces(server *s)
 
 static void list_keys(server *s, const fc_slice *args)
 {
-    fc_available *keys = available_keys(s);
+    fc_available *keys = kvs_leaderless_store(s);
     const fc_available_space *space = keys ? fc_available_space_of(keys, args[2]) : NULL;
-    int64_t part;
-    if (!space || !arg_number(args[3], &part) || part < 0 || part >= FC_AVAILABLE_PARTS) {
-        answer_error(&s->out, "ERR say a prefix of BACKUP SPACES, and a part below %u", FC_AVAILABLE_PARTS);
+    int64_t partition;
+    if (!space || !arg_number(args[3], &partition) || partition < 0 || partition >= FC_AVAILABLE_PARTS) {
+        kvs_reply_error(&s->out, "ERR the prefix must be listed by BACKUP SPACES, and the partition must be below %u",
+                        FC_AVAILABLE_PARTS);
         return;
     }
-    int error = fc_available_list(keys, space, (uint32_t)part, args[4], &s->out);
+    int error = fc_available_list(keys, space, (uint32_t)partition, args[4], &s->out);
     if (error == -EREMOTE)
         fc_resp_put_null(&s->out);
     else if (error)
-        answer_error(&s->out, "ERR the keys cannot be read: %s", fc_store_strerror(error));
+        kvs_reply_error(&s->out, "ERR cannot list the leaderless keys: %s", fc_store_strerror(error));
 }
 
 static void backup(client *c, const fc_slice *args, uint32_t argc)
@@ -155,24 +163,24 @@ static void backup(client *c, const fc_slice *args, uint32_t argc)
     if (argc == 3 && arg_is(args[1], "begin"))
         begin(c, args);
     else if (argc == 4 && arg_is(args[1], "open"))
-        open_copy(c, args);
+        open_snapshot(c, args);
     else if (argc == 4 && arg_is(args[1], "read"))
-        read_part(c, args);
+        read_chunk(c, args);
     else if (argc == 2 && arg_is(args[1], "spaces"))
         list_spaces(c->s);
     else if (argc == 5 && arg_is(args[1], "keys"))
         list_keys(c->s, args);
     else
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
 }
 
-const own_command backup_commands[] = {
+const server_command kvs_backup_commands[] = {
     {.c = {.name = "backup",
            .arity = -2,
-           .summary = "Read a copy of all keys that are kept together: what `fastcore kv backup` does.",
+           .summary = "Downloads the snapshot of a shard. Used by `fastcore kv backup`.",
            .group = "server",
            .since = "fastcore"},
      .run = backup,
-     .forms = "BEGIN slot\nOPEN slot writes\nREAD offset count\nSPACES\nKEYS prefix part after"},
+     .subcommands = "BEGIN slot\nOPEN slot writes\nREAD offset count\nSPACES\nKEYS prefix part after"},
     {.c = {0}},
 };

@@ -1,43 +1,43 @@
-/* Clients that wait for a key (BLPOP and its kin), in the order they came.
+/* Blocking commands such as BLPOP. Blocked clients are served in order of arrival.
  *
- * The keyspace knows nothing of waiting: a command that finds nothing says so, and is run again when one of its keys
- * has something. With a log that is a command like any other, which must be decided before it counts; so that the
- * client need not wait for a second entry, it is asked in the same one as the write that may have something for it. */
+ * The keyspace never blocks: a command reports that it found nothing, and is retried when one of its keys has data. A
+ * retry is logged like any other write. To save a second commit, it is put in the same log entry as the write that may
+ * satisfy it. */
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "kv/server/internal.h"
 
-#define ARGS_MAX 65536u /* bytes of a command that waits: it is logged each time it is asked */
-#define KEYS_MAX 64u    /* of a command, that are looked at to find who waits */
-#define ASKED_MAX 16u   /* clients that are asked behind one write; more follow when these were served */
+#define ARGS_MAX 65536u /* Maximum size of a blocked command, which is logged again on every retry. */
+#define KEYS_MAX 64u    /* Maximum number of keys examined per command. */
+#define RETRIES_MAX 16u /* Clients retried after one write. More follow once these are served. */
 
-void answer_nothing(fc_resp_out *out) { fc_resp_put_null_array(out); }
+void kvs_reply_null_array(fc_resp_out *out) { fc_resp_put_null_array(out); }
 
 /* Return whether the key holds something that the client waits for and can still receive. */
-static bool suits(const client *c, fc_slice key)
+static bool can_serve(const client *c, fc_slice key)
 {
-    const waiting *w = c->waiting;
-    return !c->conn.peer_closed && fc_keyspace_suits(w->at->keyspace, w->command, key, server_clock(c->s));
+    const blocked_state *w = c->blocked;
+    return !c->conn.peer_closed && fc_keyspace_suits(w->shard->keyspace, w->command, key, kvs_clock_ms(c->s));
 }
 
-/* It takes nothing away, so that all who wait for the key can have the same. */
-static bool only_reads(const client *c) { return !(c->waiting->command->flags & FC_COMMAND_WRITES); }
+/* Returns whether the blocked command consumes nothing, so that one write can serve all such clients. */
+static bool only_reads(const client *c) { return !(c->blocked->command->flags & FC_COMMAND_WRITES); }
 
-bool keys_missing(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_keys_missing(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
     int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++)
-        if (fc_keyspace_version(sh->keyspace, args[at[i]], shard_read_time(sh)))
+        if (fc_keyspace_version(sh->keyspace, args[at[i]], kvs_shard_read_time(sh)))
             return false;
     return n >= 0 && n < (int)KEYS_MAX;
 }
 
-/* The command has accepted it: a number of seconds, 0 for ever. BLMPOP and BZMPOP have it in front, XREAD in
- * milliseconds behind a word, the others at the end. */
-static uint64_t patience_ms(const fc_command *command, const fc_slice *args, uint32_t argc)
+/* Returns the timeout of a validated command; 0 means none. It is given in seconds as the last argument, or as the
+ * first for BLMPOP and BZMPOP. XREAD gives it in milliseconds after BLOCK. */
+static uint64_t timeout_ms(const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     int64_t ms = 0;
     for (uint32_t i = 1; command->keys_behind && !arg_is(args[i], command->keys_behind); i += 2)
@@ -54,93 +54,94 @@ static uint64_t patience_ms(const fc_command *command, const fc_slice *args, uin
     return seconds > 0 ? (uint64_t)fmin(ceil(seconds * 1000), (double)INT64_MAX) : 0;
 }
 
-/* What is new is what comes after now: "$" of XREAD becomes the ID that it means. */
-static void fix_ids(shard *sh, const uint32_t *keys, uint32_t count, fc_slice *args,
-                    char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX])
+/* Replaces each "$" of XREAD with the stream's current last ID, so that retries return the entries added since. */
+static void resolve_last_ids(shard *sh, const uint32_t *keys, uint32_t count, fc_slice *args,
+                             char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX])
 {
     for (uint32_t i = 0; i < count; i++) {
         fc_slice *id = &args[keys[i] + count];
         if (id->n == 1 && id->p[0] == '$')
-            *id = (fc_slice){ids[i], fc_keyspace_last_id(sh->keyspace, args[keys[i]], shard_read_time(sh), ids[i])};
+            *id = (fc_slice){ids[i], fc_keyspace_last_id(sh->keyspace, args[keys[i]], kvs_shard_read_time(sh), ids[i])};
     }
 }
 
-static void ask(client *c);
+static void queue_retry(client *c);
 
-/* Among several nodes another may lead by now, and have something for him: so the log has the last word. */
-static void on_patience(fc_timer *timer, void *ctx)
+/* In a cluster, a new leader may have data for the client, so retry through the log once before reporting a timeout. */
+static void on_timeout(fc_timer *timer, void *ctx)
 {
     (void)ctx;
-    client *c = FC_CONTAINER_OF(timer, waiting, timer)->who;
+    client *c = FC_CONTAINER_OF(timer, blocked_state, timer)->client;
     if (c->s->host)
-        ask(c);
-    unblock_client(c, NULL);
+        queue_retry(c);
+    kvs_unblock_client(c, NULL);
 }
 
-void block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
+void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
     uint32_t at[KEYS_MAX];
     char ids[KEYS_MAX][FC_STREAM_ID_TEXT_MAX];
     int keys = fc_command_keys(command, args, argc, at, KEYS_MAX);
-    if (s->host && !sh->replica.leads) { /* it has read here, but only who leads hears of what is new in time */
-        const char *why = route_elsewhere(s, fc_crc16_slot(args[at[0]].p, args[at[0]].n));
-        fc_resp_put_error(&s->out, why, strlen(why));
+    /* A follower may serve the read, but only the leader sees new data promptly. */
+    if (s->host && !sh->replica.is_leader) {
+        const char *reason = kvs_redirect_error(s, fc_crc16_slot(args[at[0]].p, args[at[0]].n));
+        fc_resp_put_error(&s->out, reason, strlen(reason));
         return;
     }
-    if (c->at_end || c->conn.peer_closed) { /* It would take an element that nobody receives. */
-        client_close_soon(c);
+    if (c->read_eof || c->conn.peer_closed) { /* A disconnected client would pop an element and lose it. */
+        kvs_client_close_after_reply(c);
         return;
     }
     if (command->keys_behind && keys < (int)KEYS_MAX)
-        fix_ids(sh, at, (uint32_t)keys, args, ids);
-    waiting *w = calloc(1, sizeof *w);
+        resolve_last_ids(sh, at, (uint32_t)keys, args, ids);
+    blocked_state *w = calloc(1, sizeof *w);
     if (w) {
-        w->who = c;
-        w->at = sh;
+        w->client = c;
+        w->shard = sh;
         w->command = command;
-        w->timer.fn = on_patience;
+        w->timer.fn = on_timeout;
         fc_grow_init(&w->args, ARGS_MAX);
     }
-    bool ok = w && keys < (int)KEYS_MAX && args_pack(&w->args, args, argc);
+    bool ok = w && keys < (int)KEYS_MAX && kvs_args_pack(&w->args, args, argc);
     for (int i = 0; ok && i < keys; i++)
-        ok = roster_join(c, WAITED_KEYS, args[at[i]]) >= 0;
+        ok = kvs_registry_add(c, BLOCKING_KEYS, args[at[i]]) >= 0;
     if (!ok) {
-        PUT_ERROR(&s->out, "ERR too many keys to wait for");
-        roster_leave_all(c, WAITED_KEYS);
+        PUT_ERROR(&s->out, "ERR cannot block: the command has too many keys or its arguments are too large");
+        kvs_registry_remove_all(c, BLOCKING_KEYS);
         if (w)
             free(w->args.p);
         free(w);
         return;
     }
-    c->waiting = w;
+    c->blocked = w;
     s->stats.blocked++;
-    client_hold(c, HELD_BLOCKED);
+    kvs_client_hold(c, HELD_BLOCKED);
     fc_conn_resume(&c->conn); /* A paused connection would not notice a disconnect. */
-    uint64_t patience = patience_ms(command, args, argc);
-    if (patience)
-        fc_loop_timer(s->loop, &w->timer, fc_loop_now_ms(s->loop) + patience);
+    uint64_t timeout = timeout_ms(command, args, argc);
+    if (timeout)
+        fc_loop_timer(s->loop, &w->timer, fc_loop_now_ms(s->loop) + timeout);
 }
 
-void waiting_end(client *c)
+void kvs_clear_blocked(client *c)
 {
-    waiting *w = c->waiting;
+    blocked_state *w = c->blocked;
     if (!w)
         return;
-    c->waiting = NULL;
-    roster_leave_all(c, WAITED_KEYS);
+    c->blocked = NULL;
+    kvs_registry_remove_all(c, BLOCKING_KEYS);
     fc_loop_timer_cancel(c->s->loop, &w->timer);
     free(w->args.p);
     free(w);
     c->s->stats.blocked--;
 }
 
-void unblock_client(client *c, const char *error)
+void kvs_unblock_client(client *c, const char *error)
 {
     server *s = c->s;
-    waiting *w = c->waiting;
-    if (w->asked) { /* it may get something yet */
-        w->ended = true;
+    blocked_state *w = c->blocked;
+    if (w->retry_pending) { /* The pending retry may still succeed. */
+        w->last_retry = true;
         w->error = error;
         return;
     }
@@ -150,94 +151,95 @@ void unblock_client(client *c, const char *error)
     if (error)
         fc_resp_put_error(&s->out, error, strlen(error));
     else
-        answer_nothing(&s->out);
-    waiting_end(c);
-    client_answer_done(c, begin);
-    client_deliver(c, begin);
-    client_release(c, HELD_BLOCKED);
+        kvs_reply_null_array(&s->out);
+    kvs_clear_blocked(c);
+    kvs_client_finish_reply(c, begin);
+    kvs_client_deliver(c, begin);
+    kvs_client_release(c, HELD_BLOCKED);
     s->out.protocol = protocol;
 }
 
-void unblock_all(const shard *sh, const char *error)
+void kvs_unblock_all(const shard *sh, const char *error)
 {
     for (client *c = sh->s->clients, *next; c; c = next) {
         next = c->next;
-        if (c->waiting && c->waiting->at == sh)
-            unblock_client(c, error);
+        if (c->blocked && c->blocked->shard == sh)
+            kvs_unblock_client(c, error);
     }
 }
 
-static void ask(client *c)
+static void queue_retry(client *c)
 {
-    waiting *w = c->waiting;
-    batch *b = w->asked ? NULL : shard_gathering(w->at);
-    if (!b || !batch_add_retry(b, c, w->command, (fc_slice){w->args.p, w->args.len}))
+    blocked_state *w = c->blocked;
+    batch *b = w->retry_pending ? NULL : kvs_shard_open_batch(w->shard);
+    if (!b || !kvs_batch_add_retry(b, c, w->command, (fc_slice){w->args.p, w->args.len}))
         return;
-    fc_kv_write write = levels_of(c, place_name(c->joined[WAITED_KEYS].first->at)).write;
+    fc_kv_write write = kvs_levels_of(c, registry_entry_name(c->memberships[BLOCKING_KEYS].first->entry)).write;
     if (is_logged(w->command) && write < b->write) /* After a script, this may be the only write in its entry. */
         b->write = write;
-    w->asked = true;
-    c->written_groups |= group_bit(w->at);
-    client_expects(c, w->at);
-    shard_propose_soon(w->at);
+    w->retry_pending = true;
+    c->written_groups |= group_bit(w->shard);
+    kvs_client_add_pending(c, w->shard);
+    kvs_shard_propose_soon(w->shard);
 }
 
-void on_key_ready(void *owner, fc_slice key)
+void kvs_on_key_ready(void *owner, fc_slice key)
 {
-    const place *p = roster_find(owner, WAITED_KEYS, key);
-    for (const member *m = p ? p->first : NULL; m; m = m->next)
-        if (suits(m->who, key)) {
-            ask(m->who);
-            if (!only_reads(m->who))
+    const registry_entry *p = kvs_registry_find(owner, BLOCKING_KEYS, key);
+    for (const membership *m = p ? p->first : NULL; m; m = m->next)
+        if (can_serve(m->client, key)) {
+            queue_retry(m->client);
+            if (!only_reads(m->client))
                 return;
         }
 }
 
-void ask_waiting(server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
+void kvs_retry_blocked(server *s, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
-    if (FC_LIKELY(!s->rosters[WAITED_KEYS].count) || !(command->flags & FC_COMMAND_GROWS))
+    if (FC_LIKELY(!s->registries[BLOCKING_KEYS].count) || !(command->flags & FC_COMMAND_GROWS))
         return;
     int n = fc_command_keys(command, args, argc, at, KEYS_MAX);
     for (int i = 0; i < n; i++) {
-        place *p = roster_find(s, WAITED_KEYS, args[at[i]]);
-        uint32_t most = argc - 2 < ASKED_MAX ? argc - 2 : ASKED_MAX; /* what it adds, at most */
-        for (member *m = p ? p->first : NULL; m && most; m = m->next)
-            if (!m->who->conn.peer_closed && !strcmp(m->who->waiting->command->group, command->group)) {
-                ask(m->who);
-                most--;
+        registry_entry *p = kvs_registry_find(s, BLOCKING_KEYS, args[at[i]]);
+        /* Upper bound on the elements that the write adds. */
+        uint32_t limit = argc - 2 < RETRIES_MAX ? argc - 2 : RETRIES_MAX;
+        for (membership *m = p ? p->first : NULL; m && limit; m = m->next)
+            if (!m->client->conn.peer_closed && !strcmp(m->client->blocked->command->group, command->group)) {
+                queue_retry(m->client);
+                limit--;
             }
     }
 }
 
-/* Whoever stands behind it for keys that still have something is next: a key that has something does not become ready.
- */
-static void ask_next(client *c)
+/* Retries the next blocked client on each key that still has data, because a non-empty key is not signalled as ready
+ * again. */
+static void retry_next_clients(client *c)
 {
-    for (const member *mine = c->joined[WAITED_KEYS].first; mine && !only_reads(c); mine = mine->sibling)
-        for (const member *m = mine->next; m; m = m->next)
-            if (suits(m->who, place_name(m->at))) {
-                ask(m->who);
+    for (const membership *link = c->memberships[BLOCKING_KEYS].first; link && !only_reads(c); link = link->client_next)
+        for (const membership *m = link->next; m; m = m->next)
+            if (can_serve(m->client, registry_entry_name(m->entry))) {
+                queue_retry(m->client);
                 break;
             }
 }
 
-void blocked_answered(client *c, bool served)
+void kvs_blocked_retry_done(client *c, bool served)
 {
-    waiting *w = c->waiting;
+    blocked_state *w = c->blocked;
     if (!w)
-        return; /* closed meanwhile */
-    w->asked = false;
-    ask_next(c);
+        return; /* The client disconnected during the retry. */
+    w->retry_pending = false;
+    retry_next_clients(c);
     if (served) {
-        waiting_end(c);
-        client_release(c, HELD_BLOCKED);
-    } else if (w->ended) {
+        kvs_clear_blocked(c);
+        kvs_client_release(c, HELD_BLOCKED);
+    } else if (w->last_retry) {
         if (w->error)
             fc_resp_put_error(&c->s->out, w->error, strlen(w->error));
         else
-            answer_nothing(&c->s->out);
-        waiting_end(c);
-        client_release(c, HELD_BLOCKED);
+            kvs_reply_null_array(&c->s->out);
+        kvs_clear_blocked(c);
+        kvs_client_release(c, HELD_BLOCKED);
     }
 }

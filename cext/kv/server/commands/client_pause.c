@@ -1,15 +1,15 @@
-/* CLIENT PAUSE: requests about keys wait, or those alone that write. Whoever has none (PING, INFO, CLIENT UNPAUSE) is
- * answered: operators look at a server while it is paused. Clients go on when the server keeps house. */
+/* CLIENT PAUSE holds all keyspace commands, or only writes. Server commands such as PING, INFO and CLIENT UNPAUSE still
+ * run, so that operators can inspect a paused server. The housekeeping timer resumes the held clients. */
 #include "kv/server/internal.h"
 
-bool is_paused(server *s, const fc_command *command)
+bool kvs_is_paused(server *s, const fc_command *command)
 {
     if (fc_loop_now_ms(s->loop) >= s->paused_until_ms)
         s->paused_until_ms = 0;
     return s->paused_until_ms && command->run && (s->paused_all || (command->flags & FC_COMMAND_WRITES));
 }
 
-void client_pause(client *c, const fc_slice *args, uint32_t argc)
+void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc)
 {
     server *s = c->s;
     int64_t ms;
@@ -20,7 +20,8 @@ void client_pause(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&s->out, "ERR CLIENT PAUSE mode must be WRITE or ALL");
     } else {
         uint64_t until_ms = fc_loop_now_ms(s->loop) + (uint64_t)ms;
-        if (is_paused(s, fc_command_find((fc_slice){"set", 3}))) { /* the longer one, and the stricter one */
+        /* Overlapping pauses use the later deadline and the stricter mode. */
+        if (kvs_is_paused(s, fc_command_find((fc_slice){"set", 3}))) {
             until_ms = until_ms > s->paused_until_ms ? until_ms : s->paused_until_ms;
             writes = writes && !s->paused_all;
         }
@@ -30,9 +31,9 @@ void client_pause(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
-void client_unpause(client *c)
+void kvs_client_unpause(client *c)
 {
     c->s->paused_until_ms = 0;
-    clients_release_held(c->s);
+    kvs_clients_release_held(c->s);
     PUT_OK(&c->s->out);
 }

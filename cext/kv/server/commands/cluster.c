@@ -1,4 +1,4 @@
-/* CLUSTER: who has the slots. Clients of a cluster can be pointed at a node that stands alone, too: it has all. */
+/* CLUSTER and related commands. A standalone node reports that it owns all slots, so cluster clients can use it too. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,21 +9,21 @@
 
 static void put_pair(fc_resp_out *out, const char *name, int64_t value)
 {
-    answer_text(out, name);
+    kvs_reply_text(out, name);
     fc_resp_put_integer(out, value);
 }
 
 static const char *host_of(const node_view *n) { return n->host ? n->host : "127.0.0.1"; }
 
-/* --- who has what ------------------------------------------------------------------------------------------------- */
+/* --- topology */
 
-/* What clients are told of a group: the one who leads, then the others that keep it. */
-typedef struct shown {
-    uint32_t first, last; /* slots */
+/* A group as it is reported to clients: the leader first, then the other replicas. */
+typedef struct group_view {
+    uint32_t first, last; /* Inclusive range of hash slots. */
     const node_view *nodes[FC_KV_HOLDERS_MAX + 1];
     uint32_t count;
-    bool led; /* else nodes[0] is one who will know when somebody leads */
-} shown;
+    bool has_leader; /* If false, nodes[0] is a replica that can redirect clients after the election. */
+} group_view;
 
 static const node_view *find(const node_view *all, uint32_t count, uint64_t id)
 {
@@ -33,8 +33,8 @@ static const node_view *find(const node_view *all, uint32_t count, uint64_t id)
     return NULL;
 }
 
-/* Nodes that have not said yet where clients go would send these astray. */
-static void show_node(shown *g, const node_view *n)
+/* Adds a node, unless it is already listed or has not announced its client address yet. */
+static void add_node(group_view *g, const node_view *n)
 {
     for (uint32_t i = 0; i < g->count; i++)
         if (g->nodes[i] == n)
@@ -43,29 +43,29 @@ static void show_node(shown *g, const node_view *n)
         g->nodes[g->count++] = n;
 }
 
-/* False: there is no such group. */
-static bool show(server *s, const node_view *all, uint32_t count, uint32_t number, shown *g)
+/* Fills *g. Returns false if the group does not exist or none of its nodes has a known address. */
+static bool describe_group(server *s, const node_view *all, uint32_t count, uint32_t number, group_view *g)
 {
-    *g = (shown){0};
+    *g = (group_view){0};
     if (!s->host) {
         g->last = LAST_SLOT;
-        show_node(g, all);
-        g->led = true;
+        add_node(g, all);
+        g->has_leader = true;
         return number == 1;
     }
     const slot_group *at = &s->groups[number];
-    if (!at->holders_count)
+    if (!at->replica_count)
         return false;
     g->first = at->first;
     g->last = at->last;
-    show_node(g, find(all, count, leader_of(s, number)));
-    g->led = g->count > 0;
-    for (uint32_t i = 0; i < at->holders_count; i++)
-        show_node(g, find(all, count, at->holders[i]));
+    add_node(g, find(all, count, kvs_leader_of(s, number)));
+    g->has_leader = g->count > 0;
+    for (uint32_t i = 0; i < at->replica_count; i++)
+        add_node(g, find(all, count, at->replicas[i]));
     return g->count > 0;
 }
 
-/* The last change of leaders that this node knows of. */
+/* Returns the highest known Raft term, which is reported as the cluster epoch. */
 static uint64_t epoch_of(const server *s)
 {
     uint64_t epoch = 1;
@@ -79,20 +79,20 @@ static uint64_t epoch_of(const server *s)
     return epoch;
 }
 
-/* --- answers ------------------------------------------------------------------------------------------------------ */
+/* --- replies */
 
 static void put_info(server *s)
 {
     const node_view *all;
-    uint32_t count = nodes_view(s, &all), served = 0, assigned = 0, size = 0;
-    shown g;
+    uint32_t count = kvs_list_nodes(s, &all), served = 0, assigned = 0, size = 0;
+    group_view g;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        if (show(s, all, count, number, &g)) {
+        if (describe_group(s, all, count, number, &g)) {
             assigned += g.last - g.first + 1;
-            served += g.led ? g.last - g.first + 1 : 0;
+            served += g.has_leader ? g.last - g.first + 1 : 0;
         }
     for (uint32_t i = 0; i < count; i++)
-        size += all[i].leads > 0;
+        size += all[i].leader_count > 0;
     unsigned long long epoch = epoch_of(s);
     char text[512];
     int n = snprintf(text, sizeof text,
@@ -104,12 +104,13 @@ static void put_info(server *s)
     fc_resp_put_verbatim(&s->out, "txt", text, (size_t)n);
 }
 
-/* A node that leads nothing follows, in Redis' words, the one it follows most: that one is found by the first group. */
+/* A node that leads no group is reported as a replica of the leader of its first group. Returns that leader, or
+ * NULL. */
 static const node_view *master_of(server *s, const node_view *all, uint32_t count, const node_view *n)
 {
-    shown g;
-    for (uint32_t number = 1; !n->leads && number < FC_KV_GROUPS_MAX; number++)
-        if (show(s, all, count, number, &g) && g.led)
+    group_view g;
+    for (uint32_t number = 1; !n->leader_count && number < FC_KV_GROUPS_MAX; number++)
+        if (describe_group(s, all, count, number, &g) && g.has_leader)
             for (uint32_t i = 1; i < g.count; i++)
                 if (g.nodes[i] == n)
                     return g.nodes[0];
@@ -122,12 +123,12 @@ static void put_node(server *s, const node_view *all, uint32_t count, const node
     const node_view *master = master_of(s, all, count, n);
     int length =
         snprintf(text, sizeof text, "%s %s:%u@%u %s%s%s %s 0 0 %llu %s", n->name, host_of(n), n->port, n->port + 10000u,
-                 n->me ? "myself," : "", master ? "slave" : "master", n->up ? "" : ",fail?",
+                 n->is_self ? "myself," : "", master ? "slave" : "master", n->up ? "" : ",fail?",
                  master ? master->name : "-", (unsigned long long)epoch_of(s), n->up ? "connected" : "disconnected");
     fc_grow_add(to, text, (size_t)length);
-    shown g;
-    for (uint32_t number = 1; n->leads && number < FC_KV_GROUPS_MAX; number++)
-        if (show(s, all, count, number, &g) && g.led && g.nodes[0] == n)
+    group_view g;
+    for (uint32_t number = 1; n->leader_count && number < FC_KV_GROUPS_MAX; number++)
+        if (describe_group(s, all, count, number, &g) && g.has_leader && g.nodes[0] == n)
             fc_grow_add(to, text, (size_t)snprintf(text, sizeof text, " %u-%u", g.first, g.last));
     fc_grow_add(to, "\n", 1);
 }
@@ -135,7 +136,7 @@ static void put_node(server *s, const node_view *all, uint32_t count, const node
 static void put_nodes(server *s)
 {
     const node_view *all;
-    uint32_t count = nodes_view(s, &all);
+    uint32_t count = kvs_list_nodes(s, &all);
     fc_grow text;
     fc_grow_init(&text, 1u << 24);
     for (uint32_t i = 0; i < count; i++)
@@ -145,30 +146,29 @@ static void put_nodes(server *s)
     free(text.p);
 }
 
-/* Here a node is master of some slots and replica of others, which Redis does not have. redis-py takes one that was a
- * replica anywhere for no master, and forgets its keys in SCAN: so only nodes that lead nothing are named as replicas.
- */
-static bool is_named(const shown *g, uint32_t i) { return i == 0 || !g->nodes[i]->leads; }
+/* Unlike in Redis, a node can lead some slots and replicate others. redis-py does not treat a node as a master once it
+ * is listed as a replica, and would skip its keys in SCAN. So only nodes that lead no group are listed as replicas. */
+static bool is_listed(const group_view *g, uint32_t i) { return i == 0 || !g->nodes[i]->leader_count; }
 
-/* No address means: where you have just asked. */
-static void put_slots_of(fc_resp_out *out, const shown *g)
+/* A null host tells the client to use the address that it connected to. */
+static void put_slots_of(fc_resp_out *out, const group_view *g)
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < g->count; i++)
-        count += is_named(g, i);
+        count += is_listed(g, i);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2 + count);
     fc_resp_put_integer(out, g->first);
     fc_resp_put_integer(out, g->last);
     for (uint32_t i = 0; i < g->count; i++) {
-        if (!is_named(g, i))
+        if (!is_listed(g, i))
             continue;
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 4);
         if (g->nodes[i]->host)
-            answer_text(out, g->nodes[i]->host);
+            kvs_reply_text(out, g->nodes[i]->host);
         else
             fc_resp_put_null(out);
         fc_resp_put_integer(out, g->nodes[i]->port);
-        answer_text(out, g->nodes[i]->name);
+        kvs_reply_text(out, g->nodes[i]->name);
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
     }
 }
@@ -176,56 +176,56 @@ static void put_slots_of(fc_resp_out *out, const shown *g)
 static void put_slots(server *s)
 {
     const node_view *all;
-    uint32_t count = nodes_view(s, &all), groups = 0;
-    shown g;
+    uint32_t count = kvs_list_nodes(s, &all), groups = 0;
+    group_view g;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        groups += show(s, all, count, number, &g);
+        groups += describe_group(s, all, count, number, &g);
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, groups);
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        if (show(s, all, count, number, &g))
+        if (describe_group(s, all, count, number, &g))
             put_slots_of(&s->out, &g);
 }
 
-static void put_shard_node(fc_resp_out *out, const node_view *v, bool leads, uint64_t has)
+static void put_shard_node(fc_resp_out *out, const node_view *v, bool is_leader, uint64_t offset)
 {
     fc_resp_put_aggregate(out, FC_RESP_MAP, 7);
     PUT_TEXT(out, "id");
-    answer_text(out, v->name);
+    kvs_reply_text(out, v->name);
     put_pair(out, "port", v->port);
     PUT_TEXT(out, "ip");
-    answer_text(out, host_of(v));
+    kvs_reply_text(out, host_of(v));
     PUT_TEXT(out, "endpoint");
-    answer_text(out, host_of(v));
+    kvs_reply_text(out, host_of(v));
     PUT_TEXT(out, "role");
-    answer_text(out, leads ? "master" : "replica");
-    put_pair(out, "replication-offset", (int64_t)has);
+    kvs_reply_text(out, is_leader ? "master" : "replica");
+    put_pair(out, "replication-offset", (int64_t)offset);
     PUT_TEXT(out, "health");
-    answer_text(out, v->up ? "online" : "fail");
+    kvs_reply_text(out, v->up ? "online" : "fail");
 }
 
-/* What a member has of the group's log, as far as this node knows. */
-static uint64_t has(const server *s, uint32_t number, const node_view *n)
+/* Returns the log index that a member has reached, as far as this node knows. */
+static uint64_t replication_offset(const server *s, uint32_t number, const node_view *n)
 {
-    const shard *sh = s->alone ? s->alone : s->shards[number];
+    const shard *sh = s->standalone ? s->standalone : s->shards[number];
     fc_raft_peer p;
-    if (!sh || n->me)
-        return sh ? sh->decided : 0;
-    return sh->replica.group && fc_raft_group_peer_of(sh->replica.group, n->id, &p) && p.match < sh->decided
-               ? p.match
-               : sh->decided;
+    if (!sh || n->is_self)
+        return sh ? sh->committed : 0;
+    return sh->replica.group && fc_raft_group_peer_of(sh->replica.group, n->id, &p) && p.match_index < sh->committed
+               ? p.match_index
+               : sh->committed;
 }
 
 static void put_shards(server *s)
 {
     fc_resp_out *out = &s->out;
     const node_view *all;
-    uint32_t count = nodes_view(s, &all), groups = 0;
-    shown g;
+    uint32_t count = kvs_list_nodes(s, &all), groups = 0;
+    group_view g;
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++)
-        groups += show(s, all, count, number, &g);
+        groups += describe_group(s, all, count, number, &g);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, groups);
     for (uint32_t number = 1; number < FC_KV_GROUPS_MAX; number++) {
-        if (!show(s, all, count, number, &g))
+        if (!describe_group(s, all, count, number, &g))
             continue;
         fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
         PUT_TEXT(out, "slots");
@@ -235,35 +235,34 @@ static void put_shards(server *s)
         PUT_TEXT(out, "nodes");
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, g.count);
         for (uint32_t i = 0; i < g.count; i++)
-            put_shard_node(out, g.nodes[i], i == 0 && g.led, has(s, number, g.nodes[i]));
+            put_shard_node(out, g.nodes[i], i == 0 && g.has_leader, replication_offset(s, number, g.nodes[i]));
     }
 }
 
-/* --- keys of a slot ------------------------------------------------------------------------------------------------
- */
+/* --- keys of a slot */
 
 typedef struct slot_keys {
     uint32_t slot;
-    uint64_t most, found;
-    fc_resp_out *out; /* NULL: they are only counted */
+    uint64_t limit, found;
+    fc_resp_out *out; /* NULL to only count the keys. */
 } slot_keys;
 
-static bool look_at_key(void *ctx, fc_slice key)
+static bool visit_key(void *ctx, fc_slice key)
 {
     slot_keys *x = ctx;
     if (fc_crc16_slot(key.p, key.n) != x->slot)
         return true;
     if (x->out)
         fc_resp_put_blob(x->out, key.p, key.n);
-    return ++x->found < x->most;
+    return ++x->found < x->limit;
 }
 
-/* Nothing here needs the keys of one slot, so there is no list of them: the whole group is looked through. */
-static void look_at_slot(server *s, slot_keys *x)
+/* Scans the whole shard, because there is no per-slot index of keys. */
+static void scan_slot(server *s, slot_keys *x)
 {
-    shard *sh = shard_of_slot(s, x->slot);
-    if (sh && x->most)
-        fc_keyspace_each_key(sh->keyspace, server_clock(s), look_at_key, x);
+    shard *sh = kvs_shard_of_slot(s, x->slot);
+    if (sh && x->limit)
+        fc_keyspace_each_key(sh->keyspace, kvs_clock_ms(s), visit_key, x);
 }
 
 static bool read_slot(fc_slice text, int64_t *slot)
@@ -278,21 +277,21 @@ static void count_keys_in_slot(server *s, fc_slice slot)
         PUT_ERROR(&s->out, "ERR Invalid slot");
         return;
     }
-    slot_keys x = {.slot = (uint32_t)number, .most = UINT64_MAX};
-    look_at_slot(s, &x);
+    slot_keys x = {.slot = (uint32_t)number, .limit = UINT64_MAX};
+    scan_slot(s, &x);
     fc_resp_put_integer(&s->out, (int64_t)x.found);
 }
 
-static void put_keys_in_slot(server *s, fc_slice slot, fc_slice most)
+static void put_keys_in_slot(server *s, fc_slice slot, fc_slice limit)
 {
     int64_t number, count;
-    if (!read_slot(slot, &number) || !arg_number(most, &count) || count < 0) {
+    if (!read_slot(slot, &number) || !arg_number(limit, &count) || count < 0) {
         PUT_ERROR(&s->out, "ERR Invalid slot or number of keys");
         return;
     }
     fc_resp_out keys = fc_resp_out_growing(s->settings.output_bytes, s->out.protocol);
-    slot_keys x = {.slot = (uint32_t)number, .most = (uint64_t)count, .out = &keys};
-    look_at_slot(s, &x);
+    slot_keys x = {.slot = (uint32_t)number, .limit = (uint64_t)count, .out = &keys};
+    scan_slot(s, &x);
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, x.found);
     fc_resp_put_raw(&s->out, keys.p, keys.n);
     s->out.failed |= keys.failed;
@@ -305,7 +304,7 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
     if (arg_is(args[1], "info") && argc == 2)
         put_info(s);
     else if (arg_is(args[1], "myid") && argc == 2)
-        answer_text(&s->out, s->node);
+        kvs_reply_text(&s->out, s->node);
     else if (arg_is(args[1], "nodes") && argc == 2)
         put_nodes(s);
     else if (arg_is(args[1], "slots") && argc == 2)
@@ -319,7 +318,7 @@ static void cluster(client *c, const fc_slice *args, uint32_t argc)
     else if (arg_is(args[1], "getkeysinslot") && argc == 4)
         put_keys_in_slot(s, args[2], args[3]);
     else
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
 }
 
 static void read_only(client *c, const fc_slice *args, uint32_t argc)
@@ -336,21 +335,22 @@ static void read_write(client *c, const fc_slice *args, uint32_t argc)
     PUT_OK(&c->s->out);
 }
 
-/* No slot is ever half here: there is nothing to ask for. */
+/* ASKING does nothing, because a slot is never partly migrated. */
 static void asking(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
     PUT_OK(&c->s->out);
 }
 
-#define OWN(words, count, text, version) \
+#define COMMAND(words, count, text, version) \
     .c = {.name = words, .arity = count, .summary = text, .group = "cluster", .since = version}
 
-const own_command cluster_commands[] = {
-    {OWN("cluster", -2, "Tells of nodes and slots.", "3.0.0"), .run = cluster,
-     .forms = "COUNTKEYSINSLOT slot\nGETKEYSINSLOT slot count\nINFO\nKEYSLOT key\nMYID\nNODES\nSHARDS\nSLOTS"},
-    {OWN("readonly", 1, "Allows reads from replicas.", "3.0.0"), .run = read_only},
-    {OWN("readwrite", 1, "Ends READONLY.", "3.0.0"), .run = read_write},
-    {OWN("asking", 1, "Announces a key whose slot is being moved.", "3.0.0"), .run = asking},
+const server_command kvs_cluster_commands[] = {
+    {COMMAND("cluster", -2, "Returns information about cluster nodes and hash slots.", "3.0.0"), .run = cluster,
+     .subcommands = "COUNTKEYSINSLOT slot\nGETKEYSINSLOT slot count\nINFO\nKEYSLOT key\nMYID\nNODES\nSHARDS\nSLOTS"},
+    {COMMAND("readonly", 1, "Allows reads from replicas.", "3.0.0"), .run = read_only},
+    {COMMAND("readwrite", 1, "Disables the reads from replicas that READONLY allowed.", "3.0.0"), .run = read_write},
+    {COMMAND("asking", 1, "Has no effect. Accepted for compatibility with Redis Cluster clients.", "3.0.0"),
+     .run = asking},
     {.c = {0}},
 };

@@ -1,4 +1,4 @@
-/* CONFIG: what clients and their test suites ask of Redis' settings, as far as there is one like it here. */
+/* CONFIG: the Redis parameters that have an equivalent in this server. */
 #include <stdio.h>
 #include <string.h>
 
@@ -9,8 +9,8 @@
 typedef struct option {
     const char *name;
     int64_t (*get)(const fc_kv_settings *settings);
-    bool (*set)(server *s, int64_t value); /* NULL: as the node was started */
-    const char *text;                      /* in place of a number */
+    bool (*set)(server *s, int64_t value); /* NULL if the parameter is immutable. */
+    const char *text;                      /* The value of a parameter that has no getter. */
 } option;
 
 static int64_t get_port(const fc_kv_settings *o) { return o->port; }
@@ -19,7 +19,7 @@ static int64_t get_memory(const fc_kv_settings *o) { return (int64_t)o->memory_b
 static int64_t get_bulk(const fc_kv_settings *o) { return o->request_bytes; }
 static int64_t get_timeout(const fc_kv_settings *o) { return o->idle_ms / 1000; }
 static int64_t get_slow_us(const fc_kv_settings *o) { return o->slow_us == UINT32_MAX ? -1 : (int64_t)o->slow_us; }
-static int64_t get_slow_kept(const fc_kv_settings *o) { return o->slow_kept; }
+static int64_t get_slowlog_max_len(const fc_kv_settings *o) { return o->slow_kept; }
 
 static int64_t get_busy_ms(const fc_kv_settings *o) { return o->script_busy_ms; }
 
@@ -55,11 +55,11 @@ static bool set_slow_us(server *s, int64_t v)
     return true;
 }
 
-static bool set_slow_kept(server *s, int64_t v)
+static bool set_slowlog_max_len(server *s, int64_t v)
 {
     if (v < 0 || v > 100000)
         return false;
-    slow_clear(s);
+    kvs_slowlog_clear(s);
     s->settings.slow_kept = (uint32_t)v;
     return true;
 }
@@ -72,7 +72,7 @@ static const option options[] = {
     {"proto-max-bulk-len", get_bulk, NULL, NULL},
     {"timeout", get_timeout, set_timeout, NULL},
     {"slowlog-log-slower-than", get_slow_us, set_slow_us, NULL},
-    {"slowlog-max-len", get_slow_kept, set_slow_kept, NULL},
+    {"slowlog-max-len", get_slowlog_max_len, set_slowlog_max_len, NULL},
     {"busy-reply-threshold", get_busy_ms, set_busy_ms, NULL},
     {"lua-time-limit", get_busy_ms, set_busy_ms, NULL},
     {"databases", NULL, NULL, "1"},
@@ -85,18 +85,18 @@ static const option options[] = {
 
 static bool is_on(const server *s, const char *name)
 {
-    return !strcmp(name, "appendonly") ? s->host || s->alone->log : strcmp(name, "cluster-enabled") || s->host;
+    return !strcmp(name, "appendonly") ? s->host || s->standalone->log : strcmp(name, "cluster-enabled") || s->host;
 }
 
-static const char *text_of(const server *s, const option *o, char room[32])
+static const char *text_of(const server *s, const option *o, char buffer[32])
 {
     if (!o->get)
         return is_on(s, o->name) ? o->text : "no";
-    snprintf(room, 32, "%lld", (long long)o->get(&s->settings));
-    return room;
+    snprintf(buffer, 32, "%lld", (long long)o->get(&s->settings));
+    return buffer;
 }
 
-static bool is_asked(const option *o, const fc_slice *patterns, uint32_t count)
+static bool matches_any(const option *o, const fc_slice *patterns, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++)
         if (fc_glob(patterns[i], (fc_slice){o->name, strlen(o->name)}, true))
@@ -106,42 +106,43 @@ static bool is_asked(const option *o, const fc_slice *patterns, uint32_t count)
 
 static void get(server *s, const fc_slice *patterns, uint32_t count)
 {
-    char room[32];
+    char buffer[32];
     uint32_t found = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(options); i++)
-        found += is_asked(&options[i], patterns, count);
+        found += matches_any(&options[i], patterns, count);
     fc_resp_put_aggregate(&s->out, FC_RESP_MAP, found);
     for (size_t i = 0; i < FC_ARRAY_LEN(options); i++)
-        if (is_asked(&options[i], patterns, count)) {
-            answer_text(&s->out, options[i].name);
-            answer_text(&s->out, text_of(s, &options[i], room));
+        if (matches_any(&options[i], patterns, count)) {
+            kvs_reply_text(&s->out, options[i].name);
+            kvs_reply_text(&s->out, text_of(s, &options[i], buffer));
         }
 }
 
-/* What is so already may be set to it, as suites do to be sure. False: it was answered. */
+/* Sets a parameter, or replies with an error and returns false. An immutable parameter may be set to its current value,
+ * which client test suites do. */
 static bool set_one(server *s, fc_slice name, fc_slice text)
 {
-    char room[32];
+    char buffer[32];
     int64_t value;
-    const char *why = "can't set immutable config";
+    const char *reason = "can't set immutable config";
     const option *o = options, *end = options + FC_ARRAY_LEN(options);
     while (o < end && !arg_is(name, o->name))
         o++;
     if (o == end) {
-        answer_error(&s->out, "ERR Unknown option or number of arguments for CONFIG SET - '%.*s'",
-                     (int)(name.n < 128 ? name.n : 128), name.p);
+        kvs_reply_error(&s->out, "ERR Unknown option or number of arguments for CONFIG SET - '%.*s'",
+                        (int)(name.n < 128 ? name.n : 128), name.p);
         return false;
     }
-    if (arg_is(text, text_of(s, o, room)))
+    if (arg_is(text, text_of(s, o, buffer)))
         return true;
     if (o->set) {
         if (arg_number(text, &value) && o->set(s, value))
             return true;
-        why = "argument couldn't be parsed into an integer, or is out of range";
+        reason = "argument couldn't be parsed into an integer, or is out of range";
         if (o->set == set_clients)
-            why = "argument must be a positive integer that fits the limit on open files (ulimit -Hn)";
+            reason = "argument must be a positive integer that fits the limit on open files (ulimit -Hn)";
     }
-    answer_error(&s->out, "ERR CONFIG SET failed (possibly related to argument '%s') - %s", o->name, why);
+    kvs_reply_error(&s->out, "ERR CONFIG SET failed (possibly related to argument '%s') - %s", o->name, reason);
     return false;
 }
 
@@ -156,22 +157,22 @@ static void config(client *c, const fc_slice *args, uint32_t argc)
                 return;
         PUT_OK(&s->out);
     } else if (arg_is(args[1], "resetstat") && argc == 2) {
-        server_reset_stats(s);
+        kvs_reset_stats(s);
         PUT_OK(&s->out);
     } else if (arg_is(args[1], "rewrite") && argc == 2) {
         PUT_ERROR(&s->out, "ERR The server is running without a config file");
     } else {
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
     }
 }
 
-const own_command config_commands[] = {
+const server_command kvs_config_commands[] = {
     {.c = {.name = "config",
            .arity = -2,
-           .summary = "Tells of settings, and changes some.",
+           .summary = "Gets or sets configuration parameters.",
            .group = "server",
            .since = "2.0.0"},
      .run = config,
-     .forms = "GET parameter...\nSET (parameter value)...\nRESETSTAT\nREWRITE"},
+     .subcommands = "GET parameter...\nSET (parameter value)...\nRESETSTAT\nREWRITE"},
     {.c = {0}},
 };

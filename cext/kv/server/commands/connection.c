@@ -1,18 +1,18 @@
-/* What a connection says about itself: who it is, which protocol it speaks, and that it is there. */
+/* Connection commands: AUTH, HELLO, PING, ECHO, SELECT, QUIT, RESET and CLIENT. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "kv/server/internal.h"
 
-/* Takes the same time for every wrong password of a length. */
+/* Compares in constant time for a given password length. */
 static bool is_password(const server *s, fc_slice user, fc_slice password)
 {
-    const char *right = s->settings.password;
-    size_t n = strlen(right);
+    const char *expected = s->settings.password;
+    size_t n = strlen(expected);
     uint8_t differs = password.n != n;
     for (size_t i = 0; i < password.n; i++)
-        differs |= (uint8_t)(password.p[i] ^ right[n ? i % n : 0]);
+        differs |= (uint8_t)(password.p[i] ^ expected[n ? i % n : 0]);
     return !differs && user.n == 7 && !memcmp(user.p, "default", 7);
 }
 
@@ -23,7 +23,7 @@ static bool authenticate(client *c, fc_slice user, fc_slice password)
         return false;
     }
     c->authenticated = true;
-    client_limits(c);
+    kvs_client_update_limits(c);
     return true;
 }
 
@@ -40,17 +40,18 @@ static void auth(client *c, const fc_slice *args, uint32_t argc)
         PUT_OK(out);
 }
 
-/* A name or a version: it shows in CLIENT LIST, whose fields are parted by blanks. False: it was answered. */
-static bool keep_word(client *c, char **to, fc_slice word, const char *what)
+/* Stores a client name or library attribute. Spaces are not allowed, because they separate the fields of CLIENT LIST.
+ * Returns false after replying with an error. */
+static bool set_attribute(client *c, char **to, fc_slice word, const char *label)
 {
     for (size_t i = 0; i < word.n; i++)
         if (word.p[i] < '!' || word.p[i] > '~') {
-            answer_error(&c->s->out, "ERR %s cannot contain spaces, newlines or special characters.", what);
+            kvs_reply_error(&c->s->out, "ERR %s cannot contain spaces, newlines or special characters.", label);
             return false;
         }
     char *copy = word.n ? strndup(word.p, word.n) : NULL;
     if (word.n && !copy) {
-        PUT_ERROR(&c->s->out, "OOM no memory for this name");
+        PUT_ERROR(&c->s->out, "OOM not enough memory to store the client attribute");
         return false;
     }
     free(*to);
@@ -77,12 +78,12 @@ static void hello(client *c, const fc_slice *args, uint32_t argc)
                 return;
             i += 3;
         } else if (arg_is(args[i], "setname") && argc - i > 1) {
-            if (!keep_word(c, &c->name, args[i + 1], "Client names"))
+            if (!set_attribute(c, &c->name, args[i + 1], "Client names"))
                 return;
             i += 2;
         } else {
-            answer_error(out, "ERR Syntax error in HELLO option '%.*s'", (int)(args[i].n < 128 ? args[i].n : 128),
-                         args[i].p);
+            kvs_reply_error(out, "ERR Syntax error in HELLO option '%.*s'", (int)(args[i].n < 128 ? args[i].n : 128),
+                            args[i].p);
             return;
         }
     }
@@ -98,7 +99,7 @@ static void hello(client *c, const fc_slice *args, uint32_t argc)
     PUT_TEXT(out, "server");
     PUT_TEXT(out, "redis");
     PUT_TEXT(out, "version");
-    PUT_TEXT(out, KV_VERSION);
+    PUT_TEXT(out, REDIS_VERSION);
     PUT_TEXT(out, "proto");
     fc_resp_put_integer(out, version);
     PUT_TEXT(out, "id");
@@ -128,7 +129,7 @@ static void ping(client *c, const fc_slice *args, uint32_t argc)
     fc_resp_out *out = &c->s->out;
     if (argc > 2) {
         PUT_ERROR(out, "ERR wrong number of arguments for 'ping' command");
-    } else if (c->protocol < 3 && subscriptions(c)) { /* it must look like what a subscriber expects */
+    } else if (c->protocol < 3 && kvs_subscription_count(c)) { /* RESP2 subscribers expect an array. */
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 2);
         PUT_TEXT(out, "pong");
         fc_resp_put_blob(out, argc == 2 ? args[1].p : "", argc == 2 ? args[1].n : 0);
@@ -149,84 +150,85 @@ static void quit(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
     PUT_OK(&c->s->out);
-    client_close_soon(c);
+    kvs_client_close_after_reply(c);
 }
 
 static void reset(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
-    client_forget(c);
+    kvs_client_clear_state(c);
     c->protocol = c->s->out.protocol = 2;
     c->reply = REPLY_ON;
     c->no_evict = c->readonly = false;
     c->read = c->write = -1;
     c->authenticated = !c->s->settings.password[0];
-    client_limits(c);
+    kvs_client_update_limits(c);
     free(c->name);
     c->name = NULL;
     PUT_RAW(&c->s->out, "+RESET\r\n");
 }
 
-void client_forget(client *c)
+void kvs_client_clear_state(client *c)
 {
-    transaction_end(c);
-    watches_end(c);
-    waiting_end(c);
-    subscriptions_end(c);
-    backup_end(c);
+    kvs_transaction_end(c);
+    kvs_unwatch_all(c);
+    kvs_clear_blocked(c);
+    kvs_unsubscribe_all(c);
+    kvs_backup_end(c);
 }
 
 /* --- CLIENT ------------------------------------------------------------------------------------------------------- */
 
-static size_t address_text(const client *c, char *to, size_t room)
+static size_t address_text(const client *c, char *to, size_t capacity)
 {
     char ip[FC_ADDR_TEXT_MAX];
     fc_addr_text(&c->peer, ip);
     if (!c->peer.is_ip)
-        return (size_t)snprintf(to, room, "unix:0");
-    return (size_t)snprintf(to, room, c->peer.is_v4 ? "%s:%u" : "[%s]:%u", ip, c->peer.port);
+        return (size_t)snprintf(to, capacity, "unix:0");
+    return (size_t)snprintf(to, capacity, c->peer.is_v4 ? "%s:%u" : "[%s]:%u", ip, c->peer.port);
 }
 
-/* Room for one line of CLIENT LIST. */
+/* Maximum size of one line of CLIENT LIST. */
 #define LINE_MAX_BYTES 4096u
 
 static size_t describe(const client *c, char *to)
 {
     const server *s = c->s;
-    char where[FC_ADDR_TEXT_MAX + 16], flags[8];
+    char address[FC_ADDR_TEXT_MAX + 16], flags[8];
     size_t n = 0;
     uint64_t now = fc_loop_now_ms(s->loop);
-    address_text(c, where, sizeof where);
-    if (subscriptions(c))
+    address_text(c, address, sizeof address);
+    if (kvs_subscription_count(c))
         flags[n++] = 'P';
     if (c->transaction)
         flags[n++] = 'x';
-    if (c->waiting)
+    if (c->blocked)
         flags[n++] = 'b';
     if (c->no_evict)
         flags[n++] = 'e';
     if (!n)
         flags[n++] = 'N';
     flags[n] = 0;
-    int made = snprintf(
+    int length = snprintf(
         to, LINE_MAX_BYTES,
         "id=%llu addr=%s laddr=127.0.0.1:%u fd=%d name=%.512s age=%llu idle=%llu flags=%s db=0 sub=%u psub=%u ssub=%u "
         "multi=%d qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=%zu rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu events=r "
         "cmd=%s user=default redir=-1 resp=%u lib-name=%.512s lib-ver=%.512s\n",
-        (unsigned long long)c->id, where, s->settings.port, c->conn.io.fd, c->name ? c->name : "",
-        (unsigned long long)(now - c->since_ms) / 1000, (unsigned long long)(now - c->heard_ms) / 1000, flags,
-        c->joined[CHANNELS].count, c->joined[PATTERNS].count, c->joined[SHARD_CHANNELS].count,
+        (unsigned long long)c->id, address, s->settings.port, c->conn.io.fd, c->name ? c->name : "",
+        (unsigned long long)(now - c->connected_ms) / 1000, (unsigned long long)(now - c->last_input_ms) / 1000, flags,
+        c->memberships[CHANNELS].count, c->memberships[PATTERNS].count, c->memberships[SHARD_CHANNELS].count,
         c->transaction ? (int)c->transaction->count : -1, c->in.len - c->in_at,
         c->transaction ? batch_bytes(c->transaction) : 0, c->conn.out.len, c->conn.out.bytes,
         sizeof *c + c->in.cap + c->conn.out.bytes, c->last ? c->last->name : "NULL", c->protocol,
         c->lib_name ? c->lib_name : "", c->lib_version ? c->lib_version : "");
-    return (size_t)made < LINE_MAX_BYTES ? (size_t)made : LINE_MAX_BYTES - 1;
+    return (size_t)length < LINE_MAX_BYTES ? (size_t)length : LINE_MAX_BYTES - 1;
 }
 
-/* Does it belong to what CLIENT LIST TYPE and CLIENT KILL TYPE name? There are no replicas here. */
+/* Returns whether the client matches a TYPE filter. No client is a master or replica connection. */
 static bool is_type(const client *c, fc_slice type)
 {
-    return arg_is(type, "pubsub") ? subscriptions(c) > 0 : arg_is(type, "normal") && !subscriptions(c);
+    return arg_is(type, "pubsub") ? kvs_subscription_count(c) > 0
+                                  : arg_is(type, "normal") && !kvs_subscription_count(c);
 }
 
 static bool is_known_type(fc_slice type)
@@ -258,32 +260,33 @@ static void client_list(client *c, const fc_slice *args, uint32_t argc)
         return;
     }
     if (by_type && !is_known_type(args[3])) {
-        answer_error(out, "ERR Unknown client type '%.*s'", (int)(args[3].n < 64 ? args[3].n : 64), args[3].p);
+        kvs_reply_error(out, "ERR Unknown client type '%.*s'", (int)(args[3].n < 64 ? args[3].n : 64), args[3].p);
         return;
     }
     fc_grow text;
     fc_grow_init(&text, SIZE_MAX / 2);
-    for (client *one = c->s->clients; one; one = one->next)
-        if (is_listed(one, args, argc) && fc_grow_room(&text, LINE_MAX_BYTES))
-            text.len += describe(one, text.p + text.len);
+    for (client *other = c->s->clients; other; other = other->next)
+        if (is_listed(other, args, argc) && fc_grow_room(&text, LINE_MAX_BYTES))
+            text.len += describe(other, text.p + text.len);
     fc_resp_put_verbatim(out, "txt", text.p, text.len);
     free(text.p);
 }
 
-/* An old one: CLIENT KILL address. A new one: pairs that must all hold. -1: no such thing, and it was answered. */
-static int is_killed(client *c, client *one, const fc_slice *args, uint32_t argc, bool *skip_me)
+/* Returns 1 if `other` matches all filters of CLIENT KILL, 0 if it does not, or -1 after replying with a syntax
+ * error. */
+static int matches_kill_filters(client *c, client *other, const fc_slice *args, uint32_t argc, bool *skip_me)
 {
     bool chosen = true;
     for (uint32_t i = 2; i + 1 < argc; i += 2) {
-        char where[FC_ADDR_TEXT_MAX + 16];
+        char address[FC_ADDR_TEXT_MAX + 16];
         int64_t id;
         if (arg_is(args[i], "id") && arg_number(args[i + 1], &id)) {
-            chosen &= (uint64_t)id == one->id;
+            chosen &= (uint64_t)id == other->id;
         } else if (arg_is(args[i], "addr")) {
-            address_text(one, where, sizeof where);
-            chosen &= arg_is(args[i + 1], where);
+            address_text(other, address, sizeof address);
+            chosen &= arg_is(args[i + 1], address);
         } else if (arg_is(args[i], "type") && is_known_type(args[i + 1])) {
-            chosen &= is_type(one, args[i + 1]);
+            chosen &= is_type(other, args[i + 1]);
         } else if (arg_is(args[i], "user")) {
             chosen &= arg_is(args[i + 1], "default");
         } else if (arg_is(args[i], "skipme") && (arg_is(args[i + 1], "yes") || arg_is(args[i + 1], "no"))) {
@@ -300,26 +303,27 @@ static void client_kill(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     int64_t killed = 0;
-    bool old = argc == 3, skip_me = !old;
+    bool legacy_form = argc == 3, skip_me = !legacy_form;
     const fc_slice by_address[] = {args[0], args[1], {"addr", 4}, args[argc - 1]};
-    if (argc % 2 && !old) {
+    if (argc % 2 && !legacy_form) {
         PUT_ERROR(out, "ERR syntax error");
         return;
     }
-    for (client *one = c->s->clients, *next; one; one = next) {
-        next = one->next;
-        int chosen = old ? is_killed(c, one, by_address, 4, &skip_me) : is_killed(c, one, args, argc, &skip_me);
+    for (client *other = c->s->clients, *next; other; other = next) {
+        next = other->next;
+        int chosen = legacy_form ? matches_kill_filters(c, other, by_address, 4, &skip_me)
+                                 : matches_kill_filters(c, other, args, argc, &skip_me);
         if (chosen < 0)
             return;
-        if (!chosen || (one == c && skip_me))
+        if (!chosen || (other == c && skip_me))
             continue;
         killed++;
-        if (one == c)
-            client_close_soon(c); /* it is to have its answer */
+        if (other == c)
+            kvs_client_close_after_reply(c); /* The caller must still receive its reply. */
         else
-            client_close(one);
+            kvs_client_close(other);
     }
-    if (!old)
+    if (!legacy_form)
         fc_resp_put_integer(out, killed);
     else if (killed)
         PUT_OK(out);
@@ -340,13 +344,13 @@ static void client_unblock(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
         return;
     }
-    client *one = c->s->clients;
-    while (one && one->id != (uint64_t)id)
-        one = one->next;
-    bool waits = one && one->waiting;
-    if (waits)
-        unblock_client(one, with_error ? "UNBLOCKED client unblocked via CLIENT UNBLOCK" : NULL);
-    fc_resp_put_integer(out, waits);
+    client *other = c->s->clients;
+    while (other && other->id != (uint64_t)id)
+        other = other->next;
+    bool blocked = other && other->blocked;
+    if (blocked)
+        kvs_unblock_client(other, with_error ? "UNBLOCKED client unblocked via CLIENT UNBLOCK" : NULL);
+    fc_resp_put_integer(out, blocked);
 }
 
 static void client_reply(client *c, fc_slice mode)
@@ -368,78 +372,82 @@ static void client_setinfo(client *c, const fc_slice *args)
 {
     bool name = arg_is(args[2], "lib-name");
     if (!name && !arg_is(args[2], "lib-ver"))
-        answer_error(&c->s->out, "ERR Unrecognized option '%.*s'", (int)(args[2].n < 64 ? args[2].n : 64), args[2].p);
-    else if (keep_word(c, name ? &c->lib_name : &c->lib_version, args[3], name ? "lib-name" : "lib-ver"))
+        kvs_reply_error(&c->s->out, "ERR Unrecognized option '%.*s'", (int)(args[2].n < 64 ? args[2].n : 64),
+                        args[2].p);
+    else if (set_attribute(c, name ? &c->lib_name : &c->lib_version, args[3], name ? "lib-name" : "lib-ver"))
         PUT_OK(&c->s->out);
 }
 
 static void client_command(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
-    fc_slice what = args[1];
-    if (arg_is(what, "id") && argc == 2) {
+    fc_slice subcommand = args[1];
+    if (arg_is(subcommand, "id") && argc == 2) {
         fc_resp_put_integer(out, (int64_t)c->id);
-    } else if (arg_is(what, "getname") && argc == 2) {
+    } else if (arg_is(subcommand, "getname") && argc == 2) {
         if (c->name)
-            answer_text(out, c->name);
+            kvs_reply_text(out, c->name);
         else
             fc_resp_put_null(out);
-    } else if (arg_is(what, "setname") && argc == 3) {
-        if (keep_word(c, &c->name, args[2], "Client names"))
+    } else if (arg_is(subcommand, "setname") && argc == 3) {
+        if (set_attribute(c, &c->name, args[2], "Client names"))
             PUT_OK(out);
-    } else if (arg_is(what, "setinfo") && argc == 4) {
+    } else if (arg_is(subcommand, "setinfo") && argc == 4) {
         client_setinfo(c, args);
-    } else if (arg_is(what, "info") && argc == 2) {
+    } else if (arg_is(subcommand, "info") && argc == 2) {
         char line[LINE_MAX_BYTES];
         fc_resp_put_verbatim(out, "txt", line, describe(c, line));
-    } else if (arg_is(what, "list")) {
+    } else if (arg_is(subcommand, "list")) {
         client_list(c, args, argc);
-    } else if (arg_is(what, "kill") && argc > 2) {
+    } else if (arg_is(subcommand, "kill") && argc > 2) {
         client_kill(c, args, argc);
-    } else if (arg_is(what, "unblock") && (argc == 3 || argc == 4)) {
+    } else if (arg_is(subcommand, "unblock") && (argc == 3 || argc == 4)) {
         client_unblock(c, args, argc);
-    } else if (arg_is(what, "reply") && argc == 3) {
+    } else if (arg_is(subcommand, "reply") && argc == 3) {
         client_reply(c, args[2]);
-    } else if ((arg_is(what, "no-evict") || arg_is(what, "no-touch")) && argc == 3 &&
+    } else if ((arg_is(subcommand, "no-evict") || arg_is(subcommand, "no-touch")) && argc == 3 &&
                (arg_is(args[2], "on") || arg_is(args[2], "off"))) {
-        c->no_evict = arg_is(what, "no-evict") && arg_is(args[2], "on");
+        c->no_evict = arg_is(subcommand, "no-evict") && arg_is(args[2], "on");
         PUT_OK(out);
-    } else if (arg_is(what, "pause") && (argc == 3 || argc == 4)) {
-        client_pause(c, args, argc);
-    } else if (arg_is(what, "unpause") && argc == 2) {
-        client_unpause(c);
-    } else if (arg_is(what, "tracking") && argc == 3 && arg_is(args[2], "off")) {
+    } else if (arg_is(subcommand, "pause") && (argc == 3 || argc == 4)) {
+        kvs_client_pause(c, args, argc);
+    } else if (arg_is(subcommand, "unpause") && argc == 2) {
+        kvs_client_unpause(c);
+    } else if (arg_is(subcommand, "tracking") && argc == 3 && arg_is(args[2], "off")) {
         PUT_OK(out);
-    } else if (arg_is(what, "tracking") || arg_is(what, "caching")) {
-        PUT_ERROR(out, "ERR this server does not track which keys a client has read: cache for a time of your own");
-    } else if (arg_is(what, "trackinginfo") && argc == 2) {
+    } else if (arg_is(subcommand, "tracking") || arg_is(subcommand, "caching")) {
+        PUT_ERROR(
+            out, "ERR client-side caching (CLIENT TRACKING) is not supported. Expire cached values with a TTL instead");
+    } else if (arg_is(subcommand, "trackinginfo") && argc == 2) {
         PUT_RAW(out, "*6\r\n$5\r\nflags\r\n*1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n$8\r\nprefixes\r\n*0\r\n");
-    } else if (arg_is(what, "getredir") && argc == 2) {
+    } else if (arg_is(subcommand, "getredir") && argc == 2) {
         fc_resp_put_integer(out, -1);
     } else {
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
     }
 }
 
-#define OWN(words, count, how, text, version) \
-    .c = {.name = words, .arity = count, .summary = text, .group = "connection", .since = version}, .flags = how
+#define COMMAND(words, count, command_flags, text, version)                                         \
+    .c = {.name = words, .arity = count, .summary = text, .group = "connection", .since = version}, \
+    .flags = command_flags
 
-const own_command session_commands[] = {
-    {OWN("ping", -1, OWN_SUBSCRIBED | OWN_IN_ORDER, "Answers, to show that the server lives.", "1.0.0"),
+const server_command kvs_connection_commands[] = {
+    {COMMAND("ping", -1, CMD_PUBSUB_OK | CMD_BATCHABLE, "Checks that the server is responding.", "1.0.0"),
      .c.syntax = "[message]", .run = ping},
-    {OWN("hello", -1, OWN_ANYBODY, "Handshakes with the server.", "6.0.0"),
+    {COMMAND("hello", -1, CMD_NO_AUTH, "Handshakes with the server.", "6.0.0"),
      .c.syntax = "[protover [AUTH (username password)] [SETNAME clientname]]", .run = hello},
-    {OWN("auth", -2, OWN_ANYBODY, "Authenticates the connection.", "1.0.0"), .c.syntax = "[username] password",
+    {COMMAND("auth", -2, CMD_NO_AUTH, "Authenticates the connection.", "1.0.0"), .c.syntax = "[username] password",
      .run = auth},
-    {OWN("client", -2, 0, "Tells of connections, and changes them.", "2.4.0"), .run = client_command,
-     .forms = "GETNAME\nGETREDIR\nID\nINFO\nKILL (ip:port|(filter value)...)\nLIST [TYPE type|ID client-id...]\n"
-              "NO-EVICT (ON|OFF)\nNO-TOUCH (ON|OFF)\nPAUSE timeout [WRITE|ALL]\nREPLY (ON|OFF|SKIP)\n"
-              "SETINFO (LIB-NAME libname|LIB-VER libver)\n"
-              "SETNAME connection-name\nTRACKINGINFO\nUNBLOCK client-id [TIMEOUT|ERROR]\nUNPAUSE"},
-    {OWN("select", 2, 0, "Changes the database; there is one, 0.", "1.0.0"), .c.syntax = "index",
+    {COMMAND("client", -2, 0, "Inspects and manages client connections.", "2.4.0"), .run = client_command,
+     .subcommands = "GETNAME\nGETREDIR\nID\nINFO\nKILL (ip:port|(filter value)...)\nLIST [TYPE type|ID client-id...]\n"
+                    "NO-EVICT (ON|OFF)\nNO-TOUCH (ON|OFF)\nPAUSE timeout [WRITE|ALL]\nREPLY (ON|OFF|SKIP)\n"
+                    "SETINFO (LIB-NAME libname|LIB-VER libver)\n"
+                    "SETNAME connection-name\nTRACKINGINFO\nUNBLOCK client-id [TIMEOUT|ERROR]\nUNPAUSE"},
+    {COMMAND("select", 2, 0, "Selects a database. Only database 0 exists.", "1.0.0"), .c.syntax = "index",
      .run = select_database},
-    {OWN("echo", 2, OWN_IN_ORDER, "Returns the given string.", "1.0.0"), .c.syntax = "message", .run = echo},
-    {OWN("quit", -1, OWN_ANYBODY | OWN_NOT_QUEUED | OWN_SUBSCRIBED, "Closes the connection.", "1.0.0"), .run = quit},
-    {OWN("reset", 1, OWN_ANYBODY | OWN_NOT_QUEUED | OWN_SUBSCRIBED, "Resets the connection.", "6.2.0"), .run = reset},
+    {COMMAND("echo", 2, CMD_BATCHABLE, "Returns the given string.", "1.0.0"), .c.syntax = "message", .run = echo},
+    {COMMAND("quit", -1, CMD_NO_AUTH | CMD_NOT_QUEUED | CMD_PUBSUB_OK, "Closes the connection.", "1.0.0"), .run = quit},
+    {COMMAND("reset", 1, CMD_NO_AUTH | CMD_NOT_QUEUED | CMD_PUBSUB_OK, "Resets the connection.", "6.2.0"),
+     .run = reset},
     {.c = {0}},
 };

@@ -1,6 +1,6 @@
-/* How sure a client wants to be: when its writes are answered, and what its reads may tell (fc/kv/kvserver.h).
+/* Read consistency and write durability levels (fc/kv/kvserver.h).
  *
- * CONSISTENCY is for one connection; settings have rules for keys by their prefixes, and what is usual. */
+ * A level set with the CONSISTENCY command overrides the prefix rules, which override the server's defaults. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -28,7 +28,7 @@ static const fc_kv_rule *find_rule(const fc_kv_settings *o, fc_slice key)
     return NULL;
 }
 
-levels levels_of(const client *c, fc_slice key)
+levels kvs_levels_of(const client *c, fc_slice key)
 {
     const fc_kv_settings *o = &c->s->settings;
     const fc_kv_rule *rule = FC_UNLIKELY(o->rules_count) && key.p ? find_rule(o, key) : NULL;
@@ -43,13 +43,13 @@ levels levels_of(const client *c, fc_slice key)
     };
 }
 
-levels levels_raised(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc)
+levels kvs_strictest_levels(const client *c, levels l, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     uint32_t *at = malloc(argc * sizeof *at);
     if (!at)
         return (levels){FC_KV_LINEARIZABLE, FC_KV_FLUSHED};
-    for (int i = 0, n = command_keys(command, args, argc, at, argc); i < n; i++) {
-        levels one = levels_of(c, args[at[i]]);
+    for (int i = 0, n = kvs_command_keys(command, args, argc, at, argc); i < n; i++) {
+        levels one = kvs_levels_of(c, args[at[i]]);
         l = (levels){one.read < l.read ? one.read : l.read, one.write < l.write ? one.write : l.write};
     }
     free(at);
@@ -58,35 +58,36 @@ levels levels_raised(const client *c, levels l, const fc_command *command, const
 
 /* --- sessions ----------------------------------------------------------------------------------------------------- */
 
-/* What a node has only grows, so a connection never sees it go back. `seen` is what the client was told by others. */
-static bool remember(client *c, uint32_t number, uint64_t index)
+/* Records a log index that the client has seen on another node. Local reads need no tracking, because a replica's index
+ * only grows. */
+static bool record_seen(client *c, uint32_t number, uint64_t index)
 {
-    if (number >= c->seen_room) {
-        uint32_t room = number < 64 ? 64 : FC_KV_GROUPS_MAX;
-        uint64_t *seen = realloc(c->seen, room * sizeof *seen);
+    if (number >= c->seen_capacity) {
+        uint32_t capacity = number < 64 ? 64 : FC_KV_GROUPS_MAX;
+        uint64_t *seen = realloc(c->seen, capacity * sizeof *seen);
         if (!seen)
             return false;
-        memset(seen + c->seen_room, 0, (room - c->seen_room) * sizeof *seen);
+        memset(seen + c->seen_capacity, 0, (capacity - c->seen_capacity) * sizeof *seen);
         c->seen = seen;
-        c->seen_room = room;
+        c->seen_capacity = capacity;
     }
     if (c->seen[number] < index)
         c->seen[number] = index;
     return true;
 }
 
-source session_source(client *c, const shard *sh)
+exec_mode kvs_session_exec_mode(client *c, const shard *sh)
 {
     uint64_t now = fc_loop_now_ms(c->s->loop);
-    bool holds = sh->number >= c->seen_room || c->seen[sh->number] <= shard_visible_index(sh);
-    if (holds)
+    bool caught_up = sh->number >= c->seen_capacity || c->seen[sh->number] <= shard_visible_index(sh);
+    if (caught_up)
         c->session_until_ms = 0;
     else if (!c->session_until_ms)
         c->session_until_ms = now + c->s->settings.election_ms;
-    return holds ? FROM_HERE : now < c->session_until_ms ? FROM_LATER : FROM_OTHERS;
+    return caught_up ? EXEC_LOCAL : now < c->session_until_ms ? EXEC_WAIT : EXEC_REDIRECT;
 }
 
-/* `number:index,...`: all that this node has, for whatever it told the client is part of it. */
+/* Writes a session token, `group:index,...`. It lists every local shard, and so covers all that the client has read. */
 static void put_seen(client *c)
 {
     fc_grow text;
@@ -94,8 +95,8 @@ static void put_seen(client *c)
     fc_grow_init(&text, SIZE_MAX / 2);
     FOR_SHARDS(c->s, sh)
     {
-        uint64_t told = sh->number < c->seen_room ? c->seen[sh->number] : 0, index = shard_visible_index(sh);
-        index = told > index ? told : index;
+        uint64_t seen = sh->number < c->seen_capacity ? c->seen[sh->number] : 0, index = shard_visible_index(sh);
+        index = seen > index ? seen : index;
         fc_grow_add(
             &text, one,
             (size_t)snprintf(one, sizeof one, "%s%u:%llu", text.len ? "," : "", sh->number, (unsigned long long)index));
@@ -104,21 +105,21 @@ static void put_seen(client *c)
     free(text.p);
 }
 
-/* False: that is none. */
+/* Parses a session token and records its indexes. Returns false if it is invalid. */
 static bool read_seen(client *c, fc_slice text)
 {
-    char *own = strndup(text.p, text.n);
-    bool good = own != NULL;
-    for (const char *p = own; good && *p; p += *p == ',') {
+    char *copy = strndup(text.p, text.n);
+    bool valid = copy != NULL;
+    for (const char *p = copy; valid && *p; p += *p == ',') {
         unsigned number;
         unsigned long long index;
         int used = 0;
-        good = sscanf(p, "%u:%llu%n", &number, &index, &used) == 2 && number < FC_KV_GROUPS_MAX &&
-               remember(c, number, index);
+        valid = sscanf(p, "%u:%llu%n", &number, &index, &used) == 2 && number < FC_KV_GROUPS_MAX &&
+                record_seen(c, number, index);
         p += used;
     }
-    free(own);
-    return good;
+    free(copy);
+    return valid;
 }
 
 /* --- CONSISTENCY -------------------------------------------------------------------------------------------------- */
@@ -126,12 +127,12 @@ static bool read_seen(client *c, fc_slice text)
 static void put_levels(client *c)
 {
     fc_resp_out *out = &c->s->out;
-    levels l = levels_of(c, (fc_slice){NULL, 0});
+    levels l = kvs_levels_of(c, (fc_slice){NULL, 0});
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2);
     PUT_TEXT(out, "read");
-    answer_text(out, READS[l.read]);
+    kvs_reply_text(out, READS[l.read]);
     PUT_TEXT(out, "write");
-    answer_text(out, l.write == FC_KV_MEMORY ? "memory" : WRITES[l.write]);
+    kvs_reply_text(out, l.write == FC_KV_MEMORY ? "memory" : WRITES[l.write]);
 }
 
 static void consistency(client *c, const fc_slice *args, uint32_t argc)
@@ -150,24 +151,23 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
         if (read_seen(c, args[2]))
             PUT_OK(out);
         else
-            PUT_ERROR(out, "ERR this is not what CONSISTENCY SEEN has answered");
+            PUT_ERROR(out, "ERR invalid session token: it must be a reply of CONSISTENCY SEEN");
         return;
     }
     for (uint32_t i = 1; i < argc; i += 2) {
-        bool reads = arg_is(args[i], "read"), usual = i + 1 < argc && arg_is(args[i + 1], "default");
+        bool reads = arg_is(args[i], "read"), is_default = i + 1 < argc && arg_is(args[i + 1], "default");
         int8_t level = i + 1 == argc ? (int8_t)-1
                        : reads       ? find_name(READS, FC_ARRAY_LEN(READS), args[i + 1])
                                      : find_name(WRITES, FC_ARRAY_LEN(WRITES), args[i + 1]);
-        if ((!reads && !arg_is(args[i], "write")) || (level < 0 && !usual)) {
-            PUT_ERROR(out,
-                      "ERR say READ linearizable | lease | session | any | default, WRITE flushed | quorum | local | "
-                      "default, or both");
+        if ((!reads && !arg_is(args[i], "write")) || (level < 0 && !is_default)) {
+            PUT_ERROR(out, "ERR syntax error: expected READ linearizable | lease | session | any | default, WRITE "
+                           "flushed | quorum | local | default, or both");
             return;
         }
         *(reads ? &read : &write) = level;
     }
     if (c->s->settings.write == FC_KV_MEMORY && write >= 0) {
-        PUT_ERROR(out, "ERR this server has no log (write: memory)");
+        PUT_ERROR(out, "ERR cannot set a write level, because this server has no log (write: memory)");
         return;
     }
     c->read = read;
@@ -175,13 +175,14 @@ static void consistency(client *c, const fc_slice *args, uint32_t argc)
     PUT_OK(out);
 }
 
-const own_command level_commands[] = {
+const server_command kvs_consistency_commands[] = {
     {.c = {.name = "consistency",
            .arity = -1,
-           .summary = "How sure this connection wants to be of what it writes and reads.",
+           .summary = "Gets or sets the connection's read consistency and write durability.",
            .group = "connection",
            .since = "fastcore"},
      .run = consistency,
-     .forms = "READ (LINEARIZABLE|LEASE|SESSION|ANY|DEFAULT)\nWRITE (FLUSHED|QUORUM|LOCAL|DEFAULT)\nSEEN\nAFTER seen"},
+     .subcommands =
+         "READ (LINEARIZABLE|LEASE|SESSION|ANY|DEFAULT)\nWRITE (FLUSHED|QUORUM|LOCAL|DEFAULT)\nSEEN\nAFTER seen"},
     {.c = {0}},
 };

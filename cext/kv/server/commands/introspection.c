@@ -1,4 +1,4 @@
-/* COMMAND: what there is, for clients that look up where a command's keys are. */
+/* COMMAND and its subcommands, with which clients discover commands and their key positions. */
 #include <ctype.h>
 #include <stdio.h>
 #include <string.h>
@@ -9,7 +9,7 @@
 #define COMMANDS_MAX 512u
 #define KEYS_MAX 1024u
 
-static void put_words(fc_resp_out *out, const fc_command *c)
+static void put_flags(fc_resp_out *out, const fc_command *c)
 {
     static const struct {
         uint16_t flag;
@@ -21,8 +21,8 @@ static void put_words(fc_resp_out *out, const fc_command *c)
     uint32_t count = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
         count += (c->flags & words[i].flag) != 0;
-    bool movable = c->count_at > 0 || c->key_behind || c->keys_behind || c == &once_command;
-    bool pubsub = c->group && !strcmp(c->group, "pubsub"); /* redis-py looks there for what stands in place of keys */
+    bool movable = c->count_at > 0 || c->key_behind || c->keys_behind || c == &kvs_once_command;
+    bool pubsub = c->group && !strcmp(c->group, "pubsub"); /* redis-py uses this flag to route by channel. */
     fc_resp_put_aggregate(out, FC_RESP_SET, count + movable + pubsub);
     for (size_t i = 0; i < FC_ARRAY_LEN(words); i++)
         if (c->flags & words[i].flag)
@@ -33,8 +33,7 @@ static void put_words(fc_resp_out *out, const fc_command *c)
         PUT_RAW(out, "+pubsub\r\n");
 }
 
-/* For clients of a cluster: which nodes are to be asked, and what becomes of several answers (Redis' manual, "Command
- * tips"). */
+/* Redis command tips: the nodes to which a cluster client sends a command, and how it combines their replies. */
 static const struct {
     const char *name, *request, *response;
 } POLICIES[] = {
@@ -57,7 +56,7 @@ static const struct {
     {"wait", "all_shards", "agg_min"},
 };
 
-/* As ACL CAT has them. There is none for fast, slow and dangerous commands: nobody is refused any here. */
+/* ACL categories. @fast, @slow and @dangerous are omitted, because the server has no per-command permissions. */
 static const struct {
     const char *name, *group;
     uint16_t flag;
@@ -77,46 +76,47 @@ static const struct {
                   {"scripting", "scripting", 0},
                   {"admin", "server", 0}};
 
-static bool is_in(const fc_command *c, size_t category)
+static bool in_category(const fc_command *c, size_t category)
 {
     const char *group = CATEGORIES[category].group;
     return group ? c->group && !strcmp(c->group, group) : (c->flags & CATEGORIES[category].flag) != 0;
 }
 
-void categories_put(fc_resp_out *out)
+void kvs_put_categories(fc_resp_out *out)
 {
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, FC_ARRAY_LEN(CATEGORIES));
     for (size_t i = 0; i < FC_ARRAY_LEN(CATEGORIES); i++)
-        answer_text(out, CATEGORIES[i].name);
+        kvs_reply_text(out, CATEGORIES[i].name);
 }
 
 static void put_categories_of(fc_resp_out *out, const fc_command *c)
 {
     uint32_t count = 0;
     for (size_t i = 0; i < FC_ARRAY_LEN(CATEGORIES); i++)
-        count += is_in(c, i);
+        count += in_category(c, i);
     fc_resp_put_aggregate(out, FC_RESP_SET, count);
     for (size_t i = 0; i < FC_ARRAY_LEN(CATEGORIES); i++)
-        if (is_in(c, i)) {
+        if (in_category(c, i)) {
             char text[32];
             fc_resp_put_simple(out, text, (size_t)snprintf(text, sizeof text, "@%s", CATEGORIES[i].name));
         }
 }
 
-/* Names of those that are in a category, or match a pattern. */
+/* Writes the names of the commands that match `pattern`, or of those in `category` if `pattern` is NULL. */
 static void put_names(fc_resp_out *out, size_t category, const fc_slice *pattern)
 {
     const fc_command *all[COMMANDS_MAX];
-    uint32_t count = commands_all(all, COMMANDS_MAX), chosen = 0;
+    uint32_t count = kvs_list_commands(all, COMMANDS_MAX), chosen = 0;
     for (uint32_t i = 0; i < count; i++)
-        if (pattern ? fc_glob(*pattern, (fc_slice){all[i]->name, strlen(all[i]->name)}, true) : is_in(all[i], category))
+        if (pattern ? fc_glob(*pattern, (fc_slice){all[i]->name, strlen(all[i]->name)}, true)
+                    : in_category(all[i], category))
             all[chosen++] = all[i];
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, chosen);
     for (uint32_t i = 0; i < chosen; i++)
-        answer_text(out, all[i]->name);
+        kvs_reply_text(out, all[i]->name);
 }
 
-bool category_put(fc_resp_out *out, fc_slice name)
+bool kvs_put_category(fc_resp_out *out, fc_slice name)
 {
     size_t i = 0;
     while (i < FC_ARRAY_LEN(CATEGORIES) && !arg_is(name, CATEGORIES[i].name))
@@ -126,10 +126,10 @@ bool category_put(fc_resp_out *out, fc_slice name)
     return i < FC_ARRAY_LEN(CATEGORIES);
 }
 
-static void put_tip(fc_resp_out *out, const char *what, const char *policy)
+static void put_tip(fc_resp_out *out, const char *kind, const char *policy)
 {
     char text[64];
-    int n = snprintf(text, sizeof text, "%s_policy:%s", what, policy);
+    int n = snprintf(text, sizeof text, "%s_policy:%s", kind, policy);
     fc_resp_put_blob(out, text, (size_t)n);
 }
 
@@ -147,7 +147,8 @@ static void put_tips(fc_resp_out *out, const fc_command *c)
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
 }
 
-/* As in Redis 7, but for key specifications and sub-commands, which nobody needs to find the keys. */
+/* Writes a COMMAND INFO entry as in Redis 7. Key specifications and subcommands are left empty, because clients can
+ * find the keys without them. */
 static void put_info(fc_resp_out *out, const fc_command *c)
 {
     if (!c) {
@@ -155,9 +156,9 @@ static void put_info(fc_resp_out *out, const fc_command *c)
         return;
     }
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 10);
-    answer_text(out, c->name);
+    kvs_reply_text(out, c->name);
     fc_resp_put_integer(out, c->arity);
-    put_words(out, c);
+    put_flags(out, c);
     fc_resp_put_integer(out, c->first_key);
     fc_resp_put_integer(out, c->last_key);
     fc_resp_put_integer(out, c->key_step);
@@ -167,34 +168,34 @@ static void put_info(fc_resp_out *out, const fc_command *c)
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
 }
 
-static void put_doc(fc_resp_out *out, const fc_command *c, fc_slice syntax, const char *forms)
+static void put_doc(fc_resp_out *out, const fc_command *c, fc_slice syntax, const char *subcommands)
 {
-    fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + (forms != NULL));
+    fc_resp_put_aggregate(out, FC_RESP_MAP, 4 + (subcommands != NULL));
     PUT_TEXT(out, "summary");
-    answer_text(out, c->summary ? c->summary : "");
+    kvs_reply_text(out, c->summary ? c->summary : "");
     PUT_TEXT(out, "since");
-    answer_text(out, c->since ? c->since : "1.0.0");
+    kvs_reply_text(out, c->since ? c->since : "1.0.0");
     PUT_TEXT(out, "group");
-    answer_text(out, c->group ? c->group : "generic");
+    kvs_reply_text(out, c->group ? c->group : "generic");
     PUT_TEXT(out, "arguments");
-    put_arguments(out, syntax);
+    kvs_put_arguments(out, syntax);
 }
 
-/* Sub-commands have the summary of their command: what they take says more. */
+/* Writes a COMMAND DOCS entry. Subcommands reuse the summary of their parent command. */
 static void put_docs(fc_resp_out *out, const fc_command *c)
 {
-    const own_command *own = c->run ? keyless_of(c) : own_of(c);
-    const char *forms = own ? own->forms : NULL, *syntax = c->syntax ? c->syntax : "";
-    uint32_t count = forms != NULL;
-    answer_text(out, c->name);
-    put_doc(out, c, (fc_slice){syntax, strlen(syntax)}, forms);
-    if (!forms)
+    const server_command *handler = c->run ? kvs_find_keyless(c) : as_server_command(c);
+    const char *subcommands = handler ? handler->subcommands : NULL, *syntax = c->syntax ? c->syntax : "";
+    uint32_t count = subcommands != NULL;
+    kvs_reply_text(out, c->name);
+    put_doc(out, c, (fc_slice){syntax, strlen(syntax)}, subcommands);
+    if (!subcommands)
         return;
     PUT_TEXT(out, "subcommands");
-    for (const char *p = forms; *p; p++)
+    for (const char *p = subcommands; *p; p++)
         count += *p == '\n';
     fc_resp_put_aggregate(out, FC_RESP_MAP, count);
-    for (const char *line = forms, *end; line; line = *end ? end + 1 : NULL) {
+    for (const char *line = subcommands, *end; line; line = *end ? end + 1 : NULL) {
         char name[64];
         size_t word = strcspn(line, " \n");
         size_t n = (size_t)snprintf(name, sizeof name, "%s|%.*s", c->name, (int)word, line);
@@ -212,9 +213,9 @@ static void docs(fc_resp_out *out, const fc_slice *names, uint32_t named)
     const fc_command *all[COMMANDS_MAX];
     uint32_t count = 0;
     if (!named)
-        count = commands_all(all, COMMANDS_MAX);
+        count = kvs_list_commands(all, COMMANDS_MAX);
     for (uint32_t i = 0; i < named && count < COMMANDS_MAX; i++)
-        if ((all[count] = command_find(names[i])))
+        if ((all[count] = kvs_command_find(names[i])))
             count++;
     fc_resp_put_aggregate(out, FC_RESP_MAP, count);
     for (uint32_t i = 0; i < count; i++)
@@ -224,8 +225,8 @@ static void docs(fc_resp_out *out, const fc_slice *names, uint32_t named)
 static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc)
 {
     uint32_t at[KEYS_MAX];
-    const fc_command *c = command_find(args[0]);
-    int n = c && c->run ? command_keys(c, args, argc, at, KEYS_MAX) : 0;
+    const fc_command *c = kvs_command_find(args[0]);
+    int n = c && c->run ? kvs_command_keys(c, args, argc, at, KEYS_MAX) : 0;
     if (!c)
         PUT_ERROR(out, "ERR Invalid command specified");
     else if (c->arity >= 0 ? argc != (uint32_t)c->arity : argc < (uint32_t)-c->arity)
@@ -240,13 +241,13 @@ static void get_keys(fc_resp_out *out, const fc_slice *args, uint32_t argc)
         fc_resp_put_blob(out, args[at[i]].p, args[at[i]].n);
 }
 
-static void list_by(fc_resp_out *out, fc_slice what, fc_slice value)
+static void list_by(fc_resp_out *out, fc_slice kind, fc_slice value)
 {
-    if (arg_is(what, "pattern"))
+    if (arg_is(kind, "pattern"))
         put_names(out, 0, &value);
-    else if (!arg_is(what, "aclcat") && !arg_is(what, "module"))
+    else if (!arg_is(kind, "aclcat") && !arg_is(kind, "module"))
         PUT_ERROR(out, "ERR syntax error");
-    else if (arg_is(what, "module") || !category_put(out, value)) /* there are no modules */
+    else if (arg_is(kind, "module") || !kvs_put_category(out, value)) /* No command belongs to a module. */
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, 0);
 }
 
@@ -254,7 +255,7 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     const fc_command *all[COMMANDS_MAX];
-    uint32_t count = commands_all(all, COMMANDS_MAX);
+    uint32_t count = kvs_list_commands(all, COMMANDS_MAX);
     if (argc == 1 || (argc == 2 && arg_is(args[1], "info"))) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, count);
         for (uint32_t i = 0; i < count; i++)
@@ -262,7 +263,7 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "info")) {
         fc_resp_put_aggregate(out, FC_RESP_ARRAY, argc - 2);
         for (uint32_t i = 2; i < argc; i++)
-            put_info(out, command_find(args[i]));
+            put_info(out, kvs_command_find(args[i]));
     } else if (arg_is(args[1], "count") && argc == 2) {
         fc_resp_put_integer(out, count);
     } else if (arg_is(args[1], "list") && argc == 2) {
@@ -274,14 +275,18 @@ static void command(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "getkeys") && argc > 2) {
         get_keys(out, args + 2, argc - 2);
     } else {
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
     }
 }
 
-const own_command catalogue_commands[] = {
-    {.c = {.name = "command", .arity = -1, .summary = "Tells of all commands.", .group = "server", .since = "2.8.13"},
+const server_command kvs_introspection_commands[] = {
+    {.c = {.name = "command",
+           .arity = -1,
+           .summary = "Returns information about commands.",
+           .group = "server",
+           .since = "2.8.13"},
      .run = command,
-     .forms = "COUNT\nDOCS [command-name...]\nGETKEYS command [arg...]\nINFO [command-name...]\n"
-              "LIST [FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]"},
+     .subcommands = "COUNT\nDOCS [command-name...]\nGETKEYS command [arg...]\nINFO [command-name...]\n"
+                    "LIST [FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]"},
     {.c = {0}},
 };

@@ -1,11 +1,11 @@
-/* MEMORY and OBJECT without a key: what the keyspace's commands of these names do not do. */
+/* The subcommands of MEMORY and OBJECT that take no key. The keyspace implements the others. */
 #include <malloc.h>
 #include <stdio.h>
 #include <unistd.h>
 
 #include "kv/server/internal.h"
 
-memory_use memory_use_of(server *s)
+memory_usage kvs_memory_usage(server *s)
 {
     unsigned long long pages = 0;
     uint64_t page = (uint64_t)sysconf(_SC_PAGESIZE);
@@ -16,17 +16,17 @@ memory_use memory_use_of(server *s)
         fclose(f);
     uint64_t used = fc_kvserver_stats(s).keyspace.bytes;
     s->bytes_peak = s->bytes_peak > used ? s->bytes_peak : used;
-    return (memory_use){.used = used,
-                        .peak = s->bytes_peak,
-                        .resident = pages * page,
-                        .system = (uint64_t)sysconf(_SC_PHYS_PAGES) * page,
-                        .ratio = used ? (double)(pages * page) / (double)used : 0};
+    return (memory_usage){.used = used,
+                          .peak = s->bytes_peak,
+                          .resident = pages * page,
+                          .system = (uint64_t)sysconf(_SC_PHYS_PAGES) * page,
+                          .ratio = used ? (double)(pages * page) / (double)used : 0};
 }
 
 static void put_stats(server *s)
 {
     fc_resp_out *out = &s->out;
-    memory_use m = memory_use_of(s);
+    memory_usage m = kvs_memory_usage(s);
     uint64_t keys = fc_kvserver_stats(s).keyspace.keys;
     const struct {
         const char *name;
@@ -36,7 +36,7 @@ static void put_stats(server *s)
                    {"dataset.bytes", m.used},  {"resident.bytes", m.resident}};
     fc_resp_put_aggregate(out, FC_RESP_MAP, FC_ARRAY_LEN(numbers) + 2);
     for (size_t i = 0; i < FC_ARRAY_LEN(numbers); i++) {
-        answer_text(out, numbers[i].name);
+        kvs_reply_text(out, numbers[i].name);
         fc_resp_put_integer(out, (int64_t)numbers[i].value);
     }
     PUT_TEXT(out, "peak.percentage");
@@ -49,7 +49,7 @@ static void memory(client *c, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     if (argc != 2) {
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
     } else if (arg_is(args[1], "stats")) {
         put_stats(c->s);
     } else if (arg_is(args[1], "purge")) {
@@ -58,27 +58,32 @@ static void memory(client *c, const fc_slice *args, uint32_t argc)
     } else if (arg_is(args[1], "malloc-stats")) {
         PUT_TEXT(out, "Stats not supported for the current allocator");
     } else if (arg_is(args[1], "doctor")) {
-        memory_use m = memory_use_of(c->s);
-        bool scattered = m.ratio > 1.5 && m.resident - m.used > (64u << 20);
-        answer_text(out, scattered ? "Much more memory is in use than keys need: MEMORY PURGE gives back what is free."
-                                   : "Nothing is wrong with the memory.");
+        memory_usage m = kvs_memory_usage(c->s);
+        bool fragmented = m.ratio > 1.5 && m.resident - m.used > (64u << 20);
+        kvs_reply_text(out, fragmented
+                                ? "Memory fragmentation is high. Run MEMORY PURGE to return free memory to the system."
+                                : "No memory problems were detected.");
     } else {
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
     }
 }
 
 static void object(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)argc;
-    answer_no_such_form(c, args);
+    kvs_reply_subcommand_error(c, args);
 }
 
-const own_command keyless_commands[] = {
-    {.c = {.name = "memory", .arity = -2, .summary = "Tells of memory.", .group = "server", .since = "4.0.0"},
+const server_command kvs_keyless_commands[] = {
+    {.c = {.name = "memory", .arity = -2, .summary = "Reports memory usage.", .group = "server", .since = "4.0.0"},
      .run = memory,
-     .forms = "DOCTOR\nMALLOC-STATS\nPURGE\nSTATS\nUSAGE key [SAMPLES count]"},
-    {.c = {.name = "object", .arity = -2, .summary = "How a value is kept.", .group = "generic", .since = "2.2.3"},
+     .subcommands = "DOCTOR\nMALLOC-STATS\nPURGE\nSTATS\nUSAGE key [SAMPLES count]"},
+    {.c = {.name = "object",
+           .arity = -2,
+           .summary = "Returns internal details of a key's value.",
+           .group = "generic",
+           .since = "2.2.3"},
      .run = object,
-     .forms = "ENCODING key\nFREQ key\nIDLETIME key\nREFCOUNT key"},
+     .subcommands = "ENCODING key\nFREQ key\nIDLETIME key\nREFCOUNT key"},
     {.c = {0}},
 };

@@ -1,8 +1,8 @@
-/* ONCE token milliseconds command ...: the command is carried out if none with this token has been, and else answered
- * as it was then. So a client that does not know what became of a write (UNKNOWN, a broken connection) says it again.
+/* ONCE token milliseconds command ...: makes a write idempotent. The first request with a token executes the command,
+ * and later ones receive the stored reply. A client can therefore safely retry after UNKNOWN or a lost connection.
  *
- * The answer is a key of its own, which ends after that time, in the group of the command's keys: it is written, copied
- * and lost together with them (Ongaro's thesis, 6.3, keeps it beside the state machine for the same reason). */
+ * The reply is stored as an expiring key in the same group as the command's keys, so it is logged, replicated and lost
+ * together with them (compare client sessions in the Raft thesis, section 6.3). */
 #include <stdlib.h>
 #include <string.h>
 
@@ -10,33 +10,34 @@
 
 #define REPLY_MAX (64u << 20)
 
-int command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t room)
+int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity)
 {
-    if (FC_LIKELY(c != &once_command))
-        return fc_command_keys(c, args, argc, at, room);
-    const fc_command *inner = command_find(args[ONCE_INNER]);
-    int n = inner && inner->run ? fc_command_keys(inner, args + ONCE_INNER, argc - ONCE_INNER, at, room) : 0;
+    if (FC_LIKELY(c != &kvs_once_command))
+        return fc_command_keys(c, args, argc, at, capacity);
+    const fc_command *inner = kvs_command_find(args[ONCE_INNER]);
+    int n = inner && inner->run ? fc_command_keys(inner, args + ONCE_INNER, argc - ONCE_INNER, at, capacity) : 0;
     for (int i = 0; i < n; i++)
         at[i] += ONCE_INNER;
     return n;
 }
 
-const char *once_wrong(const server *s, const fc_slice *args, uint32_t argc)
+const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t argc)
 {
-    const fc_command *inner = command_find(args[ONCE_INNER]);
+    const fc_command *inner = kvs_command_find(args[ONCE_INNER]);
     int64_t ms;
     if (!args[1].n || args[1].n > ONCE_TOKEN_MAX)
-        return "ERR a token has 1 to 512 bytes";
+        return "ERR the ONCE token must have 1 to 512 bytes";
     if (!arg_number(args[2], &ms) || ms <= 0 || ms > INT64_MAX / 2)
         return "ERR the time to keep the reply must be a positive number of milliseconds below 2^62";
-    if (!inner || !is_logged(inner) || inner == &once_command || (inner->flags & (FC_COMMAND_BLOCKS | FC_COMMAND_ALL)))
-        return "ERR ONCE is for commands that write keys, and do not wait";
-    if (s->available && is_available(s, inner, args + ONCE_INNER, argc - ONCE_INNER))
-        return "ERR Available keys cannot be used with ONCE";
+    if (!inner || !is_logged(inner) || inner == &kvs_once_command ||
+        (inner->flags & (FC_COMMAND_BLOCKS | FC_COMMAND_ALL)))
+        return "ERR ONCE must wrap a non-blocking command that writes specific keys";
+    if (s->leaderless && kvs_has_leaderless_key(s, inner, args + ONCE_INNER, argc - ONCE_INNER))
+        return "ERR Leaderless keys cannot be used with ONCE";
     return fc_command_check(inner, argc - ONCE_INNER);
 }
 
-void once_record_reply(once_record *record, const fc_slice *args, fc_slice reply)
+void kvs_once_record_reply(once_record *record, const fc_slice *args, fc_slice reply)
 {
     size_t prefix = sizeof ONCE_PREFIX - 1;
     const fc_slice set[] = {{"set", 3}, {record->key, prefix + args[1].n}, reply, {"px", 2}, args[2]};
@@ -45,11 +46,11 @@ void once_record_reply(once_record *record, const fc_slice *args, fc_slice reply
     memcpy(record->args, set, sizeof set);
 }
 
-bool once_put_stored_reply(shard *sh, const fc_slice *args, uint64_t now_ms)
+bool kvs_once_put_stored_reply(shard *sh, const fc_slice *args, uint64_t now_ms)
 {
     once_record record;
     fc_slice reply = {NULL, 0};
-    once_record_reply(&record, args, reply);
+    kvs_once_record_reply(&record, args, reply);
     if (fc_keyspace_get(sh->keyspace, record.args[1], now_ms, &reply) < 0 || !reply.p)
         return false;
     fc_resp_put_raw(&sh->s->out, reply.p, reply.n);
@@ -60,21 +61,21 @@ static void store_reply(shard *sh, const fc_slice *args, fc_slice reply, fc_call
 {
     fc_resp_out ignored = fc_resp_out_growing(1024, 2);
     once_record set;
-    once_record_reply(&set, args, reply);
+    kvs_once_record_reply(&set, args, reply);
     call.memory = (fc_memory_limits){0, 0}; /* The command has run, so its token must exist. */
     fc_keyspace_run(sh->keyspace, fc_command_find(set.args[0]), set.args, FC_ARRAY_LEN(set.args), &call, &ignored);
     fc_resp_out_free(&ignored);
 }
 
-void once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call)
+void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call)
 {
     fc_resp_out *out = &sh->s->out;
-    if (once_put_stored_reply(sh, args, call->now_ms))
+    if (kvs_once_put_stored_reply(sh, args, call->now_ms))
         return;
     /* The stored reply must not depend on the client's protocol or on limits.output, so it gets a buffer of its own. */
     fc_resp_out clients = *out;
     *out = fc_resp_out_growing(REPLY_MAX, 2);
-    run_command(sh, command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER, call);
+    kvs_run_command(sh, kvs_command_find(args[ONCE_INNER]), args + ONCE_INNER, argc - ONCE_INNER, call);
     fc_resp_out reply = *out;
     *out = clients;
     if (reply.failed) {
@@ -88,18 +89,18 @@ void once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *cal
     fc_resp_out_free(&reply);
 }
 
-/* Never called: it needs more than a keyspace, and run_command sees to it. */
+/* Never called: ONCE needs the shard, so kvs_run_command calls kvs_once_run instead. */
 static int once(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)k, (void)args, (void)argc, (void)call, (void)out;
     abort();
 }
 
-const fc_command once_command = {.name = "once",
-                                 .arity = -5,
-                                 .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS,
-                                 .run = once,
-                                 .summary = "Carries out a command unless one with the same token has been.",
-                                 .syntax = "token milliseconds command [arg...]",
-                                 .group = "generic",
-                                 .since = "fastcore"};
+const fc_command kvs_once_command = {.name = "once",
+                                     .arity = -5,
+                                     .flags = FC_COMMAND_WRITES | FC_COMMAND_GROWS,
+                                     .run = once,
+                                     .summary = "Executes a command at most once per token.",
+                                     .syntax = "token milliseconds command [arg...]",
+                                     .group = "generic",
+                                     .since = "fastcore"};

@@ -1,24 +1,24 @@
-/* Channels: what is published reaches who is subscribed right now, and nobody else ever. */
+/* Pub/Sub. Messages are delivered to the current subscribers and are not stored. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "fc/base/glob.h"
 #include "kv/server/internal.h"
 
-uint32_t subscriptions(const client *c)
+uint32_t kvs_subscription_count(const client *c)
 {
-    return c->joined[CHANNELS].count + c->joined[PATTERNS].count + c->joined[SHARD_CHANNELS].count;
+    return c->memberships[CHANNELS].count + c->memberships[PATTERNS].count + c->memberships[SHARD_CHANNELS].count;
 }
 
 /* --- subscribing -------------------------------------------------------------------------------------------------- */
 
-static void confirm(client *c, const char *what, roster_kind kind, const fc_slice *name)
+static void confirm(client *c, const char *event, registry_kind kind, const fc_slice *name)
 {
     fc_resp_out *out = &c->s->out;
-    uint32_t count =
-        kind == SHARD_CHANNELS ? c->joined[kind].count : c->joined[CHANNELS].count + c->joined[PATTERNS].count;
+    uint32_t count = kind == SHARD_CHANNELS ? c->memberships[kind].count
+                                            : c->memberships[CHANNELS].count + c->memberships[PATTERNS].count;
     fc_resp_put_aggregate(out, FC_RESP_PUSH, 3);
-    answer_text(out, what);
+    kvs_reply_text(out, event);
     if (name)
         fc_resp_put_blob(out, name->p, name->n);
     else
@@ -26,71 +26,83 @@ static void confirm(client *c, const char *what, roster_kind kind, const fc_slic
     fc_resp_put_integer(out, count);
 }
 
-static void join(client *c, const fc_slice *args, uint32_t argc, roster_kind kind, const char *what)
+static void add_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
-    bool before = subscriptions(c) > 0;
+    bool before = kvs_subscription_count(c) > 0;
     for (uint32_t i = 1; i < argc; i++) {
-        if (args[i].n > UINT16_MAX || roster_join(c, kind, args[i]) < 0)
-            PUT_ERROR(&c->s->out, "ERR the channel's name is too long, or there is no memory");
+        if (args[i].n > UINT16_MAX || kvs_registry_add(c, kind, args[i]) < 0)
+            PUT_ERROR(&c->s->out, "ERR cannot subscribe: the channel name exceeds 65535 bytes, or memory is exhausted");
         else
-            confirm(c, what, kind, &args[i]);
+            confirm(c, event, kind, &args[i]);
     }
-    c->s->stats.subscribers += !before && subscriptions(c);
+    c->s->stats.subscribers += !before && kvs_subscription_count(c);
 }
 
-static void leave(client *c, const fc_slice *args, uint32_t argc, roster_kind kind, const char *what)
+static void remove_subscriptions(client *c, const fc_slice *args, uint32_t argc, registry_kind kind, const char *event)
 {
-    bool before = subscriptions(c) > 0;
+    bool before = kvs_subscription_count(c) > 0;
     for (uint32_t i = 1; i < argc; i++) {
-        roster_leave(c, kind, args[i]);
-        confirm(c, what, kind, &args[i]);
+        kvs_registry_remove(c, kind, args[i]);
+        confirm(c, event, kind, &args[i]);
     }
-    if (argc == 1 && !c->joined[kind].count)
-        confirm(c, what, kind, NULL);
-    while (argc == 1 && c->joined[kind].count) {
-        place *p = c->joined[kind].first->at;
-        char *copy = malloc(p->n + 1); /* the place goes with its last member, and the answer names it after that */
+    if (argc == 1 && !c->memberships[kind].count)
+        confirm(c, event, kind, NULL);
+    while (argc == 1 && c->memberships[kind].count) {
+        registry_entry *p = c->memberships[kind].first->entry;
+        char *copy = malloc(p->n + 1); /* The reply needs the name after the registry entry may have been freed. */
         fc_slice name = {copy, copy ? p->n : 0};
         if (copy)
             memcpy(copy, p->name, p->n);
-        roster_leave(c, kind, place_name(p));
-        confirm(c, what, kind, &name);
+        kvs_registry_remove(c, kind, registry_entry_name(p));
+        confirm(c, event, kind, &name);
         free(copy);
     }
-    c->s->stats.subscribers -= before && !subscriptions(c);
+    c->s->stats.subscribers -= before && !kvs_subscription_count(c);
 }
 
-void subscriptions_end(client *c)
+void kvs_unsubscribe_all(client *c)
 {
-    c->s->stats.subscribers -= subscriptions(c) > 0;
-    for (roster_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
-        roster_leave_all(c, kind);
+    c->s->stats.subscribers -= kvs_subscription_count(c) > 0;
+    for (registry_kind kind = CHANNELS; kind <= SHARD_CHANNELS; kind++)
+        kvs_registry_remove_all(c, kind);
 }
 
-static void subscribe(client *c, const fc_slice *a, uint32_t n) { join(c, a, n, CHANNELS, "subscribe"); }
-static void psubscribe(client *c, const fc_slice *a, uint32_t n) { join(c, a, n, PATTERNS, "psubscribe"); }
-static void ssubscribe(client *c, const fc_slice *a, uint32_t n) { join(c, a, n, SHARD_CHANNELS, "ssubscribe"); }
-static void unsubscribe(client *c, const fc_slice *a, uint32_t n) { leave(c, a, n, CHANNELS, "unsubscribe"); }
-static void punsubscribe(client *c, const fc_slice *a, uint32_t n) { leave(c, a, n, PATTERNS, "punsubscribe"); }
-static void sunsubscribe(client *c, const fc_slice *a, uint32_t n) { leave(c, a, n, SHARD_CHANNELS, "sunsubscribe"); }
+static void subscribe(client *c, const fc_slice *a, uint32_t n) { add_subscriptions(c, a, n, CHANNELS, "subscribe"); }
+static void psubscribe(client *c, const fc_slice *a, uint32_t n) { add_subscriptions(c, a, n, PATTERNS, "psubscribe"); }
+static void ssubscribe(client *c, const fc_slice *a, uint32_t n)
+{
+    add_subscriptions(c, a, n, SHARD_CHANNELS, "ssubscribe");
+}
+static void unsubscribe(client *c, const fc_slice *a, uint32_t n)
+{
+    remove_subscriptions(c, a, n, CHANNELS, "unsubscribe");
+}
+static void punsubscribe(client *c, const fc_slice *a, uint32_t n)
+{
+    remove_subscriptions(c, a, n, PATTERNS, "punsubscribe");
+}
+static void sunsubscribe(client *c, const fc_slice *a, uint32_t n)
+{
+    remove_subscriptions(c, a, n, SHARD_CHANNELS, "sunsubscribe");
+}
 
 /* --- publishing --------------------------------------------------------------------------------------------------- */
 
-typedef struct message { /* written once for each protocol that somebody speaks */
+typedef struct message { /* A message, encoded at most once per RESP version. */
     const char *kind;
-    const fc_slice *pattern; /* or NULL */
+    const fc_slice *pattern; /* NULL unless the subscription is to a pattern. */
     fc_slice channel, text;
-    fc_resp_out form[2];
+    fc_resp_out encoded[2];
 } message;
 
-static const fc_resp_out *form_of(message *m, uint8_t protocol)
+static const fc_resp_out *encode_message(message *m, uint8_t protocol)
 {
-    fc_resp_out *out = &m->form[protocol == 3];
+    fc_resp_out *out = &m->encoded[protocol == 3];
     if (out->n || out->failed)
         return out;
     *out = fc_resp_out_growing(m->channel.n + m->text.n + (m->pattern ? m->pattern->n : 0) + 1024, protocol);
     fc_resp_put_aggregate(out, FC_RESP_PUSH, m->pattern ? 4 : 3);
-    answer_text(out, m->kind);
+    kvs_reply_text(out, m->kind);
     if (m->pattern)
         fc_resp_put_blob(out, m->pattern->p, m->pattern->n);
     fc_resp_put_blob(out, m->channel.p, m->channel.n);
@@ -98,32 +110,32 @@ static const fc_resp_out *form_of(message *m, uint8_t protocol)
     return out;
 }
 
-static uint32_t send_to(place *p, message *m)
+static uint32_t send_to(registry_entry *p, message *m)
 {
-    for (member *to = p->first; to; to = to->next) {
-        const fc_resp_out *form = form_of(m, to->who->protocol);
-        if (!form->failed)
-            client_push(to->who, form->p, form->n);
+    for (membership *to = p->first; to; to = to->next) {
+        const fc_resp_out *encoded = encode_message(m, to->client->protocol);
+        if (!encoded->failed)
+            kvs_client_push(to->client, encoded->p, encoded->n);
     }
-    fc_resp_out_free(&m->form[0]);
-    fc_resp_out_free(&m->form[1]);
+    fc_resp_out_free(&m->encoded[0]);
+    fc_resp_out_free(&m->encoded[1]);
     return p->count;
 }
 
-static uint32_t publish_to(server *s, roster_kind kind, fc_slice channel, fc_slice text)
+static uint32_t publish_to(server *s, registry_kind kind, fc_slice channel, fc_slice text)
 {
     message m = {.kind = kind == CHANNELS ? "message" : "smessage", .channel = channel, .text = text};
-    place *p = roster_find(s, kind, channel);
+    registry_entry *p = kvs_registry_find(s, kind, channel);
     return p ? send_to(p, &m) : 0;
 }
 
-uint32_t pubsub_publish(server *s, fc_slice channel, fc_slice text)
+uint32_t kvs_pubsub_publish(server *s, fc_slice channel, fc_slice text)
 {
     uint32_t reached = publish_to(s, CHANNELS, channel, text);
-    const roster *patterns = &s->rosters[PATTERNS];
-    for (uint32_t i = 0; i < patterns->room; i++)
-        for (place *p = patterns->slots[i]; p; p = p->next) {
-            fc_slice pattern = place_name(p);
+    const registry *patterns = &s->registries[PATTERNS];
+    for (uint32_t i = 0; i < patterns->capacity; i++)
+        for (registry_entry *p = patterns->slots[i]; p; p = p->next) {
+            fc_slice pattern = registry_entry_name(p);
             if (!fc_glob(pattern, channel, false))
                 continue;
             message m = {.kind = "pmessage", .pattern = &pattern, .channel = channel, .text = text};
@@ -133,47 +145,48 @@ uint32_t pubsub_publish(server *s, fc_slice channel, fc_slice text)
     return reached;
 }
 
-uint32_t pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
+uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel)
 {
-    const roster *patterns = &s->rosters[PATTERNS];
-    const place *exact = roster_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
+    const registry *patterns = &s->registries[PATTERNS];
+    const registry_entry *exact = kvs_registry_find(s, sharded ? SHARD_CHANNELS : CHANNELS, channel);
     uint32_t count = exact ? exact->count : 0;
-    for (uint32_t i = 0; !sharded && i < patterns->room; i++)
-        for (const place *p = patterns->slots[i]; p; p = p->next)
-            count += fc_glob(place_name(p), channel, false) ? p->count : 0;
+    for (uint32_t i = 0; !sharded && i < patterns->capacity; i++)
+        for (const registry_entry *p = patterns->slots[i]; p; p = p->next)
+            count += fc_glob(registry_entry_name(p), channel, false) ? p->count : 0;
     return count;
 }
 
-uint32_t pubsub_publish_shard(server *s, fc_slice channel, fc_slice text)
+uint32_t kvs_pubsub_publish_shard(server *s, fc_slice channel, fc_slice text)
 {
     s->stats.published++;
     return publish_to(s, SHARD_CHANNELS, channel, text);
 }
 
-/* As in Redis, the answer counts those of this node. */
+/* As in Redis Cluster, the reply counts only this node's subscribers. */
 static void publish(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)argc;
-    fc_resp_put_integer(&c->s->out, pubsub_publish(c->s, args[1], args[2]));
-    nodes_publish(c->s, false, args[1], args[2]);
+    fc_resp_put_integer(&c->s->out, kvs_pubsub_publish(c->s, args[1], args[2]));
+    kvs_peers_publish(c->s, false, args[1], args[2]);
 }
 
 static void spublish(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)argc;
-    fc_resp_put_integer(&c->s->out, pubsub_publish_shard(c->s, args[1], args[2]));
-    nodes_publish(c->s, true, args[1], args[2]);
+    fc_resp_put_integer(&c->s->out, kvs_pubsub_publish_shard(c->s, args[1], args[2]));
+    kvs_peers_publish(c->s, true, args[1], args[2]);
 }
 
 /* --- PUBSUB ------------------------------------------------------------------------------------------------------- */
 
-static void list_channels(server *s, roster_kind kind, const fc_slice *pattern)
+static void list_channels(server *s, registry_kind kind, const fc_slice *pattern)
 {
-    const roster *r = &s->rosters[kind];
-    for (int pass = 0, count = 0; pass < 2; pass++) { /* how many, then which */
-        for (uint32_t i = 0; i < r->room; i++)
-            for (place *p = r->slots[i]; p; p = p->next) {
-                if (pattern && !fc_glob(*pattern, place_name(p), false))
+    const registry *r = &s->registries[kind];
+    /* The first pass counts the channels, and the second writes them. */
+    for (int pass = 0, count = 0; pass < 2; pass++) {
+        for (uint32_t i = 0; i < r->capacity; i++)
+            for (registry_entry *p = r->slots[i]; p; p = p->next) {
+                if (pattern && !fc_glob(*pattern, registry_entry_name(p), false))
                     continue;
                 if (pass)
                     fc_resp_put_blob(&s->out, p->name, p->n);
@@ -185,11 +198,11 @@ static void list_channels(server *s, roster_kind kind, const fc_slice *pattern)
     }
 }
 
-static void count_subscribers(server *s, roster_kind kind, const fc_slice *args, uint32_t argc)
+static void count_subscribers(server *s, registry_kind kind, const fc_slice *args, uint32_t argc)
 {
     fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 2 * (uint64_t)argc);
     for (uint32_t i = 0; i < argc; i++) {
-        place *p = roster_find(s, kind, args[i]);
+        registry_entry *p = kvs_registry_find(s, kind, args[i]);
         fc_resp_put_blob(&s->out, args[i].p, args[i].n);
         fc_resp_put_integer(&s->out, p ? p->count : 0);
     }
@@ -208,33 +221,33 @@ static void pubsub(client *c, const fc_slice *args, uint32_t argc)
     else if (arg_is(args[1], "shardnumsub"))
         count_subscribers(s, SHARD_CHANNELS, args + 2, argc - 2);
     else if (arg_is(args[1], "numpat") && argc == 2)
-        fc_resp_put_integer(&s->out, s->rosters[PATTERNS].count);
+        fc_resp_put_integer(&s->out, s->registries[PATTERNS].count);
     else
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
 }
 
-#define OWN(words, count, how, text, version) \
-    .c = {.name = words, .arity = count, .summary = text, .group = "pubsub", .since = version}, .flags = how
+#define COMMAND(words, count, command_flags, text, version) \
+    .c = {.name = words, .arity = count, .summary = text, .group = "pubsub", .since = version}, .flags = command_flags
 
-const own_command pubsub_commands[] = {
-    {OWN("publish", 3, OWN_IN_ORDER, "Posts a message to a channel.", "2.0.0"), .c.syntax = "channel message",
+const server_command kvs_pubsub_commands[] = {
+    {COMMAND("publish", 3, CMD_BATCHABLE, "Posts a message to a channel.", "2.0.0"), .c.syntax = "channel message",
      .run = publish},
-    {OWN("subscribe", -2, OWN_SUBSCRIBED, "Listens for messages published to channels.", "2.0.0"),
+    {COMMAND("subscribe", -2, CMD_PUBSUB_OK, "Listens for messages published to channels.", "2.0.0"),
      .c.syntax = "channel...", .run = subscribe},
-    {OWN("unsubscribe", -1, OWN_SUBSCRIBED, "Stops listening to channels.", "2.0.0"), .c.syntax = "[channel...]",
+    {COMMAND("unsubscribe", -1, CMD_PUBSUB_OK, "Stops listening to channels.", "2.0.0"), .c.syntax = "[channel...]",
      .run = unsubscribe},
-    {OWN("psubscribe", -2, OWN_SUBSCRIBED, "Listens to channels that match patterns.", "2.0.0"),
+    {COMMAND("psubscribe", -2, CMD_PUBSUB_OK, "Listens to channels that match patterns.", "2.0.0"),
      .c.syntax = "pattern...", .run = psubscribe},
-    {OWN("punsubscribe", -1, OWN_SUBSCRIBED, "Stops listening to patterns.", "2.0.0"), .c.syntax = "[pattern...]",
+    {COMMAND("punsubscribe", -1, CMD_PUBSUB_OK, "Stops listening to patterns.", "2.0.0"), .c.syntax = "[pattern...]",
      .run = punsubscribe},
-    {OWN("spublish", 3, OWN_IN_ORDER, "Posts a message to a shard channel.", "7.0.0"),
+    {COMMAND("spublish", 3, CMD_BATCHABLE, "Posts a message to a shard channel.", "7.0.0"),
      .c.syntax = "shardchannel message", .run = spublish},
-    {OWN("ssubscribe", -2, OWN_SUBSCRIBED, "Listens for messages of shard channels.", "7.0.0"),
+    {COMMAND("ssubscribe", -2, CMD_PUBSUB_OK, "Listens for messages of shard channels.", "7.0.0"),
      .c.syntax = "shardchannel...", .run = ssubscribe},
-    {OWN("sunsubscribe", -1, OWN_SUBSCRIBED, "Stops listening to shard channels.", "7.0.0"),
+    {COMMAND("sunsubscribe", -1, CMD_PUBSUB_OK, "Stops listening to shard channels.", "7.0.0"),
      .c.syntax = "[shardchannel...]", .run = sunsubscribe},
-    {OWN("pubsub", -2, 0, "Tells of channels and their subscribers.", "2.8.0"), .run = pubsub,
-     .forms =
+    {COMMAND("pubsub", -2, 0, "Returns information about channels and their subscribers.", "2.8.0"), .run = pubsub,
+     .subcommands =
          "CHANNELS [pattern]\nNUMPAT\nNUMSUB [channel...]\nSHARDCHANNELS [pattern]\nSHARDNUMSUB [shardchannel...]"},
     {.c = {0}},
 };

@@ -1,69 +1,69 @@
-/* SLOWLOG: the last commands that took long. */
+/* SLOWLOG: a ring buffer of recent slow commands. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "kv/server/internal.h"
 
-#define ARGS_KEPT 32u /* as Redis: more than these, and more bytes than these, are only counted */
-#define BYTES_KEPT 128u
+#define ARGS_MAX 32u /* As in Redis, an entry is truncated to 32 arguments of 128 bytes each. */
+#define ARG_BYTES_MAX 128u
 
 static bool is_secret(const fc_command *command)
 {
     return !strcmp(command->name, "auth") || !strcmp(command->name, "hello");
 }
 
-static fc_slice shortened(fc_slice arg, char room[BYTES_KEPT + 40])
+static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + 40])
 {
-    if (arg.n <= BYTES_KEPT)
+    if (arg.n <= ARG_BYTES_MAX)
         return arg;
-    memcpy(room, arg.p, BYTES_KEPT);
-    int more = snprintf(room + BYTES_KEPT, 40, "... (%zu more bytes)", arg.n - BYTES_KEPT);
-    return (fc_slice){room, BYTES_KEPT + (size_t)more};
+    memcpy(buffer, arg.p, ARG_BYTES_MAX);
+    int more = snprintf(buffer + ARG_BYTES_MAX, 40, "... (%zu more bytes)", arg.n - ARG_BYTES_MAX);
+    return (fc_slice){buffer, ARG_BYTES_MAX + (size_t)more};
 }
 
-void slow_note(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
+void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
 {
     server *s = c->s;
     if (!s->settings.slow_kept || is_secret(command))
         return;
-    if (!s->slow && !(s->slow = calloc(s->settings.slow_kept, sizeof *s->slow)))
+    if (!s->slowlog && !(s->slowlog = calloc(s->settings.slow_kept, sizeof *s->slowlog)))
         return;
-    char rooms[ARGS_KEPT][BYTES_KEPT + 40];
-    fc_slice kept[ARGS_KEPT];
-    uint32_t count = argc < ARGS_KEPT ? argc : ARGS_KEPT;
+    char buffers[ARGS_MAX][ARG_BYTES_MAX + 40];
+    fc_slice stored[ARGS_MAX];
+    uint32_t count = argc < ARGS_MAX ? argc : ARGS_MAX;
     for (uint32_t i = 0; i < count; i++)
-        kept[i] = shortened(args[i], rooms[i]);
-    if (argc > ARGS_KEPT) {
-        int n = snprintf(rooms[count - 1], sizeof rooms[0], "... (%u more arguments)", argc - ARGS_KEPT + 1);
-        kept[count - 1] = (fc_slice){rooms[count - 1], (size_t)n};
+        stored[i] = truncate_arg(args[i], buffers[i]);
+    if (argc > ARGS_MAX) {
+        int n = snprintf(buffers[count - 1], sizeof buffers[0], "... (%u more arguments)", argc - ARGS_MAX + 1);
+        stored[count - 1] = (fc_slice){buffers[count - 1], (size_t)n};
     }
-    slow_entry *e = &s->slow[s->slow_next];
+    slowlog_entry *e = &s->slowlog[s->slowlog_next];
     free(e->args.p);
-    *e = (slow_entry){
-        .id = s->slow_id++, .at_s = server_clock(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
+    *e = (slowlog_entry){
+        .id = s->slowlog_id++, .at_s = kvs_clock_ms(s) / 1000, .took_us = took_us, .peer = c->peer, .count = count};
     fc_grow_init(&e->args, UINT32_MAX);
-    args_pack(&e->args, kept, count);
+    kvs_args_pack(&e->args, stored, count);
     if (c->name)
         strncpy(e->name, c->name, sizeof e->name - 1);
-    s->slow_next = (s->slow_next + 1) % s->settings.slow_kept;
-    s->slow_count += s->slow_count < s->settings.slow_kept;
+    s->slowlog_next = (s->slowlog_next + 1) % s->settings.slow_kept;
+    s->slowlog_count += s->slowlog_count < s->settings.slow_kept;
 }
 
-void slow_clear(server *s)
+void kvs_slowlog_clear(server *s)
 {
-    for (uint32_t i = 0; s->slow && i < s->settings.slow_kept; i++)
-        free(s->slow[i].args.p);
-    free(s->slow);
-    s->slow = NULL;
-    s->slow_count = s->slow_next = 0;
+    for (uint32_t i = 0; s->slowlog && i < s->settings.slow_kept; i++)
+        free(s->slowlog[i].args.p);
+    free(s->slowlog);
+    s->slowlog = NULL;
+    s->slowlog_count = s->slowlog_next = 0;
 }
 
-static void put_entry(fc_resp_out *out, const slow_entry *e)
+static void put_entry(fc_resp_out *out, const slowlog_entry *e)
 {
-    char where[FC_ADDR_TEXT_MAX + 8], ip[FC_ADDR_TEXT_MAX];
+    char address[FC_ADDR_TEXT_MAX + 8], ip[FC_ADDR_TEXT_MAX];
     fc_addr_text(&e->peer, ip);
-    snprintf(where, sizeof where, "%s:%u", ip, e->peer.port);
+    snprintf(address, sizeof address, "%s:%u", ip, e->peer.port);
     fc_resp_put_aggregate(out, FC_RESP_ARRAY, 6);
     fc_resp_put_integer(out, (int64_t)e->id);
     fc_resp_put_integer(out, (int64_t)e->at_s);
@@ -77,8 +77,8 @@ static void put_entry(fc_resp_out *out, const slow_entry *e)
         fc_resp_put_blob(out, p, n);
         p += n;
     }
-    answer_text(out, where);
-    answer_text(out, e->name);
+    kvs_reply_text(out, address);
+    kvs_reply_text(out, e->name);
 }
 
 static void slowlog(client *c, const fc_slice *args, uint32_t argc)
@@ -86,31 +86,31 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
     server *s = c->s;
     int64_t count = 10;
     if (arg_is(args[1], "len") && argc == 2) {
-        fc_resp_put_integer(&s->out, s->slow_count);
+        fc_resp_put_integer(&s->out, s->slowlog_count);
     } else if (arg_is(args[1], "reset") && argc == 2) {
-        slow_clear(s);
+        kvs_slowlog_clear(s);
         PUT_OK(&s->out);
     } else if (arg_is(args[1], "get") && argc <= 3) {
         if (argc == 3 && (!arg_number(args[2], &count) || count < -1)) {
             PUT_ERROR(&s->out, "ERR count should be greater than or equal to -1");
             return;
         }
-        uint32_t wanted = count < 0 || count > s->slow_count ? s->slow_count : (uint32_t)count;
+        uint32_t wanted = count < 0 || count > s->slowlog_count ? s->slowlog_count : (uint32_t)count;
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, wanted);
-        for (uint32_t i = 1; i <= wanted; i++) /* the last one first */
-            put_entry(&s->out, &s->slow[(s->slow_next + s->settings.slow_kept - i) % s->settings.slow_kept]);
+        for (uint32_t i = 1; i <= wanted; i++) /* The newest entry comes first. */
+            put_entry(&s->out, &s->slowlog[(s->slowlog_next + s->settings.slow_kept - i) % s->settings.slow_kept]);
     } else {
-        answer_no_such_form(c, args);
+        kvs_reply_subcommand_error(c, args);
     }
 }
 
-const own_command slow_commands[] = {
+const server_command kvs_slowlog_commands[] = {
     {.c = {.name = "slowlog",
            .arity = -2,
-           .summary = "Tells of commands that took long.",
+           .summary = "Reads or resets the log of slow commands.",
            .group = "server",
            .since = "2.2.12"},
      .run = slowlog,
-     .forms = "GET [count]\nLEN\nRESET"},
+     .subcommands = "GET [count]\nLEN\nRESET"},
     {.c = {0}},
 };

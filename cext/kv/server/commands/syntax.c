@@ -1,22 +1,21 @@
-/* What a command takes, for COMMAND DOCS: from the text that manuals have, the arguments that redis-cli shows and
- * clients are generated from.
+/* Converts a command's syntax string into the argument tree of COMMAND DOCS, which redis-cli and client generators use.
  *
  *     key [NX|XX] [EX seconds] (field value)... [member...]
  *
- * Words in capitals are said as they stand, others are values. A word in capitals belongs to the value behind it. [ ]
- * may be left out, | parts alternatives within brackets, ... is once or more. */
+ * Uppercase words are literal tokens, and lowercase words are values. A token belongs to the value that follows it. [ ]
+ * marks optional arguments, | separates alternatives within brackets, and ... means one or more. */
 #include <ctype.h>
 #include <string.h>
 
 #include "kv/server/internal.h"
 
 typedef struct argument {
-    fc_slice token, value; /* value: a word, or what stands within brackets */
+    fc_slice token, value; /* `value` is a word, or the text between a pair of brackets. */
     bool group, optional, multiple, multiple_token;
 } argument;
 
-/* The end of a word, or of brackets and what is in them. */
-static const char *behind(const char *p, const char *end)
+/* Returns the end of the word or bracketed group at `p`. */
+static const char *skip_term(const char *p, const char *end)
 {
     int depth = 0;
     for (; p < end && (depth || !strchr(" |]).", *p)); p++)
@@ -24,29 +23,29 @@ static const char *behind(const char *p, const char *end)
     return p;
 }
 
-static bool takes_dots(const char **p, const char *end)
+static bool consume_ellipsis(const char **p, const char *end)
 {
     bool dots = end - *p >= 3 && !memcmp(*p, "...", 3);
     *p += dots ? 3 : 0;
     return dots;
 }
 
-/* The argument at *p, which is behind it then. */
+/* Parses the argument at *p and advances *p past it. */
 static argument next_argument(const char **p, const char *end)
 {
     argument a = {0};
     const char *from = *p;
-    *p = behind(from, end);
+    *p = skip_term(from, end);
     if (*from == '[' || *from == '(') {
         const char *inner = from + 1, *close = *p - 1;
         argument only = next_argument(&inner, close);
-        if (inner == close) /* brackets around one argument are about that */
+        if (inner == close) /* Brackets around a single argument do not form a group. */
             a = only;
         else
             a = (argument){.group = true, .value = {from + 1, (size_t)(close - from - 1)}};
         a.optional = *from == '[';
-        a.multiple_token = a.token.n && takes_dots(p, end);
-        a.multiple |= a.multiple_token || takes_dots(p, end);
+        a.multiple_token = a.token.n && consume_ellipsis(p, end);
+        a.multiple |= a.multiple_token || consume_ellipsis(p, end);
         return a;
     }
     fc_slice word = {from, (size_t)(*p - from)};
@@ -60,11 +59,11 @@ static argument next_argument(const char **p, const char *end)
     } else {
         a.token = word;
     }
-    a.multiple = takes_dots(p, end);
+    a.multiple = consume_ellipsis(p, end);
     return a;
 }
 
-/* Do alternatives stand here, rather than one after the other? */
+/* Returns whether the text is a list of alternatives rather than a sequence. */
 static bool is_choice(fc_slice text)
 {
     for (const char *p = text.p, *end = p + text.n; p < end; p++) {
@@ -89,18 +88,18 @@ static const char *type_of(const argument *a)
 static void put_argument(fc_resp_out *out, const argument *a)
 {
     char name[32];
-    fc_slice called = a->value.n ? a->value : a->token;
+    fc_slice label = a->value.n ? a->value : a->token;
     size_t n = 0;
-    while (n < called.n && n < sizeof name && !strchr(" |.", called.p[n]))
+    while (n < label.n && n < sizeof name && !strchr(" |.", label.p[n]))
         n++;
     for (size_t i = 0; i < n; i++)
-        name[i] = (char)tolower((unsigned char)called.p[i]);
+        name[i] = (char)tolower((unsigned char)label.p[i]);
     uint32_t flags = a->optional + a->multiple + a->multiple_token;
     fc_resp_put_aggregate(out, FC_RESP_MAP, 2 + (a->token.n > 0) + (flags > 0) + a->group);
     PUT_TEXT(out, "name");
     fc_resp_put_blob(out, name, n);
     PUT_TEXT(out, "type");
-    answer_text(out, type_of(a));
+    kvs_reply_text(out, type_of(a));
     if (a->token.n) {
         PUT_TEXT(out, "token");
         fc_resp_put_blob(out, a->token.p, a->token.n);
@@ -117,11 +116,11 @@ static void put_argument(fc_resp_out *out, const argument *a)
     }
     if (a->group) {
         PUT_TEXT(out, "arguments");
-        put_arguments(out, a->value);
+        kvs_put_arguments(out, a->value);
     }
 }
 
-void put_arguments(fc_resp_out *out, fc_slice syntax)
+void kvs_put_arguments(fc_resp_out *out, fc_slice syntax)
 {
     const char *end = syntax.p + syntax.n;
     uint32_t count = 0;

@@ -1,19 +1,19 @@
-/* MULTI and EXEC: commands are kept until EXEC, and then carried out with nothing in between. A transaction that writes
- * is part of one log entry, with the versions of the keys that were watched: whether they still hold is decided when
- * its turn comes, here and wherever the log is run again. */
+/* MULTI, EXEC and WATCH. Commands are queued until EXEC and then executed atomically. A transaction that writes is
+ * stored in one log entry with the versions of its watched keys, which each replica checks when it applies the
+ * entry. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "kv/server/internal.h"
 
-void transaction_end(client *c)
+void kvs_transaction_end(client *c)
 {
-    batch_free(c->transaction);
+    kvs_batch_free(c->transaction);
     c->transaction = NULL;
-    c->spoilt = false;
+    c->transaction_failed = false;
 }
 
-void watches_end(client *c)
+void kvs_unwatch_all(client *c)
 {
     fc_grow_reset(&c->watched, 0);
     c->watched_count = 0;
@@ -29,15 +29,15 @@ static void multi(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(out, "ERR MULTI calls can not be nested");
         return;
     }
-    c->transaction = batch_new();
-    c->spoilt = false;
+    c->transaction = kvs_batch_new();
+    c->transaction_failed = false;
     if (c->transaction)
         PUT_OK(out);
     else
-        PUT_ERROR(out, "OOM no memory for a transaction");
+        PUT_ERROR(out, "OOM not enough memory to start a transaction");
 }
 
-bool transaction_queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
+bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc)
 {
     fc_resp_out *out = &c->s->out;
     batch *b = c->transaction;
@@ -45,11 +45,11 @@ bool transaction_queue(client *c, const fc_command *command, const fc_slice *arg
     for (uint32_t i = 0; i < argc; i++)
         bytes += args[i].n;
     if (bytes > c->s->settings.request_bytes) {
-        PUT_ERROR(out, "ERR the transaction is longer than a request may be (limits.request)");
-        c->spoilt = true;
-    } else if (!batch_add(b, c, command, ITEM_COMMAND, args, argc)) {
-        PUT_ERROR(out, "OOM no memory for this command");
-        c->spoilt = true;
+        PUT_ERROR(out, "ERR the transaction must not exceed the maximum request size (limits.request)");
+        c->transaction_failed = true;
+    } else if (!kvs_batch_add(b, c, command, ITEM_COMMAND, args, argc)) {
+        PUT_ERROR(out, "OOM not enough memory to queue the command");
+        c->transaction_failed = true;
     } else {
         PUT_RAW(out, "+QUEUED\r\n");
     }
@@ -63,67 +63,67 @@ static void discard(client *c, const fc_slice *args, uint32_t argc)
         PUT_ERROR(&c->s->out, "ERR DISCARD without MULTI");
         return;
     }
-    transaction_end(c);
-    watches_end(c);
+    kvs_transaction_end(c);
+    kvs_unwatch_all(c);
     PUT_OK(&c->s->out);
 }
 
-/* Who waits for keys that it writes is asked behind the whole. */
-static void ask_all_waiting(server *s, const batch *b)
+/* Queues retries, after the whole transaction, for the clients that are blocked on keys that it writes. */
+static void retry_blocked_clients(server *s, const batch *b)
 {
-    if (s->rosters[WAITED_KEYS].count)
+    if (s->registries[BLOCKING_KEYS].count)
         for (uint32_t i = 0; i < b->count; i++) {
             uint32_t argc;
-            fc_slice *args = b->items[i].logged ? batch_args(s, b, &b->items[i], &argc) : NULL;
+            fc_slice *args = b->items[i].logged ? kvs_batch_args(s, b, &b->items[i], &argc) : NULL;
             if (args)
-                ask_waiting(s, b->items[i].command, args, argc);
+                kvs_retry_blocked(s, b->items[i].command, args, argc);
         }
 }
 
 /* Return whether a read-only transaction depends on a key that has expired by the clock, but not yet by the log. */
 static bool reads_overdue_key(client *c, shard *sh, const batch *b)
 {
-    if (b->entry.len || !shard_may_have_overdue_keys(sh))
+    if (b->entry.len || !kvs_shard_may_have_overdue_keys(sh))
         return false;
     for (uint32_t i = 0; i < b->count; i++) {
         uint32_t argc;
-        const fc_slice *args = b->items[i].command->run ? batch_args(c->s, b, &b->items[i], &argc) : NULL;
-        if (args && has_overdue_key(sh, b->items[i].command, args, argc))
+        const fc_slice *args = b->items[i].command->run ? kvs_batch_args(c->s, b, &b->items[i], &argc) : NULL;
+        if (args && kvs_has_overdue_key(sh, b->items[i].command, args, argc))
             return true;
     }
     return c->watched_count > 0;
 }
 
-static void carry_out(client *c, shard *sh, const batch *commands, bool at_once, fc_kv_write write)
+static void submit_transaction(client *c, shard *sh, const batch *commands, bool immediate, fc_kv_write write)
 {
     server *s = c->s;
     bool logs_time = reads_overdue_key(c, sh, commands);
-    at_once = at_once && !logs_time;
-    batch *b = at_once ? batch_new() : shard_gathering(sh);
-    if (!b || (commands->grows && !batch_add_limits(b, sh)) || (logs_time && !batch_begin_entry(s, b)) ||
-        !batch_add_transaction(b, c, commands, (fc_slice){c->watched.p, c->watched.len}, c->watched_count)) {
-        PUT_ERROR(&s->out, "OOM no memory for this transaction");
-    } else if (at_once) {
-        batch_run_transaction(sh, b);
+    immediate = immediate && !logs_time;
+    batch *b = immediate ? kvs_batch_new() : kvs_shard_open_batch(sh);
+    if (!b || (commands->grows && !kvs_batch_add_limits(b, sh)) || (logs_time && !kvs_batch_begin_entry(s, b)) ||
+        !kvs_batch_add_transaction(b, c, commands, (fc_slice){c->watched.p, c->watched.len}, c->watched_count)) {
+        PUT_ERROR(&s->out, "OOM not enough memory to execute the transaction");
+    } else if (immediate) {
+        kvs_batch_run_transaction(sh, b);
     } else {
         b->write = b->write < write ? b->write : write;
         c->written_groups |= group_bit(sh);
-        client_expects(c, sh);
-        ask_all_waiting(s, commands);
-        shard_propose_soon(sh);
+        kvs_client_add_pending(c, sh);
+        retry_blocked_clients(s, commands);
+        kvs_shard_propose_soon(sh);
     }
-    if (at_once)
-        batch_free(b);
+    if (immediate)
+        kvs_batch_free(b);
 }
 
 static levels transaction_levels(client *c, const batch *commands)
 {
-    levels l = levels_of(c, (fc_slice){NULL, 0});
+    levels l = kvs_levels_of(c, (fc_slice){NULL, 0});
     for (uint32_t i = 0, argc; c->s->settings.rules_count && i < commands->count; i++) {
         const item *it = &commands->items[i];
-        const fc_slice *args = it->command->run ? batch_args(c->s, commands, it, &argc) : NULL;
+        const fc_slice *args = it->command->run ? kvs_batch_args(c->s, commands, it, &argc) : NULL;
         if (args)
-            l = levels_raised(c, l, it->command, args, argc);
+            l = kvs_strictest_levels(c, l, it->command, args, argc);
     }
     return l;
 }
@@ -138,27 +138,27 @@ static void exec(client *c, const fc_slice *args, uint32_t argc)
         return;
     }
     levels wanted = transaction_levels(c, commands);
-    shard *sh = c->slot == NO_SLOT ? shard_any(s) : shard_of_slot(s, c->slot);
-    source from = source_of(c, sh, commands->entry.len > 0, wanted.read);
-    bool at_once = (from == FROM_HERE && !commands->scripts) || !commands->count;
-    if (c->spoilt) {
+    shard *sh = c->slot == NO_SLOT ? kvs_shard_any(s) : kvs_shard_of_slot(s, c->slot);
+    exec_mode mode = exec_mode_of(c, sh, commands->entry.len > 0, wanted.read);
+    bool immediate = (mode == EXEC_LOCAL && !commands->scripts) || !commands->count;
+    if (c->transaction_failed) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because of previous errors.");
     } else if (!commands->count && !c->watched_count) {
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, 0);
-    } else if (!sh || (!at_once && from > FROM_LOG)) {
-        const char *why = route_elsewhere(s, c->slot);
-        fc_resp_put_error(&s->out, why, strlen(why));
+    } else if (!sh || (!immediate && mode > EXEC_VIA_LOG)) {
+        const char *reason = kvs_redirect_error(s, c->slot);
+        fc_resp_put_error(&s->out, reason, strlen(reason));
     } else if (commands->entry.len && s->stats.error && !s->host) {
         PUT_ERROR(&s->out, KV_READ_ONLY);
-    } else if (is_transaction_too_costly(sh, commands)) {
+    } else if (kvs_is_transaction_too_costly(sh, commands)) {
         PUT_ERROR(&s->out, "EXECABORT Transaction discarded because its writes must not scan or copy more than 32 GB.");
     } else {
-        c->transaction = NULL; /* its commands run, and are not kept any more */
-        carry_out(c, sh, commands, at_once, wanted.write);
+        c->transaction = NULL; /* The queued commands must run outside the MULTI state. */
+        submit_transaction(c, sh, commands, immediate, wanted.write);
         c->transaction = commands;
     }
-    transaction_end(c);
-    watches_end(c);
+    kvs_transaction_end(c);
+    kvs_unwatch_all(c);
 }
 
 static void watch(client *c, const fc_slice *args, uint32_t argc)
@@ -177,16 +177,16 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
         c->slot = slot;
     }
     shard *sh = shard_of_key(s, args[1]);
-    if (source_of(c, sh, false, FC_KV_LINEARIZABLE) > FROM_LOG) {
-        const char *why = route_elsewhere(s, c->slot);
-        fc_resp_put_error(&s->out, why, strlen(why));
-        watches_end(c);
+    if (exec_mode_of(c, sh, false, FC_KV_LINEARIZABLE) > EXEC_VIA_LOG) {
+        const char *reason = kvs_redirect_error(s, c->slot);
+        fc_resp_put_error(&s->out, reason, strlen(reason));
+        kvs_unwatch_all(c);
         return;
     }
     for (uint32_t i = 1; i < argc; i++) {
         char length[FC_VARINT32_MAX], version[8];
         size_t n = (size_t)(fc_put_varint(length, args[i].n) - length);
-        fc_put64(version, fc_keyspace_version(sh->keyspace, args[i], server_clock(s)));
+        fc_put64(version, fc_keyspace_version(sh->keyspace, args[i], kvs_clock_ms(s)));
         if (!fc_grow_room(&c->watched, n + args[i].n + sizeof version)) {
             PUT_ERROR(&s->out, "ERR too many keys are watched (limits.request)");
             return;
@@ -202,14 +202,14 @@ static void watch(client *c, const fc_slice *args, uint32_t argc)
 static void unwatch(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
-    watches_end(c);
+    kvs_unwatch_all(c);
     PUT_OK(&c->s->out);
 }
 
-bool watches_hold(shard *sh, const char **p, const char *end, uint64_t now_ms)
+bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms)
 {
     uint32_t count = 0;
-    bool hold = true;
+    bool unchanged = true;
     *p = fc_get_varint32(*p, end, &count);
     for (uint32_t i = 0; *p && i < count; i++) {
         uint32_t n;
@@ -218,21 +218,22 @@ bool watches_hold(shard *sh, const char **p, const char *end, uint64_t now_ms)
             *p = NULL;
             return false;
         }
-        hold = hold && fc_keyspace_version(sh->keyspace, (fc_slice){*p, n}, now_ms) == fc_get64(*p + n);
+        unchanged = unchanged && fc_keyspace_version(sh->keyspace, (fc_slice){*p, n}, now_ms) == fc_get64(*p + n);
         *p += n + 8;
     }
-    return hold;
+    return unchanged;
 }
 
-#define OWN(words, count, how, text) \
-    .c = {.name = words, .arity = count, .summary = text, .group = "transactions", .since = "1.2.0"}, .flags = how
+#define COMMAND(words, count, command_flags, text)                                                    \
+    .c = {.name = words, .arity = count, .summary = text, .group = "transactions", .since = "1.2.0"}, \
+    .flags = command_flags
 
-const own_command transaction_commands[] = {
-    {OWN("multi", 1, OWN_NOT_QUEUED, "Starts a transaction."), .run = multi},
-    {OWN("exec", 1, OWN_NOT_QUEUED, "Executes all commands of a transaction."), .run = exec},
-    {OWN("discard", 1, OWN_NOT_QUEUED, "Discards a transaction."), .run = discard},
-    {OWN("watch", -2, OWN_NOT_QUEUED, "Lets the next transaction fail if these keys have changed."),
+const server_command kvs_transaction_commands[] = {
+    {COMMAND("multi", 1, CMD_NOT_QUEUED, "Starts a transaction."), .run = multi},
+    {COMMAND("exec", 1, CMD_NOT_QUEUED, "Executes all commands of a transaction."), .run = exec},
+    {COMMAND("discard", 1, CMD_NOT_QUEUED, "Discards a transaction."), .run = discard},
+    {COMMAND("watch", -2, CMD_NOT_QUEUED, "Makes the next transaction fail if any of the keys changes."),
      .c.syntax = "key...", .run = watch, .c.first_key = 1, .c.last_key = -1, .c.key_step = 1},
-    {OWN("unwatch", 1, 0, "Forgets about watched keys."), .run = unwatch},
+    {COMMAND("unwatch", 1, 0, "Forgets about watched keys."), .run = unwatch},
     {.c = {0}},
 };

@@ -1,17 +1,16 @@
-/* WAIT: have other nodes what this connection has written? Most have it before it is answered; this is about the rest.
- */
+/* WAIT: blocks until enough replicas have received the connection's writes. */
 #include <stdlib.h>
 
 #include "kv/server/internal.h"
 
-typedef struct wait_point { /* what is to be there of a group */
+typedef struct wait_point { /* The log index that the replicas of a group must reach. */
     uint32_t number;
     uint64_t index;
 } wait_point;
 
 /* Waits for every entry that this node has applied as a leader, which includes all writes acknowledged to the client.
  */
-static bool begin(client *c, int64_t patience_ms)
+static bool begin(client *c, int64_t timeout_ms)
 {
     server *s = c->s;
     c->wait_for = malloc((s->shards_end + 1) * sizeof *c->wait_for);
@@ -19,30 +18,30 @@ static bool begin(client *c, int64_t patience_ms)
         return false;
     c->wait_count = 0;
     FOR_SHARDS(s, sh)
-    if (sh->number && sh->replica.leads && shard_visible_index(sh))
+    if (sh->number && sh->replica.is_leader && shard_visible_index(sh))
         c->wait_for[c->wait_count++] = (wait_point){sh->number, shard_visible_index(sh)};
-    c->wait_until_ms = patience_ms ? fc_loop_now_ms(s->loop) + (uint64_t)patience_ms : 0;
+    c->wait_until_ms = timeout_ms ? fc_loop_now_ms(s->loop) + (uint64_t)timeout_ms : 0;
     return true;
 }
 
-static uint32_t having(const shard *sh, uint64_t index)
+static uint32_t count_replicas_at(const shard *sh, uint64_t index)
 {
     const fc_raft_members *members = fc_raft_group_members(sh->replica.group);
     uint32_t count = 0;
     fc_raft_peer p;
     for (uint32_t i = 0; i < members->len; i++)
         count += members->all[i].id != sh->s->settings.id &&
-                 fc_raft_group_peer_of(sh->replica.group, members->all[i].id, &p) && p.match >= index;
+                 fc_raft_group_peer_of(sh->replica.group, members->all[i].id, &p) && p.match_index >= index;
     return count;
 }
 
-/* The smallest replica count among the groups. */
-static uint32_t replicas_having(const client *c)
+/* Returns the number of replicas that have caught up, in the group with the fewest. */
+static uint32_t min_replicas_caught_up(const client *c)
 {
     uint32_t least = UINT32_MAX;
     for (uint32_t i = 0; i < c->wait_count; i++) {
         const shard *sh = c->s->shards[c->wait_for[i].number];
-        uint32_t count = sh && sh->replica.leads ? having(sh, c->wait_for[i].index) : 0;
+        uint32_t count = sh && sh->replica.is_leader ? count_replicas_at(sh, c->wait_for[i].index) : 0;
         least = count < least ? count : least;
     }
     return least == UINT32_MAX ? 0 : least;
@@ -52,25 +51,25 @@ static bool all_committed(const client *c)
 {
     for (uint32_t i = 0; i < c->wait_count; i++) {
         const shard *sh = c->s->shards[c->wait_for[i].number];
-        if (!sh || !sh->replica.leads || sh->decided < c->wait_for[i].index)
+        if (!sh || !sh->replica.is_leader || sh->committed < c->wait_for[i].index)
             return false;
     }
     return c->wait_count > 0;
 }
 
-void put_wait_reply(client *c)
+void kvs_put_wait_reply(client *c)
 {
     if (c->writes_in_doubt)
         PUT_ERROR(&c->s->out, "UNKNOWN This node lost leadership after the connection wrote to it. "
                               "Verify or repeat those writes at the new leader");
     else
-        fc_resp_put_integer(&c->s->out, replicas_having(c));
+        fc_resp_put_integer(&c->s->out, min_replicas_caught_up(c));
     if (all_committed(c))
         c->written_groups = 0;
     c->writes_in_doubt = false;
 }
 
-void wait_leadership_lost(const shard *sh)
+void kvs_wait_leadership_lost(const shard *sh)
 {
     for (client *c = sh->s->clients; c; c = c->next) {
         if (c->written_groups & group_bit(sh))
@@ -78,18 +77,18 @@ void wait_leadership_lost(const shard *sh)
     }
 }
 
-bool replicas_lag(client *c, const fc_slice *args)
+bool kvs_wait_must_block(client *c, const fc_slice *args)
 {
-    int64_t wanted, patience_ms;
-    if (!c->s->host || !arg_number(args[1], &wanted) || !arg_number(args[2], &patience_ms) || patience_ms < 0)
+    int64_t wanted, timeout_ms;
+    if (!c->s->host || !arg_number(args[1], &wanted) || !arg_number(args[2], &timeout_ms) || timeout_ms < 0)
         return false;
-    if (c->writes_in_doubt || (!c->wait_for && !begin(c, patience_ms)))
+    if (c->writes_in_doubt || (!c->wait_for && !begin(c, timeout_ms)))
         return false;
-    return c->wait_count && !c->conn.peer_closed && replicas_having(c) < wanted &&
+    return c->wait_count && !c->conn.peer_closed && min_replicas_caught_up(c) < wanted &&
            (!c->wait_until_ms || fc_loop_now_ms(c->s->loop) < c->wait_until_ms);
 }
 
-void replicas_waited(client *c)
+void kvs_wait_end(client *c)
 {
     free(c->wait_for);
     c->wait_for = NULL;
