@@ -7,7 +7,8 @@
 #include <errno.h>
 
 #include "fc/base/clock.h"
-#include "kv/server/internal.h"
+#include "kv/server/server.h"
+#include "replica.h"
 
 #define CHECKSUM_MARK UINT64_C(0x6d75736b63656863) /* Replaces the random seed in a checksum request. */
 #define STEP_BYTES 32768u

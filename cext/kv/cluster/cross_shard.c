@@ -4,7 +4,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "kv/server/commands/consistency.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "routing.h"
 
 #define SCAN_ARGS_MAX 16u
 #define CURSOR_SHARDS FC_KV_GROUPS_MAX /* A SCAN cursor modulo this value is the shard number. */
@@ -122,7 +126,7 @@ static void scan(client *c, const fc_command *command, const fc_slice *args, uin
     fc_resp_out_free(&one);
 }
 
-/* --- KEYRANGE */
+/* --- KEYRANGE ----------------------------------------------------------------------------------------------------- */
 
 typedef struct range_item { /* `key` and `value` are RESP-encoded; `text` is the raw key. */
     fc_slice key, value, text;

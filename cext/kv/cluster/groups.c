@@ -3,11 +3,17 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "kv/server/data_dir.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "kv/snapshot/snapshot.h"
+#include "replica.h"
+#include "routing.h"
 
 #define READY_ENTRIES 256u /* A member that lags by at most this many entries counts as caught up. */
 
-/* --- local replicas */
+/* --- local replicas ----------------------------------------------------------------------------------------------- */
 
 int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *initial_members, uint32_t count)
 {
@@ -60,7 +66,7 @@ uint32_t fc_kvserver_next_kept(const fc_kvserver *s, uint32_t from)
     return sh && sh->number < number ? sh->number : number;
 }
 
-/* --- placement */
+/* --- placement ---------------------------------------------------------------------------------------------------- */
 
 int fc_kvserver_place(fc_kvserver *s, const fc_kv_place *placements, uint32_t count)
 {
@@ -88,7 +94,7 @@ int fc_kvserver_place(fc_kvserver *s, const fc_kv_place *placements, uint32_t co
     return 0;
 }
 
-/* --- membership */
+/* --- membership --------------------------------------------------------------------------------------------------- */
 
 static bool is_open(const shard *sh) { return sh && sh->replica.group; }
 
@@ -150,7 +156,7 @@ int fc_kvserver_transfer(fc_kvserver *s, uint32_t number, uint64_t to)
     return is_open(sh) ? fc_raft_group_transfer(sh->replica.group, to) : -ENOENT;
 }
 
-/* --- internal commands */
+/* --- internal commands -------------------------------------------------------------------------------------------- */
 
 /* Returns the error for an internal command, or NULL if it may run. */
 static const char *check_call(client *c, const shard *sh, const fc_command *command, uint32_t argc)

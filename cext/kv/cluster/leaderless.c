@@ -8,7 +8,13 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#include "kv/server/internal.h"
+#include "kv/server/commands/once.h"
+#include "kv/server/data_dir.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "leaderless.h"
+#include "peers.h"
 
 struct leaderless_state {
     server *s;
@@ -23,7 +29,7 @@ struct leaderless_state {
     fc_io io; /* The eventfd of `watch`. */
 };
 
-/* --- events and timers */
+/* --- events and timers -------------------------------------------------------------------------------------------- */
 
 /* Advances the store and watches for the next log position that it needs to be durable. */
 static void tick(leaderless_state *x)
@@ -92,7 +98,7 @@ int fc_kvserver_share(fc_kvserver *s, const fc_available_node *nodes, uint32_t c
     return 0;
 }
 
-/* --- lifecycle */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 static void on_send(void *owner, uint64_t to, fc_slice text)
 {

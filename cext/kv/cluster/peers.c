@@ -9,7 +9,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "kv/server/commands/pubsub.h"
+#include "kv/server/server.h"
+#include "leaderless.h"
+#include "peers.h"
+#include "routing.h"
 
 #define ANNOUNCE_INTERVAL_MS 1000u
 #define RETAINED_BYTES 65536u
@@ -28,7 +32,7 @@ bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
     return s->host && fc_raft_host_next_peer(s->host, id - 1, &p) && p.id == id && p.connected;
 }
 
-/* --- lookup */
+/* --- lookup ------------------------------------------------------------------------------------------------------- */
 
 static peer_info *find(server *s, uint64_t id)
 {
@@ -102,7 +106,7 @@ uint32_t kvs_list_nodes(server *s, const node_view **all)
     return count;
 }
 
-/* --- sending */
+/* --- sending ------------------------------------------------------------------------------------------------------ */
 
 static void send_buffer(server *s, uint64_t to)
 {
@@ -187,7 +191,7 @@ void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice tex
 
 void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text) { kvs_peers_send(s, PEER_AGENT, to, text); }
 
-/* --- receiving */
+/* --- receiving ---------------------------------------------------------------------------------------------------- */
 
 static void on_address(server *s, uint64_t from, fc_slice text)
 {

@@ -4,7 +4,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "kv/server/commands/once.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/server.h"
+#include "leaderless.h"
 
 int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
 {

@@ -9,7 +9,14 @@
 #include <string.h>
 
 #include "fc/base/event.h"
-#include "kv/server/internal.h"
+#include "kv/server/commands/blocking.h"
+#include "kv/server/commands/wait.h"
+#include "kv/server/data_dir.h"
+#include "kv/server/log.h"
+#include "kv/server/server.h"
+#include "kv/snapshot/snapshot.h"
+#include "peers.h"
+#include "replica.h"
 
 #define ELECTIONS_TO_WAIT 2u /* Election timeouts for which clients are held before they get a CLUSTERDOWN error. */
 #define ENTRY_EXTRA (4u << 20)
@@ -25,7 +32,7 @@ bool kvs_replica_is_electing(const shard *sh)
            fc_loop_now_ms(s->loop) < sh->replica.leader_lost_ms + ELECTIONS_TO_WAIT * s->settings.election_ms;
 }
 
-/* --- leadership */
+/* --- leadership --------------------------------------------------------------------------------------------------- */
 
 typedef struct read_round {
     fc_raft_pending_read reading;
@@ -99,7 +106,7 @@ static void on_leader_changed(void *owner, uint64_t leader)
     kvs_clients_release_held(s);
 }
 
-/* --- committed entries */
+/* --- committed entries -------------------------------------------------------------------------------------------- */
 
 /* Stops this replica after a fatal error. The other replicas continue. */
 static void fail_replica(shard *sh, int error)
@@ -158,7 +165,7 @@ static void on_failed(void *owner, int error) { fail_replica(owner, error); }
 
 static void on_snapshot_requested(void *owner) { ((shard *)owner)->snapshot_requested = true; }
 
-/* --- kv_log operations */
+/* --- kv_log operations -------------------------------------------------------------------------------------------- */
 
 static int propose(kv_log *log, fc_slice entry, uint32_t flags, uint64_t *position)
 {
@@ -212,7 +219,7 @@ static const fc_raft_group_ops group_ops = {.apply = on_committed,
                                             .receive_begin = kvs_snapshot_receive_begin,
                                             .receive_chunk = kvs_snapshot_receive_chunk};
 
-/* --- lifecycle */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 int kvs_open_raft_host(server *s, fc_kv_trouble *diagnostic)
 {

@@ -4,7 +4,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "kv/server/commands/consistency.h"
+#include "kv/server/commands/once.h"
+#include "kv/server/server.h"
+#include "peers.h"
+#include "replica.h"
+#include "routing.h"
 
 #define CROSS_SLOT "CROSSSLOT Keys in request don't hash to the same slot"
 
@@ -79,7 +84,7 @@ uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it)
     return slot;
 }
 
-/* --- leaders and redirects */
+/* --- leaders and redirects ---------------------------------------------------------------------------------------- */
 
 uint64_t kvs_leader_of(const server *s, uint32_t number)
 {

@@ -14,6 +14,15 @@
 
 #include "fc/base/event.h"
 #include "interpreter.h"
+#include "kv/cluster/routing.h"
+#include "kv/server/capacity.h"
+#include "kv/server/commands/admin.h"
+#include "kv/server/commands/once.h"
+#include "kv/server/commands/transaction.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "scripting.h"
 
 #define SLICE_NS (10 * FC_NS_PER_MS)
 #define BATCH_NS (40 * FC_NS_PER_MS)  /* After this time, the remaining requests are left for the next entry. */

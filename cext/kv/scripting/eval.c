@@ -4,6 +4,9 @@
 #include <stdlib.h>
 
 #include "interpreter.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "scripting.h"
 
 #define CACHE_MAX (32u << 20)     /* A larger cache is flushed. Clients send their scripts again after NOSCRIPT. */
 #define ENVIRONMENT "environment" /* Lua registry key of the scripts' environment table. */
@@ -322,7 +325,7 @@ static void script_command(client *c, const fc_slice *args, uint32_t argc)
     }
 }
 
-/* Never called: script_batch.c replaces these commands with their effects. */
+/* Never called: effects.c replaces these commands with their effects. */
 static int eval(fc_keyspace *k, const fc_slice *args, uint32_t argc, const fc_call *call, fc_resp_out *out)
 {
     (void)k, (void)args, (void)argc, (void)call, (void)out;

@@ -13,7 +13,8 @@
 #include <string.h>
 
 #include "fiber.h"
-#include "kv/server/internal.h"
+#include "kv/server/server.h"
+#include "scripting.h"
 
 #define SCRIPT_NAME_BYTES 41u /* a SHA1 digest in hexadecimal, and a NUL */
 
@@ -58,7 +59,7 @@ struct scripts {
     fc_resp_out reply; /* The reply to the current redis.call. */
 };
 
-/* --- script_batch.c */
+/* --- effects.c ---------------------------------------------------------------------------------------------------- */
 
 /* Returns NULL if there is no memory. */
 scripts *kvs_scripts_of(server *s);
@@ -71,7 +72,7 @@ void kvs_script_publish(scripts *x, const fc_slice *args);
 /* Replies to SCRIPT KILL. */
 void kvs_script_kill(server *s);
 
-/* --- scripts.c */
+/* --- eval.c ------------------------------------------------------------------------------------------------------- */
 
 /* Runs EVAL or one of its variants, and adds the reply to the server's output. Returns false if the script never
  * started. */
@@ -84,7 +85,7 @@ scripts *kvs_script_context(lua_State *L);
 void kvs_script_check(lua_State *L);
 void kvs_script_name(fc_slice text, char name[SCRIPT_NAME_BYTES]);
 
-/* --- script_api.c, script_sandbox.c, script_patterns.c. All of these may raise Lua errors. */
+/* --- redis_api.c, sandbox.c, patterns.c. All of these may raise Lua errors. */
 
 /* Creates the global table `redis`. */
 void kvs_script_open_api(lua_State *L);
@@ -93,7 +94,7 @@ void kvs_script_open_sandbox(lua_State *L);
 /* The functions of the `string` table that match patterns. */
 extern const luaL_Reg kvs_script_pattern_functions[];
 
-/* --- script_values.c */
+/* --- values.c ----------------------------------------------------------------------------------------------------- */
 
 /* Pushes the reply at `p` and returns its end. */
 const char *kvs_script_push_reply(lua_State *L, const char *p);

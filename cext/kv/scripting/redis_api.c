@@ -3,6 +3,12 @@
 #include <stdio.h>
 
 #include "interpreter.h"
+#include "kv/cluster/leaderless.h"
+#include "kv/cluster/routing.h"
+#include "kv/server/commands/once.h"
+#include "kv/server/commands/pubsub.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
 
 #define ARGS_ON_STACK 16
 

@@ -5,7 +5,7 @@
  * CVE-2022-0543, CVE-2022-24735, CVE-2024-46981 and CVE-2025-46818.
  *
  * Lua's hook cannot interrupt a C function. Each function whose running time is not bounded by the size of the heap is
- * therefore wrapped or replaced here, or in script_patterns.c. */
+ * therefore wrapped or replaced here, or in patterns.c. */
 #include <lua5.1/lualib.h>
 
 #include "interpreter.h"

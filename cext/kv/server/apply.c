@@ -2,8 +2,19 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "capacity.h"
+#include "dispatch.h"
 #include "fc/base/event.h"
-#include "internal.h"
+#include "kv/cluster/peers.h"
+#include "kv/cluster/routing.h"
+#include "kv/server/commands/admin.h"
+#include "kv/server/commands/blocking.h"
+#include "kv/server/commands/once.h"
+#include "kv/server/commands/pubsub.h"
+#include "kv/server/commands/transaction.h"
+#include "prefetch.h"
+#include "reply.h"
+#include "server.h"
 
 #define OUT_FLUSH_BYTES 262144u /* Accumulated replies are sent when they reach this size. */
 
@@ -19,7 +30,7 @@ static fc_call call_at(shard *sh, const batch *b, const item *it)
 
 static int replay(shard *sh, const char *entry, size_t from, size_t to);
 
-/* --- batches with clients */
+/* --- batches with clients ----------------------------------------------------------------------------------------- */
 
 /* Applies a script's effects exactly as a follower does, then sends its messages and its reply. */
 static void run_result(shard *sh, const batch *b, const item *it)
@@ -169,7 +180,7 @@ void kvs_batch_run(shard *sh, batch *b)
 
 void kvs_batch_reject(shard *sh, batch *b, const char *reason) { process_items(sh, b, true, reason); }
 
-/* --- replay */
+/* --- replay ------------------------------------------------------------------------------------------------------- */
 
 static int replay_command(shard *sh, const fc_slice *args, uint32_t argc, fc_call *call)
 {

@@ -16,7 +16,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "internal.h"
+#include "capacity.h"
+#include "dispatch.h"
+#include "kv/server/commands/once.h"
+#include "server.h"
 
 #define RETAINED_BYTES 65536u /* Buffer capacity that a cleared batch keeps for reuse. */
 

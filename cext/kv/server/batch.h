@@ -102,7 +102,7 @@ static inline size_t batch_bytes(const batch *b) { return b->entry.len + b->unlo
 /* Decodes the arguments of an item into server.args. */
 fc_slice *kvs_batch_args(server *s, const batch *b, const item *it, uint32_t *argc);
 
-/* --- apply.c */
+/* --- apply.c ------------------------------------------------------------------------------------------------------ */
 
 /* Executes a batch and replies to its clients. */
 void kvs_batch_run(shard *sh, batch *b);

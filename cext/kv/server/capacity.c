@@ -9,8 +9,11 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include "capacity.h"
+#include "dispatch.h"
 #include "fc/base/cgroup.h"
-#include "internal.h"
+#include "kv/server/commands/once.h"
+#include "server.h"
 
 #define TRANSACTION_SLACK (64u << 20)
 #define SHARE_SHIFT_MAX 7u

@@ -7,7 +7,12 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "internal.h"
+#include "dispatch.h"
+#include "kv/server/commands/pubsub.h"
+#include "kv/server/commands/wait.h"
+#include "prefetch.h"
+#include "reply.h"
+#include "server.h"
 
 #define IN_BYTES 65536u          /* Size of one read. */
 #define HELD_IN_BYTES (1u << 20) /* Maximum input buffered for a held client. */
@@ -344,7 +349,7 @@ void kvs_client_finish_reply(client *c, size_t from)
         c->reply = REPLY_ON;
 }
 
-/* --- reply ordering */
+/* --- reply ordering ----------------------------------------------------------------------------------------------- */
 
 void kvs_client_add_pending(client *c, const shard *sh)
 {

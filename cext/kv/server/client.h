@@ -9,13 +9,14 @@
 #include "fc/proto/resp.h"
 #include "registry.h"
 
-enum {                   /* Flags of client.held: reasons why the next request must wait. */
-       HELD_ORDER = 1,   /* Earlier commands have not been replied to yet. */
-       HELD_BLOCKED = 2, /* The client is blocked on a key. */
-       HELD_OUTPUT = 4,  /* The output buffer is full. */
-       /* The server cannot take the request yet, for example because the log is busy or has no leader. */
-       HELD_RETRY = 8,
-       HELD_SLICE = 16, /* The client has used up its time slice, and continues in the next loop iteration. */
+/* Flags of client.held: reasons why the next request must wait. */
+enum {
+    HELD_ORDER = 1,   /* Earlier commands have not been replied to yet. */
+    HELD_BLOCKED = 2, /* The client is blocked on a key. */
+    HELD_OUTPUT = 4,  /* The output buffer is full. */
+    /* The server cannot take the request yet, for example because the log is busy or has no leader. */
+    HELD_RETRY = 8,
+    HELD_SLICE = 16, /* The client has used up its time slice, and continues in the next loop iteration. */
 };
 
 typedef enum reply_mode { REPLY_ON, REPLY_OFF, REPLY_SKIP } reply_mode;

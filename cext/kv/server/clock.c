@@ -7,7 +7,8 @@
 #include <stdlib.h>
 
 #include "fc/base/event.h"
-#include "internal.h"
+#include "kv/cluster/peers.h"
+#include "server.h"
 
 #define TOLERANCE_MS 5000      /* Smaller differences are ignored: a stalled node receives its peers' clocks late. */
 #define JUMP_SHOWN_MS 3600000u /* how long a jump stays in the stats */

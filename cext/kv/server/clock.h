@@ -31,7 +31,7 @@ void kvs_clock_observe_peer(server *s, peer_clock *peer, uint64_t wall_ms);
 /* Report a jump of the clock, unless it is too small to matter. */
 void kvs_clock_report_jump(server *s, int64_t jump_ms);
 
-/* --- expiry.c */
+/* --- expiry.c ----------------------------------------------------------------------------------------------------- */
 
 /* Apply the timestamp of a log entry. */
 void kvs_shard_set_time(shard *sh, uint64_t now_ms);

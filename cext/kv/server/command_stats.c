@@ -2,7 +2,9 @@
  * ticks is charged the whole tick. Totals are therefore accurate only for slow or frequent commands. */
 #include <string.h>
 
-#include "internal.h"
+#include "kv/server/commands/admin.h"
+#include "reply.h"
+#include "server.h"
 
 void kvs_count_error(server *s, const fc_command *command, size_t from, bool refused)
 {

@@ -7,9 +7,11 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "data_dir.h"
 #include "fc/base/event.h"
 #include "fc/storage/store.h"
-#include "internal.h"
+#include "kv/snapshot/snapshot.h"
+#include "server.h"
 
 #define AVAILABLE_MARKER "available.expected"
 

@@ -7,9 +7,22 @@
 #include <string.h>
 #include <strings.h>
 
-#include "internal.h"
+#include "capacity.h"
+#include "dispatch.h"
+#include "kv/cluster/leaderless.h"
+#include "kv/cluster/routing.h"
+#include "kv/scripting/scripting.h"
+#include "kv/server/commands/admin.h"
+#include "kv/server/commands/blocking.h"
+#include "kv/server/commands/consistency.h"
+#include "kv/server/commands/once.h"
+#include "kv/server/commands/pubsub.h"
+#include "kv/server/commands/transaction.h"
+#include "kv/server/commands/wait.h"
+#include "reply.h"
+#include "server.h"
 
-/* --- command lookup */
+/* --- command lookup ----------------------------------------------------------------------------------------------- */
 
 static const server_command *const SERVER_COMMANDS[] = {
     kvs_connection_commands, kvs_transaction_commands, kvs_pubsub_commands,  kvs_introspection_commands,
@@ -62,7 +75,7 @@ uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity)
     return n;
 }
 
-/* --- replies */
+/* --- replies ------------------------------------------------------------------------------------------------------ */
 
 void kvs_reply_error(fc_resp_out *out, const char *format, ...)
 {
@@ -127,7 +140,7 @@ static void put_unknown(fc_resp_out *out, const fc_slice *args, uint32_t argc)
                     (int)(args[0].n < 128 ? args[0].n : 128), args[0].p, rest);
 }
 
-/* --- admission and execution */
+/* --- admission and execution -------------------------------------------------------------------------------------- */
 
 static const char SUBSCRIBED[] =
     "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "

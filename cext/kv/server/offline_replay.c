@@ -4,7 +4,8 @@
 
 #include "fc/base/crc32c.h"
 #include "fc/kv/kv_replay.h"
-#include "internal.h"
+#include "kv/snapshot/snapshot.h"
+#include "server.h"
 
 #define REPLY_BYTES_MAX (256u << 20)
 

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "internal.h"
+#include "server.h"
 
 #define INITIAL_CAPACITY 16u
 

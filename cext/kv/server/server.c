@@ -12,8 +12,18 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "capacity.h"
+#include "data_dir.h"
 #include "fc/net/accept.h"
-#include "internal.h"
+#include "kv/cluster/leaderless.h"
+#include "kv/cluster/peers.h"
+#include "kv/cluster/replica.h"
+#include "kv/cluster/routing.h"
+#include "kv/scripting/scripting.h"
+#include "kv/server/commands/admin.h"
+#include "kv/snapshot/snapshot.h"
+#include "log.h"
+#include "server.h"
 
 #define IN_BYTES 65536u
 #define ACCEPT_BATCH 16
@@ -324,7 +334,7 @@ void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id)
     kvs_peers_remove(s, id);
 }
 
-/* --- housekeeping */
+/* --- housekeeping ------------------------------------------------------------------------------------------------- */
 
 static bool is_snapshot_due(const shard *sh)
 {
@@ -386,7 +396,7 @@ static void on_housekeeping(fc_timer *timer, void *ctx)
     fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + HOUSEKEEPING_MS);
 }
 
-/* --- shutdown */
+/* --- shutdown ----------------------------------------------------------------------------------------------------- */
 
 static void free_listener(fc_loop *loop, fc_task *task)
 {
@@ -513,7 +523,7 @@ void fc_kvserver_free(fc_kvserver *s)
     free(s);
 }
 
-/* --- statistics */
+/* --- statistics --------------------------------------------------------------------------------------------------- */
 
 const char *fc_kvserver_node(const fc_kvserver *s) { return s->node; }
 

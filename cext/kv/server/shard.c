@@ -4,12 +4,15 @@
 #include <stdlib.h>
 #include <sys/random.h>
 
-#include "internal.h"
+#include "kv/cluster/replica.h"
+#include "kv/scripting/scripting.h"
+#include "kv/server/commands/blocking.h"
+#include "server.h"
 
 #define SPARES_MAX 64u
 #define FULL_MS 1000u /* How long writes that add data are rejected after ENOSPC. */
 
-/* --- lifecycle */
+/* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
 fc_keyspace *kvs_keyspace_new(server *s)
 {
@@ -99,7 +102,7 @@ void kvs_shard_free(shard *sh)
         fc_loop_later(s->loop, &sh->propose);
 }
 
-/* --- proposing */
+/* --- proposing ---------------------------------------------------------------------------------------------------- */
 
 static batch *take_spare(server *s)
 {
@@ -315,7 +318,7 @@ void kvs_shard_scripts_done(shard *sh, batch *output, uint32_t next_item)
     kvs_shard_propose(sh);
 }
 
-/* --- committing */
+/* --- committing --------------------------------------------------------------------------------------------------- */
 
 static batch *take_proposed(shard *sh)
 {

@@ -6,7 +6,8 @@
 #include <unistd.h>
 
 #include "fc/base/event.h"
-#include "internal.h"
+#include "log.h"
+#include "server.h"
 
 _Static_assert((int)PROPOSE_URGENT == (int)FC_WAL_URGENT && (int)PROPOSE_UNFLUSHED == (int)FC_WAL_LAZY,
                "PROPOSE_* flags must equal the corresponding FC_WAL_* flags");

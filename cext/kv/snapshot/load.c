@@ -7,7 +7,9 @@
 #include <unistd.h>
 
 #include "fc/base/cgroup.h"
-#include "kv/server/internal.h"
+#include "kv/server/data_dir.h"
+#include "kv/server/server.h"
+#include "snapshot.h"
 
 #define RECORD_MIN 12u /* Minimum size of one key in a snapshot. */
 #define THREADS_MAX 8u

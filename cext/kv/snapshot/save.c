@@ -14,7 +14,9 @@
 #include <string.h>
 
 #include "fc/base/crc32c.h"
-#include "kv/server/internal.h"
+#include "kv/server/data_dir.h"
+#include "kv/server/server.h"
+#include "snapshot.h"
 
 #define BLOCK_BYTES (256u << 10)
 #define TEMP_NAME "unfinished.copy~"
@@ -159,7 +161,7 @@ static void *writer_main(void *arg)
     return NULL;
 }
 
-/* --- event loop side */
+/* --- event loop side ---------------------------------------------------------------------------------------------- */
 
 static void free_writer(snapshot_writer *w)
 {

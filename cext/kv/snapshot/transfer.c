@@ -7,14 +7,17 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "kv/server/internal.h"
+#include "kv/cluster/replica.h"
+#include "kv/server/data_dir.h"
+#include "kv/server/server.h"
+#include "snapshot.h"
 
 static void temp_name(char name[SNAPSHOT_NAME_MAX], const shard *sh)
 {
     snprintf(name, SNAPSHOT_NAME_MAX, "taken-%u.copy~", sh->number);
 }
 
-/* --- sending */
+/* --- sending ------------------------------------------------------------------------------------------------------ */
 
 void *kvs_snapshot_send_open(void *owner, fc_raft_snapshot_meta *meta)
 {
@@ -47,7 +50,7 @@ void kvs_snapshot_send_close(void *owner, void *file)
     fc_file_close(file);
 }
 
-/* --- receiving */
+/* --- receiving ---------------------------------------------------------------------------------------------------- */
 
 typedef struct snapshot_receiver {
     shard *sh;

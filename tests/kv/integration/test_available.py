@@ -19,7 +19,7 @@ from tests.support.kv.process import KvProcess
 from tests.support.waiting import SECONDS, eventually
 
 SETTINGS = """
-available:
+leaderless:
   - {prefix: 'last:', kind: register}
   - {prefix: 'cart:', kind: siblings}
   - {prefix: 'tags:', kind: set}
@@ -38,7 +38,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
 
 
 def has_met_all(node: KvProcess) -> bool:
-    return "fastcore_kv_available_joining_parts 0\n" in node.get("/metrics")
+    return "fastcore_kv_leaderless_joining_partitions 0\n" in node.get("/metrics")
 
 
 def only(cluster: KvCluster, *running: int) -> None:
@@ -60,7 +60,7 @@ def test_http_request_whose_path_looks_like_a_leaderless_key_closes_the_connecti
 )
 def test_a_leaderless_key_is_not_written_to_the_raft_log(cluster: KvCluster, command: tuple[Any, ...]) -> None:
     """No GET would ever find the value there."""
-    with cluster.leader().client() as client, pytest.raises(redis.ResponseError, match="Available keys cannot be used"):
+    with cluster.leader().client() as client, pytest.raises(redis.ResponseError, match="Leaderless keys cannot be used"):
         client.execute_command(*command)
 
 
@@ -109,7 +109,7 @@ def test_ordinary_clients(cluster: KvCluster) -> None:
         assert pipe.execute() == [True, "1", 100, 1, "between", ["1", None]]
     with pytest.raises(redis.ResponseError, match="are counters, which have no 'LPUSH' but"):
         client.lpush("views:b", 1)
-    with client.pipeline() as pipe, pytest.raises(redis.ResponseError, match="no part in transactions"):
+    with client.pipeline() as pipe, pytest.raises(redis.ResponseError, match="cannot be used in transactions"):
         pipe.set("last:a", 1).execute()
 
 
@@ -122,7 +122,7 @@ def test_values_survive_a_restart(tmp_path: Path) -> None:
     node.start()
     with node.client() as client:
         assert client.get("last:a") == "kept" and client.incr("views:a") == 6
-    assert "fastcore_kv_available_keys 2" in node.get("/metrics")
+    assert "fastcore_kv_leaderless_keys 2" in node.get("/metrics")
     node.stop()
 
 
@@ -162,7 +162,7 @@ def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str])
             assert client.execute_command("SIBLINGS", "cart:7")[1:] == [b"left", b"right"]
             assert client.smembers("tags:a") == {b"red", b"blue"} and not client.exists("last:gone")
             client.flushall()
-        assert "has keys already" in run("restore", "second", last)
+        assert "already has keys" in run("restore", "second", last)
         (tmp_path / "second/2.resp").write_bytes(b"")
         assert "2.resp: the file is damaged" in run("restore", "second", last)
 
@@ -170,13 +170,13 @@ def test_they_are_in_backups(tmp_path: Path, capsys: pytest.CaptureFixture[str])
 @pytest.mark.full
 def test_a_node_is_not_removed_before_others_have_its_keys(tmp_path: Path) -> None:
     """Each key is on one node. Who is to get some of them is away, while no group needs him."""
-    cluster = KvCluster(tmp_path, 4, "replicas: 1\navailable: [{prefix: 'one:', kind: counter, n: 1}]\n")
+    cluster = KvCluster(tmp_path, 4, "replicas: 1\nleaderless: [{prefix: 'one:', kind: counter, n: 1}]\n")
     keys = [f"one:{number}" for number in range(200)]
     try:
         for node in cluster.nodes.values():
             eventually(partial(has_met_all, node), "a node that has met the others")
         asked = cluster.leader()
-        leaving, away = [node["id"] for node in asked.get("/cluster")["nodes"] if not node["copies"]][:2]
+        leaving, away = [node["id"] for node in asked.get("/cluster")["nodes"] if not node["replicas"]][:2]
         with asked.client() as client:
             for key in keys:
                 client.incr(key)
@@ -184,7 +184,7 @@ def test_a_node_is_not_removed_before_others_have_its_keys(tmp_path: Path) -> No
         def shown() -> Any:
             return next(node for node in asked.get("/cluster")["nodes"] if node["id"] == leaving)
 
-        eventually(lambda: shown()["available"], "its keys are known")
+        eventually(lambda: shown()["leaderless_keys"], "its keys are known")
         cluster.nodes[away].kill()
         asked.post(f"/cluster/nodes/{leaving}/drain", {})
         eventually(lambda: shown()["state"] == "draining", "it is being drained")

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from fastcore_services.cli.main import main
 from fastcore_services.kv.cluster import node_record
-from fastcore_services.kv.cluster.startup import identity
+from fastcore_services.kv.cluster.startup import load_identity
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.service import open_node
 from tests.support.kv.cluster import KvCluster, single_node_cluster
@@ -24,7 +24,7 @@ from tests.support.ports import free_ports
 from tests.support.waiting import eventually
 
 SMALL = "limits: {request: 1MB, segment: 8MB}\n"
-LEADERLESS = "available: [{prefix: 'any:', kind: register, w: 1, r: 1}]\n"
+LEADERLESS = "leaderless: [{prefix: 'any:', kind: register, w: 1, r: 1}]\n"
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def node_ids(node: KvProcess) -> set[int]:
 def assert_is_waiting(node: KvProcess) -> None:
     node.wait_for_line("waiting for a cluster")
     assert not node.ready()
-    assert "waiting for a cluster" in node.get("/trouble")[0]["what"]
+    assert "waiting for a cluster" in node.get("/diagnostics")[0]["problem"]
     with node.client() as client:
         for command in (["SET", "key", "1"], ["GET", "key"], ["SET", "any:key", "1"]):
             with pytest.raises(redis.RedisError):
@@ -152,7 +152,7 @@ def test_node_of_another_cluster_is_refused_and_keeps_its_data(make_cluster: Cal
     ours.nodes[1].wait_for_line("cannot connect to node 3 .*different cluster")
     ours.nodes[1].wait_for_line("refusing node 3")
     assert not misplaced.ready()
-    assert "cluster ID mismatch" in misplaced.get("/trouble")[0]["what"]
+    assert "cluster ID mismatch" in misplaced.get("/diagnostics")[0]["problem"]
     new |= write_keys(ours, "later", 1)
     assert not local_keys(misplaced) & new
 
@@ -177,10 +177,10 @@ def test_node_that_formed_its_own_cluster_refuses_keys(make_cluster: Callable[..
     assert not node.ready()
     with node.client() as client:
         for command in "SET key 1", "GET key", "SET any:key 1", "FLUSHALL", "EVAL redis.call('set','key',1) 0":
-            with pytest.raises(redis.RedisError, match="belongs to another cluster"):
+            with pytest.raises(redis.RedisError, match="belongs to a different cluster"):
                 client.execute_command(*command.split())
 
-    assert "move the directory away" in node.get("/trouble")[0]["do"]
+    assert "move the directory away" in node.get("/diagnostics")[0]["advice"]
     node.stop()
     node.data.rename(node.data.with_suffix(".moved"))
     node.start()
@@ -268,7 +268,7 @@ def test_unusable_directory_is_refused_untouched(tmp_path: Path, damage: str) ->
     text = f"data: {data}\npeer_secret: a secret of all nodes\n{single_node_cluster(data, 1)}"
     settings = load_settings(text=text, environ={}).settings
     assert settings is not None
-    node_record.save(data, replace(identity(settings), joined=True))
+    node_record.save(data, replace(load_identity(settings), joined=True))
     (data / node_record.SERVER_ID_FILE).write_text("1".zfill(40))
     cause, reason = DAMAGE[damage]
     cause(data)

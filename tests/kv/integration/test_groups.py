@@ -111,7 +111,7 @@ def test_one_slot_at_a_time(cluster: KvCluster, client: "RedisCluster") -> None:
         pipe.get("{a}2")
         assert pipe.execute() == [2, "2"]
     assert client.eval("return redis.call('incrby', KEYS[1], ARGV[1])", 1, "{a}1", 5) == 7
-    with pytest.raises(redis.ResponseError, match="another slot"):
+    with pytest.raises(redis.ResponseError, match="outside the slot"):
         client.eval("return redis.call('get', 'b')", 1, "{a}1")
 
 
@@ -146,7 +146,7 @@ def test_levels(cluster: KvCluster, client: "RedisCluster") -> None:
         for level in ("lease", "linearizable"):
             here.execute_command("CONSISTENCY", "READ", level, "WRITE", "flushed")
             assert here.get("k") == "99"
-        with pytest.raises(redis.ResponseError, match="say READ"):
+        with pytest.raises(redis.ResponseError, match="expected READ"):
             here.execute_command("CONSISTENCY", "READ", "quickly")
 
 

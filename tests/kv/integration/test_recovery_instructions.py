@@ -24,7 +24,7 @@ pytestmark = pytest.mark.full
 
 SMALL = "limits: {request: 128KB, segment: 1MB}\n"
 SECRET = "peer_secret: a secret of all nodes\n"
-COUNTERS = "available: [{prefix: 'cart:', kind: counter}]\n"
+COUNTERS = "leaderless: [{prefix: 'cart:', kind: counter}]\n"
 FILLER = "f" * 60_000
 ARCHIVE = Path(__file__).parents[1] / "data" / "cluster_without_id.tar.xz"
 """Written by the last version without cluster IDs: `data` of a one-node cluster, and its `backup`."""
@@ -54,7 +54,9 @@ def new_cluster_settings(data: Path) -> str:
 
 
 def wait_for_advice(node: KvProcess, what: str, do: str) -> None:
-    eventually(lambda: any(what in one["what"] and do in one["do"] for one in node.get("/trouble")), what, 60)
+    eventually(
+        lambda: any(what in one["problem"] and do in one["advice"] for one in node.get("/diagnostics")), what, 60
+    )
 
 
 def test_cluster_from_before_cluster_ids_moves_by_backup_and_restore(make: Make, tmp_path: Path) -> None:
@@ -118,12 +120,12 @@ def test_interrupted_restore_starts_again(make: Make, tmp_path: Path, capsys: An
 
     target = make(SMALL.replace("}", ", memory: 1MB}"))
     assert kv("restore", backup, "--port", target.port) == 1
-    [setting] = re.findall("give each node (.*) under `available`", capsys.readouterr().err)
+    [setting] = re.findall("give each node (.*) under `leaderless`", capsys.readouterr().err)
     target.stop()
-    target.file.write_text(target.file.read_text() + f"available: [{setting}]\n")
+    target.file.write_text(target.file.read_text() + f"leaderless: [{setting}]\n")
     target.start()
     assert kv("restore", backup, "--port", target.port) == 1, "the memory limit interrupts it"
-    wait_for_advice(target, "of limits.memory", "Raise it")
+    wait_for_advice(target, "of limits.memory", "Raise the limit")
     target.stop()
     target.file.write_text(target.file.read_text().replace(", memory: 1MB", ", memory: 100MB"))
     target.start()
@@ -151,7 +153,7 @@ def test_writes_resume_when_keys_are_removed_at_the_memory_limit(make: Make, com
         wait_for_advice(node, "of limits.memory", "delete keys")
         for key in client.keys("*"):
             client.execute_command(*command.format(key).split())
-        eventually(lambda: not node.get("/trouble"))
+        eventually(lambda: not node.get("/diagnostics"))
         assert client.set("again", FILLER)
 
 
@@ -179,13 +181,13 @@ def test_failed_snapshot_and_repair_succeed_once_the_disk_has_room(make: Make, t
                 client.set("lost", "this record gets damaged")
                 eventually((disk.path / "spare.tmp").exists, "the log's reserve")
                 disk.fill()
-                with pytest.raises(redis.ResponseError, match="could not be written"):
+                with pytest.raises(redis.ResponseError, match="cannot write the snapshot"):
                     client.save()
                 assert "No space left" in kv_command("backup", tmp_path / "backup", "--port", node.port).stdout
-                wait_for_advice(node, "copy of all keys failed", "no room")
+                wait_for_advice(node, "last snapshot failed", "no room")
                 disk.free()
                 client.save()
-                eventually(lambda: not node.get("/trouble"))
+                eventually(lambda: not node.get("/diagnostics"))
             node.stop()
 
             flip_byte(disk.path, "*.copy", b"this record")

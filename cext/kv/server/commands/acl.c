@@ -3,7 +3,10 @@
 #include <string.h>
 #include <sys/random.h>
 
-#include "kv/server/internal.h"
+#include "admin.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
 
 #define ONE_USER \
     "ERR ACL users cannot be changed: the only user is 'default', whose password is set in the configuration"

@@ -15,7 +15,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "admin.h"
+#include "kv/cluster/leaderless.h"
+#include "kv/cluster/routing.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "kv/snapshot/snapshot.h"
 
 #define CHUNK_MAX (256u << 10)
 

@@ -7,7 +7,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "blocking.h"
+#include "consistency.h"
+#include "kv/cluster/routing.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "wait.h"
 
 #define ARGS_MAX 65536u /* Maximum size of a blocked command, which is logged again on every retry. */
 #define KEYS_MAX 64u    /* Maximum number of keys examined per command. */

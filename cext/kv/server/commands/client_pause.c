@@ -1,6 +1,8 @@
 /* CLIENT PAUSE holds all keyspace commands, or only writes. Server commands such as PING, INFO and CLIENT UNPAUSE still
  * run, so that operators can inspect a paused server. The housekeeping timer resumes the held clients. */
-#include "kv/server/internal.h"
+#include "admin.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
 
 bool kvs_is_paused(server *s, const fc_command *command)
 {

@@ -3,7 +3,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "kv/cluster/peers.h"
+#include "kv/cluster/routing.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
 
 #define LAST_SLOT (FC_CRC16_SLOTS - 1)
 
@@ -15,7 +19,7 @@ static void put_pair(fc_resp_out *out, const char *name, int64_t value)
 
 static const char *host_of(const node_view *n) { return n->host ? n->host : "127.0.0.1"; }
 
-/* --- topology */
+/* --- topology ----------------------------------------------------------------------------------------------------- */
 
 /* A group as it is reported to clients: the leader first, then the other replicas. */
 typedef struct group_view {
@@ -79,7 +83,7 @@ static uint64_t epoch_of(const server *s)
     return epoch;
 }
 
-/* --- replies */
+/* --- replies ------------------------------------------------------------------------------------------------------ */
 
 static void put_info(server *s)
 {
@@ -239,7 +243,7 @@ static void put_shards(server *s)
     }
 }
 
-/* --- keys of a slot */
+/* --- keys of a slot ----------------------------------------------------------------------------------------------- */
 
 typedef struct slot_keys {
     uint32_t slot;

@@ -2,9 +2,12 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "admin.h"
 #include "fc/base/glob.h"
 #include "fc/net/accept.h"
-#include "kv/server/internal.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
 
 typedef struct option {
     const char *name;

@@ -3,7 +3,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "admin.h"
+#include "blocking.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "pubsub.h"
+#include "transaction.h"
 
 /* Compares in constant time for a given password length. */
 static bool is_password(const server *s, fc_slice user, fc_slice password)

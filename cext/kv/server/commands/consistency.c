@@ -5,7 +5,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "consistency.h"
+#include "kv/cluster/routing.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "once.h"
 
 static const char *const READS[] = {"linearizable", "lease", "session", "any"};
 static const char *const WRITES[] = {"flushed", "quorum", "local"};

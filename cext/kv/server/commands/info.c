@@ -7,7 +7,12 @@
 #include <sys/utsname.h>
 #include <unistd.h>
 
-#include "kv/server/internal.h"
+#include "admin.h"
+#include "kv/cluster/peers.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "wait.h"
 
 void kvs_info_append(info_buffer *t, const char *format, ...)
 {

@@ -3,8 +3,12 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "admin.h"
 #include "fc/base/glob.h"
-#include "kv/server/internal.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "once.h"
 
 #define COMMANDS_MAX 512u
 #define KEYS_MAX 1024u

@@ -3,7 +3,10 @@
 #include <stdio.h>
 #include <unistd.h>
 
-#include "kv/server/internal.h"
+#include "admin.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
 
 memory_usage kvs_memory_usage(server *s)
 {

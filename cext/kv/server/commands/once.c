@@ -6,7 +6,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "kv/cluster/leaderless.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "once.h"
 
 #define REPLY_MAX (64u << 20)
 

@@ -7,7 +7,9 @@
 #include <ctype.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "admin.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
 
 typedef struct argument {
     fc_slice token, value; /* `value` is a word, or the text between a pair of brackets. */

@@ -4,7 +4,15 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kv/server/internal.h"
+#include "blocking.h"
+#include "consistency.h"
+#include "kv/cluster/routing.h"
+#include "kv/server/capacity.h"
+#include "kv/server/dispatch.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "transaction.h"
+#include "wait.h"
 
 void kvs_transaction_end(client *c)
 {

@@ -1,7 +1,9 @@
 /* WAIT: blocks until enough replicas have received the connection's writes. */
 #include <stdlib.h>
 
-#include "kv/server/internal.h"
+#include "kv/server/reply.h"
+#include "kv/server/server.h"
+#include "wait.h"
 
 typedef struct wait_point { /* The log index that the replicas of a group must reach. */
     uint32_t number;

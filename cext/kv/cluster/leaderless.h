@@ -1,0 +1,29 @@
+/* Commands on leaderless keys (leaderless.c), and prefixes that are rejected (prefix_policy.c). */
+#ifndef FC_KV_CLUSTER_LEADERLESS_H
+#define FC_KV_CLUSTER_LEADERLESS_H
+
+#include "kv/server/server.h"
+
+typedef struct leaderless_state leaderless_state;
+
+int kvs_leaderless_open(server *s, fc_kv_trouble *diagnostic);
+bool kvs_leaderless_is_full(const server *s);
+int kvs_leaderless_start(server *s);
+/* Replies to all pending commands and closes the store. Returns 0 or a disk error. */
+int kvs_leaderless_stop(server *s);
+void kvs_leaderless_free(server *s);
+/* Returns whether no client is waiting for a leaderless command. */
+bool kvs_leaderless_is_idle(const server *s);
+/* Returns the store of leaderless keys, or NULL if it is not configured or is closed. */
+fc_available *kvs_leaderless_store(const server *s);
+fc_available_stats kvs_leaderless_stats(const server *s);
+/* Returns whether a request names a leaderless key. `command` is NULL if it is unknown. REQUIRES: s->leaderless. */
+bool kvs_has_leaderless_key(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Runs a command on leaderless keys. Returns false if the client must wait. */
+bool kvs_leaderless_run(client *c, const fc_slice *args, uint32_t argc);
+void kvs_leaderless_receive(server *s, uint64_t from, fc_slice text);
+
+/* Return the error for a request with a key under a refused prefix, or NULL. `command` is NULL if it is unknown. */
+const char *kvs_find_prefix_error(const server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
+
+#endif

@@ -1,0 +1,52 @@
+/* The other nodes of the cluster, and the messages exchanged with them outside the Raft log. */
+#ifndef FC_KV_CLUSTER_PEERS_H
+#define FC_KV_CLUSTER_PEERS_H
+
+#include "kv/server/clock.h"
+
+/* A node as it is reported to clients. */
+typedef struct node_view {
+    uint64_t id;
+    char name[41];
+    const char *host; /* NULL means the address that the client connected to. */
+    uint16_t port;    /* Client port; 0 if not known yet. */
+    bool is_self, up;
+    uint32_t leader_count, replica_count; /* Numbers of data groups that the node leads and hosts. */
+} node_view;
+
+/* The client address and clock that a peer has announced. */
+typedef struct peer_info {
+    uint64_t id;
+    uint16_t port;
+    char host[FC_KV_HOST_MAX];
+    peer_clock clock;
+} peer_info;
+
+#define PEERS_MAX 128u
+
+/* Sets *all to the known nodes, this one first, and returns their number. The array is valid until the next call. */
+uint32_t kvs_list_nodes(server *s, const node_view **all);
+const peer_info *kvs_peers_find(const server *s, uint64_t id);
+void kvs_peers_remove(server *s, uint64_t id);
+void kvs_peers_tick(server *s);
+/* Announces the groups that this node leads to its peers at the end of the loop iteration. */
+void kvs_peers_schedule_announce(server *s);
+void kvs_peers_on_announce(fc_loop *loop, fc_task *task);
+void kvs_peers_receive(void *owner, uint64_t from, fc_slice text);
+
+/* The first byte of a peer message. */
+typedef enum peer_message_type {
+    PEER_ADDRESS = 1,
+    PEER_PUBLISH,
+    PEER_SPUBLISH,
+    PEER_LEADERSHIP,
+    PEER_AGENT,
+    PEER_LEADERLESS,
+    PEER_CLOCK,
+} peer_message_type;
+/* Sends a message to node `to`, or to all connected nodes if `to` is 0. */
+void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice text);
+/* Forwards a Pub/Sub message to all connected nodes. */
+void kvs_peers_publish(server *s, bool shard, fc_slice channel, fc_slice text);
+
+#endif

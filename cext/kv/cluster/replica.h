@@ -1,0 +1,44 @@
+/* The Raft replica of a shard (replica.c), and replica checksums (checksum.c). */
+#ifndef FC_KV_CLUSTER_REPLICA_H
+#define FC_KV_CLUSTER_REPLICA_H
+
+#include "kv/server/log.h"
+
+/* This node's replica of a Raft group. */
+typedef struct replica {
+    kv_log log;
+    fc_raft_group *group;               /* NULL until the group is opened. */
+    uint64_t leader;                    /* 0 if unknown. */
+    uint64_t leader_lost_ms;            /* Loop time since which no leader has been known. */
+    bool is_leader;                     /* This node is the leader and has applied all entries of earlier terms. */
+    uint64_t rounds;                    /* ReadIndex rounds started so far. */
+    uint64_t first_round;               /* The round whose completion lets a new leader serve clients. */
+    struct snapshot_receiver *receiver; /* The snapshot being received from the leader, or NULL. */
+} replica;
+
+/* Opens the Raft host that all groups share. */
+int kvs_open_raft_host(server *s, fc_kv_trouble *diagnostic);
+/* Opens the shard's Raft group. Returns 0 or an error of fc_raft_group_open. */
+int kvs_replica_open(shard *sh, const fc_raft_members *initial_members);
+/* Retries proposing the waiting batches. Called periodically. */
+void kvs_replica_tick(shard *sh);
+/* Fails all pending commands after the Raft host has stopped. */
+void kvs_replica_stop(shard *sh);
+/* Discards the group's Raft state after this node has been removed from the group. */
+void kvs_replica_drop(shard *sh);
+bool kvs_replica_is_electing(const shard *sh);
+
+void kvs_notify_metadata_changed(server *s);
+
+typedef struct replica_checksum {
+    /* Index of this leader's last checksum request. No later write may be applied before it. */
+    uint64_t proposed_index;
+    uint64_t running_index; /* Index of the checksum being computed, or 0. */
+    uint64_t index, value;  /* The latest result. */
+} replica_checksum;
+
+/* Starts a checksum if the entry that was just applied requests one. */
+void kvs_checksum_if_requested(shard *sh, const fc_raft_committed_entry *e);
+void kvs_checksum_cancel(shard *sh);
+
+#endif

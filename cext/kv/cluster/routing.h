@@ -1,0 +1,64 @@
+/* Routing of commands to one shard or node (routing.c), or to all local shards (cross_shard.c). */
+#ifndef FC_KV_CLUSTER_ROUTING_H
+#define FC_KV_CLUSTER_ROUTING_H
+
+#include "kv/server/server.h"
+
+/* The routing table entry of a group. */
+typedef struct slot_group {
+    uint16_t first, last;
+    uint8_t replica_count; /* 0 if the group does not exist. */
+    uint64_t replicas[FC_KV_HOLDERS_MAX];
+    uint64_t leader, term; /* As last announced by the leader; 0 if unknown. */
+} slot_group;
+
+typedef struct route {
+    uint32_t slot;     /* NO_SLOT if the command has no keys. */
+    shard *shard;      /* NULL if this node has no replica of the slot. */
+    const char *error; /* The error reply if the command cannot be routed, or NULL. */
+} route;
+
+/* Sets *slot to the hash slot of a command's keys, or to NO_SLOT if it has no keys or invalid arguments. Returns false
+ * if the keys are in different slots. */
+bool kvs_slot_of_keys(const fc_command *command, const fc_slice *args, uint32_t argc, uint32_t *slot);
+route kvs_route_command(client *c, const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Returns the local shard of a slot, or NULL if this node has no replica of it. */
+shard *kvs_shard_of_slot(const server *s, uint32_t slot);
+/* Returns any shard that this node leads, or NULL. Used for commands without keys. */
+shard *kvs_shard_any(const server *s);
+/* Returns the slot of a batched command, or of the first key in a transaction. */
+uint32_t kvs_slot_of_batch(server *s, const batch *b, const item *it);
+
+typedef enum exec_mode {
+    EXEC_LOCAL,    /* Execute immediately on local state. */
+    EXEC_VIA_LOG,  /* Execute after a commit or a ReadIndex round. */
+    EXEC_WAIT,     /* Hold the client and decide later. */
+    EXEC_REDIRECT, /* Redirect the client to another node. */
+} exec_mode;
+
+/* Decides how a cluster node handles a command for `sh`, which is NULL if there is no local replica. */
+exec_mode kvs_cluster_exec_mode(client *c, const shard *sh, bool writes, fc_kv_read read);
+/* Returns the MOVED, TRYAGAIN or CLUSTERDOWN error for a slot. The string is valid until the next call. */
+const char *kvs_redirect_error(server *s, uint32_t slot);
+/* Returns the last known leader of a group, or 0. */
+uint64_t kvs_leader_of(const server *s, uint32_t number);
+
+static inline shard *shard_of_key(const server *s, fc_slice key)
+{
+    return FC_LIKELY(s->standalone != NULL) ? s->standalone : kvs_shard_of_slot(s, fc_crc16_slot(key.p, key.n));
+}
+
+static inline exec_mode exec_mode_of(client *c, const shard *sh, bool writes, fc_kv_read read)
+{
+    if (FC_UNLIKELY(c->s->host != NULL))
+        return kvs_cluster_exec_mode(c, sh, writes, read);
+    return writes && sh->log ? EXEC_VIA_LOG : EXEC_LOCAL;
+}
+
+/* Runs a whole-keyspace command on all shards that this node serves. Returns false if the client must wait. */
+bool kvs_run_cross_shard(client *c, const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Handles one shard's reply to a cross-shard write, at offset `from` of server.out. Returns true for the last part,
+ * whose reply is sent for the whole command. */
+bool kvs_cross_shard_part_done(client *c, size_t from);
+
+#endif

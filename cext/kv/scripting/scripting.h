@@ -1,0 +1,23 @@
+/* The interface of Lua scripting to the rest of the server. */
+#ifndef FC_KV_SCRIPTING_SCRIPTING_H
+#define FC_KV_SCRIPTING_SCRIPTING_H
+
+#include "kv/server/server.h"
+
+typedef struct scripts scripts;
+
+extern const fc_command kvs_eval_command, kvs_evalsha_command, kvs_eval_ro_command, kvs_evalsha_ro_command;
+/* Runs a batch with scripts, and fills `output` with their results. kvs_shard_scripts_done follows, from inside this
+ * call or later. Returns false if there is no memory. REQUIRES: all of the shard's entries are applied, and
+ * !s->scripting. */
+bool kvs_scripts_start(shard *sh, const batch *input, batch *output);
+/* Discards the shard's running scripts and their output, if there are any. */
+void kvs_scripts_cancel(shard *sh);
+/* Returns whether the command must wait for the running script. */
+bool kvs_script_blocks(const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Returns the BUSY error for a command that a script holds up, or NULL while the command should keep waiting. REQUIRES:
+ * s->scripting. */
+const char *kvs_script_busy_error(const server *s);
+void kvs_scripts_free(scripts *x);
+
+#endif

@@ -1,0 +1,22 @@
+/* Blocking clients on keys, and retrying their commands. */
+#ifndef FC_KV_SERVER_COMMANDS_BLOCKING_H
+#define FC_KV_SERVER_COMMANDS_BLOCKING_H
+
+#include "kv/server/server.h"
+
+/* Blocks the client on the keys of a command that found no data. */
+void kvs_block_client(client *c, shard *sh, const fc_command *command, fc_slice *args, uint32_t argc);
+/* Returns whether none of a blocking command's keys exist. Such a command changes nothing and need not be logged. */
+bool kvs_keys_missing(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc);
+/* Handles the result of retrying a blocked client's command. */
+void kvs_blocked_retry_done(client *c, bool served);
+/* Unblocks the client and replies with `error`, or with the timeout reply if `error` is NULL. */
+void kvs_unblock_client(client *c, const char *error);
+void kvs_unblock_all(const shard *sh, const char *error);
+void kvs_clear_blocked(client *c);
+/* Queues retries for the clients that are blocked on the keys of a write that was just batched. The retries share the
+ * write's log entry, which saves a second commit. */
+void kvs_retry_blocked(server *s, const fc_command *command, const fc_slice *args, uint32_t argc);
+void kvs_on_key_ready(void *owner, fc_slice key);
+
+#endif

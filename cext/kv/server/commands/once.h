@@ -1,0 +1,43 @@
+/* ONCE, and command inspection that also covers the command that it wraps. */
+#ifndef FC_KV_SERVER_COMMANDS_ONCE_H
+#define FC_KV_SERVER_COMMANDS_ONCE_H
+
+#include "kv/server/dispatch.h"
+
+extern const fc_command kvs_once_command;
+static inline bool may_be_costly(const fc_command *c)
+{
+    return (c->flags & FC_COMMAND_COSTLY) || c == &kvs_once_command;
+}
+/* Like fc_command_keys, but also finds the keys of a command wrapped in ONCE. */
+int kvs_command_keys(const fc_command *c, const fc_slice *args, uint32_t argc, uint32_t *at, uint32_t capacity);
+/* Returns whether the command has at most one key, always at position first_key. */
+static inline bool has_fixed_key(const fc_command *c)
+{
+    return c->first_key == c->last_key && !c->count_at && !c->key_behind && !c->keys_behind && c != &kvs_once_command;
+}
+const char *kvs_once_validate(const server *s, const fc_slice *args, uint32_t argc); /* The error, or NULL if valid. */
+void kvs_once_run(shard *sh, const fc_slice *args, uint32_t argc, const fc_call *call);
+
+#define ONCE_INNER 3u /* the position of the wrapped command among the arguments */
+#define ONCE_PREFIX "fastcore:once:"
+#define ONCE_TOKEN_MAX 512u
+
+/* The SET command that stores a reply under its token. */
+typedef struct once_record {
+    char key[sizeof ONCE_PREFIX + ONCE_TOKEN_MAX];
+    fc_slice args[5];
+} once_record;
+
+void kvs_once_record_reply(once_record *record, const fc_slice *args, fc_slice reply);
+/* Replies with what is stored under the token. Returns false if nothing is. */
+bool kvs_once_put_stored_reply(shard *sh, const fc_slice *args, uint64_t now_ms);
+
+static inline bool needs_interpreter(const fc_command *c, const fc_slice *args)
+{
+    if (FC_UNLIKELY(c == &kvs_once_command))
+        c = kvs_command_find(args[ONCE_INNER]);
+    return c && (c->flags & FC_COMMAND_SCRIPT);
+}
+
+#endif

@@ -1,0 +1,16 @@
+/* Pub/Sub subscriptions and local message delivery. */
+#ifndef FC_KV_SERVER_COMMANDS_PUBSUB_H
+#define FC_KV_SERVER_COMMANDS_PUBSUB_H
+
+#include "kv/server/server.h"
+
+uint32_t kvs_subscription_count(const client *c);
+/* Delivers a message to local subscribers and returns their number. */
+uint32_t kvs_pubsub_publish(server *s, fc_slice channel, fc_slice text);
+/* The number that kvs_pubsub_publish or kvs_pubsub_publish_shard would return. */
+uint32_t kvs_pubsub_count_receivers(server *s, bool sharded, fc_slice channel);
+void kvs_unsubscribe_all(client *c);
+
+uint32_t kvs_pubsub_publish_shard(server *s, fc_slice channel, fc_slice text);
+
+#endif

@@ -1,0 +1,15 @@
+/* The MULTI and WATCH state of clients. */
+#ifndef FC_KV_SERVER_COMMANDS_TRANSACTION_H
+#define FC_KV_SERVER_COMMANDS_TRANSACTION_H
+
+#include "kv/server/server.h"
+
+/* Queues a command in the client's transaction and replies. Always returns true. */
+bool kvs_transaction_queue(client *c, const fc_command *command, const fc_slice *args, uint32_t argc);
+void kvs_transaction_end(client *c);
+void kvs_unwatch_all(client *c);
+/* Returns whether the watched keys encoded at *p still have their recorded versions. Advances *p, or sets it to NULL if
+ * the data is malformed. */
+bool kvs_watches_unchanged(shard *sh, const char **p, const char *end, uint64_t now_ms);
+
+#endif

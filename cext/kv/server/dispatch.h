@@ -1,0 +1,62 @@
+/* Command tables, command lookup and dispatch. */
+#ifndef FC_KV_SERVER_DISPATCH_H
+#define FC_KV_SERVER_DISPATCH_H
+
+#include "server.h"
+
+/* A command that the server implements instead of the keyspace. `run` appends its reply, if any, to server.out. */
+typedef struct server_command {
+    fc_command c;
+    void (*run)(client *c, const fc_slice *args, uint32_t argc);
+    /* Optional. Polled until it returns false; then the command runs. */
+    bool (*must_wait)(client *c, const fc_slice *args);
+    uint8_t flags;
+    const char *subcommands; /* The syntax of each subcommand, one per line, for HELP. NULL if there are none. */
+} server_command;
+
+/* server_command.flags */
+enum {
+    CMD_NO_AUTH = 1,    /* Allowed before AUTH. */
+    CMD_NOT_QUEUED = 2, /* Runs immediately inside MULTI. */
+    CMD_PUBSUB_OK = 4,  /* Allowed for RESP2 subscribers. */
+    CMD_BATCHABLE = 16, /* Joins the batch of the client's earlier writes instead of holding the client. */
+};
+
+extern const server_command kvs_connection_commands[], kvs_transaction_commands[], kvs_pubsub_commands[],
+    kvs_introspection_commands[], kvs_config_commands[], kvs_admin_commands[], kvs_slowlog_commands[],
+    kvs_cluster_commands[], kvs_script_commands[], kvs_consistency_commands[], kvs_acl_commands[],
+    kvs_backup_commands[];
+/* Handlers for those subcommands of keyspace commands that take no key, such as MEMORY STATS. */
+extern const server_command kvs_keyless_commands[];
+const server_command *kvs_find_keyless(const fc_command *c); /* Returns NULL if there is no such handler. */
+
+const fc_command *kvs_command_find(fc_slice name);
+static inline bool has_arity(const fc_command *c, uint32_t argc)
+{
+    return c->arity >= 0 ? argc == (uint32_t)c->arity : argc >= (uint32_t)-c->arity;
+}
+/* Fills `to` with all commands, keyspace commands first, and returns their number. */
+uint32_t kvs_list_commands(const fc_command **to, uint32_t capacity);
+static inline const server_command *as_server_command(const fc_command *c)
+{
+    return !c || c->run ? NULL : FC_CONTAINER_OF(c, server_command, c);
+}
+/* Handles the request that was parsed last. Returns false if it must wait, in which case it is not consumed. */
+bool kvs_handle_request(client *c);
+/* Adds a command to the shard's open batch, or replies with an OOM error. Returns false if the command must be retried
+ * because too much work is pending. */
+bool kvs_enqueue_command(client *c, shard *sh, const fc_command *command, item_kind kind, const fc_slice *args,
+                         uint32_t argc, fc_kv_write write);
+/* A monotonic clock that is cheap to read and advances in steps of a few milliseconds. */
+uint64_t kvs_coarse_ns(void);
+/* Starts timing the next command. */
+void kvs_start_timing(server *s);
+/* Charges the elapsed time to `command`, and returns whether it reached the SLOWLOG threshold. */
+bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us);
+/* Returns server.args with capacity for `argc` arguments, or NULL if memory is exhausted. */
+fc_slice *kvs_reserve_args(server *s, uint32_t argc);
+
+/* Like fc_keyspace_run, but also handles ONCE. Appends the reply to server.out. */
+int kvs_run_command(shard *sh, const fc_command *command, const fc_slice *args, uint32_t argc, const fc_call *call);
+
+#endif

@@ -1,0 +1,39 @@
+/* The interface between a shard and its log, which is either a local write-ahead log or a Raft group. */
+#ifndef FC_KV_SERVER_LOG_H
+#define FC_KV_SERVER_LOG_H
+
+#include "batch.h"
+#include "fc/raft/raft_host.h"
+#include "fc/storage/wal.h"
+
+#define KV_RECORD 1 /* The record type of log entries in fc/storage/wal.h. */
+
+/* Orders and persists writes. Entries are committed in the order in which they were proposed. */
+typedef struct kv_log kv_log;
+enum {
+    PROPOSE_URGENT = FC_RAFT_URGENT,     /* The entry only frees space, so it is accepted on a full disk. */
+    PROPOSE_UNFLUSHED = FC_RAFT_UNSYNCED /* The entry may be committed before it is synced. */
+};
+typedef struct kv_log_ops {
+    /* Appends an entry with PROPOSE_* flags. On success, returns 0 and sets *position; kvs_shard_commit or
+     * kvs_shard_fail_proposed is called later, never from within this call.
+     *
+     * -ENOSPC and -EMSGSIZE reject only this entry, -EAGAIN means retry later, and -EREMOTE means that this node is not
+     * the leader. Any other error is permanent. */
+    int (*propose)(kv_log *l, fc_slice entry, uint32_t flags, uint64_t *position);
+    /* Starts a ReadIndex round, whose completion is reported to kvs_shard_confirm_reads. Returns 0, -EREMOTE or
+     * -ENOMEM. NULL for a log whose local state is always current. */
+    int (*read_index)(kv_log *l, uint64_t *round);
+    void (*request_commit)(kv_log *l, uint64_t position); /* Asks for `position` to be committed soon. */
+    void (*compact)(kv_log *l, uint64_t position);        /* Discards the entries that a snapshot covers. */
+    int (*finish)(kv_log *l); /* Blocks until all entries are committed. Returns 0 or an error. */
+    void (*free)(kv_log *l);
+} kv_log_ops;
+struct kv_log {
+    const kv_log_ops *ops;
+};
+
+/* Creates a log whose entries are committed once `wal` has synced them. Returns NULL on failure. */
+kv_log *kvs_standalone_log_new(shard *sh, fc_wal *wal);
+
+#endif

@@ -1,0 +1,12 @@
+/* CPU cache prefetching of the keys of upcoming commands. */
+#ifndef FC_KV_SERVER_PREFETCH_H
+#define FC_KV_SERVER_PREFETCH_H
+
+#include "server.h"
+
+/* Prefetches the keys of the first few RESP requests at `p`. Returns the number of bytes examined. */
+size_t kvs_prefetch_requests(const server *s, const char *p, size_t n);
+/* Prefetches the keys of the first few log entry commands at `p`. Returns the end of those commands. */
+const char *kvs_prefetch_entry(const shard *sh, const char *p, const char *end);
+
+#endif

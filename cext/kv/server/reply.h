@@ -1,0 +1,35 @@
+/* Helpers with which commands parse arguments and write replies. */
+#ifndef FC_KV_SERVER_REPLY_H
+#define FC_KV_SERVER_REPLY_H
+
+#include "fc/kv/args.h"
+#include "server.h"
+
+#define PUT_RAW(out, literal) fc_resp_put_raw((out), (literal), sizeof(literal) - 1)
+#define PUT_ERROR(out, literal) fc_resp_put_error((out), (literal), sizeof(literal) - 1)
+#define PUT_OK(out) PUT_RAW((out), "+OK\r\n")
+#define PUT_TEXT(out, literal) fc_resp_put_blob((out), (literal), sizeof(literal) - 1)
+
+/* Returns whether `out` starts with an OOM error. */
+static inline bool is_oom_error(const fc_resp_out *out) { return out->n >= 4 && memcmp(out->p, "-OOM", 4) == 0; }
+void kvs_reply_error(fc_resp_out *out, const char *format, ...) __attribute__((format(printf, 2, 3)));
+/* Replies that the subcommand is unknown or has the wrong number of arguments. */
+void kvs_reply_subcommand_error(client *c, const fc_slice *args);
+void kvs_reply_text(fc_resp_out *out, const char *text);
+static inline bool arg_is(fc_slice text, const char *word) { return fc_arg_is(text, word); }
+static inline bool arg_number(fc_slice text, int64_t *v) { return fc_arg_number(text, v); }
+
+void kvs_reply_null_array(fc_resp_out *out);
+
+/* Counts the error reply at offset `from` of server.out. `refused` means that the command did not run. `command` is
+ * NULL if it is unknown. */
+void kvs_count_error(server *s, const fc_command *command, size_t from, bool refused);
+
+/* Counts the reply at offset `from` of server.out if it is an error. */
+static inline void count_if_error(server *s, const fc_command *command, size_t from)
+{
+    if (s->out.n > from && FC_UNLIKELY(s->out.p[from] == FC_RESP_ERROR))
+        kvs_count_error(s, command, from, false);
+}
+
+#endif

@@ -1,0 +1,141 @@
+/* The state of a key-value server, shared by all of its components.
+ *
+ * A request passes through these files:
+ *
+ *     client.c     reads and parses it
+ *     dispatch.c   checks it, finds its shard, and either executes it or adds it to a batch
+ *     batch.c      encodes the batch as a log entry
+ *     shard.c      proposes the entry to the log (standalone_log.c or kv/cluster/replica.c)
+ *     apply.c      executes the committed entry and replies
+ *
+ * commands/ has the commands that need more than a keyspace. kv/cluster, kv/snapshot and kv/scripting have replication
+ * and routing, snapshots, and Lua scripting. */
+#ifndef FC_KV_SERVER_SERVER_H
+#define FC_KV_SERVER_SERVER_H
+
+#include <pthread.h>
+
+#include "client.h"
+#include "clock.h"
+#include "command_stats.h"
+#include "fc/base/crc16.h"
+#include "fc/base/hash.h"
+#include "kv/cluster/peers.h"
+#include "registry.h"
+#include "shard.h"
+
+#define HOUSEKEEPING_MS 100u   /* Interval of periodic maintenance. */
+#define REDIS_VERSION "7.0.15" /* The emulated Redis version. Clients use it to detect features. */
+
+typedef struct listener {
+    struct listener *next;
+    fc_io io;
+    server *s;
+    fc_securer *securer; /* NULL for connections without TLS. */
+    fc_timer retry;
+    fc_task free_task;
+} listener;
+
+struct fc_kvserver {
+    fc_loop *loop;
+    fc_disk *disk;
+    fc_kv_settings settings;
+    fc_kv_stats stats;
+    uint64_t started_ms; /* loop time */
+    char node[41];
+    /* Standalone only. Regenerated at every start, because the data may have been rolled back. */
+    char replication_id[41];
+
+    listener *listeners;
+    client *clients, *last_client;
+    client *current; /* The client whose command is running. */
+    client *held_first;
+    uint64_t next_id;
+
+    char *in;        /* Read buffer shared by the clients that have no buffered input. */
+    fc_resp_out out; /* Replies to the current client that have not been sent yet. */
+    fc_slice *args;
+    uint32_t args_max;
+
+    registry registries[REGISTRY_KINDS];
+    fc_hash_key hash_key;
+
+    const fc_command *get;
+    shard *scripting;   /* The shard in which a script is running or suspended, or NULL. */
+    uint64_t coarse_ns; /* Coarse clock reading at the end of the last command. */
+
+    shard *standalone;               /* The only shard of a standalone node; NULL in a cluster. */
+    shard *shards[FC_KV_GROUPS_MAX]; /* Indexed by group number. */
+    uint32_t shards_end;             /* One more than the highest shard number. */
+    batch *spares;                   /* Free list of empty batches. */
+    uint32_t spares_count;
+    uint64_t waiting_bytes;     /* Total size of all pending batches. */
+    uint32_t waiting_bytes_max; /* Above this limit, writers are held until waiting_bytes falls below half of it. */
+    fc_wal *wal;                /* NULL in a cluster. */
+    fc_raft_host *host;         /* NULL on a standalone node. */
+    struct slot_group *groups;  /* Routing table with FC_KV_GROUPS_MAX entries. */
+    uint16_t *group_of;         /* Group number of each slot; 0 if the slot is unassigned. */
+    peer_info peers[PEERS_MAX];
+    node_view node_views[PEERS_MAX + 1];
+    fc_grow peer_message; /* Scratch buffer for outgoing peer messages. */
+    fc_task announce;
+    uint64_t announced_ms;    /* When this node last announced its address. */
+    uint32_t announced_peers; /* Number of peers connected at announced_ms. */
+    uint64_t draining_ms;     /* Loop time at which draining began, or 0. */
+    bool stopped;
+    char redirect[FC_KV_HOST_MAX + 64];
+
+    bool over_memory;           /* All shards together exceed the memory limit. */
+    uint32_t snapshot_failures; /* Snapshots that could not be written. */
+    bool wrong_cluster;         /* Set by fc_kvserver_set_wrong_cluster. */
+    uint32_t refused_count;
+    fc_kv_prefix *refused;  /* Prefixes whose commands are rejected (fc_kvserver_set_prefixes). */
+    uint64_t full_until_ms; /* Loop time until which the disk is assumed to be full. */
+    node_clock clock;
+    uint64_t memory_capacity; /* bytes that keys may use before the process risks running out of memory */
+    uint64_t rng;
+
+    struct snapshot_writer *snapshot_writer; /* The snapshot being written, or NULL. */
+    uint32_t next_snapshot_shard;            /* Round-robin cursor over the shards. */
+    uint64_t last_snapshot_ms;               /* loop time of the start, or of the last snapshot */
+    uint64_t snapshot_retry_ms;              /* Monotonic time before which a failed snapshot is not retried. */
+    fc_timer housekeeping;
+    fc_timer checksum_timer;
+    uint64_t commands_before, commands_per_second;
+    counts counts;
+    uint64_t bytes_peak;      /* Peak memory used by keys and values. */
+    uint64_t paused_until_ms; /* End of CLIENT PAUSE, or 0. */
+    bool paused_all;          /* Reads are paused as well as writes. */
+
+    struct scripts *scripts;             /* NULL until the first script is loaded. */
+    struct leaderless_state *leaderless; /* NULL if no leaderless prefix is configured. */
+
+    struct slowlog_entry *slowlog; /* Ring buffer of SLOWLOG entries. */
+    uint32_t slowlog_next, slowlog_count;
+    uint64_t slowlog_id;
+};
+
+/* Returns a server without shards or a log, or NULL if memory is exhausted. */
+server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings);
+
+/* Returns the first shard whose number is at least `number`, or NULL. */
+static inline shard *shard_next(const server *s, uint32_t number)
+{
+    while (number < s->shards_end && !s->shards[number])
+        number++;
+    return number < s->shards_end ? s->shards[number] : NULL;
+}
+#define FOR_SHARDS(s, sh) for (shard *sh = shard_next(s, 0); sh; sh = shard_next(s, sh->number + 1))
+
+/* Return whether the log has recently refused an entry for lack of space. */
+static inline bool is_disk_full(const server *s)
+{
+    return FC_UNLIKELY(s->full_until_ms) && fc_loop_now_ms(s->loop) < s->full_until_ms;
+}
+
+void kvs_reset_stats(server *s); /* CONFIG RESETSTAT */
+
+/* Starts a thread with all signals blocked, so that the main thread handles them. Returns 0 or -errno. */
+int kvs_start_thread(pthread_t *thread, void *(*run)(void *), void *arg);
+
+#endif
