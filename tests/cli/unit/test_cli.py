@@ -82,7 +82,7 @@ def test_check_prints_every_error_with_its_line(tmp_path: Path, capsys: pytest.C
 @pytest.mark.parametrize(
     ("service", "wrong", "problem"),
     [
-        ("tasks", "data: var/tasks\nwail: 5s\n", ":2:1: wail: unknown key; did you mean wait?"),
+        ("tasks", "data: var/tasks\ntarget_wail: 5s\n", ":2:1: target_wail: unknown key; did you mean target_wait?"),
         ("realtime", "namespaces:\n  chat: {presense: true}\n", ":2:10: namespaces.chat.presense: unknown key"),
         (
             "kv",
@@ -107,7 +107,7 @@ def test_check_validates_the_config_of_the_selected_service(
         ("gateway", "workers", "Route"),
         ("tasks", "data", "Limits"),
         ("realtime", "namespaces", "ChannelOptions"),
-        ("kv", "data", "Copies"),
+        ("kv", "data", "Snapshot"),
     ],
 )
 def test_check_prints_the_json_schema(service: str, key: str, section: str, capsys: pytest.CaptureFixture[str]) -> None:

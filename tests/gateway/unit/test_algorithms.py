@@ -190,7 +190,7 @@ def test_a_set_gives_each_key_its_algorithm() -> None:
         # RFC 8725, 3.4: "For ECDH-ES and ECDSA: the point must be on the curve"
         ({"kty": "EC", "crv": "P-256", "x": b64(bytes(32)).decode(), "y": b64(b"\1" * 32).decode()}, "invalid EC key"),
         ({"kty": "EC", "crv": "P-256", "x": "AA", "y": "AA"}, "invalid EC key"),
-        ({"kty": "made-up"}, "no made-up key"),
+        ({"kty": "made-up"}, "invalid made-up key"),
         ("key", "must be a JSON object"),
     ],
 )

@@ -70,7 +70,7 @@ def test_what_is_right_has_no_problems() -> None:
         (f"api_keys: {{header: Cookie, keys: [{{sha256: '{DIGEST}', subject: a}}]}}", "a meaning of its own"),
         (
             f"api_keys: {{header: X-K, keys: [{{sha256: '{DIGEST}', subject: a}}, {{sha256: '{DIGEST}', subject: b}}]}}",
-            "duplicate key",
+            "this key stands here twice",
         ),
         (f"{{api_keys: {KEYS}, headers: {{Authorization: sub}}}}", "a meaning of its own"),
         (f"{{api_keys: {KEYS}, headers: {{X_Forwarded_For: sub}}}}", "a meaning of its own"),

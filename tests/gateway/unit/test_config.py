@@ -77,7 +77,7 @@ routes:
 """
     )
     expected = [
-        "1:28: listen[1]: 'x:99999': a port is",
+        "1:28: listen[1]: 'x:99999': the port must be",
         "2:1: control: 0.0.0.0:8080 is also a listen address",
         "2:1: control: 0.0.0.0:8080 can be reached from other machines",
         "3:1: worker: unknown key; did you mean workers?",

@@ -200,8 +200,8 @@ def test_a_changed_limit_has_another_scope() -> None:
 
 def test_limits_out_of_range(region: Region) -> None:
     for wrong, match in [
-        (Limit("a b", rate=1), "not a valid name"),
-        (Limit("", rate=1), "not a valid name"),
+        (Limit("a b", rate=1), "no name"),
+        (Limit("", rate=1), "no name"),
         (Limit("a", rate=1, by=("port",)), "nothing to count by"),
         (Limit("a", rate=1, by=("header",)), "nothing to count by"),
         (Limit("a", rate=1, by=("ip",) * 9), "at most 8 parts"),
