@@ -20,14 +20,14 @@ static struct sockaddr_in addresses[3];
 /* Opens single-member groups, so that this node leads all of them. */
 static void open_groups(fc_kvserver *s)
 {
-    fc_kv_place placements[GROUPS];
+    fc_kv_placement placements[GROUPS];
     uint32_t slots = 16384 / GROUPS;
     for (uint32_t i = 0; i < GROUPS; i++) {
-        placements[i] = (fc_kv_place){i + 1, (uint16_t)(i * slots), (uint16_t)(i * slots + slots - 1), {1}, 1};
+        placements[i] = (fc_kv_placement){i + 1, (uint16_t)(i * slots), (uint16_t)(i * slots + slots - 1), {1}, 1};
         if (fc_kvserver_open_group(s, i + 1, (const uint64_t[]){1}, 1))
             abort();
     }
-    if (fc_kvserver_place(s, placements, GROUPS))
+    if (fc_kvserver_set_placement(s, placements, GROUPS))
         abort();
 }
 
@@ -39,14 +39,14 @@ static void start(fc_kv_write write, uint64_t id, struct sockaddr_in *address)
                                .output_bytes = 1 << 20,
                                .memory_bytes = 16 << 20,
                                .segment_bytes = 8 << 20,
-                               .copy_log_bytes = 1 << 20,
-                               .copy_every_ms = 1000,
-                               .slow_us = 1,
-                               .slow_kept = 10,
+                               .snapshot_log_bytes = 1 << 20,
+                               .snapshot_interval_ms = 1000,
+                               .slowlog_threshold_us = 1,
+                               .slowlog_max_len = 10,
                                .id = id,
                                .secret = "heron",
                                .election_ms = 100};
-    fc_kv_trouble diagnostic;
+    fc_kv_diagnostic diagnostic;
     fc_kvserver *s;
     socklen_t n = sizeof *address;
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);

@@ -58,7 +58,7 @@ void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
     kvs_shard_free(sh);
 }
 
-uint32_t fc_kvserver_next_kept(const fc_kvserver *s, uint32_t from)
+uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from)
 {
     const shard *sh = shard_next(s, from);
     uint64_t logged = s->host ? fc_raft_host_next_group(s->host, from) : 0; /* The Raft host numbers groups from 1. */
@@ -68,25 +68,25 @@ uint32_t fc_kvserver_next_kept(const fc_kvserver *s, uint32_t from)
 
 /* --- placement ---------------------------------------------------------------------------------------------------- */
 
-int fc_kvserver_place(fc_kvserver *s, const fc_kv_place *placements, uint32_t count)
+int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements, uint32_t count)
 {
     if (!s->host)
         return -EINVAL;
     for (uint32_t i = 0; i < count; i++)
         if (!placements[i].number || placements[i].number >= FC_KV_GROUPS_MAX ||
             placements[i].first > placements[i].last || placements[i].last >= FC_CRC16_SLOTS ||
-            placements[i].holders_count > FC_KV_HOLDERS_MAX)
+            placements[i].replica_count > FC_KV_REPLICAS_MAX)
             return -EINVAL;
     for (uint32_t i = 0; i < FC_KV_GROUPS_MAX; i++)
         s->groups[i].replica_count = 0;
     memset(s->group_of, 0, FC_CRC16_SLOTS * sizeof *s->group_of);
     for (uint32_t i = 0; i < count; i++) {
-        const fc_kv_place *p = &placements[i];
+        const fc_kv_placement *p = &placements[i];
         slot_group *g = &s->groups[p->number];
         g->first = p->first;
         g->last = p->last;
-        g->replica_count = (uint8_t)p->holders_count;
-        memcpy(g->replicas, p->holders, sizeof g->replicas);
+        g->replica_count = (uint8_t)p->replica_count;
+        memcpy(g->replicas, p->replicas, sizeof g->replicas);
         for (uint32_t slot = p->first; slot <= p->last; slot++)
             s->group_of[slot] = (uint16_t)p->number;
     }
@@ -128,7 +128,7 @@ bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
                            .term = status.raft.term,
                            .members = *fc_raft_group_members(sh->replica.group),
                            .changing = status.changing,
-                           .decided = sh->committed,
+                           .committed = sh->committed,
                            .checksum_index = sh->checksum.index,
                            .checksum = sh->checksum.value,
                            .keys = keys.keys,
@@ -138,7 +138,7 @@ bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group)
     return true;
 }
 
-int fc_kvserver_change(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
+int fc_kvserver_change_members(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
 {
     shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
     return is_open(sh) ? fc_raft_group_change(sh->replica.group, members) : -ENOENT;
@@ -150,7 +150,7 @@ int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id)
     return is_open(sh) ? fc_raft_group_exclude(sh->replica.group, id) : -ENOENT;
 }
 
-int fc_kvserver_transfer(fc_kvserver *s, uint32_t number, uint64_t to)
+int fc_kvserver_transfer_leadership(fc_kvserver *s, uint32_t number, uint64_t to)
 {
     shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
     return is_open(sh) ? fc_raft_group_transfer(sh->replica.group, to) : -ENOENT;
@@ -176,7 +176,7 @@ void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uin
     shard *sh = number < FC_KV_GROUPS_MAX ? s->shards[number] : NULL;
     client *c = kvs_client_for_call(s, call);
     if (!c) {
-        call->answered(call, (fc_slice){no_memory, sizeof no_memory - 1});
+        call->on_reply(call, (fc_slice){no_memory, sizeof no_memory - 1});
         return;
     }
     const fc_command *command = fc_command_find(args[0]);
@@ -195,12 +195,12 @@ void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uin
 void kvs_notify_metadata_changed(server *s)
 {
     if (s->settings.ops)
-        s->settings.ops->document(s->settings.owner);
+        s->settings.ops->on_metadata_changed(s->settings.owner);
 }
 
-fc_slice fc_kvserver_document(fc_kvserver *s)
+fc_slice fc_kvserver_metadata(fc_kvserver *s)
 {
-    fc_slice value = {NULL, 0}, key = {FC_KV_DOCUMENT, sizeof FC_KV_DOCUMENT - 1};
+    fc_slice value = {NULL, 0}, key = {FC_KV_METADATA_KEY, sizeof FC_KV_METADATA_KEY - 1};
     if (s->host && s->shards[0])
         fc_keyspace_get(s->shards[0]->keyspace, key, kvs_clock_ms(s), &value);
     return value;

@@ -85,7 +85,7 @@ static void on_timer(fc_timer *timer, void *ctx)
     fc_loop_timer(loop, timer, fc_loop_now_ms(loop) + FC_AVAILABLE_TURN_MS);
 }
 
-int fc_kvserver_share(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
+int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
 {
     leaderless_state *x = s->leaderless;
     if (!x || !s->host || count > FC_AVAILABLE_NODES)
@@ -114,7 +114,7 @@ static fc_hash_key derive_key(const char *secret)
     return (fc_hash_key){hash[0], hash[1]};
 }
 
-int kvs_leaderless_open(server *s, fc_kv_trouble *diagnostic)
+int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic)
 {
     const fc_kv_settings *o = &s->settings;
     fc_available_trouble reason = {0};

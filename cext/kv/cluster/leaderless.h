@@ -6,7 +6,7 @@
 
 typedef struct leaderless_state leaderless_state;
 
-int kvs_leaderless_open(server *s, fc_kv_trouble *diagnostic);
+int kvs_leaderless_open(server *s, fc_kv_diagnostic *diagnostic);
 bool kvs_leaderless_is_full(const server *s);
 int kvs_leaderless_start(server *s);
 /* Replies to all pending commands and closes the store. Returns 0 or a disk error. */

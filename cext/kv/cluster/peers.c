@@ -189,7 +189,7 @@ void kvs_peers_send(server *s, peer_message_type type, uint64_t to, fc_slice tex
     send_buffer(s, to);
 }
 
-void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text) { kvs_peers_send(s, PEER_AGENT, to, text); }
+void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice text) { kvs_peers_send(s, PEER_AGENT, to, text); }
 
 /* --- receiving ---------------------------------------------------------------------------------------------------- */
 
@@ -262,7 +262,7 @@ void kvs_peers_receive(void *owner, uint64_t from, fc_slice text)
         break;
     case PEER_AGENT:
         if (s->settings.ops)
-            s->settings.ops->told(s->settings.owner, from, rest);
+            s->settings.ops->on_message(s->settings.owner, from, rest);
         break;
     case PEER_LEADERLESS:
         kvs_leaderless_receive(s, from, rest);

@@ -221,7 +221,7 @@ static const fc_raft_group_ops group_ops = {.apply = on_committed,
 
 /* --- lifecycle ---------------------------------------------------------------------------------------------------- */
 
-int kvs_open_raft_host(server *s, fc_kv_trouble *diagnostic)
+int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic)
 {
     fc_kv_settings *o = &s->settings;
     fc_raft_host_options options = {.id = o->id,

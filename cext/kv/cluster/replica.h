@@ -17,7 +17,7 @@ typedef struct replica {
 } replica;
 
 /* Opens the Raft host that all groups share. */
-int kvs_open_raft_host(server *s, fc_kv_trouble *diagnostic);
+int kvs_open_raft_host(server *s, fc_kv_diagnostic *diagnostic);
 /* Opens the shard's Raft group. Returns 0 or an error of fc_raft_group_open. */
 int kvs_replica_open(shard *sh, const fc_raft_members *initial_members);
 /* Retries proposing the waiting batches. Called periodically. */

@@ -8,7 +8,7 @@
 typedef struct slot_group {
     uint16_t first, last;
     uint8_t replica_count; /* 0 if the group does not exist. */
-    uint64_t replicas[FC_KV_HOLDERS_MAX];
+    uint64_t replicas[FC_KV_REPLICAS_MAX];
     uint64_t leader, term; /* As last announced by the leader; 0 if unknown. */
 } slot_group;
 

@@ -297,7 +297,7 @@ void kvs_client_deliver(client *c, size_t begin)
     size_t n = s->out.n - begin;
     s->out.n = begin;
     if (FC_UNLIKELY(c->call != NULL) && n)
-        c->call->answered(c->call, (fc_slice){s->out.p + begin, n});
+        c->call->on_reply(c->call, (fc_slice){s->out.p + begin, n});
     if (!n || c->conn.dead)
         return;
     const char *p = s->out.p + begin;

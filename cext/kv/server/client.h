@@ -86,7 +86,7 @@ struct client {
     uint32_t seen_capacity;
     uint64_t session_until_ms;   /* Deadline for this node to catch up with `seen`; 0 if it has caught up. */
     uint64_t written_groups;     /* for WAIT: bit (number % 64) of each group that may hold an uncommitted write */
-    bool writes_in_doubt;        /* this node has lost leadership of one of those groups */
+    bool writes_in_doubt;        /* This node has lost leadership of a group in written_groups. */
     struct wait_point *wait_for; /* Log indexes that the current WAIT is waiting for, or NULL. */
     uint32_t wait_count;
     uint64_t wait_until_ms; /* Deadline of WAIT; 0 if there is none. */

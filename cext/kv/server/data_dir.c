@@ -34,7 +34,7 @@ static void create_marker(fc_disk *disk, const char *name)
 
 /* --- the log ------------------------------------------------------------------------------------------------------ */
 
-void kvs_data_dir_report_log(int error, const fc_wal_report *r, fc_kv_trouble *diagnostic)
+void kvs_data_dir_report_log(int error, const fc_wal_report *r, fc_kv_diagnostic *diagnostic)
 {
     char location[64];
     snprintf(location, sizeof location, r->corrupt_offset ? "%s, byte %" PRIu64 : "%s", r->corrupt_name,
@@ -80,7 +80,7 @@ void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number)
         kvs_snapshot_remove_others(disk, (snapshot_id){number, SNAPSHOT_NONE});
 }
 
-int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_trouble *diagnostic)
+int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_diagnostic *diagnostic)
 {
     char name[SNAPSHOT_NAME_MAX];
     snapshot_marker(name, number);
@@ -102,7 +102,7 @@ static int is_data_file(void *ctx, const char *name)
     return strcmp(name, FC_STORE_LOCK) != 0;
 }
 
-int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_trouble *diagnostic)
+int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic)
 {
     int found = fc_disk_list(disk, "available", is_data_file, NULL);
     if ((found != 0 && found != -ENOENT) || !kvs_data_dir_has(disk, AVAILABLE_MARKER))

@@ -8,18 +8,18 @@
 
 bool kvs_data_dir_has(fc_disk *disk, const char *name);
 /* Describe a failure of fc_wal_open in `diagnostic`, or log the torn tail that it cut off. */
-void kvs_data_dir_report_log(int error, const fc_wal_report *report, fc_kv_trouble *diagnostic);
+void kvs_data_dir_report_log(int error, const fc_wal_report *report, fc_kv_diagnostic *diagnostic);
 void kvs_data_dir_report_torn_tail(const char *directory, const fc_wal_report *report);
 /* Record that a group has a snapshot. REQUIRES: the snapshot's name is synced. */
 void kvs_data_dir_expect_snapshot(fc_disk *disk, uint32_t number);
 void kvs_data_dir_remove_snapshots(fc_disk *disk, uint32_t number);
 /* Fail if a group had a snapshot and none was found. */
-int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_trouble *diagnostic);
+int kvs_data_dir_check_snapshot(fc_disk *disk, uint32_t number, bool found, fc_kv_diagnostic *diagnostic);
 /* Fail if there was a store of leaderless keys and its directory is missing or empty. */
-int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_trouble *diagnostic);
+int kvs_data_dir_check_leaderless(fc_disk *disk, fc_kv_diagnostic *diagnostic);
 void kvs_data_dir_expect_leaderless(fc_disk *disk);
 
 /* Fail, without changing the directory, if an earlier version has left a script in the log. */
-int kvs_legacy_log_check(fc_disk *disk, fc_kv_trouble *diagnostic);
+int kvs_legacy_log_check(fc_disk *disk, fc_kv_diagnostic *diagnostic);
 
 #endif

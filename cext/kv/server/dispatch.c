@@ -300,7 +300,7 @@ bool kvs_record_timing(server *s, const fc_command *command, uint64_t *took_us)
     *took_us = (now - s->coarse_ns) / FC_NS_PER_US;
     s->coarse_ns = now;
     count_of(&s->counts, command)->took_us += *took_us;
-    return *took_us >= s->settings.slow_us;
+    return *took_us >= s->settings.slowlog_threshold_us;
 }
 
 static fc_slice *args_of(client *c)

@@ -66,7 +66,7 @@ static void ignore_damage(void *ctx, const char *name, uint64_t offset, const ch
     (void)ctx, (void)name, (void)offset, (void)what;
 }
 
-int kvs_legacy_log_check(fc_disk *disk, fc_kv_trouble *diagnostic)
+int kvs_legacy_log_check(fc_disk *disk, fc_kv_diagnostic *diagnostic)
 {
     fc_wal_scan *scan;
     uint64_t snapshot = 0;

@@ -48,7 +48,7 @@ static int make_name(const server *s, char name[41])
 }
 
 /* Fails if the data directory belongs to a different node. */
-static int check_node(const server *s, fc_kv_trouble *diagnostic)
+static int check_node(const server *s, fc_kv_diagnostic *diagnostic)
 {
     bool in_cluster = !strncmp(s->node, "000000000000000000000000", 24);
     uint64_t id = in_cluster ? strtoull(s->node + 24, NULL, 16) : 0;
@@ -66,7 +66,7 @@ static int check_node(const server *s, fc_kv_trouble *diagnostic)
 }
 
 /* Reads and checks the `node` file. Returns -ENOENT if the directory is new. */
-static int read_node_file(server *s, fc_kv_trouble *diagnostic)
+static int read_node_file(server *s, fc_kv_diagnostic *diagnostic)
 {
     fc_file *file;
     int error = fc_disk_file(s->disk, "node", FC_FILE_READ, &file);
@@ -96,7 +96,7 @@ static int create_node_file(server *s)
     return error ? error : fc_disk_sync_dir(s->disk, "");
 }
 
-static int open_wal(server *s, fc_wal_report *recovery, fc_kv_trouble *diagnostic)
+static int open_wal(server *s, fc_wal_report *recovery, fc_kv_diagnostic *diagnostic)
 {
     fc_wal_options options = FC_WAL_OPTIONS;
     options.record_bytes_max = s->settings.request_bytes + ENTRY_EXTRA;
@@ -114,7 +114,7 @@ static int open_wal(server *s, fc_wal_report *recovery, fc_kv_trouble *diagnosti
 }
 
 /* Replays the log entries after the snapshot at `position`. */
-static int replay(server *s, uint64_t position, fc_kv_trouble *diagnostic)
+static int replay(server *s, uint64_t position, fc_kv_diagnostic *diagnostic)
 {
     fc_wal_reader *reader;
     fc_wal_record record = {.pos = position};
@@ -147,7 +147,7 @@ static int adopt_snapshot(server *s)
     return kvs_snapshot_save_blocking(s->standalone);
 }
 
-static int load_standalone(server *s, fc_kv_trouble *diagnostic)
+static int load_standalone(server *s, fc_kv_diagnostic *diagnostic)
 {
     fc_wal_report log = {0};
     int error = kvs_legacy_log_check(s->disk, diagnostic);
@@ -168,7 +168,7 @@ static int load_standalone(server *s, fc_kv_trouble *diagnostic)
 }
 
 /* Loads only the snapshots. Log entries are applied later, once a leader has established the commit index. */
-static int load_cluster_node(server *s, fc_kv_trouble *diagnostic)
+static int load_cluster_node(server *s, fc_kv_diagnostic *diagnostic)
 {
     int node_error = read_node_file(s, diagnostic);
     if (node_error && node_error != -ENOENT)
@@ -212,7 +212,7 @@ server *kvs_server_new(fc_disk *disk, const fc_kv_settings *settings)
     return NULL;
 }
 
-int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *diagnostic, fc_kvserver **out)
+int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagnostic *diagnostic, fc_kvserver **out)
 {
     server *s = kvs_server_new(disk, settings);
     diagnostic->text[0] = 0;
@@ -321,7 +321,7 @@ int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
 
 int fc_kvserver_listen_peers(fc_kvserver *s, int fd) { return s->host ? fc_raft_host_listen(s->host, fd) : -EINVAL; }
 
-int fc_kvserver_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr)
+int fc_kvserver_set_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr)
 {
     return s->host ? fc_raft_host_peer(s->host, id, addr) : -EINVAL;
 }
@@ -343,8 +343,8 @@ static bool is_snapshot_due(const shard *sh)
     if (sh->applied == sh->snapshot.applied)
         return false;
     if (!sh->log)
-        return fc_loop_now_ms(s->loop) >= s->last_snapshot_ms + s->settings.copy_every_ms;
-    return since >= s->settings.copy_log_bytes / s->shards_end && since >= sh->snapshot.bytes;
+        return fc_loop_now_ms(s->loop) >= s->last_snapshot_ms + s->settings.snapshot_interval_ms;
+    return since >= s->settings.snapshot_log_bytes / s->shards_end && since >= sh->snapshot.bytes;
 }
 
 /* Starts the next snapshot that is due. Only one runs at a time, because each needs a thread and event loop time. */
@@ -441,7 +441,7 @@ static bool have_clients_left(const server *s)
     return true;
 }
 
-bool fc_kvserver_quiet(const fc_kvserver *s)
+bool fc_kvserver_is_drained(const fc_kvserver *s)
 {
     return !s->waiting_bytes && kvs_leaderless_is_idle(s) && is_transfer_done(s) && have_clients_left(s);
 }
@@ -525,7 +525,7 @@ void fc_kvserver_free(fc_kvserver *s)
 
 /* --- statistics --------------------------------------------------------------------------------------------------- */
 
-const char *fc_kvserver_node(const fc_kvserver *s) { return s->node; }
+const char *fc_kvserver_node_id(const fc_kvserver *s) { return s->node; }
 
 static void count_groups(server *s, fc_kv_stats *stats)
 {
@@ -536,10 +536,10 @@ static void count_groups(server *s, fc_kv_stats *stats)
             continue;
         placed = true;
         stats->groups += sh && sh->replica.group;
-        stats->leads += sh && sh->replica.is_leader;
-        stats->leaderless += !(sh && sh->replica.is_leader) && !kvs_peers_find(s, kvs_leader_of(s, number));
+        stats->led_groups += sh && sh->replica.is_leader;
+        stats->groups_without_leader += !(sh && sh->replica.is_leader) && !kvs_peers_find(s, kvs_leader_of(s, number));
     }
-    stats->ready = placed && !stats->leaderless;
+    stats->ready = placed && !stats->groups_without_leader;
 }
 
 static void count_peers(const server *s, fc_kv_stats *stats)
@@ -563,10 +563,10 @@ fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
         *all = (fc_keyspace_stats){all->keys + one.keys, all->expires + one.expires, all->bytes + one.bytes,
                                    all->hits + one.hits, all->misses + one.misses,   all->expired + one.expired};
         stats.log_bytes += sh->applied_bytes - sh->applied_bytes_at_snapshot;
-        stats.copy_bytes += sh->snapshot.bytes;
+        stats.snapshot_bytes += sh->snapshot.bytes;
     }
     stats.ready = true;
-    stats.available = kvs_leaderless_stats(s);
+    stats.leaderless = kvs_leaderless_stats(s);
     stats.waiting = s->waiting_bytes;
     stats.slow = s->slowlog_id;
     if (s->host) {

@@ -6,19 +6,19 @@
 #include "fc/kv/kvserver.h"
 #include "format.h"
 
-struct fc_kv_copy {
+struct fc_kv_snapshot {
     snapshot_reader reader;
     fc_keyspace *keyspace;
 };
 
-int fc_kv_copy_open(fc_disk *disk, const char *name, fc_kv_copy **out)
+int fc_kv_snapshot_open(fc_disk *disk, const char *name, fc_kv_snapshot **out)
 {
-    fc_kv_copy *c = calloc(1, sizeof *c);
+    fc_kv_snapshot *c = calloc(1, sizeof *c);
     if (!c)
         return -ENOMEM;
     int error = kvs_snapshot_reader_open(&c->reader, disk, name);
     if (error) {
-        fc_kv_copy_close(c);
+        fc_kv_snapshot_close(c);
         return error;
     }
     /* No random hash seed is needed, because the keyspace holds only a few hundred keys at a time. */
@@ -27,7 +27,7 @@ int fc_kv_copy_open(fc_disk *disk, const char *name, fc_kv_copy **out)
     return 0;
 }
 
-int fc_kv_copy_next(fc_kv_copy *c, fc_keyspace_command_fn command, void *owner)
+int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_keyspace_command_fn command, void *owner)
 {
     int more = kvs_snapshot_reader_next(&c->reader);
     size_t used;
@@ -39,9 +39,9 @@ int fc_kv_copy_next(fc_kv_copy *c, fc_keyspace_command_fn command, void *owner)
     return 1;
 }
 
-uint64_t fc_kv_copy_at(const fc_kv_copy *c) { return c->reader.header.bytes; }
+uint64_t fc_kv_snapshot_offset(const fc_kv_snapshot *c) { return c->reader.header.bytes; }
 
-void fc_kv_copy_close(fc_kv_copy *c)
+void fc_kv_snapshot_close(fc_kv_snapshot *c)
 {
     kvs_snapshot_reader_close(&c->reader);
     fc_keyspace_free(c->keyspace);

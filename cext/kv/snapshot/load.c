@@ -110,7 +110,7 @@ static int prepare(load_queue *all, const latest_snapshots *n)
     return 0;
 }
 
-static int finish_load(const load_job *l, fc_kv_trouble *diagnostic)
+static int finish_load(const load_job *l, fc_kv_diagnostic *diagnostic)
 {
     char name[SNAPSHOT_NAME_MAX];
     kvs_snapshot_name(name, l->id);
@@ -121,7 +121,7 @@ static int finish_load(const load_job *l, fc_kv_trouble *diagnostic)
     return l->error;
 }
 
-int kvs_snapshot_load_all(server *s, fc_kv_trouble *diagnostic)
+int kvs_snapshot_load_all(server *s, fc_kv_diagnostic *diagnostic)
 {
     latest_snapshots *n = calloc(1, sizeof *n);
     load_queue all = {.s = s, .all = calloc(FC_KV_GROUPS_MAX, sizeof *all.all)};

@@ -212,12 +212,12 @@ static int finish_writer(snapshot_writer *w)
     server *s = sh->s;
     int error = w->error;
     fc_keyspace_copy_end(sh->keyspace);
-    s->stats.copy_error = error;
+    s->stats.snapshot_error = error;
     if (!error) {
         sh->snapshot = w->header;
         sh->applied_bytes_at_snapshot = w->applied_bytes;
-        s->stats.copies++;
-        s->stats.last_copy_ms = fc_wall_ns() / FC_NS_PER_MS;
+        s->stats.snapshots_created++;
+        s->stats.last_snapshot_ms = fc_wall_ns() / FC_NS_PER_MS;
         s->last_snapshot_ms = fc_monotonic_ns() / FC_NS_PER_MS;
         if (sh->log)
             sh->log->ops->compact(sh->log, w->header.position);

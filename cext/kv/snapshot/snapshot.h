@@ -7,7 +7,7 @@
 typedef struct snapshot_writer snapshot_writer;
 
 /* Creates a shard for each group that has snapshots, and loads the latest one. Returns 0 or a negative error code. */
-int kvs_snapshot_load_all(server *s, fc_kv_trouble *diagnostic);
+int kvs_snapshot_load_all(server *s, fc_kv_diagnostic *diagnostic);
 /* Loads a snapshot file into an empty keyspace. May be called on any thread. */
 int kvs_snapshot_load_file(fc_disk *disk, const char *name, fc_keyspace *k, snapshot_header *head);
 #define SNAPSHOT_NAME_MAX 40u

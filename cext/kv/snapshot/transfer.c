@@ -147,7 +147,7 @@ static void on_loaded(fc_loop *loop, fc_job *job)
     server *s = sh->s;
     pthread_join(t->thread, NULL);
     sh->replica.receiver = NULL;
-    s->stats.copy_error = t->error;
+    s->stats.snapshot_error = t->error;
     if (t->error) {
         fc_raft_group_snapshot_reject(sh->replica.group);
     } else if (fc_raft_group_restore(sh->replica.group, &t->header.raft) == 0) {
@@ -157,7 +157,7 @@ static void on_loaded(fc_loop *loop, fc_job *job)
         kvs_snapshot_restore_position(sh, &t->header);
         sh->speculative = 0;
         sh->diverged = false;
-        s->stats.copies_taken++;
+        s->stats.snapshots_received++;
         kvs_snapshot_remove_others(s->disk, (snapshot_id){sh->number, t->header.position});
         if (sh->number == 0)
             kvs_notify_metadata_changed(s);

@@ -40,14 +40,14 @@ static int listen_on(const char *port)
 
 static void join_cluster(fc_kvserver *s, uint64_t id, char *const *peer_ports)
 {
-    const fc_kv_place group = {.number = 1, .last = 16383, .holders = {1, 2, 3}, .holders_count = NODES};
+    const fc_kv_placement group = {.number = 1, .last = 16383, .replicas = {1, 2, 3}, .replica_count = NODES};
     CHECK(fc_kvserver_listen_peers(s, listen_on(peer_ports[id - 1])) == 0);
-    CHECK(fc_kvserver_open_group(s, group.number, group.holders, NODES) == 0);
-    CHECK(fc_kvserver_place(s, &group, 1) == 0);
+    CHECK(fc_kvserver_open_group(s, group.number, group.replicas, NODES) == 0);
+    CHECK(fc_kvserver_set_placement(s, &group, 1) == 0);
     for (uint64_t peer = 1; peer <= NODES; peer++) {
         struct sockaddr_in address = address_of(peer_ports[peer - 1]);
         fc_addr addr = fc_addr_from((struct sockaddr *)&address);
-        CHECK(peer == id || fc_kvserver_peer(s, peer, &addr) == 0);
+        CHECK(peer == id || fc_kvserver_set_peer(s, peer, &addr) == 0);
     }
 }
 
@@ -61,9 +61,9 @@ int main(int argc, char **argv)
                                .request_bytes = 1 << 20,
                                .output_bytes = 16 << 20,
                                .segment_bytes = 1 << 20,
-                               .copy_log_bytes = 200000,
-                               .slow_us = 10000,
-                               .slow_kept = 16,
+                               .snapshot_log_bytes = 200000,
+                               .slowlog_threshold_us = 10000,
+                               .slowlog_max_len = 16,
                                .port = (uint16_t)atoi(argv[2]),
                                .host = "127.0.0.1",
                                .id = argc > 3 ? (uint64_t)atoi(argv[3]) : 0,
@@ -72,7 +72,7 @@ int main(int argc, char **argv)
                                .election_ms = 750};
     fc_disk *disk;
     fc_kvserver *s;
-    fc_kv_trouble diagnostic = {"cannot open the directory"};
+    fc_kv_diagnostic diagnostic = {"cannot open the directory"};
     if (fc_disk_open(argv[1], true, &disk) < 0 || fc_kvserver_open(disk, &settings, &diagnostic, &s) < 0) {
         fprintf(stderr, "%s\n", diagnostic.text);
         return 1;

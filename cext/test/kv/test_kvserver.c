@@ -39,15 +39,15 @@ static fc_kv_settings settings = {
     .request_bytes = 65536,
     .output_bytes = 1 << 20,
     .segment_bytes = 8 << 20,
-    .copy_log_bytes = 20000,
-    .slow_us = 1000000,
+    .snapshot_log_bytes = 20000,
+    .slowlog_threshold_us = 1000000,
 };
 
 static void run_loop(fixture *w, int ms) { fc_loop_run(w->loop, ms, 1000000); }
 
 static bool open_server(fixture *w)
 {
-    fc_kv_trouble diagnostic;
+    fc_kv_diagnostic diagnostic;
     int error = fc_kvserver_open(w->disk, &settings, &diagnostic, &w->s);
     if (error) {
         if (!fc_disk_sim_off(w->disk))

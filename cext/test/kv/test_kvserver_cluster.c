@@ -49,7 +49,7 @@ static void set_peer_addresses(void)
         for (uint64_t b = 1; b <= NODES; b++) {
             fc_addr addr = fc_addr_from((struct sockaddr *)&nodes[b].peers.at);
             if (a != b && nodes[a].s && nodes[b].s)
-                CHECK(fc_kvserver_peer(nodes[a].s, b, &addr) == 0);
+                CHECK(fc_kvserver_set_peer(nodes[a].s, b, &addr) == 0);
         }
 }
 
@@ -57,26 +57,26 @@ static void set_peer_addresses(void)
 static void assign_slots(fc_kvserver *s)
 {
     static const uint64_t members[NODES] = {1, 2, 3};
-    fc_kv_place placements[GROUPS];
+    fc_kv_placement placements[GROUPS];
     for (uint32_t i = 0; i < GROUPS; i++) {
         uint32_t first = i * 16384 / GROUPS, last = (i + 1) * 16384 / GROUPS - 1;
-        placements[i] = (fc_kv_place){i + 1, (uint16_t)first, (uint16_t)last, {1, 2, 3}, NODES};
+        placements[i] = (fc_kv_placement){i + 1, (uint16_t)first, (uint16_t)last, {1, 2, 3}, NODES};
         CHECK(fc_kvserver_open_group(s, i + 1, members, NODES) == 0);
     }
-    CHECK(fc_kvserver_place(s, placements, GROUPS) == 0);
+    CHECK(fc_kvserver_set_placement(s, placements, GROUPS) == 0);
 }
 
 static void start(uint64_t id)
 {
     node *n = &nodes[id];
-    fc_kv_trouble diagnostic;
+    fc_kv_diagnostic diagnostic;
     n->clients = listen_on_free_port();
     n->peers = listen_on_free_port();
     fc_kv_settings settings = {.clients_max = 10,
                                .request_bytes = 65536,
                                .output_bytes = 1 << 20,
-                               .copy_log_bytes = 100000,
-                               .slow_us = 1000000,
+                               .snapshot_log_bytes = 100000,
+                               .slowlog_threshold_us = 1000000,
                                .port = ntohs(n->clients.at.sin_port),
                                .host = "127.0.0.1",
                                .id = id,
@@ -182,7 +182,7 @@ int main(void)
             write_one();
         start(victim);
         wait_until_caught_up(victim);
-        snapshots += fc_kvserver_stats(nodes[victim].s).copies_taken;
+        snapshots += fc_kvserver_stats(nodes[victim].s).snapshots_received;
     }
     CHECK(snapshots > 0);
     for (uint64_t id = 1; id <= NODES; id++)

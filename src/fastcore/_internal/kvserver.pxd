@@ -100,29 +100,29 @@ cdef extern from "fc/kv/kvserver.h" nogil:
     enum:
         FC_KV_PASSWORD_MAX
         FC_KV_GROUPS_MAX
-        FC_KV_HOLDERS_MAX
+        FC_KV_REPLICAS_MAX
         FC_KV_HOST_MAX
 
     ctypedef struct fc_kv_ops:
-        void (*told)(void *owner, uint64_t from_, fc_slice text) noexcept
-        void (*document)(void *owner) noexcept
+        void (*told "on_message")(void *owner, uint64_t from_, fc_slice text) noexcept
+        void (*document "on_metadata_changed")(void *owner) noexcept
 
-    ctypedef struct fc_kv_place:
+    ctypedef struct fc_kv_placement:
         uint32_t number
         uint16_t first, last
-        uint64_t *holders
-        uint32_t holders_count
+        uint64_t *holders "replicas"
+        uint32_t holders_count "replica_count"
 
     ctypedef struct fc_kv_group:
         uint32_t number
         uint64_t leader, term
         fc_raft_members members
         bint changing
-        uint64_t decided, keys, bytes, checksum_index, checksum
+        uint64_t decided "committed", keys, bytes, checksum_index, checksum
         uint32_t up, ready
 
     ctypedef struct fc_kv_call:
-        void (*answered)(fc_kv_call *call, fc_slice reply) noexcept
+        void (*answered "on_reply")(fc_kv_call *call, fc_slice reply) noexcept
 
     ctypedef struct fc_kvserver:
         pass
@@ -152,8 +152,8 @@ cdef extern from "fc/kv/kvserver.h" nogil:
         uint32_t clients_max, request_bytes
         uint64_t output_bytes, memory_bytes
         uint32_t auth_ms, idle_ms
-        uint64_t segment_bytes, copy_log_bytes
-        uint32_t copy_every_ms, slow_us, slow_kept
+        uint64_t segment_bytes, copy_log_bytes "snapshot_log_bytes"
+        uint32_t copy_every_ms "snapshot_interval_ms", slow_us "slowlog_threshold_us", slow_kept "slowlog_max_len"
         bint scripting_disabled
         uint32_t script_busy_ms
         uint64_t script_memory_bytes
@@ -176,56 +176,56 @@ cdef extern from "fc/kv/kvserver.h" nogil:
 
     ctypedef struct fc_kv_stats:
         uint64_t connections, refused, too_slow, timed_out, commands, errors, entries, bytes_in, bytes_out
-        uint64_t published, copies, copy_bytes, last_copy_ms
+        uint64_t published, copies "snapshots_created", copy_bytes "snapshot_bytes", last_copy_ms "last_snapshot_ms"
         uint32_t clients, blocked, subscribers
         fc_keyspace_stats keyspace
         uint64_t log_bytes, syncs, sync_ns, waiting, peers_waiting, http_requests, slow, clock_jumps
         int64_t clock_jump_ms, clock_error_ms
-        int error, copy_error
-        uint32_t groups, leads, leaderless, connected
-        uint64_t copies_taken
+        int error, copy_error "snapshot_error"
+        uint32_t groups, leads "led_groups", leaderless "groups_without_leader", connected
+        uint64_t copies_taken "snapshots_received"
         bint full, ready
-        fc_available_stats available
+        fc_available_stats available "leaderless"
 
-    ctypedef struct fc_kv_trouble:
+    ctypedef struct fc_kv_diagnostic:
         char *text
 
     void fc_kvserver_use_one_heap()
-    int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *trouble, fc_kvserver **out)
+    int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagnostic *trouble, fc_kvserver **out)
     int fc_kvserver_start(fc_kvserver *s, fc_loop *loop)
     int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer)
     int fc_kvserver_listen_peers(fc_kvserver *s, int fd)
     void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id)
     void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bint wrong)
     bint fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id)
-    int fc_kvserver_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr)
+    int fc_kvserver_set_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr)
     void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id)
-    void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text)
+    void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice text)
     int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *founders, uint32_t count)
     void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number)
-    uint32_t fc_kvserver_next_kept(const fc_kvserver *s, uint32_t from_)
-    int fc_kvserver_place(fc_kvserver *s, const fc_kv_place *places, uint32_t count)
+    uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from_)
+    int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *places, uint32_t count)
     ctypedef struct fc_kv_prefix:
         char prefix[64]
         uint32_t r, w
         char error[512]
     int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count)
-    int fc_kvserver_share(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
+    int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_available_node *nodes, uint32_t count)
     bint fc_kvserver_next_group(fc_kvserver *s, uint32_t from_, fc_kv_group *group)
-    int fc_kvserver_change(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
+    int fc_kvserver_change_members(fc_kvserver *s, uint32_t number, const fc_raft_members *members)
     int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry)
     int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id)
     int fc_kvserver_checksum(fc_kvserver *s, uint32_t number)
-    int fc_kvserver_transfer(fc_kvserver *s, uint32_t number, uint64_t to)
+    int fc_kvserver_transfer_leadership(fc_kvserver *s, uint32_t number, uint64_t to)
     void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uint32_t argc, fc_kv_call *call)
-    fc_slice fc_kvserver_document(fc_kvserver *s)
+    fc_slice fc_kvserver_metadata(fc_kvserver *s)
     void fc_kvserver_drain(fc_kvserver *s)
-    bint fc_kvserver_quiet(const fc_kvserver *s)
+    bint fc_kvserver_is_drained(const fc_kvserver *s)
     int fc_kvserver_stop(fc_kvserver *s)
     void fc_kvserver_free(fc_kvserver *s)
     fc_kv_stats fc_kvserver_stats(fc_kvserver *s)
     void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out)
-    const char *fc_kvserver_node(const fc_kvserver *s)
+    const char *fc_kvserver_node_id(const fc_kvserver *s)
 
 
 cdef class Node:

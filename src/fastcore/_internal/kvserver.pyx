@@ -222,7 +222,7 @@ cdef class Node:
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
                  uint64_t[::1] progress=None, alternate_secret=None):
         cdef fc_kv_settings settings
-        cdef fc_kv_trouble trouble
+        cdef fc_kv_diagnostic trouble
         cdef fc_disk *disk
         cdef int error
         if self.disk is not None:
@@ -344,7 +344,7 @@ cdef class Node:
         if not fc_addr_parse(text, len(text), &addr):
             raise ValueError(f"{address!r} is no IP address")
         addr.port = port
-        check(fc_kvserver_peer(self.started(), id, &addr))
+        check(fc_kvserver_set_peer(self.started(), id, &addr))
 
     def drop_peer(self, uint64_t id):
         """It is no node any more."""
@@ -354,15 +354,15 @@ cdef class Node:
 
     def tell(self, uint64_t to, bytes text not None):
         """`told(id, text)` at another node, or at all that are connected (0). In order, and it may be lost."""
-        fc_kvserver_tell(self.started(), to, fc_slice(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)))
+        fc_kvserver_send(self.started(), to, fc_slice(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)))
 
     def open_group(self, uint32_t number, founders=()):
         """Keep a copy of this group from now on. founders: ids of all who begin a new one, the same for each; none: it
         exists. What the directory has of it is used. Raises FileExistsError when it is open."""
-        cdef uint64_t ids[FC_KV_HOLDERS_MAX]
+        cdef uint64_t ids[FC_KV_REPLICAS_MAX]
         cdef uint32_t count = 0
-        if len(founders) > FC_KV_HOLDERS_MAX:
-            raise ValueError(f"a group has at most {FC_KV_HOLDERS_MAX} members")
+        if len(founders) > FC_KV_REPLICAS_MAX:
+            raise ValueError(f"a group has at most {FC_KV_REPLICAS_MAX} members")
         for id in founders:
             ids[count] = id
             count += 1
@@ -384,10 +384,10 @@ cdef class Node:
     def kept(self):
         """Numbers of the groups that the directory has something of, open or not."""
         found = []
-        cdef uint32_t number = fc_kvserver_next_kept(self.started(), 0)
+        cdef uint32_t number = fc_kvserver_next_stored_group(self.started(), 0)
         while number < FC_KV_GROUPS_MAX:
             found.append(number)
-            number = fc_kvserver_next_kept(self.s, number + 1)
+            number = fc_kvserver_next_stored_group(self.s, number + 1)
         return found
 
     def place(self, groups):
@@ -395,18 +395,18 @@ cdef class Node:
         who keeps it."""
         groups = list(groups)
         cdef uint32_t i, j
-        cdef fc_kv_place *places = <fc_kv_place *>malloc((len(groups) + 1) * sizeof(fc_kv_place))
+        cdef fc_kv_placement *places = <fc_kv_placement *>malloc((len(groups) + 1) * sizeof(fc_kv_placement))
         if places == NULL:
             raise MemoryError
         try:
             for i, (number, first, last, holders) in enumerate(groups):
-                if len(holders) > FC_KV_HOLDERS_MAX:
-                    raise ValueError(f"a group has at most {FC_KV_HOLDERS_MAX} members")
+                if len(holders) > FC_KV_REPLICAS_MAX:
+                    raise ValueError(f"a group has at most {FC_KV_REPLICAS_MAX} members")
                 places[i].number, places[i].first, places[i].last = number, first, last
                 places[i].holders_count = len(holders)
                 for j, holder in enumerate(holders):
                     places[i].holders[j] = holder
-            check(fc_kvserver_place(self.started(), places, len(groups)))
+            check(fc_kvserver_set_placement(self.started(), places, len(groups)))
         finally:
             free(places)
 
@@ -419,7 +419,7 @@ cdef class Node:
         for id, leaves in sorted(nodes)[:FC_AVAILABLE_NODES]:
             all[count].id, all[count].leaves = id, leaves
             count += 1
-        check(fc_kvserver_share(self.started(), all, count))
+        check(fc_kvserver_set_leaderless_nodes(self.started(), all, count))
 
     def set_prefixes(self, policies):
         """Set how leaderless prefixes are served. Each policy is (prefix, r, w, refusal).
@@ -461,18 +461,18 @@ cdef class Node:
         """Members of a group from now on; done when it is not `changing` any more. Raises BlockingIOError when that
         cannot begin now, and ValueError."""
         cdef fc_raft_members members
-        if len(voters) + len(learners) > FC_KV_HOLDERS_MAX:
-            raise ValueError(f"a group has at most {FC_KV_HOLDERS_MAX} members")
+        if len(voters) + len(learners) > FC_KV_REPLICAS_MAX:
+            raise ValueError(f"a group has at most {FC_KV_REPLICAS_MAX} members")
         members.len = 0
         for role, ids in ((FC_RAFT_VOTER, voters), (FC_RAFT_LEARNER, learners)):
             for id in ids:
                 members.all[members.len] = fc_raft_member(id, role)
                 members.len += 1
-        check_raft(fc_kvserver_change(self.started(), number, &members), "members")
+        check_raft(fc_kvserver_change_members(self.started(), number, &members), "members")
 
     def transfer(self, uint32_t number, uint64_t to):
         """Another member is to lead a group. Raises as `change`."""
-        check_raft(fc_kvserver_transfer(self.started(), number, to), "voter")
+        check_raft(fc_kvserver_transfer_leadership(self.started(), number, to), "voter")
 
     def checksum(self, uint32_t number):
         """Make all replicas of a group compute a checksum at one log index.
@@ -506,7 +506,7 @@ cdef class Node:
     @property
     def document(self):
         """What group 0 has under `cluster`, as far as this node knows. None: nothing."""
-        cdef fc_slice value = fc_kvserver_document(self.started())
+        cdef fc_slice value = fc_kvserver_metadata(self.started())
         return None if value.p == NULL else value.p[:value.n]
 
     def watch_document(self, changed):
@@ -522,7 +522,7 @@ cdef class Node:
     @property
     def quiet(self):
         """Does nobody's write wait for the disk, and does another node lead, if one can?"""
-        return fc_kvserver_quiet(self.started())
+        return fc_kvserver_is_drained(self.started())
 
     def stop(self):
         """Closes all connections and the log; in memory mode, writes a copy. Blocks for that. OSError: the disk failed.
@@ -539,7 +539,7 @@ cdef class Node:
     @property
     def id(self):
         """40 hexadecimal digits, for as long as the directory lives."""
-        return fc_kvserver_node(self.use()).decode()
+        return fc_kvserver_node_id(self.use()).decode()
 
     def stats(self):
         """Figures since the start, as a dict of numbers; `error` and `copy_error` are 0 while all is well. `groups`

@@ -40,13 +40,13 @@ cdef extern from "fc/base/crc16.h" nogil:
 
 
 cdef extern from "fc/kv/kvserver.h" nogil:
-    ctypedef struct fc_kv_copy:
+    ctypedef struct fc_kv_snapshot:
         pass
     ctypedef void (*fc_keyspace_command_fn)(void *owner, fc_slice key, uint32_t argc, fc_slice args) noexcept
-    int fc_kv_copy_open(fc_disk *disk, const char *name, fc_kv_copy **out)
-    int fc_kv_copy_next(fc_kv_copy *c, fc_keyspace_command_fn command, void *owner)
-    uint64_t fc_kv_copy_at(const fc_kv_copy *c)
-    void fc_kv_copy_close(fc_kv_copy *c)
+    int fc_kv_snapshot_open(fc_disk *disk, const char *name, fc_kv_snapshot **out)
+    int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_keyspace_command_fn command, void *owner)
+    uint64_t fc_kv_snapshot_offset(const fc_kv_snapshot *c)
+    void fc_kv_snapshot_close(fc_kv_snapshot *c)
 
 
 cdef extern from "stdio.h" nogil:
@@ -78,7 +78,7 @@ cdef void on_command(void *owner, fc_slice key, uint32_t argc, fc_slice args) no
 cdef class Copy:
     """The file `path`. Raises OSError; EBADMSG: it is damaged."""
 
-    cdef fc_kv_copy *c
+    cdef fc_kv_snapshot *c
     cdef Disk disk
     cdef object path
 
@@ -90,14 +90,14 @@ cdef class Copy:
         self.path = os.fspath(path)
         self.disk = open_disk(folder or ".", create=False)
         self.disk.pin()
-        self.check(fc_kv_copy_open(self.disk.handle(), name_bytes, &self.c))
+        self.check(fc_kv_snapshot_open(self.disk.handle(), name_bytes, &self.c))
 
     def read(self, bytes node_of_slot not None):
         """The next piece, as (requests, how many) for each node: a list with one more item than the greatest number in
         `node_of_slot`, which has a byte for each slot. None: that was all, and all was sound."""
         if len(node_of_slot) != FC_CRC16_SLOTS:
             raise ValueError(f"there are {FC_CRC16_SLOTS} slots")
-        cdef fc_kv_copy *c = self.use()
+        cdef fc_kv_snapshot *c = self.use()
         cdef Parts *parts = <Parts *>malloc(sizeof(Parts))
         cdef int more, i, count = max(node_of_slot) + 1
         if parts == NULL:
@@ -108,7 +108,7 @@ cdef class Copy:
             fc_grow_init(&parts.all[i].requests, <size_t>1 << 40)
         try:
             with nogil:
-                more = fc_kv_copy_next(c, on_command, parts)
+                more = fc_kv_snapshot_next(c, on_command, parts)
             self.check(more)
             if parts.failed:
                 raise MemoryError("no memory for a piece of the copy")
@@ -123,20 +123,20 @@ cdef class Copy:
 
     def verify(self):
         """Looks at the next piece. False: that was all, and all was sound."""
-        cdef fc_kv_copy *c = self.use()
+        cdef fc_kv_snapshot *c = self.use()
         cdef int more
         with nogil:
-            more = fc_kv_copy_next(c, NULL, NULL)
+            more = fc_kv_snapshot_next(c, NULL, NULL)
         return self.check(more) == 1
 
     @property
     def position(self):
         """How many bytes have been read."""
-        return fc_kv_copy_at(self.use())
+        return fc_kv_snapshot_offset(self.use())
 
     def close(self):
         if self.c != NULL:
-            fc_kv_copy_close(self.c)
+            fc_kv_snapshot_close(self.c)
             self.c = NULL
             self.disk.unpin()
             self.disk.close()
@@ -149,10 +149,10 @@ cdef class Copy:
 
     def __dealloc__(self):
         if self.c != NULL:
-            fc_kv_copy_close(self.c)
+            fc_kv_snapshot_close(self.c)
             self.disk.unpin()
 
-    cdef fc_kv_copy *use(self) except NULL:
+    cdef fc_kv_snapshot *use(self) except NULL:
         if self.c == NULL:
             raise ValueError("the copy is closed")
         return self.c

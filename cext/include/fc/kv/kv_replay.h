@@ -12,7 +12,7 @@
 typedef struct fc_kv_replay fc_kv_replay;
 
 typedef struct fc_kv_snapshot_report {
-    uint64_t applied, keys, term; /* From the header. They may be wrong if damaged_at is 0 and lost_bytes is not. */
+    uint64_t applied, keys, term; /* Header fields. Unreliable if the block at offset 0 is damaged. */
     uint64_t damaged_at;          /* Offset of the first damaged block. The header belongs to the block at 0. */
     uint64_t lost_bytes;          /* 0: the snapshot is intact. */
 } fc_kv_snapshot_report;
@@ -34,7 +34,7 @@ fc_kv_replay_status fc_kv_replay_status_of(const fc_kv_replay *r);
 /* Returns the cluster metadata, which only group 0 stores. p is NULL if there is none. */
 fc_slice fc_kv_replay_metadata(fc_kv_replay *r);
 /* Writes a snapshot at a log position. Unless `voter` is 0, it is for a Raft group with only that node, and `position`
- * is its index. 0 or -errno. */
+ * is its index. Returns 0 or -errno. */
 int fc_kv_replay_save(fc_kv_replay *r, fc_disk *disk, uint64_t position, uint64_t voter);
 
 #endif

@@ -72,15 +72,15 @@ typedef struct fc_kv_rule {
 
 #define FC_KV_PASSWORD_MAX 512u
 #define FC_KV_GROUPS_MAX 1024u
-#define FC_KV_HOLDERS_MAX FC_RAFT_MEMBERS
-#define FC_KV_DOCUMENT "cluster"
+#define FC_KV_REPLICAS_MAX FC_RAFT_MEMBERS
+#define FC_KV_METADATA_KEY "cluster"
 #define FC_KV_HOST_MAX 256u
 
 /* Callbacks to the cluster agent. They run on the event loop. */
 typedef struct fc_kv_ops {
     /* Receives a message that another node sent with fc_kvserver_send. */
-    void (*told)(void *owner, uint64_t from, fc_slice text);
-    void (*document)(void *owner); /* The local cluster metadata may have changed. */
+    void (*on_message)(void *owner, uint64_t from, fc_slice text);
+    void (*on_metadata_changed)(void *owner); /* The local cluster metadata may have changed. */
 } fc_kv_ops;
 
 /* Identifies a log entry. For a standalone node, group and term are 0. */
@@ -101,10 +101,10 @@ typedef struct fc_kv_settings {
      * limited to a quarter of it. */
     uint64_t segment_bytes;
     /* A snapshot is taken once the log has grown by this much, and by the size of the last snapshot. */
-    uint64_t copy_log_bytes;
-    uint32_t copy_every_ms; /* Time between snapshots with FC_KV_MEMORY, if any key has changed. */
-    uint32_t slow_us;       /* Commands that take at least this long are recorded in SLOWLOG. */
-    uint32_t slow_kept;
+    uint64_t snapshot_log_bytes;
+    uint32_t snapshot_interval_ms; /* Time between snapshots with FC_KV_MEMORY, if any key has changed. */
+    uint32_t slowlog_threshold_us; /* Commands that take at least this long are recorded in SLOWLOG. */
+    uint32_t slowlog_max_len;
     bool scripting_disabled;
     uint32_t script_busy_ms;      /* Clients receive BUSY once a script has run this long. 0: they keep waiting. */
     uint64_t script_memory_bytes; /* Limits a script's Lua heap and, separately, the data that it adds. 0: no limit. */
@@ -134,7 +134,7 @@ typedef struct fc_kv_settings {
 
 typedef struct fc_kv_stats {
     uint64_t connections, refused, too_slow, timed_out, commands, errors, entries, bytes_in, bytes_out;
-    uint64_t published, copies, copy_bytes, last_copy_ms; /* last_snapshot_ms is a Unix time. */
+    uint64_t published, snapshots_created, snapshot_bytes, last_snapshot_ms; /* last_snapshot_ms is a Unix time. */
     uint32_t clients, blocked, subscribers;
     fc_keyspace_stats keyspace;
     uint64_t log_bytes, syncs, sync_ns;
@@ -142,30 +142,30 @@ typedef struct fc_kv_stats {
     uint64_t peers_waiting; /* Bytes queued for sending to other nodes. */
     uint64_t http_requests; /* connections closed because they sent HTTP to the RESP port */
     uint64_t clock_jumps;   /* times that the clock jumped, or was found behind the log */
-    int64_t clock_jump_ms;  /* the last such jump, negative if backwards; 0 if there was none in the last hour */
+    int64_t clock_jump_ms;  /* the last clock jump, negative if backwards; 0 if there was none in the last hour */
     int64_t clock_error_ms; /* how far the system clock is ahead of the cluster's time while that is used instead */
     uint64_t slow;          /* Commands recorded in SLOWLOG. */
     int error;              /* The failure that disabled writes: -errno or an FC_WAL_E* code. 0: none. */
-    int copy_error;         /* -errno if the last snapshot failed. The log grows until one succeeds. */
-    uint32_t groups, leads; /* Numbers of data groups that this node hosts, and that it leads. */
-    uint32_t leaderless;    /* Groups in the cluster that have no known leader. */
-    uint32_t connected;     /* Connected peers. */
-    uint64_t copies_taken;  /* Snapshots installed from other nodes. */
-    bool full;              /* The disk is full or nearly full, so writes that add data may be rejected. */
-    bool ready;             /* The node can serve or redirect a command on any key. */
-    fc_available_stats available;
+    int snapshot_error;     /* -errno if the last snapshot failed. The log grows until one succeeds. */
+    uint32_t groups, led_groups;    /* Numbers of data groups that this node hosts, and that it leads. */
+    uint32_t groups_without_leader; /* Groups in the cluster that have no known leader. */
+    uint32_t connected;             /* Connected peers. */
+    uint64_t snapshots_received;    /* Snapshots installed from other nodes. */
+    bool full;                      /* The disk is full or nearly full, so writes that add data may be rejected. */
+    bool ready;                     /* The node can serve or redirect a command on any key. */
+    fc_available_stats leaderless;
 } fc_kv_stats;
 
 /* A human-readable explanation of why the data directory could not be opened. */
-typedef struct fc_kv_trouble {
+typedef struct fc_kv_diagnostic {
     char text[256];
-} fc_kv_trouble;
+} fc_kv_diagnostic;
 
 /* Makes all threads of the process share one malloc arena. Call it before any thread is started. */
 void fc_kvserver_use_one_heap(void);
 /* Opens a data directory and loads its latest snapshots; a standalone node also replays its log. May be called on any
  * thread. Returns 0 and sets *out, or returns a negative error code and fills `diagnostic`. */
-int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_trouble *diagnostic, fc_kvserver **out);
+int fc_kvserver_open(fc_disk *disk, const fc_kv_settings *settings, fc_kv_diagnostic *diagnostic, fc_kvserver **out);
 /* Attaches the server to an event loop. Later calls must come from that loop's thread. Returns 0 or -errno. */
 int fc_kvserver_start(fc_kvserver *s, fc_loop *loop);
 /* Accepts clients on the listening socket `fd`, which the caller still owns. `securer` enables TLS (fc/net/tls.h)
@@ -173,63 +173,64 @@ int fc_kvserver_start(fc_kvserver *s, fc_loop *loop);
 int fc_kvserver_listen(fc_kvserver *s, int fd, fc_securer *securer);
 /* Accepts connections from other nodes on the listening socket `fd`. Returns 0 or -errno. */
 int fc_kvserver_listen_peers(fc_kvserver *s, int fd);
-/* Set the 16-byte cluster ID that other nodes must share; see fc_raft_host_set_cluster_id. */
+/* Sets the 16-byte cluster ID that other nodes must share; see fc_raft_host_set_cluster_id. */
 void fc_kvserver_set_cluster_id(fc_kvserver *s, const char *id);
-/* While this is set, clients' commands on keys are refused, because the node has the data of the wrong cluster. */
+/* Marks the node as holding another cluster's data. While `wrong` is true, commands on keys are rejected. */
 void fc_kvserver_set_wrong_cluster(fc_kvserver *s, bool wrong);
-/* Return whether this node has a connection to the other node. */
+/* Returns whether this node has a connection to node `id`. */
 bool fc_kvserver_is_connected(const fc_kvserver *s, uint64_t id);
 /* Sets or updates the address of another node. Returns 0 or -errno. */
-int fc_kvserver_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr);
+int fc_kvserver_set_peer(fc_kvserver *s, uint64_t id, const fc_addr *addr);
 /* Removes a node that has left the cluster. */
 void fc_kvserver_drop_peer(fc_kvserver *s, uint64_t id);
 /* Begins a graceful shutdown: stops accepting clients and transfers leadership to other nodes. */
 void fc_kvserver_drain(fc_kvserver *s);
 /* Returns whether draining is complete: no writes are pending and, in a cluster, leadership and active clients have
  * moved to other nodes or the wait for that has timed out. */
-bool fc_kvserver_quiet(const fc_kvserver *s);
+bool fc_kvserver_is_drained(const fc_kvserver *s);
 /* Closes all connections and the log, or writes a snapshot if there is no log. Blocks until the data is on disk.
  * Returns 0 or a negative error code. */
 int fc_kvserver_stop(fc_kvserver *s);
 /* Frees the server. If it was started, call fc_kvserver_stop and run one full loop iteration first. */
 void fc_kvserver_free(fc_kvserver *s);
 
-/* --- cluster agent interface */
+/* --- cluster agent interface -------------------------------------------------------------------------------------- */
 
 /* Sends a message to the cluster agent of node `to`, or of all connected nodes if `to` is 0. Messages arrive in order,
  * but may be lost. */
-void fc_kvserver_tell(fc_kvserver *s, uint64_t to, fc_slice text);
+void fc_kvserver_send(fc_kvserver *s, uint64_t to, fc_slice text);
 
 /* Opens this node's replica of a group, with any data that is already on disk. To bootstrap a new group, pass the same
  * `initial_members` on each member. To join an existing group, pass none.
  *
  * Returns 0, -EEXIST if the group is already open, -EINVAL if `number` or `count` is out of range, or -ENOMEM. */
 int fc_kvserver_open_group(fc_kvserver *s, uint32_t number, const uint64_t *initial_members, uint32_t count);
-/* Makes this replica ignore an entry. Call it before the group is opened, and on every replica. 0, -EINVAL or -ENOMEM.
+/* Makes this replica ignore an entry. Call it before the group is opened, and on every replica. Returns 0, -EINVAL or
+ * -ENOMEM.
  */
 int fc_kvserver_skip_entry(fc_kvserver *s, fc_kv_entry_id entry);
-/* Makes an open group ignore a member; see fc_raft_group_exclude. 0, -ENOENT or -ENOSPC. */
+/* Makes an open group ignore a member; see fc_raft_group_exclude. Returns 0, -ENOENT or -ENOSPC. */
 int fc_kvserver_exclude_member(fc_kvserver *s, uint32_t number, uint64_t id);
 /* Closes this node's replica of a group and deletes its data. The node must no longer be a voter in the group. */
 void fc_kvserver_drop_group(fc_kvserver *s, uint32_t number);
 /* Returns the lowest group number >= `from` that has data on this node, whether or not the group is open. Returns
  * FC_KV_GROUPS_MAX if there is none. */
-uint32_t fc_kvserver_next_kept(const fc_kvserver *s, uint32_t from);
+uint32_t fc_kvserver_next_stored_group(const fc_kvserver *s, uint32_t from);
 
 /* The slot range of a group and the nodes that replicate it. */
-typedef struct fc_kv_place {
+typedef struct fc_kv_placement {
     uint32_t number;
     uint16_t first, last; /* Inclusive range of hash slots. */
-    uint64_t holders[FC_KV_HOLDERS_MAX];
-    uint32_t holders_count;
-} fc_kv_place;
+    uint64_t replicas[FC_KV_REPLICAS_MAX];
+    uint32_t replica_count;
+} fc_kv_placement;
 
 /* Replaces the routing table with the placements of all data groups. Returns 0 or -EINVAL. */
-int fc_kvserver_place(fc_kvserver *s, const fc_kv_place *placements, uint32_t count);
+int fc_kvserver_set_placement(fc_kvserver *s, const fc_kv_placement *placements, uint32_t count);
 
 /* Sets the nodes that store leaderless keys, including this one. Their `connected` fields are ignored. Returns 0, or
  * -EINVAL if `count` exceeds FC_AVAILABLE_NODES. */
-int fc_kvserver_share(fc_kvserver *s, const fc_available_node *nodes, uint32_t count);
+int fc_kvserver_set_leaderless_nodes(fc_kvserver *s, const fc_available_node *nodes, uint32_t count);
 
 /* How this node must treat a prefix that it or another node has configured as leaderless. */
 typedef struct fc_kv_prefix {
@@ -238,7 +239,7 @@ typedef struct fc_kv_prefix {
     char error[512]; /* Unless it is empty, this is the reply to every command on a key with the prefix. */
 } fc_kv_prefix;
 
-/* Replace the previous list, which is initially empty. Returns 0 or -ENOMEM. */
+/* Replaces the policies for leaderless prefixes; initially there are none. Returns 0 or -ENOMEM. */
 int fc_kvserver_set_prefixes(fc_kvserver *s, const fc_kv_prefix *prefixes, uint32_t count);
 
 typedef struct fc_kv_group {
@@ -246,7 +247,7 @@ typedef struct fc_kv_group {
     uint64_t leader, term;   /* The leader is 0 if it is unknown. */
     fc_raft_members members; /* This node's view of the membership. */
     bool changing;           /* A membership change is in progress. */
-    uint64_t decided, keys, bytes;
+    uint64_t committed, keys, bytes;
     uint64_t checksum_index, checksum; /* The latest checksum of this replica. Index 0: there is none. */
     /* Bit masks over `members`, set only on the leader: the members that have responded recently, and those that have
      * also nearly caught up with the log. */
@@ -257,18 +258,18 @@ typedef struct fc_kv_group {
 bool fc_kvserver_next_group(fc_kvserver *s, uint32_t from, fc_kv_group *group);
 /* Starts a membership change in a group that this node leads. Returns 0, an FC_RAFT_E* code, or -ENOENT if the group is
  * not open. */
-int fc_kvserver_change(fc_kvserver *s, uint32_t number, const fc_raft_members *members);
+int fc_kvserver_change_members(fc_kvserver *s, uint32_t number, const fc_raft_members *members);
 /* Starts transferring a group's leadership to node `to`. Returns 0, an FC_RAFT_E* code, or -ENOENT if the group is not
  * open. */
-int fc_kvserver_transfer(fc_kvserver *s, uint32_t number, uint64_t to);
-/* Makes all replicas of a group compute a checksum at one log index. 0, or -EAGAIN if this node is not the leader or
- * is busy. */
+int fc_kvserver_transfer_leadership(fc_kvserver *s, uint32_t number, uint64_t to);
+/* Makes all replicas of a group compute a checksum at one log index. Returns 0, or -EAGAIN if this node is not the
+ * leader or is busy. */
 int fc_kvserver_checksum(fc_kvserver *s, uint32_t number);
 
 /* A pending fc_kvserver_call. The caller must keep it alive until on_reply, which is always called. */
 typedef struct fc_kv_call {
     /* `reply` is RESP2, and valid only during the callback. */
-    void (*answered)(struct fc_kv_call *call, fc_slice reply);
+    void (*on_reply)(struct fc_kv_call *call, fc_slice reply);
 } fc_kv_call;
 
 /* Executes a Redis command in a group that this node leads. Failures are reported as error replies. The callback may
@@ -276,30 +277,30 @@ typedef struct fc_kv_call {
 void fc_kvserver_call(fc_kvserver *s, uint32_t number, const fc_slice *args, uint32_t argc, fc_kv_call *call);
 /* Returns this node's possibly stale copy of the cluster metadata; p is NULL if there is none. The slice is valid until
  * the event loop runs again. */
-fc_slice fc_kvserver_document(fc_kvserver *s);
+fc_slice fc_kvserver_metadata(fc_kvserver *s);
 
 /* --- backups ------------------------------------------------------------------------------------------------------ */
 
 /* A reader for a snapshot file that was downloaded with BACKUP. */
-typedef struct fc_kv_copy fc_kv_copy;
+typedef struct fc_kv_snapshot fc_kv_snapshot;
 
 /* Opens the snapshot file `name`. Returns 0 and sets *out, or returns -errno (-EILSEQ if the file is corrupt). */
-int fc_kv_copy_open(fc_disk *disk, const char *name, fc_kv_copy **out);
+int fc_kv_snapshot_open(fc_disk *disk, const char *name, fc_kv_snapshot **out);
 /* Reads and verifies the next block. Unless `command` is NULL, calls it with the commands that recreate the block's
  * keys. Returns 1 after a block, 0 at the end of the file, or -errno (-EILSEQ if the file is corrupt). */
-int fc_kv_copy_next(fc_kv_copy *c, fc_keyspace_command_fn command, void *owner);
+int fc_kv_snapshot_next(fc_kv_snapshot *c, fc_keyspace_command_fn command, void *owner);
 /* Returns the number of bytes that have been read and verified. */
-uint64_t fc_kv_copy_at(const fc_kv_copy *c);
+uint64_t fc_kv_snapshot_offset(const fc_kv_snapshot *c);
 /* Closes the file and frees the reader. */
-void fc_kv_copy_close(fc_kv_copy *c);
+void fc_kv_snapshot_close(fc_kv_snapshot *c);
 
-/* --- statistics */
+/* --- statistics --------------------------------------------------------------------------------------------------- */
 
 /* Returns the server's current counters and gauges. */
 fc_kv_stats fc_kvserver_stats(fc_kvserver *s);
 /* Fills `out` with the statistics of the write-ahead log, or with zeros if there is no log. */
 void fc_kvserver_log_report(const fc_kvserver *s, fc_wal_report *out);
 /* Returns the node ID as 40 hexadecimal digits. It is fixed for the life of the data directory. */
-const char *fc_kvserver_node(const fc_kvserver *s);
+const char *fc_kvserver_node_id(const fc_kvserver *s);
 
 #endif

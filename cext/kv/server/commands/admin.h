@@ -33,7 +33,7 @@ void kvs_client_pause(client *c, const fc_slice *args, uint32_t argc);
 void kvs_client_unpause(client *c);
 
 void kvs_backup_end(client *c);
-/* Whether a snapshot has failed since the client asked for one. It is retried, but the client must not wait for that.
+/* Returns whether a snapshot has failed since the client requested one. The client must not wait for the retry.
  */
 bool kvs_snapshot_failed_for(const client *c);
 

@@ -73,7 +73,7 @@ static void put_snapshot_info(client *c, const shard *sh)
 
 bool kvs_snapshot_failed_for(const client *c)
 {
-    return c->s->stats.copy_error && c->snapshot_failures != c->s->snapshot_failures;
+    return c->s->stats.snapshot_error && c->snapshot_failures != c->s->snapshot_failures;
 }
 
 void kvs_backup_end(client *c)
@@ -101,8 +101,9 @@ static void open_snapshot(client *c, const fc_slice *args)
             kvs_reply_error(&s->out, "ERR cannot open the snapshot: %s", strerror(-error));
         else
             put_snapshot_info(c, sh);
-    } else if (kvs_snapshot_failed_for(c) || (s->stats.copy_error && !sh->snapshot_requested && !s->snapshot_writer)) {
-        kvs_reply_error(&s->out, "ERR cannot create a snapshot: %s", strerror(-s->stats.copy_error));
+    } else if (kvs_snapshot_failed_for(c) ||
+               (s->stats.snapshot_error && !sh->snapshot_requested && !s->snapshot_writer)) {
+        kvs_reply_error(&s->out, "ERR cannot create a snapshot: %s", strerror(-s->stats.snapshot_error));
     } else {
         fc_resp_put_null(&s->out);
     }

@@ -24,7 +24,7 @@ static const char *host_of(const node_view *n) { return n->host ? n->host : "127
 /* A group as it is reported to clients: the leader first, then the other replicas. */
 typedef struct group_view {
     uint32_t first, last; /* Inclusive range of hash slots. */
-    const node_view *nodes[FC_KV_HOLDERS_MAX + 1];
+    const node_view *nodes[FC_KV_REPLICAS_MAX + 1];
     uint32_t count;
     bool has_leader; /* If false, nodes[0] is a replica that can redirect clients after the election. */
 } group_view;

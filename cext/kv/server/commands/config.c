@@ -21,8 +21,11 @@ static int64_t get_clients(const fc_kv_settings *o) { return o->clients_max; }
 static int64_t get_memory(const fc_kv_settings *o) { return (int64_t)o->memory_bytes; }
 static int64_t get_bulk(const fc_kv_settings *o) { return o->request_bytes; }
 static int64_t get_timeout(const fc_kv_settings *o) { return o->idle_ms / 1000; }
-static int64_t get_slow_us(const fc_kv_settings *o) { return o->slow_us == UINT32_MAX ? -1 : (int64_t)o->slow_us; }
-static int64_t get_slowlog_max_len(const fc_kv_settings *o) { return o->slow_kept; }
+static int64_t get_slow_us(const fc_kv_settings *o)
+{
+    return o->slowlog_threshold_us == UINT32_MAX ? -1 : (int64_t)o->slowlog_threshold_us;
+}
+static int64_t get_slowlog_max_len(const fc_kv_settings *o) { return o->slowlog_max_len; }
 
 static int64_t get_busy_ms(const fc_kv_settings *o) { return o->script_busy_ms; }
 
@@ -54,7 +57,7 @@ static bool set_timeout(server *s, int64_t v)
 
 static bool set_slow_us(server *s, int64_t v)
 {
-    s->settings.slow_us = v < 0 || v > UINT32_MAX ? UINT32_MAX : (uint32_t)v;
+    s->settings.slowlog_threshold_us = v < 0 || v > UINT32_MAX ? UINT32_MAX : (uint32_t)v;
     return true;
 }
 
@@ -63,7 +66,7 @@ static bool set_slowlog_max_len(server *s, int64_t v)
     if (v < 0 || v > 100000)
         return false;
     kvs_slowlog_clear(s);
-    s->settings.slow_kept = (uint32_t)v;
+    s->settings.slowlog_max_len = (uint32_t)v;
     return true;
 }
 

@@ -87,8 +87,8 @@ static void append_persistence(server *s, info_buffer *t)
                     "rdb_last_save_time:%llu\r\n"
                     "rdb_last_bgsave_status:%s\r\naof_enabled:%d\r\naof_last_write_status:%s\r\n",
                     (unsigned long long)changes, s->snapshot_writer != NULL,
-                    (unsigned long long)s->stats.last_copy_ms / 1000, s->stats.copy_error ? "err" : "ok", logged,
-                    s->stats.error ? "err" : "ok");
+                    (unsigned long long)s->stats.last_snapshot_ms / 1000, s->stats.snapshot_error ? "err" : "ok",
+                    logged, s->stats.error ? "err" : "ok");
 }
 
 static void append_stats(server *s, info_buffer *t)
@@ -281,7 +281,7 @@ static void role(client *c, const fc_slice *args, uint32_t argc)
 static void last_save(client *c, const fc_slice *args, uint32_t argc)
 {
     (void)args, (void)argc;
-    fc_resp_put_integer(&c->s->out, (int64_t)(c->s->stats.last_copy_ms / 1000));
+    fc_resp_put_integer(&c->s->out, (int64_t)(c->s->stats.last_snapshot_ms / 1000));
 }
 
 static void background_save(client *c, const fc_slice *args, uint32_t argc)
@@ -317,7 +317,7 @@ static void save(client *c, const fc_slice *args, uint32_t argc)
     (void)args, (void)argc;
     if (!c->saving)
         PUT_ERROR(&c->s->out, "ERR Command not allowed inside a transaction");
-    else if (c->s->stats.copy_error)
+    else if (c->s->stats.snapshot_error)
         PUT_ERROR(&c->s->out, "ERR cannot write the snapshot. See the server log for the cause");
     else
         PUT_OK(&c->s->out);

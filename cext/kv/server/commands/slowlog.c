@@ -28,9 +28,9 @@ static fc_slice truncate_arg(fc_slice arg, char buffer[ARG_BYTES_MAX + 40])
 void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args, uint32_t argc, uint64_t took_us)
 {
     server *s = c->s;
-    if (!s->settings.slow_kept || is_secret(command))
+    if (!s->settings.slowlog_max_len || is_secret(command))
         return;
-    if (!s->slowlog && !(s->slowlog = calloc(s->settings.slow_kept, sizeof *s->slowlog)))
+    if (!s->slowlog && !(s->slowlog = calloc(s->settings.slowlog_max_len, sizeof *s->slowlog)))
         return;
     char buffers[ARGS_MAX][ARG_BYTES_MAX + 40];
     fc_slice stored[ARGS_MAX];
@@ -49,13 +49,13 @@ void kvs_slowlog_add(client *c, const fc_command *command, const fc_slice *args,
     kvs_args_pack(&e->args, stored, count);
     if (c->name)
         strncpy(e->name, c->name, sizeof e->name - 1);
-    s->slowlog_next = (s->slowlog_next + 1) % s->settings.slow_kept;
-    s->slowlog_count += s->slowlog_count < s->settings.slow_kept;
+    s->slowlog_next = (s->slowlog_next + 1) % s->settings.slowlog_max_len;
+    s->slowlog_count += s->slowlog_count < s->settings.slowlog_max_len;
 }
 
 void kvs_slowlog_clear(server *s)
 {
-    for (uint32_t i = 0; s->slowlog && i < s->settings.slow_kept; i++)
+    for (uint32_t i = 0; s->slowlog && i < s->settings.slowlog_max_len; i++)
         free(s->slowlog[i].args.p);
     free(s->slowlog);
     s->slowlog = NULL;
@@ -101,7 +101,8 @@ static void slowlog(client *c, const fc_slice *args, uint32_t argc)
         uint32_t wanted = count < 0 || count > s->slowlog_count ? s->slowlog_count : (uint32_t)count;
         fc_resp_put_aggregate(&s->out, FC_RESP_ARRAY, wanted);
         for (uint32_t i = 1; i <= wanted; i++) /* The newest entry comes first. */
-            put_entry(&s->out, &s->slowlog[(s->slowlog_next + s->settings.slow_kept - i) % s->settings.slow_kept]);
+            put_entry(&s->out,
+                      &s->slowlog[(s->slowlog_next + s->settings.slowlog_max_len - i) % s->settings.slowlog_max_len]);
     } else {
         kvs_reply_subcommand_error(c, args);
     }
