@@ -1,4 +1,4 @@
-/* Input: a request head. What fc_auth_find says of a bearer token is what a slow reader with other means says. */
+/* Compares fc_auth_find with an independent reference parser. The input is a request head. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -6,8 +6,8 @@
 
 #define FIELDS 64
 
-/* By RFC 6750 2.1 and RFC 9110 11.4, on a copy in lower case and with counts instead of early ends. */
-static fc_auth_found slow(const char *p, size_t n, size_t *from)
+/* Parse a bearer credential as in RFC 6750 2.1 and RFC 9110 11.4. `p` must be NUL-terminated. */
+static fc_auth_found reference_parse(const char *p, size_t n, size_t *from)
 {
     char scheme[8] = "";
     for (size_t i = 0; i < n && i < 7; i++)
@@ -43,10 +43,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     for (uint32_t i = 0; i < head.fields_len; i++) {
         if (fields[i].id != FC_FIELD_AUTHORIZATION)
             continue;
-        char *copy = malloc(fields[i].value.len + 1); /* where a read too far is seen, and strings end */
+        char *copy = malloc(fields[i].value.len + 1); /* An exact-size copy lets ASan detect over-reads. */
         memcpy(copy, base + fields[i].value.off, fields[i].value.len);
         copy[fields[i].value.len] = 0;
-        fc_auth_found this = slow(copy, fields[i].value.len, &from);
+        fc_auth_found this = reference_parse(copy, fields[i].value.len, &from);
         free(copy);
         count++;
         if (this != FC_AUTH_ABSENT) {

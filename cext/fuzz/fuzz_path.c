@@ -1,4 +1,4 @@
-/* Input: one byte of flags, then a path. What fc/proxy/path.h promises of any result is checked. */
+/* Checks the invariants in fc/proxy/path.h. The input is one byte of flags followed by a path. */
 #include "fc/proxy/path.h"
 #include "fc/proxy/path_variant.h"
 

@@ -1,5 +1,6 @@
-/* Input: mode and sizes, a program in a compact form that the loader has a chance to accept (or raw, by the first bit),
- * then a text. Whatever the loader accepts must run within its bound of steps and give sound positions. */
+/* Checks that every program that the loader accepts stays within its step bound and returns valid offsets. The input is
+ * a mode byte, a program and a text. The program is raw if the mode's low bit is set, and otherwise in a compact form
+ * that is likely to be valid. */
 #include "fc/proxy/regex.h"
 
 #include <stdlib.h>
@@ -18,7 +19,7 @@ static uint8_t next(reader *r)
     return *r->p++;
 }
 
-/* 4 bytes an instruction, targets taken modulo the program's length. */
+/* Assemble a program from 4 input bytes per instruction, with jump targets modulo the program length. */
 static size_t assemble(reader *in, uint32_t *words)
 {
     uint32_t insts = next(in) % 64 + 1, sets = next(in) % 4, groups = next(in) % 5;
@@ -53,10 +54,10 @@ static size_t assemble(reader *in, uint32_t *words)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     reader in = {data, size};
-    uint8_t how = next(&in);
+    uint8_t flags = next(&in);
     uint32_t *program = malloc(8192);
     size_t n;
-    if (how & 1) {
+    if (flags & 1) {
         n = next(&in) | (size_t)next(&in) << 8;
         n = n < in.n ? n : in.n;
         n = n < 8192 ? n : 8192;
@@ -70,7 +71,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     fc_regex_scratch *s = NULL;
     if (fc_regex_load(&re, program, n) == NULL && (s = fc_regex_scratch_new(re.insts_len, re.groups)) != NULL) {
         uint32_t slots[FC_REGEX_SLOTS_MAX];
-        fc_regex_mode mode = (fc_regex_mode)((how >> 1) % 3);
+        fc_regex_mode mode = (fc_regex_mode)((flags >> 1) % 3);
         int found = fc_regex_exec(&re, mode, (const char *)in.p, in.n, slots, s);
         if (fc_regex_scratch_steps(s) > (uint64_t)re.insts_len * (in.n + 1))
             abort();

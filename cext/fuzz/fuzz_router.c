@@ -1,6 +1,8 @@
-/* Input: lines. "E /a", "P /a", "T /a/{x}" and "R" add a rule (exact, prefix, template, a fixed regex), each followed
- * by space-separated extras: "h=HOST", "m=MASK" digits, "k=VALUE" a header k, "q=VALUE" a query k. The line "?" builds;
- * every line after it is "HOST PATH QUERY" and is asked. Answers must point into what they are about. */
+/* Builds a route table and checks that lookups return in-bounds results.
+ *
+ * The input is a list of lines. "E /a", "P /a", "T /a/{x}" and "R" add an exact, prefix, template or fixed regex rule.
+ * Options follow, separated by spaces: "h=HOST", "m=MASK" (methods), "k=VALUE" (header condition) and "q=VALUE" (query
+ * condition). The line "?" builds the table, and each later line is a request: "HOST PATH QUERY". */
 #include "fc/proxy/regex.h"
 #include "fc/proxy/router.h"
 
@@ -72,7 +74,7 @@ static void add(fc_router_builder *b, fc_slice line, uint32_t index)
         abort();
 }
 
-static void ask(const fc_router *r, fc_slice line, fc_router_scratch *s)
+static void check_lookup(const fc_router *r, fc_slice line, fc_router_scratch *s)
 {
     static const char buf[] = "kxy";
     const fc_http1_field field = {.name = {0, 1}, .value = {1, 2}};
@@ -81,15 +83,15 @@ static void ask(const fc_router *r, fc_slice line, fc_router_scratch *s)
     q.host = take(&line, ' ');
     q.path = take(&line, ' ');
     q.query = line;
-    fc_router_answer answer = fc_router_find(r, &q, &m, s);
-    if (answer == FC_ROUTER_BAD_PATH) {
+    fc_router_answer result = fc_router_find(r, &q, &m, s);
+    if (result == FC_ROUTER_BAD_PATH) {
         if (m.path_error >= 0)
             abort();
         return;
     }
-    if (answer == FC_ROUTER_METHOD && m.allowed == 0)
+    if (result == FC_ROUTER_METHOD && m.allowed == 0)
         abort();
-    if (answer != FC_ROUTER_FOUND)
+    if (result != FC_ROUTER_FOUND)
         return;
     for (uint32_t i = 0; i < m.params_len; i++)
         if (m.params[i].value.off != FC_ROUTER_UNSET &&
@@ -115,7 +117,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     fc_router_scratch *s = fc_router_scratch_new();
     if (r != NULL && fc_router_scratch_fit(s, r) == 0)
         while (rest.n > 0)
-            ask(r, take(&rest, '\n'), s);
+            check_lookup(r, take(&rest, '\n'), s);
     fc_router_scratch_free(s);
     fc_router_unref(r);
     return 0;

@@ -1,20 +1,21 @@
-/* One JSON object a line; the schema is in the gateway's PROTOCOL.md. Written into the log's buffer, never to the disk.
- */
+/* Access log with one JSON object per line; the gateway's PROTOCOL.md has the schema. This code only writes to the
+ * log's buffer, never to disk. */
 #include <ctype.h>
 #include <time.h>
 
 #include "exchange.h"
 #include "fc/proxy/query.h"
 
-/* Path and query are cut to TARGET_MAX each, and an escaped byte takes six: every line fits. */
+/* Large enough for any line: path and query are truncated to TARGET_MAX each, and escaping expands a byte to at most
+ * six. */
 #define LINE_BYTES (24u * 1024u)
 #define TARGET_MAX 1024
 #define METHOD_MAX 64
 #define AGENT_MAX 256
 #define SUFFIX_MIN 5 /* A secret parameter of this length also matches longer names: "token" covers "access_token". */
 
-/* Bytes that JSON cannot carry as they are. Bytes above 0x7F pass when they are valid UTF-8 and become \u00XX
- * otherwise: a log line is UTF-8 whatever a client sends. */
+/* Return the length of the valid multi-byte UTF-8 sequence at `p`, or 0. The caller escapes invalid bytes as \u00XX, so
+ * the log is always valid UTF-8. */
 static size_t utf8_len(const unsigned char *p, const unsigned char *end)
 {
     size_t n = *p >= 0xF0 && *p <= 0xF4 ? 4 : *p >= 0xE0 && *p < 0xF0 ? 3 : *p >= 0xC2 && *p < 0xE0 ? 2 : 0;
@@ -71,7 +72,7 @@ static void put_two(char *at, unsigned v)
     at[1] = (char)('0' + v % 10);
 }
 
-/* RFC 3339 with milliseconds. The part down to the second is kept: gmtime_r and formatting would cost 200 ns a line. */
+/* Write an RFC 3339 timestamp with milliseconds. The part up to the seconds is cached, which saves 200 ns per line. */
 static void put_time(fc_proxy *proxy, fc_text *out)
 {
     uint64_t now_ms = fc_wall_ns() / FC_NS_PER_MS;
@@ -137,7 +138,8 @@ static bool is_secret(const fc_route_table *table, fc_slice name)
 static void put_query(const fc_exchange *ex, fc_text *out)
 {
     fc_slice query = clip(fc_http_slice(ex->req, ex->req->head.query), TARGET_MAX);
-    const fc_route_table *table = ex->table ? ex->table : proxy_of(ex->req)->table; /* a refused head has none yet */
+    /* ex->table is NULL if the request was rejected before routing. */
+    const fc_route_table *table = ex->table ? ex->table : proxy_of(ex->req)->table;
     char shown[TARGET_MAX + sizeof "%3D***"], name[TARGET_MAX];
     fc_text masked = fc_text_at(shown, sizeof shown);
     size_t name_len = 0;
@@ -181,7 +183,7 @@ static void put_request(fc_exchange *ex, fc_text *out)
     FC_TEXT_LIT(out, "\"");
 }
 
-/* What has been understood of the head: all of it, or up to the fault it was refused for. */
+/* Return the size of the request head, or of the part before a parse error. */
 static uint64_t head_bytes(const fc_http1_head *head)
 {
     bool whole = head->target.len && !head->error;
@@ -234,18 +236,19 @@ static void put_upstream(fc_exchange *ex, fc_text *out)
 
 static void put_limits(const fc_exchange *ex, fc_text *out)
 {
-    const fc_limit *refused = exchange_limit_refused(ex), *would = exchange_limit_would(ex);
+    const fc_limit *refused = exchange_limit_refused(ex), *dry_run = exchange_limit_would(ex);
     if (refused) {
         KEY(out, "limit");
         put_string(out, refused->name);
     }
-    if (would) {
+    if (dry_run) {
         KEY(out, "limit_dry_run");
-        put_string(out, would->name);
+        put_string(out, dry_run->name);
     }
 }
 
-/* The first of each, however often a client sends it; two traceparents are none. */
+/* Write the request ID and the optional log fields. A repeated header uses its first value, except that a repeated
+ * traceparent is ignored. */
 static void put_fields(fc_exchange *ex, fc_text *out)
 {
     const fc_http_req *req = ex->req;
@@ -302,7 +305,7 @@ void access_log_write(fc_exchange *ex)
         return;
     bool failure = ex->error || ex->status >= 500 || exchange_limit_would(ex);
     if (!failure && proxy->settings.log_sample < 1.0) {
-        /* Evenly, by accumulating the share: exact over any stretch of requests, and no random numbers. */
+        /* Sample with an accumulator, which gives an exact rate without random numbers. */
         proxy->log_share += proxy->settings.log_sample;
         if (proxy->log_share < 1.0)
             return;

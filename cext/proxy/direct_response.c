@@ -1,4 +1,4 @@
-/* Answers of a route that has no upstream: redirects, and what stands in the settings. */
+/* Direct responses for routes without an upstream: redirects and configured static bodies. */
 #include "exchange.h"
 
 static fc_slice reason_of(unsigned status)
@@ -55,7 +55,7 @@ void exchange_answer_fixed(fc_exchange *ex, const fc_router_match *match)
         char *location = out.p;
         exchange_put_value(&out, ex, &fixed->location, match, false);
         const fc_value_part *first = &fixed->location.parts[0];
-        if (first->kind != FC_VALUE_LITERAL || first->text.n < 2) /* Otherwise a leading "//" is the operator's. */
+        if (first->kind != FC_VALUE_LITERAL || first->text.n < 2) /* Keep a leading "//" only if it was configured. */
             exchange_merge_leading_slashes(&out, location);
         FC_TEXT_LIT(&out, "\r\n");
     }

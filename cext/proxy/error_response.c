@@ -1,13 +1,14 @@
-/* Answers of our own: RFC 9457 problem details, and the one OPTIONS that ends here. */
+/* Responses that the gateway generates: RFC 9457 problem details, and replies to OPTIONS requests addressed to it. */
 #include "exchange.h"
 
-/* The longest document names FC_LIMITS_MAX limits; the longest head, but for the fields its caller adds. */
+/* Maximum sizes of a problem document (one that lists FC_LIMITS_MAX limits) and of its head without the caller's extra
+ * headers. */
 #define PROBLEM_BYTES 2048
 #define HEAD_BYTES 512
 
 static const struct {
     uint16_t status;
-    const char *slug, *title, *word;
+    const char *slug, *title, *log_code;
 } problems[] = {
     [PROBLEM_BAD_REQUEST] = {400, "bad-request", "Bad Request", "bad_request"},
     [PROBLEM_NO_ROUTE] = {404, "no-route", "Not Found", "no_route"},
@@ -16,14 +17,14 @@ static const struct {
     [PROBLEM_BODY_TIMEOUT] = {408, "request-timeout", "Request Timeout", "body_timeout"},
     [PROBLEM_BODY_TOO_LARGE] = {413, "body-too-large", "Content Too Large", "body_limit"},
     [PROBLEM_URL_TOO_LONG] = {414, "url-too-long", "URI Too Long", "url_limit"},
-    /* A type that is registered stands whole: this one is the RateLimit draft's. */
+    /* Registered problem types are given as full URIs. This one is from the RateLimit headers draft. */
     [PROBLEM_QUOTA] = {429, "https://iana.org/assignments/http-problem-types#quota-exceeded", "Too Many Requests",
                        "rate_limit"},
     [PROBLEM_EXPECTATION] = {417, "expectation-failed", "Expectation Failed", "expectation"},
     [PROBLEM_HEADER_TOO_LARGE] = {431, "header-too-large", "Request Header Fields Too Large", "header_limit"},
     [PROBLEM_UNKNOWN_CODING] = {501, "unknown-coding", "Not Implemented", "not_implemented"},
-    [PROBLEM_BAD_ANSWER] = {502, "bad-answer", "Bad Gateway", "bad_answer"},
-    [PROBLEM_UPSTREAM_CLOSED] = {502, "bad-answer", "Bad Gateway", "upstream_closed"},
+    [PROBLEM_BAD_ANSWER] = {502, "bad-response", "Bad Gateway", "bad_response"},
+    [PROBLEM_UPSTREAM_CLOSED] = {502, "bad-response", "Bad Gateway", "upstream_closed"},
     [PROBLEM_CONNECT_FAILED] = {502, "connect-failed", "Bad Gateway", "connect"},
     [PROBLEM_NO_TARGET] = {503, "no-target", "Service Unavailable", "no_target"},
     [PROBLEM_NO_HEALTHY_TARGET] = {503, "no-target", "Service Unavailable", "no_healthy_target"},
@@ -31,14 +32,14 @@ static const struct {
     [PROBLEM_OVERLOADED] = {503, "overloaded", "Service Unavailable", "overload"},
     [PROBLEM_SHED] = {503, "overloaded", "Service Unavailable", "shed"},
     [PROBLEM_CONNECT_TIMEOUT] = {504, "connect-timeout", "Gateway Timeout", "connect_timeout"},
-    [PROBLEM_SEND_TIMEOUT] = {504, "answer-timeout", "Gateway Timeout", "send_timeout"},
-    [PROBLEM_FIRST_BYTE_TIMEOUT] = {504, "answer-timeout", "Gateway Timeout", "first_byte_timeout"},
-    [PROBLEM_TOTAL_TIMEOUT] = {504, "answer-timeout", "Gateway Timeout", "total_timeout"},
+    [PROBLEM_SEND_TIMEOUT] = {504, "response-timeout", "Gateway Timeout", "send_timeout"},
+    [PROBLEM_FIRST_BYTE_TIMEOUT] = {504, "response-timeout", "Gateway Timeout", "first_byte_timeout"},
+    [PROBLEM_TOTAL_TIMEOUT] = {504, "response-timeout", "Gateway Timeout", "total_timeout"},
     [PROBLEM_NOT_CACHED] = {504, "not-cached", "Gateway Timeout", "not_cached"},
     [PROBLEM_VERSION] = {505, "http-version", "HTTP Version Not Supported", "version"},
     [PROBLEM_LOOP] = {508, "loop", "Loop Detected", "loop"},
     [PROBLEM_HOOK] = {500, "hook-failed", "Internal Server Error", "hook"},
-#define UNAUTHENTICATED(reason, word) [PROBLEM_AUTH + reason] = {401, "unauthenticated", "Unauthorized", word}
+#define UNAUTHENTICATED(reason, log_code) [PROBLEM_AUTH + reason] = {401, "unauthenticated", "Unauthorized", log_code}
     UNAUTHENTICATED(FC_AUTH_MISSING, "no_credential"),
     UNAUTHENTICATED(FC_AUTH_MALFORMED, "token_malformed"),
     UNAUTHENTICATED(FC_AUTH_ALGORITHM, "token_algorithm"),
@@ -73,7 +74,7 @@ static void put_common(fc_exchange *ex, fc_text *out, const char *extra)
     FC_TEXT_LIT(out, "\r\n");
     if (extra)
         fc_text_put(out, extra, strlen(extra));
-    /* Better an answer without them than half a line. */
+    /* If the route's headers do not fit, omit them instead of sending a truncated line. */
     fc_text before = *out;
     exchange_answer_fields(ex, 0, out);
     if (out->overflow && !before.overflow)
@@ -84,7 +85,7 @@ static void put_common(fc_exchange *ex, fc_text *out, const char *extra)
         FC_TEXT_LIT(out, "Connection: keep-alive\r\n");
 }
 
-/* Send, write the log line, end. */
+/* Send the response and end the exchange. */
 static void finish(fc_exchange *ex, fc_buf *buf, const fc_text *out)
 {
     fc_http_req *req = ex->req;
@@ -99,7 +100,7 @@ static void finish(fc_exchange *ex, fc_buf *buf, const fc_text *out)
 fc_buf *problem_room(fc_exchange *ex, size_t n)
 {
     fc_buf *buf = fc_buf_get(ex->req->server->loop->bufs, n < FC_BUF_LARGE ? n : FC_BUF_LARGE);
-    if (!buf) { /* not even room to say so */
+    if (!buf) { /* There is no memory for an error response either. */
         exchange_finish(ex);
         fc_http_abort(ex->req);
     }
@@ -111,12 +112,13 @@ void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
     fc_http_req *req = ex->req;
     ex->status = status;
     ex->keep_client = fc_http_may_keep(req) && req->body_done;
-    out->p -= 2; /* the line's end, which put_common begins with */
+    out->p -= 2; /* Remove the final CRLF, because put_common starts with one. */
     put_common(ex, out, NULL);
     FC_TEXT_LIT(out, "\r\n");
     if (out->overflow) {
         fc_buf_unref(buf);
-        problem_answer(ex, PROBLEM_HEADER_TOO_LARGE, "what this route answers with would be too large", NULL);
+        problem_answer(ex, PROBLEM_HEADER_TOO_LARGE, "the response headers generated for this request are too large",
+                       NULL);
         return;
     }
     if (body.n && body.n <= (size_t)(out->end - out->p))
@@ -126,7 +128,7 @@ void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
         out->start = out->p;
         if (rc < 0 || fc_http_send_copy(req, body.p, body.n) < 0) {
             fc_buf_unref(buf);
-            ex->answered = true; /* a part of it */
+            ex->answered = true; /* Part of the response may have been queued. */
             exchange_cut(ex);
             return;
         }
@@ -134,9 +136,8 @@ void problem_finish_with(fc_exchange *ex, fc_buf *buf, fc_text *out, uint16_t st
     finish(ex, buf, out);
 }
 
-/* A call that ends before it has an answer: a head, and nothing more ("Trailers-Only"). For log and metrics the status
- * is what it is for others. */
-static void answer_grpc(fc_exchange *ex, fc_buf *buf, enum problem problem, const char *detail, const char *extra)
+/* Send an error as a gRPC Trailers-Only response. Logs and metrics still use the problem's HTTP status. */
+static void send_grpc_error(fc_exchange *ex, fc_buf *buf, enum problem problem, const char *detail, const char *extra)
 {
     fc_text out = fc_text_at(buf->data, buf->cap);
     FC_TEXT_LIT(&out, "HTTP/1.1 200 OK\r\nContent-Type: application/grpc");
@@ -157,7 +158,7 @@ void problem_answer_with(fc_exchange *ex, enum problem problem, const char *deta
     fc_http_req *req = ex->req;
     const char *title = problems[problem].title, *slug = problems[problem].slug;
     ex->status = problems[problem].status;
-    ex->error = problems[problem].word;
+    ex->error = problems[problem].log_code;
     fc_lease_cancel(&ex->lease);
     ex->keep_client = fc_http_may_keep(req) && req->body_done;
     char body[PROBLEM_BYTES];
@@ -165,7 +166,7 @@ void problem_answer_with(fc_exchange *ex, enum problem problem, const char *deta
     if (!buf)
         return;
     if (ex->grpc) {
-        answer_grpc(ex, buf, problem, detail, extra);
+        send_grpc_error(ex, buf, problem, detail, extra);
         return;
     }
     fc_text json = fc_text_at(body, sizeof body);
@@ -178,7 +179,7 @@ void problem_answer_with(fc_exchange *ex, enum problem problem, const char *deta
     FC_TEXT_LIT(&json, "\",\"status\":");
     fc_text_u64(&json, ex->status);
     FC_TEXT_LIT(&json, ",\"detail\":\"");
-    fc_text_put(&json, detail, strlen(detail)); /* our own words only: nothing to escape */
+    fc_text_put(&json, detail, strlen(detail)); /* Details contain no client input and need no escaping. */
     FC_TEXT_LIT(&json, "\",\"request_id\":\"");
     fc_text_put(&json, ex->request_id, ex->request_id_len);
     FC_TEXT_LIT(&json, "\"");

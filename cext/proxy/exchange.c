@@ -1,8 +1,8 @@
-/* One request from its head to its last byte: where it goes, how it may end. The states are drawn in fc/proxy/proxy.h;
- * what is sent to the upstream is in forward.c, what comes back in relay.c. */
+/* Exchange lifecycle: routing, the order of request stages, and cleanup. fc/proxy/proxy.h has the state diagram.
+ * forward.c sends the request to the upstream, and relay.c relays the response. */
 #include "exchange.h"
 
-/* --- the end ----------------------------------------------------------------------------------------------------- */
+/* --- completion and errors --- */
 
 void exchange_finish(fc_exchange *ex)
 {
@@ -74,23 +74,23 @@ void exchange_end(fc_exchange *ex)
     fc_http_end(req, keep);
 }
 
-static void cut(fc_exchange *ex, enum problem problem)
+static void abort_response(fc_exchange *ex, enum problem problem)
 {
     fc_http_req *req = ex->req;
     if (!ex->error)
-        ex->error = "answer_cut";
+        ex->error = "response_truncated";
     count(proxy_of(req), FC_CELL_UPSTREAM_FAILURES, 1);
-    bool said = ex->grpc && exchange_grpc_cut(ex, problem);
-    if (said)
+    bool sent_trailers = ex->grpc && exchange_grpc_cut(ex, problem);
+    if (sent_trailers)
         fc_http_flush(req);
     exchange_finish(ex);
-    if (said)
+    if (sent_trailers)
         fc_http_end(req, false);
     else
         fc_http_abort(req);
 }
 
-void exchange_cut(fc_exchange *ex) { cut(ex, PROBLEM_UPSTREAM_CLOSED); }
+void exchange_cut(fc_exchange *ex) { abort_response(ex, PROBLEM_UPSTREAM_CLOSED); }
 
 void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, const char *extra)
 {
@@ -99,7 +99,7 @@ void exchange_fail(fc_exchange *ex, enum problem problem, const char *detail, co
     if (ex->lease.conn)
         fc_lease_release(&ex->lease, false, 0, failed);
     if (ex->answered) {
-        cut(ex, problem);
+        abort_response(ex, problem);
         return;
     }
     if (ex->cache && exchange_cache_answer_stale(ex, "stale-if-error"))
@@ -112,17 +112,17 @@ static void on_total(fc_timer *timer, void *ctx)
 {
     (void)ctx;
     fc_exchange *ex = FC_CONTAINER_OF(timer, fc_exchange, total);
-    if (ex->state == EX_PARK) { /* no upstream is to blame */
-        problem_answer(ex, (enum problem)(PROBLEM_AUTH + FC_AUTH_UNAVAILABLE), "verifying the credential took too long",
+    if (ex->state == EX_PARK) { /* A timeout during authentication is not an upstream failure. */
+        problem_answer(ex, (enum problem)(PROBLEM_AUTH + FC_AUTH_UNAVAILABLE), "credential verification timed out",
                        "Retry-After: 1\r\n");
         return;
     }
-    if (ex->state == EX_QUOTA) { /* nor here */
-        problem_answer(ex, PROBLEM_TOTAL_TIMEOUT, "to know what its limits say took longer than its route allows",
+    if (ex->state == EX_QUOTA) { /* A timeout while waiting for Redis is not an upstream failure. */
+        problem_answer(ex, PROBLEM_TOTAL_TIMEOUT, "the route's total timeout expired during the rate limit check",
                        NULL);
         return;
     }
-    exchange_fail(ex, PROBLEM_TOTAL_TIMEOUT, "the exchange took longer than its route allows", NULL);
+    exchange_fail(ex, PROBLEM_TOTAL_TIMEOUT, "the request exceeded the route's total timeout", NULL);
 }
 
 /* --- from the client --------------------------------------------------------------------------------------------- */
@@ -149,15 +149,15 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
 {
     static const struct {
         enum problem problem;
-        const char *text; /* NULL: there is nobody to tell */
-        const char *word; /* for the log, where nothing is answered */
+        const char *text;     /* Problem detail, or NULL if no response can be sent. */
+        const char *log_code; /* Logged if no error response is sent. */
     } failures[] = {
         [FC_HTTP_CLIENT_GONE] = {0, NULL, "client_closed"},
         [FC_HTTP_BODY_MALFORMED] = {PROBLEM_BAD_REQUEST, "the request body's chunked coding is malformed",
                                     "bad_request"},
         [FC_HTTP_BODY_TOO_LARGE] = {PROBLEM_BODY_TOO_LARGE, "the request body is larger than this server accepts",
                                     "body_limit"},
-        [FC_HTTP_BODY_TIMEOUT] = {PROBLEM_BODY_TIMEOUT, "the request body did not come in time", "body_timeout"},
+        [FC_HTTP_BODY_TIMEOUT] = {PROBLEM_BODY_TIMEOUT, "timed out reading the request body", "body_timeout"},
         [FC_HTTP_WRITE_TIMEOUT] = {0, NULL, "write_timeout"},
         [FC_HTTP_SHUTDOWN] = {0, NULL, "shutdown"},
         [FC_HTTP_NO_MEMORY] = {PROBLEM_OVERLOADED, "out of buffers", "overload"},
@@ -172,12 +172,12 @@ static void on_failed(fc_http_req *req, fc_http_failure why)
         return;
     }
     if (!ex->answered)
-        ex->status = 499; /* nginx's number for it: nothing was answered, and it was not our choice */
-    ex->error = failures[why].word;
+        ex->status = 499; /* nginx's "client closed request" status, used only for logging. */
+    ex->error = failures[why].log_code;
     exchange_finish(ex);
 }
 
-/* 64 random bits in hex: unique enough to find one request among billions of log lines. */
+/* Generate a request ID of 64 random bits, enough to identify a request among billions of log lines. */
 static void make_request_id(fc_exchange *ex)
 {
     static const char hex[] = "0123456789abcdef";
@@ -209,8 +209,8 @@ static void on_refuse(fc_http_req *req, int status, const char *reason)
     problem_answer(ex, problem_of(status), reason, NULL);
 }
 
-/* "GET, POST", from what the router says would have been allowed. */
-static void answer_method(fc_exchange *ex, const fc_router_match *match)
+/* Respond with 405 and an Allow header that lists the methods of the matching routes. */
+static void reject_method(fc_exchange *ex, const fc_router_match *match)
 {
     char allow[512];
     fc_text out = fc_text_at(allow, sizeof allow - 1);
@@ -233,18 +233,19 @@ static void answer_method(fc_exchange *ex, const fc_router_match *match)
     }
     FC_TEXT_LIT(&out, "\r\n");
     *out.p = 0;
-    problem_answer(ex, PROBLEM_METHOD, "no route takes this method here", out.overflow ? NULL : allow);
+    problem_answer(ex, PROBLEM_METHOD, "the request method is not allowed for this path", out.overflow ? NULL : allow);
 }
 
-/* OPTIONS that asks about us: the server as a whole, or whoever is the last hop the client allows. */
-static bool last_hop(const fc_http_req *req)
+/* Return whether the request is addressed to the gateway itself: `OPTIONS *`, or OPTIONS with Max-Forwards: 0. */
+static bool is_last_hop(const fc_http_req *req)
 {
     uint64_t hops;
     return req->head.method_id == FC_METHOD_OPTIONS &&
            (req->head.target_form == FC_TARGET_ASTERISK || (exchange_max_forwards(req, &hops) && hops == 0));
 }
 
-/* Upgrade: h2c would give the client a connection on which it chooses paths and hosts that no route here has seen. */
+/* Return whether to forward the Upgrade header. h2c is excluded, because requests inside that tunnel would bypass
+ * routing. */
 static bool may_upgrade(const fc_http_req *req)
 {
     const fc_http1_head *head = &req->head;
@@ -258,7 +259,7 @@ static bool may_upgrade(const fc_http_req *req)
     return true;
 }
 
-static uint64_t affinity(const fc_exchange *ex, const fc_router_match *match)
+static uint64_t affinity_hash(const fc_exchange *ex, const fc_router_match *match)
 {
     const fc_http_req *req = ex->req;
     const fc_route *route = ex->route;
@@ -314,15 +315,15 @@ static fc_router_answer find_route(fc_exchange *ex, const fc_slice *method, fc_r
     return fc_router_find(ex->table->router, &q, match, proxy_of(ex->req)->scratch);
 }
 
-static void answer_unrouted(fc_exchange *ex, fc_router_answer answer, const fc_router_match *match)
+static void reject_unrouted(fc_exchange *ex, fc_router_answer result, const fc_router_match *match)
 {
     count(proxy_of(ex->req), FC_CELL_UNROUTED, 1);
-    if (answer == FC_ROUTER_METHOD)
-        answer_method(ex, match);
-    else if (answer == FC_ROUTER_BAD_PATH)
+    if (result == FC_ROUTER_METHOD)
+        reject_method(ex, match);
+    else if (result == FC_ROUTER_BAD_PATH)
         problem_answer(ex, match->path_error == FC_PATH_TOO_LONG ? PROBLEM_URL_TOO_LONG : PROBLEM_BAD_REQUEST,
                        fc_path_error_text(match->path_error), NULL);
-    else if (answer != FC_ROUTER_AMBIGUOUS)
+    else if (result != FC_ROUTER_AMBIGUOUS)
         problem_answer(ex, PROBLEM_NO_ROUTE, "no route matches this host and path", NULL);
     else if (!exchange_redirect_to_slash(ex, match->rank))
         problem_answer(ex, PROBLEM_BAD_REQUEST,
@@ -340,14 +341,14 @@ bool exchange_prepare(fc_exchange *ex, const fc_router_match *match)
     int status = exchange_build_request(ex, match);
     if (status) {
         problem_answer(ex, problem_of(status),
-                       status == 508   ? "this request has passed through here too often"
+                       status == 508 ? "proxy loop detected: the request has passed through this gateway too many times"
                        : status == 400 ? "the rewritten path must not contain a dot segment or be ambiguous"
-                                       : "the request head does not fit",
+                                       : "the request headers do not fit in the forwarding buffer",
                        NULL);
         return false;
     }
     if (ex->route->upstream->settings.balance == FC_BALANCE_HASH)
-        ex->hash = affinity(ex, match);
+        ex->hash = affinity_hash(ex, match);
     return true;
 }
 
@@ -381,7 +382,7 @@ void exchange_send_on(fc_exchange *ex)
         proxy_of(ex->req)->cache && (exchange_is_unsafe(ex->req) || overrides_with_write(ex->req)) && url_is_cached(ex);
     if (ex->mirror_to) {
         exchange_mirror(ex, ex->mirror_to);
-        ex->mirror_to = NULL; /* once, however often it is asked */
+        ex->mirror_to = NULL; /* Mirror only once, even if the request is resent. */
     }
     exchange_acquire(ex, false);
 }
@@ -410,37 +411,37 @@ static void forward(fc_exchange *ex, const fc_router_match *match)
         exchange_hook_request(ex);
 }
 
-/* Who asks is known. */
-static void identified(fc_exchange *ex, const fc_router_match *match)
+/* Continue after authentication: check the per-user limits, then forward. */
+static void check_user_limits(fc_exchange *ex, const fc_router_match *match)
 {
     if (!ex->route->limits || exchange_limit(ex, true))
         forward(ex, match);
 }
 
-/* Within the limits that need not know who asks. */
-static void enter(fc_exchange *ex, const fc_router_match *match)
+/* Continue after the limits that are not keyed by user have passed. */
+static void authenticate(fc_exchange *ex, const fc_router_match *match)
 {
     if (!ex->route->auth || exchange_authenticate(ex))
-        identified(ex, match);
+        check_user_limits(ex, match);
 }
 
-/* What the router found lay in its scratch, which other requests have used meanwhile. The table is the same, so is the
- * route. */
-static void again(fc_exchange *ex, void (*then)(fc_exchange *ex, const fc_router_match *match))
+/* Repeat the route lookup and continue with `stage`. Other requests have overwritten the original match in the router's
+ * scratch space, but the same table yields the same route. */
+static void resume_at(fc_exchange *ex, void (*stage)(fc_exchange *ex, const fc_router_match *match))
 {
     fc_router_match match;
-    fc_router_answer answer = find_route(ex, NULL, &match);
-    if (answer == FC_ROUTER_FOUND)
-        then(ex, &match);
+    fc_router_answer result = find_route(ex, NULL, &match);
+    if (result == FC_ROUTER_FOUND)
+        stage(ex, &match);
     else
-        answer_unrouted(ex, answer, &match);
+        reject_unrouted(ex, result, &match);
 }
 
-void exchange_enter(fc_exchange *ex) { again(ex, enter); }
-void exchange_go_on(fc_exchange *ex) { again(ex, identified); }
-void exchange_admitted(fc_exchange *ex) { again(ex, forward); }
+void exchange_enter(fc_exchange *ex) { resume_at(ex, authenticate); }
+void exchange_go_on(fc_exchange *ex) { resume_at(ex, check_user_limits); }
+void exchange_admitted(fc_exchange *ex) { resume_at(ex, forward); }
 
-/* A preflight belongs to the route that would take the request it announces. True: answered. */
+/* Handle a CORS preflight with the route that the actual request would match. Returns whether it responded. */
 static bool preflight(fc_exchange *ex)
 {
     fc_slice method;
@@ -463,8 +464,8 @@ static void on_request(fc_http_req *req)
     ex->request_done = req->body_done;
     ex->grpc = req->patient = exchange_is_grpc(req);
     if (head->method_id == FC_METHOD_CONNECT || head->method_id == FC_METHOD_TRACE) {
-        /* CONNECT would make an open relay of us; TRACE shows a script what the browser hides from it. */
-        problem_answer(ex, PROBLEM_METHOD, "this server takes neither CONNECT nor TRACE", "Allow: GET, HEAD\r\n");
+        /* CONNECT would make the gateway an open relay, and TRACE enables cross-site tracing. */
+        problem_answer(ex, PROBLEM_METHOD, "the CONNECT and TRACE methods are not allowed", "Allow: GET, HEAD\r\n");
         return;
     }
     const char *invalid = exchange_check_request(req);
@@ -472,7 +473,7 @@ static void on_request(fc_http_req *req)
         problem_answer(ex, PROBLEM_BAD_REQUEST, invalid, NULL);
         return;
     }
-    if (last_hop(req)) {
+    if (is_last_hop(req)) {
         problem_options(ex);
         return;
     }
@@ -485,9 +486,9 @@ static void on_request(fc_http_req *req)
     ex->table->refs++;
     if (ex->table->has_cors && preflight(ex))
         return;
-    fc_router_answer answer = find_route(ex, NULL, &match);
-    if (answer != FC_ROUTER_FOUND) {
-        answer_unrouted(ex, answer, &match);
+    fc_router_answer result = find_route(ex, NULL, &match);
+    if (result != FC_ROUTER_FOUND) {
+        reject_unrouted(ex, result, &match);
         return;
     }
     ex->route = &ex->table->routes[match.index];
@@ -498,13 +499,13 @@ static void on_request(fc_http_req *req)
     }
     ex->upgrade = may_upgrade(req);
     ex->request_chunked = head->framing == FC_BODY_CHUNKED;
-    uint32_t total_ms = ex->route->total_ms, own_ms = ex->grpc ? exchange_grpc_timeout(req) : 0;
-    if (own_ms && (!total_ms || own_ms < total_ms))
-        total_ms = own_ms;
+    uint32_t total_ms = ex->route->total_ms, grpc_ms = ex->grpc ? exchange_grpc_timeout(req) : 0;
+    if (grpc_ms && (!total_ms || grpc_ms < total_ms))
+        total_ms = grpc_ms;
     if (total_ms)
         fc_loop_timer(proxy->server.loop, &ex->total, fc_loop_now_ms(proxy->server.loop) + total_ms);
     if (!ex->route->limits || exchange_limit(ex, false))
-        enter(ex, &match);
+        authenticate(ex, &match);
 }
 
 const fc_http_ops exchange_http_ops = {

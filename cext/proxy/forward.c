@@ -1,9 +1,9 @@
-/* Towards the upstream: a connection for the request, its head and body, and what happens when that fails. */
+/* Request forwarding: acquires an upstream connection, sends the head and body, and handles connection failures. */
 #include <errno.h>
 
 #include "exchange.h"
 
-static fc_exchange *of(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
+static fc_exchange *exchange_of_lease(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
 static int replay_body(fc_exchange *ex, fc_conn *to);
 
 void exchange_watch(fc_exchange *ex, uint32_t in_ms)
@@ -33,8 +33,8 @@ void exchange_on_flush(fc_loop *loop, fc_task *task)
     fc_buf_unref(held);
 }
 
-/* Head and first body bytes, or several body pieces of one batch, leave in one call. The task lives in the request's
- * memory, which is held until it has run. */
+/* Defer the flush to the end of the event batch, so that the head and body share one system call. The task is stored in
+ * the request's memory, so hold a reference until it runs. */
 static void flush_later(fc_exchange *ex)
 {
     if (ex->flush.queued)
@@ -43,8 +43,8 @@ static void flush_later(fc_exchange *ex)
     fc_loop_later(exchange_loop(ex), &ex->flush);
 }
 
-/* The queue has reached its bound. Only what the kernel would not take either stops the client: `drain` tells of the
- * end of that, and of nothing else. */
+/* Flush a full upstream queue, and pause the client only if it is still full. The `drain` callback that resumes the
+ * client fires only after a blocked write. */
 static void flush_or_pause(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
@@ -64,7 +64,7 @@ void exchange_acquire(fc_exchange *ex, bool fresh)
     if (!ex->sends)
         fc_upstream_count_request(ex->route->upstream);
     if (!ex->req->body_done)
-        fc_http_pause(ex->req); /* nowhere to put it yet */
+        fc_http_pause(ex->req); /* Do not read the body until there is an upstream connection. */
     ex->lease.header_list_size = exchange_header_list_size(ex);
     ex->lease.may_have_trailers = ex->request_chunked && !ex->grpc;
     ex->lease.extra_among = ex->req->conn->extra_stream ? (uint32_t)ex->req->server->stats.open : 0;
@@ -73,7 +73,7 @@ void exchange_acquire(fc_exchange *ex, bool fresh)
 
 void exchange_on_ready(fc_lease *lease)
 {
-    fc_exchange *ex = of(lease);
+    fc_exchange *ex = exchange_of_lease(lease);
     fc_http_req *req = ex->req;
     fc_proxy *proxy = proxy_of(req);
     fc_upconn *c = lease->conn;
@@ -86,7 +86,7 @@ void exchange_on_ready(fc_lease *lease)
         fc_conn_write(&c->conn, ex->head_out, ex->head_out->data, ex->head_out->used) < 0 ||
         (ex->has_body && exchange_hook_put_body(ex, &c->conn.out) < 0) ||
         (ex->body_sent && replay_body(ex, &c->conn) < 0)) {
-        exchange_fail(ex, PROBLEM_OVERLOADED, "the request head does not fit", NULL);
+        exchange_fail(ex, PROBLEM_OVERLOADED, "the request headers do not fit in the forwarding buffer", NULL);
         return;
     }
     if (ex->request_done) {
@@ -100,8 +100,8 @@ void exchange_on_ready(fc_lease *lease)
     }
 }
 
-/* The breaker says when it is worth while to come again. */
-static void answer_open(fc_exchange *ex)
+/* Respond with 503, and set Retry-After to the time until the breaker admits requests again. */
+static void fail_breaker_open(fc_exchange *ex)
 {
     char line[40];
     fc_text out = fc_text_at(line, sizeof line - 1);
@@ -110,51 +110,53 @@ static void answer_open(fc_exchange *ex)
     fc_text_u64(&out, wait_ms ? (wait_ms + 999) / 1000 : 1);
     FC_TEXT_LIT(&out, "\r\n");
     *out.p = 0;
-    exchange_fail(ex, PROBLEM_BREAKER_OPEN, "the upstream failed too often and is left alone for a while", line);
+    exchange_fail(ex, PROBLEM_BREAKER_OPEN, "the upstream's circuit breaker is open after repeated failures", line);
 }
 
-static void answer_unreachable(fc_exchange *ex)
+static void fail_unreachable(fc_exchange *ex)
 {
     char detail[160];
     fc_text out = fc_text_at(detail, sizeof detail - 1);
-    FC_TEXT_LIT(&out, "no endpoint of the upstream could be connected to");
+    FC_TEXT_LIT(&out, "could not connect to any upstream endpoint");
     if (ex->lease.trouble) {
         FC_TEXT_LIT(&out, ": TLS failed: ");
         fc_text_put(&out, ex->lease.trouble, strlen(ex->lease.trouble));
     }
     *out.p = 0;
-    exchange_fail(ex, PROBLEM_CONNECT_FAILED, out.overflow ? "TLS with the upstream failed" : detail, NULL);
+    exchange_fail(ex, PROBLEM_CONNECT_FAILED, out.overflow ? "the TLS handshake with the upstream failed" : detail,
+                  NULL);
 }
 
 void exchange_on_lease_failed(fc_lease *lease, fc_lease_failure why)
 {
-    fc_exchange *ex = of(lease);
+    fc_exchange *ex = exchange_of_lease(lease);
     switch (why) {
     case FC_LEASE_NO_ENDPOINT:
-        exchange_fail(ex, PROBLEM_NO_TARGET, "the upstream has no address that takes traffic", "Retry-After: 1\r\n");
+        exchange_fail(ex, PROBLEM_NO_TARGET, "the upstream has no resolved target with a nonzero weight",
+                      "Retry-After: 1\r\n");
         return;
     case FC_LEASE_SICK:
-        exchange_fail(ex, PROBLEM_NO_HEALTHY_TARGET, "no target of the upstream is healthy", "Retry-After: 1\r\n");
+        exchange_fail(ex, PROBLEM_NO_HEALTHY_TARGET, "the upstream has no healthy target", "Retry-After: 1\r\n");
         return;
     case FC_LEASE_OPEN:
-        answer_open(ex);
+        fail_breaker_open(ex);
         return;
     case FC_LEASE_UNREACHABLE:
-        answer_unreachable(ex);
+        fail_unreachable(ex);
         return;
     case FC_LEASE_BUSY:
-        exchange_fail(ex, PROBLEM_OVERLOADED, "no connection to the upstream is free, and no more requests may wait",
+        exchange_fail(ex, PROBLEM_OVERLOADED, "no upstream connection is available and the request could not be queued",
                       "Retry-After: 1\r\n");
         return;
     case FC_LEASE_TIMEOUT:
-        exchange_fail(ex, PROBLEM_CONNECT_TIMEOUT, "no connection to the upstream could be had in time", NULL);
+        exchange_fail(ex, PROBLEM_CONNECT_TIMEOUT, "timed out waiting for an upstream connection", NULL);
         return;
     }
 }
 
 /* --- the body ---------------------------------------------------------------------------------------------------- */
 
-/* Small pieces of framing, gathered in a block of their own instead of a block each. */
+/* Queue chunk framing bytes. They share one buffer to avoid an allocation per piece. */
 static int put_framing(fc_exchange *ex, fc_conn *to, const char *p, size_t n)
 {
     if (!ex->framing || fc_buf_room(ex->framing) < n) {
@@ -231,13 +233,14 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
     fc_exchange *ex = exchange_of(req);
     if (ex->collecting && !ex->hook->response) {
         if (!exchange_hook_body(ex, p, n))
-            problem_answer(ex, PROBLEM_BODY_TOO_LARGE, "the request body is larger than a function of its route takes",
-                           NULL);
+            problem_answer(ex, PROBLEM_BODY_TOO_LARGE,
+                           "the request body exceeds the size limit of the route's request hook", NULL);
         return;
     }
     if (ex->lease.conn) /* Also after a failed write, because the retry is decided only when the connection is read. */
         exchange_retry_save_body(ex, p, n);
-    if (!ex->lease.conn || ex->deaf) { /* nobody wants what is left of the body, but a copy may */
+    /* The upstream cannot receive the rest of the body, but the mirror may still need it. */
+    if (!ex->lease.conn || ex->deaf) {
         if (ex->mirror && ex->unpack_request)
             exchange_mirror_leave(ex);
         else if (ex->mirror)
@@ -262,7 +265,8 @@ void exchange_on_body(fc_http_req *req, fc_buf *buf, const char *p, size_t n)
         exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
 }
 
-/* Trailers that frame, route or authenticate must not be smuggled in behind the body (RFC 9110 6.5.1). */
+/* Return false for framing, routing and authentication fields, which must not be smuggled in as trailers (RFC 9110
+ * 6.5.1). */
 static bool trailer_allowed(uint32_t id)
 {
     switch (id) {
@@ -322,7 +326,7 @@ int exchange_put_last_chunk(fc_exchange *ex, fc_conn *to, const char *base, cons
     return rc < 0 ? rc : put_framing(ex, to, "\r\n", 2);
 }
 
-/* The client's FIN goes on once everything before it has. */
+/* Forward the client's half-close once all queued tunnel data has been sent. */
 void exchange_pass_fin(fc_exchange *ex)
 {
     fc_conn *to = exchange_upstream(ex);
@@ -353,7 +357,7 @@ void exchange_put_body_end(fc_exchange *ex, const char *base, const fc_http1_hea
     ex->request_done = true;
     if (ex->admitted_ns && !ex->first_byte_ns) /* The duration of the upload is not the upstream's latency. */
         ex->admitted_ns = exchange_loop(ex)->now_ns;
-    if (ex->collecting && !ex->hook->response) { /* trailers do not go on with a body that is made anew */
+    if (ex->collecting && !ex->hook->response) { /* Trailers are dropped when a hook buffers the body. */
         exchange_hook_body_end(ex);
         return;
     }
@@ -399,6 +403,6 @@ void exchange_lost(fc_exchange *ex, bool clean_end)
     }
     if (exchange_retry_lost(ex))
         return;
-    exchange_fail(ex, PROBLEM_UPSTREAM_CLOSED, "the upstream closed the connection before its answer was complete",
+    exchange_fail(ex, PROBLEM_UPSTREAM_CLOSED, "the upstream closed the connection before its response was complete",
                   NULL);
 }

@@ -1,10 +1,10 @@
-/* gRPC calls (the protocol over HTTP/2): who makes one, how long it may take, and our own answers in its language. */
+/* gRPC support: call detection, deadlines, and translation of gateway errors to gRPC statuses. */
 #include <string.h>
 #include <strings.h>
 
 #include "exchange.h"
 
-/* Codes of google.rpc.Code that a gateway has reason to say. */
+/* The subset of google.rpc.Code that the gateway uses. */
 enum {
     UNKNOWN = 2,
     INVALID_ARGUMENT = 3,
@@ -16,7 +16,7 @@ enum {
     UNAUTHENTICATED = 16
 };
 
-/* As gRPC's own table from HTTP's statuses has it, but for a time limit that is the call's. */
+/* Apply gRPC's standard mapping from HTTP statuses, except that a total timeout becomes DEADLINE_EXCEEDED. */
 static int status_of(uint16_t status, enum problem problem)
 {
     if (problem == PROBLEM_TOTAL_TIMEOUT)
@@ -128,15 +128,15 @@ void exchange_grpc_look(fc_exchange *ex, const char *base, const fc_http1_head *
 
 bool exchange_grpc_cut(fc_exchange *ex, enum problem problem)
 {
-    char room[256];
-    fc_text out = fc_text_at(room, sizeof room);
+    char buffer[256];
+    fc_text out = fc_text_at(buffer, sizeof buffer);
     if (!ex->reply_chunked || ex->reply_trailers || !ex->req->head.te_trailers)
         return false;
     FC_TEXT_LIT(&out, "0\r\n");
     if (problem == PROBLEM_TOTAL_TIMEOUT)
-        put_status(ex, DEADLINE_EXCEEDED, "the call took longer than it may", &out);
+        put_status(ex, DEADLINE_EXCEEDED, "the call exceeded its deadline", &out);
     else
-        put_status(ex, UNAVAILABLE, "the upstream failed in the middle of its answer", &out);
+        put_status(ex, UNAVAILABLE, "the upstream failed before its response was complete", &out);
     FC_TEXT_LIT(&out, "\r\n");
     return !out.overflow && fc_http_send_copy(ex->req, out.start, fc_text_len(&out)) == 0;
 }

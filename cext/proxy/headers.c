@@ -1,47 +1,48 @@
-/* Message heads, written anew from parsed facts: nothing of the sender's spelling decides how the next hop reads them.
- */
+/* Builds forwarded request and response heads. They are serialized from parsed values, so the sender's formatting
+ * cannot affect how the next hop parses them. */
 #include <string.h>
 #include <strings.h>
 
 #include "exchange.h"
 
-/* What we add at the most: Via, forwarding fields with addresses, framing, the trace, Connection. */
+/* Upper bound on the size of the added Via, forwarding, framing, trace and Connection headers. */
 #define EXTRA_BYTES 1024
 
-/* --- which fields go on ------------------------------------------------------------------------------------------ */
+/* --- header filtering --- */
 
 enum {
-    GO = 0,
-    HOP,        /* hop-by-hop (RFC 9110 7.6.1) or framing */
+    END_TO_END = 0,
+    HOP_BY_HOP, /* hop-by-hop (RFC 9110 7.6.1) or framing */
     FORWARDING, /* accepted from trusted proxies only */
-    OURS,       /* written by the gateway */
+    GENERATED,  /* written by the gateway */
     UNSAFE,     /* never accepted from a client */
 };
 
-static const uint8_t request_fate[FC_FIELD_COUNT] = {
-    [FC_FIELD_CONNECTION] = HOP,
-    [FC_FIELD_KEEP_ALIVE] = HOP,
-    [FC_FIELD_PROXY_CONNECTION] = HOP,
-    [FC_FIELD_TE] = HOP,
-    [FC_FIELD_TRANSFER_ENCODING] = HOP,
-    [FC_FIELD_CONTENT_LENGTH] = HOP,
-    [FC_FIELD_UPGRADE] = HOP,
-    [FC_FIELD_EXPECT] = HOP,
-    [FC_FIELD_HOST] = OURS,
-    [FC_FIELD_MAX_FORWARDS] = OURS,
+static const uint8_t request_header_class[FC_FIELD_COUNT] = {
+    [FC_FIELD_CONNECTION] = HOP_BY_HOP,
+    [FC_FIELD_KEEP_ALIVE] = HOP_BY_HOP,
+    [FC_FIELD_PROXY_CONNECTION] = HOP_BY_HOP,
+    [FC_FIELD_TE] = HOP_BY_HOP,
+    [FC_FIELD_TRANSFER_ENCODING] = HOP_BY_HOP,
+    [FC_FIELD_CONTENT_LENGTH] = HOP_BY_HOP,
+    [FC_FIELD_UPGRADE] = HOP_BY_HOP,
+    [FC_FIELD_EXPECT] = HOP_BY_HOP,
+    [FC_FIELD_HOST] = GENERATED,
+    [FC_FIELD_MAX_FORWARDS] = GENERATED,
     [FC_FIELD_FORWARDED] = FORWARDING,
     [FC_FIELD_X_FORWARDED_FOR] = FORWARDING,
     [FC_FIELD_X_REAL_IP] = FORWARDING,
     [FC_FIELD_X_FORWARDED_HOST] = FORWARDING,
-    [FC_FIELD_X_REQUEST_ID] = OURS,
+    [FC_FIELD_X_REQUEST_ID] = GENERATED,
     [FC_FIELD_X_FORWARDED_PROTO] = FORWARDING,
     [FC_FIELD_X_FORWARDED_PORT] = FORWARDING,
 };
 
-static const uint8_t reply_fate[FC_FIELD_COUNT] = {
-    [FC_FIELD_CONNECTION] = HOP, [FC_FIELD_KEEP_ALIVE] = HOP,        [FC_FIELD_PROXY_CONNECTION] = HOP,
-    [FC_FIELD_TE] = HOP,         [FC_FIELD_TRANSFER_ENCODING] = HOP, [FC_FIELD_CONTENT_LENGTH] = HOP,
-    [FC_FIELD_UPGRADE] = HOP,    [FC_FIELD_TRAILER] = HOP,
+static const uint8_t response_header_class[FC_FIELD_COUNT] = {
+    [FC_FIELD_CONNECTION] = HOP_BY_HOP,        [FC_FIELD_KEEP_ALIVE] = HOP_BY_HOP,
+    [FC_FIELD_PROXY_CONNECTION] = HOP_BY_HOP,  [FC_FIELD_TE] = HOP_BY_HOP,
+    [FC_FIELD_TRANSFER_ENCODING] = HOP_BY_HOP, [FC_FIELD_CONTENT_LENGTH] = HOP_BY_HOP,
+    [FC_FIELD_UPGRADE] = HOP_BY_HOP,           [FC_FIELD_TRAILER] = HOP_BY_HOP,
 };
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
@@ -81,8 +82,8 @@ static bool named_by_connection(const char *base, const fc_http1_head *head, fc_
 static uint8_t classify_other(fc_slice name, bool plain)
 {
     char buffer[32], first = name.p[0] | 0x20;
-    if (plain && !memchr("xpct-", first, 5)) /* most headers: no name that matters below starts like this */
-        return GO;
+    if (plain && !memchr("xpct-", first, 5)) /* Fast path: no name checked below starts with another character. */
+        return END_TO_END;
     fc_slice folded = {buffer, fc_header_name_fold(name, buffer, sizeof buffer)};
     /* Proxy becomes HTTP_PROXY (httpoxy). IIS and several PHP frameworks let the other two replace the path. */
     if (IS_NAME(folded, "proxy") || IS_NAME(folded, "x-original-url") || IS_NAME(folded, "x-rewrite-url"))
@@ -95,13 +96,14 @@ static uint8_t classify_other(fc_slice name, bool plain)
         return UNSAFE;
     if (folded.n > 12 && memcmp(folded.p, "x-forwarded-", 12) == 0)
         return plain ? FORWARDING : UNSAFE;
-    return GO;
+    return END_TO_END;
 }
 
 bool exchange_is_restricted_header(fc_http_field id, fc_slice name)
 {
-    uint8_t fate = id == FC_FIELD_OTHER ? classify_other(name, fc_header_name_is_plain(name)) : request_fate[id];
-    return fate == FORWARDING || fate == UNSAFE;
+    uint8_t kind =
+        id == FC_FIELD_OTHER ? classify_other(name, fc_header_name_is_plain(name)) : request_header_class[id];
+    return kind == FORWARDING || kind == UNSAFE;
 }
 
 bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
@@ -111,8 +113,9 @@ bool exchange_strips_header(const void *exchange, const fc_http1_field *field)
     fc_slice name = at(req->base, field->name);
     if (exchange_is_restricted_header(field->id, name))
         return !exchange_believes(req);
-    return exchange_claims_field(ex->table, name) || (request_fate[field->id] == GO && req->head.connection_names &&
-                                                      named_by_connection(req->base, &req->head, field->id, name));
+    return exchange_claims_field(ex->table, name) ||
+           (request_header_class[field->id] == END_TO_END && req->head.connection_names &&
+            named_by_connection(req->base, &req->head, field->id, name));
 }
 
 /* Return whether the route renames this header or reads an API key from it, in exactly this spelling. */
@@ -131,8 +134,8 @@ bool exchange_forwards_header(const fc_exchange *ex, fc_http_field id, fc_slice 
     const fc_http_req *req = ex->req;
     const fc_proxy_settings *settings = &proxy_of(req)->settings;
     bool plain = id != FC_FIELD_OTHER || fc_header_name_is_plain(name);
-    switch (id == FC_FIELD_OTHER ? classify_other(name, plain) : request_fate[id]) {
-    case GO:
+    switch (id == FC_FIELD_OTHER ? classify_other(name, plain) : request_header_class[id]) {
+    case END_TO_END:
         if (!plain && !settings->underscores_in_headers && !route_expects(ex->route, name))
             return false;
         if (req->head.connection_names && named_by_connection(req->base, &req->head, id, name))
@@ -176,7 +179,7 @@ static void put_edited(fc_text *out, const char *base, const fc_http1_field *fie
     }
 }
 
-/* --- who the client is ------------------------------------------------------------------------------------------- */
+/* --- client address --- */
 
 static bool trusted(const fc_proxy *proxy, const fc_addr *a)
 {
@@ -240,17 +243,17 @@ static void put_authority(fc_text *out, const fc_http_req *req, const fc_route *
 }
 
 /* Write the forwarding headers, except those that the route sets or removes. */
-static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route *route, bool believed)
+static void put_forwarding(fc_text *out, const fc_http_req *req, const fc_route *route, bool peer_trusted)
 {
     const fc_proxy *proxy = proxy_of(req);
     const fc_http1_head *head = &req->head;
-    char peer[FC_ADDR_TEXT_MAX]; /* "unix" where it has no address */
+    char peer[FC_ADDR_TEXT_MAX]; /* "unix" for a Unix socket peer. */
     size_t peer_len = fc_addr_text(&req->conn->peer, peer);
     bool has_host = false, has_proto = false;
     if (proxy->settings.x_forwarded) {
         char *line = out->p;
         FC_TEXT_LIT(out, "X-Forwarded-For: ");
-        for (uint32_t i = 0; believed && i < head->fields_len; i++) {
+        for (uint32_t i = 0; peer_trusted && i < head->fields_len; i++) {
             const fc_http1_field *f = &head->fields[i];
             has_host |= f->id == FC_FIELD_X_FORWARDED_HOST;
             has_proto |= f->id == FC_FIELD_X_FORWARDED_PROTO;
@@ -372,7 +375,7 @@ static bool put_path(fc_text *out, fc_exchange *ex, const fc_router_match *match
     const char *start = out->p;
     put_rewritten_path(out, ex->route, match);
     if (out->overflow)
-        return true; /* the caller answers 431 */
+        return true; /* The caller responds with 431. */
     fc_router_request q = exchange_router_request(ex);
     q.path = (fc_slice){start, (size_t)(out->p - start)};
     return fc_router_allows_rewrite(ex->table->router, &q, match, proxy_of(ex->req)->scratch);
@@ -396,7 +399,7 @@ static uint32_t count_hops(const fc_proxy *proxy, const fc_http_req *req)
     return hops;
 }
 
-/* An id that could not stand in our own answers and logs as it is gives way to ours. */
+/* Adopt a request ID, unless it is too long or would need escaping in responses and logs. */
 static void take_request_id(fc_exchange *ex, fc_slice id)
 {
     if (!id.n || id.n > FC_REQUEST_ID_MAX)
@@ -439,19 +442,19 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     fc_proxy *proxy = proxy_of(req);
     const fc_http1_head *head = &req->head;
     const fc_route *route = ex->route;
-    bool believed = exchange_believes(req), tracing = ex->trace.span != 0;
+    bool peer_trusted = exchange_believes(req), tracing = ex->trace.span != 0;
     size_t literal = 0;
     for (uint32_t i = 0; i < route->parts_len; i++)
         literal += route->parts[i].text.n + head->target.len; /* no parameter is longer than the target */
     size_t identity = ex->identity_fields.n;
     fc_span last = head->fields_len ? head->fields[head->fields_len - 1].value : head->target;
     size_t head_len = last.off + last.len;
-    size_t room = head_len + 2 * head->fields_len + literal + route->host.n + identity + EXTRA_BYTES;
+    size_t capacity = head_len + 2 * head->fields_len + literal + route->host.n + identity + EXTRA_BYTES;
     if (route->request_edits)
-        room += exchange_edits_room(ex, route->request_edits);
+        capacity += exchange_edits_room(ex, route->request_edits);
     if (route->query_edits)
-        room += exchange_edits_room(ex, route->query_edits);
-    ex->head_out = fc_buf_get(req->conn->conn.loop->bufs, room < FC_BUF_LARGE ? room : FC_BUF_LARGE);
+        capacity += exchange_edits_room(ex, route->query_edits);
+    ex->head_out = fc_buf_get(req->conn->conn.loop->bufs, capacity < FC_BUF_LARGE ? capacity : FC_BUF_LARGE);
     if (!ex->head_out)
         return 503;
     fc_text out = fc_text_at(ex->head_out->data, ex->head_out->cap);
@@ -496,7 +499,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
         exchange_put_edits(&out, ex, route->request_edits, seen, match);
     if (has_via && count_hops(proxy, req) >= proxy->settings.hops_max)
         return 508;
-    put_forwarding(&out, req, route, believed);
+    put_forwarding(&out, req, route, peer_trusted);
     if (ex->identity_fields.n)
         fc_text_slice(&out, ex->identity_fields);
     FC_TEXT_LIT(&out, "Via: ");
@@ -534,7 +537,7 @@ int exchange_build_request(fc_exchange *ex, const fc_router_match *match)
     uint64_t hops;
     if (head->method_id == FC_METHOD_OPTIONS && exchange_max_forwards(req, &hops)) {
         FC_TEXT_LIT(&out, "Max-Forwards: ");
-        fc_text_u64(&out, hops - 1); /* 0 was answered here */
+        fc_text_u64(&out, hops - 1); /* Requests with Max-Forwards: 0 are never forwarded. */
         FC_TEXT_LIT(&out, "\r\n");
     }
     if (route->host_mode != FC_HOST_UPSTREAM)
@@ -550,7 +553,8 @@ bool exchange_seal_request(fc_exchange *ex)
     ex->head_out->used = ex->head_out_len;
     if (ex->route->host_mode != FC_HOST_UPSTREAM)
         return true;
-    /* Which host is meant is known only now, so its line is the last one: a retry elsewhere writes it again. */
+    /* Host depends on the leased endpoint. It is the last header, so that a retry on another endpoint can overwrite
+     * it. */
     fc_text out = fc_text_at(ex->head_out->data + ex->head_out_len, ex->head_out->cap - ex->head_out_len);
     const char *host = ex->lease.conn->endpoint->spec.host;
     FC_TEXT_LIT(&out, "Host: ");
@@ -560,7 +564,7 @@ bool exchange_seal_request(fc_exchange *ex)
     return !out.overflow;
 }
 
-/* --- reply ------------------------------------------------------------------------------------------------------- */
+/* --- response --- */
 
 static void put_status(fc_text *out, unsigned status, fc_slice reason)
 {
@@ -571,11 +575,11 @@ static void put_status(fc_text *out, unsigned status, fc_slice reason)
     FC_TEXT_LIT(out, "\r\n");
 }
 
-/* "Access-Control-...": where a route has CORS of its own, upstreams have no say in it. */
+/* Return whether `name` is an Access-Control-* header. A route's CORS policy replaces those from the upstream. */
 static bool is_cors(fc_slice name) { return name.n > 15 && strncasecmp(name.p, "access-control-", 15) == 0; }
 
-/* RFC 9110 8.8.1: another coding makes other bytes, which a strong validator must tell apart. */
-static void put_weak(fc_text *out, const char *base, const fc_http1_field *field)
+/* Write an ETag as weak, because a strong one is invalid once the content encoding changes (RFC 9110 8.8.1). */
+static void put_weak_etag(fc_text *out, const char *base, const fc_http1_field *field)
 {
     fc_slice value = at(base, field->value);
     fc_text_slice(out, at(base, field->name));
@@ -590,7 +594,8 @@ static bool is_strong_etag(const char *base, const fc_http1_field *field)
            base[field->value.off] == '"';
 }
 
-/* route: NULL for heads that it does not change. */
+/* Write the end-to-end response headers and return whether Date was among them. If `route` is NULL, no transforms
+ * apply. */
 static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head, bool keep_trailer,
                        const fc_route *route, bool coded, uint64_t *seen)
 {
@@ -599,7 +604,7 @@ static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head
     bool own_cors = route && route->cors;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
-        if (reply_fate[f->id] && !(f->id == FC_FIELD_TRAILER && keep_trailer))
+        if (response_header_class[f->id] && !(f->id == FC_FIELD_TRAILER && keep_trailer))
             continue;
         if (head->connection_names && named_by_connection(base, head, f->id, at(base, f->name)))
             continue;
@@ -611,7 +616,7 @@ static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head
         fc_slice renamed;
         bool weak = coded && is_strong_etag(base, f);
         if (weak && (!edits || exchange_edit(edits, at(base, f->name), seen, &renamed) == FC_FATE_KEEP))
-            put_weak(out, base, f);
+            put_weak_etag(out, base, f);
         else if (edits)
             put_edited(out, base, f, edits, seen);
         else
@@ -620,7 +625,7 @@ static bool put_fields(fc_text *out, const char *base, const fc_http1_head *head
     return has_date;
 }
 
-/* What the answer was received over (RFC 9110 7.6.3). */
+/* Write Via with the protocol version of the upstream's response (RFC 9110 7.6.3). */
 static void put_via(fc_text *out, const fc_exchange *ex, unsigned minor)
 {
     const fc_proxy *proxy = proxy_of(ex->req);
@@ -675,7 +680,7 @@ void exchange_build_reply(fc_exchange *ex, const char *base, const fc_http1_head
 
 bool exchange_reply_goes_on(const char *base, const fc_http1_head *head, const fc_http1_field *field)
 {
-    return !reply_fate[field->id] &&
+    return !response_header_class[field->id] &&
            !(head->connection_names && named_by_connection(base, head, field->id, at(base, field->name)));
 }
 

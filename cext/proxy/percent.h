@@ -1,4 +1,4 @@
-/* percent.h - percent-escapes (RFC 3986 2.1). Private to cext/proxy. */
+/* Percent-decoding helpers (RFC 3986 2.1). Private to cext/proxy. */
 #ifndef FC_PERCENT_H
 #define FC_PERCENT_H
 

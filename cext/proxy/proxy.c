@@ -1,4 +1,4 @@
-/* The proxy as a whole: settings, the current route table, start and end. */
+/* Proxy initialization, shutdown and route table replacement. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -17,7 +17,7 @@ int fc_proxy_init(fc_proxy *proxy, fc_loop *loop, const fc_proxy_settings *setti
     memset(proxy, 0, sizeof *proxy);
     proxy->settings = *settings;
     proxy->settings.http.app_bytes = sizeof(fc_exchange);
-    /* A head stands in one block, with room for what we add to it; a longer one is refused as too large (431). */
+    /* A head and the headers that the gateway adds must fit in one buffer. Longer heads are rejected with 431. */
     if (proxy->settings.http.parse.head_bytes_max > FC_PROXY_HEAD_BYTES_MAX)
         proxy->settings.http.parse.head_bytes_max = FC_PROXY_HEAD_BYTES_MAX;
     proxy->settings.name = copy_text(settings->name);

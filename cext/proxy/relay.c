@@ -1,24 +1,25 @@
-/* From the upstream: heads are checked and written anew, bodies go on by reference under the client's watermark. */
+/* Response relaying: validates and rewrites the upstream's head, then streams the body by reference with backpressure
+ * from the client. */
 #include <errno.h>
 
 #include "exchange.h"
 
-/* Fields of a reply we are willing to look at; more is the upstream's error. */
+/* Maximum number of headers in an upstream response. */
 #define REPLY_FIELDS_MAX 256
-/* Blocks read from one upstream per turn before others get theirs. */
+/* Maximum consecutive reads from one upstream connection before yielding to others. */
 #define READS_PER_TURN 4
-/* Space kept free before and behind what is received, where a chunk's own framing goes. */
-#define CHUNK_ROOM FC_CHUNK_HEAD_MAX
-/* Received blocks smaller than this are worth joining to the head in one block: one iovec instead of two. */
+/* Space reserved before and after received data, so that chunk framing can be added in place. */
+#define CHUNK_PADDING FC_CHUNK_HEAD_MAX
+/* Bodies up to this size are copied into the head's buffer, which saves an iovec. */
 #define INLINE_BODY_MAX 2048
-/* 100, a few 102 or 103: nobody needs more before the answer. */
+/* Maximum number of 1xx responses before the final response. */
 #define INTERIM_MAX 32
 
-static fc_exchange *of(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
+static fc_exchange *exchange_of_lease(fc_lease *lease) { return FC_CONTAINER_OF(lease, fc_exchange, lease); }
 
 /* --- towards the client ------------------------------------------------------------------------------------------ */
 
-/* The target has said all; what it said may still be stored. */
+/* Release the upstream connection after a complete response, and commit the cache entry if there is one. */
 static void end_upstream(fc_exchange *ex)
 {
     bool clean = ex->upstream_reusable && ex->request_done && !ex->deaf && ex->pos == (ex->in ? ex->in->used : 0);
@@ -60,8 +61,8 @@ int exchange_end_encoded(fc_exchange *ex)
     return rc < 0 ? rc : fc_http_send(ex->req, NULL, "0\r\n\r\n", 5);
 }
 
-/* Relay bytes that stand at in->data[pos ..): as they are, or as one chunk whose framing is written around them. The
- * space before was the head or CHUNK_ROOM, the space behind is kept free by the reader. */
+/* Send p[0..n), which lies in ex->in, as one chunk with its framing written in place. The space before it is consumed
+ * input or padding, and on_read keeps the space after it free. */
 static int send_chunk(fc_exchange *ex, char *p, size_t n)
 {
     if (ex->encoder || ex->unpack || ex->collecting)
@@ -122,7 +123,8 @@ static enum relayed relay_trailers(fc_exchange *ex)
     ex->pos += (uint32_t)rc;
     if (ex->grpc)
         exchange_grpc_look(ex, base, &head);
-    if (!ex->reply_chunked || ex->unpack || ex->collecting) /* trailers about what is unpacked do not hold */
+    /* Drop trailers if the body is not chunked, or is decompressed or buffered for a hook. */
+    if (!ex->reply_chunked || ex->unpack || ex->collecting)
         return RELAY_DONE;
     if (ex->encoder && exchange_encode_end(ex) < 0)
         return RELAY_NO_MEMORY;
@@ -136,7 +138,7 @@ static enum relayed relay_trailers(fc_exchange *ex)
     return RELAY_DONE;
 }
 
-/* Decode in place: the data of all chunks at hand is moved together and goes on as one chunk of our own. */
+/* Decode all buffered chunks in place and forward their data as a single chunk. */
 static enum relayed relay_chunked(fc_exchange *ex)
 {
     if (ex->reply_trailers)
@@ -176,7 +178,7 @@ static void oversized_reply(fc_exchange *ex, const char *detail)
     invalid_reply(ex, detail);
 }
 
-/* Pass on what is here. False when the exchange is over, one way or the other. */
+/* Relay the buffered body bytes. Returns false if the body is complete or the exchange has failed. */
 static bool relay(fc_exchange *ex)
 {
     enum relayed result = RELAY_DONE;
@@ -190,7 +192,7 @@ static bool relay(fc_exchange *ex)
         result = relay_close(ex);
     switch (result) {
     case RELAY_MORE:
-        /* Of an answer that may pause for long, what is here goes out: events are for now. */
+        /* Flush the compressor when a streaming response pauses, so that events are not delayed. */
         if (ex->encoder && ex->reply_framing != FC_BODY_LENGTH && !exchange_upstream(ex)->readable &&
             exchange_encode(ex, NULL, 0, FC_ENCODE_FLUSH) < 0)
             break;
@@ -211,21 +213,21 @@ static bool relay(fc_exchange *ex)
     if (ex->answered)
         exchange_cut(ex);
     else if (result == RELAY_BAD)
-        invalid_reply(ex, "the body of the upstream's answer is malformed");
-    else /* gathered for a function */
-        problem_answer(ex, PROBLEM_HOOK, "the answer is larger than a function of its route takes", NULL);
+        invalid_reply(ex, "the upstream's response body is malformed");
+    else /* The body was being buffered for a hook. */
+        problem_answer(ex, PROBLEM_HOOK, "the response body exceeds the size limit of the route's response hook", NULL);
     return false;
 }
 
-/* --- the reply's head -------------------------------------------------------------------------------------------- */
+/* --- response head --- */
 
 static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
 {
     fc_http_req *req = ex->req;
     if (head->status == 100 && !req->head.expect_continue)
-        return true; /* nobody waits for it */
+        return true; /* The client did not send Expect: 100-continue. */
     if (req->head.minor == 0)
-        return true; /* RFC 9110 15.2: never to an HTTP/1.0 client */
+        return true; /* HTTP/1.0 clients must not receive 1xx responses (RFC 9110 15.2). */
     fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, head_len + 512);
     if (!buf) {
         exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
@@ -250,7 +252,7 @@ static bool pass_interim(fc_exchange *ex, const char *base, const fc_http1_head 
 static bool begin_tunnel(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len)
 {
     if (!ex->upgrade) {
-        invalid_reply(ex, "the upstream switched protocols without having been asked");
+        invalid_reply(ex, "the upstream switched protocols without an Upgrade request");
         return false;
     }
     ex->status = 101;
@@ -259,10 +261,10 @@ static bool begin_tunnel(fc_exchange *ex, const char *base, const fc_http1_head 
         return false;
     ex->answered = true;
     ex->state = EX_TUNNEL;
-    if (ex->admitted_ns) /* what stays open for hours says nothing about how much the upstream can bear */
+    if (ex->admitted_ns) /* Release the permit, because long-lived tunnels do not reflect the upstream's load. */
         exchange_admit_end(ex);
-    fc_loop_timer_cancel(exchange_loop(ex),
-                         &ex->total); /* a tunnel has no last byte to wait for: its idle time bounds it */
+    /* Only the idle timeout applies to a tunnel. */
+    fc_loop_timer_cancel(exchange_loop(ex), &ex->total);
     ex->reply_chunked = ex->request_chunked = false;
     fc_http_tunnel(ex->req);
     exchange_watch(ex, ex->route->tunnel_idle_ms);
@@ -284,20 +286,19 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     ex->upstream_reusable = head->keep_alive && head->framing != FC_BODY_CLOSE;
     const fc_route_hooks *hooks = ex->route->hooks;
     bool hooked = hooks && hooks->response >= 0;
-    if (ex->route->coding &&
-        !(hooked && hooks->response_body_max)) /* a function that looks at bodies sees them plain */
+    if (ex->route->coding && !(hooked && hooks->response_body_max)) /* Do not re-encode a body that a hook will read. */
         exchange_code_choose(ex, base, head);
     bool coded = ex->encoder || ex->unpack;
     bool unbounded = head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || coded;
     ex->reply_chunked = unbounded && req->head.minor > 0;
-    /* A client whose body is still on its way may not be able to stop sending it: no second request there. */
+    /* Disable keep-alive if the request body is incomplete, because the client may keep sending it. */
     ex->keep_client = fc_http_may_keep(req) && req->body_done && (!unbounded || ex->reply_chunked);
     size_t have = ex->in->used - ex->pos;
-    bool whole = head->framing == FC_BODY_NONE || (head->framing == FC_BODY_LENGTH && have >= ex->reply_left);
-    size_t joined = whole && ex->reply_left <= INLINE_BODY_MAX && !coded && !hooked ? ex->reply_left : 0;
-    size_t room = head_len + 2 * head->fields_len + 512 + joined + (ex->limited ? exchange_limit_room(ex) : 0) +
-                  exchange_answer_room(ex) + (ex->cache ? exchange_cache_room(ex) : 0);
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, room);
+    bool complete = head->framing == FC_BODY_NONE || (head->framing == FC_BODY_LENGTH && have >= ex->reply_left);
+    size_t inline_len = complete && ex->reply_left <= INLINE_BODY_MAX && !coded && !hooked ? ex->reply_left : 0;
+    size_t capacity = head_len + 2 * head->fields_len + 512 + inline_len + (ex->limited ? exchange_limit_room(ex) : 0) +
+                      exchange_answer_room(ex) + (ex->cache ? exchange_cache_room(ex) : 0);
+    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, capacity);
     if (!buf) {
         exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
         return false;
@@ -305,25 +306,25 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     fc_text out = fc_text_at(buf->data, buf->cap);
     exchange_build_reply(ex, base, head, &out);
     size_t built = fc_text_len(&out);
-    fc_text_put(&out, ex->in->data + ex->pos, joined);
+    fc_text_put(&out, ex->in->data + ex->pos, inline_len);
     if (out.overflow) {
         fc_buf_unref(buf);
-        oversized_reply(ex, "the head of the upstream's response is too large");
+        oversized_reply(ex, "the upstream's response headers are too large");
         return false;
     }
     if (hooked) {
-        bool gathers = exchange_hook_reply(ex, buf->data, built);
+        bool buffers_body = exchange_hook_reply(ex, buf->data, built);
         fc_buf_unref(buf);
-        if (!gathers)
+        if (!buffers_body)
             return false;
         ex->state = EX_RELAY;
         exchange_watch(ex, ex->route->between_bytes_ms);
-        if (!whole || ex->reply_left)
+        if (!complete || ex->reply_left)
             return relay(ex);
         exchange_hook_body_end(ex);
         return false;
     }
-    int rc = fc_http_send(req, buf, buf->data, built + joined);
+    int rc = fc_http_send(req, buf, buf->data, built + inline_len);
     fc_buf_unref(buf);
     if (rc < 0) {
         exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
@@ -331,11 +332,11 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     }
     ex->answered = true;
     ex->state = EX_RELAY;
-    if (joined && ex->cache && exchange_cache_storing(ex))
-        exchange_cache_store(ex, ex->in->data + ex->pos, joined);
-    ex->pos += (uint32_t)joined;
-    ex->reply_bytes += joined;
-    if (whole && joined == ex->reply_left) {
+    if (inline_len && ex->cache && exchange_cache_storing(ex))
+        exchange_cache_store(ex, ex->in->data + ex->pos, inline_len);
+    ex->pos += (uint32_t)inline_len;
+    ex->reply_bytes += inline_len;
+    if (complete && inline_len == ex->reply_left) {
         exchange_complete(ex);
         return false;
     }
@@ -343,9 +344,9 @@ static bool begin_reply(fc_exchange *ex, const char *base, const fc_http1_head *
     return relay(ex);
 }
 
-void exchange_hooked_reply(fc_exchange *ex, bool whole)
+void exchange_hooked_reply(fc_exchange *ex, bool complete)
 {
-    if (whole) {
+    if (complete) {
         exchange_end(ex);
         return;
     }
@@ -362,8 +363,9 @@ void exchange_hooked_reply(fc_exchange *ex, bool whole)
     fc_http_flush(ex->req);
 }
 
-/* Is the answer wholly here, so that its connection can be used again though nobody reads it? */
-static bool is_spent(const fc_exchange *ex, const fc_http1_head *head)
+/* Return whether the whole response is buffered, so that the connection can be reused even if the response is
+ * discarded. */
+static bool is_fully_received(const fc_exchange *ex, const fc_http1_head *head)
 {
     size_t have = ex->in->used - ex->pos;
     return head->keep_alive && ex->request_done && !ex->deaf &&
@@ -371,8 +373,8 @@ static bool is_spent(const fc_exchange *ex, const fc_http1_head *head)
             (head->framing == FC_BODY_LENGTH && have == head->content_length));
 }
 
-/* Parse heads as long as there are interim ones. False when the exchange is over. */
-static bool take_head(fc_exchange *ex)
+/* Parse any interim responses and the final response head. Returns false if the caller must not use `ex` again. */
+static bool parse_head(fc_exchange *ex)
 {
     fc_http1_field fields[REPLY_FIELDS_MAX];
     fc_proxy *proxy = proxy_of(ex->req);
@@ -399,7 +401,7 @@ static bool take_head(fc_exchange *ex)
         ex->pos += (uint32_t)rc;
         ex->last_len = 0;
         if (head.status == 101 || head.status >= 200) {
-            if (exchange_retry_status(ex, head.status, is_spent(ex, &head)))
+            if (exchange_retry_status(ex, head.status, is_fully_received(ex, &head)))
                 return false;
         }
         if (head.status == 101)
@@ -407,12 +409,12 @@ static bool take_head(fc_exchange *ex)
         if (ex->invalidates)
             exchange_cache_invalidate(ex, base, &head);
         if (head.status >= 200 && ex->cache &&
-            exchange_cache_on_reply(ex, base, &head, (size_t)rc, is_spent(ex, &head)))
+            exchange_cache_on_reply(ex, base, &head, (size_t)rc, is_fully_received(ex, &head)))
             return false;
         if (head.status >= 200)
             return begin_reply(ex, base, &head, (size_t)rc);
         if (++ex->interims > INTERIM_MAX) {
-            invalid_reply(ex, "the upstream sends interim responses without end");
+            invalid_reply(ex, "the upstream sent too many interim (1xx) responses");
             return false;
         }
         if (!pass_interim(ex, base, &head, (size_t)rc))
@@ -431,34 +433,34 @@ void exchange_drop_input(fc_exchange *ex)
     ex->pos = 0;
 }
 
-/* Room to receive into: behind what is left unparsed, with CHUNK_ROOM kept free on both sides. A block the client's
- * queue still refers to is left to it. */
-static bool input_room(fc_exchange *ex)
+/* Ensure that ex->in has free space after its unparsed bytes, with CHUNK_PADDING on both sides. A buffer that the
+ * client's output queue still references is not reused. */
+static bool reserve_input(fc_exchange *ex)
 {
     size_t left = ex->in ? ex->in->used - ex->pos : 0;
     bool large = ex->state != EX_AWAIT && (ex->reply_framing != FC_BODY_LENGTH || ex->reply_left > FC_BUF_MEDIUM);
     if (ex->in && ex->in->refs == 1) {
         if (left == 0)
-            ex->in->used = ex->pos = CHUNK_ROOM;
-        if (fc_buf_room(ex->in) > CHUNK_ROOM && (!large || ex->in->cap > FC_BUF_MEDIUM))
+            ex->in->used = ex->pos = CHUNK_PADDING;
+        if (fc_buf_room(ex->in) > CHUNK_PADDING && (!large || ex->in->cap > FC_BUF_MEDIUM))
             return true;
     }
     size_t want = large || left > FC_BUF_MEDIUM / 2 ? FC_BUF_LARGE : FC_BUF_MEDIUM;
-    fc_buf *fresh = left + 3 * CHUNK_ROOM < want ? fc_buf_get(exchange_loop(ex)->bufs, want) : NULL;
+    fc_buf *fresh = left + 3 * CHUNK_PADDING < want ? fc_buf_get(exchange_loop(ex)->bufs, want) : NULL;
     if (!fresh)
         return false;
     if (left)
-        memcpy(fresh->data + CHUNK_ROOM, ex->in->data + ex->pos, left);
+        memcpy(fresh->data + CHUNK_PADDING, ex->in->data + ex->pos, left);
     exchange_drop_input(ex);
-    fresh->used = (uint32_t)(CHUNK_ROOM + left);
-    ex->pos = CHUNK_ROOM;
+    fresh->used = (uint32_t)(CHUNK_PADDING + left);
+    ex->pos = CHUNK_PADDING;
     ex->in = fresh;
     return true;
 }
 
 static void on_read(fc_lease *lease)
 {
-    fc_exchange *ex = of(lease);
+    fc_exchange *ex = exchange_of_lease(lease);
     for (int i = 0;; i++) {
         fc_conn *from = exchange_upstream(ex);
         if (!from->readable || from->paused)
@@ -467,14 +469,14 @@ static void on_read(fc_lease *lease)
             fc_conn_again(from);
             break;
         }
-        if (!input_room(ex)) {
-            if (ex->in && ex->in->used - ex->pos + 3 * CHUNK_ROOM >= FC_BUF_LARGE)
-                oversized_reply(ex, "the head of the upstream's response is too large");
+        if (!reserve_input(ex)) {
+            if (ex->in && ex->in->used - ex->pos + 3 * CHUNK_PADDING >= FC_BUF_LARGE)
+                oversized_reply(ex, "the upstream's response headers are too large");
             else
                 exchange_fail(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
             return;
         }
-        ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_room(ex->in) - CHUNK_ROOM);
+        ssize_t n = fc_conn_recv(from, ex->in->data + ex->in->used, fc_buf_room(ex->in) - CHUNK_PADDING);
         if (n == -EAGAIN && !ex->deaf) {
             /* The previous read filled the buffer exactly, so the encoder was not flushed after it. */
             if (ex->encoder && ex->state == EX_RELAY && ex->reply_framing != FC_BODY_LENGTH && !relay(ex))
@@ -487,7 +489,7 @@ static void on_read(fc_lease *lease)
         }
         ex->in->used += (uint32_t)n;
         if (ex->state == EX_AWAIT) {
-            if (!take_head(ex))
+            if (!parse_head(ex))
                 return;
         } else {
             exchange_watch(ex, ex->state == EX_TUNNEL ? ex->route->tunnel_idle_ms : ex->route->between_bytes_ms);
@@ -495,7 +497,7 @@ static void on_read(fc_lease *lease)
                 return;
         }
         if (fc_http_full(ex->req) || (ex->unpack && exchange_unpack_waits(ex))) {
-            /* The client is slow: stop here, and let it have the time it needs. */
+            /* Apply backpressure: stop reading and suspend the upstream timeout until the client catches up. */
             fc_conn_pause(from);
             fc_lease_suspend(lease);
             exchange_watch(ex, 0);
@@ -507,7 +509,7 @@ static void on_read(fc_lease *lease)
 
 static void on_drain(fc_lease *lease)
 {
-    fc_exchange *ex = of(lease);
+    fc_exchange *ex = exchange_of_lease(lease);
     if (ex->state == EX_AWAIT) {
         exchange_watch(ex, ex->route->between_bytes_ms);
         if (!ex->request_done)
@@ -519,21 +521,21 @@ static void on_drain(fc_lease *lease)
         fc_http_resume(ex->req);
 }
 
-static void on_sent(fc_lease *lease) { exchange_pass_fin(of(lease)); }
+static void on_sent(fc_lease *lease) { exchange_pass_fin(exchange_of_lease(lease)); }
 
-static uint64_t later(uint64_t a_ms, uint64_t b_ms) { return a_ms > b_ms ? a_ms : b_ms; }
+static uint64_t max_ms(uint64_t a_ms, uint64_t b_ms) { return a_ms > b_ms ? a_ms : b_ms; }
 
 static void on_timeout(fc_lease *lease)
 {
-    fc_exchange *ex = of(lease);
+    fc_exchange *ex = exchange_of_lease(lease);
     fc_conn *c = exchange_upstream(ex);
     /* An upstream that is still reading the request is not idle, nor is a tunnel whose client is still receiving. */
     uint64_t active = fc_conn_progress_ms(c);
     if (ex->state != EX_AWAIT)
-        active = later(active, c->received_ms);
+        active = max_ms(active, c->received_ms);
     if (ex->state == EX_TUNNEL) {
         fc_conn *client = &ex->req->conn->conn;
-        active = later(active, later(fc_conn_progress_ms(client), client->received_ms));
+        active = max_ms(active, max_ms(fc_conn_progress_ms(client), client->received_ms));
     }
     uint32_t limit_ms = ex->state == EX_AWAIT && fc_conn_backlog(c) ? ex->route->between_bytes_ms : ex->watch_ms;
     uint64_t at = active + limit_ms, now = fc_loop_now_ms(c->loop);
@@ -547,25 +549,24 @@ static void on_timeout(fc_lease *lease)
         return;
     }
     if (ex->state == EX_AWAIT && !ex->request_done && !c->out.len)
-        return; /* it is the client who is silent, and its own deadline runs; its next bytes set this one again */
+        return; /* The client has stalled, so its own timeout applies. More body data rearms this timer. */
     if (ex->state == EX_AWAIT) {
         if (exchange_retry_timeout(ex))
             return;
         fc_lease_avoid(lease, false);
     }
     if (c->out.len)
-        exchange_fail(ex, PROBLEM_SEND_TIMEOUT, "the upstream did not read the request in time", NULL);
+        exchange_fail(ex, PROBLEM_SEND_TIMEOUT, "timed out sending the request to the upstream", NULL);
     else
-        exchange_fail(ex, PROBLEM_FIRST_BYTE_TIMEOUT, "the upstream did not answer in time", NULL);
+        exchange_fail(ex, PROBLEM_FIRST_BYTE_TIMEOUT, "timed out waiting for the upstream's response", NULL);
 }
 
-/* Nothing more can be sent, but what the upstream said before may still wait to be read: servers that refuse a body
- * answer and close. After a failed write the kernel reports the end of the stream as a clean one, which `deaf`
- * remembers it is not. */
+/* Handle a write error, but keep reading: a server that rejects a body may respond and then close. After a failed write
+ * the kernel reports a clean EOF, so `write_failed` records that it was not clean. */
 static void on_broken(fc_lease *lease, int err)
 {
     (void)err;
-    fc_exchange *ex = of(lease);
+    fc_exchange *ex = exchange_of_lease(lease);
     fc_conn *c = exchange_upstream(ex);
     ex->deaf = true;
     fc_outq_clear(&c->out);

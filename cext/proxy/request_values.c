@@ -1,4 +1,4 @@
-/* Values looked up in a request by name: what consistent hashing and limits go by. */
+/* Lookup of request headers, cookies and query parameters by name, for hashing, limits and transforms. */
 #include <strings.h>
 
 #include "exchange.h"

@@ -1,5 +1,5 @@
-/* The exchange in its trace: the context that came is taken or another begun, the upstream gets ours, and what was
- * sampled is left behind for the exporter. W3C Trace Context; the field's form is in fc/proto/trace.h. */
+/* W3C Trace Context: continues or starts a trace, propagates it to the upstream, and queues sampled spans for export.
+ * See fc/proto/trace.h for the header format. */
 #include "exchange.h"
 
 static uint64_t new_id(fc_proxy *proxy)
@@ -10,8 +10,8 @@ static uint64_t new_id(fc_proxy *proxy)
     return id;
 }
 
-/* Two traceparents are none: which of them is meant cannot be known (section 4.2 of the specification). */
-static bool take_context(fc_exchange *ex)
+/* Parse the incoming traceparent. Returns false if it is absent, invalid or repeated (W3C Trace Context 4.2). */
+static bool extract_context(fc_exchange *ex)
 {
     const fc_http_req *req = ex->req;
     bool found = false;
@@ -29,7 +29,7 @@ static bool take_context(fc_exchange *ex)
 void exchange_trace_begin(fc_exchange *ex)
 {
     fc_proxy *proxy = proxy_of(ex->req);
-    if (!(proxy->tracing.trust || exchange_believes(ex->req)) || !take_context(ex)) {
+    if (!(proxy->tracing.trust || exchange_believes(ex->req)) || !extract_context(ex)) {
         uint64_t high = new_id(proxy), low = new_id(proxy);
         memcpy(ex->trace.id, &high, 8);
         memcpy(ex->trace.id + 8, &low, 8);
@@ -44,7 +44,7 @@ bool exchange_trace_replaces(const fc_exchange *ex, fc_http_field id, fc_slice n
 {
     if (id == FC_FIELD_TRACEPARENT)
         return true;
-    /* What others noted belongs to a context that came; without one it means nothing (section 3.3.1). */
+    /* Drop tracestate unless the incoming traceparent was accepted (W3C Trace Context 3.3.1). */
     return !ex->trace.parent && id == FC_FIELD_OTHER && name.n == 10 && strncasecmp(name.p, "tracestate", 10) == 0;
 }
 
@@ -57,12 +57,12 @@ void exchange_trace_fields(const fc_exchange *ex, fc_text *out)
     FC_TEXT_LIT(out, "\r\n");
 }
 
-static void put(char *out, size_t room, fc_slice text)
+static void put(char *out, size_t capacity, fc_slice text)
 {
-    size_t n = text.n < room ? text.n : room - 1;
+    size_t n = text.n < capacity ? text.n : capacity - 1;
     if (n)
         memcpy(out, text.p, n);
-    memset(out + n, 0, room - n);
+    memset(out + n, 0, capacity - n);
 }
 
 #define PUT(field, text) put(field, sizeof(field), text)

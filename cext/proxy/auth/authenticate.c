@@ -1,45 +1,46 @@
-/* Authentication of an exchange: its route's providers in order, until one knows the client. */
+/* Request authentication: tries the route's providers in order until one accepts the credential. */
 #include <errno.h>
 
 #include "proxy/exchange.h"
 
-/* What clients are told. Ours to choose: nothing of a token is in it. */
+/* Error details for clients. They are static, so they cannot leak any part of a credential. */
 static const char *const reasons[FC_AUTH_REASON_COUNT] = {
     [FC_AUTH_OK] = "",
-    [FC_AUTH_MISSING] = "this route needs a credential",
+    [FC_AUTH_MISSING] = "this route requires authentication",
     [FC_AUTH_MALFORMED] = "the token is malformed",
-    [FC_AUTH_ALGORITHM] = "the token's algorithm is not the one of its key",
-    [FC_AUTH_UNKNOWN_KEY] = "the token's key is not known here",
-    [FC_AUTH_SIGNATURE] = "the token's signature is wrong",
-    [FC_AUTH_CRITICAL] = "the token has critical extensions",
-    [FC_AUTH_ISSUER] = "the token's issuer is not accepted here",
+    [FC_AUTH_ALGORITHM] = "the token's algorithm does not match its signing key",
+    [FC_AUTH_UNKNOWN_KEY] = "the token's signing key is unknown",
+    [FC_AUTH_SIGNATURE] = "the token's signature is invalid",
+    [FC_AUTH_CRITICAL] = "the token has unsupported critical extensions",
+    [FC_AUTH_ISSUER] = "the token's issuer is not accepted",
     [FC_AUTH_AUDIENCE] = "the token is meant for another audience",
     [FC_AUTH_EXPIRED] = "the token has expired",
     [FC_AUTH_EARLY] = "the token is not valid yet",
     [FC_AUTH_CLAIM] = "the token lacks a required claim",
-    [FC_AUTH_UNKNOWN] = "the API key is not known here",
+    [FC_AUTH_UNKNOWN] = "the API key is invalid",
     [FC_AUTH_INACTIVE] = "the token is not active",
     [FC_AUTH_REVOKED] = "the credential has been revoked",
-    [FC_AUTH_SCOPE] = "the credential does not cover this route",
-    [FC_AUTH_UNAVAILABLE] = "credentials cannot be verified now",
-    [FC_AUTH_BUSY] = "too many credentials wait to be verified",
+    [FC_AUTH_SCOPE] = "the credential lacks a scope that this route requires",
+    [FC_AUTH_UNAVAILABLE] = "credential verification is temporarily unavailable",
+    [FC_AUTH_BUSY] = "the credential verification queue is full",
 };
 
-static void tally(const fc_exchange *ex, uint32_t cell)
+static void count_auth(const fc_exchange *ex, uint32_t cell)
 {
     const fc_proxy *proxy = proxy_of(ex->req);
     if (proxy->metrics.row)
         proxy->metrics.row[proxy->auth->cell[cell]]++;
 }
 
-/* RFC 6750 3: no error code for who presented nothing. Scope names and our name are tokens: nothing to quote. */
-static void refuse(fc_exchange *ex, fc_auth_reason reason)
+/* Send an authentication error. The challenge has no error code if no credential was sent (RFC 6750 3). The realm and
+ * scope names are tokens and need no escaping. */
+static void reject(fc_exchange *ex, fc_auth_reason reason)
 {
     const fc_route_auth *auth = ex->route->auth;
     enum problem problem = (enum problem)(PROBLEM_AUTH + reason);
     char lines[1536];
     fc_text out = fc_text_at(lines, sizeof lines - 1);
-    tally(ex, FC_AUTH_CELL_REFUSED + reason);
+    count_auth(ex, FC_AUTH_CELL_REFUSED + reason);
     if (reason == FC_AUTH_UNAVAILABLE || reason == FC_AUTH_BUSY) {
         problem_answer(ex, problem, reasons[reason], "Retry-After: 1\r\n");
         return;
@@ -76,8 +77,9 @@ static void refuse(fc_exchange *ex, fc_auth_reason reason)
     problem_answer(ex, problem, reasons[reason], out.overflow ? NULL : lines);
 }
 
-/* The verdict in ex->identity: true when this is the client. */
-static bool admits(fc_exchange *ex)
+/* Apply the verification result in ex->identity. Returns true if the credential is valid and has the required
+ * scopes. */
+static bool apply_result(fc_exchange *ex)
 {
     const fc_auth_verdict *v = (const fc_auth_verdict *)(const void *)ex->identity->data;
     fc_auth_reason reason = (fc_auth_reason)v->reason;
@@ -90,13 +92,13 @@ static bool admits(fc_exchange *ex)
         ex->identity_fields = (fc_slice){text + v->subject_len, v->fields_len};
         return true;
     }
-    /* The first provider that objected says why, unless a later one knew who it is. */
+    /* Report the first provider's error, unless a later one found a valid credential with insufficient scope. */
     if (ex->auth_reason == FC_AUTH_MISSING || reason == FC_AUTH_SCOPE)
         ex->auth_reason = (uint8_t)reason;
     return false;
 }
 
-static fc_auth_found find(const fc_auth_provider *provider, fc_http_req *req, fc_slice *credential)
+static fc_auth_found find_credential(const fc_auth_provider *provider, fc_http_req *req, fc_slice *credential)
 {
     fc_conn *conn = &req->conn->conn;
     if (provider->source != FC_AUTH_CERTIFICATE)
@@ -108,7 +110,8 @@ static fc_auth_found find(const fc_auth_provider *provider, fc_http_req *req, fc
     return credential->n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;
 }
 
-/* True: go on. False: answered, or parked. */
+/* Try the remaining providers. Returns true if the request may proceed, or false if it was rejected or is waiting for
+ * verification. */
 static bool try_providers(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
@@ -118,12 +121,12 @@ static bool try_providers(fc_exchange *ex)
         const fc_auth_provider *provider = wanted->providers[ex->auth_next];
         unsigned char key[FC_AUTH_KEY_BYTES];
         fc_slice credential = {NULL, 0};
-        fc_auth_found found = find(provider, req, &credential);
+        fc_auth_found found = find_credential(provider, req, &credential);
         if (found == FC_AUTH_ABSENT)
             continue;
         if (found == FC_AUTH_AMBIGUOUS) {
-            tally(ex, FC_AUTH_CELL_REFUSED + FC_AUTH_MALFORMED);
-            problem_answer(ex, PROBLEM_BAD_REQUEST, "the credential is malformed, or there are several",
+            count_auth(ex, FC_AUTH_CELL_REFUSED + FC_AUTH_MALFORMED);
+            problem_answer(ex, PROBLEM_BAD_REQUEST, "the credential is malformed or was sent more than once",
                            "WWW-Authenticate: Bearer error=\"invalid_request\"\r\n");
             return false;
         }
@@ -133,36 +136,36 @@ static bool try_providers(fc_exchange *ex)
         }
         fc_auth_key(auth, provider, credential, key);
         if (fc_auth_known(auth, key, ex->identity->data)) {
-            if (admits(ex)) {
-                tally(ex, FC_AUTH_CELL_KNOWN);
+            if (apply_result(ex)) {
+                count_auth(ex, FC_AUTH_CELL_KNOWN);
                 return true;
             }
             continue;
         }
         if (fc_auth_park(auth, &ex->wait, provider, key, credential) < 0) {
-            refuse(ex, FC_AUTH_BUSY);
+            reject(ex, FC_AUTH_BUSY);
             return false;
         }
-        tally(ex, FC_AUTH_CELL_PARKED);
+        count_auth(ex, FC_AUTH_CELL_PARKED);
         ex->state = EX_PARK;
         if (!req->body_done)
-            fc_http_pause(req); /* as for a connection: what has come waits, the rest stays with the client */
+            fc_http_pause(req); /* Do not read more of the body until verification completes. */
         return false;
     }
     if (ex->auth_reason == FC_AUTH_MISSING && !wanted->required) {
-        tally(ex, FC_AUTH_CELL_ANONYMOUS);
+        count_auth(ex, FC_AUTH_CELL_ANONYMOUS);
         return true;
     }
-    refuse(ex, (fc_auth_reason)ex->auth_reason);
+    reject(ex, (fc_auth_reason)ex->auth_reason);
     return false;
 }
 
-static void on_settled(fc_auth_wait *wait, const fc_auth_verdict *verdict)
+static void on_settled(fc_auth_wait *wait, const fc_auth_verdict *result)
 {
     fc_exchange *ex = FC_CONTAINER_OF(wait, fc_exchange, wait);
     ex->state = EX_ROUTE;
-    memcpy(ex->identity->data, verdict, sizeof *verdict + verdict->subject_len + verdict->fields_len);
-    if (admits(ex)) {
+    memcpy(ex->identity->data, result, sizeof *result + result->subject_len + result->fields_len);
+    if (apply_result(ex)) {
         exchange_go_on(ex);
         return;
     }
@@ -210,7 +213,7 @@ bool exchange_withholds_parameter(const fc_exchange *ex, fc_slice name)
     return false;
 }
 
-/* Piece by piece, each as it came: somebody may have signed the query. */
+/* Parameters are copied verbatim, because the query may be signed. */
 void exchange_put_query(fc_text *out, const fc_exchange *ex, fc_slice query)
 {
     bool first = true;

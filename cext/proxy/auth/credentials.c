@@ -1,5 +1,5 @@
-/* Credentials in a request's head. Whoever presents two, or half of one, has presented none: guessing which one counts
- * is how a proxy and its upstream come to see two different clients. */
+/* Extracts credentials from a request head. Repeated or malformed credentials are rejected, because the proxy and the
+ * upstream might otherwise identify different users. */
 #include <string.h>
 #include <strings.h>
 
@@ -9,7 +9,7 @@
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
-/* token68 of RFC 9110 11.2: what a bearer token is made of, '=' at its end only. */
+/* Return whether `s` is a token68 (RFC 9110 11.2), the syntax of bearer tokens. */
 static bool is_token68(fc_slice s)
 {
     while (s.n && s.p[s.n - 1] == '=')
@@ -32,8 +32,8 @@ static bool is_visible(fc_slice s)
     return s.n > 0;
 }
 
-/* "Bearer" SP token; another scheme is somebody else's credential. */
-static fc_auth_found bearer(fc_slice value, fc_slice *token)
+/* Parse "Bearer <token>". Other schemes yield FC_AUTH_ABSENT. */
+static fc_auth_found parse_bearer(fc_slice value, fc_slice *token)
 {
     if (value.n < 6 || strncasecmp(value.p, "bearer", 6) != 0 || (value.n > 6 && value.p[6] != ' '))
         return FC_AUTH_ABSENT;
@@ -44,10 +44,10 @@ static fc_auth_found bearer(fc_slice value, fc_slice *token)
     return is_token68(*token) && token->n <= FC_AUTH_CREDENTIAL_MAX ? FC_AUTH_FOUND : FC_AUTH_AMBIGUOUS;
 }
 
-/* Unreserved characters: a key we make has no others, so that no decoding decides which key it is. */
+/* Return whether URL decoding cannot change `s`. Generated API keys contain only unreserved characters. */
 static bool is_plain(fc_slice s) { return is_token68(s) && !memchr(s.p, '+', s.n) && !memchr(s.p, '/', s.n); }
 
-static fc_auth_found in_query(fc_slice wanted, fc_slice query, fc_slice *credential)
+static fc_auth_found find_in_query(fc_slice wanted, fc_slice query, fc_slice *credential)
 {
     unsigned seen = 0;
     fc_slice name, value;
@@ -68,14 +68,14 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
     unsigned seen = 0;
     fc_auth_found found = FC_AUTH_ABSENT;
     if (provider->source == FC_AUTH_QUERY)
-        return head->has_query ? in_query(provider->name, at(base, head->query), credential) : FC_AUTH_ABSENT;
+        return head->has_query ? find_in_query(provider->name, at(base, head->query), credential) : FC_AUTH_ABSENT;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         const fc_http1_field *f = &head->fields[i];
         fc_slice value = at(base, f->value);
         if (provider->source == FC_AUTH_BEARER) {
             if (f->id != FC_FIELD_AUTHORIZATION)
                 continue;
-            fc_auth_found this = bearer(value, credential);
+            fc_auth_found this = parse_bearer(value, credential);
             found = this == FC_AUTH_ABSENT ? found : this;
         } else {
             if (!fc_header_name_same(at(base, f->name), provider->name))
@@ -85,6 +85,6 @@ fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head
         }
         seen++;
     }
-    /* Two Authorization fields are one too many even if the other is of another scheme (RFC 9110 5.3: not a list). */
+    /* Authorization must not be repeated, even with different schemes (RFC 9110 5.3). */
     return found != FC_AUTH_ABSENT && seen > 1 ? FC_AUTH_AMBIGUOUS : found;
 }

@@ -1,4 +1,4 @@
-/* Verdicts that are remembered, and the line of credentials that wait for one. */
+/* Cache of authentication results, and the queue of credentials that await verification. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -8,16 +8,16 @@
 
 struct fc_auth_pending {
     unsigned char key[FC_AUTH_KEY_BYTES];
-    fc_auth_pending *in_bucket; /* next */
-    fc_auth_pending *in_line;   /* next, in the line or among the settled */
-    fc_auth_wait *waiting;
+    fc_auth_pending *bucket_next; /* Next entry in the hash bucket. */
+    fc_auth_pending *queue_next;  /* Next entry in the pending or completed queue. */
+    fc_auth_wait *waiters;
     uint32_t provider, credential_len;
     bool taken;
-    uint64_t verdict[FC_AUTH_VERDICT_MAX / sizeof(uint64_t)]; /* here, so that settling cannot run out of memory */
+    uint64_t result[FC_AUTH_VERDICT_MAX / sizeof(uint64_t)]; /* Stored inline, so that completion never allocates. */
     char credential[];
 };
 
-static void tell(fc_loop *loop, fc_job *job);
+static void notify_waiters(fc_loop *loop, fc_job *job);
 
 int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const fc_cache *refused,
                  const fc_hash_key *secret, uint32_t pending_max)
@@ -36,8 +36,8 @@ int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const f
     auth->pending_max = pending_max;
     auth->line_end = &auth->line;
     auth->settled_end = &auth->settled;
-    auth->job.done = tell;
-    /* The tables' own key places entries by another hash; what tokens are told apart by is derived from it. */
+    auth->job.done = notify_waiters;
+    /* Derive a separate key for hashing credentials, because the tables use `secret` for their own hashing. */
     auth->key.k0 = fc_hash(secret, "fc_auth key, first half", 23);
     auth->key.k1 = fc_hash(secret, "fc_auth key, second half", 24);
     return 0;
@@ -45,26 +45,26 @@ int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const f
 
 static fc_auth_pending **bucket(const fc_auth *auth, const unsigned char *key)
 {
-    uint32_t place;
-    memcpy(&place, key, sizeof place);
-    return &auth->buckets[place & auth->mask];
+    uint32_t hash;
+    memcpy(&hash, key, sizeof hash);
+    return &auth->buckets[hash & auth->mask];
 }
 
 static fc_auth_pending *find(const fc_auth *auth, const unsigned char *key)
 {
     fc_auth_pending *p = *bucket(auth, key);
     while (p && memcmp(p->key, key, FC_AUTH_KEY_BYTES) != 0)
-        p = p->in_bucket;
+        p = p->bucket_next;
     return p;
 }
 
-/* Out of the table: from now on an equal credential is a new one. */
-static void forget(fc_auth *auth, fc_auth_pending *pending)
+/* Remove an entry from the pending table, so that the same credential starts a new verification. */
+static void remove_pending(fc_auth *auth, fc_auth_pending *pending)
 {
     fc_auth_pending **at = bucket(auth, pending->key);
     while (*at != pending)
-        at = &(*at)->in_bucket;
-    *at = pending->in_bucket;
+        at = &(*at)->bucket_next;
+    *at = pending->bucket_next;
     auth->pending_len--;
 }
 
@@ -73,7 +73,7 @@ void fc_auth_close(fc_auth *auth)
     for (uint32_t i = 0; auth->buckets && i <= auth->mask; i++)
         while (auth->buckets[i]) {
             fc_auth_pending *pending = auth->buckets[i];
-            auth->buckets[i] = pending->in_bucket;
+            auth->buckets[i] = pending->bucket_next;
             free(pending);
         }
     free(auth->buckets);
@@ -89,8 +89,8 @@ void fc_auth_key(const fc_auth *auth, const fc_auth_provider *provider, fc_slice
     memcpy(key + sizeof hash, provider->fingerprint, sizeof provider->fingerprint);
 }
 
-/* Does it say what it should, in as many bytes as it has? */
-static bool is_verdict(const void *p, size_t n)
+/* Return whether p[0..n) is a result with a valid reason and consistent lengths. */
+static bool is_valid_result(const void *p, size_t n)
 {
     fc_auth_verdict v;
     if (n < sizeof v || n > FC_AUTH_VERDICT_MAX)
@@ -99,19 +99,18 @@ static bool is_verdict(const void *p, size_t n)
     return v.reason < FC_AUTH_REASON_COUNT && n == sizeof v + v.subject_len + v.fields_len;
 }
 
-static bool read_from(const fc_cache *table, fc_slice key, uint64_t now_ns, void *room)
+static bool read_from(const fc_cache *table, fc_slice key, uint64_t now_ns, void *out)
 {
     fc_cache_item item;
     return fc_cache_find(table, key, now_ns, &item) == FC_CACHE_FRESH && item.value_len <= FC_AUTH_VERDICT_MAX &&
-           fc_cache_read(table, &item, 0, room, item.value_len) && is_verdict(room, item.value_len);
+           fc_cache_read(table, &item, 0, out, item.value_len) && is_valid_result(out, item.value_len);
 }
 
-bool fc_auth_known(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *room)
+bool fc_auth_known(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *out)
 {
     fc_slice k = {(const char *)key, FC_AUTH_KEY_BYTES};
-    const fc_auth_verdict *v = room;
-    if (!read_from(auth->verified, k, auth->loop->now_ns, room) &&
-        !read_from(auth->refused, k, auth->loop->now_ns, room))
+    const fc_auth_verdict *v = out;
+    if (!read_from(auth->verified, k, auth->loop->now_ns, out) && !read_from(auth->refused, k, auth->loop->now_ns, out))
         return false;
     return v->expires_s > fc_wall_ns() / FC_NS_PER_S;
 }
@@ -131,21 +130,21 @@ int fc_auth_park(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *prov
         memcpy(pending->credential, credential.p, credential.n);
         pending->credential_len = (uint32_t)credential.n;
         pending->provider = provider->id;
-        pending->in_bucket = *bucket(auth, key);
+        pending->bucket_next = *bucket(auth, key);
         *bucket(auth, key) = pending;
         auth->pending_len++;
         bool was_empty = !auth->line;
         *auth->line_end = pending;
-        auth->line_end = &pending->in_line;
+        auth->line_end = &pending->queue_next;
         if (was_empty)
             auth->wake(auth);
     }
     wait->pending = pending;
-    wait->next = pending->waiting;
-    wait->link = &pending->waiting;
+    wait->next = pending->waiters;
+    wait->link = &pending->waiters;
     if (wait->next)
         wait->next->link = &wait->next;
-    pending->waiting = wait;
+    pending->waiters = wait;
     return 0;
 }
 
@@ -163,12 +162,12 @@ bool fc_auth_take(fc_auth *auth, uint32_t *provider, const unsigned char **key, 
 {
     fc_auth_pending *pending;
     while ((pending = auth->line)) {
-        auth->line = pending->in_line;
+        auth->line = pending->queue_next;
         if (!auth->line)
             auth->line_end = &auth->line;
-        pending->in_line = NULL;
-        if (!pending->waiting) { /* its clients have gone: not worth the work */
-            forget(auth, pending);
+        pending->queue_next = NULL;
+        if (!pending->waiters) { /* Skip the verification, because all waiters have cancelled. */
+            remove_pending(auth, pending);
             free(pending);
             continue;
         }
@@ -181,15 +180,15 @@ bool fc_auth_take(fc_auth *auth, uint32_t *provider, const unsigned char **key, 
     return false;
 }
 
-bool fc_auth_settle(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *verdict, size_t n)
+bool fc_auth_settle(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n)
 {
     fc_auth_pending *pending = find(auth, key);
-    if (!pending || !pending->taken || !is_verdict(verdict, n))
+    if (!pending || !pending->taken || !is_valid_result(result, n))
         return false;
-    memcpy(pending->verdict, verdict, n);
-    forget(auth, pending);
+    memcpy(pending->result, result, n);
+    remove_pending(auth, pending);
     *auth->settled_end = pending;
-    auth->settled_end = &pending->in_line;
+    auth->settled_end = &pending->queue_next;
     if (!auth->posted) {
         auth->posted = true;
         fc_loop_post(auth->loop, &auth->job);
@@ -197,7 +196,7 @@ bool fc_auth_settle(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], c
     return true;
 }
 
-static void tell(fc_loop *loop, fc_job *job)
+static void notify_waiters(fc_loop *loop, fc_job *job)
 {
     (void)loop;
     fc_auth *auth = FC_CONTAINER_OF(job, fc_auth, job);
@@ -206,11 +205,11 @@ static void tell(fc_loop *loop, fc_job *job)
     auth->settled = NULL;
     auth->settled_end = &auth->settled;
     while (pending) {
-        fc_auth_pending *next = pending->in_line;
+        fc_auth_pending *next = pending->queue_next;
         fc_auth_wait *wait;
-        while ((wait = pending->waiting)) {
+        while ((wait = pending->waiters)) {
             fc_auth_leave(wait);
-            wait->settled(wait, (const fc_auth_verdict *)(const void *)pending->verdict);
+            wait->settled(wait, (const fc_auth_verdict *)(const void *)pending->result);
         }
         free(pending);
         pending = next;

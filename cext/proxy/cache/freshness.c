@@ -8,7 +8,10 @@
 
 static fc_slice at(const char *base, fc_span s) { return (fc_slice){base + s.off, s.len}; }
 
-static bool is(fc_slice s, const char *text) { return s.n == strlen(text) && strncasecmp(s.p, text, s.n) == 0; }
+static bool equals_ignore_case(fc_slice s, const char *text)
+{
+    return s.n == strlen(text) && strncasecmp(s.p, text, s.n) == 0;
+}
 
 static fc_slice trim(fc_slice s)
 {
@@ -19,7 +22,7 @@ static fc_slice trim(fc_slice s)
     return s;
 }
 
-/* The next member of a comma-separated list; commas in quoted strings part nothing. False at the end. */
+/* Consume the next member of a comma-separated list, ignoring commas in quoted strings. Returns false at the end. */
 static bool next_member(fc_slice *list, fc_slice *member)
 {
     if (!list->n)
@@ -68,8 +71,8 @@ static bool contains(fc_slice s, const char *text)
 
 /* --- Cache-Control ----------------------------------------------------------------------------------------------- */
 
-/* delta-seconds, also as a quoted string (5.2: recipients ought to accept both). */
-static bool delta(fc_slice value, uint32_t *out)
+/* Parse delta-seconds, quoted or not (RFC 9111 5.2). */
+static bool parse_delta(fc_slice value, uint32_t *out)
 {
     if (is_quoted(value))
         value = (fc_slice){value.p + 1, value.n - 2};
@@ -87,7 +90,7 @@ static bool delta(fc_slice value, uint32_t *out)
 static void set_delta(fc_cache_control *cc, bool *has, uint32_t *to, fc_slice value)
 {
     uint32_t n = 0;
-    if (!delta(value, &n) || (*has && *to != n)) {
+    if (!parse_delta(value, &n) || (*has && *to != n)) {
         cc->contradicts = true;
         n = 0;
     }
@@ -107,39 +110,39 @@ void fc_cache_control_add(fc_cache_control *cc, fc_slice list)
         /* A malformed member may hide `private` or `no-store`. */
         if (has_separator(name) || (has_separator(value) && !is_quoted(value)))
             cc->is_private = true;
-        if (is(name, "max-age"))
+        if (equals_ignore_case(name, "max-age"))
             set_delta(cc, &cc->has_max_age, &cc->max_age, value);
-        else if (is(name, "s-maxage"))
+        else if (equals_ignore_case(name, "s-maxage"))
             set_delta(cc, &cc->has_s_maxage, &cc->s_maxage, value);
-        else if (is(name, "min-fresh"))
+        else if (equals_ignore_case(name, "min-fresh"))
             set_delta(cc, &cc->has_min_fresh, &cc->min_fresh, value);
-        else if (is(name, "stale-while-revalidate"))
+        else if (equals_ignore_case(name, "stale-while-revalidate"))
             set_delta(cc, &cc->has_while_revalidate, &cc->while_revalidate, value);
-        else if (is(name, "stale-if-error"))
+        else if (equals_ignore_case(name, "stale-if-error"))
             set_delta(cc, &cc->has_if_error, &cc->if_error, value);
-        else if (is(name, "max-stale") && !equals)
+        else if (equals_ignore_case(name, "max-stale") && !equals)
             cc->has_max_stale = cc->max_stale_any = true;
-        else if (is(name, "max-stale"))
+        else if (equals_ignore_case(name, "max-stale"))
             set_delta(cc, &cc->has_max_stale, &cc->max_stale, value);
-        /* private and no-cache may name fields they are meant for; a cache may take them as meant for all (5.2.2.4, .7)
-         */
-        else if (is(name, "no-cache"))
+        /* Field names after private and no-cache are ignored, so these apply to the whole response (RFC 9111 5.2.2.4,
+         * 5.2.2.7). */
+        else if (equals_ignore_case(name, "no-cache"))
             cc->no_cache = true;
-        else if (is(name, "private"))
+        else if (equals_ignore_case(name, "private"))
             cc->is_private = true;
-        else if (is(name, "no-store"))
+        else if (equals_ignore_case(name, "no-store"))
             cc->no_store = true;
-        else if (is(name, "public"))
+        else if (equals_ignore_case(name, "public"))
             cc->is_public = true;
-        else if (is(name, "must-revalidate"))
+        else if (equals_ignore_case(name, "must-revalidate"))
             cc->must_revalidate = true;
-        else if (is(name, "proxy-revalidate"))
+        else if (equals_ignore_case(name, "proxy-revalidate"))
             cc->proxy_revalidate = true;
-        else if (is(name, "must-understand"))
+        else if (equals_ignore_case(name, "must-understand"))
             cc->must_understand = true;
-        else if (is(name, "no-transform"))
+        else if (equals_ignore_case(name, "no-transform"))
             cc->no_transform = true;
-        else if (is(name, "only-if-cached"))
+        else if (equals_ignore_case(name, "only-if-cached"))
             cc->only_if_cached = true;
         else if (contains(name, "private") || contains(name, "no-store") || contains(name, "no-cache"))
             cc->is_private = true; /* As in nginx, a misspelled restriction still prevents sharing. */
@@ -173,7 +176,7 @@ static bool add_targeted(fc_cache_control *cc, fc_slice line)
         if (!sf_dictionary_next(&line, &member))
             return false;
         for (size_t i = 0; i < FC_ARRAY_LEN(directives); i++) {
-            if (!is(member.key, directives[i].key))
+            if (!equals_ignore_case(member.key, directives[i].key))
                 continue;
             if (directives[i].seconds) {
                 *directives[i].set = true;
@@ -227,8 +230,8 @@ static int64_t seconds_of(const char *day, const char *month, const char *year, 
     if (year_digits == 2)
         y += y < 70 ? 2000 : 1900;
     tm.tm_year = y - 1900;
-    int64_t made = (int64_t)timegm(&tm);
-    return made < 0 ? 0 : made;
+    int64_t timestamp = (int64_t)timegm(&tm);
+    return timestamp < 0 ? 0 : timestamp;
 }
 
 int64_t fc_http_date(fc_slice t)
@@ -246,7 +249,7 @@ int64_t fc_http_date(fc_slice t)
     return -1;
 }
 
-/* --- facts ------------------------------------------------------------------------------------------------------- */
+/* --- header extraction --- */
 
 static bool varies_on(const fc_reply_facts *f, fc_slice name)
 {
@@ -262,7 +265,7 @@ static void add_vary(fc_reply_facts *f, fc_slice list)
     while (next_member(&list, &member)) {
         if (!member.n || varies_on(f, member))
             continue;
-        if (is(member, "*") || has_separator(member) || f->vary_len == FC_VARY_MAX)
+        if (equals_ignore_case(member, "*") || has_separator(member) || f->vary_len == FC_VARY_MAX)
             f->vary_any = true; /* Without the complete list of names, the response cannot be reused safely. */
         else
             f->vary[f->vary_len++] = member;
@@ -280,43 +283,43 @@ void fc_reply_facts_of(const fc_http1_head *head, const char *base, int64_t now,
         fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
         switch (name.n) {
         case 3:
-            if (is(name, "Age")) {
+            if (equals_ignore_case(name, "Age")) {
                 uint32_t age;
-                if (delta(value, &age) && age > f->age)
+                if (parse_delta(value, &age) && age > f->age)
                     f->age = age;
             }
             break;
         case 4:
-            if (is(name, "Date"))
+            if (equals_ignore_case(name, "Date"))
                 f->date = fc_http_date(value);
-            else if (is(name, "ETag")) {
+            else if (equals_ignore_case(name, "ETag")) {
                 f->has_etag = true;
                 f->etag = value;
                 f->weak_etag = value.n > 2 && value.p[0] == 'W' && value.p[1] == '/';
-            } else if (is(name, "Vary"))
+            } else if (equals_ignore_case(name, "Vary"))
                 add_vary(f, value);
             break;
         case 7:
-            if (is(name, "Expires")) {
+            if (equals_ignore_case(name, "Expires")) {
                 int64_t when = fc_http_date(value);
                 when = when < 0 ? 0 : when;
                 f->expires = f->expires < 0 || when < f->expires ? when : f->expires;
             }
             break;
         case 10:
-            if (is(name, "Set-Cookie"))
+            if (equals_ignore_case(name, "Set-Cookie"))
                 f->set_cookie = true;
             break;
         case 13:
-            if (is(name, "Cache-Control"))
+            if (equals_ignore_case(name, "Cache-Control"))
                 fc_cache_control_add(&f->cc, value);
-            else if (is(name, "Last-Modified")) {
+            else if (equals_ignore_case(name, "Last-Modified")) {
                 f->last_modified = fc_http_date(value);
                 f->last_modified_text = value;
             }
             break;
         case 17:
-            if (is(name, "CDN-Cache-Control"))
+            if (equals_ignore_case(name, "CDN-Cache-Control"))
                 malformed |= !add_targeted(&targeted, value);
             break;
         }
@@ -350,21 +353,21 @@ void fc_request_facts_of(const fc_http1_head *head, const char *base, fc_request
             f->authorized = true;
         else if (head->fields[i].id == FC_FIELD_COOKIE)
             f->has_cookie = true;
-        else if ((name.n == 8 && is(name, "If-Match")) || (name.n == 19 && is(name, "If-Unmodified-Since")))
+        else if ((name.n == 8 && equals_ignore_case(name, "If-Match")) ||
+                 (name.n == 19 && equals_ignore_case(name, "If-Unmodified-Since")))
             f->has_precondition = true;
-        else if (name.n == 13 && is(name, "Cache-Control"))
+        else if (name.n == 13 && equals_ignore_case(name, "Cache-Control"))
             fc_cache_control_add(&f->cc, value);
-        else if (name.n == 6 && is(name, "Pragma"))
+        else if (name.n == 6 && equals_ignore_case(name, "Pragma"))
             pragma |= fc_http_list_has(value.p, value.n, "no-cache", 8);
     }
-    if (pragma && !f->cc.present) /* 5.4 */
+    if (pragma && !f->cc.present) /* RFC 9111 5.4 */
         f->cc.no_cache = true;
 }
 
 /* --- storing ----------------------------------------------------------------------------------------------------- */
 
-/* Statuses whose meaning for caches we know (must-understand), and that may be stored without a word (RFC 9110 15.1).
- */
+/* Return whether the status is heuristically cacheable (RFC 9110 15.1). These statuses also satisfy must-understand. */
 static bool understood(unsigned status)
 {
     switch (status) {
@@ -388,21 +391,21 @@ static bool understood(unsigned status)
 
 /* Returns whether the status concerns one request only, and so is never stored, even with a lifetime (see also RFC
  * 6585). */
-static bool about_one_request(unsigned status)
+static bool is_request_specific(unsigned status)
 {
     return status < 200 || status == 206 || status == 304 || status == 401 || status == 407 || status == 412 ||
            status == 416 || status == 417 || status == 421 || status == 426 || status == 428 || status == 429 ||
            status == 431 || status == 511;
 }
 
-static bool says_how_long(const fc_reply_facts *r)
+static bool has_explicit_lifetime(const fc_reply_facts *r)
 {
     return r->cc.has_max_age || r->cc.has_s_maxage || r->expires >= 0;
 }
 
 bool fc_reuse_declared(const fc_reply_facts *r, const fc_cache_policy *policy)
 {
-    return (says_how_long(r) || r->cc.is_public) && !r->cc.no_cache && fc_lifetime(r, policy) > 0;
+    return (has_explicit_lifetime(r) || r->cc.is_public) && !r->cc.no_cache && fc_lifetime(r, policy) > 0;
 }
 
 bool fc_request_is_personal(const fc_request_facts *q, const fc_cache_policy *policy)
@@ -413,19 +416,19 @@ bool fc_request_is_personal(const fc_request_facts *q, const fc_cache_policy *po
 bool fc_may_store(const fc_request_facts *q, const fc_reply_facts *r, const fc_cache_policy *policy, const char **why)
 {
     const fc_cache_control *cc = &r->cc;
-    bool has_rules = says_how_long(r) || cc->is_public || cc->no_cache;
+    bool has_rules = has_explicit_lifetime(r) || cc->is_public || cc->no_cache;
     *why = NULL;
     if (q->cc.no_store && !policy->ignore_client)
         *why = "request-no-store";
-    else if (about_one_request(r->status))
+    else if (is_request_specific(r->status))
         *why = "status";
-    else if (cc->no_store && !(cc->must_understand && understood(r->status))) /* 5.2.2.3 */
+    else if (cc->no_store && !(cc->must_understand && understood(r->status))) /* RFC 9111 5.2.2.3 */
         *why = "no-store";
     else if (cc->must_understand && !understood(r->status))
         *why = "not-understood";
     else if (cc->is_private)
         *why = "private";
-    else if (q->authorized && !cc->is_public && !cc->must_revalidate && !cc->has_s_maxage) /* 3.5 */
+    else if (q->authorized && !cc->is_public && !cc->must_revalidate && !cc->has_s_maxage) /* RFC 9111 3.5 */
         *why = "authorization";
     else if (r->vary_any)
         *why = "vary";
@@ -466,10 +469,10 @@ uint32_t fc_lifetime(const fc_reply_facts *r, const fc_cache_policy *policy)
     return policy->ttl_max_s && s > policy->ttl_max_s ? policy->ttl_max_s : (uint32_t)s;
 }
 
-uint32_t fc_initial_age(const fc_reply_facts *r, int64_t now, uint32_t took_s)
+uint32_t fc_initial_age(const fc_reply_facts *r, int64_t now, uint32_t delay_s)
 {
     uint64_t apparent = now > r->date ? (uint64_t)(now - r->date) : 0;
-    uint64_t corrected = (uint64_t)r->age + took_s;
+    uint64_t corrected = (uint64_t)r->age + delay_s;
     uint64_t age = apparent > corrected ? apparent : corrected;
     return age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
 }
@@ -480,8 +483,8 @@ static uint32_t staleness(const fc_stored_facts *s) { return s->age > s->lifetim
 
 fc_reuse fc_may_reuse(const fc_stored_facts *s, const fc_cache_control *q, bool ignore_client)
 {
-    static const fc_cache_control silent;
-    q = ignore_client ? &silent : q;
+    static const fc_cache_control no_directives;
+    q = ignore_client ? &no_directives : q;
     bool fresh = s->lifetime > s->age && !s->no_cache && !s->invalidated;
     if (q->no_cache || s->no_cache)
         return FC_REUSE_VALIDATE;
@@ -518,11 +521,11 @@ bool fc_not_modified(const fc_http1_head *head, const char *base, fc_slice etag,
     bool has_none_match = false, matches = false, since = false;
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value), member;
-        if (name.n == 13 && is(name, "If-None-Match")) {
+        if (name.n == 13 && equals_ignore_case(name, "If-None-Match")) {
             has_none_match = true;
             while (next_member(&value, &member)) /* weak comparison (RFC 9110 13.1.2) */
-                matches |= is(member, "*") || (etag.n && same(opaque(member), opaque(etag)));
-        } else if (name.n == 17 && is(name, "If-Modified-Since") && last_modified >= 0) {
+                matches |= equals_ignore_case(member, "*") || (etag.n && same(opaque(member), opaque(etag)));
+        } else if (name.n == 17 && equals_ignore_case(name, "If-Modified-Since") && last_modified >= 0) {
             int64_t when = fc_http_date(value);
             since = when >= 0 && last_modified <= when;
         }
@@ -566,18 +569,18 @@ fc_range_answer fc_range_of(const fc_http1_head *head, const char *base, fc_slic
     fc_slice range = {NULL, 0};
     for (uint32_t i = 0; i < head->fields_len; i++) {
         fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
-        if (name.n == 5 && is(name, "Range")) {
+        if (name.n == 5 && equals_ignore_case(name, "Range")) {
             if (range.p)
                 return FC_RANGE_NONE;
             range = value;
-        } else if (name.n == 8 && is(name, "If-Range") && !if_range_holds(value, etag, last_modified))
+        } else if (name.n == 8 && equals_ignore_case(name, "If-Range") && !if_range_holds(value, etag, last_modified))
             return FC_RANGE_NONE;
     }
     if (head->method_id != FC_METHOD_GET || range.n < 7 || strncasecmp(range.p, "bytes=", 6) != 0)
         return FC_RANGE_NONE;
     range = trim((fc_slice){range.p + 6, range.n - 6});
     uint64_t first, last;
-    if (range.n && *range.p == '-') { /* the last so many */
+    if (range.n && *range.p == '-') { /* Suffix range: the last N bytes. */
         range.p++, range.n--;
         if (!take_number(&range, &last) || range.n)
             return FC_RANGE_NONE;
@@ -592,7 +595,7 @@ fc_range_answer fc_range_of(const fc_http1_head *head, const char *base, fc_slic
     range.p++, range.n--;
     last = UINT64_MAX;
     if (range.n && (!take_number(&range, &last) || range.n || last < first))
-        return FC_RANGE_NONE; /* several, or no range */
+        return FC_RANGE_NONE; /* Multiple ranges or invalid syntax. */
     if (first >= n)
         return FC_RANGE_UNSATISFIABLE;
     *from = first;

@@ -1,24 +1,23 @@
-/* cached.h - answers kept in shared memory, for the files cached*.c of this folder and their callers.
+/* Internals of the shared-memory response cache.
  *
- * One entry of the cache (fc/shm/cache.h) for each answer: its metadata is a cached_head and the answer's head as text,
- * its value the body. An answer that varies has a record under the primary key that names the fields, and the answers
- * lie under keys that the fields' values go into. Every entry carries tags: of its URL, of the folders it lies in, and
- * those its origin gave it, so that all variants of a URL, a folder or a tag go out of sight by one store each.
+ * Each response is one entry in an fc_cache (fc/shm/cache.h). Its metadata is a cached_head followed by the text of the
+ * response head, and its value is the body. With Vary, the primary key holds the list of header names, and each
+ * variant's key includes those headers' values. An entry is tagged with its URL, its path prefixes and the origin's
+ * Cache-Tag values, so a purge by any of them is a single write.
  *
- *                   fresh: answered
- *     LOOK --found-- may be used while another brings a new one: answered
- *       |           \ else: ask the origin, with our validators ----- 304: made fresh, answered
- *       |                                                        \--- fails: answered all the same, if that is allowed
- *     nothing, and nobody fetches it: claimed, fetched, stored while it is relayed
- *       \ somebody does: wait a little, LOOK again
+ * A lookup has these outcomes:
+ *   - Fresh: serve the entry.
+ *   - Within stale-while-revalidate: serve the entry while another request revalidates it.
+ *   - Stale: revalidate. A 304 renews the entry; after an error, stale-if-error may allow serving it.
+ *   - Miss: claim the key, fetch the response, and store it while relaying it.
+ *   - Claimed by another request: wait briefly and repeat the lookup.
  *
  * Invariants
  *  1. A response is served only if it was stored whole, and a download that has begun does not depend on its entry.
- *  2. The key covers the route, the URL, and whatever tells the upstream which URL was requested. Variants are selected
- *     on the request as forwarded. Anything else that affects a response must be named in its Vary.
- *  3. A worker that dies while it fetches blocks others no longer than the route's wait.
- *  4. A response is stored with all of its tags or not at all.
- */
+ *  2. The key covers the route, the URL, and the headers that convey the URL to the upstream. Variants are selected on
+ *     the request as forwarded. Anything else that affects a response must be named in its Vary.
+ *  3. A worker that dies during a fetch blocks other requests for at most the route's wait_ms.
+ *  4. A response is stored with all of its tags or not at all. */
 #ifndef FC_PROXY_CACHE_INTERNAL_H
 #define FC_PROXY_CACHE_INTERNAL_H
 
@@ -27,18 +26,19 @@
 #include "fc/shm/cache.h"
 
 #define CACHED_KEY_BYTES 16u
-#define CACHED_URL_MAX 8192u              /* Longer URLs are not cached. */
-#define CACHED_DEPTH_MAX 32u              /* Nor are paths with more slashes. */
-#define CACHED_PASS_NS (10 * FC_NS_PER_S) /* an answer that could not be stored makes nobody wait for so long */
+#define CACHED_URL_MAX 8192u /* Longer URLs are not cached. */
+#define CACHED_DEPTH_MAX 32u /* Paths with more slashes are not cached. */
+/* How long an uncacheable response disables request collapsing (hit-for-pass). */
+#define CACHED_PASS_NS (10 * FC_NS_PER_S)
 #define CACHED_FIELDS_MAX 256
 
 enum cached_kind { CACHED_ANSWER = 1, CACHED_VARIES, CACHED_PASS };
 
 typedef struct cached_head {
-    uint64_t stored_ns;    /* fc_monotonic_ns, when age was initial_age */
-    int64_t last_modified; /* -1 */
+    uint64_t stored_ns;    /* The monotonic time at which the age was initial_age. */
+    int64_t last_modified; /* Unix time, or -1 if absent. */
     uint32_t initial_age, lifetime, while_revalidate, if_error;
-    uint32_t etag_at, etag_len, modified_at, modified_len; /* in the text; 0 bytes: none */
+    uint32_t etag_at, etag_len, modified_at, modified_len; /* Validator spans in the head text; empty if absent. */
     uint32_t text_len;
     uint16_t status;
     bool must_revalidate, no_cache;
@@ -47,7 +47,7 @@ typedef struct cached_head {
 
 struct fc_exchange;
 
-/* What a request does with the cache; lives in a buffer of its own. */
+/* Per-request cache state, stored in fc_exchange.cache_mem. */
 typedef struct cached_use {
     /* The request as forwarded, without our validators. Until cached_parse_forwarded is called it is the client's. */
     const fc_http1_head *forwarded;
@@ -56,32 +56,32 @@ typedef struct cached_use {
     uint32_t forwarded_len;
     uint64_t primary[2], key[2];
     fc_request_facts request;
-    fc_cache_item item;         /* what was found */
-    cached_head head;           /* of it */
-    fc_buf *text;               /* its head's text, behind a cached_head; held while it may be answered with */
+    fc_cache_item item;         /* The entry that the lookup found. */
+    cached_head head;           /* Metadata of `item`. */
+    fc_buf *text;               /* Copy of the entry's cached_head, followed by its head text. */
     uint64_t epoch, generation; /* Of an fc_cache_stamp taken before the upstream is contacted. */
     fc_cache_put put;
     struct fc_exchange *exchange;
     bool found, validating, claimed, storing, hit, waited, unsafe, renewed;
     bool bypass;         /* The response is not stored, because another request is revalidating the entry. */
-    const char *forward; /* Cache-Status: why the origin was asked; NULL while it was not */
+    const char *forward; /* The `fwd` reason for Cache-Status, or NULL if the request was not forwarded. */
     const char *detail;
-    uint32_t age, ttl_s; /* of a hit */
+    uint32_t age, ttl_s; /* Age and remaining lifetime of the entry, in seconds. */
     uint16_t forward_status;
-    uint64_t asked_ns, wait_until_ns, wait_step_ms;
+    uint64_t wait_until_ns, wait_step_ms;
     fc_timer timer;
-    uint64_t body_at, body_left; /* of the value, to be sent */
-    struct cached_body *body;    /* The copy that they are sent from. */
+    uint64_t body_at, body_left; /* Offset and length of the body bytes still to send. */
+    struct cached_body *body;    /* Private copy of the body being sent. */
     uint64_t range_from, range_len;
     bool partial, unsatisfiable;
 } cached_use;
 
-/* --- cached.c: lookup --- */
+/* --- serve.c: lookup --- */
 
 /* Returns whether the entry that was found has been neither purged nor replaced since. */
 bool cached_entry_exists(const struct fc_exchange *ex);
 
-/* --- cached_request.c: the request as forwarded --- */
+/* --- request.c: the request as forwarded --- */
 
 /* Points ex->cache->forwarded at ex->head_out. Returns false if there is no buffer. REQUIRES ex->head_out. */
 bool cached_parse_forwarded(struct fc_exchange *ex);
@@ -89,7 +89,7 @@ bool cached_parse_forwarded(struct fc_exchange *ex);
  * ex->cache->validating is set. Clears that flag if they do not fit. REQUIRES: cached_parse_forwarded succeeded. */
 void cached_set_validators(struct fc_exchange *ex);
 
-/* --- cached_key.c: keys and tags --- */
+/* --- key.c: keys and tags --- */
 
 /* Returns whether the route's transforms or hooks can change the request in ways that its URL does not determine. */
 bool cached_route_transforms(const fc_route *route);
@@ -103,7 +103,7 @@ bool cached_stamp(const struct fc_exchange *ex, fc_cache_stamp *stamp);
 const char *cached_stamp_response(const fc_cache *cache, fc_cache_stamp *stamp, const char *base,
                                   const fc_http1_head *head);
 
-/* --- cached_body.c: private copies of bodies --- */
+/* --- body.c: private copies of bodies --- */
 
 typedef struct cached_body cached_body;
 

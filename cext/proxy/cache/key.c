@@ -81,8 +81,8 @@ bool cached_primary_key(fc_exchange *ex)
     cached_use *use = ex->cache;
     const fc_http_req *req = ex->req;
     bool transforms = cached_route_transforms(ex->route);
-    char room[3 * CACHED_URL_MAX];
-    fc_text out = fc_text_at(room, sizeof room);
+    char buffer[3 * CACHED_URL_MAX];
+    fc_text out = fc_text_at(buffer, sizeof buffer);
     fc_text_put(&out, (const char *)ex->route->cache->route_id, sizeof ex->route->cache->route_id);
     /* The public URL. Without transforms, it and the route determine the forwarded target and Host. */
     fc_text_slice(&out, exchange_scheme(req));
@@ -105,7 +105,7 @@ bool cached_primary_key(fc_exchange *ex)
             put_origin_headers(&out, use->forwarded_base, use->forwarded);
         }
     }
-    fc_hash128(&proxy_of(req)->cache->options.key, room, fc_text_len(&out), use->primary);
+    fc_hash128(&proxy_of(req)->cache->options.key, buffer, fc_text_len(&out), use->primary);
     return !out.overflow;
 }
 
@@ -300,23 +300,23 @@ typedef struct tag {
     uint64_t words[3];
 } tag;
 
-static fc_slice make_tag(const fc_cache *cache, fc_purge kind, fc_slice text, tag *room)
+static fc_slice make_tag(const fc_cache *cache, fc_purge kind, fc_slice text, tag *buffer)
 {
-    room->words[0] = kind;
-    fc_hash128(&cache->options.key, text.p, text.n, &room->words[1]);
-    return (fc_slice){(const char *)room->words, sizeof room->words};
+    buffer->words[0] = kind;
+    fc_hash128(&cache->options.key, text.p, text.n, &buffer->words[1]);
+    return (fc_slice){(const char *)buffer->words, sizeof buffer->words};
 }
 
 static bool add_tag(const fc_cache *cache, fc_cache_stamp *stamp, fc_purge kind, fc_slice text)
 {
-    tag room;
-    return fc_cache_stamp_tag(cache, stamp, make_tag(cache, kind, text, &room)) == 0;
+    tag buffer;
+    return fc_cache_stamp_tag(cache, stamp, make_tag(cache, kind, text, &buffer)) == 0;
 }
 
 static void invalidate_tag(fc_cache *cache, fc_purge kind, fc_slice text, bool soft)
 {
-    tag room;
-    fc_cache_invalidate(cache, make_tag(cache, kind, text, &room), soft);
+    tag buffer;
+    fc_cache_invalidate(cache, make_tag(cache, kind, text, &buffer), soft);
 }
 
 /* Adds the tags of the URL and of each of its prefixes. */

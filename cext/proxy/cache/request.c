@@ -91,8 +91,9 @@ void cached_set_validators(fc_exchange *ex)
     cached_use *use = ex->cache;
     fc_buf_unref(ex->head_out);
     /* 1 KB covers the validators' names and the Host line that exchange_seal_request may append. */
-    size_t room = use->forwarded_len + use->forwarded->fields_len + use->head.etag_len + use->head.modified_len + 1024;
-    if (use->validating && (ex->head_out = fc_buf_get(exchange_loop(ex)->bufs, room))) {
+    size_t capacity =
+        use->forwarded_len + use->forwarded->fields_len + use->head.etag_len + use->head.modified_len + 1024;
+    if (use->validating && (ex->head_out = fc_buf_get(exchange_loop(ex)->bufs, capacity))) {
         fc_text out = fc_text_at(ex->head_out->data, ex->head_out->cap);
         put_conditional(ex, &out);
         ex->head_out_len = (uint32_t)fc_text_len(&out);

@@ -1,16 +1,15 @@
-/* Answering from the cache: looking up, deciding, waiting for who fetches, sending. What goes into it is in
- * cached_store.c. */
+/* Serves responses from the cache: lookup, freshness checks and request collapsing. store.c writes the entries. */
 #include <stdlib.h>
 #include <strings.h>
 
 #include "internal.h"
 #include "proxy/exchange.h"
 
-/* The first look at an answer that somebody else fetches; each further one waits twice as long, up to the second. */
+/* Initial and maximum polling intervals of a collapsed request. The interval doubles after each poll. */
 #define WAIT_STEP_MS 2
 #define WAIT_STEP_MAX_MS 32
-#define PIECES_PER_TURN 16
-#define HEAD_EXTRA 512 /* what exchange_build_reply adds at the most, but for the route's own and ours */
+#define PIECES_PER_ITERATION 16
+#define HEAD_EXTRA 512 /* Maximum bytes that exchange_build_reply adds, excluding route and cache headers. */
 
 static fc_slice key_slice(const uint64_t key[2]) { return (fc_slice){(const char *)key, CACHED_KEY_BYTES}; }
 
@@ -77,9 +76,9 @@ void exchange_cache_drain(fc_exchange *ex)
         if (fc_http_full(ex->req)) {
             fc_http_flush(ex->req);
             if (fc_http_full(ex->req))
-                return; /* the server tells when it has fallen */
+                return; /* The drain callback resumes sending. */
         }
-        if (pieces == PIECES_PER_TURN) {
+        if (pieces == PIECES_PER_ITERATION) {
             fc_loop_timer(loop, &use->timer, fc_loop_now_ms(loop));
             fc_http_flush(ex->req);
             return;
@@ -127,7 +126,7 @@ static void keep_for_304(fc_http1_head *head, const char *base)
 }
 
 /* Selects the whole stored response, a range of it or a 304 for this request, and adjusts `head` to match. */
-static void narrow(fc_exchange *ex, fc_http1_head *head, const char *base)
+static void apply_conditions(fc_exchange *ex, fc_http1_head *head, const char *base)
 {
     cached_use *use = ex->cache;
     const fc_http1_head *q = use->forwarded;
@@ -174,15 +173,17 @@ bool exchange_cache_answer(fc_exchange *ex)
     const char *base = use->text->data + sizeof(cached_head);
     if (fc_http1_parse_response(base, use->head.text_len, 0, &proxy->settings.http.parse, FC_METHOD_GET, &head) <= 0)
         return false;
-    narrow(ex, &head, base);
+    apply_conditions(ex, &head, base);
     if (req->head.method_id == FC_METHOD_HEAD)
         use->body_left = 0;
-    size_t room = use->head.text_len + HEAD_EXTRA + exchange_cache_room(ex) + exchange_answer_room(ex) +
-                  (ex->limited ? exchange_limit_room(ex) : 0);
+    size_t capacity = use->head.text_len + HEAD_EXTRA + exchange_cache_room(ex) + exchange_answer_room(ex) +
+                      (ex->limited ? exchange_limit_room(ex) : 0);
     if (ex->route->coding)
         exchange_code_choose(ex, base, &head);
-    size_t joined = !ex->encoder && !ex->unpack && use->body_left + room <= FC_BUF_LARGE ? (size_t)use->body_left : 0;
-    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs, room + joined < FC_BUF_LARGE ? room + joined : FC_BUF_LARGE);
+    size_t inline_len =
+        !ex->encoder && !ex->unpack && use->body_left + capacity <= FC_BUF_LARGE ? (size_t)use->body_left : 0;
+    fc_buf *buf = fc_buf_get(exchange_loop(ex)->bufs,
+                             capacity + inline_len < FC_BUF_LARGE ? capacity + inline_len : FC_BUF_LARGE);
     if (!buf) {
         problem_answer(ex, PROBLEM_OVERLOADED, "out of buffers", NULL);
         return true;
@@ -194,9 +195,9 @@ bool exchange_cache_answer(fc_exchange *ex)
     fc_text out = fc_text_at(buf->data, buf->cap);
     exchange_build_reply(ex, base, &head, &out);
     /* The body is copied before the head is sent, because the entry may be replaced or evicted at any moment. */
-    bool ready = !out.overflow && (size_t)(out.end - out.p) >= joined;
-    if (ready && joined)
-        ready = fc_cache_read(proxy->cache, &use->item, (uint32_t)use->body_at, out.p, (uint32_t)joined);
+    bool ready = !out.overflow && (size_t)(out.end - out.p) >= inline_len;
+    if (ready && inline_len)
+        ready = fc_cache_read(proxy->cache, &use->item, (uint32_t)use->body_at, out.p, (uint32_t)inline_len);
     else if (ready && use->body_left)
         ready = (use->body = cached_body_open(proxy, &use->item, use->body_at, use->body_left)) != NULL;
     if (!ready) {
@@ -208,7 +209,7 @@ bool exchange_cache_answer(fc_exchange *ex)
         fc_buf_unref(buf);
         return false;
     }
-    out.p += joined;
+    out.p += inline_len;
     int rc = fc_http_send(req, buf, buf->data, fc_text_len(&out));
     fc_buf_unref(buf);
     ex->answered = true;
@@ -218,8 +219,8 @@ bool exchange_cache_answer(fc_exchange *ex)
     }
     fc_cache_count(proxy->cache, true);
     count(proxy, FC_CELL_CACHE_HITS, 1);
-    ex->reply_bytes += joined;
-    use->body_left -= joined;
+    ex->reply_bytes += inline_len;
+    use->body_left -= inline_len;
     ex->state = EX_CACHED;
     exchange_cache_drain(ex);
     return true;
@@ -248,7 +249,7 @@ bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
         return false;
     use->detail = why;
     count(proxy_of(ex->req), FC_CELL_CACHE_STALE, 1);
-    if (ex->lease.conn) /* what it says is not what is answered */
+    if (ex->lease.conn) /* Discard the upstream's response. */
         fc_lease_release(&ex->lease, false, 0, false);
     exchange_drop_input(ex);
     return exchange_cache_answer(ex);
@@ -256,14 +257,14 @@ bool exchange_cache_answer_stale(fc_exchange *ex, const char *why)
 
 /* --- looking up -------------------------------------------------------------------------------------------------- */
 
-enum cache_look {
+enum lookup_result {
     CACHE_FORWARD,  /* Send the request to the upstream. */
     CACHE_HANDLED,  /* A response was sent; the exchange may have ended. */
     CACHE_WAITING,  /* Another request is fetching the response. */
     CACHE_UNUSABLE, /* The entry that was found could not be read, or may not be validated. */
 };
 
-/* Metadata of what was found, into a buffer of its own. */
+/* Copy the entry's metadata to use->text and use->head. Returns false if it cannot be read. */
 static bool read_head(fc_exchange *ex)
 {
     cached_use *use = ex->cache;
@@ -333,7 +334,7 @@ static bool may_differ_for_user(fc_exchange *ex)
     return fc_request_is_personal(&ex->cache->request, ex->route->cache);
 }
 
-/* May this request fetch for others, and they wait for it? */
+/* Return whether the request is eligible for request collapsing. */
 static bool may_claim(const fc_exchange *ex)
 {
     const cached_use *use = ex->cache;
@@ -341,7 +342,7 @@ static bool may_claim(const fc_exchange *ex)
            (use->validating || !forwards_any(use, exchange_is_condition));
 }
 
-static enum cache_look ask_origin(fc_exchange *ex, const char *why)
+static enum lookup_result forward_to_origin(fc_exchange *ex, const char *why)
 {
     cached_use *use = ex->cache;
     use->forward = why;
@@ -351,23 +352,23 @@ static enum cache_look ask_origin(fc_exchange *ex, const char *why)
 }
 
 /* Fetches the response, or waits for the request that is already fetching it. */
-static enum cache_look fetch(fc_exchange *ex, const char *why)
+static enum lookup_result fetch(fc_exchange *ex, const char *why)
 {
     cached_use *use = ex->cache;
     fc_loop *loop = exchange_loop(ex);
     fc_cache *cache = proxy_of(ex->req)->cache;
     if (!may_claim(ex) || (use->wait_until_ns && now_ns(ex) >= use->wait_until_ns))
-        return ask_origin(ex, why);
+        return forward_to_origin(ex, why);
     uint64_t wait_ns = ex->route->cache->wait_ms * FC_NS_PER_MS;
     if (fc_cache_claim(cache, key_slice(use->key), now_ns(ex) + wait_ns, now_ns(ex)) != 0) {
         use->claimed = true;
-        return ask_origin(ex, why);
+        return forward_to_origin(ex, why);
     }
     if (use->found &&
         !use->head.lifetime) { /* Each request needs its own validation, so waiting would serialize them. */
         use->validating = false;
         use->bypass = true;
-        return ask_origin(ex, why);
+        return forward_to_origin(ex, why);
     }
     if (!use->wait_until_ns) {
         use->wait_until_ns = now_ns(ex) + wait_ns;
@@ -387,14 +388,14 @@ static bool only_if_cached(const fc_exchange *ex)
     return ex->cache->request.cc.only_if_cached && !ex->route->cache->ignore_client;
 }
 
-static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
+static enum lookup_result decide(fc_exchange *ex, fc_cache_state state)
 {
     cached_use *use = ex->cache;
     const cached_head *h = &use->head;
     const fc_cache_policy *policy = ex->route->cache;
-    /* Who stored it may have looked at the clock after us. */
-    uint64_t resided = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0,
-             age = h->initial_age + resided / FC_NS_PER_S;
+    /* The worker that stored the entry may have read the clock later than this one. */
+    uint64_t resident_ns = now_ns(ex) > h->stored_ns ? now_ns(ex) - h->stored_ns : 0,
+             age = h->initial_age + resident_ns / FC_NS_PER_S;
     use->age = age < FC_DELTA_MAX ? (uint32_t)age : FC_DELTA_MAX;
     use->found = true;
     fc_stored_facts facts = {.lifetime = h->lifetime,
@@ -410,7 +411,7 @@ static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
     case FC_REUSE_STALE:
         return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
     case FC_REUSE_WHILE_REVALIDATE:
-        /* One request brings the new one; the others need not wait for it. */
+        /* One request revalidates the entry, while the others get the stale response. */
         use->validating = true;
         if (ex->req->head.method_id != FC_METHOD_GET || only_if_cached(ex) ||
             fc_cache_claim(proxy_of(ex->req)->cache, key_slice(use->key), now_ns(ex) + policy->wait_ms * FC_NS_PER_MS,
@@ -420,7 +421,7 @@ static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
             return exchange_cache_answer(ex) ? CACHE_HANDLED : CACHE_UNUSABLE;
         }
         use->claimed = true;
-        return ask_origin(ex, "stale");
+        return forward_to_origin(ex, "stale");
     case FC_REUSE_VALIDATE:
         if (only_if_cached(ex))
             return CACHE_UNUSABLE;
@@ -430,27 +431,28 @@ static enum cache_look decide(fc_exchange *ex, fc_cache_state state)
     bool fresh = facts.lifetime > facts.age && !facts.invalidated && !facts.no_cache;
     const char *why = fresh ? "request" : "stale"; /* RFC 9211 2.2 */
     /* A fresh entry cannot be claimed, so there is no other request to wait for. */
-    return state == FC_CACHE_FRESH ? ask_origin(ex, why) : fetch(ex, why);
+    return state == FC_CACHE_FRESH ? forward_to_origin(ex, why) : fetch(ex, why);
 }
 
 static bool is_present(fc_cache_state state) { return state == FC_CACHE_FRESH || state == FC_CACHE_STALE; }
 
 /* Decides what to do when no stored response can be used. `coalesce`: waiting for another request's response may help.
  */
-static enum cache_look miss(fc_exchange *ex, bool coalesce)
+static enum lookup_result miss(fc_exchange *ex, bool coalesce)
 {
     cached_use *use = ex->cache;
     const char *why = memcmp(use->key, use->primary, sizeof use->key) ? "vary-miss" : "uri-miss";
     use->found = use->validating = false;
     if (only_if_cached(ex)) {
-        problem_answer(ex, PROBLEM_NOT_CACHED, "no stored answer may be used for this request", NULL);
+        problem_answer(ex, PROBLEM_NOT_CACHED, "the request specifies only-if-cached, but no usable response is cached",
+                       NULL);
         return CACHE_HANDLED;
     }
-    return coalesce ? fetch(ex, why) : ask_origin(ex, why);
+    return coalesce ? fetch(ex, why) : forward_to_origin(ex, why);
 }
 
 /* Returns true if a response was sent or the request is waiting; otherwise ex->head_out is ready to be sent. */
-static bool look(fc_exchange *ex, const fc_router_match *match)
+static bool lookup(fc_exchange *ex, const fc_router_match *match)
 {
     cached_use *use = ex->cache;
     const fc_cache *cache = proxy_of(ex->req)->cache;
@@ -461,7 +463,7 @@ static bool look(fc_exchange *ex, const fc_router_match *match)
             return true;
         state = find_variant(ex);
     }
-    enum cache_look result;
+    enum lookup_result result;
     use->found = use->validating = false;
     if (!is_present(state))
         result = miss(ex, true);
@@ -491,7 +493,7 @@ static void on_timer(fc_timer *timer, void *ctx)
         return;
     }
     ex->state = EX_ROUTE;
-    if (!look(ex, NULL))
+    if (!lookup(ex, NULL))
         exchange_send_on(ex);
 }
 
@@ -544,7 +546,7 @@ bool exchange_cache_lookup(fc_exchange *ex, const fc_router_match *match)
     use->request.authorized |= ex->route->auth != NULL;
     /* With a method override, the upstream's response may not be the one for GET. */
     if (!forwards_any(use, fc_header_name_overrides_method) && cached_primary_key(ex))
-        return look(ex, match);
+        return lookup(ex, match);
     exchange_cache_end(ex);
     return false;
 }
@@ -569,7 +571,7 @@ bool exchange_is_condition(fc_slice name)
     return false;
 }
 
-#define CACHE_FIELDS_BYTES 320 /* their names, seven numbers, the longest words */
+#define CACHE_FIELDS_BYTES 320 /* Upper bound for Age, Content-Range and Cache-Status, without the proxy's name. */
 
 size_t exchange_cache_room(const fc_exchange *ex) { return CACHE_FIELDS_BYTES + proxy_of(ex->req)->name_len; }
 

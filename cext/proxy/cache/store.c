@@ -17,7 +17,8 @@ static int64_t wall_s(void) { return (int64_t)(fc_wall_ns() / FC_NS_PER_S); }
 
 /* --- the stored head --------------------------------------------------------------------------------------------- */
 
-/* As text that fc_http1_parse_response reads again: without what is the hop's, without length, Age and Cache-Status. */
+/* Serialize a response head for storage, without hop-by-hop headers, Content-Length, Age and Cache-Status. Returns its
+ * length. */
 static size_t put_head(fc_text *out, const char *base, const fc_http1_head *head, const fc_reply_facts *facts,
                        cached_head *h)
 {
@@ -58,11 +59,11 @@ static void fill_head(fc_exchange *ex, const fc_reply_facts *facts, cached_head 
     const fc_cache_policy *policy = ex->route->cache;
     const fc_cache_control *cc = &facts->cc;
     uint64_t now = exchange_loop(ex)->now_ns;
-    uint32_t took = (uint32_t)((now - ex->leased_ns) / FC_NS_PER_S);
+    uint32_t delay_s = (uint32_t)((now - ex->leased_ns) / FC_NS_PER_S);
     memset(h, 0, sizeof *h);
     h->stored_ns = now;
     h->last_modified = facts->last_modified;
-    h->initial_age = fc_initial_age(facts, wall_s(), took);
+    h->initial_age = fc_initial_age(facts, wall_s(), delay_s);
     h->lifetime = fc_lifetime(facts, policy);
     /* The route's settings only extend a lifetime. Without one, nothing says that the response may be shared. */
     h->while_revalidate = cc->has_while_revalidate ? cc->while_revalidate
@@ -103,8 +104,9 @@ static bool set_vary(fc_exchange *ex, const fc_reply_facts *facts, const fc_cach
     return fc_cache_set(cache, &n, false, exchange_loop(ex)->now_ns) == 1;
 }
 
-/* Nobody is to wait for what cannot be stored. */
-static void pass(fc_exchange *ex)
+/* Replace this request's claim with a hit-for-pass marker, so that other requests do not wait for an uncacheable
+ * response. */
+static void mark_uncacheable(fc_exchange *ex)
 {
     cached_use *use = ex->cache;
     uint64_t now = exchange_loop(ex)->now_ns;
@@ -128,17 +130,17 @@ static bool begin_put(fc_exchange *ex, fc_slice meta, const cached_head *h, cons
     fc_cache *cache = proxy_of(ex->req)->cache;
     uint64_t now = exchange_loop(ex)->now_ns;
     uint64_t left = h->lifetime > h->initial_age ? h->lifetime - h->initial_age : 0;
-    uint32_t longer = h->while_revalidate > h->if_error ? h->while_revalidate : h->if_error;
-    if ((h->etag_len || h->modified_len) && ex->route->cache->keep_s > longer)
-        longer = ex->route->cache->keep_s;
+    uint32_t grace_s = h->while_revalidate > h->if_error ? h->while_revalidate : h->if_error;
+    if ((h->etag_len || h->modified_len) && ex->route->cache->keep_s > grace_s)
+        grace_s = ex->route->cache->keep_s;
     fc_cache_new n = {.key = key_slice(use->key),
                       .meta = meta,
                       .value = {NULL, length},
                       .flags = CACHED_ANSWER,
                       .stamp = stamp,
                       .fresh_until = now + left * FC_NS_PER_S,
-                      .keep_until = now + (left + longer) * FC_NS_PER_S};
-    if (left + longer == 0 || fc_cache_put_begin(cache, &use->put, &n, now) != 0)
+                      .keep_until = now + (left + grace_s) * FC_NS_PER_S};
+    if (left + grace_s == 0 || fc_cache_put_begin(cache, &use->put, &n, now) != 0)
         return false;
     use->storing = true;
     return true;
@@ -186,7 +188,7 @@ static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, 
     cached_use *use = ex->cache;
     fc_reply_facts facts;
     fc_reply_facts_of(head, base, wall_s(), &facts);
-    uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0; /* or not known */
+    uint64_t length = head->framing == FC_BODY_LENGTH ? head->content_length : 0; /* 0 if unknown. */
     if (fc_may_store(&use->request, &facts, ex->route->cache, &use->detail)) {
         fc_buf *text = make_metadata(ex, base, head, head_len, &facts);
         use->detail = text ? begin(ex, base, head, &facts, text, length) : "no-room";
@@ -194,7 +196,7 @@ static void store(fc_exchange *ex, const char *base, const fc_http1_head *head, 
             fc_buf_unref(text);
     }
     if (!use->storing)
-        pass(ex);
+        mark_uncacheable(ex);
 }
 
 void exchange_cache_store(fc_exchange *ex, const char *p, size_t n)
@@ -205,7 +207,7 @@ void exchange_cache_store(fc_exchange *ex, const char *p, size_t n)
         fc_cache_put_write(cache, &use->put, p, n, exchange_loop(ex)->now_ns) != 0) {
         use->storing = false;
         fc_cache_put_abort(cache, &use->put);
-        pass(ex);
+        mark_uncacheable(ex);
     }
 }
 
@@ -219,7 +221,7 @@ void exchange_cache_commit(fc_exchange *ex)
     }
 }
 
-/* --- confirming -------------------------------------------------------------------------------------------------- */
+/* --- revalidation --- */
 
 /* Returns whether `head` has a header with this name, and with this value unless that is NULL. */
 static bool has_header(const fc_http1_head *head, const char *base, fc_slice name, const fc_slice *value)
@@ -267,7 +269,7 @@ static void merge(const fc_http1_head *old, const char *old_base, const fc_http1
     out->fields_len = n;
 }
 
-/* The stored body into the insertion that has begun. */
+/* Copy the old entry's body into the entry being written. Aborts the write and returns false on failure. */
 static bool copy_body(fc_exchange *ex)
 {
     cached_use *use = ex->cache;
@@ -352,13 +354,14 @@ static bool confirms_entry(const cached_use *use, const char *base, const fc_htt
 }
 
 /* Handles a 304 for our validators: responds with the renewed entry, or else repeats the request without them. */
-static void answer_confirmed(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len, bool spent)
+static void serve_revalidated(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
+                              bool reusable)
 {
     cached_use *use = ex->cache;
     fc_proxy *proxy = proxy_of(ex->req);
     bool usable = confirms_entry(use, base, head) && cached_entry_exists(ex) && renew(ex, base, head, head_len);
     count(proxy, FC_CELL_CACHE_REVALIDATED, 1);
-    fc_lease_release(&ex->lease, spent, exchange_loop(ex)->now_ns - ex->leased_ns, false);
+    fc_lease_release(&ex->lease, reusable, exchange_loop(ex)->now_ns - ex->leased_ns, false);
     exchange_drop_input(ex);
     if (usable && exchange_cache_answer(ex))
         return;
@@ -367,14 +370,15 @@ static void answer_confirmed(fc_exchange *ex, const char *base, const fc_http1_h
     exchange_send_on(ex);
 }
 
-bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len, bool spent)
+bool exchange_cache_on_reply(fc_exchange *ex, const char *base, const fc_http1_head *head, size_t head_len,
+                             bool reusable)
 {
     cached_use *use = ex->cache;
     if (use->unsafe)
         return false;
     use->forward_status = use->found ? head->status : 0;
     if (use->validating && head->status == 304) {
-        answer_confirmed(ex, base, head, head_len, spent);
+        serve_revalidated(ex, base, head, head_len, reusable);
         return true;
     }
     if (use->found && is_failure(head->status) && exchange_cache_answer_stale(ex, "stale-if-error"))

@@ -24,7 +24,7 @@ static size_t take_all(fc_slice *s, const char *set)
     return n;
 }
 
-/* 4.2.3.3 */
+/* Parse a key (RFC 9651 4.2.3.3). */
 static bool parse_key(fc_slice *s, fc_slice *key)
 {
     key->p = s->p;
@@ -34,7 +34,7 @@ static bool parse_key(fc_slice *s, fc_slice *key)
     return true;
 }
 
-/* 4.2.4 */
+/* Parse an integer or decimal (RFC 9651 4.2.4). */
 static bool parse_number(fc_slice *s, sf_member *value)
 {
     int sign = take(s, "-") ? -1 : 1;
@@ -52,7 +52,7 @@ static bool parse_number(fc_slice *s, sf_member *value)
     return true;
 }
 
-/* 4.2.5, after the opening quote. */
+/* Parse a string after its opening quote (RFC 9651 4.2.5). */
 static bool parse_string(fc_slice *s)
 {
     while (!take(s, "\"")) {
@@ -69,7 +69,8 @@ static bool parse_string(fc_slice *s)
     return true;
 }
 
-/* 4.2.3.1. Dates and display strings are rejected: RFC 9213 builds on RFC 8941, which does not have them. */
+/* Parse a bare item (RFC 9651 4.2.3.1). Dates and display strings are rejected, because RFC 9213 builds on RFC 8941,
+ * which lacks them. */
 static bool parse_bare_item(fc_slice *s, sf_member *value)
 {
     value->type = SF_OTHER;
@@ -92,7 +93,7 @@ static bool parse_bare_item(fc_slice *s, sf_member *value)
     return parse_number(s, value);
 }
 
-/* 4.2.3.2 */
+/* Validate and skip parameters (RFC 9651 4.2.3.2). */
 static bool parse_parameters(fc_slice *s)
 {
     sf_member ignored;
@@ -104,7 +105,7 @@ static bool parse_parameters(fc_slice *s)
     return true;
 }
 
-/* 4.2.1.2, after the opening parenthesis. */
+/* Validate and skip an inner list after its opening parenthesis (RFC 9651 4.2.1.2). */
 static bool parse_inner_list(fc_slice *s)
 {
     sf_member ignored;
@@ -115,7 +116,7 @@ static bool parse_inner_list(fc_slice *s)
     return true;
 }
 
-/* 4.2.2 */
+/* See RFC 9651 4.2.2. */
 bool sf_dictionary_next(fc_slice *text, sf_member *member)
 {
     *member = (sf_member){.type = SF_BOOLEAN, .number = 1};

@@ -1,19 +1,20 @@
-/* Adaptive concurrency: as many requests at the upstream as its latency shows it can bear, the least important held
- * back first (fc/base/adaptive.h finds the number; every worker finds its own part of it). */
+/* Load shedding by adaptive concurrency. Each worker derives its own limit from the upstream's latency
+ * (fc/base/adaptive.h), and sheds low-priority routes first. */
 #include "proxy/exchange.h"
 
 bool exchange_admit(fc_exchange *ex)
 {
     fc_upstream *u = ex->route->upstream;
     uint64_t now = exchange_loop(ex)->now_ns;
-    /* Places above its share are left to what is more important; one place is everybody's. */
+    /* Capacity above the route's share is reserved for higher priorities. Every route may use at least one permit. */
     uint32_t share = fc_adaptive_limit(u->adaptive) * ex->route->share_percent / 100;
     if (u->adaptive->inflight < (share ? share : 1) && fc_adaptive_acquire(u->adaptive, now)) {
         ex->admitted_ns = now;
         return true;
     }
     u->shed++;
-    problem_answer(ex, PROBLEM_SHED, "the upstream has as much to do as it can bear", "Retry-After: 1\r\n");
+    problem_answer(ex, PROBLEM_SHED, "the upstream's adaptive concurrency limit has been reached",
+                   "Retry-After: 1\r\n");
     return false;
 }
 

@@ -1,4 +1,4 @@
-/* A limit's keys and its texts: pure. */
+/* Pure functions that compute rate limit keys and format RateLimit headers. */
 #include "fc/base/clock.h"
 #include "fc/proxy/limit.h"
 
@@ -18,17 +18,20 @@ uint64_t fc_limit_print(const fc_limit *limit, const uint64_t *hashes)
 {
     uint64_t words[1 + FC_LIMIT_PARTS_MAX] = {limit->scope};
     memcpy(words + 1, hashes, sizeof *words * limit->parts_len);
-    uint64_t print = fc_hash(limit->key, words, sizeof *words * (1 + limit->parts_len));
-    return print ? print : 1; /* 0 is an empty entry */
+    uint64_t fingerprint = fc_hash(limit->key, words, sizeof *words * (1 + limit->parts_len));
+    return fingerprint ? fingerprint : 1; /* 0 is reserved for empty table entries. */
 }
 
-/* --- texts ------------------------------------------------------------------------------------------------------- */
+/* --- response headers --- */
 
-static bool is_told(const fc_limit_use *use, bool all) { return !use->limit->dry_run && (all || use->limit->tells); }
+static bool is_reported(const fc_limit_use *use, bool all)
+{
+    return !use->limit->dry_run && (all || use->limit->tells);
+}
 
-static uint64_t seconds_up(uint64_t ns) { return ns / FC_NS_PER_S + (ns % FC_NS_PER_S != 0); }
+static uint64_t ceil_seconds(uint64_t ns) { return ns / FC_NS_PER_S + (ns % FC_NS_PER_S != 0); }
 
-static uint64_t integer(uint64_t v) { return v < FC_LIMIT_INT_MAX ? v : FC_LIMIT_INT_MAX; }
+static uint64_t clamp_integer(uint64_t v) { return v < FC_LIMIT_INT_MAX ? v : FC_LIMIT_INT_MAX; }
 
 static void put_state(fc_text *out, const fc_limit_use *use)
 {
@@ -37,10 +40,10 @@ static void put_state(fc_text *out, const fc_limit_use *use)
     FC_TEXT_LIT(out, "\"");
     fc_text_slice(out, use->limit->name);
     FC_TEXT_LIT(out, "\";r=");
-    fc_text_u64(out, integer(a->remaining));
-    if (use->limit->table && until != FC_GCRA_NEVER) { /* when requests in flight will end nobody knows */
+    fc_text_u64(out, clamp_integer(a->remaining));
+    if (use->limit->table && until != FC_GCRA_NEVER) { /* Concurrency limits have no reset time. */
         FC_TEXT_LIT(out, ";t=");
-        fc_text_u64(out, integer(seconds_up(until)));
+        fc_text_u64(out, clamp_integer(ceil_seconds(until)));
     }
 }
 
@@ -48,7 +51,7 @@ void fc_limit_put_fields(fc_text *out, const fc_limit_use *uses, uint32_t n, boo
 {
     bool any = false;
     for (uint32_t i = 0; i < n; i++)
-        if (is_told(&uses[i], all)) {
+        if (is_reported(&uses[i], all)) {
             if (any)
                 FC_TEXT_LIT(out, ", ");
             else
@@ -61,7 +64,7 @@ void fc_limit_put_fields(fc_text *out, const fc_limit_use *uses, uint32_t n, boo
     FC_TEXT_LIT(out, "\r\nRateLimit: ");
     any = false;
     for (uint32_t i = 0; i < n; i++)
-        if (is_told(&uses[i], all)) {
+        if (is_reported(&uses[i], all)) {
             if (any)
                 FC_TEXT_LIT(out, ", ");
             put_state(out, &uses[i]);
@@ -82,7 +85,7 @@ uint64_t fc_limit_retry_after(const fc_limit_use *uses, uint32_t n)
         const fc_limit_use *use = &uses[i];
         if (use->limit->dry_run || use->answer.allowed || use->answer.retry_ns == FC_GCRA_NEVER)
             continue;
-        uint64_t seconds = seconds_up(use->answer.retry_ns);
+        uint64_t seconds = ceil_seconds(use->answer.retry_ns);
         wait = seconds > wait ? seconds : wait;
     }
     return wait;

@@ -1,25 +1,26 @@
-/* Limits of a route on a request: who is counted, what is charged, what is given back, and who must wait to know it.
- * The rules are in fc/proxy/limit.h. */
+/* Enforces a route's rate and concurrency limits: key computation, charging, refunds and waiting for Redis.
+ * fc/proxy/limit.h describes the semantics. */
 #include "proxy/exchange.h"
 
 /* Only this many decoded bytes of a query or cookie value are part of the key. */
 #define DECODED_MAX 4096
-/* A request asks so often; units it asked for go to whoever comes first. */
+/* Maximum Redis round trips per request. Several may be needed, because other requests can consume the fetched units
+ * first. */
 #define ROUNDS_MAX 3
 
 struct fc_limit_state {
-    uint32_t n, told; /* uses, and those that admitted answers carry */
-    uint32_t first;   /* of those that are decided now */
-    uint32_t rounds;  /* times it stood in line for these */
+    uint32_t n, reported; /* Number of `uses`, and how many of them add headers when the request is admitted. */
+    uint32_t first;       /* Index of the first of `uses` in the current phase (before or after authentication). */
+    uint32_t rounds;      /* Redis round trips in the current phase. */
     bool knows_user;
-    fc_quota_wait *wait;     /* stands in line, or was taken */
-    const fc_limit *refused; /* the first that refused */
-    const fc_limit *would;   /* the first dry-run one that would have */
+    fc_quota_wait *wait;              /* Set while waiting for Redis. */
+    const fc_limit *refused;          /* The first limit that rejected the request. */
+    const fc_limit *dry_run_exceeded; /* The first dry-run limit that was exceeded. */
     fc_limit_use uses[FC_LIMITS_MAX];
 };
 
-_Static_assert(sizeof(struct fc_limit_state) <= FC_BUF_SMALL, "fits a small buffer");
-_Static_assert(FC_QUOTA_ASKS_MAX >= FC_LIMITS_MAX, "all of a request's limits may have to be asked for");
+_Static_assert(sizeof(struct fc_limit_state) <= FC_BUF_SMALL, "fc_limit_state must fit in a small buffer");
+_Static_assert(FC_QUOTA_ASKS_MAX >= FC_LIMITS_MAX, "a quota waiter must be able to hold all limits of a route");
 
 static struct fc_limit_state *state_of(const fc_exchange *ex)
 {
@@ -68,8 +69,9 @@ static fc_slice part_value(const fc_exchange *ex, const fc_limit *limit, const f
     return (fc_slice){s->decoded, fc_query_decode(value, s->decoded, sizeof s->decoded)};
 }
 
-/* Values are hashed one by one, because the scratch holds one of a kind. */
-static uint64_t print_of(const fc_exchange *ex, const fc_limit *limit)
+/* Compute the fingerprint of the request's key. Each part is hashed immediately, because the next may overwrite the
+ * scratch space. */
+static uint64_t key_fingerprint(const fc_exchange *ex, const fc_limit *limit)
 {
     struct scratch scratch;
     uint64_t hashes[FC_LIMIT_PARTS_MAX];
@@ -82,7 +84,7 @@ static uint64_t print_of(const fc_exchange *ex, const fc_limit *limit)
 
 /* --- charging ---------------------------------------------------------------------------------------------------- */
 
-static void take_place(fc_limit_use *use)
+static void acquire_permit(fc_limit_use *use)
 {
     const fc_limit *limit = use->limit;
     uint32_t held;
@@ -97,8 +99,8 @@ static void take_place(fc_limit_use *use)
         use->place = -1;
 }
 
-/* What is known of a limit that is decided elsewhere, for its fields. */
-static void look(fc_limit_use *use, uint64_t now_ns, bool allowed, uint64_t left, uint64_t until_ns)
+/* Fill in the result of a distributed limit from its last known state, for the RateLimit headers. */
+static void fill_distributed_result(fc_limit_use *use, uint64_t now_ns, bool allowed, uint64_t left, uint64_t until_ns)
 {
     const fc_limit *limit = use->limit;
     fc_gcra_answer *a = &use->answer;
@@ -111,7 +113,7 @@ static void look(fc_limit_use *use, uint64_t now_ns, bool allowed, uint64_t left
     a->allowed = allowed;
 }
 
-static void give_back(fc_limit_use *use, uint64_t now_ns)
+static void refund(fc_limit_use *use, uint64_t now_ns)
 {
     const fc_limit *limit = use->limit;
     if (use->place >= 0) {
@@ -124,47 +126,47 @@ static void give_back(fc_limit_use *use, uint64_t now_ns)
         else
             fc_limiter_refund(limit->table, &limit->quota, use->print, limit->cost);
         fc_limiter_peek(limit->table, &limit->quota, use->print, now_ns, limit->cost, &use->answer);
-        use->answer.allowed = true; /* it did admit */
+        use->answer.allowed = true; /* This limit did not cause the rejection. */
         use->charged = false;
     }
 }
 
-/* True: nobody knows yet. */
-static bool take_units(const fc_quota_line *line, uint32_t rounds, fc_limit_use *use, uint64_t now_ns)
+/* Charge a distributed limit from its leased units. Returns true if more must be fetched from Redis before deciding. */
+static bool take_units(const fc_quota_line *queue, uint32_t rounds, fc_limit_use *use, uint64_t now_ns)
 {
     const fc_limit *limit = use->limit;
     uint64_t left = 0, until_ns = now_ns;
-    if (fc_quota_gone(line)) {
+    if (fc_quota_gone(queue)) {
         bool allowed = limit->when_gone == FC_LIMIT_GONE_ADMIT;
-        look(use, now_ns, allowed, 0, now_ns + line->retry_ns);
+        fill_distributed_result(use, now_ns, allowed, 0, now_ns + queue->retry_ns);
         return false;
     }
-    fc_allowance_answer answer =
+    fc_allowance_answer result =
         fc_allowance_take(limit->allowances, use->print, now_ns, limit->cost, &left, &until_ns);
-    if (answer == FC_ALLOWANCE_NONE && rounds < ROUNDS_MAX)
+    if (result == FC_ALLOWANCE_NONE && rounds < ROUNDS_MAX)
         return true;
-    use->charged = use->allowance = answer == FC_ALLOWANCE_TAKEN;
-    look(use, now_ns, use->charged, left, until_ns);
+    use->charged = use->allowance = result == FC_ALLOWANCE_TAKEN;
+    fill_distributed_result(use, now_ns, use->charged, left, until_ns);
     return false;
 }
 
-typedef enum outcome { CHARGED, REFUSED, ASK } outcome;
+typedef enum outcome { CHARGED, REFUSED, NEEDS_FETCH } outcome;
 
-/* Those that may refuse: places first, because they are given back without a trace, then what is decided elsewhere,
- * then all other rates or none. What was got in an earlier round is kept. */
-static outcome charge(const fc_quota_line *line, struct fc_limit_state *state, uint64_t now_ns)
+/* Charge the enforced limits. Concurrency permits and leased units are taken first, because they are easy to return.
+ * Local rate limits are then charged all or nothing. Charges from earlier rounds are kept. */
+static outcome charge(const fc_quota_line *queue, struct fc_limit_state *state, uint64_t now_ns)
 {
     fc_limiter_limit rates[FC_LIMITS_MAX];
     fc_limit_use *by_rate[FC_LIMITS_MAX];
     uint32_t len = 0;
-    bool allowed = true, ask = false;
+    bool allowed = true, needs_fetch = false;
     for (uint32_t i = state->first; i < state->n; i++) {
         fc_limit_use *use = &state->uses[i];
         const fc_limit *limit = use->limit;
-        if (limit->allowances && !use->charged && !(fc_quota_gone(line) && limit->when_gone == FC_LIMIT_GONE_LOCAL)) {
-            bool unknown = take_units(line, state->rounds, use, now_ns);
+        if (limit->allowances && !use->charged && !(fc_quota_gone(queue) && limit->when_gone == FC_LIMIT_GONE_LOCAL)) {
+            bool unknown = take_units(queue, state->rounds, use, now_ns);
             use->decided = !unknown;
-            ask = ask || unknown;
+            needs_fetch = needs_fetch || unknown;
             allowed = allowed && (use->answer.allowed || limit->dry_run);
         } else if (use->charged || limit->dry_run) {
             continue;
@@ -173,11 +175,11 @@ static outcome charge(const fc_quota_line *line, struct fc_limit_state *state, u
                 .limiter = limit->table, .quota = &limit->quota, .print = use->print, .cost = limit->cost};
             by_rate[len++] = use;
         } else if (use->place < 0) {
-            take_place(use);
+            acquire_permit(use);
             allowed = allowed && use->answer.allowed;
         }
     }
-    if (allowed && !ask)
+    if (allowed && !needs_fetch)
         allowed = fc_limiter_hit_all(rates, len, now_ns);
     else
         for (uint32_t i = 0; i < len; i++) {
@@ -186,12 +188,12 @@ static outcome charge(const fc_quota_line *line, struct fc_limit_state *state, u
         }
     for (uint32_t i = 0; i < len; i++) {
         by_rate[i]->answer = rates[i].answer;
-        by_rate[i]->charged = allowed && !ask && !rates[i].full;
+        by_rate[i]->charged = allowed && !needs_fetch && !rates[i].full;
     }
-    return !allowed ? REFUSED : ask ? ASK : CHARGED;
+    return !allowed ? REFUSED : needs_fetch ? NEEDS_FETCH : CHARGED;
 }
 
-static void try_dry(struct fc_limit_state *state, fc_limit_use *use, uint64_t now_ns)
+static void check_dry_run(struct fc_limit_state *state, fc_limit_use *use, uint64_t now_ns)
 {
     const fc_limit *limit = use->limit;
     if (use->decided)
@@ -200,14 +202,14 @@ static void try_dry(struct fc_limit_state *state, fc_limit_use *use, uint64_t no
         use->charged = fc_limiter_hit(limit->table, &limit->quota, use->print, now_ns, limit->cost, &use->answer) &&
                        use->answer.allowed;
     else
-        take_place(use);
-    if (!use->answer.allowed && !state->would)
-        state->would = limit;
+        acquire_permit(use);
+    if (!use->answer.allowed && !state->dry_run_exceeded)
+        state->dry_run_exceeded = limit;
 }
 
-/* --- answering --------------------------------------------------------------------------------------------------- */
+/* --- rejection --- */
 
-static void refuse(fc_exchange *ex, struct fc_limit_state *state)
+static void reject(fc_exchange *ex, struct fc_limit_state *state)
 {
     char lines[64 + FC_LIMITS_MAX * (FC_LIMIT_POLICY_MAX + FC_LIMIT_NAME_MAX + 48)];
     char members[64 + FC_LIMITS_MAX * (FC_LIMIT_NAME_MAX + 4)];
@@ -232,50 +234,50 @@ static void refuse(fc_exchange *ex, struct fc_limit_state *state)
     FC_TEXT_LIT(&out, "\r\n");
     fc_limit_put_fields(&out, state->uses, state->n, true);
     *out.p = *json.p = 0;
-    problem_answer_with(ex, PROBLEM_QUOTA, "a limit on requests is used up", lines, members);
+    problem_answer_with(ex, PROBLEM_QUOTA, "a rate or concurrency limit was exceeded", lines, members);
 }
 
-/* --- waiting for what is decided elsewhere ------------------------------------------------------------------------ */
+/* --- waiting for Redis --- */
 
-static bool put_ask(fc_quota_wait *wait, const fc_exchange *ex, const fc_limit_use *use)
+static bool add_quota_request(fc_quota_wait *wait, const fc_exchange *ex, const fc_limit_use *use)
 {
     const fc_limit *limit = use->limit;
     struct scratch scratch;
-    fc_quota_ask *ask = &wait->asks[wait->n++];
-    *ask = (fc_quota_ask){.print = use->print,
-                          .cost = limit->cost,
-                          .lease_ns = limit->lease_ns,
-                          .quota = limit->quota,
-                          .full_refuses = limit->full_refuses,
-                          .name_at = (uint32_t)wait->text.len,
-                          .name_len = (uint32_t)limit->shared_name.n};
+    fc_quota_ask *request = &wait->asks[wait->n++];
+    *request = (fc_quota_ask){.print = use->print,
+                              .cost = limit->cost,
+                              .lease_ns = limit->lease_ns,
+                              .quota = limit->quota,
+                              .full_refuses = limit->full_refuses,
+                              .name_at = (uint32_t)wait->text.len,
+                              .name_len = (uint32_t)limit->shared_name.n};
     bool ok = fc_quota_put(wait, limit->shared_name.p, limit->shared_name.n);
-    ask->text_at = (uint32_t)wait->text.len;
+    request->text_at = (uint32_t)wait->text.len;
     for (uint32_t i = 0; ok && i < limit->parts_len; i++) {
         fc_slice value = part_value(ex, limit, &limit->parts[i], &scratch);
         uint32_t n = (uint32_t)value.n;
         ok = fc_quota_put(wait, &n, sizeof n) && fc_quota_put(wait, value.p, value.n);
     }
-    ask->text_len = (uint32_t)(wait->text.len - ask->text_at);
+    request->text_len = (uint32_t)(wait->text.len - request->text_at);
     return ok;
 }
 
 static void on_settled(fc_quota_wait *wait);
 
-static void stand_in_line(fc_exchange *ex, struct fc_limit_state *state)
+static void wait_for_quota(fc_exchange *ex, struct fc_limit_state *state)
 {
     fc_http_req *req = ex->req;
     fc_quota_wait *wait = fc_quota_wait_new(proxy_of(req)->quotas, ex, on_settled);
     bool ok = wait != NULL;
     for (uint32_t i = state->first; ok && i < state->n; i++)
         if (state->uses[i].limit->allowances && !state->uses[i].charged && !state->uses[i].decided)
-            ok = put_ask(wait, ex, &state->uses[i]);
+            ok = add_quota_request(wait, ex, &state->uses[i]);
     if (!ok) {
         if (wait)
             fc_quota_leave(wait, false);
         for (uint32_t i = 0; i < state->n; i++)
-            give_back(&state->uses[i], exchange_loop(ex)->now_ns);
-        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests wait for what their limits say",
+            refund(&state->uses[i], exchange_loop(ex)->now_ns);
+        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a distributed rate limit check",
                        "Retry-After: 1\r\n");
         return;
     }
@@ -287,7 +289,8 @@ static void stand_in_line(fc_exchange *ex, struct fc_limit_state *state)
     fc_quota_submit(wait);
 }
 
-/* True: go on. False: answered, or in line. */
+/* Evaluate the current phase's limits. Returns true if the request may proceed, or false if it was rejected or is
+ * waiting for Redis. */
 static bool decide(fc_exchange *ex, struct fc_limit_state *state)
 {
     uint64_t now_ns = exchange_loop(ex)->now_ns;
@@ -295,22 +298,23 @@ static bool decide(fc_exchange *ex, struct fc_limit_state *state)
     case REFUSED:
         for (uint32_t i = state->first; i < state->n; i++) {
             fc_limit_use *use = &state->uses[i];
-            if (use->limit->allowances && !use->answer.limit) /* another refused before this was asked for */
-                look(use, now_ns, true, 0, now_ns);
+            /* Another limit rejected the request before Redis was queried for this one. */
+            if (use->limit->allowances && !use->answer.limit)
+                fill_distributed_result(use, now_ns, true, 0, now_ns);
         }
         for (uint32_t i = 0; i < state->n; i++)
-            give_back(&state->uses[i], now_ns);
-        refuse(ex, state);
+            refund(&state->uses[i], now_ns);
+        reject(ex, state);
         return false;
-    case ASK:
-        stand_in_line(ex, state);
+    case NEEDS_FETCH:
+        wait_for_quota(ex, state);
         return false;
     case CHARGED:
         break;
     }
     for (uint32_t i = state->first; i < state->n; i++)
         if (state->uses[i].limit->dry_run)
-            try_dry(state, &state->uses[i], now_ns);
+            check_dry_run(state, &state->uses[i], now_ns);
     return true;
 }
 
@@ -339,8 +343,8 @@ bool exchange_limit(fc_exchange *ex, bool knows_user)
             return false;
         }
         struct fc_limit_state *fresh = state_of(ex);
-        fresh->n = fresh->told = 0;
-        fresh->refused = fresh->would = NULL;
+        fresh->n = fresh->reported = 0;
+        fresh->refused = fresh->dry_run_exceeded = NULL;
         fresh->wait = NULL;
     }
     struct fc_limit_state *state = state_of(ex);
@@ -352,13 +356,14 @@ bool exchange_limit(fc_exchange *ex, bool knows_user)
         if (limit->needs_user != knows_user)
             continue;
         fc_limit_use *use = &state->uses[state->n++];
-        state->told += limit->tells && !limit->dry_run;
-        *use = (fc_limit_use){.limit = limit, .print = print_of(ex, limit), .place = -1, .answer = {.allowed = true}};
+        state->reported += limit->tells && !limit->dry_run;
+        *use = (fc_limit_use){
+            .limit = limit, .print = key_fingerprint(ex, limit), .place = -1, .answer = {.allowed = true}};
     }
     return decide(ex, state);
 }
 
-size_t exchange_limit_room(const fc_exchange *ex) { return fc_limit_fields_room(state_of(ex)->told); }
+size_t exchange_limit_room(const fc_exchange *ex) { return fc_limit_fields_room(state_of(ex)->reported); }
 
 void exchange_limit_fields(const fc_exchange *ex, fc_text *out)
 {
@@ -368,7 +373,10 @@ void exchange_limit_fields(const fc_exchange *ex, fc_text *out)
 
 const fc_limit *exchange_limit_refused(const fc_exchange *ex) { return ex->limited ? state_of(ex)->refused : NULL; }
 
-const fc_limit *exchange_limit_would(const fc_exchange *ex) { return ex->limited ? state_of(ex)->would : NULL; }
+const fc_limit *exchange_limit_would(const fc_exchange *ex)
+{
+    return ex->limited ? state_of(ex)->dry_run_exceeded : NULL;
+}
 
 void exchange_limit_end(fc_exchange *ex)
 {
@@ -376,8 +384,8 @@ void exchange_limit_end(fc_exchange *ex)
     if (state->wait) {
         fc_quota_leave(state->wait, true);
         for (uint32_t i = 0; i < state->n; i++)
-            if (state->uses[i].allowance) /* nobody was served for it */
-                give_back(&state->uses[i], exchange_loop(ex)->now_ns);
+            if (state->uses[i].allowance) /* Refund the units, because the request was never served. */
+                refund(&state->uses[i], exchange_loop(ex)->now_ns);
     }
     for (uint32_t i = 0; i < state->n; i++) {
         fc_limit_use *use = &state->uses[i];

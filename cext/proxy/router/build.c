@@ -1,6 +1,6 @@
-/* Freezing a builder: expand rules into entries, rank them, and hang them into one trie per host pattern. Entries are
- * hung from the worst rank to the best, each in front: lists come out in order, and the last rank written into a node
- * is its best. A regex hangs at the node of the whole segments that its literal begins with. */
+/* Compiles rules into a route table: expands them into entries, ranks those, and inserts them into one trie per host
+ * pattern. Entries are prepended from the worst rank to the best, so lists end up sorted and the last rank written to a
+ * node is its best. A regex is stored at the node for the complete segments of its literal prefix. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,19 +11,19 @@ typedef enum host_class { HOST_EXACT = 0, HOST_WILDCARD, HOST_ANY } host_class;
 
 typedef struct draft_entry {
     const rule *rule;
-    uint32_t added; /* place of the rule in the builder */
-    uint32_t root;  /* node of its host pattern */
+    uint32_t added; /* The rule's insertion order. */
+    uint32_t root;  /* Root node for the host pattern. */
     host_class host;
     fc_slice host_name; /* without "*." */
 } draft_entry;
 
-/* What only building needs to know of a node, to find the worst case. */
+/* Build-time data of a node, used to compute the worst-case lookup cost. */
 typedef struct draft_node {
     uint32_t parent;
-    uint32_t entries; /* here, regexes aside */
-    uint64_t regexes; /* most that one path can have to run here */
+    uint32_t entries; /* Number of non-regex entries at this node. */
+    uint64_t regexes; /* Maximum regexes that one lookup runs at this node. */
     bool param;
-    uint64_t literal_worst; /* of its literal children, the one with the most visits below */
+    uint64_t literal_worst; /* Highest `worst` among the literal children. */
     uint64_t worst;
 } draft_node;
 
@@ -34,9 +34,9 @@ typedef struct build {
     uint32_t drafts_len;
     uint32_t segments_max;
     draft_node *nodes;
-    child_slot *children; /* sized for the most there could be; copied into one that fits */
+    child_slot *children; /* Sized for the worst case; shrink_children compacts it. */
     uint32_t children_mask;
-    uint32_t *regex_nodes; /* by rank: where a regex hangs */
+    uint32_t *regex_nodes; /* The node of each regex entry, indexed by rank. */
     uint32_t regexes_len;
     bool lenient; /* rules without access guards are left out of the tries */
 } build;
@@ -119,7 +119,7 @@ static int compare_identity(const void *a, const void *b)
     return order != 0 ? order : descending(y->added, x->added);
 }
 
-/* Two rules that are the same under one host: the second could never be reached, so somebody erred. */
+/* Return true and set *error if a host has two identical rules, which makes the second unreachable. */
 static bool has_duplicates(build *w, fc_router_error *error)
 {
     qsort(w->drafts, w->drafts_len, sizeof *w->drafts, compare_identity);
@@ -129,7 +129,7 @@ static bool has_duplicates(build *w, fc_router_error *error)
             continue;
         *error = (fc_router_error){.pair = true, .first = x->rule->index, .second = y->rule->index};
         int len = x->host_name.n < 100 ? (int)x->host_name.n : 100;
-        snprintf(error->text, sizeof error->text, "have the same rules for %s%.*s: the second could never be reached.",
+        snprintf(error->text, sizeof error->text, "have the same rules for %s%.*s, so the second is unreachable.",
                  x->host == HOST_ANY        ? "any host"
                  : x->host == HOST_WILDCARD ? "the host *."
                                             : "the host ",
@@ -149,7 +149,7 @@ static uint32_t power_of_two(uint64_t at_least)
     return size;
 }
 
-/* Roots get the first nodes; they are made here by number only. */
+/* Create one draft entry per (rule, host) pair, and reserve the lowest node IDs for the trie roots. */
 static bool expand(build *w, const fc_router_builder *b)
 {
     fc_router *r = w->r;
@@ -187,8 +187,8 @@ static bool expand(build *w, const fc_router_builder *b)
 
 /* --- tries ------------------------------------------------------------------------------------------------------ */
 
-/* Items of 64 bytes, each on a cache line of its own. */
-static void *line_array(fc_arena *arena, uint64_t n, size_t size)
+/* Allocate a cache-line-aligned array of 64-byte items. */
+static void *alloc_aligned_array(fc_arena *arena, uint64_t n, size_t size)
 {
     char *p = fc_arena_array(arena, n + 1, size);
     return p != NULL ? p + (-(uintptr_t)p & 63) : NULL;
@@ -228,7 +228,7 @@ static uint32_t param_child(build *w, uint32_t parent)
     return w->r->nodes[parent].param;
 }
 
-/* The node of this path, made where it is not there yet; ranks come from the worst to the best. */
+/* Find or create the node for `path`. Calls must be ordered from the worst rank to the best. */
 static uint32_t descend(build *w, uint32_t rank, uint32_t at, fc_slice path, bool is_template)
 {
     fc_router *r = w->r;
@@ -239,7 +239,7 @@ static uint32_t descend(build *w, uint32_t rank, uint32_t at, fc_slice path, boo
         fc_slice seg = {p + 1, (size_t)((stop != NULL ? stop : end) - p - 1)};
         p += 1 + seg.n;
         bool braced = is_template && seg.n > 0 && seg.p[0] == '{';
-        if (braced && seg.n == 3) /* {*}: an entry of the node before it */
+        if (braced && seg.n == 3) /* A catch-all, {*}, is stored at its parent node. */
             break;
         at = braced ? param_child(w, at) : literal_child(w, at, seg);
         r->nodes[at].best = rank;
@@ -249,7 +249,7 @@ static uint32_t descend(build *w, uint32_t rank, uint32_t at, fc_slice path, boo
     return at;
 }
 
-/* The whole segments that a literal begins with: "/a/b/c" has "/a/b". */
+/* Return the slash-terminated segments of a literal prefix: "/a/b" for "/a/b/c". */
 static fc_slice whole_segments(const build *w, fc_slice literal)
 {
     fc_slice whole = {literal.p, 0};
@@ -268,7 +268,7 @@ static void push(fc_router *r, uint32_t *list, uint32_t rank)
     *list = rank;
 }
 
-static void hang(build *w, uint32_t rank)
+static void insert_entry(build *w, uint32_t rank)
 {
     fc_router *r = w->r;
     const draft_entry *d = &w->drafts[rank];
@@ -297,7 +297,7 @@ static uint64_t count_segments(const build *w)
     return n;
 }
 
-/* Only children are found without the table. */
+/* Build the final child hash table. A node's sole literal child is omitted, because node.only links to it. */
 static bool shrink_children(build *w)
 {
     fc_router *r = w->r;
@@ -305,7 +305,7 @@ static bool shrink_children(build *w)
     for (uint32_t id = 1; id <= r->stats.nodes; id++)
         kept += r->nodes[w->nodes[id].parent].only == NONE && !w->nodes[id].param;
     uint32_t size = power_of_two(2 * kept + 2);
-    r->children = line_array(w->arena, size / 2, 2 * sizeof *r->children);
+    r->children = alloc_aligned_array(w->arena, size / 2, 2 * sizeof *r->children);
     if (r->children == NULL)
         return false;
     r->children_mask = size - 1;
@@ -319,7 +319,7 @@ static bool shrink_children(build *w)
     return true;
 }
 
-static bool hang_all(build *w)
+static bool insert_entries(build *w)
 {
     fc_router *r = w->r;
     uint64_t segments = count_segments(w), nodes = segments + r->stats.nodes + 1;
@@ -334,7 +334,7 @@ static bool hang_all(build *w)
     for (uint32_t id = 1; id <= r->stats.nodes; id++)
         r->nodes[id] = (node){.ends = NONE, .opens = NONE, .best = NONE};
     for (uint32_t rank = w->drafts_len; rank-- > 0;)
-        hang(w, rank);
+        insert_entry(w, rank);
     return shrink_children(w);
 }
 
@@ -363,9 +363,9 @@ static uint32_t parent_literal(const fc_router *r, const node *n, uint32_t index
     return at;
 }
 
-/* drafts are sorted; consecutive ones of the same node and text share a literal. chain: regexes of a literal and all
- * literals it begins with. */
-static void hang_literals(build *w, const draft_regex *drafts, uint64_t *chain)
+/* Group the sorted `drafts` by node and literal prefix. chain[i] receives the number of regexes under literal i and
+ * under all literals that are prefixes of it. */
+static void insert_literals(build *w, const draft_regex *drafts, uint64_t *chain)
 {
     fc_router *r = w->r;
     for (uint32_t i = 0, run; i < w->regexes_len; i = run) {
@@ -387,7 +387,7 @@ static void hang_literals(build *w, const draft_regex *drafts, uint64_t *chain)
     }
 }
 
-static bool hang_regexes(build *w)
+static bool insert_regexes(build *w)
 {
     fc_router *r = w->r;
     draft_regex *drafts = calloc(w->regexes_len + 1, sizeof *drafts);
@@ -399,7 +399,7 @@ static bool hang_regexes(build *w)
             if (w->regex_nodes[rank] != 0)
                 drafts[i++] = (draft_regex){w->drafts[rank].rule->regex->literal, w->regex_nodes[rank], rank};
         qsort(drafts, w->regexes_len, sizeof *drafts, compare_regexes);
-        hang_literals(w, drafts, chain);
+        insert_literals(w, drafts, chain);
     }
     free(drafts);
     free(chain);
@@ -416,8 +416,8 @@ static void measure_regex(fc_router *r, const fc_regex *re)
 
 /* --- worst case ------------------------------------------------------------------------------------------------- */
 
-/* Visits below a node: itself, its entries, the worst of its literal children (one path follows one) and its parameter
- * child. Children have higher ids than their parents. */
+/* Compute the worst-case visits for each subtree: the node, its entries, its costliest literal child and its parameter
+ * child. Children have higher IDs than their parents, so one reverse pass suffices. */
 static void sum_tries(build *w)
 {
     for (uint32_t id = w->r->stats.nodes; id > 0; id--) {
@@ -430,7 +430,7 @@ static void sum_tries(build *w)
     }
 }
 
-/* A request meets at most one exact host, the wildcards that are its suffixes, and the rules for any host. */
+/* Return the worst-case visits for a host, including the tries of all wildcards that match it. */
 static uint64_t worst_of_host(const build *w, const host_slot *host)
 {
     const fc_router *r = w->r;
@@ -460,20 +460,19 @@ static bool is_bounded(build *w, uint32_t visits_max, fc_router_error *error)
     if (worst <= visits_max)
         return true;
     *error = (fc_router_error){.pair = false};
-    snprintf(
-        error->text, sizeof error->text,
-        "one request could have to try %llu nodes and rules, the most allowed is %u: too many rules share a path or "
-        "a regular expression's beginning.",
-        (unsigned long long)worst, visits_max);
+    snprintf(error->text, sizeof error->text,
+             "routing one request could visit %llu nodes and rules, but the limit is %u: too many rules share a path "
+             "or a regular expression prefix.",
+             (unsigned long long)worst, visits_max);
     return false;
 }
 
-/* --- all of it -------------------------------------------------------------------------------------------------- */
+/* --- table construction --- */
 
 static bool make_entries(build *w)
 {
     fc_router *r = w->r;
-    r->entries = line_array(w->arena, w->drafts_len, sizeof *r->entries);
+    r->entries = alloc_aligned_array(w->arena, w->drafts_len, sizeof *r->entries);
     r->rules = fc_arena_array(w->arena, w->drafts_len, sizeof(rule *));
     if (r->entries == NULL || r->rules == NULL)
         return false;
@@ -509,7 +508,7 @@ static bool make_entries(build *w)
 /* Make the entries and tries of w.r from drafts that are in the order of precedence. */
 static bool make_table(build w, uint32_t visits_max, fc_router_error *error)
 {
-    bool ok = make_entries(&w) && hang_all(&w) && hang_regexes(&w) && is_bounded(&w, visits_max, error);
+    bool ok = make_entries(&w) && insert_entries(&w) && insert_regexes(&w) && is_bounded(&w, visits_max, error);
     free(w.nodes);
     free(w.children);
     free(w.regex_nodes);

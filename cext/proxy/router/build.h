@@ -1,22 +1,22 @@
-/* router_build.h - rules, and the builder that router_rule.c fills and router_build.c freezes. */
+/* Internal representation of rules and of the builder, which rule.c fills and build.c compiles. */
 #ifndef FC_PROXY_ROUTER_BUILD_H
 #define FC_PROXY_ROUTER_BUILD_H
 
 #include "table.h"
 
-/* A rule as it was added: checked, normalised, copied. */
+/* A validated and normalized copy of an fc_router_rule. */
 typedef struct rule {
     uint32_t index;
     int32_t priority;
     fc_router_kind kind;
-    bool below; /* see entry */
+    bool below; /* See entry.below. */
     uint8_t params_len;
-    uint8_t depth;      /* segments of path */
-    uint8_t conditions; /* as precedence counts them; saturates */
-    fc_slice path;      /* normalised, parameters as {} and {*}; of a prefix without its last '/' */
+    uint8_t depth;      /* Number of segments in `path`. */
+    uint8_t conditions; /* Condition count for precedence; saturates at 255. */
+    fc_slice path;      /* Normalized, with parameters as {} and {*}. A prefix has no trailing slash. */
     fc_slice shape;     /* TEMPLATE: a byte per segment, 0 literal, 1 parameter, 2 catch-all */
     param *params;
-    fc_slice program; /* REGEX */
+    fc_slice program; /* Compiled pattern of a regex rule. */
     const fc_regex *regex;
     fc_slice *hosts; /* normalised; wildcards keep their "*." */
     uint32_t hosts_len;
@@ -33,18 +33,18 @@ typedef struct rule {
 
 struct fc_router_builder {
     fc_router_limits limits;
-    fc_arena arena; /* goes over to the table */
+    fc_arena arena; /* Ownership passes to the built table. */
     rule **rules;   /* in the order they were added */
     uint32_t rules_len;
     uint32_t rules_room;
-    uint32_t hosts_len;   /* of all rules */
-    uint32_t entries_len; /* rules times their hosts */
+    uint32_t hosts_len;   /* Total over all rules. */
+    uint32_t entries_len; /* Number of (rule, host) pairs. */
 };
 
-/* A total order of `cond`, used to sort and to find rules that are the same. */
+/* Compare two `cond` values, for sorting and duplicate detection. */
 int fc_router_compare_conds(const void *a, const void *b);
 
-/* --- router_lenient.c --- */
+/* --- lenient.c --- */
 
 /* Return the rule for the lenient table, or NULL without memory. It has only the access guards, and matches paths that
  * are in lower case and end with a slash. Its regex ignores the case of literals instead. */

@@ -1,3 +1,4 @@
+/* Route lookup and detection of ambiguous requests. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -29,8 +30,8 @@ struct fc_router_scratch {
     char *query_value; /* a decoded query value, for a regex */
     segment *segments;
     fc_regex_scratch *regex;
-    uint32_t slots[FC_REGEX_SLOTS_MAX];      /* of the regex rule being tried */
-    uint32_t best_slots[FC_REGEX_SLOTS_MAX]; /* of the best so far */
+    uint32_t slots[FC_REGEX_SLOTS_MAX];      /* Captures of the regex being tried. */
+    uint32_t best_slots[FC_REGEX_SLOTS_MAX]; /* Captures of the best match so far. */
 };
 
 fc_router_scratch *fc_router_scratch_new(void) { return calloc(1, sizeof(fc_router_scratch)); }
@@ -206,8 +207,8 @@ typedef struct search {
     fc_router_match *out;
     fc_router_scratch *s;
     fc_slice path;
-    uint32_t segments_len; /* at most one more than the table is deep */
-    uint32_t best;         /* rank; NONE: nothing yet */
+    uint32_t segments_len; /* At most the table's depth plus one. */
+    uint32_t best;         /* Rank of the best match so far, or NONE. */
     bool method_failed;
     bool ambiguous; /* the result of a condition was ambiguous */
     /* The rest is used when checking another reading of a request. `best` is then the first entry that certainly
@@ -218,7 +219,7 @@ typedef struct search {
     uint32_t empty_params; /* parameters on the way to the current node that matched an empty segment */
     /* The rest is used when `r` is the lenient table. */
     const struct search *strict; /* the lookup of the same reading in the main table; otherwise NULL */
-    bool has_upper_case;         /* in strict->path */
+    bool has_upper_case;         /* strict->path contains an upper-case letter. */
     bool ends_at_param;          /* the path's trailing slash led to a parameter */
     bool empty_last;             /* the trailing slash of strict->path is read as an empty parameter */
 } search;
@@ -693,7 +694,7 @@ void fc_router_unref(fc_router *r)
 {
     if (r == NULL || --r->refs > 0)
         return;
-    fc_arena arena = r->arena; /* which holds r itself */
+    fc_arena arena = r->arena; /* Copy the arena first, because `r` is allocated from it. */
     fc_arena_free(&arena);
 }
 

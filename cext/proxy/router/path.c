@@ -24,7 +24,7 @@ bool fc_path_is_plain(const char *in, size_t n)
     return n > 0 && in[0] == '/';
 }
 
-/* One segment from in[*at] up to the next '/' or the end, its escapes normalised, appended to out. */
+/* Append the segment that starts at in[*at] to `out`, normalizing its escapes. */
 static fc_path_result copy_segment(const char *in, size_t n, uint32_t flags, size_t *at, char *out, size_t *len)
 {
     size_t i = *at, o = *len;
@@ -128,5 +128,5 @@ const char *fc_path_error_text(fc_path_result result)
     case FC_PATH_CHANGED:
         break;
     }
-    return "the path is fine";
+    return "the path is valid";
 }

@@ -12,41 +12,42 @@ typedef struct header {
 
 static const char *check_inst(const header *h, const fc_regex_inst *inst, uint32_t pc)
 {
-    bool goes_on = true;
+    bool falls_through = true;
     switch (inst->op) {
     case FC_REGEX_BYTE:
         break;
     case FC_REGEX_SET:
         if (inst->x >= h->sets)
-            return "a set out of range";
+            return "character set index is out of range";
         break;
     case FC_REGEX_SPLIT:
         if (inst->y >= h->insts)
-            return "a jump out of range";
+            return "jump target is out of range";
         /* fall through */
     case FC_REGEX_JUMP:
         if (inst->x >= h->insts)
-            return "a jump out of range";
-        goes_on = false;
+            return "jump target is out of range";
+        falls_through = false;
         break;
     case FC_REGEX_SAVE:
         if (inst->x < 2 || inst->x >= 2 * (h->groups + 1))
-            return "a capture slot out of range";
+            return "capture slot is out of range";
         break;
     case FC_REGEX_ASSERT:
         if (inst->arg >= FC_REGEX_ASSERT_COUNT)
-            return "an unknown assertion";
+            return "unknown assertion type";
         break;
     case FC_REGEX_MATCH:
-        goes_on = false;
+        falls_through = false;
         break;
     default:
-        return "an unknown instruction";
+        return "unknown opcode";
     }
-    return goes_on && pc + 1 == h->insts ? "the program runs off its end" : NULL;
+    return falls_through && pc + 1 == h->insts ? "the last instruction must be a match, jump or split" : NULL;
 }
 
-/* Most patterns of a gateway begin with a fixed path, and one memcmp is far cheaper than an instruction per byte. */
+/* Find the leading instructions that match the literal prefix. Most routes start with a fixed path, and memcmp is much
+ * faster than one instruction per byte. */
 static void measure_lead(fc_regex *re)
 {
     uint32_t pc = 0, n = 0;
@@ -64,20 +65,20 @@ const char *fc_regex_load(fc_regex *re, const void *program, size_t n)
 {
     header h;
     if ((uintptr_t)program % _Alignof(fc_regex_inst) != 0)
-        return "the program is not aligned";
+        return "the program must be 4-byte aligned";
     if (n < sizeof h)
-        return "the program is cut short";
+        return "the program is truncated";
     memcpy(&h, program, sizeof h);
     if (h.magic != FC_REGEX_MAGIC)
-        return "this is not a program";
+        return "the program has an invalid magic number";
     if (h.insts == 0 || h.insts > FC_REGEX_INSTS_MAX || h.sets > FC_REGEX_INSTS_MAX)
         return "the program is empty or too large";
     if (h.groups > FC_REGEX_GROUPS_MAX)
-        return "too many groups";
+        return "the program has too many groups";
     uint64_t want = sizeof h + (uint64_t)h.sets * sizeof(fc_regex_set) + (uint64_t)h.insts * sizeof(fc_regex_inst) +
                     h.literal + h.names;
     if (n != want)
-        return "the program's size is not what its header says";
+        return "the program's size does not match its header";
 
     const char *at = (const char *)program + sizeof h;
     *re = (fc_regex){.sets = (const void *)at, .insts_len = h.insts, .groups = h.groups};
@@ -96,11 +97,11 @@ const char *fc_regex_load(fc_regex *re, const void *program, size_t n)
     for (uint32_t g = 0; g < h.groups; g++) {
         size_t len = at < end ? (unsigned char)*at++ : 0;
         if ((size_t)(end - at) < len)
-            return "a group name is cut short";
+            return "a group name is truncated";
         re->names[g] = (fc_slice){at, len};
         at += len;
     }
-    return at == end ? NULL : "bytes after the last group name";
+    return at == end ? NULL : "unexpected bytes after the last group name";
 }
 
 void fc_regex_ignore_literal_case(fc_regex *re)
@@ -111,18 +112,17 @@ void fc_regex_ignore_literal_case(fc_regex *re)
 
 /* --- running ---------------------------------------------------------------------------------------------------- */
 
-/* The threads alive at one position, by falling priority, each parked before an instruction that reads a byte or
- * matches. Thread i's slots are slots[i * stride ..]. */
+/* The VM threads at one input position, in descending priority. Each is stopped at a BYTE, SET or MATCH instruction.
+ * Thread i's captures start at slots[i * stride]. */
 typedef struct threads {
     uint32_t *pc;
     uint32_t *slots;
     uint32_t len;
 } threads;
 
-/* What is left to do while following the instructions that read nothing: enter `pc`, or put `old` back into a slot
- * because everything after that SAVE has been followed. */
+/* A stack frame for computing the epsilon closure: either visit `pc`, or undo a SAVE by restoring `old` to `slot`. */
 typedef struct pending {
-    uint32_t pc; /* or RESTORE */
+    uint32_t pc; /* An instruction index, or RESTORE. */
     uint32_t slot;
     uint32_t old;
 } pending;
@@ -131,11 +131,11 @@ typedef struct pending {
 
 struct fc_regex_scratch {
     uint32_t insts_max, slots_max;
-    uint32_t generation; /* a mark of this value: instruction already entered at this position */
+    uint32_t generation; /* marks[pc] equals this if `pc` was already visited at the current position. */
     uint32_t *marks;
     threads lists[2];
-    pending *stack; /* every instruction leaves at most one entry and is entered once: insts_max + 1 suffice */
-    uint32_t now[FC_REGEX_SLOTS_MAX];
+    pending *stack; /* Has insts_max + 1 frames, because each instruction pushes at most one. */
+    uint32_t captures[FC_REGEX_SLOTS_MAX];
     uint64_t steps;
     uint32_t words[];
 };
@@ -212,18 +212,18 @@ typedef struct run {
     fc_regex_scratch *s;
 } run;
 
-/* Follow everything reachable from pc without reading a byte and park what reads; s->now holds the slots. Order of
- * parking is order of preference. Loops over nothing end at the mark. */
+/* Add the epsilon closure of `pc` to `list` in priority order, with the captures in s->captures. The visited marks
+ * terminate empty loops. */
 static void add_thread(run *r, threads *list, uint32_t pc, size_t at)
 {
     fc_regex_scratch *s = r->s;
-    uint32_t *now = s->now;
+    uint32_t *captures = s->captures;
     uint32_t depth = 0;
     s->stack[depth++] = (pending){.pc = pc};
     while (depth > 0) {
         pending todo = s->stack[--depth];
         if (todo.pc == RESTORE) {
-            now[todo.slot] = todo.old;
+            captures[todo.slot] = todo.old;
             continue;
         }
         pc = todo.pc;
@@ -238,8 +238,8 @@ static void add_thread(run *r, threads *list, uint32_t pc, size_t at)
                 pc = inst->x;
             } else if (inst->op == FC_REGEX_SAVE) {
                 if (r->stride > 0) {
-                    s->stack[depth++] = (pending){RESTORE, inst->x, now[inst->x]};
-                    now[inst->x] = (uint32_t)at;
+                    s->stack[depth++] = (pending){RESTORE, inst->x, captures[inst->x]};
+                    captures[inst->x] = (uint32_t)at;
                 }
                 pc++;
             } else if (inst->op == FC_REGEX_ASSERT) {
@@ -247,7 +247,7 @@ static void add_thread(run *r, threads *list, uint32_t pc, size_t at)
                     break;
                 pc++;
             } else {
-                memcpy(&list->slots[(size_t)list->len * r->stride], now, r->stride * sizeof *now);
+                memcpy(&list->slots[(size_t)list->len * r->stride], captures, r->stride * sizeof *captures);
                 list->pc[list->len++] = pc;
                 break;
             }
@@ -255,7 +255,7 @@ static void add_thread(run *r, threads *list, uint32_t pc, size_t at)
     }
 }
 
-static bool reads(const fc_regex *re, const fc_regex_inst *inst, unsigned char c)
+static bool matches_byte(const fc_regex *re, const fc_regex_inst *inst, unsigned char c)
 {
     if (inst->op == FC_REGEX_BYTE)
         return inst->arg == c ||
@@ -284,8 +284,8 @@ int fc_regex_exec(const fc_regex *re, fc_regex_mode mode, const char *text, size
     next_generation(s);
     for (size_t at = start;; at++) {
         if (!matched && (at == start || mode == FC_REGEX_SEARCH)) {
-            memset(s->now, 0xFF, stride * sizeof *s->now);
-            s->now[0] = mode == FC_REGEX_SEARCH ? (uint32_t)at : 0;
+            memset(s->captures, 0xFF, stride * sizeof *s->captures);
+            s->captures[0] = mode == FC_REGEX_SEARCH ? (uint32_t)at : 0;
             add_thread(&r, here, start_pc, at);
         }
         if (here->len == 0 && (matched || mode != FC_REGEX_SEARCH))
@@ -303,10 +303,10 @@ int fc_regex_exec(const fc_regex *re, fc_regex_mode mode, const char *text, size
                 memcpy(slots, carried, stride * sizeof *slots);
                 slots[1] = (uint32_t)at;
                 matched = true;
-                break; /* threads after this one are less preferred */
+                break; /* Discard the lower-priority threads. */
             }
-            if (at < n && reads(re, inst, (unsigned char)text[at])) {
-                memcpy(s->now, carried, stride * sizeof *s->now);
+            if (at < n && matches_byte(re, inst, (unsigned char)text[at])) {
+                memcpy(s->captures, carried, stride * sizeof *s->captures);
                 add_thread(&r, next, here->pc[i] + 1, at + 1);
             }
         }
@@ -316,7 +316,7 @@ int fc_regex_exec(const fc_regex *re, fc_regex_mode mode, const char *text, size
         here = next;
         next = swap;
     }
-    if (matched) /* a program may save ends without starts; callers subtract */
+    if (matched) /* Unset inconsistent captures from malformed programs, because callers compute end - start. */
         for (uint32_t g = 2; g < stride; g += 2)
             if (slots[g + 1] == FC_REGEX_UNSET || slots[g] > slots[g + 1])
                 slots[g] = slots[g + 1] = FC_REGEX_UNSET;

@@ -1,4 +1,4 @@
-/* Rules as they come in: checked, normalised and copied, so that freezing the table cannot meet a bad one. */
+/* Validates, normalizes and copies rules as they are added, so that table construction sees only valid ones. */
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,7 +21,7 @@ static int no_memory(const fc_router_builder *b, fc_router_error *error)
     return fail(error, "the routes need more than %zu bytes of memory.", b->limits.bytes_max);
 }
 
-/* For "%.*s": what an error quotes is cut at 80 bytes. */
+/* Arguments for "%.*s" that truncate a value in an error message to 80 bytes. */
 #define QUOTED(slice) ((slice).n < 80 ? (int)(slice).n : 80), (slice).p
 
 static int copy_slice(fc_router_builder *b, fc_slice *out, fc_slice in, fc_router_error *error)
@@ -83,9 +83,10 @@ static int add_hosts(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
         bool wildcard = given.n > 2 && memcmp(given.p, "*.", 2) == 0;
         fc_slice bare = wildcard ? (fc_slice){given.p + 2, given.n - 2} : given;
         host.n = fc_router_host_normalise(bare, name);
-        /* what normalising took away, but for a trailing dot, was a port */
+        /* If normalization removed more than a trailing dot, the host had a port. */
         if (!is_host_name(host) || bare.n > host.n + 1 || (bare.n == host.n + 1 && bare.p[host.n] != '.'))
-            return fail(error, "the host '%.*s' is not a name without port, like api.example.com or *.example.com.",
+            return fail(error,
+                        "the host '%.*s' must be a name without a port, such as api.example.com or *.example.com.",
                         QUOTED(given));
         char *copy = fc_arena_alloc(&b->arena, host.n + 2);
         if (copy == NULL)
@@ -121,9 +122,10 @@ static int normalise_path(fc_router_builder *b, fc_slice in, fc_slice *out, fc_r
         return no_memory(b, error);
     fc_path_result result = fc_path_normalise(in.p, in.n, FC_PATH_KEEP_ESCAPES, copy, in.n, &at);
     if (result < 0)
-        return fail(error, "in the path '%.*s' %s, at offset %zu.", QUOTED(in), fc_path_error_text(result), at);
+        return fail(error, "the path '%.*s' is invalid: %s, at offset %zu.", QUOTED(in), fc_path_error_text(result),
+                    at);
     if (memchr(in.p, '?', in.n) != NULL || memchr(in.p, '#', in.n) != NULL)
-        return fail(error, "the path '%.*s' contains '?' or '#': query conditions are given apart.", QUOTED(in));
+        return fail(error, "the path '%.*s' must not contain '?' or '#'; use query conditions instead.", QUOTED(in));
     fc_slice resolved = {result == FC_PATH_SAME ? in.p : copy, at};
     *out = (fc_slice){copy, fc_path_variant(resolved, FC_VARIANT_KEEP_SLASH, copy)};
     return 0;
@@ -142,7 +144,7 @@ static bool is_param_name(fc_slice name)
 static int add_param(rule *u, fc_slice name, uint8_t segment, fc_slice path, fc_router_error *error)
 {
     if (!is_param_name(name))
-        return fail(error, "the template '%.*s' has a parameter that is not a name like {id}.", QUOTED(path));
+        return fail(error, "parameter names in the template '%.*s' must be identifiers, such as {id}.", QUOTED(path));
     if (u->params_len == FC_ROUTER_PARAMS_MAX)
         return fail(error, "the template '%.*s' has more than %u parameters.", QUOTED(path), FC_ROUTER_PARAMS_MAX);
     for (uint32_t i = 0; i < u->params_len; i++)
@@ -160,7 +162,8 @@ static size_t count_params(fc_slice path)
     return n < FC_ROUTER_PARAMS_MAX ? n : FC_ROUTER_PARAMS_MAX;
 }
 
-/* Segment by segment: names are collected, and the path is rewritten with {} and {*} so that equal rules look equal. */
+/* Parse a template. Collects its parameter names and replaces them with {} and {*}, so that equivalent templates
+ * compare equal. */
 static int read_template(fc_router_builder *b, rule *u, fc_slice path, fc_router_error *error)
 {
     u->params = fc_arena_array(&b->arena, count_params(path), sizeof *u->params);
@@ -182,11 +185,12 @@ static int read_template(fc_router_builder *b, rule *u, fc_slice path, fc_router
             continue;
         }
         if (seg.n < 3 || seg.p[0] != '{' || seg.p[seg.n - 1] != '}')
-            return fail(error, "in the template '%.*s' the segment '%.*s' is not one whole parameter like {id}.",
+            return fail(error,
+                        "in the template '%.*s', the segment '%.*s' must be exactly one parameter, such as {id}.",
                         QUOTED(path), QUOTED(seg));
         bool rest = seg.p[seg.n - 2] == '*';
         if (rest && stop != NULL)
-            return fail(error, "in the template '%.*s' the catch-all '%.*s' is not the last segment.", QUOTED(path),
+            return fail(error, "in the template '%.*s', the catch-all '%.*s' must be the last segment.", QUOTED(path),
                         QUOTED(seg));
         if (add_param(u, (fc_slice){seg.p + 1, seg.n - 2 - rest}, i, path, error) != 0)
             return -1;
@@ -205,7 +209,7 @@ static int add_path(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_
     if (normalise_path(b, in->path, &path, error) != 0)
         return -1;
     if (u->kind != FC_ROUTER_TEMPLATE && count_braces(in->path) > 0)
-        return fail(error, "the path '%.*s' contains braces, which belong in a template.", QUOTED(in->path));
+        return fail(error, "the path '%.*s' must not contain braces; use a template for parameters.", QUOTED(in->path));
     if (u->kind == FC_ROUTER_TEMPLATE && count_braces(path) > count_braces(in->path))
         return fail(error, "the template '%.*s' must not contain percent-encoded braces.", QUOTED(in->path));
     u->path = path;
@@ -232,7 +236,7 @@ static int add_program(fc_router_builder *b, fc_slice in, fc_slice *program, con
         return no_memory(b, error);
     *regex = loaded;
     const char *bad = fc_regex_load(loaded, program->p, program->n);
-    return bad != NULL ? fail(error, "the regular expression's program is unsound: %s.", bad) : 0;
+    return bad != NULL ? fail(error, "the compiled regular expression is invalid: %s.", bad) : 0;
 }
 
 static int add_methods(fc_router_builder *b, rule *u, const fc_router_rule *in, fc_router_error *error)
@@ -240,7 +244,7 @@ static int add_methods(fc_router_builder *b, rule *u, const fc_router_rule *in, 
     u->methods = in->methods | (in->methods >> FC_METHOD_GET & 1) << FC_METHOD_HEAD;
     u->other_methods_len = in->other_methods_len;
     if (in->other_methods_len > FC_ROUTER_METHODS_MAX)
-        return fail(error, "more than %u methods that HTTP has no standard name for.", FC_ROUTER_METHODS_MAX);
+        return fail(error, "a route must not have more than %u non-standard methods.", FC_ROUTER_METHODS_MAX);
     u->other_methods = fc_arena_array(&b->arena, in->other_methods_len, sizeof *u->other_methods);
     if (u->other_methods == NULL)
         return no_memory(b, error);
@@ -270,7 +274,7 @@ static int add_conds(fc_router_builder *b, rule *u, const fc_router_rule *in, fc
             name[j] = fc_ascii_lower(name[j]);
         c->name = (fc_slice){name, from->name.n};
         if (c->name.n == 0)
-            return fail(error, "a header or query condition has no name.");
+            return fail(error, "a header or query condition must have a name.");
         if (c->test == FC_COND_EQUALS && copy_slice(b, &c->value, from->value, error) != 0)
             return -1;
         if (c->test == FC_COND_REGEX && add_program(b, from->program, &c->program, &c->regex, error) != 0)
@@ -325,12 +329,12 @@ void fc_router_builder_free(fc_router_builder *b)
 int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *in, fc_router_error *error)
 {
     if (b->rules_len == b->rules_room) {
-        uint32_t room = b->rules_room > 0 ? 2 * b->rules_room : 64;
-        rule **rules = realloc(b->rules, room * sizeof(rule *));
+        uint32_t capacity = b->rules_room > 0 ? 2 * b->rules_room : 64;
+        rule **rules = realloc(b->rules, capacity * sizeof(rule *));
         if (rules == NULL)
             return no_memory(b, error);
         b->rules = rules;
-        b->rules_room = room;
+        b->rules_room = capacity;
     }
     rule *u = fc_arena_alloc(&b->arena, sizeof *u);
     if (u == NULL)

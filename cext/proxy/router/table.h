@@ -1,8 +1,7 @@
-/* router_table.h - what a built route table is made of; shared by the files router*.c only.
+/* Memory layout of a compiled route table. Private to this directory.
  *
- * With 10,000 routes the cost of a match is its cache misses, so what matching reads is packed apart from what building
- * knows: one line for a lookup (child_slot), one for a candidate (entry), and the nodes of a route side by side.
- */
+ * With 10,000 routes, CPU cache misses dominate a lookup, so lookup data is packed separately from build data. A
+ * child_slot or an entry takes one cache line to read, and the nodes of a route are adjacent. */
 #ifndef FC_PROXY_ROUTER_TABLE_H
 #define FC_PROXY_ROUTER_TABLE_H
 
@@ -14,14 +13,14 @@
 #include "fc/proxy/router.h"
 
 #define NONE UINT32_MAX
-#define HOST_MAX 255u /* RFC 1035 2.3.4; a longer one only matches rules for any host */
+#define HOST_MAX 255u /* RFC 1035 2.3.4. A longer host matches only rules without hosts. */
 
-_Static_assert(FC_REGEX_GROUPS_MAX <= FC_ROUTER_PARAMS_MAX, "a regex's groups fit the answer");
+_Static_assert(FC_REGEX_GROUPS_MAX <= FC_ROUTER_PARAMS_MAX, "fc_router_match must be able to hold all regex groups");
 
 typedef struct cond {
     fc_cond_place place;
     fc_cond_test test;
-    fc_slice name; /* header: lower case */
+    fc_slice name; /* Header names are in lower case. */
     fc_slice value;
     fc_slice program;
     const fc_regex *regex;
@@ -32,14 +31,14 @@ typedef struct param {
     uint32_t segment;
 } param;
 
-/* A rule under one of its hosts, as far as matching needs it; its index in the array is its rank. */
+/* The lookup data of one (rule, host) pair. Its array index is its rank. */
 typedef struct entry {
-    _Alignas(64) uint32_t next; /* entry of the same list, of higher rank number; or NONE */
+    _Alignas(64) uint32_t next; /* Next entry of the list in rank order, or NONE. */
     uint32_t index;
     uint32_t methods;
     uint16_t other_methods_len;
-    uint8_t params_len; /* of a template; the last one is the catch-all if below */
-    bool below; /* PREFIX that ended with '/', TEMPLATE with a catch-all: at least one more segment must follow */
+    uint8_t params_len; /* Number of template parameters. If `below` is set, the last is the catch-all. */
+    bool below;         /* Another segment must follow. Set for catch-all templates and prefixes that end with '/'. */
     uint32_t conds_len;
     uint32_t guards_len;
     const uint32_t *guards;
@@ -50,36 +49,36 @@ typedef struct entry {
 } entry;
 
 typedef struct node {
-    uint32_t param; /* node of the parameter child; 0: none */
+    uint32_t param; /* ID of the parameter child, or 0. */
     uint32_t ends;  /* entries for paths that end here */
-    uint32_t opens; /* entries for everything from here on (entry.below: for what is below) */
+    uint32_t opens; /* List of prefix and catch-all entries. */
     uint32_t best;  /* lowest rank in this subtree */
-    uint32_t only;  /* the literal child when there is one; 0: none; NONE: several, by hash */
+    uint32_t only;  /* ID of the sole literal child; 0 if none, or NONE if several are in the hash table. */
     uint32_t text_len;
-    uint32_t literals; /* regexes that begin with the segments down to here: first of literals_len */
+    uint32_t literals; /* Index of this node's first regex prefix in fc_router.literals. */
     uint32_t literals_len;
     const char *text; /* this node's own segment, if it is a literal child */
 } node;
 
 #define CHILD_INLINE 16u
 
-/* Open addressing, linear probing, at most half full. child 0: free. */
+/* A slot of the child hash table, which uses linear probing and is at most half full. `child` is 0 in a free slot. */
 typedef struct child_slot {
     uint32_t hash;
     uint32_t parent;
     uint32_t child;
     uint32_t len;
     union {
-        char inside[CHILD_INLINE]; /* len <= CHILD_INLINE: no second miss for most segments */
+        char inside[CHILD_INLINE]; /* Short segments are stored inline to avoid a second cache miss. */
         const char *outside;
     } text;
 } child_slot;
 
-_Static_assert(sizeof(entry) == 64 && sizeof(child_slot) == 32, "one line each");
+_Static_assert(sizeof(entry) == 64 && sizeof(child_slot) == 32, "entry and child_slot must each fit in one cache line");
 
-/* Literal beginnings of the regexes of one node, sorted. Those that are prefixes of a path are found from the last one
- * not greater than the path, by way of `parent`: whatever sorts between a prefix of the path and the path begins with
- * that prefix. */
+/* A literal prefix of a node's regexes; each node's are sorted. To find all prefixes of a path, start at the last
+ * literal that is <= the path and follow `parent`. This works because any string that sorts between a prefix and the
+ * path also starts with that prefix. */
 typedef struct literal {
     fc_slice text;
     uint32_t parent; /* longest other literal of the node that this one begins with; or NONE */
@@ -87,44 +86,46 @@ typedef struct literal {
 } literal;
 
 typedef struct host_slot {
-    fc_slice name; /* p NULL: free; without "*." */
+    fc_slice name; /* Without "*.". name.p is NULL in a free slot. */
     uint32_t root;
     bool wildcard;
 } host_slot;
 
 struct fc_router {
     uint32_t refs;
-    uint32_t depth; /* of the deepest node */
+    uint32_t depth; /* Depth of the deepest node. */
     fc_hash_key key;
     uint32_t path_max;
-    uint32_t any_root; /* 0: no rule for any host */
+    uint32_t any_root; /* Root node for the rules without hosts, or 0. */
     bool wildcards;
     bool has_guards, has_methods; /* true if any rule has them */
     child_slot *children;
     uint32_t children_mask;
     host_slot *hosts;
     uint32_t hosts_mask;
-    node *nodes; /* 1.. */
+    node *nodes; /* Indexed by node ID, starting at 1. */
     entry *entries;
-    const struct rule **rules; /* by rank */
+    const struct rule **rules; /* Indexed by rank. */
     /* The same ranks and hosts, but only the rules with access guards can be found, in their lenient form. NULL if no
      * rule has any. */
     const fc_router *lenient;
     literal *literals;
-    uint32_t regex_insts, regex_groups; /* most of any program */
+    uint32_t regex_insts, regex_groups; /* Maximums over all regexes, for sizing the scratch space. */
     fc_router_stats stats;
     fc_arena arena;
 };
 
-/* Good in all its low bits: segment hashes are uniform and an odd multiple of the parent is a bijection. */
+/* Hash a (parent, segment) pair. The low bits are well distributed, because segment hashes are uniform and
+ * multiplication by an odd constant is a bijection. */
 static inline uint32_t fc_router_child_hash(uint64_t segment_hash, uint32_t parent)
 {
     return (uint32_t)(segment_hash ^ parent * 0x9E3779B97F4A7C15ull);
 }
 
-/* Lower case without port and trailing dot; 0 when nothing usable is left. out has room for HOST_MAX bytes. */
+/* Write `host` in lower case, without port and trailing dot, to `out` (HOST_MAX bytes). Returns the length, or 0 if it
+ * is empty or too long. */
 size_t fc_router_host_normalise(fc_slice host, char *out);
-/* The slot of this key, or the free one where it belongs. */
+/* Return the slot that holds the key, or the free slot in which to insert it. */
 host_slot *fc_router_host_slot(host_slot *slots, uint32_t mask, const fc_hash_key *key, fc_slice name, bool wildcard);
 child_slot *fc_router_child_slot(child_slot *slots, uint32_t mask, uint32_t hash, uint32_t parent, fc_slice text);
 
@@ -140,7 +141,7 @@ static inline bool fc_slice_begins(fc_slice a, fc_slice prefix)
     return a.n >= prefix.n && (prefix.n == 0 || memcmp(a.p, prefix.p, prefix.n) == 0);
 }
 
-/* As memcmp, and the shorter first. */
+/* Compare two slices lexicographically, with the same result convention as memcmp. */
 static inline int fc_slice_compare(fc_slice a, fc_slice b)
 {
     size_t n = a.n < b.n ? a.n : b.n;

@@ -1,5 +1,5 @@
-/* Answers in a content coding the client takes (RFC 9110 8.4): which are encoded while they pass, of targets and of the
- * cache, and which are decoded (unpack.c). */
+/* Content encoding negotiation (RFC 9110 8.4) and streaming compression of upstream and cached responses. See also
+ * decompress.c. */
 #include <errno.h>
 #include <string.h>
 #include <strings.h>
@@ -13,7 +13,8 @@ static bool named(fc_slice name, const char *text)
     return name.n == strlen(text) && strncasecmp(name.p, text, name.n) == 0;
 }
 
-/* Is "text/html; charset=utf-8" of the types? One that ends with a slash stands for all below it. */
+/* Return whether a Content-Type is compressible under the policy. Parameters are ignored, and an entry such as "text/"
+ * matches all subtypes. */
 static bool is_listed(const fc_coding_policy *policy, fc_slice type)
 {
     const char *semicolon = memchr(type.p, ';', type.n);
@@ -29,13 +30,13 @@ static bool is_listed(const fc_coding_policy *policy, fc_slice type)
     return false;
 }
 
-/* What the head says of the body, as far as codings go. */
-typedef struct body_facts {
-    bool fixed;       /* it must stay as it is: a part, not to be transformed, none at all */
-    bool listed;      /* of a media type that is worth compressing */
-    uint8_t codings;  /* how many it has */
-    fc_coding coding; /* the one it has, if we know it; else identity */
-} body_facts;
+/* The response properties that determine whether its body can be re-encoded. */
+typedef struct body_info {
+    bool immutable;    /* The body must not change: it is partial, absent, gRPC or marked no-transform. */
+    bool compressible; /* The media type is configured for compression. */
+    uint8_t codings;   /* Number of Content-Encoding headers. */
+    fc_coding coding;  /* The body's encoding if it is supported, otherwise identity. */
+} body_info;
 
 static fc_coding coding_of(fc_slice name)
 {
@@ -44,20 +45,20 @@ static fc_coding coding_of(fc_slice name)
                                                         : FC_CODING_IDENTITY;
 }
 
-static body_facts look_at(const fc_exchange *ex, const char *base, const fc_http1_head *head)
+static body_info inspect_body(const fc_exchange *ex, const char *base, const fc_http1_head *head)
 {
-    body_facts facts = {.fixed = ex->grpc || head->status < 200 || head->status == 204 || head->status == 206 ||
-                                 head->status == 304};
-    for (uint32_t i = 0; i < head->fields_len && !facts.fixed; i++) {
+    body_info facts = {.immutable = ex->grpc || head->status < 200 || head->status == 204 || head->status == 206 ||
+                                    head->status == 304};
+    for (uint32_t i = 0; i < head->fields_len && !facts.immutable; i++) {
         fc_slice name = at(base, head->fields[i].name), value = at(base, head->fields[i].value);
         if (head->fields[i].id == FC_FIELD_CONTENT_TYPE) {
-            facts.listed = is_listed(ex->route->coding, value);
+            facts.compressible = is_listed(ex->route->coding, value);
         } else if (named(name, "Content-Encoding")) {
             facts.codings++;
-            facts.coding = coding_of(value); /* of a list it is none */
+            facts.coding = coding_of(value); /* A list of encodings is treated as unsupported. */
         } else {
-            facts.fixed = named(name, "Content-Range") ||
-                          (named(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12));
+            facts.immutable = named(name, "Content-Range") ||
+                              (named(name, "Cache-Control") && fc_http_list_has(value.p, value.n, "no-transform", 12));
         }
     }
     return facts;
@@ -73,8 +74,9 @@ static fc_accept_coding accepted_by(const fc_exchange *ex)
     return accepted;
 }
 
-/* RFC 9110 12.5.3 lets us send any coding to who says nothing; those are the ones that know of none. */
-static bool takes(const fc_exchange *ex, fc_coding coding)
+/* Return whether the client accepts `coding`. RFC 9110 12.5.3 allows any encoding without Accept-Encoding, but in
+ * practice such clients support none. */
+static bool client_accepts(const fc_exchange *ex, fc_coding coding)
 {
     fc_accept_coding accepted = accepted_by(ex);
     return fc_accept_coding_best(&accepted, 1u << coding) == coding;
@@ -99,20 +101,21 @@ void exchange_code_choose(fc_exchange *ex, const char *base, const fc_http1_head
 {
     fc_proxy *proxy = proxy_of(ex->req);
     const fc_coding_policy *policy = ex->route->coding;
-    body_facts facts = look_at(ex, base, head);
-    bool packs = facts.listed && !facts.codings && !(head->has_length && head->content_length < policy->least_bytes) &&
-                 (policy->gzip_level || policy->br_quality >= 0);
-    bool unpacks = policy->unpack && facts.codings == 1 && facts.coding != FC_CODING_IDENTITY;
-    ex->coding_varies = !facts.fixed && (packs || unpacks);
+    body_info facts = inspect_body(ex, base, head);
+    bool can_compress = facts.compressible && !facts.codings &&
+                        !(head->has_length && head->content_length < policy->least_bytes) &&
+                        (policy->gzip_level || policy->br_quality >= 0);
+    bool can_decompress = policy->unpack && facts.codings == 1 && facts.coding != FC_CODING_IDENTITY;
+    ex->coding_varies = !facts.immutable && (can_compress || can_decompress);
     bool has_body = ex->req->head.method_id != FC_METHOD_HEAD &&
                     (head->framing == FC_BODY_CHUNKED || head->framing == FC_BODY_CLOSE || head->content_length);
     if (!ex->coding_varies || !has_body || proxy->coders >= proxy->settings.coders_max)
         return;
-    if (packs)
+    if (can_compress)
         encode_begin(ex);
-    else if (!takes(ex, facts.coding))
+    else if (!client_accepts(ex, facts.coding))
         exchange_unpack_begin(ex, facts.coding);
-    if (ex->encoder || ex->unpack) /* without memory for it, it goes as it is */
+    if (ex->encoder || ex->unpack) /* If allocation failed, the body passes through unchanged. */
         count(proxy, ex->encoder ? FC_CELL_ENCODED : FC_CELL_UNPACKED, 1);
 }
 
@@ -120,7 +123,7 @@ void exchange_code_choose_request(fc_exchange *ex)
 {
     const fc_proxy *proxy = proxy_of(ex->req);
     const fc_http1_head *q = &ex->req->head;
-    /* Functions get bodies as they came. */
+    /* Hooks receive request bodies in their original encoding. */
     bool hooked = ex->route->hooks && ex->route->hooks->request >= 0;
     if (ex->unpack_request || ex->request_done || ex->upgrade || ex->grpc || hooked ||
         proxy->coders >= proxy->settings.coders_max)
@@ -140,7 +143,7 @@ void exchange_code_choose_request(fc_exchange *ex)
 
 bool exchange_code_changes(fc_slice name)
 {
-    /* They are about the bytes that are not sent. */
+    /* These headers describe the bytes of the original encoding. */
     return named(name, "Accept-Ranges") || named(name, "Content-Encoding") || named(name, "Content-MD5") ||
            named(name, "Content-Digest") || named(name, "Digest");
 }
@@ -176,8 +179,8 @@ int exchange_encode(fc_exchange *ex, const char *p, size_t n, fc_encode_op op)
         if (!buf)
             return -ENOMEM;
         char *out = buf->data + FC_CHUNK_HEAD_MAX;
-        size_t room = buf->cap - FC_CHUNK_HEAD_MAX - 2;
-        more = fc_encoder_step(ex->encoder, &p, &n, &out, &room, op);
+        size_t capacity = buf->cap - FC_CHUNK_HEAD_MAX - 2;
+        more = fc_encoder_step(ex->encoder, &p, &n, &out, &capacity, op);
         buf->used = (uint32_t)(out - buf->data);
         rc = exchange_send_block(ex, buf);
         fc_buf_unref(buf);

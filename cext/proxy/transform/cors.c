@@ -1,9 +1,8 @@
-/* Cross-origin requests: which origins may read answers, and the preflight that asks before. Deciding here keeps
- * answers about it equal on every route, also for those of our own: a browser cannot read a 401 without them. */
+/* CORS response headers and preflight requests. Handling CORS in the gateway also covers its own error responses: a
+ * script cannot read a 401 without these headers. */
 #include "proxy/exchange.h"
 
-/* One or more labels: letters, digits, '-' and '.', not at an end. A scheme or port in them would make another origin.
- */
+/* Return whether `s` is one or more DNS labels. This keeps a wildcard from matching across a scheme or port. */
 static bool is_labels(fc_slice s)
 {
     for (size_t i = 0; i < s.n; i++) {
@@ -40,13 +39,13 @@ static fc_slice origin_of(const fc_exchange *ex)
     return exchange_only_field(ex->req, name);
 }
 
-/* The origin is in the request's head, so it is no longer than that; the rest is ours. */
+/* Return the maximum size of the CORS headers, including the values echoed from the request. */
 size_t exchange_cors_room(const fc_exchange *ex)
 {
     const fc_cors *cors = ex->route->cors;
-    static const fc_slice asked = {"Access-Control-Request-Headers", 30};
+    static const fc_slice request_header = {"Access-Control-Request-Headers", 30};
     return 400 + origin_of(ex).n + cors->methods.n + cors->headers.n + cors->expose.n +
-           exchange_field(ex->req, asked).n;
+           exchange_field(ex->req, request_header).n;
 }
 
 void exchange_cors_fields(const fc_exchange *ex, fc_text *out)
@@ -55,7 +54,8 @@ void exchange_cors_fields(const fc_exchange *ex, fc_text *out)
     fc_slice origin = origin_of(ex);
     bool star = cors->any && !cors->credentials;
     if (!star)
-        FC_TEXT_LIT(out, "Vary: Origin\r\n"); /* also where there is none: a cache must not give this to who has one */
+        /* Also sent without an Origin, so that caches do not reuse this response for cross-origin requests. */
+        FC_TEXT_LIT(out, "Vary: Origin\r\n");
     if (!fc_cors_allows(cors, origin))
         return;
     FC_TEXT_LIT(out, "Access-Control-Allow-Origin: ");
@@ -72,18 +72,18 @@ void exchange_cors_fields(const fc_exchange *ex, fc_text *out)
 
 bool exchange_wants_preflight(const fc_http_req *req, fc_slice *method)
 {
-    static const fc_slice origin = {"Origin", 6}, asked = {"Access-Control-Request-Method", 29};
+    static const fc_slice origin = {"Origin", 6}, request_header = {"Access-Control-Request-Method", 29};
     if (req->head.method_id != FC_METHOD_OPTIONS)
         return false;
-    *method = exchange_only_field(req, asked);
+    *method = exchange_only_field(req, request_header);
     return method->n && exchange_only_field(req, origin).n;
 }
 
 void exchange_preflight(fc_exchange *ex, fc_slice method)
 {
-    static const fc_slice asked = {"Access-Control-Request-Headers", 30};
+    static const fc_slice request_header = {"Access-Control-Request-Headers", 30};
     const fc_cors *cors = ex->route->cors;
-    fc_slice headers = exchange_field(ex->req, asked);
+    fc_slice headers = exchange_field(ex->req, request_header);
     fc_buf *buf = problem_room(ex, 256 + exchange_answer_room(ex));
     if (!buf)
         return;

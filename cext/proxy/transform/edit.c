@@ -1,4 +1,4 @@
-/* Edits of heads: values put together, fields and parameters changed on their way. */
+/* Header and query transforms, and expansion of their value templates. */
 #include <strings.h>
 
 #include "proxy/exchange.h"
@@ -15,7 +15,7 @@ static fc_slice param_of(const fc_router_match *match, fc_slice name)
     return (fc_slice){NULL, 0};
 }
 
-/* Of the lines that tell the upstream who asks: "Name: value\r\n", one after the other. */
+/* Return the value of the identity header `name`. ex->identity_fields is a sequence of "Name: value\r\n" lines. */
 static fc_slice claim_of(const fc_exchange *ex, fc_slice name)
 {
     fc_slice lines = ex->identity_fields;
@@ -32,9 +32,9 @@ static fc_slice claim_of(const fc_exchange *ex, fc_slice name)
     return (fc_slice){NULL, 0};
 }
 
-/* `room` holds what has no place of its own. */
+/* Evaluate one part of a value template. Addresses and numbers are formatted into `buffer`. */
 static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const fc_router_match *match,
-                        char room[FC_ADDR_TEXT_MAX])
+                        char buffer[FC_ADDR_TEXT_MAX])
 {
     const fc_http_req *req = ex->req;
     switch (part->kind) {
@@ -45,7 +45,7 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const 
     case FC_VALUE_CLIENT_IP: {
         fc_addr client = exchange_client(req);
         client.port = 0;
-        return (fc_slice){room, fc_addr_text(&client, room)};
+        return (fc_slice){buffer, fc_addr_text(&client, buffer)};
     }
     case FC_VALUE_REQUEST_ID:
         return (fc_slice){ex->request_id, ex->request_id_len};
@@ -59,7 +59,7 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const 
         return fc_http_slice(req, req->head.path);
     case FC_VALUE_QUERY:
         return fc_http_slice(req, req->head.query);
-    case FC_VALUE_QUERY_TAIL: /* the '?' stands before it in the target */
+    case FC_VALUE_QUERY_TAIL: /* The '?' directly precedes the query in the request target. */
         return req->head.has_query ? (fc_slice){req->base + req->head.query.off - 1, req->head.query.len + 1}
                                    : (fc_slice){NULL, 0};
     case FC_VALUE_PARAMETER:
@@ -75,16 +75,16 @@ static fc_slice part_of(const fc_exchange *ex, const fc_value_part *part, const 
     case FC_VALUE_ENDPOINT:
         return (fc_slice){ex->lease.label, strlen(ex->lease.label)};
     case FC_VALUE_STATUS: {
-        fc_text digits = fc_text_at(room, FC_ADDR_TEXT_MAX);
+        fc_text digits = fc_text_at(buffer, FC_ADDR_TEXT_MAX);
         fc_text_u64(&digits, ex->status);
-        return (fc_slice){room, fc_text_len(&digits)};
+        return (fc_slice){buffer, fc_text_len(&digits)};
     }
     }
     return (fc_slice){NULL, 0};
 }
 
-/* What is not unreserved (RFC 3986 2.3) as %XX: nothing inserted can end a parameter. Escapes of what comes out of a
- * URL stay what they are. */
+/* Percent-encode all but unreserved characters (RFC 3986 2.3), to prevent parameter injection. If `has_escapes`, the
+ * value comes from a URL and its escapes are kept. */
 static void put_encoded(fc_text *out, fc_slice s, bool has_escapes)
 {
     static const char hex[] = "0123456789ABCDEF";
@@ -99,7 +99,7 @@ static void put_encoded(fc_text *out, fc_slice s, bool has_escapes)
     }
 }
 
-static bool of_url(fc_value_kind kind)
+static bool is_from_url(fc_value_kind kind)
 {
     return kind == FC_VALUE_PARAM || kind == FC_VALUE_PATH || kind == FC_VALUE_QUERY || kind == FC_VALUE_QUERY_TAIL ||
            kind == FC_VALUE_PARAMETER;
@@ -108,17 +108,17 @@ static bool of_url(fc_value_kind kind)
 void exchange_put_value(fc_text *out, const fc_exchange *ex, const fc_value *value, const fc_router_match *match,
                         bool in_query)
 {
-    char room[FC_ADDR_TEXT_MAX];
+    char buffer[FC_ADDR_TEXT_MAX];
     for (uint32_t i = 0; i < value->parts_len; i++) {
-        fc_slice part = part_of(ex, &value->parts[i], match, room);
+        fc_slice part = part_of(ex, &value->parts[i], match, buffer);
         if (in_query && value->parts[i].kind != FC_VALUE_LITERAL)
-            put_encoded(out, part, of_url(value->parts[i].kind));
+            put_encoded(out, part, is_from_url(value->parts[i].kind));
         else
             fc_text_slice(out, part);
     }
 }
 
-/* --- fields ------------------------------------------------------------------------------------------------------ */
+/* --- headers --- */
 
 static bool is_named(const fc_edits *edits, const fc_edit *e, fc_slice name)
 {
@@ -129,14 +129,14 @@ static bool is_named(const fc_edits *edits, const fc_edit *e, fc_slice name)
 
 fc_fate exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_slice *renamed)
 {
-    fc_fate fate = FC_FATE_KEEP;
+    fc_fate action = FC_FATE_KEEP;
     for (uint32_t i = 0; i < edits->len; i++) {
         const fc_edit *e = &edits->edits[i];
         if (!is_named(edits, e, name)) {
             /* The upstream could mistake another spelling for the header that is removed, renamed or set. */
-            if (edits->target == FC_EDIT_REQUEST_HEADERS && e->kind <= FC_EDIT_SET && fate == FC_FATE_KEEP &&
+            if (edits->target == FC_EDIT_REQUEST_HEADERS && e->kind <= FC_EDIT_SET && action == FC_FATE_KEEP &&
                 fc_header_name_same(name, e->name))
-                fate = FC_FATE_DROP;
+                action = FC_FATE_DROP;
             continue;
         }
         *seen |= 1ull << i;
@@ -144,10 +144,10 @@ fc_fate exchange_edit(const fc_edits *edits, fc_slice name, uint64_t *seen, fc_s
             return FC_FATE_DROP;
         if (e->kind == FC_EDIT_RENAME) {
             *renamed = e->value.parts[0].text;
-            fate = FC_FATE_RENAME;
+            action = FC_FATE_RENAME;
         }
     }
-    return fate;
+    return action;
 }
 
 fc_fate exchange_request_header_fate(const fc_route *route, fc_slice name)
@@ -170,7 +170,7 @@ void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edi
         FC_TEXT_LIT(out, ": ");
         char *value = out->p;
         exchange_put_value(out, ex, &e->value, match, false);
-        if (out->p == value) { /* what it was to be made of is not there */
+        if (out->p == value) { /* Omit a header whose value is empty. */
             out->p = line;
             continue;
         }
@@ -178,9 +178,9 @@ void exchange_put_edits(fc_text *out, const fc_exchange *ex, const fc_edits *edi
     }
 }
 
-/* What parts that the request decides come to, each being used once: all of its head, escaped, and what we know of it.
- */
-static size_t dynamic_room(const fc_exchange *ex, uint32_t parts)
+/* Return an upper bound on the size of `parts` dynamic values, assuming that each is used once: the whole request head
+ * percent-encoded, plus addresses, IDs and identity data. */
+static size_t dynamic_size(const fc_exchange *ex, uint32_t parts)
 {
     const fc_http1_head *head = &ex->req->head;
     fc_span last = head->fields_len ? head->fields[head->fields_len - 1].value : head->target;
@@ -191,7 +191,7 @@ static size_t dynamic_room(const fc_exchange *ex, uint32_t parts)
 
 size_t exchange_edits_room(const fc_exchange *ex, const fc_edits *edits)
 {
-    return edits->room + dynamic_room(ex, edits->dynamic);
+    return edits->room + dynamic_size(ex, edits->dynamic);
 }
 
 size_t exchange_value_room(const fc_exchange *ex, const fc_value *value)
@@ -202,7 +202,7 @@ size_t exchange_value_room(const fc_exchange *ex, const fc_value *value)
         literal += value->parts[i].text.n;
         dynamic += value->parts[i].kind != FC_VALUE_LITERAL;
     }
-    return literal + dynamic_room(ex, dynamic);
+    return literal + dynamic_size(ex, dynamic);
 }
 
 /* --- the query --------------------------------------------------------------------------------------------------- */
@@ -225,9 +225,9 @@ void exchange_put_edited_query(fc_text *out, const fc_exchange *ex, const fc_edi
         size_t n = fc_query_parameter(query, &name, &value);
         fc_slice rest = {name.p + name.n, n - name.n};
         bool withheld = ex->route->auth && exchange_withholds_parameter(ex, name);
-        fc_fate fate = exchange_edit(edits, name, &seen, &renamed);
-        if (!withheld && fate != FC_FATE_DROP)
-            put_parameter(out, &first, fate == FC_FATE_RENAME ? renamed : name, rest);
+        fc_fate action = exchange_edit(edits, name, &seen, &renamed);
+        if (!withheld && action != FC_FATE_DROP)
+            put_parameter(out, &first, action == FC_FATE_RENAME ? renamed : name, rest);
         more = n < query.n;
         query.p += n + more;
         query.n -= n + more;

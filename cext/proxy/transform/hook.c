@@ -1,5 +1,5 @@
-/* An exchange and the functions of its route: parked with its head, and with its body if they want it; then on with
- * what they made of it. */
+/* Request and response hooks: suspends the exchange, passes the head and optionally the body to the hook, and applies
+ * the result. */
 #include <errno.h>
 #include <string.h>
 
@@ -19,9 +19,9 @@ static bool put(fc_grow *g, const char *p, size_t n)
     return true;
 }
 
-static void refuse(fc_exchange *ex, const char *detail) { problem_answer(ex, PROBLEM_HOOK, detail, NULL); }
+static void fail_hook(fc_exchange *ex, const char *detail) { problem_answer(ex, PROBLEM_HOOK, detail, NULL); }
 
-static void let_go(fc_exchange *ex)
+static void detach_call(fc_exchange *ex)
 {
     ex->hook = NULL;
     ex->collecting = false;
@@ -31,14 +31,14 @@ void exchange_hook_leave(fc_exchange *ex)
 {
     fc_hook_call *call = ex->hook;
     bool submitted = ex->state == EX_HOOK && !ex->collecting;
-    let_go(ex);
+    detach_call(ex);
     if (!call->done)
         fc_hook_leave(call, submitted);
     else
         call->owner = NULL;
 }
 
-static fc_hook_call *make(fc_exchange *ex, bool response, void (*settled)(fc_hook_call *call))
+static fc_hook_call *create_call(fc_exchange *ex, bool response, void (*settled)(fc_hook_call *call))
 {
     const fc_route_hooks *hooks = ex->route->hooks;
     fc_addr client = exchange_client(ex->req);
@@ -68,8 +68,9 @@ static void submit(fc_exchange *ex)
 /* --- requests -------------------------------------------------------------------------------------------------------
  */
 
-/* The head that the function made, in the place of ours. It frames the body as ours did, or the whole body is here. */
-static bool take_request(fc_exchange *ex, fc_hook_call *call)
+/* Validate the hook's request head and make it ex->head_out. Its framing must match the new body if the hook received
+ * one, and must otherwise be unchanged. */
+static bool apply_request_head(fc_exchange *ex, fc_hook_call *call)
 {
     fc_http1_field fields[256];
     fc_http1_head head = {.fields = fields, .fields_max = 256};
@@ -134,7 +135,8 @@ static bool put_chunk_head(fc_exchange *ex, size_t n)
     return rc == 0;
 }
 
-/* The body for the target, whole: ours to send with each try. As one chunk where its head says that chunks follow. */
+/* Store the complete request body in ex->body, so that every attempt can send it. A chunked body becomes a single
+ * chunk. */
 static bool keep_body(fc_exchange *ex, fc_hook_call *call, bool changed)
 {
     const fc_grow *body = changed ? &call->new_body : &call->body;
@@ -174,7 +176,7 @@ int exchange_hook_put_body(const fc_exchange *ex, fc_outq *to)
     return 0;
 }
 
-static void answer(fc_exchange *ex, fc_hook_call *call)
+static void send_hook_response(fc_exchange *ex, fc_hook_call *call)
 {
     fc_http1_field fields[256];
     fc_http1_head head = {.fields = fields, .fields_max = 256};
@@ -184,7 +186,7 @@ static void answer(fc_exchange *ex, fc_hook_call *call)
                  : FC_HTTP1_ERROR;
     if (rc <= 0 || (size_t)rc != call->new_head.len || head.status < 200 || head.framing == FC_BODY_CHUNKED ||
         head.content_length != call->new_body.len) {
-        refuse(ex, "a function of this route answered with what is no answer");
+        fail_hook(ex, "the request hook returned an invalid response");
         return;
     }
     fc_buf *buf = problem_room(ex, call->new_head.len + 1024 + exchange_answer_room(ex));
@@ -196,18 +198,18 @@ static void answer(fc_exchange *ex, fc_hook_call *call)
                         no_body ? (fc_slice){NULL, 0} : (fc_slice){call->new_body.p, call->new_body.len});
 }
 
-static void on_request_settled(fc_hook_call *call)
+static void on_request_hook_done(fc_hook_call *call)
 {
     fc_exchange *ex = call->owner;
-    let_go(ex);
+    detach_call(ex);
     if (call->verdict == FC_HOOK_ANSWER) {
-        answer(ex, call);
+        send_hook_response(ex, call);
         return;
     }
-    bool changed = call->verdict == FC_HOOK_CHANGED && take_request(ex, call);
+    bool changed = call->verdict == FC_HOOK_CHANGED && apply_request_head(ex, call);
     if ((call->verdict == FC_HOOK_FAILED || (call->verdict == FC_HOOK_CHANGED && !changed)) &&
         !ex->route->hooks->pass) {
-        refuse(ex, "a function of this route failed on the request");
+        fail_hook(ex, "the route's request hook failed");
         return;
     }
     if (changed && adds_dot_segment(call)) {
@@ -226,12 +228,11 @@ static void on_request_settled(fc_hook_call *call)
 void exchange_hook_request(fc_exchange *ex)
 {
     fc_http_req *req = ex->req;
-    fc_hook_call *call = make(ex, false, on_request_settled);
+    fc_hook_call *call = create_call(ex, false, on_request_hook_done);
     bool add_host = ex->route->host_mode == FC_HOST_UPSTREAM;
     if (!call || !put(&call->head, ex->head_out->data, ex->head_out_len) ||
         (add_host && !put(&call->head, "\r\n", 2))) {
-        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests wait for a function of their route",
-                       "Retry-After: 1\r\n");
+        problem_answer(ex, PROBLEM_OVERLOADED, "too many requests are waiting for a hook", "Retry-After: 1\r\n");
         return;
     }
     ex->state = EX_HOOK;
@@ -241,15 +242,15 @@ void exchange_hook_request(fc_exchange *ex)
         submit(ex);
         return;
     }
-    fc_http_send_continue(req); /* it is we who want the body now */
-    fc_http_resume(req);        /* where a verdict was waited for */
+    fc_http_send_continue(req); /* The hook needs the body before the upstream is contacted. */
+    fc_http_resume(req);        /* Reading may have been paused during authentication. */
 }
 
 bool exchange_hook_body(fc_exchange *ex, const char *p, size_t n) { return put(&ex->hook->body, p, n); }
 
 void exchange_hook_body_end(fc_exchange *ex)
 {
-    if (ex->hook->response) { /* its connection is free while the function works */
+    if (ex->hook->response) { /* Release the upstream connection while the hook runs. */
         bool clean = ex->upstream_reusable && ex->request_done && !ex->deaf && ex->pos == (ex->in ? ex->in->used : 0);
         fc_lease_release(&ex->lease, clean, ex->latency_ns, false);
         exchange_drop_input(ex);
@@ -257,10 +258,9 @@ void exchange_hook_body_end(fc_exchange *ex)
     submit(ex);
 }
 
-/* --- answers ---------------------------------------------------------------------------------------------------------
- */
+/* --- responses --- */
 
-static bool take_reply(const fc_exchange *ex, fc_hook_call *call)
+static bool is_valid_response(const fc_exchange *ex, fc_hook_call *call)
 {
     fc_http1_field fields[256];
     fc_http1_head head = {.fields = fields, .fields_max = 256};
@@ -276,14 +276,14 @@ static bool take_reply(const fc_exchange *ex, fc_hook_call *call)
            before.framing == head.framing && before.content_length == head.content_length;
 }
 
-static void on_reply_settled(fc_hook_call *call)
+static void on_response_hook_done(fc_hook_call *call)
 {
     fc_exchange *ex = call->owner;
-    let_go(ex);
-    bool changed = call->verdict == FC_HOOK_CHANGED && take_reply(ex, call);
+    detach_call(ex);
+    bool changed = call->verdict == FC_HOOK_CHANGED && is_valid_response(ex, call);
     if ((call->verdict == FC_HOOK_FAILED || (call->verdict == FC_HOOK_CHANGED && !changed)) &&
         !ex->route->hooks->pass) {
-        refuse(ex, "a function of this route failed on the answer");
+        fail_hook(ex, "the route's response hook failed");
         return;
     }
     const fc_grow *head = changed ? &call->new_head : &call->head, *body = changed ? &call->new_body : &call->body;
@@ -303,7 +303,7 @@ static void on_reply_settled(fc_hook_call *call)
     if (rc == 0 && chunked)
         rc = fc_http_send_copy(ex->req, body->len ? "\r\n0\r\n\r\n" : "0\r\n\r\n", body->len ? 7 : 5);
     if (rc < 0) {
-        ex->answered = true; /* a part of it */
+        ex->answered = true; /* Part of the response has been queued. */
         exchange_cut(ex);
         return;
     }
@@ -315,15 +315,15 @@ static void on_reply_settled(fc_hook_call *call)
 
 bool exchange_hook_reply(fc_exchange *ex, const char *head, size_t n)
 {
-    fc_hook_call *call = make(ex, true, on_reply_settled);
+    fc_hook_call *call = create_call(ex, true, on_response_hook_done);
     if (!call || !put(&call->head, head, n)) {
-        problem_answer(ex, PROBLEM_OVERLOADED, "too many answers wait for a function of their route", NULL);
+        problem_answer(ex, PROBLEM_OVERLOADED, "too many responses are waiting for a hook", NULL);
         return false;
     }
     if (ex->collecting)
         return true;
     fc_conn_pause(exchange_upstream(ex));
-    exchange_watch(ex, 0); /* it is we who take our time */
+    exchange_watch(ex, 0); /* Time in the hook does not count toward the upstream timeout. */
     submit(ex);
     return false;
 }

@@ -1,6 +1,6 @@
 #include "fc/proxy/hook.h"
 
-static void drop(fc_hook_call *call)
+static void free_call(fc_hook_call *call)
 {
     call->hooks->waiting--;
     free(call->head.p);
@@ -11,7 +11,7 @@ static void drop(fc_hook_call *call)
     free(call);
 }
 
-static void tell(fc_loop *loop, fc_job *job)
+static void notify_owners(fc_loop *loop, fc_job *job)
 {
     (void)loop;
     fc_hooks *hooks = FC_CONTAINER_OF(job, fc_hooks, job);
@@ -23,14 +23,14 @@ static void tell(fc_loop *loop, fc_job *job)
         fc_hook_call *next = call->next;
         if (call->owner)
             call->settled(call);
-        drop(call);
+        free_call(call);
         call = next;
     }
 }
 
 void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max)
 {
-    *hooks = (fc_hooks){.loop = loop, .waiting_max = waiting_max, .job = {.done = tell}};
+    *hooks = (fc_hooks){.loop = loop, .waiting_max = waiting_max, .job = {.done = notify_owners}};
     hooks->line_end = &hooks->line;
     hooks->settled_end = &hooks->settled;
 }
@@ -73,7 +73,7 @@ void fc_hook_leave(fc_hook_call *call, bool submitted)
     if (submitted)
         call->owner = NULL;
     else
-        drop(call);
+        free_call(call);
 }
 
 fc_hook_call *fc_hooks_take(fc_hooks *hooks)
@@ -86,7 +86,7 @@ fc_hook_call *fc_hooks_take(fc_hooks *hooks)
         call->next = NULL;
         if (call->owner)
             return call;
-        drop(call); /* not worth the work */
+        free_call(call); /* The call was cancelled while it was queued. */
     }
     return NULL;
 }

@@ -9,8 +9,8 @@
 typedef struct target {
     uint32_t weight;
     uint32_t active;
-    int64_t current; /* smooth round robin's account */
-    double latency;  /* peak EWMA at `at` */
+    int64_t current; /* Current weight in smooth round robin. */
+    double latency;  /* Peak EWMA in nanoseconds, as of time `at`. */
     uint64_t at;
     uint64_t id;
 } target;
@@ -20,9 +20,9 @@ struct fc_balancer {
     uint32_t n;
     uint32_t words;
     uint64_t random;
-    uint64_t active;                       /* sum over targets */
+    uint64_t active;                       /* In-flight requests across all targets. */
     uint64_t usable[FC_BALANCE_WORDS_MAX]; /* bit set of targets with a weight */
-    uint16_t *slots;                       /* HASH */
+    uint16_t *slots;                       /* Maglev table, for FC_BALANCE_HASH only. */
     target targets[];
 };
 
@@ -31,7 +31,7 @@ fc_balancer *fc_balancer_new(const fc_balance_options *options, const fc_balance
     if (n == 0 || n > FC_BALANCE_TARGETS_MAX || options->policy >= FC_BALANCE_POLICY_COUNT || options->tau_ns == 0)
         return NULL;
     if (!(options->load_factor == 0 || options->load_factor >= 1))
-        return NULL; /* below 1 there could be nobody left to pick */
+        return NULL; /* A factor below 1 could exclude every target. */
     fc_balancer *b = calloc(1, sizeof *b + n * sizeof b->targets[0]);
     if (b == NULL)
         return NULL;
@@ -71,7 +71,7 @@ void fc_balancer_free(fc_balancer *b)
 
 static bool has(const uint64_t *set, uint32_t i) { return set[i / 64] >> (i % 64) & 1; }
 
-/* The first member at or after i, or n. */
+/* Return the first member of `set` that is >= i, or `n` if there is none. */
 static uint32_t next_in(const uint64_t *set, uint32_t i, uint32_t n)
 {
     while (i < n) {
@@ -102,7 +102,7 @@ static uint32_t nth_in(const uint64_t *set, uint32_t nth)
 
 /* --- policies: `from` is never empty ---------------------------------------------------------------------------- */
 
-static uint32_t smooth(fc_balancer *b, const uint64_t *from)
+static uint32_t smooth_round_robin(fc_balancer *b, const uint64_t *from)
 {
     int64_t total = 0;
     uint32_t best = b->n;
@@ -125,18 +125,18 @@ static uint32_t least_conn(fc_balancer *b, const uint64_t *from)
     FOR_EACH_IN(from, i, b)
     {
         const target *t = &b->targets[i];
-        uint64_t mine = least != NULL ? (uint64_t)t->active * least->weight : 0;
+        uint64_t load = least != NULL ? (uint64_t)t->active * least->weight : 0;
         uint64_t best = least != NULL ? (uint64_t)least->active * t->weight : 1;
-        if (mine > best)
+        if (load > best)
             continue;
-        if (mine < best) {
+        if (load < best) {
             for (uint32_t word = 0; word <= i / 64; word++)
                 equals[word] = 0;
             least = t;
         }
         equals[i / 64] |= 1ull << (i % 64);
     }
-    return smooth(b, equals);
+    return smooth_round_robin(b, equals);
 }
 
 static double decayed(const fc_balancer *b, const target *t, uint64_t now)
@@ -149,7 +149,7 @@ static double cost(const fc_balancer *b, uint32_t i, uint64_t now)
 {
     const target *t = &b->targets[i];
     double latency = decayed(b, t, now);
-    if (t->at == 0 && t->active > 0) /* never measured, and somebody is finding out */
+    if (t->at == 0 && t->active > 0) /* Penalize the target while its first request is in flight. */
         latency = (double)b->options.failed_ns;
     return latency * (t->active + 1.0) / t->weight;
 }
@@ -170,13 +170,13 @@ static uint32_t two_choices(fc_balancer *b, const uint64_t *from, uint64_t now)
 static uint32_t rendezvous(const fc_balancer *b, const uint64_t *from, uint64_t key)
 {
     uint32_t best = b->n;
-    double most = -1;
+    double best_score = -1;
     FOR_EACH_IN(from, i, b)
     {
         const target *t = &b->targets[i];
         double score = fc_rendezvous_score(fc_rendezvous_draw(key, t->id), t->weight);
-        if (score > most) {
-            most = score;
+        if (score > best_score) {
+            best_score = score;
             best = i;
         }
     }
@@ -189,7 +189,7 @@ static uint32_t by_hash(const fc_balancer *b, uint64_t *from, uint64_t key)
         uint64_t weights = 0;
         FOR_EACH_IN(from, i, b)
         weights += b->targets[i].weight;
-        /* what each may hold once this request is added, rounded up: so somebody is always below */
+        /* The bound includes this request and is rounded up, so at least one target is always below it. */
         double per_weight = b->options.load_factor * (double)(b->active + 1) / (double)weights;
         uint64_t below[FC_BALANCE_WORDS_MAX] = {0};
         FOR_EACH_IN(from, i, b)
@@ -219,11 +219,11 @@ int fc_balancer_pick(fc_balancer *b, uint64_t now_ns, uint64_t key_hash, const u
     case FC_BALANCE_HASH:
         return (int)by_hash(b, from, key_hash);
     default:
-        return (int)smooth(b, from);
+        return (int)smooth_round_robin(b, from);
     }
 }
 
-/* --- what became of it ------------------------------------------------------------------------------------------ */
+/* --- request accounting --- */
 
 void fc_balancer_started(fc_balancer *b, uint32_t target)
 {

@@ -5,7 +5,7 @@
 #include "fc/shm/pidlock.h"
 #include "fc/shm/region.h"
 
-#define MAGIC 0x31687461656866ull /* stored last: zero means not prepared */
+#define MAGIC 0x31687461656866ull /* Written last, so zero means that the table is uninitialized. */
 
 struct fc_health_head {
     uint64_t magic;
@@ -15,8 +15,8 @@ struct fc_health_head {
     char pad[FC_CACHE_LINE - 20];
 };
 
-_Static_assert(sizeof(struct fc_health_head) == FC_CACHE_LINE, "one line");
-_Static_assert(sizeof(fc_health_cell) == 2 * FC_CACHE_LINE, "what picking asks is the first line");
+_Static_assert(sizeof(struct fc_health_head) == FC_CACHE_LINE, "the table header must be one cache line");
+_Static_assert(sizeof(fc_health_cell) == 2 * FC_CACHE_LINE, "a health cell must be two cache lines");
 
 /* --- the table ---------------------------------------------------------------------------------------------------- */
 
@@ -53,13 +53,13 @@ int fc_health_open(fc_health_table *t, void *base, uint64_t size, uint32_t cells
 
 static uint64_t load(const uint64_t *word) { return __atomic_load_n(word, __ATOMIC_RELAXED); }
 
-static bool swap(uint64_t *word, uint64_t *was, uint64_t becomes)
+static bool compare_and_swap(uint64_t *word, uint64_t *expected, uint64_t desired)
 {
-    return __atomic_compare_exchange_n(word, was, becomes, false, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED);
+    return __atomic_compare_exchange_n(word, expected, desired, false, __ATOMIC_ACQ_REL, __ATOMIC_RELAXED);
 }
 
-/* Under the lock, so two claims of one key cannot both find it absent. The key goes first and comes last: who dies in
- * between leaves a free cell, which the next to take it empties again. */
+/* Find or allocate the cell for `key`. The caller holds the lock, which prevents duplicates. The key is cleared first
+ * and written last, so a crash in between leaves a free cell. */
 static fc_health_cell *find_or_take(const fc_health_table *t, uint64_t key, uint64_t now)
 {
     fc_health_cell *free = NULL;
@@ -121,123 +121,124 @@ uint32_t fc_health_share(const fc_health_settings *s, const fc_health_cell *cell
                          fc_breaker_used(&s->target_breaker) ? fc_breaker_closed_since_ms(load(&cell->breaker)) : 0};
     for (unsigned i = 0; i < FC_ARRAY_LEN(others); i++)
         since = others[i] > since ? others[i] : since;
-    uint64_t passed = now > since ? now - since : 0;
-    if (since == 0 || passed >= s->slow_start_ms)
+    uint64_t elapsed = now > since ? now - since : 0;
+    if (since == 0 || elapsed >= s->slow_start_ms)
         return 65536;
-    uint64_t share = passed * 65536 / s->slow_start_ms;
+    uint64_t share = elapsed * 65536 / s->slow_start_ms;
     return share < 6554 ? 6554 : (uint32_t)share;
 }
 
 fc_breaker_pass fc_health_ask(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now)
 {
-    uint64_t was = load(&cell->breaker), becomes;
-    fc_breaker_pass pass;
+    uint64_t expected = load(&cell->breaker), desired;
+    fc_breaker_pass decision;
     do {
-        becomes = was;
-        pass = fc_breaker_ask(s, &becomes, now);
-    } while (becomes != was && !swap(&cell->breaker, &was, becomes));
-    return pass;
+        desired = expected;
+        decision = fc_breaker_ask(s, &desired, now);
+    } while (desired != expected && !compare_and_swap(&cell->breaker, &expected, desired));
+    return decision;
 }
 
 static void count_in_window(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now, bool failed)
 {
-    uint64_t *bucket = &cell->window[fc_window_bucket(s->window_ms, now)], was = load(bucket);
-    while (!swap(bucket, &was, fc_window_add(was, s->window_ms, now, failed)))
+    uint64_t *bucket = &cell->window[fc_window_bucket(s->window_ms, now)], expected = load(bucket);
+    while (!compare_and_swap(bucket, &expected, fc_window_add(expected, s->window_ms, now, failed)))
         ;
 }
 
 void fc_health_told(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now, bool trial, fc_outcome outcome,
                     bool *opened)
 {
-    uint64_t was = load(&cell->breaker), becomes;
+    uint64_t expected = load(&cell->breaker), desired;
     if (s->percent && outcome != FC_OUTCOME_NONE)
         count_in_window(s, cell, now, outcome == FC_OUTCOME_FAILURE);
     do {
-        becomes = fc_breaker_told(s, was, now, trial, outcome);
+        desired = fc_breaker_told(s, expected, now, trial, outcome);
         if (s->percent && outcome == FC_OUTCOME_FAILURE &&
-            fc_window_trips(s, fc_window_total(cell->window, s->window_ms, now, fc_breaker_closed_since_ms(was))))
-            becomes = fc_breaker_trip(s, becomes, now);
-    } while (becomes != was && !swap(&cell->breaker, &was, becomes));
-    *opened = becomes != was && fc_breaker_state_at(becomes, now) == FC_BREAKER_OPEN;
+            fc_window_trips(s, fc_window_total(cell->window, s->window_ms, now, fc_breaker_closed_since_ms(expected))))
+            desired = fc_breaker_trip(s, desired, now);
+    } while (desired != expected && !compare_and_swap(&cell->breaker, &expected, desired));
+    *opened = desired != expected && fc_breaker_state_at(desired, now) == FC_BREAKER_OPEN;
 }
 
 bool fc_health_count(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now, bool failed)
 {
-    uint64_t was = load(&cell->eject), becomes;
+    uint64_t expected = load(&cell->eject), desired;
     if (s->percent)
         __atomic_fetch_add(&cell->counts, fc_outlier_count(failed), __ATOMIC_RELAXED);
     do {
-        becomes = fc_outlier_told(was, now, failed);
-    } while (becomes != was && !swap(&cell->eject, &was, becomes));
-    return fc_outlier_deserves(s, becomes, now);
+        desired = fc_outlier_told(expected, now, failed);
+    } while (desired != expected && !compare_and_swap(&cell->eject, &expected, desired));
+    return fc_outlier_deserves(s, desired, now);
 }
 
 bool fc_health_eject(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now, uint64_t *before)
 {
-    uint64_t becomes;
+    uint64_t desired;
     *before = load(&cell->eject);
     do {
-        becomes = fc_outlier_eject(s, *before, now);
-        if (becomes == *before)
+        desired = fc_outlier_eject(s, *before, now);
+        if (desired == *before)
             return false;
-    } while (!swap(&cell->eject, before, becomes));
+    } while (!compare_and_swap(&cell->eject, before, desired));
     return true;
 }
 
 void fc_health_uneject(fc_health_cell *cell, uint64_t now, uint64_t before)
 {
-    uint64_t was = load(&cell->eject);
-    if (fc_outlier_ejected(was, now))
-        swap(&cell->eject, &was, before);
+    uint64_t expected = load(&cell->eject);
+    if (fc_outlier_ejected(expected, now))
+        compare_and_swap(&cell->eject, &expected, before);
 }
 
 fc_probe_state fc_health_probed(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now, bool passed)
 {
-    uint64_t was = load(&cell->probe), becomes;
+    uint64_t expected = load(&cell->probe), desired;
     do {
-        becomes = fc_probe_told(s, was, now, passed);
-    } while (becomes != was && !swap(&cell->probe, &was, becomes));
-    return fc_probe_state_of(becomes);
+        desired = fc_probe_told(s, expected, now, passed);
+    } while (desired != expected && !compare_and_swap(&cell->probe, &expected, desired));
+    return fc_probe_state_of(desired);
 }
 
 /* --- an upstream -------------------------------------------------------------------------------------------------- */
 
 bool fc_health_lead(fc_health_cell *cell, uint32_t pid, uint64_t now)
 {
-    uint64_t was = load(&cell->lead);
-    uint32_t holder = fc_lead_pid(was);
+    uint64_t expected = load(&cell->lead);
+    uint32_t holder = fc_lead_pid(expected);
     bool dead = holder && holder != pid && !fc_pid_alive(holder);
-    uint64_t becomes = fc_lead_take(was, pid, now, FC_HEALTH_LEAD_MS, dead);
-    return becomes && swap(&cell->lead, &was, becomes);
+    uint64_t desired = fc_lead_take(expected, pid, now, FC_HEALTH_LEAD_MS, dead);
+    return desired && compare_and_swap(&cell->lead, &expected, desired);
 }
 
 void fc_health_resign(fc_health_cell *cell, uint32_t pid)
 {
-    uint64_t was = load(&cell->lead);
-    if (fc_lead_pid(was) == pid)
-        swap(&cell->lead, &was, 0);
+    uint64_t expected = load(&cell->lead);
+    if (fc_lead_pid(expected) == pid)
+        compare_and_swap(&cell->lead, &expected, 0);
 }
 
 bool fc_health_due(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now)
 {
-    uint64_t was = load(&cell->due);
-    return s->percent && now >= was && swap(&cell->due, &was, now + s->interval_ms) && was != 0;
+    uint64_t expected = load(&cell->due);
+    return s->percent && now >= expected && compare_and_swap(&cell->due, &expected, now + s->interval_ms) &&
+           expected != 0;
 }
 
 void fc_health_earn(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now)
 {
-    uint64_t was = load(&cell->budget);
-    while (!swap(&cell->budget, &was, fc_retry_earn(b, was, now)))
+    uint64_t expected = load(&cell->budget);
+    while (!compare_and_swap(&cell->budget, &expected, fc_retry_earn(b, expected, now)))
         ;
 }
 
 bool fc_health_spend(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now)
 {
-    uint64_t was = load(&cell->budget), becomes;
-    bool may;
+    uint64_t expected = load(&cell->budget), desired;
+    bool allowed;
     do {
-        becomes = was;
-        may = fc_retry_spend(b, &becomes, now);
-    } while (!swap(&cell->budget, &was, becomes));
-    return may;
+        desired = expected;
+        allowed = fc_retry_spend(b, &desired, now);
+    } while (!compare_and_swap(&cell->budget, &expected, desired));
+    return allowed;
 }

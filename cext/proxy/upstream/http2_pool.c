@@ -1,4 +1,5 @@
-/* HTTP/2 towards endpoints: a session that all requests of this worker share, and another where the first is full. */
+/* Upstream HTTP/2 sessions. A worker's requests share one session per endpoint, and more are opened when it reaches its
+ * stream limit. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,71 +14,71 @@ typedef struct fc_trunk {
     fc_conn conn;
     fc_h2 *h2;
     fc_endpoint *endpoint;
-    struct fc_trunk *next, **link; /* of the endpoint */
+    struct fc_trunk *next, **link; /* Links in the endpoint's session list. */
     uint32_t idle_timeout_ms;
-    bool begun; /* the connection stands, and TLS */
+    bool connected; /* The TCP and TLS handshakes are complete. */
     bool retired;
 } fc_trunk;
 
-static fc_trunk *of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_trunk, conn); }
+static fc_trunk *session_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_trunk, conn); }
 static fc_trunk *owner(fc_h2 *h2) { return fc_h2_owner(h2); }
 
-static void let_go(fc_trunk *t)
+static void unlink_session(fc_trunk *session)
 {
-    if (!t->link)
+    if (!session->link)
         return;
-    *t->link = t->next;
-    if (t->next)
-        t->next->link = t->link;
-    t->link = NULL;
+    *session->link = session->next;
+    if (session->next)
+        session->next->link = session->link;
+    session->link = NULL;
 }
 
-static void end(fc_trunk *t)
+static void close_session(fc_trunk *session)
 {
-    if (t->conn.dead)
+    if (session->conn.dead)
         return;
-    let_go(t);
-    fc_h2_free(t->h2);
-    fc_conn_close(&t->conn);
+    unlink_session(session);
+    fc_h2_free(session->h2);
+    fc_conn_close(&session->conn);
 }
 
-/* --- the session's --------------------------------------------------------------------------------------------------
- */
+/* --- session callbacks --- */
 
-/* Without streams it stays for a while, unless there will be none any more. */
+/* Update the idle timeout. A session without streams closes immediately if it is retired or shutting down. */
 static void on_changed(fc_h2 *h2)
 {
-    fc_trunk *t = owner(h2);
+    fc_trunk *session = owner(h2);
     if (!fc_h2_is_connected(h2))
-        return; /* the deadline is that of connecting */
-    uint64_t now = fc_loop_now_ms(t->conn.loop);
+        return; /* The connect timeout still applies. */
+    uint64_t now = fc_loop_now_ms(session->conn.loop);
     if (fc_h2_streams(h2))
-        fc_conn_deadline(&t->conn, 0);
+        fc_conn_deadline(&session->conn, 0);
     else
-        fc_conn_deadline(&t->conn, t->retired || fc_h2_leaving(h2) ? now : now + t->idle_timeout_ms);
+        fc_conn_deadline(&session->conn, session->retired || fc_h2_leaving(h2) ? now : now + session->idle_timeout_ms);
 }
 
 static void on_flush(fc_h2 *h2)
 {
-    fc_trunk *t = owner(h2);
-    if (fc_conn_flush(&t->conn) < 0) { /* not from inside a stream's call: reading finds it at the end of the batch */
-        t->conn.readable = true;
-        fc_conn_again(&t->conn);
+    fc_trunk *session = owner(h2);
+    /* A stream may be the caller, so let the read at the end of the batch handle the error. */
+    if (fc_conn_flush(&session->conn) < 0) {
+        session->conn.readable = true;
+        fc_conn_again(&session->conn);
     }
 }
 
-static void give_up(fc_trunk *t, int error, const char *why)
+static void fail_session(fc_trunk *session, int error, const char *why)
 {
-    if (!fc_h2_is_connected(t->h2))
-        fc_h2_give_up(t->h2, error, why);
-    end(t);
+    if (!fc_h2_is_connected(session->h2))
+        fc_h2_give_up(session->h2, error, why);
+    close_session(session);
 }
 
 static void on_failed(fc_h2 *h2, const char *why)
 {
-    fc_trunk *t = owner(h2);
-    fc_conn_flush(&t->conn);
-    give_up(t, -EPROTO, why);
+    fc_trunk *session = owner(h2);
+    fc_conn_flush(&session->conn);
+    fail_session(session, -EPROTO, why);
 }
 
 static const fc_h2_ops session_ops = {
@@ -86,135 +87,133 @@ static const fc_h2_ops session_ops = {
     .failed = on_failed,
 };
 
-/* --- the connection's -----------------------------------------------------------------------------------------------
- */
+/* --- connection callbacks --- */
 
 static void on_read(fc_conn *conn)
 {
-    fc_trunk *t = of(conn);
-    if (!t->begun)
-        return; /* reported together with a failed connect; EPOLLOUT decides */
-    int rc = fc_h2_read(t->h2);
+    fc_trunk *session = session_of(conn);
+    if (!session->connected)
+        return; /* A failed connect also reports readability. The EPOLLOUT handler deals with it. */
+    int rc = fc_h2_read(session->h2);
     if (rc < 0)
-        give_up(t, rc, "the target closed the connection instead of speaking HTTP/2");
+        fail_session(session, rc, "the target closed the connection during the HTTP/2 handshake");
 }
 
-static void on_room(fc_conn *conn) { fc_h2_write(of(conn)->h2); }
+static void on_writable(fc_conn *conn) { fc_h2_write(session_of(conn)->h2); }
 
 static void on_connected(fc_conn *conn)
 {
-    fc_trunk *t = of(conn);
-    fc_slice agreed = conn->transport ? conn->transport->ops->protocol(conn) : (fc_slice){"h2", 2};
-    if (agreed.n != 2 || memcmp(agreed.p, "h2", 2) != 0) {
-        give_up(t, -EPROTO, "the target did not agree to HTTP/2 (ALPN)");
+    fc_trunk *session = session_of(conn);
+    fc_slice protocol = conn->transport ? conn->transport->ops->protocol(conn) : (fc_slice){"h2", 2};
+    if (protocol.n != 2 || memcmp(protocol.p, "h2", 2) != 0) {
+        fail_session(session, -EPROTO, "the target did not negotiate HTTP/2 (ALPN)");
         return;
     }
-    t->begun = true;
-    fc_h2_begin(t->h2);
+    session->connected = true;
+    fc_h2_begin(session->h2);
 }
 
-static void on_timeout(fc_conn *conn) { give_up(of(conn), -ETIMEDOUT, NULL); }
+static void on_timeout(fc_conn *conn) { fail_session(session_of(conn), -ETIMEDOUT, NULL); }
 
 static void on_broken(fc_conn *conn, int err)
 {
     conn->readable = true; /* Responses and a GOAWAY may have arrived before the reset. */
     on_read(conn);
-    give_up(of(conn), err, fc_conn_trouble(conn));
+    fail_session(session_of(conn), err, fc_conn_trouble(conn));
 }
 
 static void on_closed(fc_conn *conn)
 {
-    fc_trunk *t = of(conn);
-    fc_endpoint_unref(t->endpoint);
-    free(t);
+    fc_trunk *session = session_of(conn);
+    fc_endpoint_unref(session->endpoint);
+    free(session);
 }
 
 static const fc_conn_ops conn_ops = {
     .read = on_read,
-    .drain = on_room,
-    .sent = on_room,
+    .drain = on_writable,
+    .sent = on_writable,
     .connected = on_connected,
     .timeout = on_timeout,
     .broken = on_broken,
     .closed = on_closed,
 };
 
-/* --- a stream -------------------------------------------------------------------------------------------------------
- */
+/* --- opening streams --- */
 
-static int connect_trunk(fc_endpoint *e, fc_trunk **made)
+static int connect_session(fc_endpoint *e, fc_trunk **out)
 {
     const fc_upstream_settings *s = &e->upstream->settings;
     if (!fc_fd_available(e->upstream->loop, FC_FD_UPSTREAM))
         return -EMFILE;
-    fc_trunk *t = calloc(1, sizeof *t);
-    if (!t)
+    fc_trunk *session = calloc(1, sizeof *session);
+    if (!session)
         return -ENOMEM;
-    int rc =
-        fc_conn_connect(&t->conn, e->upstream->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len, &conn_ops);
+    int rc = fc_conn_connect(&session->conn, e->upstream->loop, (struct sockaddr *)&e->spec.addr, e->spec.addr_len,
+                             &conn_ops);
     if (rc < 0) {
-        free(t);
+        free(session);
         return rc;
     }
-    t->conn.out_high = s->out_high;
-    t->conn.out_low = s->out_low;
-    t->idle_timeout_ms = s->idle_timeout_ms;
-    t->endpoint = e;
+    session->conn.out_high = s->out_high;
+    session->conn.out_low = s->out_low;
+    session->idle_timeout_ms = s->idle_timeout_ms;
+    session->endpoint = e;
     e->refs++;
     e->connects++;
-    t->h2 = fc_h2_new(&t->conn, false, s->securer != NULL, &s->streams, &session_ops, t);
-    if (!t->h2 || (s->securer && (rc = fc_endpoint_secure(e, &t->conn)) < 0)) {
-        if (t->h2)
-            fc_h2_free(t->h2);
-        fc_conn_close(&t->conn);
-        return t->h2 ? rc : -ENOMEM;
+    session->h2 = fc_h2_new(&session->conn, false, s->securer != NULL, &s->streams, &session_ops, session);
+    if (!session->h2 || (s->securer && (rc = fc_endpoint_secure(e, &session->conn)) < 0)) {
+        if (session->h2)
+            fc_h2_free(session->h2);
+        fc_conn_close(&session->conn);
+        return session->h2 ? rc : -ENOMEM;
     }
-    fc_conn_deadline(&t->conn, fc_loop_now_ms(t->conn.loop) + s->connect_timeout_ms);
-    t->next = e->trunks;
-    if (t->next)
-        t->next->link = &t->next;
-    t->link = &e->trunks;
-    e->trunks = t;
-    *made = t;
+    fc_conn_deadline(&session->conn, fc_loop_now_ms(session->conn.loop) + s->connect_timeout_ms);
+    session->next = e->trunks;
+    if (session->next)
+        session->next->link = &session->next;
+    session->link = &e->trunks;
+    e->trunks = session;
+    *out = session;
     return 0;
 }
 
 bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease)
 {
-    bool alone = lease->may_have_trailers || lease->header_list_size > SHARED_HEADER_LIST_MAX;
-    for (const fc_trunk *t = e->trunks; t && !alone; t = t->next)
-        alone = lease->header_list_size > fc_h2_header_list_max(t->h2);
-    return alone;
+    bool exclusive = lease->may_have_trailers || lease->header_list_size > SHARED_HEADER_LIST_MAX;
+    for (const fc_trunk *session = e->trunks; session && !exclusive; session = session->next)
+        exclusive = lease->header_list_size > fc_h2_header_list_max(session->h2);
+    return exclusive;
 }
 
 int fc_trunk_open(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops)
 {
-    bool alone = fc_lease_needs_own_connection(e, lease);
-    fc_trunk *t = e->trunks;
-    while (t && (!fc_h2_has_room(t->h2) || (alone && fc_h2_streams(t->h2))))
-        t = t->next;
-    int rc = t ? 0 : connect_trunk(e, &t);
+    bool exclusive = fc_lease_needs_own_connection(e, lease);
+    fc_trunk *session = e->trunks;
+    while (session && (!fc_h2_has_room(session->h2) || (exclusive && fc_h2_streams(session->h2))))
+        session = session->next;
+    int rc = session ? 0 : connect_session(e, &session);
     if (rc < 0)
         return rc;
-    fc_h2_stream *stream = fc_h2_open(t->h2);
+    fc_h2_stream *stream = fc_h2_open(session->h2);
     if (!stream)
         return -ENOMEM;
-    if (alone)
-        fc_h2_reserve(t->h2);
-    c->established = fc_h2_is_connected(t->h2);
-    fc_conn_open_over(&c->conn, t->conn.loop, fc_h2_transport(stream, &c->conn), !c->established, ops);
+    if (exclusive)
+        fc_h2_reserve(session->h2);
+    c->established = fc_h2_is_connected(session->h2);
+    fc_conn_open_over(&c->conn, session->conn.loop, fc_h2_transport(stream, &c->conn), !c->established, ops);
     if (c->established)
-        fc_conn_deadline(&t->conn, 0);
+        fc_conn_deadline(&session->conn, 0);
     return 0;
 }
 
 void fc_trunks_retire(fc_endpoint *e)
 {
     while (e->trunks) {
-        fc_trunk *t = e->trunks;
-        let_go(t);
-        t->retired = true;
-        if (!fc_h2_streams(t->h2))
-            end(t);
+        fc_trunk *session = e->trunks;
+        unlink_session(session);
+        session->retired = true;
+        if (!fc_h2_streams(session->h2))
+            close_session(session);
     }
 }

@@ -1,25 +1,23 @@
-/* upstream_internal.h - what upstream.c, trunk.c, choose.c and upstream_health.c share. */
+/* Internal interfaces of upstream connection pooling, endpoint selection and health tracking. */
 #ifndef FC_PROXY_UPSTREAM_INTERNAL_H
 #define FC_PROXY_UPSTREAM_INTERNAL_H
 
 #include "fc/proxy/upstream.h"
 
-/* --- upstream.c ----------------------------------------------------------------------------------------------------
- */
+/* --- pool.c --- */
 
 void fc_endpoint_unref(fc_endpoint *e);
-/* Put TLS under a connection to this endpoint. REQUIRES: its upstream has a securer. */
+/* Start TLS on a connection to the endpoint. REQUIRES: the upstream is configured for TLS. */
 int fc_endpoint_secure(fc_endpoint *e, fc_conn *c);
 
-/* --- trunk.c: sessions of HTTP/2 ------------------------------------------------------------------------------------
- */
+/* --- http2_pool.c --- */
 
-/* Make c a stream of a session with the endpoint; a new one where none has room. c->established: it can be used at
- * once. 0 or -errno. */
+/* Open `c` as an HTTP/2 stream to the endpoint, creating a session if all are full. Sets c->established if the stream
+ * is usable immediately. Returns 0 or -errno. */
 int fc_trunk_open(fc_endpoint *e, const fc_lease *lease, fc_upconn *c, const fc_conn_ops *ops);
 /* Return whether the request could cause a connection error, which would end the requests of other clients too. */
 bool fc_lease_needs_own_connection(const fc_endpoint *e, const fc_lease *lease);
-/* The endpoint is gone: sessions end with their last stream. */
+/* Close each session of a removed endpoint once its last stream ends. */
 void fc_trunks_retire(fc_endpoint *e);
 
 /* --- ping.c --------------------------------------------------------------------------------------------------------
@@ -28,36 +26,35 @@ void fc_trunks_retire(fc_endpoint *e);
 /* End the endpoint's ping, if it has one, without counting a failure. */
 void fc_ping_stop(fc_endpoint *e);
 
-/* --- choose.c ------------------------------------------------------------------------------------------------------
- */
+/* --- endpoint_selection.c --- */
 
 typedef enum fc_choice {
     FC_CHOICE_NONE,   /* every endpoint has been tried, or there is none */
-    FC_CHOICE_SICK,   /* those that are left are known to be ill */
-    FC_CHOICE_BROKEN, /* the breakers of those that are left are open */
-    FC_CHOICE_WAIT,   /* no connection to them is free */
+    FC_CHOICE_SICK,   /* The remaining endpoints are unhealthy. */
+    FC_CHOICE_BROKEN, /* The remaining endpoints have open breakers. */
+    FC_CHOICE_WAIT,   /* All candidates are at their connection limit. */
     FC_CHOICE_SOME,
 } fc_choice;
 
-/* The endpoints to choose from, as a bit set of FC_BALANCE_WORDS(endpoints) words. */
+/* Compute the candidate endpoints for a lease. On FC_CHOICE_SOME, `from` receives them as a bitset. */
 fc_choice fc_upstream_candidates(fc_upstream *u, const fc_lease *lease, uint64_t from[FC_BALANCE_WORDS_MAX]);
 
-/* --- upstream_health.c ---------------------------------------------------------------------------------------------
- */
+/* --- passive_health.c --- */
 
-/* May the request go to this upstream, or endpoint, by its breaker? A trial is noted in the lease. */
+/* Return whether the upstream's or the endpoint's breaker admits the request. A half-open permit is recorded in
+ * lease->trials. */
 bool fc_lease_ask_upstream(fc_lease *lease);
 bool fc_lease_ask_endpoint(fc_lease *lease, fc_endpoint *e);
-/* Would the upstream's breaker hold a request back now? */
+/* Return whether the upstream's breaker would reject a request now. */
 bool fc_upstream_stops(const fc_upstream *u);
-/* The try at e ended and fc_lease_told was not called: a trial is given back. */
+/* Release the half-open permit of an attempt that ended without an outcome. */
 void fc_lease_forget_endpoint(fc_lease *lease, fc_endpoint *e);
 void fc_lease_forget_upstream(fc_lease *lease);
-/* As fc_lease_told, for an endpoint that no connection was made to. */
+/* Record an attempt's outcome for endpoint `e`. The lease does not need a connection. */
 void fc_lease_told_of(fc_lease *lease, fc_endpoint *e, fc_outcome outcome);
 /* Count a failure that no lease is waiting for. It opens a half-open breaker again. */
 void fc_endpoint_report_failure(fc_endpoint *e);
-/* The cell of an endpoint that is new, or whose name has changed. */
+/* Assign a health cell to a new or renamed endpoint. */
 void fc_endpoint_claim(fc_endpoint *e);
 
 #endif

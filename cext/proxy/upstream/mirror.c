@@ -1,32 +1,31 @@
-/* A copy of a request for another upstream, whose answer nobody waits for: how a new version behaves under real
- * traffic.
+/* Request mirroring: sends a copy of a request to another upstream and discards the response.
  *
- * The copy shares the bytes of head and body by reference and has a connection and deadlines of its own. It never slows
- * its exchange: one that cannot be sent as fast as the client sends is dropped, and so is one whose exchange ends
- * before its request is whole. It outlives the exchange otherwise, and holds the route table for that. */
+ * A mirrored request shares the head and body buffers by reference, but has its own connection and timeouts. It never
+ * slows down the original exchange: it is dropped if it cannot keep up with the client, or if the exchange ends before
+ * the request is complete. Otherwise it may outlive the exchange, so it holds a reference to the route table. */
 #include <errno.h>
 #include <stdlib.h>
 
 #include "proxy/exchange.h"
 
-#define ANSWER_FIELDS_MAX 256
+#define RESPONSE_FIELDS_MAX 256
 #define READS_PER_TURN 4
 
 typedef struct exchange_mirror {
     fc_lease lease;
     fc_proxy *proxy;
     struct exchange_mirror *next, **link;
-    fc_exchange *ex;       /* NULL: it is over */
-    fc_route_table *table; /* held */
-    const fc_route *route; /* of the copy */
-    fc_buf *head;          /* the exchange's */
+    fc_exchange *ex;       /* NULL once the original exchange has ended. */
+    fc_route_table *table; /* Owned reference. */
+    const fc_route *route; /* The mirror's route. */
+    fc_buf *head;          /* The request head, shared with the original exchange. */
     uint32_t head_len;
-    bool needs_host; /* the head ends with the Host of the target that is leased */
-    bool chunked, ready, whole, begun;
+    bool needs_host; /* The leased endpoint's Host header must be appended to the head. */
+    bool chunked, ready, request_done, response_started;
     uint8_t method;
-    fc_buf *framing; /* heads of chunks */
-    fc_outq pending; /* body bytes before there is a connection */
-    fc_buf *in;      /* of the answer: what is not understood yet */
+    fc_buf *framing; /* Buffer for chunk headers. */
+    fc_outq pending; /* Body bytes queued until the connection is ready. */
+    fc_buf *in;      /* Unparsed response bytes. */
     uint32_t last_len;
     uint8_t framing_in;
     bool reusable;
@@ -35,16 +34,16 @@ typedef struct exchange_mirror {
     uint64_t leased_ns, first_byte_ns;
 } mirror;
 
-static mirror *of(fc_lease *lease) { return FC_CONTAINER_OF(lease, mirror, lease); }
+static mirror *mirror_of(fc_lease *lease) { return FC_CONTAINER_OF(lease, mirror, lease); }
 
-static void watch(mirror *m, uint32_t in_ms)
+static void set_timeout(mirror *m, uint32_t in_ms)
 {
     fc_conn *c = &m->lease.conn->conn;
     fc_conn_deadline(c, in_ms ? fc_loop_now_ms(c->loop) + in_ms : 0);
 }
 
-/* The connection has been given back. */
-static void end(mirror *m)
+/* Unlink and free the mirror. REQUIRES: its lease has been released. */
+static void free_mirror(mirror *m)
 {
     if (m->ex)
         m->ex->mirror = NULL;
@@ -66,7 +65,7 @@ static void drop(mirror *m)
 {
     count(m->proxy, FC_CELL_MIRRORS_DROPPED, 1);
     fc_lease_cancel(&m->lease);
-    end(m);
+    free_mirror(m);
 }
 
 static void fail(mirror *m)
@@ -74,17 +73,17 @@ static void fail(mirror *m)
     count(m->proxy, FC_CELL_MIRRORS_FAILED, 1);
     if (m->lease.conn) {
         /* The target is not at fault if it gave up on a stalled upload or rejected the request. */
-        bool at_fault = m->whole && !fc_h2_rejected(&m->lease.conn->conn);
+        bool at_fault = m->request_done && !fc_h2_rejected(&m->lease.conn->conn);
         if (at_fault)
             fc_lease_told(&m->lease, FC_OUTCOME_FAILURE);
         fc_lease_release(&m->lease, false, 0, at_fault);
     }
-    end(m);
+    free_mirror(m);
 }
 
 static void fail_closed(mirror *m)
 {
-    if (m->whole)
+    if (m->request_done)
         fc_lease_report_close(&m->lease);
     fail(m);
 }
@@ -108,14 +107,14 @@ static int put_copy(mirror *m, const char *p, size_t n)
     return fc_outq_push(queue(m), m->framing, at, n);
 }
 
-/* Send what is queued. False: it is over. */
+/* Flush the queued request bytes. Returns false if the mirror has been freed. */
 static bool flush(mirror *m)
 {
     if (m->ready && fc_conn_flush(&m->lease.conn->conn) < 0) {
         fail_closed(m);
         return false;
     }
-    if (queue(m)->bytes >= m->route->upstream->settings.out_high && !m->whole) {
+    if (queue(m)->bytes >= m->route->upstream->settings.out_high && !m->request_done) {
         drop(m);
         return false;
     }
@@ -133,7 +132,7 @@ static int put_host(mirror *m)
 
 static void on_ready(fc_lease *lease)
 {
-    mirror *m = of(lease);
+    mirror *m = mirror_of(lease);
     fc_conn *c = &lease->conn->conn;
     m->ready = true;
     m->leased_ns = c->loop->now_ns;
@@ -146,18 +145,18 @@ static void on_ready(fc_lease *lease)
         drop(m);
         return;
     }
-    if (!m->whole)
+    if (!m->request_done)
         fc_lease_suspend(lease);
-    watch(m, m->whole ? m->route->first_byte_ms : 0);
+    set_timeout(m, m->request_done ? m->route->first_byte_ms : 0);
     flush(m);
 }
 
 static void on_failed(fc_lease *lease, fc_lease_failure why)
 {
     if (why == FC_LEASE_BUSY)
-        drop(of(lease));
+        drop(mirror_of(lease));
     else
-        fail(of(lease));
+        fail(mirror_of(lease));
 }
 
 void exchange_mirror_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
@@ -178,18 +177,18 @@ void exchange_mirror_body(fc_exchange *ex, fc_buf *buf, const char *p, size_t n)
 void exchange_mirror_body_end(fc_exchange *ex)
 {
     mirror *m = ex->mirror;
-    if (m->whole)
+    if (m->request_done)
         return;
-    m->whole = true;
+    m->request_done = true;
     if (m->chunked && fc_outq_push(queue(m), NULL, "0\r\n\r\n", 5) < 0) {
         drop(m);
         return;
     }
     if (!flush(m) || !m->ready)
         return;
-    watch(m, m->route->first_byte_ms);
+    set_timeout(m, m->route->first_byte_ms);
     fc_lease_resume(&m->lease);
-    if (!m->begun)
+    if (!m->response_started)
         m->leased_ns = m->lease.started_ns;
 }
 
@@ -198,23 +197,22 @@ void exchange_mirror_leave(fc_exchange *ex)
     mirror *m = ex->mirror;
     ex->mirror = NULL;
     m->ex = NULL;
-    if (!m->whole)
+    if (!m->request_done)
         drop(m);
 }
 
-/* --- the answer, which is read to its end so that its connection can be used again
- * ---------------------------------------- */
+/* --- draining the response, so that the connection can be reused --- */
 
 static void complete(mirror *m, bool clean)
 {
     count(m->proxy, FC_CELL_MIRRORS_ANSWERED, 1);
-    fc_lease_release(&m->lease, clean && m->reusable && m->whole, m->whole ? m->first_byte_ns - m->leased_ns : 0,
-                     false);
-    end(m);
+    fc_lease_release(&m->lease, clean && m->reusable && m->request_done,
+                     m->request_done ? m->first_byte_ns - m->leased_ns : 0, false);
+    free_mirror(m);
 }
 
-/* Bytes of the body. False: it is over. */
-static bool skip(mirror *m, const char *p, size_t n)
+/* Discard response body bytes. Returns false if the mirror has been freed. */
+static bool discard_body(mirror *m, const char *p, size_t n)
 {
     size_t used;
     fc_slice data;
@@ -235,7 +233,8 @@ static bool skip(mirror *m, const char *p, size_t n)
                 return false;
             }
             if (got == FC_CHUNK_LAST) {
-                complete(m, n == 2 && p[0] == '\r' && p[1] == '\n'); /* with trailers it is not used again */
+                /* Do not reuse the connection if trailers follow. */
+                complete(m, n == 2 && p[0] == '\r' && p[1] == '\n');
                 return false;
             }
         }
@@ -248,10 +247,10 @@ static bool skip(mirror *m, const char *p, size_t n)
     }
 }
 
-static bool take_head(mirror *m)
+static bool parse_head(mirror *m)
 {
-    fc_http1_field fields[ANSWER_FIELDS_MAX];
-    fc_http1_head head = {.fields = fields, .fields_max = ANSWER_FIELDS_MAX};
+    fc_http1_field fields[RESPONSE_FIELDS_MAX];
+    fc_http1_head head = {.fields = fields, .fields_max = RESPONSE_FIELDS_MAX};
     int rc = fc_http1_parse_response(m->in->data, m->in->used, m->last_len, &m->proxy->settings.http.parse,
                                      (fc_http_method)m->method, &head);
     if (rc == FC_HTTP1_PARTIAL) {
@@ -271,24 +270,24 @@ static bool take_head(mirror *m)
     if (head.status < 200) {
         memmove(m->in->data, m->in->data + rc, rest);
         m->in->used = (uint32_t)rest;
-        return rest == 0 || take_head(m);
+        return rest == 0 || parse_head(m);
     }
-    if (m->whole)
+    if (m->request_done)
         fc_lease_told_status(&m->lease, head.status);
     m->first_byte_ns = m->lease.conn->conn.loop->now_ns;
-    m->begun = true;
+    m->response_started = true;
     m->framing_in = head.framing;
     m->reusable = head.keep_alive && head.framing != FC_BODY_CLOSE;
     m->left = head.content_length;
     if (head.framing == FC_BODY_CHUNKED)
         fc_chunked_init(&m->chunks, m->proxy->settings.http.chunk_ext_max);
     m->in->used = 0;
-    return rest || head.framing == FC_BODY_NONE ? skip(m, m->in->data + rc, rest) : true;
+    return rest || head.framing == FC_BODY_NONE ? discard_body(m, m->in->data + rc, rest) : true;
 }
 
 static void on_read(fc_lease *lease)
 {
-    mirror *m = of(lease);
+    mirror *m = mirror_of(lease);
     fc_conn *c = &lease->conn->conn;
     for (int i = 0; c->readable; i++) {
         if (i == READS_PER_TURN) {
@@ -302,7 +301,7 @@ static void on_read(fc_lease *lease)
         ssize_t n = fc_conn_recv(c, m->in->data + m->in->used, fc_buf_room(m->in));
         if (n == -EAGAIN)
             break;
-        if (n == 0 && m->begun && m->framing_in == FC_BODY_CLOSE) {
+        if (n == 0 && m->response_started && m->framing_in == FC_BODY_CLOSE) {
             complete(m, false);
             return;
         }
@@ -310,56 +309,56 @@ static void on_read(fc_lease *lease)
             fail_closed(m);
             return;
         }
-        watch(m, m->route->between_bytes_ms);
-        if (m->begun) {
-            if (!skip(m, m->in->data, (size_t)n))
+        set_timeout(m, m->route->between_bytes_ms);
+        if (m->response_started) {
+            if (!discard_body(m, m->in->data, (size_t)n))
                 return;
             continue;
         }
         m->in->used += (uint32_t)n;
-        if (!take_head(m))
+        if (!parse_head(m))
             return;
         if (!fc_buf_room(m->in)) {
             fail(m);
             return;
         }
     }
-    if (m->in && !m->in->used) { /* an answer that pauses holds no block */
+    if (m->in && !m->in->used) { /* Do not hold a buffer while the response is idle. */
         fc_buf_unref(m->in);
         m->in = NULL;
     }
 }
 
-static void on_nothing(fc_lease *lease) { (void)lease; }
+static void ignore_event(fc_lease *lease) { (void)lease; }
 
 static void on_timeout(fc_lease *lease)
 {
     fc_conn *c = &lease->conn->conn;
-    uint64_t at = fc_conn_progress_ms(c) + of(lease)->route->first_byte_ms;
-    if (!of(lease)->begun && at > fc_loop_now_ms(c->loop)) /* The upstream is still reading the request. */
+    uint64_t at = fc_conn_progress_ms(c) + mirror_of(lease)->route->first_byte_ms;
+    if (!mirror_of(lease)->response_started &&
+        at > fc_loop_now_ms(c->loop)) /* The upstream is still reading the request. */
         fc_conn_deadline(c, at);
     else
-        fail(of(lease));
+        fail(mirror_of(lease));
 }
 
 static void on_broken(fc_lease *lease, int err)
 {
     (void)err;
-    fail_closed(of(lease));
+    fail_closed(mirror_of(lease));
 }
 
 static const fc_lease_ops lease_ops = {
     .ready = on_ready,
     .failed = on_failed,
     .read = on_read,
-    .drain = on_nothing,
-    .sent = on_nothing,
+    .drain = ignore_event,
+    .sent = ignore_event,
     .timeout = on_timeout,
     .broken = on_broken,
 };
 
-/* --- beginning and end ---------------------------------------------------------------------------------------------
- */
+/* --- lifecycle --- */
 
 void exchange_mirror(fc_exchange *ex, const fc_mirror *spec)
 {
@@ -384,7 +383,7 @@ void exchange_mirror(fc_exchange *ex, const fc_mirror *spec)
     m->lease.header_list_size = exchange_header_list_size(ex);
     m->lease.extra_among = (uint32_t)proxy->server.stats.open;
     m->lease.is_mirror = true;
-    m->whole = ex->request_done;
+    m->request_done = ex->request_done;
     bool stored = !ex->has_body || exchange_hook_put_body(ex, &m->pending) == 0;
     m->method = ex->req->head.method_id;
     m->next = proxy->mirrors;

@@ -1,4 +1,5 @@
-/* An upstream's part in fc/proxy/health.h: what becomes of its tries goes into the cells that all workers share. */
+/* Passive health tracking: records the outcome of each attempt in the shared breakers, outlier detection and retry
+ * budget (fc/proxy/health.h). */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -6,10 +7,11 @@
 #include "fc/base/hash.h"
 #include "internal.h"
 
-/* Which places of a half-open breaker a lease holds. */
+/* Bits of fc_lease.trials: the half-open breaker permits that a lease holds. */
 enum { TRIAL_ENDPOINT = 1, TRIAL_UPSTREAM = 2 };
 
-static const fc_hash_key cell_key = {0x6865616c74680000ull, 0x63656c6c73000000ull}; /* fixed: all workers agree */
+/* The key is fixed, so that all workers compute the same hashes. */
+static const fc_hash_key cell_key = {0x6865616c74680000ull, 0x63656c6c73000000ull};
 
 static uint64_t now_of(const fc_upstream *u) { return fc_loop_now_ms(u->loop); }
 
@@ -71,10 +73,10 @@ bool fc_lease_ask_upstream(fc_lease *lease)
     lease->trials = 0;
     if (!fc_breaker_used(s))
         return true;
-    fc_breaker_pass pass = fc_health_ask(s, u->health->cell, now_of(u));
-    lease->trials = pass == FC_BREAKER_TRIAL ? TRIAL_UPSTREAM : 0;
-    u->health->stopped += pass == FC_BREAKER_STOP;
-    return pass != FC_BREAKER_STOP;
+    fc_breaker_pass decision = fc_health_ask(s, u->health->cell, now_of(u));
+    lease->trials = decision == FC_BREAKER_TRIAL ? TRIAL_UPSTREAM : 0;
+    u->health->stopped += decision == FC_BREAKER_STOP;
+    return decision != FC_BREAKER_STOP;
 }
 
 bool fc_upstream_stops(const fc_upstream *u)
@@ -92,10 +94,10 @@ bool fc_lease_ask_endpoint(fc_lease *lease, fc_endpoint *e)
     lease->trials &= (uint8_t)~TRIAL_ENDPOINT;
     if (!fc_breaker_used(s))
         return true;
-    fc_breaker_pass pass = fc_health_ask(s, e->cell, now_of(e->upstream));
-    if (pass == FC_BREAKER_TRIAL)
+    fc_breaker_pass decision = fc_health_ask(s, e->cell, now_of(e->upstream));
+    if (decision == FC_BREAKER_TRIAL)
         lease->trials |= TRIAL_ENDPOINT;
-    return pass != FC_BREAKER_STOP;
+    return decision != FC_BREAKER_STOP;
 }
 
 uint64_t fc_upstream_wait_ms(const fc_upstream *u)
@@ -103,7 +105,7 @@ uint64_t fc_upstream_wait_ms(const fc_upstream *u)
     const fc_upstream_health *h = u->health;
     if (!h)
         return 0;
-    uint64_t now = now_of(u), least = UINT64_MAX;
+    uint64_t now = now_of(u), min_wait = UINT64_MAX;
     if (fc_breaker_used(&h->settings.upstream_breaker)) {
         uint64_t wait = fc_breaker_wait_ms(&h->settings.upstream_breaker, h->cell->breaker, now);
         if (wait)
@@ -111,15 +113,15 @@ uint64_t fc_upstream_wait_ms(const fc_upstream *u)
     }
     for (uint32_t i = 0; i < u->endpoints_len; i++) {
         uint64_t wait = fc_breaker_wait_ms(&h->settings.target_breaker, u->endpoints[i]->cell->breaker, now);
-        least = wait < least ? wait : least;
+        min_wait = wait < min_wait ? wait : min_wait;
     }
-    return least == UINT64_MAX ? 0 : least;
+    return min_wait == UINT64_MAX ? 0 : min_wait;
 }
 
 /* --- ejection ------------------------------------------------------------------------------------------------------
  */
 
-static uint32_t ejected(const fc_upstream *u, uint64_t now, uint32_t *targets)
+static uint32_t count_ejected(const fc_upstream *u, uint64_t now, uint32_t *targets)
 {
     uint32_t n = 0;
     *targets = 0;
@@ -130,23 +132,23 @@ static uint32_t ejected(const fc_upstream *u, uint64_t now, uint32_t *targets)
     return n;
 }
 
-/* Two workers may eject two targets at once where there is a place for one: who then sees one too many takes its own
- * back. Both may; the next failure tries again. */
+/* Eject an endpoint unless that exceeds max_percent. Two workers can race past the limit, so each rechecks and undoes
+ * its own ejection. If both undo, the next failure tries again. */
 static void eject(fc_endpoint *e)
 {
     fc_upstream *u = e->upstream;
     const fc_outlier_settings *s = &u->health->settings.outlier;
     uint64_t now = now_of(u), before;
-    uint32_t targets, out = ejected(u, now, &targets);
+    uint32_t targets, out = count_ejected(u, now, &targets);
     if (out >= fc_outlier_places(s, targets) || !fc_health_eject(s, e->cell, now, &before))
         return;
-    if (ejected(u, now, &targets) > fc_outlier_places(s, targets))
+    if (count_ejected(u, now, &targets) > fc_outlier_places(s, targets))
         fc_health_uneject(e->cell, now, before);
     else
         e->ejections++;
 }
 
-static void look_at_shares(fc_upstream *u)
+static void check_failure_rates(fc_upstream *u)
 {
     const fc_outlier_settings *s = &u->health->settings.outlier;
     if (!fc_health_due(s, u->health->cell, now_of(u)))
@@ -158,10 +160,9 @@ static void look_at_shares(fc_upstream *u)
     }
 }
 
-/* --- what became of a try ------------------------------------------------------------------------------------------
- */
+/* --- attempt outcomes --- */
 
-static void tell_upstream(fc_lease *lease, fc_outcome outcome)
+static void record_upstream(fc_lease *lease, fc_outcome outcome)
 {
     fc_upstream_health *h = lease->upstream->health;
     bool opened = false;
@@ -172,12 +173,12 @@ static void tell_upstream(fc_lease *lease, fc_outcome outcome)
     lease->trials &= (uint8_t)~TRIAL_UPSTREAM;
 }
 
-static void tell_endpoint(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
+static void record_endpoint(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
 {
     const fc_health_settings *s = &e->upstream->health->settings;
     bool opened = false, trial = lease->trials & TRIAL_ENDPOINT;
     lease->trials &= (uint8_t)~TRIAL_ENDPOINT;
-    if (e->index < 0) /* it left the configuration, and its cell may be another's by now */
+    if (e->index < 0) /* The endpoint was removed, and its cell may have been reassigned. */
         return;
     if (fc_breaker_used(&s->target_breaker))
         fc_health_told(&s->target_breaker, e->cell, now_of(e->upstream), trial, outcome, &opened);
@@ -186,7 +187,7 @@ static void tell_endpoint(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
         return;
     if (fc_health_count(&s->outlier, e->cell, now_of(e->upstream), outcome == FC_OUTCOME_FAILURE))
         eject(e);
-    look_at_shares(e->upstream);
+    check_failure_rates(e->upstream);
 }
 
 void fc_lease_told_of(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
@@ -194,8 +195,8 @@ void fc_lease_told_of(fc_lease *lease, fc_endpoint *e, fc_outcome outcome)
     if (!lease->upstream->health || lease->told)
         return;
     lease->told = true;
-    tell_endpoint(lease, e, outcome);
-    tell_upstream(lease, outcome);
+    record_endpoint(lease, e, outcome);
+    record_upstream(lease, outcome);
 }
 
 void fc_lease_told(fc_lease *lease, fc_outcome outcome) { fc_lease_told_of(lease, lease->conn->endpoint, outcome); }
@@ -216,13 +217,13 @@ void fc_lease_told_status(fc_lease *lease, uint32_t status)
 void fc_lease_forget_endpoint(fc_lease *lease, fc_endpoint *e)
 {
     if (lease->upstream->health && !lease->told && (lease->trials & TRIAL_ENDPOINT))
-        tell_endpoint(lease, e, FC_OUTCOME_NONE);
+        record_endpoint(lease, e, FC_OUTCOME_NONE);
 }
 
 void fc_lease_forget_upstream(fc_lease *lease)
 {
     if (lease->upstream && lease->upstream->health && (lease->trials & TRIAL_UPSTREAM))
-        tell_upstream(lease, FC_OUTCOME_NONE);
+        record_upstream(lease, FC_OUTCOME_NONE);
 }
 
 void fc_lease_suspend(fc_lease *lease)
@@ -264,7 +265,7 @@ bool fc_upstream_may_retry(fc_upstream *u)
 {
     if (!u->health || !u->health->settings.budget.burst)
         return true;
-    bool may = fc_health_spend(&u->health->settings.budget, u->health->cell, now_of(u));
-    u->health->denied += !may;
-    return may;
+    bool allowed = fc_health_spend(&u->health->settings.budget, u->health->cell, now_of(u));
+    u->health->denied += !allowed;
+    return allowed;
 }

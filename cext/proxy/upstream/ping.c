@@ -1,4 +1,4 @@
-/* Tells a dead endpoint from one that refused a request by closing the connection, as nginx does with `return 444`. Any
+/* Distinguishes a dead endpoint from one that closes the connection to reject a request, like nginx's `return 444`. Any
  * client can provoke the latter, so a close counts as a failure only if the endpoint also fails to respond to
  * `OPTIONS *` (RFC 9110, 9.3.7) on a new connection. A worker has at most one such ping in flight per endpoint. */
 #include <errno.h>
@@ -16,7 +16,7 @@ typedef struct fc_ping {
     bool connected;
 } fc_ping;
 
-static fc_ping *of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_ping, conn); }
+static fc_ping *ping_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_ping, conn); }
 
 void fc_ping_stop(fc_endpoint *e)
 {
@@ -27,7 +27,7 @@ void fc_ping_stop(fc_endpoint *e)
 
 static void fail(fc_conn *conn)
 {
-    fc_ping *ping = of(conn);
+    fc_ping *ping = ping_of(conn);
     for (; ping->closes; ping->closes--)
         fc_endpoint_report_failure(ping->endpoint);
     fc_ping_stop(ping->endpoint);
@@ -35,13 +35,13 @@ static void fail(fc_conn *conn)
 
 static void on_connected(fc_conn *conn)
 {
-    fc_endpoint *e = of(conn)->endpoint;
+    fc_endpoint *e = ping_of(conn)->endpoint;
     char request[sizeof e->spec.host + 128];
     fc_text out = fc_text_at(request, sizeof request);
     FC_TEXT_LIT(&out, "OPTIONS * HTTP/1.1\r\nHost: ");
     fc_text_put(&out, e->spec.host, strlen(e->spec.host));
     FC_TEXT_LIT(&out, "\r\nUser-Agent: fastcore-health-check\r\nConnection: close\r\n\r\n");
-    of(conn)->connected = true;
+    ping_of(conn)->connected = true;
     if (fc_conn_write_copy(conn, request, fc_text_len(&out)) < 0)
         fc_ping_stop(e);
     else if (fc_conn_flush(conn) < 0)
@@ -51,9 +51,9 @@ static void on_connected(fc_conn *conn)
 static void on_read(fc_conn *conn)
 {
     char response[1024];
-    ssize_t n = of(conn)->connected ? fc_conn_recv(conn, response, sizeof response) : -EAGAIN;
+    ssize_t n = ping_of(conn)->connected ? fc_conn_recv(conn, response, sizeof response) : -EAGAIN;
     if (n > 0)
-        fc_ping_stop(of(conn)->endpoint);
+        fc_ping_stop(ping_of(conn)->endpoint);
     else if (n != -EAGAIN)
         fail(conn);
 }
@@ -62,14 +62,14 @@ static void on_broken(fc_conn *conn, int err)
 {
     (void)err;
     char byte; /* A response may have arrived before the reset. */
-    if (of(conn)->connected && fc_conn_recv(conn, &byte, 1) > 0)
-        fc_ping_stop(of(conn)->endpoint);
+    if (ping_of(conn)->connected && fc_conn_recv(conn, &byte, 1) > 0)
+        fc_ping_stop(ping_of(conn)->endpoint);
     else
         fail(conn);
 }
 
 static void on_writable(fc_conn *conn) { (void)conn; }
-static void on_closed(fc_conn *conn) { free(of(conn)); }
+static void on_closed(fc_conn *conn) { free(ping_of(conn)); }
 
 static const fc_conn_ops conn_ops = {
     .read = on_read,

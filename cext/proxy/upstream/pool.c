@@ -1,3 +1,4 @@
+/* Upstream connection pool: leases, wait queues, connect failover and endpoint updates. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -6,14 +7,14 @@
 #include "fc/net/accept.h"
 #include "internal.h"
 
-/* Endpoints that refuse cost nothing and are all tried; of those that do not answer at all, this many. */
+/* A lease fails after this many connect timeouts. Refused connections fail fast, so they are not limited. */
 #define CONNECT_ROUNDS 2
 /* Any part of the process can free a descriptor, so leases that wait for one poll at this interval. */
 #define DESCRIPTOR_RETRY_MS 10
 
 static const fc_conn_ops conn_ops;
 
-static fc_upconn *of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_upconn, conn); }
+static fc_upconn *upconn_of(fc_conn *conn) { return FC_CONTAINER_OF(conn, fc_upconn, conn); }
 
 fc_upstream_settings fc_upstream_settings_default(void)
 {
@@ -84,7 +85,7 @@ static bool close_one_idle(fc_fd_pool *pool)
 
 /* --- leasing ----------------------------------------------------------------------------------------------------- */
 
-static void lease_taken(fc_lease *lease, fc_upconn *c)
+static void lease_attach(fc_lease *lease, fc_upconn *c)
 {
     fc_endpoint *e = c->endpoint;
     c->lease = lease;
@@ -102,7 +103,7 @@ static void lease_taken(fc_lease *lease, fc_upconn *c)
         fc_balancer_started(e->upstream->balancer, (uint32_t)e->index);
 }
 
-static void lease_let_go(fc_upconn *c, uint64_t latency_ns, bool failed)
+static void lease_detach(fc_upconn *c, uint64_t latency_ns, bool failed)
 {
     fc_endpoint *e = c->endpoint;
     fc_lease_forget_endpoint(c->lease, e);
@@ -122,8 +123,8 @@ static void lease_let_go(fc_upconn *c, uint64_t latency_ns, bool failed)
         fc_balancer_finished(e->upstream->balancer, (uint32_t)e->index, now, latency_ns, failed);
 }
 
-/* Its host without a port and brackets: what its certificate must be for. */
-static void name_of(const fc_endpoint *e, char name[sizeof e->spec.host])
+/* Write the endpoint's host without port and brackets, for certificate verification. */
+static void tls_server_name(const fc_endpoint *e, char name[sizeof e->spec.host])
 {
     const char *host = e->spec.host, *end = strrchr(host, ']');
     if (host[0] == '[' && end) {
@@ -137,16 +138,17 @@ static void name_of(const fc_endpoint *e, char name[sizeof e->spec.host])
 
 int fc_endpoint_secure(fc_endpoint *e, fc_conn *c)
 {
-    static const fc_hash_key place_key = {0x706c616365206f66ull,
-                                          0x6120736572766572ull}; /* tells sessions apart, no more */
+    static const fc_hash_key address_key = {0x706c616365206f66ull,
+                                            /* Not a secret: the hash only identifies TLS sessions. */
+                                            0x6120736572766572ull};
     fc_securer *securer = e->upstream->settings.securer;
     char name[sizeof e->spec.host];
-    name_of(e, name);
-    return securer->secure(securer, c, name, fc_hash(&place_key, &e->spec.addr, e->spec.addr_len));
+    tls_server_name(e, name);
+    return securer->secure(securer, c, name, fc_hash(&address_key, &e->spec.addr, e->spec.addr_len));
 }
 
-/* A connection of its own, or a stream of one that is shared. */
-static int begin(fc_endpoint *e, const fc_lease *lease, fc_upconn *c)
+/* Open a new connection, or a stream on a shared HTTP/2 session. */
+static int open_transport(fc_endpoint *e, const fc_lease *lease, fc_upconn *c)
 {
     if (e->upstream->settings.h2)
         return fc_trunk_open(e, lease, c, &conn_ops);
@@ -165,7 +167,7 @@ static int connect_to(fc_endpoint *e, fc_lease *lease)
     if (!c)
         return -ENOMEM;
     c->endpoint = e;
-    int rc = begin(e, lease, c);
+    int rc = open_transport(e, lease, c);
     if (rc < 0) {
         free(c);
         return rc;
@@ -179,8 +181,8 @@ static int connect_to(fc_endpoint *e, fc_lease *lease)
         return rc;
     }
     if (c->established)
-        c->requests++; /* on a session that stood before: it may have ended meanwhile, as a pooled connection may */
-    lease_taken(lease, c);
+        c->requests++; /* Count as reused: like a pooled connection, an existing session may have been closed. */
+    lease_attach(lease, c);
     if (c->established) {
         e->reuses++;
         lease->ops->ready(lease);
@@ -207,7 +209,7 @@ static void fail(fc_lease *lease, fc_lease_failure why)
     lease->ops->failed(lease, why);
 }
 
-/* Why there is no endpoint left to try. */
+/* Return the failure reason for a lease that has no endpoint left to try. */
 static fc_lease_failure failure_of(const fc_lease *lease, fc_choice choice, bool timed_out)
 {
     if (lease->attempts)
@@ -267,8 +269,8 @@ static void defer(fc_upstream *u, fc_lease *lease)
         fc_loop_timer(u->loop, &u->deferred_timer, fc_loop_now_ms(u->loop) + DESCRIPTOR_RETRY_MS);
 }
 
-/* Give the lease a connection, defer it, or fail it. False when it has to wait. timed_out: how its last connect
- * failed, if one did. */
+/* Give the lease a connection, defer it, or fail it. Returns false if it must wait. `timed_out` is whether its previous
+ * connect timed out. */
 static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
 {
     for (;;) {
@@ -290,18 +292,18 @@ static bool try_lease(fc_upstream *u, fc_lease *lease, bool timed_out)
             return true;
         }
         if (u->health && !fc_lease_ask_endpoint(lease, e))
-            continue; /* another worker took the last trial: its word says so now */
+            continue; /* Another worker took the last half-open permit, so the next pick skips this endpoint. */
         if (e->idle && !lease->fresh) {
             fc_upconn *c = e->idle;
             idle_remove(c);
             e->reuses++;
-            lease_taken(lease, c);
+            lease_attach(lease, c);
             fc_conn_deadline(&c->conn, 0);
             lease->ops->ready(lease);
             return true;
         }
         if (e->idle && u->settings.connections_max && e->open >= u->settings.connections_max)
-            drop(e->idle); /* an idle connection holds one of the places this fresh one needs */
+            drop(e->idle); /* Close an idle connection to stay within connections_max. */
         int rc = connect_to(e, lease);
         if (rc == 0)
             return true;
@@ -335,7 +337,7 @@ static void arm_waiting_timer(fc_upstream *u)
 }
 
 /* pending_max does not apply to a wait for descriptors. The limits on clients and their streams bound that queue. */
-static void wait_in_line(fc_upstream *u, fc_lease *lease)
+static void enqueue_lease(fc_upstream *u, fc_lease *lease)
 {
     if (u->waiting.len >= u->settings.pending_max && !u->out_of_descriptors) {
         u->rejected++;
@@ -384,7 +386,7 @@ static void serve_deferred(fc_upstream *u)
     for (fc_lease *lease; (lease = u->deferred.first) && extra_fits(u, lease);) {
         wait_remove(lease);
         if (u->waiting.first || !try_lease(u, lease, false))
-            wait_in_line(u, lease);
+            enqueue_lease(u, lease);
     }
 }
 
@@ -415,9 +417,9 @@ void fc_upstream_acquire(fc_upstream *u, fc_lease *lease, const fc_lease_ops *op
         lease->ops->failed(lease, FC_LEASE_OPEN);
         return;
     }
-    /* First come, first served: nobody overtakes the waiting line. */
+    /* Keep FIFO order: a new lease must not overtake waiting ones. */
     if (u->waiting.first || !try_lease(u, lease, false))
-        wait_in_line(u, lease);
+        enqueue_lease(u, lease);
 }
 
 void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool failed)
@@ -426,10 +428,10 @@ void fc_lease_release(fc_lease *lease, bool reusable, uint64_t latency_ns, bool 
     fc_endpoint *e = c->endpoint;
     fc_upstream *u = e->upstream;
     fc_lease_forget_upstream(lease);
-    lease_let_go(c, latency_ns, failed);
+    lease_detach(c, latency_ns, failed);
     if (reusable)
         e->down_until_ms = 0;
-    /* readable: bytes behind the response, or the end of the stream. Either way nothing to build on. */
+    /* A readable connection has trailing bytes or an EOF pending, so it cannot be reused. */
     bool keep = reusable && !u->settings.h2 && e->index >= 0 && !c->conn.readable && !c->conn.peer_closed &&
                 !c->conn.out.len && e->idle_count < u->settings.keepalive;
     if (keep)
@@ -470,7 +472,7 @@ bool fc_lease_has_other(const fc_lease *lease)
 
 /* --- events ------------------------------------------------------------------------------------------------------ */
 
-/* The connection never stood: on to the next endpoint, which costs the caller nothing but time. */
+/* Handle a failed connect by trying the next endpoint. This is always safe, because nothing was sent. */
 static void connect_failed(fc_upconn *c, bool timed_out)
 {
     fc_lease *lease = c->lease;
@@ -479,22 +481,22 @@ static void connect_failed(fc_upconn *c, bool timed_out)
     lease->trouble = fc_conn_trouble(&c->conn);
     fc_lease_told(lease, FC_OUTCOME_FAILURE);
     fc_lease_avoid(lease, true);
-    lease_let_go(c, 0, true);
+    lease_detach(c, 0, true);
     drop(c);
     lease->fresh = false;
     lease->since_ms = fc_loop_now_ms(u->loop);
     uint64_t spent_ms = fc_loop_now_ms(u->loop) - lease->asked_ms;
-    bool patient = !timed_out || spent_ms < (uint64_t)CONNECT_ROUNDS * u->settings.connect_timeout_ms;
-    if (!patient)
+    bool may_continue = !timed_out || spent_ms < (uint64_t)CONNECT_ROUNDS * u->settings.connect_timeout_ms;
+    if (!may_continue)
         fail(lease, FC_LEASE_TIMEOUT);
     else if (!try_lease(u, lease, timed_out))
-        wait_in_line(u, lease);
-    serve_waiting(u); /* the place of the connection that failed is free */
+        enqueue_lease(u, lease);
+    serve_waiting(u); /* The failed connection no longer counts toward connections_max. */
 }
 
 static void on_connected(fc_conn *conn)
 {
-    fc_upconn *c = of(conn);
+    fc_upconn *c = upconn_of(conn);
     c->established = true;
     c->endpoint->down_until_ms = 0;
     fc_conn_deadline(conn, 0);
@@ -503,9 +505,9 @@ static void on_connected(fc_conn *conn)
 
 static void on_read(fc_conn *conn)
 {
-    fc_upconn *c = of(conn);
+    fc_upconn *c = upconn_of(conn);
     if (c->lease && !c->established)
-        return; /* reported together with a failed connect; EPOLLOUT decides */
+        return; /* A failed connect also reports readability. The EPOLLOUT handler deals with it. */
     if (c->lease)
         c->lease->ops->read(c->lease);
     else
@@ -514,21 +516,21 @@ static void on_read(fc_conn *conn)
 
 static void on_drain(fc_conn *conn)
 {
-    fc_upconn *c = of(conn);
+    fc_upconn *c = upconn_of(conn);
     if (c->lease)
         c->lease->ops->drain(c->lease);
 }
 
 static void on_sent(fc_conn *conn)
 {
-    fc_upconn *c = of(conn);
+    fc_upconn *c = upconn_of(conn);
     if (c->lease)
         c->lease->ops->sent(c->lease);
 }
 
 static void on_timeout(fc_conn *conn)
 {
-    fc_upconn *c = of(conn);
+    fc_upconn *c = upconn_of(conn);
     if (!c->lease)
         drop(c);
     else if (!c->established)
@@ -539,7 +541,7 @@ static void on_timeout(fc_conn *conn)
 
 static void on_broken(fc_conn *conn, int err)
 {
-    fc_upconn *c = of(conn);
+    fc_upconn *c = upconn_of(conn);
     if (!c->lease)
         drop(c);
     else if (!c->established)
@@ -550,7 +552,7 @@ static void on_broken(fc_conn *conn, int err)
 
 static void on_closed(fc_conn *conn)
 {
-    fc_upconn *c = of(conn);
+    fc_upconn *c = upconn_of(conn);
     c->endpoint->open--;
     fc_endpoint_unref(c->endpoint);
     free(c);
@@ -631,7 +633,7 @@ int fc_upstream_adapt(fc_upstream *u, const fc_adaptive_options *options)
     return 0;
 }
 
-static bool same_place(const fc_endpoint_spec *a, const fc_endpoint_spec *b)
+static bool same_address(const fc_endpoint_spec *a, const fc_endpoint_spec *b)
 {
     return a->addr_len == b->addr_len && memcmp(&a->addr, &b->addr, a->addr_len) == 0;
 }
@@ -639,15 +641,16 @@ static bool same_place(const fc_endpoint_spec *a, const fc_endpoint_spec *b)
 static fc_endpoint *find(const fc_upstream *u, const fc_endpoint_spec *spec)
 {
     for (uint32_t i = 0; i < u->endpoints_len; i++)
-        if (u->endpoints[i]->index >= 0 && same_place(&u->endpoints[i]->spec, spec))
+        if (u->endpoints[i]->index >= 0 && same_address(&u->endpoints[i]->spec, spec))
             return u->endpoints[i];
     return NULL;
 }
 
-/* A balancer for these endpoints that knows what is in flight to those that stay. */
+/* Create a balancer for these endpoints. The caller restores the in-flight counts. */
 static fc_balancer *make_balancer(const fc_upstream *u, const fc_endpoint_spec *specs, uint32_t n)
 {
-    static const fc_hash_key name_key = {0x66617374636f7265ull, 0x656e64706f696e74ull}; /* fixed: all workers agree */
+    /* The key is fixed, so that all workers compute the same hashes. */
+    static const fc_hash_key name_key = {0x66617374636f7265ull, 0x656e64706f696e74ull};
     fc_balance_options options = FC_BALANCE_OPTIONS;
     options.policy = u->settings.balance;
     options.load_factor = u->settings.load_factor;
@@ -686,7 +689,7 @@ int fc_upstream_set_endpoints(fc_upstream *u, const fc_endpoint_spec *specs, uin
         table[i]->spec = specs[i];
         table[i]->index = (int32_t)i;
         fc_endpoint_claim(table[i]);
-        table[i]->refs++; /* held by the new table before the old one lets go */
+        table[i]->refs++; /* Take the new table's reference before releasing the old one. */
         for (uint32_t k = 0; k < table[i]->in_use; k++)
             fc_balancer_started(balancer, i);
     }

@@ -1,5 +1,5 @@
-/* The same request once more, at another endpoint: when that can do no harm, when the route wants it, and when the
- * upstream's retry budget has room for it. */
+/* Retries. A request is resent only if that is safe and both the route's policy and the upstream's retry budget allow
+ * it. */
 #include "proxy/exchange.h"
 
 /* An HTTP/2 server refuses the streams in flight whenever it retires a connection, so their bodies are kept up to this
@@ -50,8 +50,8 @@ static void send_again(fc_exchange *ex, bool reusable, bool fresh, bool failed)
     exchange_acquire(ex, fresh);
 }
 
-/* The endpoint was at fault. */
-static bool elsewhere(fc_exchange *ex, bool reusable)
+/* Retry on another endpoint after a failure. Returns false if there is none or the budget is exhausted. */
+static bool retry_on_other_endpoint(fc_exchange *ex, bool reusable)
 {
     if (!fc_lease_has_other(&ex->lease) || !fc_upstream_may_retry(ex->route->upstream))
         return false;
@@ -64,11 +64,11 @@ static bool elsewhere(fc_exchange *ex, bool reusable)
  * for reasons unrelated to this request, so the same endpoint may be tried again (RFC 9112 9.3.1). */
 bool exchange_retry_lost(fc_exchange *ex)
 {
-    bool silent = !ex->in || ex->in->used == ex->pos;
+    bool no_response = !ex->in || ex->in->used == ex->pos;
     const fc_upconn *c = ex->lease.conn;
-    bool stale = silent && ex->state == EX_AWAIT &&
+    bool stale = no_response && ex->state == EX_AWAIT &&
                  (fc_upconn_reused(c) || fc_h2_refused(&c->conn) || fc_h2_collateral(&c->conn));
-    if (silent && repeatable(ex)) {
+    if (no_response && repeatable(ex)) {
         /* If the client stalled until the upstream closed, the retry must not use up the budget of other clients. */
         if (stale &&
             (!exchange_upstream_at_fault(ex, PROBLEM_UPSTREAM_CLOSED) || fc_upstream_may_retry(ex->route->upstream))) {
@@ -76,7 +76,7 @@ bool exchange_retry_lost(fc_exchange *ex)
             return true;
         }
         if (!stale && ex->route->retry.on & FC_RETRY_RESET)
-            return exchange_report_error(ex, PROBLEM_UPSTREAM_CLOSED) && elsewhere(ex, false);
+            return exchange_report_error(ex, PROBLEM_UPSTREAM_CLOSED) && retry_on_other_endpoint(ex, false);
     }
     return false;
 }
@@ -84,11 +84,12 @@ bool exchange_retry_lost(fc_exchange *ex)
 bool exchange_retry_timeout(fc_exchange *ex)
 {
     return exchange_report_error(ex, PROBLEM_FIRST_BYTE_TIMEOUT) && !ex->body_sent && repeatable(ex) &&
-           ex->route->retry.on & FC_RETRY_TIMEOUT && (!ex->in || ex->in->used == ex->pos) && elsewhere(ex, false);
+           ex->route->retry.on & FC_RETRY_TIMEOUT && (!ex->in || ex->in->used == ex->pos) &&
+           retry_on_other_endpoint(ex, false);
 }
 
 bool exchange_retry_status(fc_exchange *ex, uint32_t status, bool reusable)
 {
     return exchange_report_status(ex, status) && fc_status_has(&ex->route->retry.statuses, status) && !ex->body_sent &&
-           repeatable(ex) && elsewhere(ex, reusable);
+           repeatable(ex) && retry_on_other_endpoint(ex, reusable);
 }

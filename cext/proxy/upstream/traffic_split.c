@@ -1,7 +1,7 @@
-/* A route's traffic, divided between upstreams by weight. */
+/* Weighted traffic splitting between upstreams. */
 #include "proxy/exchange.h"
 
-/* What decides where a client belongs; empty where it has none of that. */
+/* Return the request's sticky key, or an empty slice if it has none. */
 static fc_slice key_of(const fc_exchange *ex, const fc_split *split, fc_addr *client)
 {
     switch (split->on) {
@@ -24,15 +24,15 @@ static fc_slice key_of(const fc_exchange *ex, const fc_split *split, fc_addr *cl
 
 const fc_route *exchange_split(fc_exchange *ex)
 {
-    /* A key of its own: who is together on one target by consistent hashing must not be together here. */
+    /* Use a separate hash key, so that the split is independent of consistent hashing in the balancer. */
     static const fc_hash_key split_key = {0x73706c6974206279ull, 0x2077656967687473ull};
     const fc_split *split = ex->route->split;
     fc_addr client;
     fc_slice key = key_of(ex, split, &client);
     uint64_t number = key.n ? fc_hash(&split_key, key.p, key.n) : fc_hash_next(&proxy_of(ex->req)->random);
-    /* The high word of a product: a place in [0, total) without the bias of a remainder. */
-    uint32_t place = (uint32_t)(((number >> 32) * split->total) >> 32), i = 0;
-    while (place >= split->shares[i].weight)
-        place -= split->shares[i++].weight;
+    /* Map the hash to [0, total) by multiply and shift instead of modulo. */
+    uint32_t point = (uint32_t)(((number >> 32) * split->total) >> 32), i = 0;
+    while (point >= split->shares[i].weight)
+        point -= split->shares[i++].weight;
     return split->shares[i].route;
 }

@@ -1,4 +1,4 @@
-/* Credentials in heads: what is one, what is none, and what is two. */
+/* Tests for extracting credentials from request heads. */
 #include <string.h>
 
 #include "fc/proxy/auth.h"
@@ -27,13 +27,13 @@ static bool finds(const fc_auth_provider *provider, const char *target, const ch
     return find(provider, target, lines, &c) == FC_AUTH_FOUND && c.n == strlen(want) && memcmp(c.p, want, c.n) == 0;
 }
 
-static fc_auth_found only(const fc_auth_provider *provider, const char *target, const char *lines)
+static fc_auth_found find_status(const fc_auth_provider *provider, const char *target, const char *lines)
 {
     fc_slice c;
     return find(provider, target, lines, &c);
 }
 
-static void test_bearer(void)
+static void test_bearer_token_is_found_only_if_unique_and_well_formed(void)
 {
     CHECK(finds(&bearer, "/", "Authorization: Bearer abc.def.ghi\r\n", "abc.def.ghi"));
     CHECK(finds(&bearer, "/", "authorization: bEARER   a-._~+/9==\r\n", "a-._~+/9=="));
@@ -49,7 +49,7 @@ static void test_bearer(void)
         "Authorization: Basic a\r\nAuthorization: Digest b\r\n",
     };
     for (size_t i = 0; i < FC_ARRAY_LEN(absent); i++)
-        CHECK(only(&bearer, "/", absent[i]) == FC_AUTH_ABSENT);
+        CHECK(find_status(&bearer, "/", absent[i]) == FC_AUTH_ABSENT);
     static const char *const ambiguous[] = {
         "Authorization: Bearer\r\n",
         "Authorization: Bearer a b\r\n",
@@ -64,29 +64,29 @@ static void test_bearer(void)
         "Authorization: Basic b\r\nauthorization: bearer a\r\n",
     };
     for (size_t i = 0; i < FC_ARRAY_LEN(ambiguous); i++)
-        CHECK(only(&bearer, "/", ambiguous[i]) == FC_AUTH_AMBIGUOUS);
+        CHECK(find_status(&bearer, "/", ambiguous[i]) == FC_AUTH_AMBIGUOUS);
     static char lines[FC_AUTH_CREDENTIAL_MAX + 100];
     int prefix = sprintf(lines, "Authorization: Bearer ");
     memset(lines + prefix, 'a', FC_AUTH_CREDENTIAL_MAX + 1);
     strcpy(lines + prefix + FC_AUTH_CREDENTIAL_MAX, "\r\n");
-    CHECK(only(&bearer, "/", lines) == FC_AUTH_FOUND);
+    CHECK(find_status(&bearer, "/", lines) == FC_AUTH_FOUND);
     strcpy(lines + prefix + FC_AUTH_CREDENTIAL_MAX, "a\r\n");
-    CHECK(only(&bearer, "/", lines) == FC_AUTH_AMBIGUOUS);
+    CHECK(find_status(&bearer, "/", lines) == FC_AUTH_AMBIGUOUS);
 }
 
-static void test_header(void)
+static void test_api_key_header_is_found_only_if_unique_and_well_formed(void)
 {
     CHECK(finds(&header, "/", "x-api-key:  k-1 \r\n", "k-1"));
-    CHECK(finds(&header, "/", "X_API_Key: k\r\n", "k")); /* the same field to CGI and WSGI applications */
-    CHECK(only(&header, "/", "X-API-Keys: k\r\nX-API-Ke: k\r\n") == FC_AUTH_ABSENT);
-    CHECK(only(&header, "/", "X-API-Key: a\r\nX-API-Key: a\r\n") == FC_AUTH_AMBIGUOUS);
-    CHECK(only(&header, "/", "X-API-Key: a\r\nx_api-key: b\r\n") == FC_AUTH_AMBIGUOUS);
-    CHECK(only(&header, "/", "X-API-Key:\r\n") == FC_AUTH_AMBIGUOUS);
-    CHECK(only(&header, "/", "X-API-Key: a b\r\n") == FC_AUTH_AMBIGUOUS);
-    CHECK(only(&header, "/", "X-API-Key: \xff\r\n") == FC_AUTH_AMBIGUOUS);
+    CHECK(finds(&header, "/", "X_API_Key: k\r\n", "k")); /* CGI and WSGI treat this as the same header. */
+    CHECK(find_status(&header, "/", "X-API-Keys: k\r\nX-API-Ke: k\r\n") == FC_AUTH_ABSENT);
+    CHECK(find_status(&header, "/", "X-API-Key: a\r\nX-API-Key: a\r\n") == FC_AUTH_AMBIGUOUS);
+    CHECK(find_status(&header, "/", "X-API-Key: a\r\nx_api-key: b\r\n") == FC_AUTH_AMBIGUOUS);
+    CHECK(find_status(&header, "/", "X-API-Key:\r\n") == FC_AUTH_AMBIGUOUS);
+    CHECK(find_status(&header, "/", "X-API-Key: a b\r\n") == FC_AUTH_AMBIGUOUS);
+    CHECK(find_status(&header, "/", "X-API-Key: \xff\r\n") == FC_AUTH_AMBIGUOUS);
 }
 
-static void test_query(void)
+static void test_query_api_key_is_found_only_if_unique_and_unescaped(void)
 {
     CHECK(finds(&query, "/?key=a-1._~", "", "a-1._~"));
     CHECK(finds(&query, "/?x=1&key=ab&y", "", "ab"));
@@ -94,17 +94,17 @@ static void test_query(void)
     CHECK(finds(&query, "/?%6Bey=a", "", "a"));
     static const char *const absent[] = {"/", "/?", "/?Key=a", "/?keys=a", "/?x=key", "/?x=key=a", "/key=a"};
     for (size_t i = 0; i < FC_ARRAY_LEN(absent); i++)
-        CHECK(only(&query, absent[i], "") == FC_AUTH_ABSENT);
+        CHECK(find_status(&query, absent[i], "") == FC_AUTH_ABSENT);
     static const char *const ambiguous[] = {"/?key",     "/?key=",    "/?key=a&key=a", "/?key&x&key=a",  "/?key=a%62",
                                             "/?key=a+b", "/?key=a=b", "/?key=a/b",     "/?key=a&%6Bey=b"};
     for (size_t i = 0; i < FC_ARRAY_LEN(ambiguous); i++)
-        CHECK(only(&query, ambiguous[i], "") == FC_AUTH_AMBIGUOUS);
+        CHECK(find_status(&query, ambiguous[i], "") == FC_AUTH_AMBIGUOUS);
 }
 
 int main(void)
 {
-    test_bearer();
-    test_header();
-    test_query();
-    return check_done("test_auth_find");
+    test_bearer_token_is_found_only_if_unique_and_well_formed();
+    test_api_key_header_is_found_only_if_unique_and_well_formed();
+    test_query_api_key_is_found_only_if_unique_and_unescaped();
+    return check_done("test_auth_credentials");
 }

@@ -1,5 +1,4 @@
-/* Verdicts and who waits for them: one judgement for equal credentials, bounds, leaving, and what the tables remember.
- */
+/* Tests for the authentication result cache and the verification queue. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,9 +11,9 @@
 
 typedef struct client {
     fc_auth_wait wait;
-    unsigned told;
-    fc_auth_verdict verdict;
-    struct client *leaves; /* when this one hears its verdict */
+    unsigned notified;
+    fc_auth_verdict result;
+    struct client *cancels; /* A client to cancel from this client's callback. */
 } client;
 
 static fc_loop *loop;
@@ -26,13 +25,13 @@ static const fc_auth_provider one = {.id = 1, .fingerprint = "one"}, two = {.id 
 
 static void on_wake(fc_auth *a) { wakes += a == &auth; }
 
-static void on_settled(fc_auth_wait *wait, const fc_auth_verdict *verdict)
+static void on_settled(fc_auth_wait *wait, const fc_auth_verdict *result)
 {
     client *c = FC_CONTAINER_OF(wait, client, wait);
-    c->told++;
-    c->verdict = *verdict;
-    if (c->leaves)
-        fc_auth_leave(&c->leaves->wait);
+    c->notified++;
+    c->result = *result;
+    if (c->cancels)
+        fc_auth_leave(&c->cancels->wait);
 }
 
 static void make_table(fc_cache *table)
@@ -45,7 +44,7 @@ static void make_table(fc_cache *table)
     CHECK(fc_cache_open(table, memory, fc_cache_size(&o), &o) == 0);
 }
 
-static int park(client *c, const fc_auth_provider *provider, const char *credential)
+static int enqueue(client *c, const fc_auth_provider *provider, const char *credential)
 {
     unsigned char key[FC_AUTH_KEY_BYTES];
     fc_slice s = {credential, strlen(credential)};
@@ -55,8 +54,8 @@ static int park(client *c, const fc_auth_provider *provider, const char *credent
     return fc_auth_park(&auth, &c->wait, provider, key, s);
 }
 
-/* The next of the line is this; its key stays in `key`. */
-static bool takes(const char *credential, uint32_t id, unsigned char *key)
+/* Dequeue a credential, copy its key to `key`, and return whether it is the expected one. */
+static bool dequeues(const char *credential, uint32_t id, unsigned char *key)
 {
     uint32_t provider;
     const unsigned char *at;
@@ -67,49 +66,52 @@ static bool takes(const char *credential, uint32_t id, unsigned char *key)
     return provider == id && c.n == strlen(credential) && memcmp(c.p, credential, c.n) == 0;
 }
 
-static void test_waiting(void)
+static void test_identical_credentials_share_one_verification_and_cancelled_waiters_are_skipped(void)
 {
     client a, b, c, d, e, f;
     unsigned char key[FC_AUTH_KEY_BYTES], other[FC_AUTH_KEY_BYTES];
     uint32_t provider;
     const unsigned char *at;
     fc_slice credential;
-    fc_auth_verdict yes = {.expires_s = 1, .reason = FC_AUTH_OK, .scopes = 5}, no = {.reason = FC_AUTH_SIGNATURE};
-    CHECK(park(&a, &one, "x") == 0 && park(&b, &one, "x") == 0 && park(&c, &two, "x") == 0 && park(&d, &one, "y") == 0);
-    CHECK(wakes == 1 && auth.pending_len == 3); /* another provider judges for itself */
-    CHECK(takes("x", 1, key));
-    CHECK(park(&e, &one, "x") == 0); /* while it is being judged */
-    CHECK(park(&f, &one, "z") == 0 && auth.pending_len == PENDING_MAX);
+    fc_auth_verdict accepted = {.expires_s = 1, .reason = FC_AUTH_OK, .scopes = 5},
+                    rejected = {.reason = FC_AUTH_SIGNATURE};
+    CHECK(enqueue(&a, &one, "x") == 0 && enqueue(&b, &one, "x") == 0 && enqueue(&c, &two, "x") == 0 &&
+          enqueue(&d, &one, "y") == 0);
+    CHECK(wakes == 1 && auth.pending_len == 3); /* Each provider verifies "x" separately. */
+    CHECK(dequeues("x", 1, key));
+    CHECK(enqueue(&e, &one, "x") == 0); /* Joins the verification in progress. */
+    CHECK(enqueue(&f, &one, "z") == 0 && auth.pending_len == PENDING_MAX);
     client over;
-    CHECK(park(&over, &one, "w") == -EBUSY && !over.wait.pending);
+    CHECK(enqueue(&over, &one, "w") == -EBUSY && !over.wait.pending);
     fc_auth_leave(&over.wait);
-    a.leaves = &b; /* told or not depends on the order: never twice, never after leaving */
-    b.leaves = &a;
-    CHECK(fc_auth_settle(&auth, key, &yes, sizeof yes));
-    CHECK(!fc_auth_settle(&auth, key, &yes, sizeof yes));
-    CHECK(a.told + b.told == 0);
+    a.cancels = &b; /* `a` and `b` cancel each other, so exactly one of them is notified. */
+    b.cancels = &a;
+    CHECK(fc_auth_settle(&auth, key, &accepted, sizeof accepted));
+    CHECK(!fc_auth_settle(&auth, key, &accepted, sizeof accepted));
+    CHECK(a.notified + b.notified == 0);
     fc_loop_run(loop, 1000, FC_NS_PER_S);
-    CHECK(a.told + b.told == 1 && e.told == 1 && c.told == 0);
-    CHECK(e.verdict.scopes == 5 && !e.wait.pending);
-    fc_auth_leave(&d.wait); /* y: gone before anybody looked at it */
-    CHECK(takes("x", 2, other));
-    CHECK(takes("z", 1, key));
+    CHECK(a.notified + b.notified == 1 && e.notified == 1 && c.notified == 0);
+    CHECK(e.result.scopes == 5 && !e.wait.pending);
+    fc_auth_leave(&d.wait); /* Cancel "y" before it is dequeued. */
+    CHECK(dequeues("x", 2, other));
+    CHECK(dequeues("z", 1, key));
     CHECK(!fc_auth_take(&auth, &provider, &at, &credential));
-    fc_auth_leave(&f.wait); /* z: gone while it is judged */
-    CHECK(fc_auth_settle(&auth, key, &no, sizeof no));
-    CHECK(!fc_auth_settle(&auth, other, &no, sizeof no - 1)); /* no verdict */
-    no.subject_len = 1;
-    CHECK(!fc_auth_settle(&auth, other, &no, sizeof no));
-    no.subject_len = 0;
-    CHECK(fc_auth_settle(&auth, other, &no, sizeof no));
+    fc_auth_leave(&f.wait); /* Cancel "z" during its verification. */
+    CHECK(fc_auth_settle(&auth, key, &rejected, sizeof rejected));
+    CHECK(!fc_auth_settle(&auth, other, &rejected, sizeof rejected - 1)); /* Truncated result. */
+    rejected.subject_len = 1;
+    CHECK(!fc_auth_settle(&auth, other, &rejected, sizeof rejected));
+    rejected.subject_len = 0;
+    CHECK(fc_auth_settle(&auth, other, &rejected, sizeof rejected));
     fc_loop_run(loop, 1000, FC_NS_PER_S);
-    CHECK(c.told == 1 && c.verdict.reason == FC_AUTH_SIGNATURE && f.told == 0 && d.told == 0 && auth.pending_len == 0);
-    CHECK(park(&a, &one, "x") == 0 && wakes == 2); /* a new one: nothing of it was kept here */
+    CHECK(c.notified == 1 && c.result.reason == FC_AUTH_SIGNATURE && f.notified == 0 && d.notified == 0 &&
+          auth.pending_len == 0);
+    CHECK(enqueue(&a, &one, "x") == 0 && wakes == 2); /* A completed credential is queued again as new. */
     fc_auth_leave(&a.wait);
     CHECK(!fc_auth_take(&auth, &provider, &at, &credential) && auth.pending_len == 0);
 }
 
-static void remember(fc_cache *table, const unsigned char *key, const void *value, size_t n, uint64_t ns)
+static void cache_result(fc_cache *table, const unsigned char *key, const void *value, size_t n, uint64_t ns)
 {
     fc_cache_new entry = {.key = {(const char *)key, FC_AUTH_KEY_BYTES},
                           .value = {value, n},
@@ -118,35 +120,35 @@ static void remember(fc_cache *table, const unsigned char *key, const void *valu
     CHECK(fc_cache_set(table, &entry, false, loop->now_ns) == 1);
 }
 
-static void test_remembering(void)
+static void test_cache_returns_only_complete_unexpired_results_of_same_provider(void)
 {
     unsigned char key[FC_AUTH_KEY_BYTES], other[FC_AUTH_KEY_BYTES];
     struct {
         fc_auth_verdict v;
         char text[5];
     } value = {.v = {.subject_len = 2, .fields_len = 3}, .text = "me:::"};
-    uint64_t room[FC_AUTH_VERDICT_MAX / 8], wall = fc_wall_ns() / FC_NS_PER_S;
+    uint64_t buffer[FC_AUTH_VERDICT_MAX / 8], wall = fc_wall_ns() / FC_NS_PER_S;
     size_t n = sizeof value.v + 5;
     fc_loop_touch(loop);
     fc_auth_key(&auth, &one, (fc_slice){"token", 5}, key);
     fc_auth_key(&auth, &two, (fc_slice){"token", 5}, other);
-    CHECK(!fc_auth_known(&auth, key, room));
+    CHECK(!fc_auth_known(&auth, key, buffer));
     value.v.expires_s = wall + 100;
-    remember(&verified, key, &value, n, FC_NS_PER_S);
-    CHECK(fc_auth_known(&auth, key, room) && memcmp(room, &value, n) == 0);
-    CHECK(!fc_auth_known(&auth, other, room)); /* another provider, other settings: another verdict */
-    value.v.expires_s = wall;                  /* over by the wall clock, whatever the table says */
-    remember(&verified, key, &value, n, FC_NS_PER_S);
-    CHECK(!fc_auth_known(&auth, key, room));
+    cache_result(&verified, key, &value, n, FC_NS_PER_S);
+    CHECK(fc_auth_known(&auth, key, buffer) && memcmp(buffer, &value, n) == 0);
+    CHECK(!fc_auth_known(&auth, other, buffer)); /* Providers do not share results. */
+    value.v.expires_s = wall;                    /* Expired by the wall clock, but not in the table. */
+    cache_result(&verified, key, &value, n, FC_NS_PER_S);
+    CHECK(!fc_auth_known(&auth, key, buffer));
     value.v.expires_s = wall + 100;
-    remember(&verified, key, &value, n - 1, FC_NS_PER_S); /* a piece is missing */
-    CHECK(!fc_auth_known(&auth, key, room));
-    remember(&verified, key, &value, n, 1);
-    loop->now_ns += 2; /* over by the table's clock */
-    CHECK(!fc_auth_known(&auth, key, room));
-    fc_auth_verdict no = {.reason = FC_AUTH_SIGNATURE, .expires_s = wall + 100};
-    remember(&refused, key, &no, sizeof no, FC_NS_PER_S);
-    CHECK(fc_auth_known(&auth, key, room) && ((fc_auth_verdict *)(void *)room)->reason == FC_AUTH_SIGNATURE);
+    cache_result(&verified, key, &value, n - 1, FC_NS_PER_S); /* Truncated result. */
+    CHECK(!fc_auth_known(&auth, key, buffer));
+    cache_result(&verified, key, &value, n, 1);
+    loop->now_ns += 2; /* Expired by the table's clock. */
+    CHECK(!fc_auth_known(&auth, key, buffer));
+    fc_auth_verdict rejected = {.reason = FC_AUTH_SIGNATURE, .expires_s = wall + 100};
+    cache_result(&refused, key, &rejected, sizeof rejected, FC_NS_PER_S);
+    CHECK(fc_auth_known(&auth, key, buffer) && ((fc_auth_verdict *)(void *)buffer)->reason == FC_AUTH_SIGNATURE);
 }
 
 int main(void)
@@ -156,11 +158,11 @@ int main(void)
     make_table(&refused);
     CHECK(fc_auth_init(&auth, loop, &verified, &refused, &secret, PENDING_MAX) == 0);
     auth.wake = on_wake;
-    test_waiting();
-    test_remembering();
+    test_identical_credentials_share_one_verification_and_cancelled_waiters_are_skipped();
+    test_cache_returns_only_complete_unexpired_results_of_same_provider();
     fc_auth_close(&auth);
     fc_loop_free(loop);
     free(verified.base);
     free(refused.base);
-    return check_done("test_auth_table");
+    return check_done("test_auth_result_cache");
 }

@@ -4,7 +4,7 @@
 
 #include "test/support/check.h"
 
-static void test_bounds(void)
+static void test_balancer_rejects_invalid_options_and_targets(void)
 {
     static fc_balance_target targets[FC_BALANCE_TARGETS_MAX + 1];
     fc_balance_options options = FC_BALANCE_OPTIONS;
@@ -14,7 +14,7 @@ static void test_bounds(void)
     CHECK(fc_balancer_new(&options, targets, 1) == NULL);
     targets[0].weight = 1;
     options.policy = FC_BALANCE_HASH;
-    CHECK(fc_balancer_new(&options, targets, 2) == NULL); /* equal ids */
+    CHECK(fc_balancer_new(&options, targets, 2) == NULL); /* Duplicate target IDs. */
     options.load_factor = 0.99;
     CHECK(fc_balancer_new(&options, targets, 1) == NULL);
     options.load_factor = NAN;
@@ -25,7 +25,7 @@ static void test_bounds(void)
     fc_balancer_free(NULL);
 }
 
-static void test_every_policy_skips_what_is_not_available(void)
+static void test_every_policy_skips_unavailable_targets(void)
 {
     fc_balance_target targets[130];
     for (uint32_t i = 0; i < 130; i++)
@@ -38,7 +38,7 @@ static void test_every_policy_skips_what_is_not_available(void)
         uint64_t random = 1, now = 1;
         for (int round = 0; round < 2000; round++) {
             uint64_t available[FC_BALANCE_WORDS(130)];
-            for (int word = 0; word < 3; word++) /* a third of the time hardly anybody */
+            for (int word = 0; word < 3; word++) /* Every third round, few targets are available. */
                 available[word] =
                     (random = random * 6364136223846793005ull + 1) & (round % 3 ? UINT64_MAX : 0x100000001ull);
             now += random >> 40;
@@ -56,7 +56,7 @@ static void test_every_policy_skips_what_is_not_available(void)
     }
 }
 
-static void test_extreme_times(void)
+static void test_ewma_stays_finite_for_extreme_timestamps(void)
 {
     fc_balance_target targets[2] = {{1, 1}, {1, 2}};
     fc_balance_options options = FC_BALANCE_OPTIONS;
@@ -72,8 +72,8 @@ static void test_extreme_times(void)
 
 int main(void)
 {
-    test_bounds();
-    test_every_policy_skips_what_is_not_available();
-    test_extreme_times();
+    test_balancer_rejects_invalid_options_and_targets();
+    test_every_policy_skips_unavailable_targets();
+    test_ewma_stays_finite_for_extreme_timestamps();
     return check_done("test_balance");
 }

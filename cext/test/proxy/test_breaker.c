@@ -1,5 +1,4 @@
-/* The breaker's word against a model that keeps everything in the open, over simulated time, with owners of trials that
- * die; and the rolling window against a list of what happened. */
+/* Tests the circuit breaker and its rolling window against reference models, with simulated time and worker crashes. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -7,11 +6,11 @@
 #include "fc/proxy/breaker.h"
 #include "test/support/check.h"
 
-static const fc_breaker_settings by_row = {.failures = 3, .open_ms = 1000, .trials = 2, .trial_ms = 5000};
+static const fc_breaker_settings consecutive = {.failures = 3, .open_ms = 1000, .trials = 2, .trial_ms = 5000};
 
-static void test_table(void)
+static void test_breaker_opens_after_consecutive_failures_and_closes_after_successful_trials(void)
 {
-    const fc_breaker_settings *s = &by_row;
+    const fc_breaker_settings *s = &consecutive;
     uint64_t word = 0, t = 1000000;
     CHECK(fc_breaker_ask(s, &word, t) == FC_BREAKER_GO && word == 0);
     word = fc_breaker_told(s, word, t, false, FC_OUTCOME_FAILURE);
@@ -32,9 +31,10 @@ static void test_table(void)
     CHECK(fc_breaker_ask(s, &word, t + 1002) == FC_BREAKER_STOP);
     CHECK(fc_breaker_wait_ms(s, word, t + 1001) == 5000);
     uint64_t half = word;
-    CHECK(fc_breaker_told(s, half, t + 1003, false, FC_OUTCOME_SUCCESS) == half); /* it began before */
+    /* Only trials affect a half-open breaker. */
+    CHECK(fc_breaker_told(s, half, t + 1003, false, FC_OUTCOME_SUCCESS) == half);
     CHECK(fc_breaker_state_at(fc_breaker_told(s, half, t, true, FC_OUTCOME_FAILURE), t) == FC_BREAKER_OPEN);
-    word = fc_breaker_told(s, word, t + 1003, true, FC_OUTCOME_NONE); /* a client that went away: its place is free */
+    word = fc_breaker_told(s, word, t + 1003, true, FC_OUTCOME_NONE); /* A cancelled trial releases its permit. */
     CHECK(fc_breaker_ask(s, &word, t + 1004) == FC_BREAKER_TRIAL);
     word = fc_breaker_told(s, word, t + 1005, true, FC_OUTCOME_SUCCESS);
     CHECK(fc_breaker_state_at(word, t + 1005) == FC_BREAKER_HALF_OPEN);
@@ -48,7 +48,7 @@ static void test_table(void)
 /* One client takes every free trial before anyone else can, and either cancels one of them or lets them all expire. */
 static void test_one_client_cannot_hold_all_trials(bool cancels)
 {
-    const fc_breaker_settings *s = &by_row;
+    const fc_breaker_settings *s = &consecutive;
     uint64_t now = 1000000, word = fc_breaker_trip(s, 0, now - s->open_ms);
     for (int round = 0; round < 10; round++) {
         for (int i = 0; i < 5000; i++)
@@ -71,12 +71,12 @@ static void test_one_client_cannot_hold_all_trials(bool cancels)
 #define REQUESTS 64
 
 typedef struct request {
-    bool used, trial, forgotten;
+    bool used, trial, expired;
 } request;
 
 typedef struct model {
     fc_breaker_state state;
-    uint32_t row, succeeded, limit;
+    uint32_t streak, succeeded, limit;
     uint64_t opened, last_trial;
     request requests[REQUESTS];
 } model;
@@ -85,19 +85,19 @@ static uint32_t trials_of(const model *m)
 {
     uint32_t n = 0;
     for (int i = 0; i < REQUESTS; i++)
-        n += m->requests[i].used && m->requests[i].trial && !m->requests[i].forgotten;
+        n += m->requests[i].used && m->requests[i].trial && !m->requests[i].expired;
     return n;
 }
 
-static void forget_trials(model *m)
+static void expire_trials(model *m)
 {
     for (int i = 0; i < REQUESTS; i++)
-        m->requests[i].forgotten |= m->requests[i].trial;
+        m->requests[i].expired |= m->requests[i].trial;
 }
 
 static void double_limit(model *m) { m->limit *= m->limit <= FC_BREAKER_TRIALS_MAX ? 2 : 1; }
 
-static fc_breaker_pass model_ask(model *m, const fc_breaker_settings *s, uint64_t now)
+static fc_breaker_pass model_admit(model *m, const fc_breaker_settings *s, uint64_t now)
 {
     if (m->state == FC_BREAKER_CLOSED)
         return FC_BREAKER_GO;
@@ -107,11 +107,11 @@ static fc_breaker_pass model_ask(model *m, const fc_breaker_settings *s, uint64_
         m->state = FC_BREAKER_HALF_OPEN;
         m->succeeded = 0;
         m->limit = s->trials;
-        forget_trials(m);
+        expire_trials(m);
     } else if (trials_of(m) + m->succeeded >= m->limit) {
         if (now < m->last_trial + s->trial_ms)
             return FC_BREAKER_STOP;
-        forget_trials(m);
+        expire_trials(m);
         double_limit(m);
     }
     m->last_trial = now;
@@ -122,26 +122,26 @@ static void model_open(model *m, uint64_t now)
 {
     m->state = FC_BREAKER_OPEN;
     m->opened = now;
-    m->row = 0;
+    m->streak = 0;
 }
 
-static void model_told(model *m, const fc_breaker_settings *s, uint64_t now, request *r, fc_outcome outcome)
+static void model_record(model *m, const fc_breaker_settings *s, uint64_t now, request *r, fc_outcome outcome)
 {
-    bool trial = r->trial, known = !r->forgotten;
+    bool trial = r->trial, known = !r->expired;
     *r = (request){0};
     if (m->state == FC_BREAKER_CLOSED && outcome != FC_OUTCOME_NONE) {
-        m->row = outcome == FC_OUTCOME_FAILURE ? m->row + 1 : 0;
-        if (m->row >= s->failures)
+        m->streak = outcome == FC_OUTCOME_FAILURE ? m->streak + 1 : 0;
+        if (m->streak >= s->failures)
             model_open(m, now);
     } else if (m->state == FC_BREAKER_HALF_OPEN && trial) {
         if (outcome == FC_OUTCOME_FAILURE) {
             model_open(m, now);
             return;
         }
-        /* the word knows numbers only: a forgotten trial that speaks frees the place of one that is known */
+        /* The breaker stores only counts, so an expired trial that completes releases the permit of a live one. */
         for (int i = 0; !known && i < REQUESTS; i++)
-            if (m->requests[i].used && m->requests[i].trial && !m->requests[i].forgotten) {
-                m->requests[i].forgotten = true;
+            if (m->requests[i].used && m->requests[i].trial && !m->requests[i].expired) {
+                m->requests[i].expired = true;
                 break;
             }
         if (outcome == FC_OUTCOME_NONE)
@@ -149,12 +149,12 @@ static void model_told(model *m, const fc_breaker_settings *s, uint64_t now, req
         m->succeeded += outcome == FC_OUTCOME_SUCCESS;
         if (m->succeeded >= s->trials) {
             m->state = FC_BREAKER_CLOSED;
-            m->row = 0;
+            m->streak = 0;
         }
     }
 }
 
-static void test_model(uint64_t seed)
+static void test_breaker_matches_reference_model(uint64_t seed)
 {
     fc_breaker_settings s = {.failures = 1 + (uint32_t)(fc_hash_next(&seed) % 4),
                              .open_ms = 50,
@@ -169,8 +169,8 @@ static void test_model(uint64_t seed)
         healthy ^= draw % 97 == 0;
         request *r = &m.requests[draw >> 32 & (REQUESTS - 1)];
         if (!r->used) {
-            fc_breaker_pass pass = fc_breaker_ask(&s, &word, now), wanted = model_ask(&m, &s, now);
-            CHECK(pass == wanted);
+            fc_breaker_pass pass = fc_breaker_ask(&s, &word, now), expected = model_admit(&m, &s, now);
+            CHECK(pass == expected);
             if (pass != FC_BREAKER_STOP)
                 *r = (request){.used = true, .trial = pass == FC_BREAKER_TRIAL};
             CHECK(m.state != FC_BREAKER_HALF_OPEN || trials_of(&m) + m.succeeded <= m.limit);
@@ -179,13 +179,14 @@ static void test_model(uint64_t seed)
                                  : healthy             ? FC_OUTCOME_SUCCESS
                                                        : FC_OUTCOME_FAILURE;
             word = fc_breaker_told(&s, word, now, r->trial, outcome);
-            model_told(&m, &s, now, r, outcome);
+            model_record(&m, &s, now, r, outcome);
         } else if (r->trial) {
-            /* Its worker was killed: nobody will ever tell. The model keeps counting it, as the word does. */
+            /* Simulate a killed worker: no outcome is reported, and both the model and the breaker keep counting the
+             * trial. */
         }
         CHECK((m.state == FC_BREAKER_CLOSED) == (fc_breaker_state_at(word, now) == FC_BREAKER_CLOSED));
     }
-    /* Everybody dies, at whatever point this is. One survivor whose requests succeed closes it within bounded time. */
+    /* Abandon all in-flight requests. Successful new requests must still close the breaker in bounded time. */
     uint64_t until = now + s.open_ms + (uint64_t)s.trials * (s.trial_ms + 10);
     while (fc_breaker_state_at(word, now) != FC_BREAKER_CLOSED && now <= until) {
         fc_breaker_pass pass = fc_breaker_ask(&s, &word, now);
@@ -199,7 +200,7 @@ static void test_model(uint64_t seed)
 /* --- the window ----------------------------------------------------------------------------------------------------
  */
 
-static void test_window(uint64_t seed)
+static void test_rolling_window_totals_match_event_log(uint64_t seed)
 {
     enum { EVENTS = 3000 };
     static struct {
@@ -217,15 +218,15 @@ static void test_window(uint64_t seed)
         events[i].failed = draw >> 20 & 1;
         uint64_t *bucket = &buckets[fc_window_bucket(window, now)];
         *bucket = fc_window_add(*bucket, window, now, events[i].failed);
-        fc_window_sum sum = fc_window_total(buckets, window, now, since), wanted = {0, 0};
+        fc_window_sum sum = fc_window_total(buckets, window, now, since), expected = {0, 0};
         for (int k = 0; k <= i; k++) {
-            uint64_t turn = events[k].at / width;
-            if (turn + FC_WINDOW_BUCKETS <= now / width || (since && turn <= since / width))
+            uint64_t interval = events[k].at / width;
+            if (interval + FC_WINDOW_BUCKETS <= now / width || (since && interval <= since / width))
                 continue;
-            wanted.total++;
-            wanted.failed += events[k].failed;
+            expected.total++;
+            expected.failed += events[k].failed;
         }
-        CHECK(sum.total == wanted.total && sum.failed == wanted.failed);
+        CHECK(sum.total == expected.total && sum.failed == expected.failed);
     }
     fc_breaker_settings s = {.percent = 50, .volume = 10, .window_ms = window};
     CHECK(!fc_window_trips(&s, (fc_window_sum){9, 9}) && fc_window_trips(&s, (fc_window_sum){10, 5}));
@@ -240,11 +241,11 @@ static void test_window(uint64_t seed)
 
 int main(void)
 {
-    test_table();
+    test_breaker_opens_after_consecutive_failures_and_closes_after_successful_trials();
     test_one_client_cannot_hold_all_trials(true);
     test_one_client_cannot_hold_all_trials(false);
     for (uint64_t seed = 1; seed <= 200; seed++)
-        test_model(seed);
-    test_window(7);
+        test_breaker_matches_reference_model(seed);
+    test_rolling_window_totals_match_event_log(7);
     return check_done("breaker");
 }

@@ -1,4 +1,4 @@
-/* Cells between processes: one key is one cell, kill -9 at any moment leaves nothing stuck. */
+/* Tests for the shared health table, including concurrent claims and recovery after SIGKILL. */
 #include <signal.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -16,7 +16,7 @@ static void *shared(uint64_t size)
     return mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
 }
 
-static void test_table(void)
+static void test_health_table_shares_cells_by_key_and_reclaims_stale_ones(void)
 {
     uint64_t size = fc_health_size(CELLS);
     void *base = shared(size);
@@ -34,19 +34,20 @@ static void test_table(void)
         CHECK(fc_health_claim(&t, key, now, &own) != &own);
     for (uint32_t i = 0; i < CELLS; i++)
         t.cells[i].breaker = 5;
-    CHECK(fc_health_claim(&t, 99, now, &own) == &own && own.key == 99); /* full: each for itself */
+    /* A full table falls back to the private cell. */
+    CHECK(fc_health_claim(&t, 99, now, &own) == &own && own.key == 99);
     now += FC_HEALTH_STALE_MS + 1;
     CHECK(fc_health_touch(a, 11, now));
     fc_health_cell *late = fc_health_claim(&t, 99, now, &own);
     CHECK(late != &own && late != a && late->breaker == 0);
-    CHECK(!fc_health_touch(late, 12, now)); /* whose it was learns it */
+    CHECK(!fc_health_touch(late, 12, now)); /* The previous owner detects the reassignment. */
     CHECK(a->breaker == 5);
     fc_health_table none = {0};
     CHECK(fc_health_claim(&none, 7, now, &own) == &own);
     munmap(base, size);
 }
 
-static void test_gate(void)
+static void test_target_availability_follows_probes_ejection_and_breaker(void)
 {
     fc_health_settings s = {.probe = {2, 3},
                             .outlier = {.failures = 1, .eject_ms = 100, .eject_max_ms = 100, .max_percent = 100},
@@ -60,7 +61,8 @@ static void test_gate(void)
     CHECK(fc_health_gate_of(&s, &c, now) == FC_GATE_SICK);
     fc_health_settings unprobed = s;
     unprobed.probe.unhealthy = 0;
-    CHECK(fc_health_gate_of(&unprobed, &c, now) == FC_GATE_FREE); /* no checks any more: what they said is no matter */
+    /* Old results are ignored once checks are disabled. */
+    CHECK(fc_health_gate_of(&unprobed, &c, now) == FC_GATE_FREE);
     fc_health_probed(&s.probe, &c, now, true);
     CHECK(fc_health_probed(&s.probe, &c, now, true) == FC_PROBE_HEALTHY);
     CHECK(fc_health_gate_of(&s, &c, now) == FC_GATE_FREE && fc_health_share(&s, &c, now) == 6554);
@@ -72,12 +74,11 @@ static void test_gate(void)
     CHECK(opened && fc_health_gate_of(&s, &c, now) == FC_GATE_BROKEN);
     CHECK(fc_health_gate_of(&s, &c, now + 100) == FC_GATE_FREE);
     CHECK(fc_health_ask(&s.target_breaker, &c, now + 100) == FC_BREAKER_TRIAL);
-    CHECK(fc_health_gate_of(&s, &c, now + 101) == FC_GATE_BROKEN); /* the trial is out */
-    CHECK(fc_health_gate_of(&s, &c, now + 140) == FC_GATE_FREE);   /* and was never heard of */
+    CHECK(fc_health_gate_of(&s, &c, now + 101) == FC_GATE_BROKEN); /* The only trial is in flight. */
+    CHECK(fc_health_gate_of(&s, &c, now + 140) == FC_GATE_FREE);   /* The trial has expired. */
 }
 
-/* By rate, and closed again with the same failures still in the window. */
-static void test_rate(void)
+static void test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_closing(void)
 {
     fc_breaker_settings s = {
         .percent = 50, .volume = 10, .window_ms = 8000, .open_ms = 100, .trials = 1, .trial_ms = 100};
@@ -98,20 +99,19 @@ static void test_rate(void)
     CHECK(!opened && fc_health_ask(&s, &c, now) == FC_BREAKER_GO);
 }
 
-/* Two that come at the same moments for different keys never get one cell for both. */
-static void test_claims_at_once(void)
+static void test_concurrent_claims_for_different_keys_get_different_cells(void)
 {
     enum { KEYS = 2000 };
     uint64_t size = fc_health_size(2 * KEYS);
     void *base = shared(size);
-    uint64_t *turn = shared(4096);
+    uint64_t *barrier = shared(4096);
     fc_health_table t;
     CHECK(fc_health_open(&t, base, size, 2 * KEYS) == 0);
     pid_t pid = fork();
     for (uint64_t key = 1; key <= KEYS; key++) {
         fc_health_cell own;
-        __atomic_fetch_add(turn, 1, __ATOMIC_ACQ_REL);
-        for (int i = 0; i < 100000 && __atomic_load_n(turn, __ATOMIC_ACQUIRE) < 2 * key; i++)
+        __atomic_fetch_add(barrier, 1, __ATOMIC_ACQ_REL);
+        for (int i = 0; i < 100000 && __atomic_load_n(barrier, __ATOMIC_ACQUIRE) < 2 * key; i++)
             ;
         fc_health_claim(&t, pid ? key : KEYS + key, 1000, &own);
     }
@@ -123,11 +123,11 @@ static void test_claims_at_once(void)
         used += t.cells[i].key != 0;
     CHECK(used == 2 * KEYS);
     munmap(base, size);
-    munmap(turn, 4096);
+    munmap(barrier, 4096);
 }
 
-/* One worker's life: everything that changes words, until it is killed. */
-static void live(const fc_health_table *t, const fc_health_settings *s, uint64_t seed, uint64_t *clock)
+/* Apply random health updates until the process is killed. */
+static void run_worker(const fc_health_table *t, const fc_health_settings *s, uint64_t seed, uint64_t *clock)
 {
     for (;;) {
         uint64_t draw = fc_hash_next(&seed), now = __atomic_fetch_add(clock, 1, __ATOMIC_RELAXED);
@@ -148,7 +148,7 @@ static void live(const fc_health_table *t, const fc_health_settings *s, uint64_t
     }
 }
 
-static void test_kill(void)
+static void test_health_state_recovers_after_workers_are_killed(void)
 {
     fc_health_settings s = {
         .probe = {2, 2},
@@ -172,13 +172,14 @@ static void test_kill(void)
         pid_t pids[2];
         for (int i = 0; i < 2; i++)
             if ((pids[i] = fork()) == 0)
-                live(&t, &s, (uint64_t)round * 2 + (uint64_t)i, clock);
+                run_worker(&t, &s, (uint64_t)round * 2 + (uint64_t)i, clock);
         usleep(200 + fc_hash_next(&seed) % 3000);
         for (int i = 0; i < 2; i++) {
             kill(pids[i], SIGKILL);
             waitpid(pids[i], NULL, 0);
         }
-        /* Alone now: every cell can be had, led, and brought back to normal in bounded time. */
+        /* With the workers dead, every cell and its leader lease must be obtainable, and the target must recover in
+         * bounded time. */
         for (uint64_t key = 1; key <= 4; key++) {
             fc_health_cell own;
             uint64_t now = *clock;
@@ -188,16 +189,16 @@ static void test_kill(void)
             fc_health_resign(c, (uint32_t)getpid());
             CHECK(c->lead == 0);
             uint64_t until = now + 500;
-            bool opened, well = false;
-            for (; !well && now < until; now++) {
+            bool opened, healthy = false;
+            for (; !healthy && now < until; now++) {
                 fc_health_probed(&s.probe, c, now, true);
                 fc_breaker_pass pass = fc_health_ask(&s.target_breaker, c, now);
                 if (pass != FC_BREAKER_STOP)
                     fc_health_told(&s.target_breaker, c, now, pass == FC_BREAKER_TRIAL, FC_OUTCOME_SUCCESS, &opened);
-                well = fc_health_gate_of(&s, c, now) == FC_GATE_FREE &&
-                       fc_breaker_state_at(c->breaker, now) == FC_BREAKER_CLOSED;
+                healthy = fc_health_gate_of(&s, c, now) == FC_GATE_FREE &&
+                          fc_breaker_state_at(c->breaker, now) == FC_BREAKER_CLOSED;
             }
-            CHECK(well);
+            CHECK(healthy);
             *clock = now > *clock ? now : *clock;
         }
     }
@@ -211,10 +212,10 @@ static void test_kill(void)
 
 int main(void)
 {
-    test_table();
-    test_gate();
-    test_rate();
-    test_claims_at_once();
-    test_kill();
+    test_health_table_shares_cells_by_key_and_reclaims_stale_ones();
+    test_target_availability_follows_probes_ejection_and_breaker();
+    test_breaker_opens_on_failure_rate_and_ignores_old_failures_after_closing();
+    test_concurrent_claims_for_different_keys_get_different_cells();
+    test_health_state_recovers_after_workers_are_killed();
     return check_done("health");
 }

@@ -1,4 +1,4 @@
-/* A limit's keys and the bytes of its fields. */
+/* Tests for rate limit keys and RateLimit response headers. */
 #include "fc/proxy/limit.h"
 #include "fc/proxy/query.h"
 
@@ -25,7 +25,7 @@ static bool same(const fc_limit *limit, const char *one, const char *other)
     return memcmp(a.ip, b.ip, sizeof a.ip) == 0;
 }
 
-static void test_prefixes(void)
+static void test_addresses_in_same_prefix_share_limit_key(void)
 {
     fc_limit limit = {.ipv4_bits = 32, .ipv6_bits = 64};
     CHECK(same(&limit, "2001:db8::1", "2001:db8::ffff:ffff:ffff:ffff"));
@@ -41,25 +41,25 @@ static void test_prefixes(void)
     CHECK(!same(&limit, "2001:db8::1", "2001:db8::2"));
     fc_addr mapped = address("1.2.3.4"), zero = address("::");
     fc_limit_mask(&limit, &mapped);
-    CHECK(memcmp(mapped.ip, zero.ip, sizeof zero.ip) != 0); /* all of IPv4 is not the IPv6 address 0 */
+    CHECK(memcmp(mapped.ip, zero.ip, sizeof zero.ip) != 0); /* IPv4 masked to /0 must differ from "::". */
 }
 
-static uint64_t print(uint64_t scope, uint32_t n, const char *a, const char *b)
+static uint64_t fingerprint(uint64_t scope, uint32_t n, const char *a, const char *b)
 {
     fc_limit limit = {.scope = scope, .key = &key, .parts_len = n};
     uint64_t hashes[2] = {fc_hash(&key, a, strlen(a)), fc_hash(&key, b, strlen(b))};
     return fc_limit_print(&limit, hashes);
 }
 
-static void test_prints(void)
+static void test_key_fingerprint_depends_on_scope_and_each_part(void)
 {
-    CHECK(print(1, 2, "a", "b") == print(1, 2, "a", "b"));
-    CHECK(print(1, 2, "a", "b") != print(1, 2, "b", "a"));
-    CHECK(print(1, 2, "ab", "") != print(1, 2, "a", "b"));
-    CHECK(print(1, 2, "", "ab") != print(1, 2, "ab", ""));
-    CHECK(print(1, 1, "a", "x") == print(1, 1, "a", "y"));
-    CHECK(print(1, 1, "a", "") != print(1, 2, "a", ""));
-    CHECK(print(1, 0, "", "") != print(2, 0, "", ""));
+    CHECK(fingerprint(1, 2, "a", "b") == fingerprint(1, 2, "a", "b"));
+    CHECK(fingerprint(1, 2, "a", "b") != fingerprint(1, 2, "b", "a"));
+    CHECK(fingerprint(1, 2, "ab", "") != fingerprint(1, 2, "a", "b"));
+    CHECK(fingerprint(1, 2, "", "ab") != fingerprint(1, 2, "ab", ""));
+    CHECK(fingerprint(1, 1, "a", "x") == fingerprint(1, 1, "a", "y"));
+    CHECK(fingerprint(1, 1, "a", "") != fingerprint(1, 2, "a", ""));
+    CHECK(fingerprint(1, 0, "", "") != fingerprint(2, 0, "", ""));
 }
 
 static bool decodes(const char *from, const char *to)
@@ -69,16 +69,16 @@ static bool decodes(const char *from, const char *to)
     return n == strlen(to) && memcmp(out, to, n) == 0;
 }
 
-static void test_decoding(void)
+static void test_query_values_are_decoded_once_and_truncated_to_fit(void)
 {
     CHECK(decodes("", "") && decodes("abc", "abc") && decodes("a+b%20c", "a b c") && decodes("%41%6a%6A", "Ajj"));
     CHECK(decodes("%", "%") && decodes("%4", "%4") && decodes("%zz", "%zz") && decodes("100%", "100%"));
-    CHECK(decodes("%2541", "%41")); /* once */
+    CHECK(decodes("%2541", "%41")); /* Decoded only once. */
     CHECK(decodes("0123456789abcdef", "0123456789abcdef") && decodes("0123456789abcdefg", "0123456789abcdef"));
     CHECK(decodes("%30%31%32%33%34%35%36%37%38%39abcdef", "0123456789abcdef"));
 }
 
-static fc_limiter table; /* only its address counts here */
+static fc_limiter table; /* Never accessed: a non-NULL table only marks a limit as a rate limit. */
 
 static fc_limit_use use(const fc_limit *limit, bool allowed, uint64_t remaining, uint64_t retry_ns, uint64_t reset_ns)
 {
@@ -93,25 +93,26 @@ static bool fields_are(const fc_limit_use *uses, uint32_t n, bool all, const cha
     char text[2048];
     fc_text out = fc_text_at(text, sizeof text);
     fc_limit_put_fields(&out, uses, n, all);
-    bool right =
+    bool matches =
         !out.overflow && fc_text_len(&out) == strlen(expected) && memcmp(text, expected, strlen(expected)) == 0;
-    if (!right)
+    if (!matches)
         fprintf(stderr, "got %.*s\n", (int)fc_text_len(&out), text);
-    return right && fc_text_len(&out) <= fc_limit_fields_room(n);
+    return matches && fc_text_len(&out) <= fc_limit_fields_room(n);
 }
 
-static void test_fields(void)
+static void test_ratelimit_headers_list_enforced_limits_and_omit_dry_runs(void)
 {
-    fc_limit told = {.name = SLICE("per_ip"), .policy = SLICE("\"per_ip\";q=100;w=60"), .table = &table, .tells = true};
+    fc_limit reported = {
+        .name = SLICE("per_ip"), .policy = SLICE("\"per_ip\";q=100;w=60"), .table = &table, .tells = true};
     fc_limit quiet = {.name = SLICE("b"), .policy = SLICE("\"b\";q=1;w=1"), .table = &table};
     fc_limit dry = {
         .name = SLICE("dry"), .policy = SLICE("\"dry\";q=1;w=1"), .table = &table, .tells = true, .dry_run = true};
-    fc_limit places = {.name = SLICE("c"), .policy = SLICE("\"c\";q=5;qu=\"concurrent-requests\""), .tells = true};
+    fc_limit concurrency = {.name = SLICE("c"), .policy = SLICE("\"c\";q=5;qu=\"concurrent-requests\""), .tells = true};
     fc_limit_use uses[] = {
-        use(&told, true, 7, 0, 1),
+        use(&reported, true, 7, 0, 1),
         use(&quiet, false, 0, 2000000001, 5000000000),
         use(&dry, false, 0, 99000000000, 0),
-        use(&places, true, 4, 0, 0),
+        use(&concurrency, true, 4, 0, 0),
     };
     CHECK(fields_are(uses, 0, true, ""));
     CHECK(fields_are(uses + 1, 2, false, ""));
@@ -121,15 +122,15 @@ static void test_fields(void)
     CHECK(fields_are(uses, 4, true,
                      "RateLimit-Policy: \"per_ip\";q=100;w=60, \"b\";q=1;w=1, \"c\";q=5;qu=\"concurrent-requests\"\r\n"
                      "RateLimit: \"per_ip\";r=7;t=1, \"b\";r=0;t=3, \"c\";r=4\r\n"));
-    uses[0] = use(&told, true, UINT64_MAX, 0, 0);
+    uses[0] = use(&reported, true, UINT64_MAX, 0, 0);
     CHECK(fields_are(uses, 1, true,
                      "RateLimit-Policy: \"per_ip\";q=100;w=60\r\n"
                      "RateLimit: \"per_ip\";r=999999999999999;t=0\r\n"));
-    uses[0] = use(&told, false, 3, FC_GCRA_NEVER, 0);
+    uses[0] = use(&reported, false, 3, FC_GCRA_NEVER, 0);
     CHECK(fields_are(uses, 1, true, "RateLimit-Policy: \"per_ip\";q=100;w=60\r\nRateLimit: \"per_ip\";r=3\r\n"));
 }
 
-static void test_retry_after(void)
+static void test_retry_after_is_longest_wait_among_exceeded_limits(void)
 {
     fc_limit limit = {.table = &table}, dry = {.table = &table, .dry_run = true};
     fc_limit_use uses[] = {use(&limit, false, 0, 1, 0), use(&limit, false, 0, 2000000001, 0),
@@ -141,10 +142,10 @@ static void test_retry_after(void)
 
 int main(void)
 {
-    test_prefixes();
-    test_prints();
-    test_decoding();
-    test_fields();
-    test_retry_after();
+    test_addresses_in_same_prefix_share_limit_key();
+    test_key_fingerprint_depends_on_scope_and_each_part();
+    test_query_values_are_decoded_once_and_truncated_to_fit();
+    test_ratelimit_headers_list_enforced_limits_and_omit_dry_runs();
+    test_retry_after_is_longest_wait_among_exceeded_limits();
     return check_done("limit");
 }

@@ -1,30 +1,30 @@
-/* Ejection, results of checks, leads and retry budgets: words against plain models over simulated time. */
+/* Tests for outlier ejection, health check state, leader leases and retry budgets, with simulated time. */
 #include "fc/base/hash.h"
 #include "fc/proxy/outlier.h"
 #include "fc/proxy/probe.h"
 #include "fc/proxy/retry_budget.h"
 #include "test/support/check.h"
 
-static void test_ejection(void)
+static void test_outlier_is_ejected_at_threshold_with_exponential_backoff(void)
 {
     fc_outlier_settings s = {.failures = 3, .eject_ms = 100, .eject_max_ms = 700, .max_percent = 50};
     uint64_t word = 0, now = 1000;
-    const uint64_t lasts[] = {100, 200, 400, 700, 700};
-    for (unsigned i = 0; i < FC_ARRAY_LEN(lasts); i++) {
+    const uint64_t durations[] = {100, 200, 400, 700, 700};
+    for (unsigned i = 0; i < FC_ARRAY_LEN(durations); i++) {
         for (int k = 0; k < 3; k++) {
             CHECK(!fc_outlier_deserves(&s, word, now));
             word = fc_outlier_told(word, now, true);
         }
         CHECK(fc_outlier_deserves(&s, word, now) && !fc_outlier_ejected(word, now));
         word = fc_outlier_eject(&s, word, now);
-        CHECK(fc_outlier_until_ms(word) == now + lasts[i]);
+        CHECK(fc_outlier_until_ms(word) == now + durations[i]);
         CHECK(fc_outlier_told(word, now, true) == word && fc_outlier_eject(&s, word, now + 1) == word);
-        CHECK(fc_outlier_ejected(word, now + lasts[i] - 1) && !fc_outlier_ejected(word, now + lasts[i]));
-        now += lasts[i];
+        CHECK(fc_outlier_ejected(word, now + durations[i] - 1) && !fc_outlier_ejected(word, now + durations[i]));
+        now += durations[i];
         word = fc_outlier_told(word, now, true);
-        word = fc_outlier_told(word, now, false); /* the row ends */
+        word = fc_outlier_told(word, now, false); /* A success resets the consecutive failures. */
     }
-    now += 300; /* three are forgotten of the five */
+    now += 300; /* The ejection count decays from five to two. */
     CHECK(fc_outlier_until_ms(fc_outlier_eject(&s, word, now)) == now + 400);
     now += 100000;
     CHECK(fc_outlier_until_ms(fc_outlier_eject(&s, word, now)) == now + 100);
@@ -35,13 +35,13 @@ static void test_ejection(void)
     uint64_t counts = 0;
     for (int i = 0; i < 9; i++)
         counts += fc_outlier_count(i < 3);
-    CHECK(!fc_outlier_rate_deserves(&share, counts)); /* too few to tell */
+    CHECK(!fc_outlier_rate_deserves(&share, counts)); /* Below the minimum request volume. */
     CHECK(fc_outlier_rate_deserves(&share, counts + fc_outlier_count(false)));
     CHECK(!fc_outlier_rate_deserves(&share, counts + 2 * fc_outlier_count(false)));
     CHECK(!fc_outlier_rate_deserves(&share, 0));
 }
 
-static void test_probes(uint64_t seed)
+static void test_health_check_state_matches_reference_model(uint64_t seed)
 {
     fc_probe_settings s = {.healthy = 2, .unhealthy = 3};
     uint64_t word = 0, now = 0, since = 0;
@@ -67,7 +67,7 @@ static void test_probes(uint64_t seed)
     }
 }
 
-static void test_lead(void)
+static void test_leader_lease_is_taken_over_only_after_expiry_or_holder_death(void)
 {
     uint64_t word = fc_lead_take(0, 4194303, 1000, 300, false);
     CHECK(fc_lead_pid(word) == 4194303 && fc_lead_until_ms(word) == 1300);
@@ -77,8 +77,7 @@ static void test_lead(void)
     CHECK(fc_lead_until_ms(fc_lead_take(word, 4194303, 1200, 300, false)) == 1500);
 }
 
-/* The bound itself, over any time since the start. */
-static void test_budget(uint64_t seed)
+static void test_retries_never_exceed_budget(uint64_t seed)
 {
     fc_retry_budget b = {.percent = 20, .per_second = 5, .burst = 30};
     uint64_t word = 0, start = 1000000, now = start, requests = 0, retries = 0, refused = 0;
@@ -99,28 +98,28 @@ static void test_budget(uint64_t seed)
     for (int i = 0; i < 1000; i++)
         word = fc_retry_earn(&b, word, now + 100000);
     for (uint32_t i = 0; i <= b.burst; i++)
-        CHECK(fc_retry_spend(&b, &word, now + 100000) == (i < b.burst)); /* no more than that is saved up */
+        CHECK(fc_retry_spend(&b, &word, now + 100000) == (i < b.burst)); /* The bucket holds at most `burst` retries. */
     b = (fc_retry_budget){.percent = 20, .per_second = 0, .burst = 30};
     word = 0;
     for (int i = 0; i < 100; i++)
         word = fc_retry_earn(&b, word, now);
     for (int i = 0; i < 20; i++)
-        CHECK(fc_retry_spend(&b, &word, now + i)); /* all that was earned, and not one more */
+        CHECK(fc_retry_spend(&b, &word, now + i)); /* 100 requests earn exactly 20 retries. */
     CHECK(!fc_retry_spend(&b, &word, now + 100000));
     b.per_second = 2;
     word = 0;
     CHECK(fc_retry_spend(&b, &word, now) && fc_retry_spend(&b, &word, now) && !fc_retry_spend(&b, &word, now));
     CHECK(!fc_retry_spend(&b, &word, now + 499) && fc_retry_spend(&b, &word, now + 500));
-    CHECK(!fc_retry_spend(&b, &word, now)); /* a batch that began earlier gains nothing */
+    CHECK(!fc_retry_spend(&b, &word, now)); /* An earlier timestamp adds no tokens. */
 }
 
 int main(void)
 {
-    test_ejection();
+    test_outlier_is_ejected_at_threshold_with_exponential_backoff();
     for (uint64_t seed = 1; seed <= 20; seed++) {
-        test_probes(seed);
-        test_budget(seed);
+        test_health_check_state_matches_reference_model(seed);
+        test_retries_never_exceed_budget(seed);
     }
-    test_lead();
+    test_leader_lease_is_taken_over_only_after_expiry_or_holder_death();
     return check_done("outlier");
 }

@@ -1,4 +1,4 @@
-/* The loader and the machine on programs written by hand; patterns are tested from Python, where they are compiled. */
+/* Tests the regex loader and VM with hand-written programs. Patterns are tested in Python, where they are compiled. */
 #include "fc/proxy/regex.h"
 
 #include <stdbool.h>
@@ -14,7 +14,7 @@ typedef struct program {
     char tail[8];
 } program;
 
-/* The bytes of a program without sets; literal and names are empty. */
+/* Assemble a program without sets, literal prefix or group names, and return its size. */
 static size_t write_program(program *p, uint32_t groups, const fc_regex_inst *insts, uint32_t n)
 {
     *p = (program){.header = {FC_REGEX_MAGIC, n, 0, groups, 0, groups}};
@@ -32,7 +32,7 @@ static bool is_refused(uint32_t groups, fc_regex_inst inst)
     return fc_regex_load(&re, &p, n) != NULL;
 }
 
-static void test_loader(void)
+static void test_loader_rejects_malformed_programs(void)
 {
     fc_regex re;
     program p;
@@ -45,7 +45,8 @@ static void test_loader(void)
     CHECK(fc_regex_load(&re, (char *)&p + 1, n) != NULL);
     p.header[0]++;
     CHECK(fc_regex_load(&re, &p, n) != NULL);
-    CHECK(fc_regex_load(&re, &p, write_program(&p, 0, &byte, 1)) != NULL); /* runs off its end */
+    /* Execution would run past the last instruction. */
+    CHECK(fc_regex_load(&re, &p, write_program(&p, 0, &byte, 1)) != NULL);
     CHECK(fc_regex_load(&re, &p, write_program(&p, 0, &match, 0)) != NULL);
     CHECK(fc_regex_load(&re, &p, write_program(&p, FC_REGEX_GROUPS_MAX + 1, &match, 1)) != NULL);
 
@@ -61,7 +62,7 @@ static void test_loader(void)
     CHECK(is_refused(0, (fc_regex_inst){.op = FC_REGEX_OP_COUNT}));
 }
 
-static void test_machine(void)
+static void test_regex_reports_captures_in_each_mode_and_rejects_small_scratch(void)
 {
     /* (a|ab)(b?) with greedy preferences */
     const fc_regex_inst insts[] = {
@@ -97,7 +98,7 @@ static void test_machine(void)
     CHECK(fc_regex_scratch_new(1, FC_REGEX_GROUPS_MAX + 1) == NULL);
 }
 
-static void test_loops_over_nothing_end(void)
+static void test_regex_with_empty_loop_terminates(void)
 {
     const fc_regex_inst insts[] = {
         {.op = FC_REGEX_SPLIT, .x = 1, .y = 0}, {.op = FC_REGEX_JUMP, .x = 0}, {.op = FC_REGEX_MATCH}};
@@ -112,8 +113,8 @@ static void test_loops_over_nothing_end(void)
 
 int main(void)
 {
-    test_loader();
-    test_machine();
-    test_loops_over_nothing_end();
+    test_loader_rejects_malformed_programs();
+    test_regex_reports_captures_in_each_mode_and_rejects_small_scratch();
+    test_regex_with_empty_loop_terminates();
     return check_done("test_regex");
 }

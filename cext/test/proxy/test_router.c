@@ -1,5 +1,5 @@
-/* What Python cannot show: reference counts, scratch kept across tables, borrowed memory. The rules of matching are
- * tested in tests/toolkit/unit/test_router.py and against a model in tests/toolkit/unit/test_router_model.py. */
+/* Tests router behavior that Python cannot observe: reference counts, scratch reuse and borrowed memory. The Python
+ * router tests cover the matching rules. */
 #include "fc/proxy/router.h"
 
 #include <stdio.h>
@@ -28,7 +28,7 @@ static fc_router_request get(const char *host, const char *path)
         .method_id = FC_METHOD_GET, .method = text("GET"), .host = text(host), .path = text(path)};
 }
 
-static void test_answers_point_where_the_header_says(void)
+static void test_match_borrows_request_path_unless_normalized(void)
 {
     fc_slice host = text("*.Ex.org");
     char path[] = "/u/{id}/{rest*}";
@@ -60,7 +60,7 @@ static void test_answers_point_where_the_header_says(void)
     fc_router_unref(r);
 }
 
-static void test_a_table_lives_while_somebody_holds_it(void)
+static void test_route_table_stays_valid_while_referenced(void)
 {
     fc_router_rule rule = {.index = 1, .kind = FC_ROUTER_PREFIX, .path = text("/")};
     fc_router *old = build(&rule, 1), *in_flight = fc_router_ref(old);
@@ -68,7 +68,7 @@ static void test_a_table_lives_while_somebody_holds_it(void)
     rule.index = 2;
     fc_router *new = build(&rule, 1);
     fc_router_unref(old);
-    fc_router_scratch *s = fc_router_scratch_new(); /* one scratch for both tables, the larger need wins */
+    fc_router_scratch *s = fc_router_scratch_new(); /* One scratch space grows to fit both tables. */
     CHECK(fc_router_scratch_fit(s, new) == 0 && fc_router_scratch_fit(s, in_flight) == 0);
     fc_router_match m;
     fc_router_request q = get("", "/a/b/c/d/e");
@@ -81,13 +81,13 @@ static void test_a_table_lives_while_somebody_holds_it(void)
     fc_router_scratch_free(NULL);
 }
 
-static void test_a_rule_that_fails_leaves_the_builder_usable(void)
+static void test_builder_stays_usable_after_invalid_rule(void)
 {
     fc_router_limits limits = FC_ROUTER_LIMITS;
     fc_router_error error;
     fc_router_builder *b = fc_router_builder_new(&limits);
     fc_router_rule rule = {.kind = FC_ROUTER_REGEX, .program = text("not a program at all, not even close")};
-    CHECK(fc_router_builder_add(b, &rule, &error) == -1 && strstr(error.text, "unsound") != NULL);
+    CHECK(fc_router_builder_add(b, &rule, &error) == -1 && strstr(error.text, "regular expression is invalid") != NULL);
     rule = (fc_router_rule){.index = 3, .kind = FC_ROUTER_EXACT, .path = text("/a")};
     CHECK(fc_router_builder_add(b, &rule, &error) == 0);
     rule.index = 4;
@@ -97,7 +97,7 @@ static void test_a_rule_that_fails_leaves_the_builder_usable(void)
     fc_router_builder_free(NULL);
 }
 
-static void test_ten_thousand_routes(void)
+static void test_ten_thousand_routes_match_with_bounded_node_visits(void)
 {
     enum { N = 10000 };
     static char paths[N][32];
@@ -123,9 +123,9 @@ static void test_ten_thousand_routes(void)
 
 int main(void)
 {
-    test_answers_point_where_the_header_says();
-    test_a_table_lives_while_somebody_holds_it();
-    test_a_rule_that_fails_leaves_the_builder_usable();
-    test_ten_thousand_routes();
+    test_match_borrows_request_path_unless_normalized();
+    test_route_table_stays_valid_while_referenced();
+    test_builder_stays_usable_after_invalid_rule();
+    test_ten_thousand_routes_match_with_bounded_node_visits();
     return check_done("test_router");
 }

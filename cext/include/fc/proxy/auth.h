@@ -1,29 +1,27 @@
-/* fc/proxy/auth.h - who asks: credentials found in a request's head, verdicts all workers remember, requests that wait
- * for one.
+/* Authentication: credential extraction, a result cache shared by all workers, and a queue of pending verifications.
  *
- * A credential (a bearer token, an API key) is judged once, outside: whoever does the cryptography takes it from the
- * line with fc_auth_take and brings a verdict with fc_auth_settle. Verdicts lie in two tables of the shared region
- * (fc/shm/cache.h): `verified` and `refused`. Two, because strangers can fill the second and must not push out the
- * first.
+ * Each credential (a bearer token or API key) is verified once, outside this module. The verifier dequeues it with
+ * fc_auth_take and delivers the result with fc_auth_settle. Results are cached in two shared-memory tables
+ * (fc/shm/cache.h), `verified` and `refused`. They are separate so that an attacker who sends invalid credentials
+ * cannot evict valid ones.
  *
- *     key      16 bytes fc_hash128 of the credential, 16 bytes fingerprint of the provider
- *     verdict  fc_auth_verdict, then the subject, then header lines for the upstream
+ *     key    16 bytes of fc_hash128(credential), then the provider's 16-byte fingerprint
+ *     value  fc_auth_verdict, then the subject, then header lines for the upstream
  *
- * Why the hash is enough. fc_hash128 is a keyed pseudo-random function (SipHash-2-4 with 128 bits of output); its key
- * is random, made with the region, and never leaves it, and neither do its values. A stranger who wants his token to be
- * taken for a remembered one has to hit one of N stored values without seeing any: N / 2^128 for each try, some 2^-108
- * with a million tokens. SHA-256 would need no secret, but costs ten times as much on a token of 1 KB where the
- * processor has no instructions for it. The fingerprint is of all settings a verdict depends on, so that a reload which
- * changes a key, an audience or the numbering of scopes finds nothing old.
+ * Comparing hashes is safe because fc_hash128 is a keyed pseudo-random function (SipHash-2-4 with 128-bit output). Its
+ * random key is created with the shared region, and neither the key nor the hashes are ever exposed. A forged token
+ * matches one of N cached entries with probability N / 2^128, about 2^-108 for a million tokens. SHA-256 would need no
+ * secret, but costs ten times as much for a 1 KB token without hardware support. The fingerprint covers all settings
+ * that affect the result, so a reload that changes a key, an audience or the scope numbering does not reuse old
+ * results.
  *
  * Invariants
- *  1. A remembered credential costs two hashes and one read without locks: no allocation but one buffer, no
- * interpreter.
- *  2. At most `pending_max` different credentials wait for a verdict; equal ones share one verdict.
- *  3. Every waiter hears exactly one verdict, or leaves with fc_auth_leave.
- *  4. A verdict counts no longer than its own expiry by the wall clock, whatever the table's clock says:
- * CLOCK_MONOTONIC stands still while a machine sleeps. Belongs to its loop, but for the tables.
- */
+ *  1. A cache hit costs two hashes, one lock-free read and one buffer. It does not enter the Python interpreter.
+ *  2. At most `pending_max` distinct credentials are pending. Identical credentials share one verification.
+ *  3. Every waiter receives exactly one result, unless it cancels with fc_auth_leave.
+ *  4. Expiry is also checked against the wall clock, because the tables' CLOCK_MONOTONIC stops during suspend.
+ *
+ * Thread safety: apart from the shared tables, an fc_auth must be used only from its event loop. */
 #ifndef FC_PROXY_AUTH_H
 #define FC_PROXY_AUTH_H
 
@@ -34,90 +32,90 @@
 #include "fc/shm/cache.h"
 
 #define FC_AUTH_KEY_BYTES 32
-#define FC_AUTH_CREDENTIAL_MAX 16384u /* longer than any head of default size has room for */
-#define FC_AUTH_VERDICT_MAX 3072u     /* with subject and header lines; fits a small buffer */
+#define FC_AUTH_CREDENTIAL_MAX 16384u /* In bytes. Exceeds what fits in a request head of the default size. */
+#define FC_AUTH_VERDICT_MAX 3072u     /* In bytes, including the subject and headers. Fits in a small buffer. */
 
-/* --- credentials in a head ---------------------------------------------------------------------------------------- */
+/* --- credential extraction --- */
 
 typedef enum fc_auth_source {
     FC_AUTH_BEARER,      /* Authorization: Bearer, RFC 6750 2.1 */
-    FC_AUTH_HEADER,      /* the value of a field of its own */
-    FC_AUTH_QUERY,       /* a query parameter; its name and value as written, without %XX */
-    FC_AUTH_CERTIFICATE, /* the client's, which TLS has verified; in no head */
+    FC_AUTH_HEADER,      /* The value of a dedicated header. */
+    FC_AUTH_QUERY,       /* A query parameter. Its value must not be percent-encoded. */
+    FC_AUTH_CERTIFICATE, /* The client certificate that was verified in the TLS handshake. */
 } fc_auth_source;
 
 typedef enum fc_auth_found {
     FC_AUTH_ABSENT,
     FC_AUTH_FOUND,
-    FC_AUTH_AMBIGUOUS, /* there twice, empty, or with characters none has: RFC 6750 3.1 invalid_request */
+    FC_AUTH_AMBIGUOUS, /* Repeated, empty or malformed: invalid_request in RFC 6750 3.1. */
 } fc_auth_found;
 
-/* How one credential may be presented, and who judges it. */
+/* An authentication provider: where its credential is found, and which verifier checks it. */
 typedef struct fc_auth_provider {
-    uint32_t id; /* the judge's number for it */
+    uint32_t id; /* Identifies the provider to the verifier. */
     unsigned char fingerprint[16];
     fc_auth_source source;
-    fc_slice name; /* HEADER, QUERY */
-    bool forward;  /* the credential goes on to the upstream */
+    fc_slice name; /* Header or query parameter name. */
+    bool forward;  /* Whether to forward the credential to the upstream. */
 } fc_auth_provider;
 
-/* Only in what the head holds: a credential in a body or a trailer is none. */
+/* Extract the provider's credential from a request head. On FC_AUTH_FOUND, *credential points into `base`. The body and
+ * trailers are not searched. */
 fc_auth_found fc_auth_find(const fc_auth_provider *provider, const fc_http1_head *head, const char *base,
                            fc_slice *credential);
 
-/* --- verdicts ------------------------------------------------------------------------------------------------------
- */
+/* --- verification results --- */
 
 typedef enum fc_auth_reason {
     FC_AUTH_OK = 0,
     FC_AUTH_MISSING,   /* no credential at all */
-    FC_AUTH_MALFORMED, /* no JWS by RFC 7515 */
-    FC_AUTH_ALGORITHM, /* not the one of the key */
+    FC_AUTH_MALFORMED, /* Not a valid JWS (RFC 7515). */
+    FC_AUTH_ALGORITHM, /* The token's algorithm does not match its key. */
     FC_AUTH_UNKNOWN_KEY,
     FC_AUTH_SIGNATURE,
-    FC_AUTH_CRITICAL, /* an extension we must understand and do not */
+    FC_AUTH_CRITICAL, /* The token has an unsupported `crit` extension. */
     FC_AUTH_ISSUER,
     FC_AUTH_AUDIENCE,
     FC_AUTH_EXPIRED,
-    FC_AUTH_EARLY,    /* nbf, or iat in the future */
+    FC_AUTH_EARLY,    /* The `nbf` or `iat` claim is in the future. */
     FC_AUTH_CLAIM,    /* a required claim is missing or different */
     FC_AUTH_UNKNOWN,  /* no such API key */
-    FC_AUTH_INACTIVE, /* says the authorization server (RFC 7662) */
+    FC_AUTH_INACTIVE, /* Token introspection (RFC 7662) reported the token as inactive. */
     FC_AUTH_REVOKED,
-    FC_AUTH_SCOPE,       /* known, but not allowed this */
-    FC_AUTH_UNAVAILABLE, /* the provider's keys cannot be had */
-    FC_AUTH_BUSY,        /* too many wait for a verdict */
+    FC_AUTH_SCOPE,       /* The credential is valid but lacks a required scope. */
+    FC_AUTH_UNAVAILABLE, /* The provider's keys could not be fetched. */
+    FC_AUTH_BUSY,        /* The verification queue is full. */
     FC_AUTH_REASON_COUNT
 } fc_auth_reason;
 
 typedef struct fc_auth_verdict {
-    uint64_t expires_s; /* wall clock, seconds since 1970 */
-    uint64_t scopes;    /* bit by the number of each scope that routes ask for */
+    uint64_t expires_s; /* Unix time in seconds. */
+    uint64_t scopes;    /* Bitmask of granted scopes, with one bit for each scope that a route requires. */
     uint16_t subject_len, fields_len;
-    uint8_t reason; /* fc_auth_reason; others than OK have neither subject nor fields */
+    uint8_t reason; /* An fc_auth_reason. Only FC_AUTH_OK results have a subject and headers. */
     uint8_t zero[3];
 } fc_auth_verdict;
 
-/* --- waiting -------------------------------------------------------------------------------------------------------
- */
+/* --- pending verifications --- */
 
 typedef struct fc_auth fc_auth;
 typedef struct fc_auth_pending fc_auth_pending;
 typedef struct fc_auth_wait fc_auth_wait;
 
-/* Somebody who waits; embedded in him. */
+/* A waiter for a verification result. Embed it in the waiting object. */
 struct fc_auth_wait {
-    fc_auth_pending *pending; /* NULL: does not wait */
+    fc_auth_pending *pending; /* NULL while not waiting. */
     fc_auth_wait *next, **link;
-    /* `verdict` is followed by its subject and fields, good during the call. */
-    void (*settled)(fc_auth_wait *wait, const fc_auth_verdict *verdict);
+    /* Completion callback. The subject and header lines follow `result` in memory, and are valid only during the
+     * call. */
+    void (*settled)(fc_auth_wait *wait, const fc_auth_verdict *result);
 };
 
 typedef enum fc_auth_cell {
-    FC_AUTH_CELL_KNOWN,     /* requests whose credential was remembered as good */
-    FC_AUTH_CELL_PARKED,    /* requests that waited for a verdict */
+    FC_AUTH_CELL_KNOWN,     /* Requests authenticated from the cache. */
+    FC_AUTH_CELL_PARKED,    /* Requests that waited for verification. */
     FC_AUTH_CELL_ANONYMOUS, /* requests without a credential where none is required */
-    FC_AUTH_CELL_REFUSED,   /* and one for each further reason */
+    FC_AUTH_CELL_REFUSED,   /* First of the rejection counters, one per fc_auth_reason. */
     FC_AUTH_CELL_COUNT = FC_AUTH_CELL_REFUSED + FC_AUTH_REASON_COUNT
 } fc_auth_cell;
 
@@ -127,35 +125,38 @@ struct fc_auth {
     fc_hash_key key;
     uint32_t pending_max, pending_len, mask;
     fc_auth_pending **buckets;
-    fc_auth_pending *line, **line_end;       /* not taken yet */
-    fc_auth_pending *settled, **settled_end; /* their waiters hear it in the loop's next round */
+    fc_auth_pending *line, **line_end;       /* Credentials that the verifier has not dequeued yet. */
+    fc_auth_pending *settled, **settled_end; /* Results to deliver in the next loop iteration. */
     bool posted;
     fc_job job;
-    void (*wake)(fc_auth *auth);       /* the line was empty and is not any more */
-    uint32_t cell[FC_AUTH_CELL_COUNT]; /* of the proxy's metrics row */
+    void (*wake)(fc_auth *auth);       /* Called when the queue becomes non-empty. */
+    uint32_t cell[FC_AUTH_CELL_COUNT]; /* Counter indexes in the proxy's metrics row. */
 };
 
-/* 0 or -ENOMEM. `secret` is the same in all workers, and secret. */
+/* Initialize `auth`. `secret` must be the same in all workers and must not be exposed. Returns 0 or -ENOMEM. */
 int fc_auth_init(fc_auth *auth, fc_loop *loop, const fc_cache *verified, const fc_cache *refused,
                  const fc_hash_key *secret, uint32_t pending_max);
-/* REQUIRES: nobody waits, and the loop has run since the last settle. */
+/* Free the pending credentials. REQUIRES: there are no waiters, and the loop has run since the last fc_auth_settle. */
 void fc_auth_close(fc_auth *auth);
 
+/* Compute the cache key for a provider's credential. */
 void fc_auth_key(const fc_auth *auth, const fc_auth_provider *provider, fc_slice credential,
                  unsigned char key[FC_AUTH_KEY_BYTES]);
-/* What is remembered, into `room` of FC_AUTH_VERDICT_MAX bytes; false when nothing is. */
-bool fc_auth_known(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *room);
-/* Wait for a verdict. 0; -EBUSY when pending_max wait for others, -ENOMEM. */
+/* Copy the cached result for `key` to `out`, which must hold FC_AUTH_VERDICT_MAX bytes. Returns false if it is missing
+ * or has expired. */
+bool fc_auth_known(const fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], void *out);
+/* Queue a credential for verification and register `wait` for the result. Returns 0, -ENOMEM, or -EBUSY if pending_max
+ * other credentials are pending. */
 int fc_auth_park(fc_auth *auth, fc_auth_wait *wait, const fc_auth_provider *provider,
                  const unsigned char key[FC_AUTH_KEY_BYTES], fc_slice credential);
-/* No-op for who does not wait. */
+/* Unregister a waiter. Does nothing if it is not waiting. */
 void fc_auth_leave(fc_auth_wait *wait);
 
-/* The next credential of the line that somebody still waits for. False when there is none. *key points into memory that
- * stays until it is settled. */
+/* Dequeue the next credential that still has a waiter. Returns false if there is none. *key and *credential stay valid
+ * until fc_auth_settle. */
 bool fc_auth_take(fc_auth *auth, uint32_t *provider, const unsigned char **key, fc_slice *credential);
-/* The verdict for a key that was taken; its waiters hear it in the loop's next round. False: nobody took it, or the
- * verdict is no verdict. */
-bool fc_auth_settle(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *verdict, size_t n);
+/* Submit the `n`-byte result for a dequeued key. Its waiters are notified in the next loop iteration. Returns false if
+ * the key was not dequeued or the result is malformed. */
+bool fc_auth_settle(fc_auth *auth, const unsigned char key[FC_AUTH_KEY_BYTES], const void *result, size_t n);
 
 #endif

@@ -1,27 +1,29 @@
-/* fc/proxy/breaker.h - the circuit breaker: after too many failures nothing is tried for a while, then a little.
+/* Circuit breaker.
  *
- *   CLOSED --failures in a row, or a share of the rolling window--> OPEN --open_ms--> HALF_OPEN
+ *   CLOSED --consecutive failures, or failure rate in the rolling window--> OPEN --open_ms--> HALF_OPEN
  *   HALF_OPEN --`trials` successes--> CLOSED        HALF_OPEN --one failure--> OPEN
  *
- * The whole state is one 64-bit word, so that processes share it by compare-and-swap and none can die in the middle of
- * a change; zero is CLOSED. The functions are pure: word, now and event in, word out. bits  0..1   state 2..11  CLOSED:
- * failures in a row; HALF_OPEN: trials under way 12..21  HALF_OPEN: trials that succeeded 22..59  ms: CLOSED since;
- * OPEN until; HALF_OPEN: last trial given out 60..63  HALF_OPEN: how often the limit of trials has doubled
+ * The state is one 64-bit word that processes update by compare-and-swap, so a crash cannot leave a partial update.
+ * Zero means CLOSED. All functions are pure.
+ *
+ *   bits  0..1   state
+ *         2..11  CLOSED: consecutive failures; HALF_OPEN: trial requests in flight
+ *        12..21  HALF_OPEN: successful trials
+ *        22..59  time in ms. CLOSED: when it closed; OPEN: end of the open period; HALF_OPEN: start of the last trial
+ *        60..63  HALF_OPEN: number of times that the trial limit has doubled
  *
  * Invariants
- *   1. OPEN lets nothing through before its time. HALF_OPEN has at most `trials` under way and succeeded together.
- *      That limit doubles whenever a trial ends without an outcome or trials are forgotten, and is lifted once it
- * exceeds FC_BREAKER_TRIALS_MAX. A client that cancels or stalls its requests therefore cannot hold all trials for
- * long.
- *   2. A trial whose owner died does not count for ever: when none was given out for trial_ms and no place is left,
- * those under way are forgotten. A slow one that does speak later is still heard.
- *   3. What began before the breaker opened changes nothing once it has: only trials speak then.
+ *   1. OPEN rejects all requests for open_ms. HALF_OPEN limits in-flight plus successful trials to `trials`. That
+ *      limit doubles whenever a trial ends without an outcome or trials expire, and is lifted once it exceeds
+ *      FC_BREAKER_TRIALS_MAX. A client that cancels or stalls its requests therefore cannot hold all trials for long.
+ *   2. In-flight trials expire if the limit is reached and none has started for trial_ms, so a crashed worker cannot
+ *      block recovery. The late outcome of an expired trial still counts.
+ *   3. Once the breaker has opened, only the outcomes of trials affect it.
  *
- * The window is FC_WINDOW_BUCKETS words, each the count of one turn (an eighth of the window): a bucket of an old turn
- * is empty, so nobody has to clear anything. Buckets that began before the breaker closed do not count, else the
- * failures that opened it would open it again; that loses at most one turn. Requests are counted by a compare-and-swap
- * each: per-worker windows would need no shared line, but a worker would open for itself what the others still try.
- */
+ * The rolling window has FC_WINDOW_BUCKETS words. Each counts one interval and is tagged with it, so stale buckets read
+ * as empty and need no cleanup. Buckets that began before the breaker closed are ignored, or the same failures would
+ * reopen it; this loses at most one interval. Each request costs one compare-and-swap. Per-worker windows would avoid
+ * the shared cache line, but workers would then disagree on the state. */
 #ifndef FC_PROXY_BREAKER_H
 #define FC_PROXY_BREAKER_H
 
@@ -32,12 +34,12 @@
 #define FC_WINDOW_BUCKETS 8u
 
 typedef struct fc_breaker_settings {
-    uint32_t failures; /* in a row that open it; 0: these do not */
-    uint32_t percent;  /* of failures in the window that open it; 0: this does not */
-    uint32_t volume;   /* requests the window must hold for that */
+    uint32_t failures; /* Consecutive failures that open the breaker; 0 disables this check. */
+    uint32_t percent;  /* Failure rate in the window that opens the breaker; 0 disables this check. */
+    uint32_t volume;   /* Minimum number of requests in the window for `percent` to apply. */
     uint32_t window_ms;
     uint32_t open_ms;
-    uint32_t trials; /* 1 or more */
+    uint32_t trials; /* Successful half-open requests needed to close the breaker; at least 1. */
     uint32_t trial_ms;
 } fc_breaker_settings;
 
@@ -47,29 +49,32 @@ typedef enum fc_outcome { FC_OUTCOME_NONE, FC_OUTCOME_SUCCESS, FC_OUTCOME_FAILUR
 
 static inline bool fc_breaker_used(const fc_breaker_settings *s) { return s->failures || s->percent; }
 
-/* OPEN becomes HALF_OPEN by time alone: what a reader should call it now. */
+/* Return the state at `now_ms`. An OPEN breaker whose open period has elapsed is reported as HALF_OPEN. */
 fc_breaker_state fc_breaker_state_at(uint64_t word, uint64_t now_ms);
-/* May a request go? *word is the state after it has gone; unchanged unless it is a trial. */
+/* Decide whether a request may proceed. Updates *word only if the request is a half-open trial. */
 fc_breaker_pass fc_breaker_ask(const fc_breaker_settings *s, uint64_t *word, uint64_t now_ms);
-/* The state after a request has ended. trial: fc_breaker_ask called it one. NONE: nothing was learnt from it. */
+/* Record a request's outcome and return the new state word. `trial` is whether fc_breaker_ask returned FC_BREAKER_TRIAL
+ * for it. FC_OUTCOME_NONE counts as neither success nor failure. */
 uint64_t fc_breaker_told(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms, bool trial, fc_outcome outcome);
-/* The state after the window was found to hold too many failures. */
+/* Open a closed breaker and return the new state word. Other states are unchanged. */
 uint64_t fc_breaker_trip(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms);
-/* Until it lets something through again, as far as is known; 0: now. */
+/* Return the estimated time until the breaker admits a request, or 0 if it does now. */
 uint64_t fc_breaker_wait_ms(const fc_breaker_settings *s, uint64_t word, uint64_t now_ms);
-/* When it closed last; 0: it was never open. */
+/* Return the time at which the breaker closed, or 0 if it is not closed or has never opened. */
 uint64_t fc_breaker_closed_since_ms(uint64_t word);
 
 typedef struct fc_window_sum {
     uint32_t total, failed;
 } fc_window_sum;
 
-/* Which of the buckets is now's, and what it holds after one more request. */
+/* Return the index of the bucket for `now_ms`. */
 uint32_t fc_window_bucket(uint32_t window_ms, uint64_t now_ms);
+/* Return `bucket` with one more request counted. */
 uint64_t fc_window_add(uint64_t bucket, uint32_t window_ms, uint64_t now_ms, bool failed);
-/* What the window holds that began at since_ms or later. */
+/* Sum the window's buckets that began after `since_ms`. */
 fc_window_sum fc_window_total(const uint64_t buckets[FC_WINDOW_BUCKETS], uint32_t window_ms, uint64_t now_ms,
                               uint64_t since_ms);
+/* Return whether these counts are enough to open the breaker. */
 bool fc_window_trips(const fc_breaker_settings *s, fc_window_sum sum);
 
 #endif

@@ -1,12 +1,10 @@
-/* fc/proxy/edit.h - what a route changes in heads: fields and query parameters set, added, removed or renamed, with
- * values put together from the request; CORS; and answers that no upstream gives.
+/* Per-route header and query transforms, CORS policies and direct responses.
  *
- * Everything here is made once from the settings, never changed, and lives as long as its route table. A route without
- * it pays one test of a NULL pointer for each kind.
+ * These structures are built from the configuration, are immutable, and live as long as their route table. An unused
+ * feature costs one NULL check.
  *
- * Values cannot make lines: literals were checked when they were made, and what comes from a message comes from parsed
- * heads, which hold neither CR, LF nor NUL.
- */
+ * Values cannot inject header lines. Literals are validated at configuration time, and dynamic parts come from parsed
+ * heads, which contain no CR, LF or NUL. */
 #ifndef FC_PROXY_EDIT_H
 #define FC_PROXY_EDIT_H
 
@@ -16,27 +14,27 @@
 
 typedef enum fc_value_kind {
     FC_VALUE_LITERAL,
-    FC_VALUE_PARAM, /* of the route's template or regex; not in answers */
+    FC_VALUE_PARAM, /* A path parameter from the route's template or regex. Not available in response transforms. */
     FC_VALUE_CLIENT_IP,
     FC_VALUE_REQUEST_ID,
     FC_VALUE_SCHEME,
-    FC_VALUE_HOST, /* as asked for, with its port */
+    FC_VALUE_HOST, /* The requested host, including the port. */
     FC_VALUE_METHOD,
-    FC_VALUE_PATH,       /* as the client wrote it */
-    FC_VALUE_QUERY,      /* all of it, without '?' */
-    FC_VALUE_QUERY_TAIL, /* '?' and all of it; nothing without one */
-    FC_VALUE_PARAMETER,  /* of the query, as written */
-    FC_VALUE_FIELD,      /* of the request */
+    FC_VALUE_PATH,       /* The path as the client sent it. */
+    FC_VALUE_QUERY,      /* The query string without '?'. */
+    FC_VALUE_QUERY_TAIL, /* The query string with '?', or empty if there is none. */
+    FC_VALUE_PARAMETER,  /* A query parameter, not decoded. */
+    FC_VALUE_FIELD,      /* A request header. */
     FC_VALUE_COOKIE,
     FC_VALUE_USER,     /* the subject of the credential */
-    FC_VALUE_CLAIM,    /* by the field that tells the upstream about it */
-    FC_VALUE_ENDPOINT, /* address of the target; in answers */
-    FC_VALUE_STATUS,   /* in answers */
+    FC_VALUE_CLAIM,    /* A token claim, identified by the header that forwards it to the upstream. */
+    FC_VALUE_ENDPOINT, /* The target's address. Responses only. */
+    FC_VALUE_STATUS,   /* The status code. Responses only. */
 } fc_value_kind;
 
 typedef struct fc_value_part {
     fc_value_kind kind;
-    fc_slice text; /* the literal, or a name */
+    fc_slice text; /* The literal text, or the name to look up. */
 } fc_value_part;
 
 typedef struct fc_value {
@@ -50,66 +48,68 @@ typedef struct fc_value {
 
 typedef enum fc_edit_kind {
     FC_EDIT_REMOVE,
-    FC_EDIT_RENAME,  /* to `value`'s literal */
-    FC_EDIT_SET,     /* instead of all that are there; nothing when the value comes out empty */
-    FC_EDIT_ADD,     /* beside those that are there */
-    FC_EDIT_DEFAULT, /* only when none is there */
+    FC_EDIT_RENAME,  /* Rename to the literal in `value`. */
+    FC_EDIT_SET,     /* Replace all existing values. A header whose value expands to nothing is omitted. */
+    FC_EDIT_ADD,     /* Append, keeping existing values. */
+    FC_EDIT_DEFAULT, /* Set only if absent. */
 } fc_edit_kind;
 
 typedef struct fc_edit {
     fc_edit_kind kind;
     fc_slice name;
     fc_value value;
-    bool secure_only; /* over TLS only: Strict-Transport-Security */
+    bool secure_only; /* Apply only over TLS, as for Strict-Transport-Security. */
 } fc_edit;
 
 /* What the edits apply to, which decides how names are compared. */
 typedef enum fc_edit_target {
-    FC_EDIT_REQUEST_HEADERS,  /* fc/proxy/header_name.h */
-    FC_EDIT_RESPONSE_HEADERS, /* ignoring letter case */
-    FC_EDIT_QUERY,            /* fc/proxy/query.h */
+    FC_EDIT_REQUEST_HEADERS,  /* Names are compared with fc_header_name_same. */
+    FC_EDIT_RESPONSE_HEADERS, /* Names are compared case-insensitively. */
+    FC_EDIT_QUERY,            /* Names are compared with fc_query_equals. */
 } fc_edit_target;
 
-/* Of fields, or of query parameters. Removing and renaming see what came; setting, adding and defaults come after. */
+/* A list of header or query edits. REMOVE and RENAME apply to the received message; SET, ADD and DEFAULT apply
+ * afterwards. */
 typedef struct fc_edits {
     const fc_edit *edits;
     uint32_t len;     /* at most FC_EDITS_MAX */
-    uint32_t room;    /* bytes that names and literals take at the most */
-    uint32_t dynamic; /* parts whose length the request decides */
+    uint32_t room;    /* Upper bound on the bytes needed for names and literals. */
+    uint32_t dynamic; /* Number of value parts whose length depends on the request. */
     fc_edit_target target;
 } fc_edits;
 
 /* --- CORS (the Fetch standard, 3.2) ------------------------------------------------------------------------------- */
 
 typedef struct fc_origin {
-    fc_slice text;  /* "https://example.com"; of a pattern what comes before its '*' */
-    fc_slice after; /* of a pattern: ".example.com" and what else follows; the '*' is one or more labels */
+    fc_slice text;  /* An origin such as "https://example.com", or the part of a pattern before '*'. */
+    fc_slice after; /* The part of a pattern after '*', which matches one or more DNS labels. */
     bool pattern;
 } fc_origin;
 
 typedef struct fc_cors {
     const fc_origin *origins;
     uint32_t origins_len;
-    bool any; /* every origin; without credentials the answer says "*" */
+    bool any; /* Allow every origin. Responses use "*" unless `credentials` is set. */
     bool credentials;
-    fc_slice methods; /* "GET, POST"; empty: the one asked for */
-    fc_slice headers; /* "Content-Type, X-A"; empty: those asked for */
-    fc_slice expose;  /* empty: none beyond the standard's own */
+    fc_slice methods; /* Allowed methods, as in "GET, POST". If empty, the requested method is echoed. */
+    fc_slice headers; /* Allowed request headers. If empty, the requested headers are echoed. */
+    fc_slice expose;  /* Value of Access-Control-Expose-Headers, or empty to omit it. */
     uint32_t max_age_s;
 } fc_cors;
 
-/* Is this origin, as a browser sends it, one of these? Byte for byte: browsers send them in one form. */
+/* Return whether the policy allows `origin`. The comparison is case-sensitive, because browsers send origins in
+ * canonical form. */
 bool fc_cors_allows(const fc_cors *cors, fc_slice origin);
 
-/* --- answers of ours ---------------------------------------------------------------------------------------------- */
+/* --- direct responses --- */
 
 #define FC_FIXED_BODY_MAX (256u * 1024u)
 
 typedef struct fc_fixed {
     uint16_t status;
-    fc_slice type; /* Content-Type; empty: none */
+    fc_slice type; /* Content-Type, or empty to omit it. */
     fc_slice body;
-    fc_value location; /* of a redirect; no parts: none */
+    fc_value location; /* Location of a redirect; omitted if it has no parts. */
 } fc_fixed;
 
 #endif

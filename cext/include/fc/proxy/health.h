@@ -1,20 +1,19 @@
-/* fc/proxy/health.h - what all workers know together about an upstream and its targets.
+/* Health state of upstreams and their targets, shared by all workers.
  *
- * One cell (two cache lines) for each upstream and each target of it, found by a key in a table in shared memory. The
- * words of a cell are those of fc/proxy/probe.h, fc/proxy/outlier.h, fc/proxy/breaker.h and fc/proxy/retry_budget.h;
- * each is changed by a compare-and-swap of its own, so a process killed anywhere leaves nothing half done and nothing
- * locked. Only claiming a cell takes a lock (a pidlock), when endpoints are set.
+ * Each upstream and each target has a cell of two cache lines in a shared-memory table. A cell holds the state words
+ * defined in probe.h, outlier.h, breaker.h and retry_budget.h. Each word is updated by a single compare-and-swap, so a
+ * killed process leaves no partial update. Only claiming a cell, when endpoints are configured, takes a lock (a
+ * pidlock).
  *
- * What picking asks stands in one cache line: probe, ejection, breaker. A derived word "blocked until" would be one
- * load instead of three from that line, and could be left wrong by a death between two stores.
+ * The words that target selection reads (probe, ejection, breaker) share one cache line. A derived "blocked until" word
+ * would save two loads, but a crash between two stores could leave it inconsistent.
  *
- * A cell whose user has not touched it for FC_HEALTH_STALE_MS may go to another key: names come and go. Should a worker
- * have slept that long, it finds the key changed at its next touch and claims anew.
+ * A cell that has not been touched for FC_HEALTH_STALE_MS may be reassigned to another key. A worker that was suspended
+ * for that long detects the change on its next touch and claims a new cell.
  *
  * Invariants
- *   1. Two live users of one key have the same cell, or one of their own each if the table was full when they came.
- *   2. A cell begins zeroed: nothing known, nothing against it.
- */
+ *   1. All live users of a key share one cell, unless the table was full, in which case each has a private one.
+ *   2. A new cell is zeroed, which means available with no history. */
 #ifndef FC_PROXY_HEALTH_H
 #define FC_PROXY_HEALTH_H
 
@@ -27,88 +26,99 @@
 #define FC_HEALTH_VERSION 1
 #define FC_HEALTH_CELLS_MAX (1u << 20)
 #define FC_HEALTH_STALE_MS 60000u
-/* A turn of checks is a fraction of a second's work; a stopped leader is missed for this long. */
+/* Lease duration of the health-check leader. A round of checks takes under a second; a stopped leader is replaced after
+ * this long. */
 #define FC_HEALTH_LEAD_MS 3000u
 
 enum {
-    FC_HEALTH_ESIZE = -1,    /* no cells, too many, or the memory is too small */
-    FC_HEALTH_EVERSION = -2, /* not such a table, or of another layout */
+    FC_HEALTH_ESIZE = -1,    /* The cell count is invalid, or the memory is too small. */
+    FC_HEALTH_EVERSION = -2, /* Wrong magic number or layout version. */
     FC_HEALTH_EBUSY = -3,    /* a live process kept the lock for FC_PIDLOCK_WAIT_NS */
 };
 
 typedef struct fc_health_cell {
-    uint64_t key; /* 0: free */
+    uint64_t key; /* 0 if the cell is free. */
     uint64_t seen_ms;
     uint64_t probe, eject, breaker;
-    uint64_t lead, due; /* of an upstream: who makes its checks; when shares of failures are looked at next */
+    /* Upstreams only: the health-check leader's lease, and the time of the next failure-rate check. */
+    uint64_t lead, due;
     union {
-        uint64_t counts; /* of a target: fc_outlier_count */
-        uint64_t budget; /* of an upstream */
+        uint64_t counts; /* Targets only: request and failure counts (see fc_outlier_count). */
+        uint64_t budget; /* Upstreams only: the retry budget. */
     };
-    uint64_t window[FC_WINDOW_BUCKETS]; /* the breaker's */
+    uint64_t window[FC_WINDOW_BUCKETS]; /* The breaker's rolling window. */
 } fc_health_cell;
 
-/* All zero: nothing is watched. */
+/* Health tracking settings. A zeroed struct disables every feature. */
 typedef struct fc_health_settings {
     fc_probe_settings probe;
     fc_outlier_settings outlier;
     fc_breaker_settings target_breaker, upstream_breaker;
     fc_retry_budget budget;
-    fc_status_set failures; /* answers that count as failures */
-    uint32_t panic_percent; /* with a smaller share of targets well than this all are used; 0: never */
-    uint32_t slow_start_ms; /* a target that comes back gets its full share after this; 0: at once */
+    fc_status_set failures; /* Response statuses that count as failures. */
+    uint32_t panic_percent; /* Below this percentage of healthy targets, unhealthy ones are used too; 0 disables. */
+    uint32_t slow_start_ms; /* Time for a recovered target to ramp up to its full weight; 0 disables. */
 } fc_health_settings;
 
 /* --- the table ---------------------------------------------------------------------------------------------------- */
 
 typedef struct fc_health_table {
-    struct fc_health_head *head; /* NULL: none, every cell is its user's own */
+    struct fc_health_head *head; /* NULL if there is no shared table and all cells are private. */
     fc_health_cell *cells;
     uint32_t len;
 } fc_health_table;
 
-/* Bytes for so many cells; 0 when out of range. The memory starts on a cache line, zeroed. */
+/* Return the size in bytes of a table with `cells` cells, or 0 if the count is out of range. */
 uint64_t fc_health_size(uint32_t cells);
-/* Prepares the table if it is new. 0 or an error. */
+/* Attach to the table at `base`, initializing it if it is new. New memory must be zeroed and cache-line aligned.
+ * Returns 0 or an FC_HEALTH_E* code. */
 int fc_health_open(fc_health_table *t, void *base, uint64_t size, uint32_t cells);
-/* The cell of the key (not 0), made if absent; `own`, zeroed, where the table has no room. */
+/* Find or create the cell for a nonzero key. If the table is full or unavailable, resets and returns the caller's
+ * private cell `own`. */
 fc_health_cell *fc_health_claim(const fc_health_table *t, uint64_t key, uint64_t now_ms, fc_health_cell *own);
-/* Says that it is in use. False: the cell has gone to another key. */
+/* Mark the cell as in use. Returns false if it has been reassigned to another key. */
 bool fc_health_touch(fc_health_cell *cell, uint64_t key, uint64_t now_ms);
 
 /* --- a target ----------------------------------------------------------------------------------------------------- */
 
 typedef enum fc_health_gate {
     FC_GATE_FREE,
-    FC_GATE_SICK,   /* by its checks or for its failures: used only in panic */
-    FC_GATE_BROKEN, /* its breaker is open: not used whatever the rest is like */
+    FC_GATE_SICK,   /* Failed its health checks or was ejected; used only in panic mode. */
+    FC_GATE_BROKEN, /* Its breaker is open; not used even in panic mode. */
 } fc_health_gate;
 
+/* Return whether a target may receive requests, or the reason why not. */
 fc_health_gate fc_health_gate_of(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
-/* Parts in 65536 of its share that a target gets, by how long ago it came back: at least a tenth, or it would never be
- * seen to work. */
+/* Return a target's slow-start factor in units of 1/65536. It grows with the time since recovery, from a minimum of 10%
+ * so that the target always gets some traffic. */
 uint32_t fc_health_share(const fc_health_settings *s, const fc_health_cell *cell, uint64_t now_ms);
 
-/* The breaker of either kind of cell. ask takes a trial's place; told gives it back. *opened: this call opened it. */
+/* Decide whether the cell's breaker admits a request. FC_BREAKER_TRIAL reserves a half-open permit, which
+ * fc_health_told releases. */
 fc_breaker_pass fc_health_ask(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now_ms);
+/* Record a request's outcome in the cell's breaker. Sets *opened to whether this call opened it. */
 void fc_health_told(const fc_breaker_settings *s, fc_health_cell *cell, uint64_t now_ms, bool trial, fc_outcome outcome,
                     bool *opened);
-/* Note a request for ejection. True: the target deserves it by its failures in a row. */
+/* Record a request for outlier detection. Returns true if the target has reached the consecutive failure threshold. */
 bool fc_health_count(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms, bool failed);
-/* Eject, if it is not yet; *before is what fc_health_uneject puts back if nobody has changed it since. */
+/* Eject the target and store its previous state in *before. Returns false if it is already ejected. */
 bool fc_health_eject(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms, uint64_t *before);
+/* Undo an ejection by restoring the state that fc_health_eject saved. */
 void fc_health_uneject(fc_health_cell *cell, uint64_t now_ms, uint64_t before);
-/* The state after the result of a check. */
+/* Record the result of an active health check and return the new state. */
 fc_probe_state fc_health_probed(const fc_probe_settings *s, fc_health_cell *cell, uint64_t now_ms, bool passed);
 
 /* --- an upstream -------------------------------------------------------------------------------------------------- */
 
-/* Does this process make the checks for the time to come? Renewed with every call. */
+/* Acquire or renew the lease to run the upstream's health checks. Returns whether `pid` holds it. */
 bool fc_health_lead(fc_health_cell *cell, uint32_t pid, uint64_t now_ms);
+/* Release the health-check lease if `pid` holds it. */
 void fc_health_resign(fc_health_cell *cell, uint32_t pid);
-/* True for one caller in every interval: shares of failures are to be looked at. */
+/* Return true to one caller per interval, which must then evaluate the targets' failure rates. */
 bool fc_health_due(const fc_outlier_settings *s, fc_health_cell *cell, uint64_t now_ms);
+/* Credit the retry budget for one request. */
 void fc_health_earn(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now_ms);
+/* Withdraw one retry from the budget. Returns false if it is exhausted. */
 bool fc_health_spend(const fc_retry_budget *b, fc_health_cell *cell, uint64_t now_ms);
 
 #endif

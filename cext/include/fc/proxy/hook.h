@@ -1,18 +1,16 @@
-/* fc/proxy/hook.h - functions of the operator's own on the way of a request: calls that wait for an answer from the
- * interpreter.
+/* Queue of calls to user-defined Python hooks.
  *
- * A route may have a function for its requests, and one for the answers of its targets. Such a call carries the head as
- * text and, if the function wants it, the whole body; the exchange is parked until it is settled. Whoever runs the
- * functions takes calls from the line (fc_hooks_take) and settles each exactly once (fc_hooks_settle), whether or not
- * anybody waits for it still. What a function makes of a head is text again, and is read by the strict parser before it
- * is used.
+ * A route may have a request hook and a response hook. A call carries the message head as text and optionally the whole
+ * body, and the exchange is suspended until the call completes. The hook runner dequeues calls with fc_hooks_take and
+ * must complete each exactly once with fc_hooks_settle, even if it has been cancelled. A modified head is validated by
+ * the strict HTTP parser before use.
  *
  * Invariants
- *  1. Routes without functions cost one comparison, and nothing here runs for them.
- *  2. At most waiting_max calls are in line or taken.
- *  3. The exchange hears of its verdict in the loop's next round, never from inside fc_hooks_settle.
- * Belongs to its loop.
- */
+ *  1. A route without hooks costs one comparison.
+ *  2. At most waiting_max calls are queued or running.
+ *  3. The completion callback runs in the next loop iteration, never inside fc_hooks_settle.
+ *
+ * Thread safety: use only from the owning event loop. */
 #ifndef FC_PROXY_HOOK_H
 #define FC_PROXY_HOOK_H
 
@@ -23,25 +21,25 @@
 typedef struct fc_hooks fc_hooks;
 typedef struct fc_hook_call fc_hook_call;
 
-/* What a route asks for. */
+/* A route's hook configuration. */
 typedef struct fc_route_hooks {
-    int32_t request, response;                    /* the functions' numbers; -1: none */
-    uint32_t request_body_max, response_body_max; /* bytes they take; 0: heads only */
-    bool pass; /* what a function fails to do goes on as it is; otherwise it ends the exchange */
+    int32_t request, response;                    /* Hook IDs, or -1 for none. */
+    uint32_t request_body_max, response_body_max; /* Maximum body size in bytes; 0 if the hook gets only the head. */
+    bool pass; /* If a hook fails, forward the message unchanged instead of responding with an error. */
 } fc_route_hooks;
 
 typedef enum fc_hook_verdict {
     FC_HOOK_UNCHANGED,
-    FC_HOOK_CHANGED, /* another head, and another body if there was one */
-    FC_HOOK_ANSWER,  /* requests: answer with this head (without its last empty line) and body */
+    FC_HOOK_CHANGED, /* The hook replaced the head, and the body if it received one. */
+    FC_HOOK_ANSWER,  /* Request hooks only: respond with this head (without the final empty line) and body. */
     FC_HOOK_FAILED,
 } fc_hook_verdict;
 
 struct fc_hook_call {
     fc_hook_call *next;
     fc_hooks *hooks;
-    void *owner;                         /* NULL: nobody waits any more */
-    void (*settled)(fc_hook_call *call); /* told once, then the call's memory goes */
+    void *owner;                         /* NULL once the call is cancelled. */
+    void (*settled)(fc_hook_call *call); /* Completion callback. The call is freed after it returns. */
     int32_t function;
     bool response, has_body, done;
     fc_grow head, body;
@@ -59,23 +57,24 @@ struct fc_hooks {
     uint32_t waiting, waiting_max;
     bool posted;
     fc_job job;
-    void (*wake)(fc_hooks *hooks); /* the line was empty and is not any more */
-    uint64_t *calls;               /* counted here; NULL: nowhere */
+    void (*wake)(fc_hooks *hooks); /* Called when the queue becomes non-empty. */
+    uint64_t *calls;               /* Optional counter of submitted calls. */
 };
 
 void fc_hooks_init(fc_hooks *hooks, fc_loop *loop, uint32_t waiting_max);
 
-/* A call, not in line yet: fill head, and body as it comes, up to body_max. NULL: too many, or no memory. */
+/* Allocate a call. The caller fills in `head` and up to `body_max` bytes of `body`, and then submits it. Returns NULL
+ * if waiting_max is reached or allocation fails. */
 fc_hook_call *fc_hook_new(fc_hooks *hooks, void *owner, void (*settled)(fc_hook_call *call), int32_t function,
                           size_t body_max);
-/* It is complete: into the line. */
+/* Enqueue a call whose head and body are complete. */
 void fc_hook_submit(fc_hook_call *call);
-/* Its owner waits no longer. submitted: fc_hook_submit has been called. */
+/* Cancel a call, so that its callback does not run. `submitted` is whether fc_hook_submit was called. */
 void fc_hook_leave(fc_hook_call *call, bool submitted);
 
-/* NULL: the line is empty. */
+/* Dequeue the next call that has not been cancelled. Returns NULL if there is none. */
 fc_hook_call *fc_hooks_take(fc_hooks *hooks);
-/* Head and body are copied; without memory for them it is FAILED. */
+/* Complete a call, copying `head` and `body`. The result becomes FC_HOOK_FAILED if allocation fails. */
 void fc_hooks_settle(fc_hook_call *call, fc_hook_verdict verdict, fc_slice head, fc_slice body);
 
 #endif

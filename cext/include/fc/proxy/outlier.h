@@ -1,22 +1,20 @@
-/* fc/proxy/outlier.h - a target that fails more than it should is left out for a while (outlier ejection, passive
- * health).
+/* Outlier detection: temporarily ejects targets that fail too often.
  *
- * By failures in a row, as they happen; and by the share of failures in an interval, which finds the target that fails
- * every second request. That share is compared with a fixed bound, not with the other targets' mean and deviation as in
- * Envoy: with fewer than five targets a deviation of 1.9 sigma ejects nobody, whatever the failures.
+ * A target is ejected for consecutive failures, or for its failure rate over an interval, which catches intermittent
+ * failures. The rate is compared with a fixed threshold. Envoy's test against the mean (1.9 standard deviations) can
+ * never eject a target when there are fewer than five.
  *
- * One word a target, zero for one that never failed; pure functions, shared by compare-and-swap:
- *   bits  0..7   ejections not yet forgotten
- *         8..21  failures in a row
- *        22..63  ms: ejected until
- * An ejection lasts eject_ms, twice that the next time, up to eject_max_ms. One ejection is forgotten for each eject_ms
- * that the target was in use since the last one ended.
+ * Each target has one state word, initially zero and updated by compare-and-swap. All functions are pure.
+ *   bits  0..7   recent ejections
+ *         8..21  consecutive failures
+ *        22..63  end of the ejection, in ms
+ * The first ejection lasts eject_ms, and the duration doubles each time up to eject_max_ms. The count of recent
+ * ejections drops by one for each eject_ms that the target is back in service.
  *
  * Invariants
- *   1. It ends by time alone: no process has to live to take the target back.
- *   2. What comes in from an ejected target (requests that were under way) changes nothing.
- *   3. Whether one more may be ejected at all is the caller's to decide (fc_outlier_places).
- */
+ *   1. An ejection expires without any process having to act.
+ *   2. The outcomes of in-flight requests to an ejected target are ignored.
+ *   3. The caller enforces the maximum number of ejected targets (fc_outlier_places). */
 #ifndef FC_PROXY_OUTLIER_H
 #define FC_PROXY_OUTLIER_H
 
@@ -25,12 +23,12 @@
 #define FC_OUTLIER_FAILURES_MAX 16383u
 
 typedef struct fc_outlier_settings {
-    uint32_t failures; /* in a row; 0: these do not eject */
-    uint32_t percent;  /* of failures in an interval; 0: this does not eject */
-    uint32_t volume;   /* requests to a target in the interval for that */
+    uint32_t failures; /* Consecutive failures that eject a target; 0 disables this check. */
+    uint32_t percent;  /* Failure rate per interval that ejects a target; 0 disables this check. */
+    uint32_t volume;   /* Minimum requests per target and interval for `percent` to apply. */
     uint32_t interval_ms;
     uint32_t eject_ms, eject_max_ms;
-    uint32_t max_percent; /* of the targets that may be ejected at one time */
+    uint32_t max_percent; /* Maximum percentage of targets that are ejected at the same time. */
 } fc_outlier_settings;
 
 static inline bool fc_outlier_used(const fc_outlier_settings *s) { return s->failures || s->percent; }
@@ -38,17 +36,20 @@ static inline bool fc_outlier_used(const fc_outlier_settings *s) { return s->fai
 static inline uint64_t fc_outlier_until_ms(uint64_t word) { return word >> 22; }
 static inline bool fc_outlier_ejected(uint64_t word, uint64_t now_ms) { return now_ms < fc_outlier_until_ms(word); }
 
-/* The word after a request; whether it now deserves to be ejected is fc_outlier_deserves. */
+/* Record a request's outcome and return the new state word. */
 uint64_t fc_outlier_told(uint64_t word, uint64_t now_ms, bool failed);
+/* Return whether the target has reached the consecutive failure threshold and is not ejected yet. */
 bool fc_outlier_deserves(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
-/* The word of the target ejected now; as it was if it is ejected already. */
+/* Eject the target and return the new state word, which is unchanged if it is already ejected. */
 uint64_t fc_outlier_eject(const fc_outlier_settings *s, uint64_t word, uint64_t now_ms);
-/* How many of so many targets may be ejected: rounded down, so one of a pair at 50 %, and a lone target only at 100 %.
- */
+/* Return how many targets may be ejected at once. The result is rounded down, so a sole target can be ejected only if
+ * max_percent is 100. */
 uint32_t fc_outlier_places(const fc_outlier_settings *s, uint32_t targets);
 
-/* Counts of an interval in one word: requests in the upper half, failures in the lower. */
+/* Return one request's increment for a packed counter, which has requests in the high 32 bits and failures in the low
+ * 32. */
 static inline uint64_t fc_outlier_count(bool failed) { return 1ull << 32 | failed; }
+/* Return whether an interval's packed counter reaches the failure rate threshold. */
 bool fc_outlier_rate_deserves(const fc_outlier_settings *s, uint64_t counts);
 
 #endif

@@ -1,30 +1,25 @@
-/* fc/proxy/regex.h - regular expressions over bytes in linear time, with captures.
+/* Linear-time regular expressions over bytes, with capture groups.
  *
- * A pattern from a configuration file must not let one request occupy a worker for minutes, so nothing here backtracks:
- * a Pike VM (Ken Thompson's simulation with capture slots carried along; Russ Cox, "Regular Expression Matching: the
- * Virtual Machine Approach", 2009) runs all alternatives side by side. The answer is the leftmost match a backtracking
- * engine would find first (greedy and lazy as in Perl and Python).
+ * Matching never backtracks, so a configured pattern cannot let one request stall a worker. It uses a Pike VM (Russ
+ * Cox, "Regular Expression Matching: the Virtual Machine Approach", 2009) and returns the same leftmost match as Perl
+ * and Python. A lazy DFA would be several times faster, but its memory grows during matching.
  *
- * This file runs programs; fastcore/regex.py makes them, from CPython's own parser, when the configuration is read. A
- * lazily built DFA would be several times faster and needs memory that grows at match time; the Pike VM's memory is
- * known when the program is.
- *
- * A program is one block of bytes, 4-byte aligned, all numbers native uint32:
- *     magic, insts, sets, groups, literal bytes, name bytes     the header, 6 words
+ * This module only runs programs. fastcore._internal.regex compiles them with CPython's parser when the configuration
+ * is loaded. A program is one 4-byte aligned block, with all numbers as native uint32:
+ *     magic, insts, sets, groups, literal bytes, name bytes     header of 6 words
  *     sets x 32 bytes                                           bitmaps of byte values
  *     insts x 12 bytes                                          fc_regex_inst
- *     literal                                                   what every full match begins with; may be empty
- *     names                                                     per group one length byte and its name (empty: unnamed)
+ *     literal                                                   prefix of every full match; may be empty
+ *     names                                                     length byte and name of each group; may be empty
  *
  * Invariants
- *   1. fc_regex_load accepts only programs that fc_regex_exec can run without reading or jumping outside of them; it
- *      never trusts its maker. What it cannot check is that the literal is right.
- *   2. One exec examines at most insts x (n + 1) instructions: each is entered once per position (`steps` counts them).
- *   3. exec does not allocate; the scratch holds all its state.
+ *   1. fc_regex_load treats programs as untrusted, and rejects any that could read or jump out of bounds. It cannot
+ *      verify that the literal prefix is correct.
+ *   2. A match executes at most insts * (n + 1) instructions: each at most once per input position.
+ *   3. Matching does not allocate; all its state is in the scratch space.
  *
- * Thread and process safety: a loaded program is read-only and may be shared; a scratch belongs to one caller at a
- * time.
- */
+ * Thread and process safety: a loaded program is read-only and may be shared. A scratch space must not be used
+ * concurrently. */
 #ifndef FC_PROXY_REGEX_H
 #define FC_PROXY_REGEX_H
 
@@ -34,17 +29,17 @@
 
 #define FC_REGEX_MAGIC 0x31786572u /* "rex1" */
 #define FC_REGEX_INSTS_MAX (1u << 20)
-#define FC_REGEX_GROUPS_MAX 16u /* besides group 0 */
+#define FC_REGEX_GROUPS_MAX 16u /* Excluding group 0. */
 #define FC_REGEX_SLOTS_MAX (2 * (FC_REGEX_GROUPS_MAX + 1))
-#define FC_REGEX_UNSET UINT32_MAX /* a slot of a group that took no part */
+#define FC_REGEX_UNSET UINT32_MAX /* Slot value of a group that did not participate in the match. */
 
 typedef enum fc_regex_op {
-    FC_REGEX_BYTE = 0, /* the byte `arg`, go on */
-    FC_REGEX_SET,      /* a byte of set x, go on */
+    FC_REGEX_BYTE = 0, /* Consume the byte `arg`. */
+    FC_REGEX_SET,      /* Consume a byte in set x. */
     FC_REGEX_SPLIT,    /* try x, then y */
-    FC_REGEX_JUMP,     /* to x */
-    FC_REGEX_SAVE,     /* position into slot x, go on */
-    FC_REGEX_ASSERT,   /* fc_regex_assert `arg` holds here, go on */
+    FC_REGEX_JUMP,     /* Jump to instruction x. */
+    FC_REGEX_SAVE,     /* Store the current position in slot x. */
+    FC_REGEX_ASSERT,   /* Continue only if the fc_regex_assert in `arg` holds. */
     FC_REGEX_MATCH,
     FC_REGEX_OP_COUNT
 } fc_regex_op;
@@ -63,7 +58,7 @@ typedef enum fc_regex_assert {
 typedef struct fc_regex_inst {
     uint8_t op;
     uint8_t arg;
-    uint16_t spare; /* 0 */
+    uint16_t spare; /* Reserved; zero. */
     uint32_t x;
     uint32_t y;
 } fc_regex_inst;
@@ -72,20 +67,20 @@ typedef struct fc_regex_set {
     uint32_t bits[8];
 } fc_regex_set;
 
-/* A checked view of a program; the bytes must outlive it. */
+/* A validated view of a program. The program's bytes must outlive it. */
 typedef struct fc_regex {
     const fc_regex_inst *insts;
     const fc_regex_set *sets;
     uint32_t insts_len;
     uint32_t groups;
-    uint32_t lead_insts; /* how many instructions a match from the start of the text can skip */
-    uint32_t lead_bytes; /* because so many bytes of the literal have been compared */
+    uint32_t lead_insts; /* Number of leading instructions that an anchored match replaces with memcmp. */
+    uint32_t lead_bytes; /* Length of the literal prefix that memcmp compares. */
     bool ignore_literal_case;
     fc_slice literal;
-    fc_slice names[FC_REGEX_GROUPS_MAX]; /* of groups 1.. */
+    fc_slice names[FC_REGEX_GROUPS_MAX]; /* Group names, starting with group 1. */
 } fc_regex;
 
-/* NULL, or what is wrong with the program in one phrase. */
+/* Validate a program of `n` bytes and initialize `re`. Returns NULL on success, or a static error message. */
 const char *fc_regex_load(fc_regex *re, const void *program, size_t n);
 /* Make the literal ASCII letters of a loaded program match in either case. Character classes are not affected. */
 void fc_regex_ignore_literal_case(fc_regex *re);
@@ -98,17 +93,20 @@ typedef enum fc_regex_mode {
 
 typedef struct fc_regex_scratch fc_regex_scratch;
 
-/* Room for programs of up to insts_max instructions and groups_max groups; NULL when there is no memory. */
+/* Allocate scratch space for programs with up to `insts_max` instructions and `groups_max` groups. Returns NULL if they
+ * are out of range or allocation fails. */
 fc_regex_scratch *fc_regex_scratch_new(uint32_t insts_max, uint32_t groups_max);
 void fc_regex_scratch_free(fc_regex_scratch *s);
 
-/* 1 match, 0 none, -1 when the scratch is too small or n is 4 GB or more. slots may be NULL (cheaper: no captures are
- * carried and the first way to match ends the search), else has room for 2 * (groups + 1) positions: the match and
- * then each group, start and end, FC_REGEX_UNSET for both when the group took no part. */
+/* Match `re` against text[0..n). Returns 1 on a match, 0 otherwise, or -1 if the scratch space is too small or the text
+ * is 4 GB or more.
+ *
+ * `slots` receives 2 * (groups + 1) offsets: the start and end of the match, then of each group (FC_REGEX_UNSET if it
+ * did not participate). Pass NULL to skip captures, which is faster. */
 int fc_regex_exec(const fc_regex *re, fc_regex_mode mode, const char *text, size_t n, uint32_t *slots,
                   fc_regex_scratch *s);
 
-/* Instructions entered by all execs so far on this scratch. */
+/* Return the total number of instructions executed with this scratch space. */
 uint64_t fc_regex_scratch_steps(const fc_regex_scratch *s);
 
 #endif

@@ -1,10 +1,12 @@
-/* fc/proxy/retry_budget.h - retries are a share of the requests, so that a failing upstream is not buried under them.
+/* Retry budget: limits retries to a fraction of requests, to prevent retry storms.
  *
- * A token bucket in one word: every request earns `percent` of a retry, every second `per_second` of them, and a retry
- * spends one. Both are added up over all workers by compare-and-swap, so the bound holds for what the upstream
- * receives: over any time, retries <= burst + percent/100 * requests + per_second * seconds. A new bucket holds one
- * second's worth. bits  0..21  thousandths of a retry 22..63  ms: when last added to; 0: never used
- */
+ * The budget is a token bucket. Each request adds `percent` / 100 tokens, each second adds `per_second`, and a retry
+ * costs one. All workers share the bucket, so over any period: retries <= burst + percent / 100 * requests + per_second
+ * * seconds. A new bucket starts with `per_second` tokens.
+ *
+ * The state is one word, updated by compare-and-swap:
+ *   bits  0..21  tokens, in thousandths
+ *        22..63  time of the last refill in ms; 0 if never used */
 #ifndef FC_PROXY_RETRY_BUDGET_H
 #define FC_PROXY_RETRY_BUDGET_H
 
@@ -16,12 +18,12 @@
 typedef struct fc_retry_budget {
     uint32_t percent;
     uint32_t per_second;
-    uint32_t burst; /* retries saved up at most; 0: there is no budget, any retry may go */
+    uint32_t burst; /* Bucket capacity in retries; 0 means that retries are unlimited. */
 } fc_retry_budget;
 
-/* The word after a request. */
+/* Credit the budget for one request and return the new state word. */
 uint64_t fc_retry_earn(const fc_retry_budget *b, uint64_t word, uint64_t now_ms);
-/* False: no retry. *word is the bucket afterwards either way. */
+/* Withdraw one retry. Returns false if the budget is exhausted. Updates *word in either case. */
 bool fc_retry_spend(const fc_retry_budget *b, uint64_t *word, uint64_t now_ms);
 
 #endif

@@ -1,35 +1,37 @@
-/* fc/proxy/router.h - which route does a request take: an immutable table, built once, asked for every request.
+/* Request routing with an immutable route table.
  *
- * A rule says: hosts, one path rule, methods, header and query conditions, a priority. All of it must hold. Rules go
- * into a builder; fc_router_build freezes them into a table that never changes, so that a reload is a pointer swap and
- * requests in flight finish on the table they began with.
+ * A rule has hosts, a path pattern, methods, header and query conditions, and a priority. A request must match all
+ * parts. Rules are added to a builder and compiled by fc_router_build. The table never changes, so a reload is a
+ * pointer swap and in-flight requests keep their table.
  *
- * Precedence, the first difference decides
- *    1. priority, higher first
- *    2. host: exact, then the longest wildcard, then any
- *    3. path: exact, then template, then regex, then prefix. Between two templates literal segments beat parameters and
- *       parameters beat a catch-all, from left to right; of two regexes the one with the longer literal beginning; of
- *       two prefixes the longer.
- *    4. more conditions (a method set counts as one, each header and query condition as one)
- *    5. a rule that lists HEAD without GET, so that a rule for GET does not hide it
- *    6. the order in which rules were added
- * This is one total order over (rule, host) pairs, fixed when the table is built: each pair is an entry and its place
- * in the order is its rank. Matching means finding the lowest rank that holds; a rule whose conditions fail is passed
- * over. When no rule holds but some failed by the method only, the answer is FC_ROUTER_METHOD with the union of their
- * methods.
+ * Precedence (the first difference decides)
+ *    1. Higher priority.
+ *    2. Host: exact, then the longest wildcard, then any.
+ *    3. Path: exact, template, regex, prefix. Templates compare segments from left to right: literal, then parameter,
+ *       then catch-all. Among regexes the longer literal prefix wins, and among prefixes the longer one.
+ *    4. More conditions. The method set and each header or query condition count as one.
+ *    5. A rule that lists HEAD without GET, so that a rule for GET does not hide it.
+ *    6. Insertion order.
+ * Each (rule, host) pair is an entry, and its position in this order is its rank. A lookup finds the matching entry
+ * with the lowest rank. If none matches but some fail only on the method, the result is FC_ROUTER_METHOD with the union
+ * of their methods.
  *
  * Paths. out->path is the path to forward: dot segments are resolved, and everything else keeps the client's spelling.
  * Rules are matched against its canonical form, decoded and with slashes merged (fc/proxy/path_variant.h), and their
  * own paths are converted in the same way. If the path contains %2F, the form in which that stays inside its segment is
- * matched as well, and the rule of higher precedence wins. A %2F in a rule matches in that form only. exact     /a/b
- * the same path; a trailing slash matters prefix    /a               /a, /a/, /a/x, never /ab; a prefix that ends with
- * '/' matches only what is below it template  /u/{id}/f/{name} a parameter is one whole non-empty segment; {rest*},
- * last only, is all that follows the slash, possibly nothing. Values keep the client's spelling. regex
- * fc/proxy/regex.h, must match the whole path; its groups are parameters Hosts. Letter case, port and one trailing dot
- * do not count. "*.example.com" stands for one label or more. Conditions. A header condition holds when any field of
- * that name satisfies it (FC_COND_ABSENT: when there is none); a query condition likewise over the name=value pairs,
- * compared after decoding %XX and '+'. Regexes match whole values. Methods. A rule for GET also matches HEAD (RFC
- * 9110 9.3.2).
+ * matched as well, and the rule of higher precedence wins. A %2F in a rule matches in that form only.
+ *    - exact: "/a/b" matches only that path. A trailing slash is significant.
+ *    - prefix: "/a" matches /a, /a/ and /a/x, but not /ab. "/a/" does not match /a.
+ *    - template: "{id}" matches one non-empty segment. A final "{rest*}" matches the remainder, which may be empty.
+ *      Values keep the client's spelling.
+ *    - regex: must match the whole path (fc/proxy/regex.h). Its groups become parameters.
+ *
+ * Hosts. Letter case, the port and one trailing dot are ignored. The '*' in "*.example.com" matches one or more labels.
+ *
+ * Conditions. A header condition holds if any header with that name satisfies it (FC_COND_ABSENT: if there is none).
+ * Query conditions work in the same way, after decoding %XX and '+'. Regexes must match the whole value.
+ *
+ * Methods. A rule for GET also matches HEAD (RFC 9110 9.3.2).
  *
  * Ambiguous requests. An upstream may read a request differently: as another variant of the path, with another value of
  * a repeated header or parameter, or with the method from X-HTTP-Method-Override. A rule's guards are opaque numbers
@@ -47,24 +49,22 @@
  * case or a trailing slash. This takes one more lookup, rarely two, in a second table that holds only the rules with
  * access guards.
  *
- * Cost. Per host level that applies (exact, each wildcard, any) a trie of segments: at most one hash lookup per node
- * visited. A node has at most one literal child that fits and one parameter child, and as the trie is a tree every node
- * is visited at most once, so trying parameters cannot run away. Subtrees whose best rank is worse than what is found
- * already are skipped. A regex sits at the node of the whole segments of its literal beginning, sorted by that: one
- * binary search there finds those worth running. Building computes the most nodes, entries and regexes that any one
- * request can touch and refuses a table above `visits_max`. Segments beyond the deepest rule are not looked at. What
- * 10,000 routes cost more than ten is cache misses (perf/bench_router.py).
+ * Cost. Each host pattern has a trie of path segments. A lookup visits each node at most once, with at most one hash
+ * lookup, and follows at most one literal child and one parameter child. It skips subtrees that cannot beat the best
+ * match so far, and segments beyond the deepest rule. A regex is stored at the node for the complete segments of its
+ * literal prefix, where a binary search finds the candidates. The builder computes the worst-case number of nodes,
+ * entries and regexes per request and rejects a table that exceeds `visits_max`. The only extra cost of 10,000 routes
+ * over ten is CPU cache misses.
  *
  * Invariants
- *    1. After fc_router_build nothing in the table changes but its reference count.
- *    2. fc_router_find allocates nothing and follows no more than visits_worst nodes, entries and regexes per lookup.
- *    3. Slices in the answer point into the request, the scratch or the table; they are good until the scratch is used
- *       again or the table is released.
+ *    1. After fc_router_build, only the table's reference count changes.
+ *    2. fc_router_find does not allocate, and visits at most visits_worst nodes, entries and regexes per lookup.
+ *    3. Slices in a match point into the request, the scratch space or the table. They are valid until the scratch
+ *       space is reused or the table is released.
  *    4. Host names and path segments are hashed with the caller's key (fc/base/hash.h).
  *
- * Thread and process safety: a table and its reference count belong to one thread, as does a scratch; a table built
- * before fork is shared by copy-on-write, each process counting for itself.
- */
+ * Thread and process safety: a table and a scratch space each belong to one thread. A table built before fork is shared
+ * copy-on-write, with a reference count per process. */
 #ifndef FC_PROXY_ROUTER_H
 #define FC_PROXY_ROUTER_H
 
@@ -77,8 +77,8 @@
 
 /* --- building --------------------------------------------------------------------------------------------------- */
 
-#define FC_ROUTER_PARAMS_MAX 16u  /* parameters of one template */
-#define FC_ROUTER_METHODS_MAX 16u /* methods without an fc_http_method, per rule and in one answer */
+#define FC_ROUTER_PARAMS_MAX 16u  /* Maximum parameters per template. */
+#define FC_ROUTER_METHODS_MAX 16u /* Maximum extension methods per rule and per match. */
 
 typedef enum fc_router_kind { /* in order of precedence */
                               FC_ROUTER_EXACT = 0,
@@ -94,46 +94,46 @@ typedef enum fc_cond_test { FC_COND_PRESENT = 0, FC_COND_ABSENT, FC_COND_EQUALS,
 typedef struct fc_router_cond {
     fc_cond_place place;
     fc_cond_test test;
-    fc_slice name;    /* header: any letter case; query: decoded */
-    fc_slice value;   /* EQUALS; query: decoded */
-    fc_slice program; /* REGEX */
+    fc_slice name;    /* Header name in any case, or decoded query parameter name. */
+    fc_slice value;   /* Expected value for FC_COND_EQUALS; decoded for query conditions. */
+    fc_slice program; /* Compiled pattern for FC_COND_REGEX. */
 } fc_router_cond;
 
 typedef struct fc_router_rule {
-    uint32_t index; /* handed back by matching; also names the rule in errors */
+    uint32_t index; /* The caller's ID for the rule, returned in matches and errors. */
     int32_t priority;
     fc_router_kind kind;
-    fc_slice path;    /* all but REGEX */
-    fc_slice program; /* REGEX */
+    fc_slice path;    /* Unused for FC_ROUTER_REGEX. */
+    fc_slice program; /* Compiled pattern for FC_ROUTER_REGEX. */
     const fc_slice *hosts;
     uint32_t hosts_len; /* 0: any host */
-    uint32_t methods;   /* 1u << fc_http_method for each */
+    uint32_t methods;   /* Bitmask indexed by fc_http_method. */
     const fc_slice *other_methods;
-    uint32_t other_methods_len; /* none of both: any method */
+    uint32_t other_methods_len; /* If this and `methods` are both 0, any method matches. */
     const fc_router_cond *conds;
     uint32_t conds_len;
     const uint32_t *guards; /* in ascending order */
     uint32_t guards_len;
     const uint32_t *access_guards; /* those of `guards` that can deny access, in ascending order */
     uint32_t access_guards_len;
-    bool responds; /* its requests are not forwarded */
+    bool responds; /* The route responds directly instead of forwarding. */
 } fc_router_rule;
 
 typedef struct fc_router_limits {
-    uint32_t path_max;     /* bytes of a request's path; of a query value that a regex can match */
-    uint32_t segments_max; /* of one rule; at most 255 */
-    uint32_t visits_max;   /* nodes, entries and regexes one request may touch */
-    size_t bytes_max;      /* of the table's memory */
-    fc_hash_key key;       /* random */
+    uint32_t path_max;     /* Maximum bytes in a request path, or in a query value matched by a regex. */
+    uint32_t segments_max; /* Maximum path segments per rule; at most 255. */
+    uint32_t visits_max;   /* Maximum nodes, entries and regexes visited per lookup. */
+    size_t bytes_max;      /* Maximum memory for the table. */
+    fc_hash_key key;       /* Hash key; should be random. */
 } fc_router_limits;
 
-/* 16 KB of path: above the parser's default for targets. 32 segments: twice the deepest public API. 4096 visits: 50 us.
- * 256 MB: some 400,000 routes. */
+/* Default limits. path_max exceeds the parser's default target limit, and segments_max is twice the depth of the
+ * deepest public APIs. 4096 visits take 50 us, and 256 MB holds about 400,000 routes. */
 #define FC_ROUTER_LIMITS \
     ((fc_router_limits){.path_max = 16384, .segments_max = 32, .visits_max = 4096, .bytes_max = (size_t)256 << 20})
 
 typedef struct fc_router_error {
-    char text[240]; /* one sentence */
+    char text[240]; /* NUL-terminated error message. */
     bool pair;      /* two rules collide: first and second are their indexes */
     uint32_t first;
     uint32_t second;
@@ -142,15 +142,17 @@ typedef struct fc_router_error {
 typedef struct fc_router_builder fc_router_builder;
 typedef struct fc_router fc_router;
 
+/* Create an empty builder. Returns NULL if allocation fails. */
 fc_router_builder *fc_router_builder_new(const fc_router_limits *limits);
-/* Copies everything it needs. 0, or -1 with the reason in *error; the builder is then as before. */
+/* Validate a rule and add a copy of it. Returns 0, or -1 with *error set and the builder's rules unchanged. */
 int fc_router_builder_add(fc_router_builder *b, const fc_router_rule *rule, fc_router_error *error);
-/* Freezes the rules; the builder is used up either way and must still be freed. NULL with the reason in *error. */
+/* Compile the rules into a table with one reference, or return NULL with *error set. The builder cannot be reused in
+ * either case, and must still be freed. */
 fc_router *fc_router_build(fc_router_builder *b, fc_router_error *error);
 void fc_router_builder_free(fc_router_builder *b);
 
 fc_router *fc_router_ref(fc_router *r);
-void fc_router_unref(fc_router *r); /* frees at zero; NULL is fine */
+void fc_router_unref(fc_router *r); /* Frees the table with its last reference. Accepts NULL. */
 
 typedef struct fc_router_stats {
     uint32_t rules, entries, hosts, nodes, literals;
@@ -167,7 +169,7 @@ fc_router_stats fc_router_get_stats(const fc_router *r);
 typedef struct fc_router_tested {
     const fc_slice *names[6];
     uint8_t len;
-    bool overflow; /* There were more. */
+    bool overflow; /* More names were tested than `names` can hold. */
 } fc_router_tested;
 
 /* Return whether a header with this name, in any spelling, might have changed the request's route. */
@@ -175,13 +177,13 @@ bool fc_router_tested_has(const fc_router_tested *tested, fc_slice name);
 
 typedef struct fc_router_request {
     fc_http_method method_id;
-    fc_slice method; /* looked at only for FC_METHOD_OTHER */
+    fc_slice method; /* Used only for FC_METHOD_OTHER. */
     fc_slice host;   /* with or without port; empty when there is none */
-    fc_slice path;   /* as sent */
+    fc_slice path;   /* As sent by the client. */
     fc_slice query;  /* without '?'; empty when there is none */
     const fc_http1_field *fields;
     uint32_t fields_len;
-    const char *buf; /* what the fields' spans count from */
+    const char *buf; /* Base address for the spans in `fields`. */
     /* Optional. Returns whether the upstream will not see a header, which makes a condition on it ambiguous. */
     bool (*is_stripped)(const void *context, const fc_http1_field *field);
     const void *context;
@@ -189,8 +191,8 @@ typedef struct fc_router_request {
 } fc_router_request;
 
 typedef struct fc_router_param {
-    fc_slice name; /* empty for a regex group without one */
-    fc_span value; /* in out->path; off is FC_ROUTER_UNSET for a regex group that took no part */
+    fc_slice name; /* Empty for an unnamed regex group. */
+    fc_span value; /* Span in fc_router_match.path. `off` is FC_ROUTER_UNSET for an unmatched regex group. */
 } fc_router_param;
 
 #define FC_ROUTER_UNSET UINT32_MAX
@@ -206,12 +208,12 @@ typedef enum fc_router_answer {
 typedef struct fc_router_match {
     uint32_t index;
     uint32_t rank;
-    fc_slice path; /* to forward; the request's own bytes unless it had dot segments */
+    fc_slice path; /* The path to forward. It points into the request unless dot segments were removed. */
     uint32_t params_len;
     fc_router_param params[FC_ROUTER_PARAMS_MAX];
-    uint32_t allowed; /* 1u << fc_http_method for each */
+    uint32_t allowed; /* Bitmask of allowed methods, indexed by fc_http_method. */
     uint32_t other_methods_len;
-    fc_slice other_methods[FC_ROUTER_METHODS_MAX]; /* further ones are left out */
+    fc_slice other_methods[FC_ROUTER_METHODS_MAX]; /* Allowed extension methods, truncated to fit. */
     fc_path_result path_error;
     size_t error_at;
 } fc_router_match;
@@ -219,11 +221,12 @@ typedef struct fc_router_match {
 typedef struct fc_router_scratch fc_router_scratch;
 
 fc_router_scratch *fc_router_scratch_new(void);
-/* Make room for matching against r: once for every table that is put to use. 0, or -1 without memory. */
+/* Grow the scratch space for lookups in `r`. Call this once per table. Returns 0, or -1 if allocation fails. */
 int fc_router_scratch_fit(fc_router_scratch *s, const fc_router *r);
 void fc_router_scratch_free(fc_router_scratch *s);
 
-/* Members of *out that the answer has no use for are not set. The scratch must have been fitted to r. */
+/* Find the route for request `q`. Sets only the members of *out that apply to the result. REQUIRES:
+ * fc_router_scratch_fit(s, r) has succeeded. */
 fc_router_answer fc_router_find(const fc_router *r, const fc_router_request *q, fc_router_match *out,
                                 fc_router_scratch *s);
 

@@ -1,4 +1,4 @@
-/* fc/proxy/status_set.h - a set of status codes, 100 to 599, as a bit for each. Zeroed memory is the empty set. */
+/* A bitset of HTTP status codes from 100 to 599. Zeroed memory is the empty set. */
 #ifndef FC_PROXY_STATUS_SET_H
 #define FC_PROXY_STATUS_SET_H
 
@@ -12,7 +12,7 @@ typedef struct fc_status_set {
     uint64_t bits[(FC_STATUS_LAST - FC_STATUS_FIRST) / 64 + 1];
 } fc_status_set;
 
-/* What is no status code is left out. */
+/* Add a status to the set. Out-of-range values are ignored. */
 static inline void fc_status_add(fc_status_set *set, uint32_t status)
 {
     if (status >= FC_STATUS_FIRST && status <= FC_STATUS_LAST)
