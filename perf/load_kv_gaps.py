@@ -76,7 +76,7 @@ class Node:
             return False
 
     def leads(self) -> int:
-        leads: int = self.get("/status")["leads"]
+        leads: int = self.get("/status")["led_groups"]
         return leads
 
     def kill(self) -> None:

@@ -1,85 +1,86 @@
-/* A command for a key that this node has not, or not yet: one of those who have it carries it out. It is sent on once:
- * he who cannot do it says so. */
+/* Forwards a command to a replica when this node cannot serve the key. A command travels at most one hop: a recipient
+ * that cannot serve it either rejects it, and the sender tries the next replica. */
 #include "internal.h"
 
-void forward(available *a, command *c)
+void leaderless_forward(available *a, command *c)
 {
-    const part *p = c->part;
-    c->phase = FORWARDED;
-    for (uint32_t i = 0; i < p->holders_count; i++) {
-        if (c->tried >> i & 1 || p->holders[i] == a->options.id || !is_connected(a, p->holders[i]))
+    const partition *p = c->partition;
+    c->phase = PHASE_FORWARDED;
+    for (uint32_t i = 0; i < p->replicas_count; i++) {
+        if (c->tried >> i & 1 || p->replicas[i] == a->options.id || !leaderless_is_connected(a, p->replicas[i]))
             continue;
         c->tried |= 1u << i;
         a->stats.forwarded++;
-        message_begin(a, FORWARD);
-        say_number(a, c->id);
-        say_number(a, c->protocol);
+        leaderless_message_begin(a, MSG_FORWARD);
+        leaderless_put_varint(a, c->id);
+        leaderless_put_varint(a, c->protocol);
         for (uint32_t k = 0; k < c->argc; k++)
-            say_bytes(a, c->args[k]);
-        message_send(a, p->holders[i]);
+            leaderless_put_bytes(a, c->args[k]);
+        leaderless_message_send(a, p->replicas[i]);
         return;
     }
-    if (c->tried || p->holds)
-        command_fail(a, c,
-                     "CLUSTERDOWN No reachable replica of this key has synchronized yet, for which all nodes "
-                     "must be up and have the same `available` setting: nothing was done");
+    if (c->tried || p->is_replica)
+        leaderless_command_fail(
+            a, c,
+            "CLUSTERDOWN No reachable replica of this key has synchronized yet, so the command was not "
+            "executed; all nodes must be up and have the same `available` setting");
     else
-        command_fail(a, c, "CLUSTERDOWN No node that has this key can be reached: nothing was done");
-    command_end(a, c);
+        leaderless_command_fail(a, c, "CLUSTERDOWN No replica of this key is reachable; the command was not executed");
+    leaderless_command_end(a, c);
 }
 
-/* Who has sent a command here. */
+/* Origin of a forwarded command. */
 typedef struct sender {
     available *a;
     uint64_t node, id;
 } sender;
 
-static void send_reply(void *who, fc_slice reply)
+static void send_reply(void *ctx, fc_slice reply)
 {
-    sender *s = who;
-    message_begin(s->a, REPLY);
-    say_number(s->a, s->id);
-    say_bytes(s->a, reply);
-    message_send(s->a, s->node);
+    sender *s = ctx;
+    leaderless_message_begin(s->a, MSG_FORWARD_REPLY);
+    leaderless_put_varint(s->a, s->id);
+    leaderless_put_bytes(s->a, reply);
+    leaderless_message_send(s->a, s->node);
     free(s);
 }
 
-/* The arguments; NULL: malformed, or no memory. */
+/* Decode a forwarded command's arguments into a new array. Returns NULL on malformed input or if out of memory. */
 static fc_slice *take_args(fc_slice text, uint32_t *argc)
 {
     fc_slice rest = text;
     for (*argc = 0; rest.n; ++*argc)
-        take_bytes(&rest);
+        leaderless_get_bytes(&rest);
     fc_slice *args = *argc > 1 && rest.p ? malloc(*argc * sizeof *args) : NULL;
     for (uint32_t i = 0; args && i < *argc; i++)
-        args[i] = take_bytes(&text);
+        args[i] = leaderless_get_bytes(&text);
     return args;
 }
 
-void hear_forward(available *a, uint64_t from, fc_slice text)
+void leaderless_on_forward(available *a, uint64_t from, fc_slice text)
 {
-    uint64_t id = take_number(&text), protocol = take_number(&text);
+    uint64_t id = leaderless_get_varint(&text), protocol = leaderless_get_varint(&text);
     uint32_t argc;
     fc_slice *args = take_args(text, &argc);
     sender *s = args ? malloc(sizeof *s) : NULL;
     if (s) {
         *s = (sender){a, from, id};
-        command_one(a, args, argc, protocol == 3 ? 3 : 2, true, send_reply, s);
+        leaderless_dispatch(a, args, argc, protocol == 3 ? 3 : 2, true, send_reply, s);
     }
     free(args);
 }
 
-void hear_reply(available *a, uint64_t from, fc_slice text)
+void leaderless_on_forward_reply(available *a, uint64_t from, fc_slice text)
 {
     (void)from;
-    command *c = command_of(a, take_number(&text));
-    fc_slice reply = take_bytes(&text);
-    if (!c || c->phase != FORWARDED || !is_whole(&text))
+    command *c = leaderless_find_command(a, leaderless_get_varint(&text));
+    fc_slice reply = leaderless_get_bytes(&text);
+    if (!c || c->phase != PHASE_FORWARDED || !fully_consumed(&text))
         return;
     if (reply.n == sizeof NOT_HERE - 1 && memcmp(reply.p, NOT_HERE, reply.n) == 0) {
-        forward(a, c);
+        leaderless_forward(a, c);
         return;
     }
-    command_answer(a, c, reply);
-    command_end(a, c);
+    leaderless_command_reply(a, c, reply);
+    leaderless_command_end(a, c);
 }

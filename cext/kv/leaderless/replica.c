@@ -1,41 +1,43 @@
-/* States on the disk. Each space is a keyspace of the store (fc/storage/store.h), in which a key stands behind its part
- * (1 byte) and its leaf of the part's tree (2 bytes), so that a leaf is read in one go.
+/* Local storage of CRDT states. Each space is a keyspace of the store (fc/storage/store.h). A key is prefixed with its
+ * partition (1 byte) and its Merkle tree leaf (2 bytes), so that one range scan reads a leaf.
  *
- * Of what may be forgotten some day, tombstones and values that end, there is a second entry without a value, under
- * the part plus MORTAL: so they are found without reading all others.
+ * Tombstones and values with an expiry also have an empty index entry, with PURGE_INDEX set in the partition byte. This
+ * lets the purge find them without scanning all keys.
  *
- * The keyspace "default" has what is known of each space and part: its kind under the prefix, and under the prefix and
- * the part's number what part_write says. The prefix followed by QUORUM_SUFFIX holds the n and w of the last start.
- * CLOCK_KEY holds a time that the node's clock has reached. */
+ * The "default" keyspace holds metadata:
+ *     prefix                      CRDT kind
+ *     prefix + partition number   horizon, flags and peers
+ *     prefix + QUORUM_SUFFIX      N and W at the last start
+ *     CLOCK_KEY                   a timestamp that the node's clock has reached */
 #include <stdio.h>
 
 #include "fc/base/varint.h"
 #include "internal.h"
 
-#define PLACE 3u
-#define MORTAL 0x80u
+#define KEY_HEADER 3u
+#define PURGE_INDEX 0x80u
 #define SWEEP_MS 100u
 #define SWEEP_KEYS 128u
 #define CLOCK_KEY ((fc_slice){"\0clock", 6}) /* No prefix starts with a NUL byte. */
 #define QUORUM_SUFFIX "\xff"                 /* Neither a partition number nor valid UTF-8. */
-#define FOR_EVER (UINT64_MAX / FC_HLC_MS)
+#define END_OF_TIME (UINT64_MAX / FC_HLC_MS)
 
-/* --- places ------------------------------------------------------------------------------------------------------- */
+/* --- storage keys */
 
-/* Where the key is, in a->place. False: no memory. */
-static bool place_key(available *a, const part *p, uint32_t leaf, fc_slice key, uint32_t family)
+/* Build the storage key in a->key_buffer. Returns false if out of memory. */
+static bool build_leaf_key(available *a, const partition *p, uint32_t leaf, fc_slice key, uint32_t family)
 {
-    const char head[PLACE] = {(char)(p->number | family), (char)(leaf >> 8), (char)leaf};
-    a->place.len = 0;
-    return fc_grow_add(&a->place, head, PLACE) && fc_grow_add(&a->place, key.p, key.n);
+    const char head[KEY_HEADER] = {(char)(p->number | family), (char)(leaf >> 8), (char)leaf};
+    a->key_buffer.len = 0;
+    return fc_grow_add(&a->key_buffer, head, KEY_HEADER) && fc_grow_add(&a->key_buffer, key.p, key.n);
 }
 
-static bool place(available *a, const part *p, fc_slice key, uint32_t family)
+static bool build_key(available *a, const partition *p, fc_slice key, uint32_t family)
 {
-    return place_key(a, p, fc_hash_tree_leaf(p->tree, key), key, family);
+    return build_leaf_key(a, p, fc_hash_tree_leaf(p->tree, key), key, family);
 }
 
-static bool is_mortal(fc_slice state) { return state.n && !fc_crdt_exists(state, FOR_EVER); }
+static bool needs_purge_entry(fc_slice state) { return state.n && !fc_crdt_exists(state, END_OF_TIME); }
 
 /* --- writing ------------------------------------------------------------------------------------------------------ */
 
@@ -49,14 +51,15 @@ static int write_batch(available *a, fc_batch *b)
     return error;
 }
 
-static void put_entry(available *a, fc_batch *b, const part *p, fc_slice key, uint32_t family, const fc_slice *value)
+static void put_entry(available *a, fc_batch *b, const partition *p, fc_slice key, uint32_t family,
+                      const fc_slice *value)
 {
-    if (!place(a, p, key, family))
+    if (!build_key(a, p, key, family))
         b->error = -ENOMEM;
     else if (value)
-        fc_batch_put(b, p->of->id, slice_of(&a->place), *value, 0);
+        fc_batch_put(b, p->keyspace->id, slice_of(&a->key_buffer), *value, 0);
     else
-        fc_batch_delete(b, p->of->id, slice_of(&a->place));
+        fc_batch_delete(b, p->keyspace->id, slice_of(&a->key_buffer));
 }
 
 static void put_clock(const available *a, fc_batch *b)
@@ -67,43 +70,44 @@ static void put_clock(const available *a, fc_batch *b)
 
 static void on_clock_durable(available *a, const wait *w) { a->durable_time = w->time; }
 
-void data_save_clock(available *a)
+void leaderless_save_clock(available *a)
 {
     if (a->now_ms < a->clock_save_ms)
         return;
-    a->clock_save_ms = a->now_ms + a->options.compare_ms / 2;
-    uint64_t time = fc_hlc_take(&a->clock, a->wall_ms, 1);
+    a->clock_save_ms = a->now_ms + a->options.anti_entropy_ms / 2;
+    uint64_t time = fc_hlc_next(&a->clock, a->wall_ms, 1);
     fc_batch b = {0};
     put_clock(a, &b);
     if (write_batch(a, &b) == 0)
-        when_durable(a, (wait){.done = on_clock_durable, .time = time});
+        leaderless_when_durable(a, (wait){.done = on_clock_durable, .time = time});
 }
 
-int data_save_part(available *a, part *p)
+int leaderless_save_partition(available *a, partition *p)
 {
     fc_batch b = {0};
-    part_write(&b, p);
-    put_clock(a, &b); /* A replica that has joined must not forget the times of its peers (fc/kv/horizon.h, rule 3). */
+    leaderless_encode_partition(&b, p);
+    put_clock(a, &b); /* The clock must stay ahead of observed peer times after a restart (fc/kv/horizon.h, rule 3). */
     int error = write_batch(a, &b);
     if (!error)
         p->saved_horizon = p->horizon.horizon;
     return error;
 }
 
-/* forgets: because of the horizon. */
-static int change(available *a, part *p, fc_slice key, fc_slice before, fc_slice after, bool forgets)
+/* Store a key's new state and update the Merkle tree. With `purge`, the horizon that allows the purge is written in
+ * the same batch. Returns 1 if the state changed, 0 if not, or an error. */
+static int store_state(available *a, partition *p, fc_slice key, fc_slice before, fc_slice after, bool purge)
 {
     fc_batch b = {0};
-    bool saves = forgets && p->saved_horizon < p->horizon.horizon;
+    bool saves = purge && p->saved_horizon < p->horizon.horizon;
     bool same = before.n == after.n && (after.n == 0 || memcmp(before.p, after.p, after.n) == 0);
     if (same && !saves)
         return 0;
     if (!same)
         put_entry(a, &b, p, key, 0, after.n ? &after : NULL);
-    if (is_mortal(before) != is_mortal(after))
-        put_entry(a, &b, p, key, MORTAL, is_mortal(after) ? &(fc_slice){"", 0} : NULL);
+    if (needs_purge_entry(before) != needs_purge_entry(after))
+        put_entry(a, &b, p, key, PURGE_INDEX, needs_purge_entry(after) ? &(fc_slice){"", 0} : NULL);
     if (saves)
-        part_write(&b, p);
+        leaderless_encode_partition(&b, p);
     int error = write_batch(a, &b);
     if (error)
         return error;
@@ -115,45 +119,45 @@ static int change(available *a, part *p, fc_slice key, fc_slice before, fc_slice
 
 /* Dropping an expired value deletes it on all replicas, so it must have expired by all their clocks. The horizon does
  * not show that: one wrong clock can move it into the future. */
-static uint64_t earliest_wall_clock(const available *a, const part *p)
+static uint64_t earliest_wall_clock(const available *a, const partition *p)
 {
     uint64_t earliest_ms = a->wall_checked_ms && a->now_ms >= a->wall_checked_ms ? a->wall_ms : 0;
-    for (uint32_t i = 0; i < p->partners_count; i++)
-        if (p->partners[i].wall_ms < earliest_ms)
-            earliest_ms = p->partners[i].wall_ms;
+    for (uint32_t i = 0; i < p->peers_count; i++)
+        if (p->peers[i].wall_ms < earliest_ms)
+            earliest_ms = p->peers[i].wall_ms;
     return earliest_ms;
 }
 
-int data_merge(available *a, part *p, fc_slice key, fc_crdt_side theirs)
+int leaderless_merge(available *a, partition *p, fc_slice key, fc_crdt_side remote)
 {
     fc_grow before, after;
     fc_grow_init(&before, a->options.value_bytes);
     fc_grow_init(&after, a->options.value_bytes);
-    int error = data_get(a, p, key, &before);
+    int error = leaderless_get(a, p, key, &before);
     if (!error)
-        error = fc_crdt_merge((fc_crdt_side){slice_of(&before), p->horizon.horizon}, theirs, &after);
+        error = fc_crdt_merge((fc_crdt_side){slice_of(&before), p->horizon.horizon}, remote, &after);
     if (!error) {
-        bool forgets = fc_crdt_forgettable(slice_of(&after), p->horizon.horizon) &&
-                       !fc_crdt_exists(slice_of(&after), earliest_wall_clock(a, p));
-        after.len = forgets ? 0 : after.len;
-        error = change(a, p, key, slice_of(&before), slice_of(&after), forgets);
+        bool purge = fc_crdt_purgeable(slice_of(&after), p->horizon.horizon) &&
+                     !fc_crdt_exists(slice_of(&after), earliest_wall_clock(a, p));
+        after.len = purge ? 0 : after.len;
+        error = store_state(a, p, key, slice_of(&before), slice_of(&after), purge);
     }
     fc_grow_reset(&before, 0);
     fc_grow_reset(&after, 0);
     return error;
 }
 
-int data_drop(available *a, part *p)
+int leaderless_drop_partition(available *a, partition *p)
 {
     const char first = (char)p->number, next = (char)(first + 1);
-    const char mortal = (char)(p->number | MORTAL), next_mortal = (char)(mortal + 1);
+    const char purge_entry = (char)(p->number | PURGE_INDEX), next_purge_entry = (char)(purge_entry + 1);
     fc_batch b = {0};
-    part left = *p;
-    left.partners_count = 0;
+    partition left = *p;
+    left.peers_count = 0;
     left.horizon.horizon = 0;
-    fc_batch_delete_range(&b, p->of->id, (fc_slice){&first, 1}, (fc_slice){&next, 1});
-    fc_batch_delete_range(&b, p->of->id, (fc_slice){&mortal, 1}, (fc_slice){&next_mortal, 1});
-    part_write(&b, &left);
+    fc_batch_delete_range(&b, p->keyspace->id, (fc_slice){&first, 1}, (fc_slice){&next, 1});
+    fc_batch_delete_range(&b, p->keyspace->id, (fc_slice){&purge_entry, 1}, (fc_slice){&next_purge_entry, 1});
+    leaderless_encode_partition(&b, &left);
     int error = write_batch(a, &b);
     if (error)
         return error;
@@ -183,83 +187,83 @@ static int read_entry(available *a, uint32_t keyspace, fc_slice key, fc_grow *ou
     return found;
 }
 
-int data_get(available *a, part *p, fc_slice key, fc_grow *out)
+int leaderless_get(available *a, partition *p, fc_slice key, fc_grow *out)
 {
-    if (!place(a, p, key, 0))
+    if (!build_key(a, p, key, 0))
         return -ENOMEM;
-    int found = read_entry(a, p->of->id, slice_of(&a->place), out);
+    int found = read_entry(a, p->keyspace->id, slice_of(&a->key_buffer), out);
     return found < 0 ? found : 0;
 }
 
-static int leaves_open(available *a, part *p, uint32_t leaf, uint32_t beyond, fc_slice after, leaf_scan *out)
+static int leaves_open(available *a, partition *p, uint32_t leaf, uint32_t beyond, fc_slice after, leaf_scan *out)
 {
-    const char end[PLACE] = {(char)p->number, (char)(beyond >> 8), (char)beyond};
-    if (!place_key(a, p, leaf, after, 0) || (after.n && !fc_grow_add(&a->place, "", 1)))
+    const char end[KEY_HEADER] = {(char)p->number, (char)(beyond >> 8), (char)beyond};
+    if (!build_leaf_key(a, p, leaf, after, 0) || (after.n && !fc_grow_add(&a->key_buffer, "", 1)))
         return -ENOMEM;
     const fc_scan_options options = {.bounded_below = true,
                                      .bounded_above = true,
-                                     .lower = slice_of(&a->place),
-                                     .upper = {end, PLACE},
+                                     .lower = slice_of(&a->key_buffer),
+                                     .upper = {end, KEY_HEADER},
                                      .fill_cache = true};
     *out = (leaf_scan){0};
-    return fc_scan_open(a->store, p->of->id, &options, &out->scan);
+    return fc_scan_open(a->store, p->keyspace->id, &options, &out->scan);
 }
 
-int leaf_open(available *a, part *p, uint32_t leaf, fc_slice after, leaf_scan *out)
+int leaderless_leaf_open(available *a, partition *p, uint32_t leaf, fc_slice after, leaf_scan *out)
 {
     return leaves_open(a, p, leaf, leaf + 1, after, out);
 }
 
-int part_open(available *a, part *p, fc_slice after, leaf_scan *out)
+int leaderless_partition_open(available *a, partition *p, fc_slice after, leaf_scan *out)
 {
     return leaves_open(a, p, after.n ? fc_hash_tree_leaf(p->tree, after) : 0, UINT16_MAX, after, out);
 }
 
-int leaf_next(leaf_scan *l)
+int leaderless_leaf_next(leaf_scan *l)
 {
     fc_view *v = fc_scan_view(l->scan);
     (l->begun ? fc_view_next : fc_view_first)(v);
     l->begun = true;
     if (!v->valid)
         return v->error;
-    l->key = (fc_slice){v->key.p + PLACE, v->key.n - PLACE};
+    l->key = (fc_slice){v->key.p + KEY_HEADER, v->key.n - KEY_HEADER};
     l->state = v->value;
     return 1;
 }
 
-void leaf_close(leaf_scan *l) { fc_scan_close(l->scan); }
+void leaderless_leaf_close(leaf_scan *l) { fc_scan_close(l->scan); }
 
-/* --- forgetting --------------------------------------------------------------------------------------------------- */
+/* --- tombstone purging */
 
-static void sweep_one(available *a, space *of, fc_slice entry)
+static void sweep_one(available *a, space *keyspace, fc_slice entry)
 {
-    part *p = &of->parts[(uint8_t)entry.p[0] & ~MORTAL];
-    if (!p->tree || !p->holds)
+    partition *p = &keyspace->partitions[(uint8_t)entry.p[0] & ~PURGE_INDEX];
+    if (!p->tree || !p->is_replica)
         return;
     fc_horizon_of(&p->horizon, a->clock.last);
-    data_merge(a, p, (fc_slice){entry.p + PLACE, entry.n - PLACE}, (fc_crdt_side){{0}, 0});
+    leaderless_merge(a, p, (fc_slice){entry.p + KEY_HEADER, entry.n - KEY_HEADER}, (fc_crdt_side){{0}, 0});
 }
 
-/* The next mortal ones, from where the last sweep ended; at the end, from the beginning. */
-static void sweep(available *a, space *of)
+/* Check the next batch of tombstones and expiring values, resuming at the cursor and wrapping around at the end. */
+static void sweep(available *a, space *keyspace)
 {
-    const char first = (char)MORTAL;
-    fc_slice from = of->swept.len ? slice_of(&of->swept) : (fc_slice){&first, 1};
+    const char first = (char)PURGE_INDEX;
+    fc_slice from = keyspace->purge_cursor.len ? slice_of(&keyspace->purge_cursor) : (fc_slice){&first, 1};
     const fc_scan_options options = {.bounded_below = true, .lower = from};
     fc_scan *scan;
-    if (fc_scan_open(a->store, of->id, &options, &scan))
+    if (fc_scan_open(a->store, keyspace->id, &options, &scan))
         return;
     fc_view *v = fc_scan_view(scan);
     uint32_t left = SWEEP_KEYS;
     for (fc_view_first(v); v->valid && left; fc_view_next(v), left--)
-        sweep_one(a, of, v->key);
-    of->swept.len = 0;
+        sweep_one(a, keyspace, v->key);
+    keyspace->purge_cursor.len = 0;
     if (v->valid)
-        fc_grow_add(&of->swept, v->key.p, v->key.n);
+        fc_grow_add(&keyspace->purge_cursor, v->key.p, v->key.n);
     fc_scan_close(scan);
 }
 
-void data_sweep(available *a)
+void leaderless_purge(available *a)
 {
     if (a->now_ms < a->sweep_ms)
         return;
@@ -270,13 +274,13 @@ void data_sweep(available *a)
 
 /* --- opening ------------------------------------------------------------------------------------------------------ */
 
-/* Another secret than before has other leaves. */
-static int move(available *a, space *of, fc_slice old, fc_slice value, bool mortal)
+/* Move an entry to its new Merkle tree leaf after the hash secret has changed. */
+static int rehash_entry(available *a, space *keyspace, fc_slice old, fc_slice value, bool purge_entry)
 {
     fc_batch b = {0};
-    const part *p = &of->parts[(uint8_t)old.p[0] & ~MORTAL];
-    fc_batch_delete(&b, of->id, old);
-    put_entry(a, &b, p, (fc_slice){old.p + PLACE, old.n - PLACE}, mortal ? MORTAL : 0, &value);
+    const partition *p = &keyspace->partitions[(uint8_t)old.p[0] & ~PURGE_INDEX];
+    fc_batch_delete(&b, keyspace->id, old);
+    put_entry(a, &b, p, (fc_slice){old.p + KEY_HEADER, old.n - KEY_HEADER}, purge_entry ? PURGE_INDEX : 0, &value);
     int error;
     while ((error = fc_store_write(a->store, &b, 0, &(fc_write_result){0})) == FC_STORE_EBUSY)
         if ((error = fc_store_wait_room(a->store, UINT64_MAX)))
@@ -285,40 +289,41 @@ static int move(available *a, space *of, fc_slice old, fc_slice value, bool mort
     return error;
 }
 
-static int load_entry(available *a, space *of, fc_slice at, fc_slice state)
+static int load_entry(available *a, space *keyspace, fc_slice at, fc_slice state)
 {
-    if (at.n < PLACE || ((uint8_t)at.p[0] & ~MORTAL) >= PARTS)
+    if (at.n < KEY_HEADER || ((uint8_t)at.p[0] & ~PURGE_INDEX) >= PARTITIONS)
         return FC_STORE_EFORMAT;
-    bool mortal = (uint8_t)at.p[0] & MORTAL;
-    part *p = &of->parts[(uint8_t)at.p[0] & ~MORTAL];
-    fc_slice key = {at.p + PLACE, at.n - PLACE};
+    bool purge_entry = (uint8_t)at.p[0] & PURGE_INDEX;
+    partition *p = &keyspace->partitions[(uint8_t)at.p[0] & ~PURGE_INDEX];
+    fc_slice key = {at.p + KEY_HEADER, at.n - KEY_HEADER};
     if (!p->tree && !(p->tree = fc_hash_tree_new(LEVELS, a->options.secret)))
         return -ENOMEM;
-    if (!mortal) {
+    if (!purge_entry) {
         fc_hash_tree_change(p->tree, key, (fc_slice){0}, state);
         p->keys++;
         fc_hlc_advance(&a->clock, fc_crdt_latest(state)); /* A new change must win even if the clock was set back. */
     }
     uint32_t leaf = (uint32_t)(uint8_t)at.p[1] << 8 | (uint8_t)at.p[2];
-    return leaf == fc_hash_tree_leaf(p->tree, key) ? 0 : move(a, of, at, state, mortal);
+    return leaf == fc_hash_tree_leaf(p->tree, key) ? 0 : rehash_entry(a, keyspace, at, state, purge_entry);
 }
 
-static int load_parts(available *a, space *of)
+static int load_parts(available *a, space *keyspace)
 {
     char key[FC_AVAILABLE_PREFIX + 1];
-    size_t n = strlen(of->settings->prefix);
-    memcpy(key, of->settings->prefix, n);
-    for (uint32_t i = 0; i < PARTS; i++) {
+    size_t n = strlen(keyspace->settings->prefix);
+    memcpy(key, keyspace->settings->prefix, n);
+    for (uint32_t i = 0; i < PARTITIONS; i++) {
         fc_grow text;
         fc_grow_init(&text, 4096);
         key[n] = (char)i;
         int found = read_entry(a, 0, (fc_slice){key, n + 1}, &text);
-        if (found == 1 && !part_read(&of->parts[i], slice_of(&text)))
+        if (found == 1 && !leaderless_decode_partition(&keyspace->partitions[i], slice_of(&text)))
             found = FC_STORE_EFORMAT;
-        if (found == 1 && of->parts[i].holds && !(of->parts[i].tree = fc_hash_tree_new(LEVELS, a->options.secret)))
+        if (found == 1 && keyspace->partitions[i].is_replica &&
+            !(keyspace->partitions[i].tree = fc_hash_tree_new(LEVELS, a->options.secret)))
             found = -ENOMEM;
         fc_grow_reset(&text, 0);
-        fc_hlc_advance(&a->clock, of->parts[i].horizon.horizon);
+        fc_hlc_advance(&a->clock, keyspace->partitions[i].horizon.horizon);
         if (found < 0)
             return found;
     }
@@ -327,11 +332,11 @@ static int load_parts(available *a, space *of)
 
 /* Record n and w. If n has changed or w has grown, a new read quorum may miss the replicas that acknowledged an earlier
  * write, so every partition must join again. Older versions left no record; their settings count as unchanged. */
-static int record_quorum(available *a, space *of)
+static int record_quorum(available *a, space *keyspace)
 {
     char name[FC_AVAILABLE_PREFIX + 1];
-    const fc_slice key = {name, (size_t)snprintf(name, sizeof name, "%s" QUORUM_SUFFIX, of->settings->prefix)};
-    const char n = (char)of->settings->quorum.n, w = (char)of->settings->quorum.w;
+    const fc_slice key = {name, (size_t)snprintf(name, sizeof name, "%s" QUORUM_SUFFIX, keyspace->settings->prefix)};
+    const char n = (char)keyspace->settings->quorum.n, w = (char)keyspace->settings->quorum.w;
     fc_grow old;
     fc_grow_init(&old, 16);
     int found = read_entry(a, 0, key, &old);
@@ -341,37 +346,37 @@ static int record_quorum(available *a, space *of)
     if (found < 0 || same)
         return same ? 0 : found;
     fc_batch b = {0};
-    for (uint32_t i = 0; rejoin && i < PARTS; i++) {
-        of->parts[i].joined = false;
-        part_write(&b, &of->parts[i]);
+    for (uint32_t i = 0; rejoin && i < PARTITIONS; i++) {
+        keyspace->partitions[i].joined = false;
+        leaderless_encode_partition(&b, &keyspace->partitions[i]);
     }
     fc_batch_put(&b, 0, key, (fc_slice){(char[]){n, w}, 2}, 0);
     return write_batch(a, &b);
 }
 
-static int load(available *a, space *of)
+static int load(available *a, space *keyspace)
 {
     fc_scan *scan;
-    int error = load_parts(a, of);
+    int error = load_parts(a, keyspace);
     if (!error)
-        error = record_quorum(a, of);
+        error = record_quorum(a, keyspace);
     if (!error)
-        error = fc_scan_open(a->store, of->id, &(fc_scan_options){0}, &scan);
+        error = fc_scan_open(a->store, keyspace->id, &(fc_scan_options){0}, &scan);
     if (error)
         return error;
     fc_view *v = fc_scan_view(scan);
     for (fc_view_first(v); v->valid && !error; fc_view_next(v))
-        error = load_entry(a, of, v->key, v->value);
+        error = load_entry(a, keyspace, v->key, v->value);
     error = error ? error : v->error;
     fc_scan_close(scan);
     return error;
 }
 
 /* Return 1 if the space has keys or tombstones, 0 if it is empty, or an error. */
-static int has_entries(available *a, const space *of)
+static int has_entries(available *a, const space *keyspace)
 {
     fc_scan *scan;
-    int error = fc_scan_open(a->store, of->id, &(fc_scan_options){0}, &scan);
+    int error = fc_scan_open(a->store, keyspace->id, &(fc_scan_options){0}, &scan);
     if (error)
         return error;
     fc_view *v = fc_scan_view(scan);
@@ -383,36 +388,36 @@ static int has_entries(available *a, const space *of)
 
 /* Record the kind. Only an empty space may change it, and then starts as a new replica.
  * REQUIRES: the partitions are not loaded yet, so that writing them resets their records. */
-static int record_kind(available *a, const space *of, fc_available_trouble *trouble)
+static int record_kind(available *a, const space *keyspace, fc_available_error *detail)
 {
     static const char *const NAMES[] = {[FC_CRDT_REGISTER] = "register",
                                         [FC_CRDT_SIBLINGS] = "siblings",
                                         [FC_CRDT_SET] = "set",
                                         [FC_CRDT_COUNTER] = "counter"};
-    const fc_available_space *settings = of->settings;
+    const fc_available_space *settings = keyspace->settings;
     fc_slice key = {settings->prefix, strlen(settings->prefix)};
-    fc_grow was;
-    fc_grow_init(&was, 16);
-    int found = read_entry(a, 0, key, &was);
-    uint8_t old = was.len == 1 ? (uint8_t)was.p[0] : 0;
-    fc_grow_reset(&was, 0);
+    fc_grow stored;
+    fc_grow_init(&stored, 16);
+    int found = read_entry(a, 0, key, &stored);
+    uint8_t old = stored.len == 1 ? (uint8_t)stored.p[0] : 0;
+    fc_grow_reset(&stored, 0);
     if (found < 0 || old == settings->kind)
         return found < 0 ? found : 0;
     if (found && (old < FC_CRDT_REGISTER || old > FC_CRDT_COUNTER))
         return FC_STORE_EFORMAT;
-    int used = found ? has_entries(a, of) : 0;
+    int used = found ? has_entries(a, keyspace) : 0;
     if (used < 0)
         return used;
     if (used) {
-        snprintf(trouble->text, sizeof trouble->text,
-                 "`available`: prefix '%s' has kind %s, but this node stores keys of kind %s under it: "
+        snprintf(detail->text, sizeof detail->text,
+                 "`leaderless`: prefix '%s' has kind %s, but this node stores keys of kind %s under it: "
                  "restore `kind: %s` and use another prefix for the new kind",
                  settings->prefix, NAMES[settings->kind], NAMES[old], NAMES[old]);
         return -EINVAL;
     }
     fc_batch b = {0};
-    for (uint32_t i = 0; found && i < PARTS; i++)
-        part_write(&b, &of->parts[i]);
+    for (uint32_t i = 0; found && i < PARTITIONS; i++)
+        leaderless_encode_partition(&b, &keyspace->partitions[i]);
     fc_batch_put(&b, 0, key, (fc_slice){&(char){(char)settings->kind}, 1}, 0);
     return write_batch(a, &b);
 }
@@ -423,22 +428,22 @@ static int load_clock(available *a)
     fc_grow_init(&text, FC_VARINT64_MAX);
     int found = read_entry(a, 0, CLOCK_KEY, &text);
     fc_slice rest = slice_of(&text);
-    fc_hlc_advance(&a->clock, take_number(&rest));
+    fc_hlc_advance(&a->clock, leaderless_get_varint(&rest));
     fc_grow_reset(&text, 0);
     return found < 0 ? found : 0;
 }
 
-int data_open(available *a, fc_available_trouble *trouble)
+int leaderless_load(available *a, fc_available_error *detail)
 {
     int error = load_clock(a);
     for (uint32_t i = 0; i < a->options.spaces_count && !error; i++) {
-        space *of = &a->spaces[i];
-        error = fc_store_keyspace(a->store, (fc_slice){of->settings->prefix, strlen(of->settings->prefix)}, NULL, true,
-                                  &of->id);
+        space *keyspace = &a->spaces[i];
+        error = fc_store_keyspace(a->store, (fc_slice){keyspace->settings->prefix, strlen(keyspace->settings->prefix)},
+                                  NULL, true, &keyspace->id);
         if (!error)
-            error = record_kind(a, of, trouble);
+            error = record_kind(a, keyspace, detail);
         if (!error)
-            error = load(a, of);
+            error = load(a, keyspace);
     }
     return error;
 }

@@ -1,4 +1,4 @@
-# The key-value store's server (fc/kv/kvserver.h) for other compiled modules.
+# Declarations of the key-value server (fc/kv/kvserver.h) for other compiled modules.
 from libc.stdint cimport int8_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from fastcore._internal.cnet cimport fc_loop, fc_securer
@@ -231,15 +231,15 @@ cdef extern from "fc/kv/kvserver.h" nogil:
 cdef class Node:
     cdef fc_kvserver *s
     cdef Disk disk
-    cdef Reactor reactor      # once started
+    cdef Reactor reactor      # None until the node is started.
     cdef list sockets
-    cdef list contexts        # of TLS
+    cdef list contexts        # Keeps alive the TLS contexts and buffers that the server points to.
     cdef fc_kv_rule *rules
-    cdef list prefixes        # that the rules point into
+    cdef list prefixes        # Keeps alive the strings that `rules` points to.
     cdef bint stopped
-    cdef object told          # callable, or None
-    cdef object changed       # the same
+    cdef object on_message    # The callback for peer messages, or None.
+    cdef object changed       # The callback for metadata changes, or None.
 
     cdef fc_kvserver *use(self) except NULL
     cdef fc_kvserver *started(self) except NULL
-    cdef int keep_rules(self, rules) except -1
+    cdef int store_rules(self, rules) except -1

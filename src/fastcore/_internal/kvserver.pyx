@@ -1,23 +1,23 @@
-"""A key-value store that Redis clients can talk to, on a Reactor.
+"""A Redis-compatible key-value server that runs on a Reactor.
 
-    node = Node("var/kv")                 # loads what is there
+    node = Node("var/kv")                 # Loads the existing data.
     node.start(reactor)
     node.listen(listening_socket)
     ...
     node.stop()
 
-What clients say is answered in C: nothing of it enters Python.
+Client commands are handled entirely in C.
 
-Several nodes share groups of keys, by slots as in Redis Cluster:
+In a cluster, Raft groups own ranges of hash slots, which are computed as in Redis Cluster:
 
     node = Node("var/kv", id=1, secret="...", host="10.0.0.1")
     node.start(reactor)
     node.listen_peers(another_listening_socket)
-    node.peer(2, "10.0.0.2", 6382)
-    node.open_group(1, [1, 2, 3])                   # kept by these
-    node.place([(1, 0, 16383, [1, 2, 3])])          # and has these slots
+    node.set_peer(2, "10.0.0.2", 6382)
+    node.open_group(1, [1, 2, 3])                   # Nodes 1 to 3 replicate group 1.
+    node.set_slot_map([(1, 0, 16383, [1, 2, 3])])   # Group 1 owns all slots.
 
-Who keeps what is the affair of `fastcore_services.kv.cluster`, which has a document about it in group 0.
+`fastcore_services.kv.cluster` decides the placement, and stores it as the cluster metadata in group 0.
 """
 
 import errno
@@ -66,22 +66,22 @@ cdef dict KINDS = {"register": FC_CRDT_REGISTER, "siblings": FC_CRDT_SIBLINGS, "
                    "counter": FC_CRDT_COUNTER}
 
 
-cdef int put_text(char *to, value, size_t room, str what) except -1:
+cdef int copy_string(char *to, value, size_t capacity, str what) except -1:
     cdef bytes text = b"" if value is None else os.fsencode(value)
-    if <size_t>PyBytes_GET_SIZE(text) >= room or 0 in text:
-        raise ValueError(f"{what} has less than {room} bytes, and no null bytes")
+    if <size_t>PyBytes_GET_SIZE(text) >= capacity or 0 in text:
+        raise ValueError(f"{what} must be shorter than {capacity} bytes and must not contain NUL bytes")
     memcpy(to, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
     return 0
 
 
-cdef int put_spaces(fc_kv_settings *settings, available) except -1:
-    if len(available) > FC_AVAILABLE_SPACES:
-        raise ValueError(f"at most {FC_AVAILABLE_SPACES} prefixes are available")
-    for prefix, kind, replicas, read, write, siblings in available:
+cdef int set_leaderless(fc_kv_settings *settings, leaderless) except -1:
+    if len(leaderless) > FC_AVAILABLE_SPACES:
+        raise ValueError(f"at most {FC_AVAILABLE_SPACES} leaderless prefixes are allowed")
+    for prefix, kind, replicas, read, write, siblings in leaderless:
         if kind not in KINDS:
-            raise ValueError(f"{kind!r} is no kind: {', '.join(KINDS)}")
+            raise ValueError(f"kind must be one of {', '.join(KINDS)}, not {kind!r}")
         space = &settings.spaces[settings.spaces_count]
-        put_text(space.prefix, prefix, FC_AVAILABLE_PREFIX, "a prefix")
+        copy_string(space.prefix, prefix, FC_AVAILABLE_PREFIX, "a prefix")
         space.kind = KINDS[kind]
         space.quorum = fc_quorum(replicas, read, write)
         space.siblings_max = siblings
@@ -93,40 +93,40 @@ cdef dict ROLES = {FC_RAFT_VOTER: "voter", FC_RAFT_LEARNER: "learner", FC_RAFT_O
                    FC_RAFT_VOTER | FC_RAFT_OLD_VOTER: "voter", FC_RAFT_LEARNER | FC_RAFT_OLD_VOTER: "old voter"}
 
 
-cdef void on_told(void *owner, uint64_t sender, fc_slice text) noexcept with gil:
+cdef void on_peer_message(void *owner, uint64_t sender, fc_slice text) noexcept with gil:
     cdef Node node = <Node>owner
-    if node.told is not None:
-        node.told(sender, text.p[:text.n])
+    if node.on_message is not None:
+        node.on_message(sender, text.p[:text.n])
 
 
-cdef void on_document(void *owner) noexcept with gil:
+cdef void on_metadata(void *owner) noexcept with gil:
     cdef Node node = <Node>owner
     if node.changed is not None:
         node.changed()
 
 
-cdef fc_kv_ops OPS = fc_kv_ops(on_told, on_document)
+cdef fc_kv_ops OPS = fc_kv_ops(on_peer_message, on_metadata)
 
 
 ctypedef struct Call:
-    fc_kv_call call  # first: it comes back by this address
-    PyObject *answered
+    fc_kv_call call  # This must be the first field, because the callback casts its address to a Call.
+    PyObject *callback
 
 
-cdef void on_answered(fc_kv_call *c, fc_slice reply) noexcept with gil:
+cdef void on_reply(fc_kv_call *c, fc_slice reply) noexcept with gil:
     cdef Call *call = <Call *>c
-    answered = <object>call.answered
-    Py_DECREF(answered)
+    callback = <object>call.callback
+    Py_DECREF(callback)
     free(call)
-    answered(reply.p[:reply.n])
+    callback(reply.p[:reply.n])
 
 
 cdef int check_raft(int error, str what) except -1:
-    """Errors of a group's leader."""
+    """Raise the exception for the error code of a leader-only Raft operation."""
     if error in (FC_RAFT_EMEMBERS, FC_RAFT_EUNKNOWN):
-        raise ValueError(f"no such {what}")
+        raise ValueError(f"invalid {what} for this group")
     if error < 0:
-        raise BlockingIOError(errno.EAGAIN, "this node does not lead the group, or something else is under way")
+        raise BlockingIOError(errno.EAGAIN, "this node does not lead the group, or another change is in progress")
     return 0
 
 
@@ -137,8 +137,10 @@ cdef int check(int error) except -1:
 
 
 def use_one_heap():
-    """For a process that is there for a node, before it has threads: all of them share one heap of the C library's.
-    Keys are loaded sooner then, into less memory."""
+    """Make all threads share one malloc arena, so that keys load faster and use less memory.
+
+    This affects the whole process. Call it before any thread is started.
+    """
     fc_kvserver_use_one_heap()
 
 
@@ -172,67 +174,75 @@ if sys.__stderr__ is None:  # Descriptor 2 belongs to an unrelated file or socke
 
 @cython.final
 cdef class Node:
-    """The store in the directory `path`, which it has for itself until it is stopped.
+    """A key-value node that loads the directory `path` and locks it until `stop`. It may be created in any thread.
 
-    write: when writes are answered: "flushed", when they are on the disk, of several nodes on those of most that keep the
-    key; "quorum", when most have it; "local", when the one who leads has it; "memory", at once and without a log: a
-    crash then loses what came after the last copy.
-    read: of several nodes, what reads may tell: "linearizable", all that anybody was told before; "lease", the same if
-    clocks run alike; "session", what this connection was told; "any", what the node has.
-    rules: (prefix, read, write) for keys that begin so, the first that fits; None: as usual.
-    clients_max: connections; those beyond it are told so and closed.
-    request_bytes: of one request, and of one transaction. output_bytes: that may wait for a client who does not read.
-    memory_bytes: of keys and values; beyond it what may need more is refused. 0: any.
-    idle: seconds after which silent clients are closed. 0: never.
-    auth_timeout: seconds within which a client must authenticate, if there is a password. 0: no deadline.
-    segment_bytes: the log takes room in such pieces, or larger ones if a request may need them.
-    copy_log_bytes: how far the log may grow before a copy of all is made. copy_every: seconds between copies, without a
-    log.
-    linger: the most seconds that a sync waits for the clients whom the last one has answered.
-    slow: commands that took so many seconds are kept for SLOWLOG, the last `slow_kept` of them.
-    scripting: False makes EVAL and SCRIPT return an error.
-    script_busy: seconds that a script may run before other clients receive BUSY. 0: they keep waiting.
-    script_memory_bytes: limits a script's Lua heap and, separately, the data that it adds. 0: no limit.
-    host, port: that clients are told to come to. password: that clients must know.
+    Args:
+        write: When a write is acknowledged. "flushed": after fsync, in a cluster on a majority. "quorum": after a
+            majority has received it. "local": after the leader has it. "memory": immediately and without a log, so a
+            crash loses all writes since the last snapshot.
+        read: The consistency of reads in a cluster. "linearizable" sees all acknowledged writes. "lease" does too, if
+            clock rates agree. "session" sees everything that the connection has seen. "any" may be stale.
+        rules: (prefix, read, write) overrides. The first matching prefix applies, and None keeps the default.
+        clients_max: Maximum number of connections. Further ones receive an error and are closed.
+        request_bytes: Maximum size of a request or a transaction.
+        output_bytes: Maximum output buffer per client.
+        memory_bytes: Memory limit for keys and values, above which commands that may use more fail. 0: no limit.
+        idle: Seconds until an idle client is disconnected. 0: never.
+        auth_timeout: Seconds within which a client must authenticate, if there is a password. 0: no deadline.
+        segment_bytes: Size of a log segment. It is increased if `request_bytes` requires it.
+        snapshot_log_bytes: Log growth that triggers a snapshot.
+        snapshot_interval: Seconds between snapshots with write="memory".
+        linger: Maximum group commit delay, in seconds.
+        slowlog_threshold: Commands that take this many seconds are recorded in SLOWLOG.
+        slowlog_max_len: Maximum number of SLOWLOG entries.
+        scripting: False makes EVAL and SCRIPT return an error.
+        script_busy: Seconds that a script may run before other clients receive BUSY. 0: they keep waiting.
+        script_memory_bytes: Limits a script's Lua heap and, separately, the data that it adds. 0: no limit.
+        host: The host announced to clients.
+        port: The port announced to clients.
+        password: The password for AUTH.
+        id: The node's permanent ID in a cluster. 0 means standalone.
+        secret: The shared secret that authenticates nodes.
+        alternate_secret: Also accepted from other nodes, so that the secret can be changed one node at a time.
+        outgoing: A `fastcore.tls.ClientContext` for connections to other nodes. None means plaintext.
+        incoming: A `fastcore.tls.ServerContext` for connections from other nodes. None means plaintext.
+        election: The Raft election timeout in seconds.
+        stall: Seconds that a leader waits for its disk before it transfers its leadership.
+        on_message: Called with the sender's ID and the payload of each `send_message` from another node.
+        leaderless: (prefix, kind, n, r, w, maximum siblings) for each leaderless prefix. The kind is "register",
+            "siblings", "set" or "counter". Must be the same on all nodes.
+        progress: A writable buffer of three 64-bit integers. It holds the group, position and term of the log entry
+            that is being replayed, and zeros otherwise.
 
-    id: of this node among several, from 1, for as long as its directory lives; 0: it stands alone. secret: that they
-    share. outgoing, incoming: TLS under connections to other nodes and from them, a `fastcore.tls.ClientContext` and
-    `ServerContext`; None: they speak plainly.
-    alternate_secret: also accepted from other nodes, so that the secret can be changed one node at a time.
-    election: seconds without a word of a group's leader after which the others choose another.
-    stall: seconds that a leader waits for its disk before it hands over.
-    told: called with another node's id and what it said by `tell`.
-    available: keys that can always be written (docs/kv/available.md), by their prefixes: for each the prefix, "register",
-    "siblings", "set" or "counter", how many nodes have a key, how many of these answer a read, and a write, and the most
-    siblings. The same on all nodes.
-
-    progress: A writable buffer of three 64-bit integers. It holds the group, position and term of the log entry that is
-    being replayed, and zeros otherwise.
-
-    Raises BlockingIOError while another process has the directory, and OSError when it cannot be used for another reason,
-    which the message says; its errno is EILSEQ if data is damaged or missing. May be made in any thread.
+    Raises:
+        BlockingIOError: Another process has locked the directory.
+        OSError: The directory is unusable. The errno is EILSEQ if data is damaged or missing.
+        ValueError: An argument is invalid.
     """
 
     def __init__(self, path, *, str write="flushed", uint32_t clients_max=10_000, uint32_t request_bytes=16 << 20,
                  uint64_t output_bytes=256 << 20, uint64_t memory_bytes=0, double idle=0, double auth_timeout=10,
-                 uint64_t segment_bytes=64 << 20, uint64_t copy_log_bytes=64 << 20, double copy_every=300,
-                 double slow=0.01, uint32_t slow_kept=128, str host="", uint16_t port=6380, password=None,
-                 uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), told=None,
-                 double linger=0.002, double stall=0.25, available=(), Context outgoing=None, Context incoming=None,
+                 uint64_t segment_bytes=64 << 20, uint64_t snapshot_log_bytes=64 << 20, double snapshot_interval=300,
+                 double slowlog_threshold=0.01, uint32_t slowlog_max_len=128,
+                 str host="", uint16_t port=6380, password=None,
+                 uint64_t id=0, secret=None, double election=0.75, str read="linearizable", rules=(), on_message=None,
+                 double linger=0.002, double stall=0.25, leaderless=(), Context outgoing=None, Context incoming=None,
                  bint scripting=True, double script_busy=5, uint64_t script_memory_bytes=128 << 20,
                  uint64_t[::1] progress=None, alternate_secret=None):
         cdef fc_kv_settings settings
-        cdef fc_kv_diagnostic trouble
+        cdef fc_kv_diagnostic open_error
         cdef fc_disk *disk
         cdef int error
         if self.disk is not None:
-            raise RuntimeError("the node is open already")
+            raise RuntimeError("the node is already open")
         if write not in WRITES:
-            raise ValueError(f"write is {write!r}; it is one of {', '.join(WRITES)}")
+            raise ValueError(f"write must be one of {', '.join(WRITES)}, not {write!r}")
         if read not in READS:
-            raise ValueError(f"read is {read!r}; it is one of {', '.join(READS)}")
-        if id and (write == "memory" or not secret):
-            raise ValueError("several nodes need a secret, and a log")
+            raise ValueError(f"read must be one of {', '.join(READS)}, not {read!r}")
+        if id and not secret:
+            raise ValueError("cluster mode requires `secret`")
+        if id and write == "memory":
+            raise ValueError('cluster mode does not support write="memory"')
         directories.require(path, directories.Format.KV)
         memset(&settings, 0, sizeof(settings))
         settings.write = WRITES[write]
@@ -243,19 +253,19 @@ cdef class Node:
         settings.auth_ms = <uint32_t>(auth_timeout * 1000)
         settings.idle_ms = <uint32_t>(idle * 1000)
         settings.segment_bytes = segment_bytes
-        settings.copy_log_bytes = copy_log_bytes
-        settings.copy_every_ms = <uint32_t>(copy_every * 1000)
-        settings.slow_us = <uint32_t>(slow * 1000000)
-        settings.slow_kept = slow_kept
+        settings.copy_log_bytes = snapshot_log_bytes
+        settings.copy_every_ms = <uint32_t>(snapshot_interval * 1000)
+        settings.slow_us = <uint32_t>(slowlog_threshold * 1000000)
+        settings.slow_kept = slowlog_max_len
         settings.scripting_disabled = not scripting
         settings.script_busy_ms = <uint32_t>round(script_busy * 1000)
         settings.script_memory_bytes = script_memory_bytes
         settings.port = port
-        put_text(settings.host, host, FC_KV_HOST_MAX, "a host")
-        put_text(settings.password, password, FC_KV_PASSWORD_MAX, "a password")
-        put_text(settings.secret, secret, FC_KV_PASSWORD_MAX, "a secret")
-        put_text(settings.alternate_secret, alternate_secret, FC_KV_PASSWORD_MAX, "a secret")
-        put_spaces(&settings, available)
+        copy_string(settings.host, host, FC_KV_HOST_MAX, "a host")
+        copy_string(settings.password, password, FC_KV_PASSWORD_MAX, "a password")
+        copy_string(settings.secret, secret, FC_KV_PASSWORD_MAX, "a secret")
+        copy_string(settings.alternate_secret, alternate_secret, FC_KV_PASSWORD_MAX, "a secret")
+        set_leaderless(&settings, leaderless)
         settings.id = id
         settings.outgoing = &outgoing.slot.securer if outgoing is not None else NULL
         settings.incoming = &incoming.slot.securer if incoming is not None else NULL
@@ -269,24 +279,24 @@ cdef class Node:
         settings.stall_ms = <uint32_t>round(stall * 1000)
         settings.election_ms = <uint32_t>(election * 1000)
         settings.read = READS[read]
-        self.keep_rules(rules)
+        self.store_rules(rules)
         settings.rules = self.rules
         settings.rules_count = len(self.prefixes)
         settings.ops = &OPS
         settings.owner = <void *>self
-        self.told = told
+        self.on_message = on_message
         self.disk = open_disk(path)
         disk = self.disk.handle()
         with nogil:
-            error = fc_kvserver_open(disk, &settings, &trouble, &self.s)
+            error = fc_kvserver_open(disk, &settings, &open_error, &self.s)
         if error < 0:
             number = errno.EAGAIN if error == FC_WAL_ELOCKED else -error if error > -10000 else errno.EIO
             if error in (FC_WAL_ECORRUPT, FC_STORE_ECORRUPT, FC_DISK_SHORT):
                 number = errno.EILSEQ
-            raise OSError(number, trouble.text.decode(errors="replace"), os.fspath(path))
+            raise OSError(number, open_error.text.decode(errors="replace"), os.fspath(path))
         self.disk.pin()
 
-    cdef int keep_rules(self, rules) except -1:
+    cdef int store_rules(self, rules) except -1:
         self.prefixes = [prefix.encode() if isinstance(prefix, str) else bytes(prefix) for prefix, _, _ in rules]
         self.rules = <fc_kv_rule *>malloc((len(self.prefixes) + 1) * sizeof(fc_kv_rule))
         if self.rules == NULL:
@@ -298,14 +308,13 @@ cdef class Node:
         return 0
 
     def start(self, Reactor reactor not None):
-        """Belongs to this reactor from now on."""
+        """Attach the node to `reactor`, which runs it from now on."""
         reactor.sync_clock()
         check(fc_kvserver_start(self.use(), reactor.loop))
         self.reactor = reactor
 
     def listen(self, socket, Context tls=None):
-        """Takes connections of clients from a listening socket, until drain. tls: a `fastcore.tls.ServerContext`, if they
-        speak it."""
+        """Accept clients on a listening socket until `drain`. `tls` is an optional `fastcore.tls.ServerContext`."""
         self.started()
         socket.setblocking(False)
         check(fc_kvserver_listen(self.s, socket.fileno(), &tls.slot.securer if tls is not None else NULL))
@@ -313,7 +322,7 @@ cdef class Node:
         self.contexts.append(tls)
 
     def listen_peers(self, socket):
-        """Takes those of other nodes, until stop."""
+        """Accept connections from other nodes on a listening socket until `stop`."""
         self.started()
         socket.setblocking(False)
         check(fc_kvserver_listen_peers(self.s, socket.fileno()))
@@ -337,33 +346,39 @@ cdef class Node:
         """Return whether this node has a connection to the other node."""
         return fc_kvserver_is_connected(self.use(), id)
 
-    def peer(self, uint64_t id, str address, uint16_t port):
-        """Where another node is: an IP address. Again when it has moved."""
+    def set_peer(self, uint64_t id, str address, uint16_t port):
+        """Set or update the IP address and port of another node."""
         cdef fc_addr addr
         cdef bytes text = address.encode()
         if not fc_addr_parse(text, len(text), &addr):
-            raise ValueError(f"{address!r} is no IP address")
+            raise ValueError(f"the peer address must be an IP address, not {address!r}")
         addr.port = port
         check(fc_kvserver_set_peer(self.started(), id, &addr))
 
     def drop_peer(self, uint64_t id):
-        """It is no node any more."""
+        """Disconnect from a node and discard its address."""
         fc_kvserver_drop_peer(self.started(), id)
 
     # --- for fastcore_services.kv.cluster ---
 
-    def tell(self, uint64_t to, bytes text not None):
-        """`told(id, text)` at another node, or at all that are connected (0). In order, and it may be lost."""
+    def send_message(self, uint64_t to, bytes text not None):
+        """Send a message to node `to`, or to all connected nodes if it is 0. Delivery is ordered but not guaranteed."""
         fc_kvserver_send(self.started(), to, fc_slice(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)))
 
-    def open_group(self, uint32_t number, founders=()):
-        """Keep a copy of this group from now on. founders: ids of all who begin a new one, the same for each; none: it
-        exists. What the directory has of it is used. Raises FileExistsError when it is open."""
+    def open_group(self, uint32_t number, initial_voters=()):
+        """Open this node's replica of a group, using any stored data.
+
+        Args:
+            initial_voters: All voters of a new group, identical on each of them. Empty for an existing group.
+
+        Raises:
+            FileExistsError: The group is already open.
+        """
         cdef uint64_t ids[FC_KV_REPLICAS_MAX]
         cdef uint32_t count = 0
-        if len(founders) > FC_KV_REPLICAS_MAX:
-            raise ValueError(f"a group has at most {FC_KV_REPLICAS_MAX} members")
-        for id in founders:
+        if len(initial_voters) > FC_KV_REPLICAS_MAX:
+            raise ValueError(f"a group must have at most {FC_KV_REPLICAS_MAX} members")
+        for id in initial_voters:
             ids[count] = id
             count += 1
         check(fc_kvserver_open_group(self.started(), number, ids, count))
@@ -377,12 +392,12 @@ cdef class Node:
         check(fc_kvserver_exclude_member(self.started(), number, id))
 
     def drop_group(self, uint32_t number):
-        """This node has no say in it any more: its keys are deleted here."""
+        """Delete this node's replica of a group. The node must no longer be a voter."""
         fc_kvserver_drop_group(self.started(), number)
 
     @property
-    def kept(self):
-        """Numbers of the groups that the directory has something of, open or not."""
+    def stored_groups(self):
+        """The numbers of the groups that have data in the directory, whether open or not."""
         found = []
         cdef uint32_t number = fc_kvserver_next_stored_group(self.started(), 0)
         while number < FC_KV_GROUPS_MAX:
@@ -390,34 +405,35 @@ cdef class Node:
             number = fc_kvserver_next_stored_group(self.s, number + 1)
         return found
 
-    def place(self, groups):
-        """Where all keys are, for clients: for each group with slots its number, first and last slot, and the ids of
-        who keeps it."""
+    def set_slot_map(self, groups):
+        """Set the routing table for clients. Each item is (group, first slot, last slot, node IDs)."""
         groups = list(groups)
         cdef uint32_t i, j
-        cdef fc_kv_placement *places = <fc_kv_placement *>malloc((len(groups) + 1) * sizeof(fc_kv_placement))
-        if places == NULL:
+        cdef fc_kv_placement *ranges = <fc_kv_placement *>malloc((len(groups) + 1) * sizeof(fc_kv_placement))
+        if ranges == NULL:
             raise MemoryError
         try:
-            for i, (number, first, last, holders) in enumerate(groups):
-                if len(holders) > FC_KV_REPLICAS_MAX:
-                    raise ValueError(f"a group has at most {FC_KV_REPLICAS_MAX} members")
-                places[i].number, places[i].first, places[i].last = number, first, last
-                places[i].holders_count = len(holders)
-                for j, holder in enumerate(holders):
-                    places[i].holders[j] = holder
-            check(fc_kvserver_set_placement(self.started(), places, len(groups)))
+            for i, (number, first, last, replicas) in enumerate(groups):
+                if len(replicas) > FC_KV_REPLICAS_MAX:
+                    raise ValueError(f"a group must have at most {FC_KV_REPLICAS_MAX} members")
+                ranges[i].number, ranges[i].first, ranges[i].last = number, first, last
+                ranges[i].holders_count = len(replicas)
+                for j, replica in enumerate(replicas):
+                    ranges[i].holders[j] = replica
+            check(fc_kvserver_set_placement(self.started(), ranges, len(groups)))
         finally:
-            free(places)
+            free(ranges)
 
-    def share(self, nodes):
-        """Who has the available keys: for each node its id, and whether it is to give away what it has. This one is among
-        them. Of more than 32 nodes those with the lowest ids."""
+    def set_leaderless_nodes(self, nodes):
+        """Set the nodes that store leaderless keys, including this one. Each item is (ID, whether it is draining).
+
+        Only the 32 nodes with the lowest IDs are used.
+        """
         cdef fc_available_node all[FC_AVAILABLE_NODES]
         cdef uint32_t count = 0
         memset(all, 0, sizeof(all))
-        for id, leaves in sorted(nodes)[:FC_AVAILABLE_NODES]:
-            all[count].id, all[count].leaves = id, leaves
+        for id, draining in sorted(nodes)[:FC_AVAILABLE_NODES]:
+            all[count].id, all[count].leaves = id, draining
             count += 1
         check(fc_kvserver_set_leaderless_nodes(self.started(), all, count))
 
@@ -439,9 +455,12 @@ cdef class Node:
         check(fc_kvserver_set_prefixes(self.started(), all, len(memory) // sizeof(fc_kv_prefix)))
 
     def groups(self):
-        """Those that are open here, each as a dict: number, leader (0: none is known), term, members (id: "voter", "old
-        voter" or "learner"), changing, decided, keys, bytes; and where this node leads `up`, ids that have answered
-        lately, and `ready`, those that have all but the log's last moments."""
+        """Return a dict for each open group.
+
+        Its keys are `number`, `leader` (0 if unknown), `term`, `members` (the role of each node), `changing`,
+        `commit_index`, `keys`, `bytes`, `checksum` and `checksum_index`. On the leader, `up` lists the members that
+        have responded recently, and `ready` those that have caught up.
+        """
         cdef fc_kv_group g
         cdef uint32_t i, after = 0
         found = []
@@ -449,7 +468,8 @@ cdef class Node:
             after = g.number + 1
             ids = [g.members.all[i].id for i in range(g.members.len)]
             found.append({
-                "number": g.number, "leader": g.leader, "term": g.term, "changing": g.changing, "decided": g.decided,
+                "number": g.number, "leader": g.leader, "term": g.term, "changing": g.changing,
+                "commit_index": g.decided,
                 "keys": g.keys, "bytes": g.bytes, "checksum_index": g.checksum_index, "checksum": g.checksum,
                 "members": {ids[i]: ROLES[g.members.all[i].role] for i in range(g.members.len)},
                 "up": [ids[i] for i in range(g.members.len) if g.up >> i & 1],
@@ -457,12 +477,16 @@ cdef class Node:
             })
         return found
 
-    def change(self, uint32_t number, voters, learners=()):
-        """Members of a group from now on; done when it is not `changing` any more. Raises BlockingIOError when that
-        cannot begin now, and ValueError."""
+    def change_members(self, uint32_t number, voters, learners=()):
+        """Start a configuration change. It is complete when `groups()` no longer reports `changing`.
+
+        Raises:
+            BlockingIOError: This node is not the group's leader, or another change is in progress.
+            ValueError: The configuration is invalid.
+        """
         cdef fc_raft_members members
         if len(voters) + len(learners) > FC_KV_REPLICAS_MAX:
-            raise ValueError(f"a group has at most {FC_KV_REPLICAS_MAX} members")
+            raise ValueError(f"a group must have at most {FC_KV_REPLICAS_MAX} members")
         members.len = 0
         for role, ids in ((FC_RAFT_VOTER, voters), (FC_RAFT_LEARNER, learners)):
             for id in ids:
@@ -470,8 +494,8 @@ cdef class Node:
                 members.len += 1
         check_raft(fc_kvserver_change_members(self.started(), number, &members), "members")
 
-    def transfer(self, uint32_t number, uint64_t to):
-        """Another member is to lead a group. Raises as `change`."""
+    def transfer_leadership(self, uint32_t number, uint64_t to):
+        """Start transferring a group's leadership to voter `to`. Raises the same errors as `change_members`."""
         check_raft(fc_kvserver_transfer_leadership(self.started(), number, to), "voter")
 
     def checksum(self, uint32_t number):
@@ -484,9 +508,11 @@ cdef class Node:
         """
         check(fc_kvserver_checksum(self.started(), number))
 
-    def call(self, uint32_t number, args, answered):
-        """A command as clients have them, in the keys of a group that this node leads. answered: called with one reply,
-        as in RESP2, now or later; errors are replies."""
+    def call(self, uint32_t number, args, callback):
+        """Run a Redis command in a group that this node leads.
+
+        `callback` is called once with the RESP2 reply, which may be an error, and possibly before this method returns.
+        """
         cdef list texts = [text.encode() if isinstance(text, str) else bytes(text) for text in args]
         cdef fc_slice *slices = <fc_slice *>malloc((len(texts) + 1) * sizeof(fc_slice))
         cdef Call *call = <Call *>malloc(sizeof(Call))
@@ -494,39 +520,38 @@ cdef class Node:
         if slices == NULL or call == NULL or not texts:
             free(slices)
             free(call)
-            raise ValueError("a command has at least a name") if not texts else MemoryError()
+            raise ValueError("args must contain a command name") if not texts else MemoryError()
         for i, text in enumerate(texts):
             slices[i] = fc_slice(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-        call.call.answered = on_answered
-        call.answered = <PyObject *>answered
-        Py_INCREF(answered)
+        call.call.answered = on_reply
+        call.callback = <PyObject *>callback
+        Py_INCREF(callback)
         fc_kvserver_call(s, number, slices, len(texts), &call.call)
         free(slices)
 
     @property
-    def document(self):
-        """What group 0 has under `cluster`, as far as this node knows. None: nothing."""
+    def metadata(self):
+        """The encoded cluster metadata in the local replica of group 0, or None. It may be stale."""
         cdef fc_slice value = fc_kvserver_metadata(self.started())
         return None if value.p == NULL else value.p[:value.n]
 
-    def watch_document(self, changed):
-        """changed(): `document` may be another one now."""
+    def watch_metadata(self, changed):
+        """Call `changed()` whenever `metadata` may have changed."""
         self.changed = changed
 
-    # --- the end ---
+    # --- shutdown ---
 
     def drain(self):
-        """No more connections of clients, and another node is to lead."""
+        """Stop accepting clients, and transfer this node's leaderships."""
         fc_kvserver_drain(self.started())
 
     @property
-    def quiet(self):
-        """Does nobody's write wait for the disk, and does another node lead, if one can?"""
+    def drained(self):
+        """Whether no write is waiting for the disk, and all leaderships that can be transferred have been."""
         return fc_kvserver_is_drained(self.started())
 
     def stop(self):
-        """Closes all connections and the log; in memory mode, writes a copy. Blocks for that. OSError: the disk failed.
-        """
+        """Close all connections and the log, or write a snapshot in memory mode. Blocks; raises OSError on failure."""
         cdef fc_kvserver *s = self.use()
         cdef int error
         if self.stopped:
@@ -534,28 +559,82 @@ cdef class Node:
         self.stopped = True
         error = fc_kvserver_stop(s)
         if error < 0:
-            raise OSError(-error if error > -10000 else errno.EIO, "the last writes could not be kept", self.disk.where)
+            raise OSError(-error if error > -10000 else errno.EIO, "cannot persist the last writes", self.disk.where)
 
     @property
     def id(self):
-        """40 hexadecimal digits, for as long as the directory lives."""
+        """The node's ID as 40 hexadecimal digits. It is fixed for the lifetime of the data directory."""
         return fc_kvserver_node_id(self.use()).decode()
 
     def stats(self):
-        """Figures since the start, as a dict of numbers; `error` and `copy_error` are 0 while all is well. `groups`
-        of slots are kept here, and `leads` of them led; `ready`: it is known who answers commands about any key."""
+        """Return the server's counters and gauges by name.
+
+        `error`, `snapshot_error` and `leaderless_error` are negative error codes, or 0. `ready` is true if the node can
+        serve or redirect a command on any key.
+        """
         cdef fc_kv_stats n = fc_kvserver_stats(self.use())
-        cdef dict figures = n
-        figures.update(figures.pop("keyspace"))
-        figures.update({f"available_{name}": value for name, value in figures.pop("available").items()})
-        return figures
+        return {
+            "connections": n.connections,
+            "refused": n.refused,
+            "too_slow": n.too_slow,
+            "timed_out": n.timed_out,
+            "commands": n.commands,
+            "errors": n.errors,
+            "entries": n.entries,
+            "bytes_in": n.bytes_in,
+            "bytes_out": n.bytes_out,
+            "published": n.published,
+            "clients": n.clients,
+            "blocked": n.blocked,
+            "subscribers": n.subscribers,
+            "log_bytes": n.log_bytes,
+            "syncs": n.syncs,
+            "sync_ns": n.sync_ns,
+            "http_requests": n.http_requests,
+            "slow": n.slow,
+            "clock_jumps": n.clock_jumps,
+            "clock_jump_ms": n.clock_jump_ms,
+            "clock_error_ms": n.clock_error_ms,
+            "error": n.error,
+            "groups": n.groups,
+            "connected": n.connected,
+            "full": n.full,
+            "ready": n.ready,
+            "keys": n.keyspace.keys,
+            "expires": n.keyspace.expires,
+            "bytes": n.keyspace.bytes,
+            "hits": n.keyspace.hits,
+            "misses": n.keyspace.misses,
+            "expired": n.keyspace.expired,
+            "snapshots_created": n.copies,
+            "snapshots_received": n.copies_taken,
+            "snapshot_bytes": n.copy_bytes,
+            "snapshot_error": n.copy_error,
+            "log_pending_bytes": n.waiting,
+            "peer_pending_bytes": n.peers_waiting,
+            "led_groups": n.leads,
+            "groups_without_leader": n.leaderless,
+            "leaderless_keys": n.available.keys,
+            "leaderless_commands": n.available.commands,
+            "leaderless_forwarded": n.available.forwarded,
+            "leaderless_write_timeouts": n.available.unknown,
+            "leaderless_hints": n.available.hints,
+            "leaderless_hints_dropped": n.available.hints_missed,
+            "leaderless_hints_delivered": n.available.hints_delivered,
+            "leaderless_repairs": n.available.repairs,
+            "leaderless_exchanged": n.available.exchanged,
+            "leaderless_rejected_messages": n.available.misunderstood,
+            "leaderless_leaving": n.available.leaving,
+            "leaderless_joining": n.available.joining,
+            "leaderless_error": n.available.error,
+        }
 
     def sync_times(self):
-        """Since the start: how many syncs of the log took about so many seconds."""
+        """Return a histogram of all log fsyncs, as a mapping from approximate seconds to a count."""
         cdef fc_wal_report r
         cdef int i
         fc_kvserver_log_report(self.use(), &r)
-        # a bucket is at least a sixteenth of its floor wide: this value lies in it
+        # A bucket's width is at least 1/16 of its lower bound, so this value lies within the bucket.
         return {fc_hist_floor(FC_WAL_SYNC_US, i) * 17 / 16e6: r.sync_us[FC_HIST_FIRST + i]
                 for i in range(FC_WAL_SYNC_CELLS - FC_HIST_FIRST) if r.sync_us[FC_HIST_FIRST + i] > 0}
 
@@ -575,7 +654,7 @@ cdef class Node:
         self.contexts = []
 
     def __dealloc__(self):
-        """What is left on the loop points at the server: one that was started is given back with its process."""
+        """Free a server that was never started. The event loop may still reference a started one, so it is leaked."""
         if self.s != NULL and self.reactor is None:
             with nogil:
                 fc_kvserver_free(self.s)

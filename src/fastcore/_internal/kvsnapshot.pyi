@@ -2,10 +2,10 @@ from os import PathLike
 from types import TracebackType
 from typing import Self, final
 
-__all__ = ["Copy"]
+__all__ = ["SnapshotReader"]
 
 @final
-class Copy:
+class SnapshotReader:
     def __init__(self, path: str | PathLike[str]) -> None: ...
     def read(self, node_of_slot: bytes) -> list[tuple[bytes, int]] | None: ...
     def verify(self) -> bool: ...

@@ -1,11 +1,11 @@
-"""Files with all keys of a node of the key-value store, or of one of its groups, as backups have them.
+"""Reads the snapshot files of the key-value store as Redis commands, for restoring backups.
 
-    with Copy("backup/3.copy") as copy:
-        while (parts := copy.read(node_of_slot)) is not None:
+    with SnapshotReader("backup/3.copy") as snapshot:
+        while (parts := snapshot.read(node_of_slot)) is not None:
             for node, (requests, count) in enumerate(parts):
-                ...                                  # send them there, and await so many replies
+                ...                                  # Send the requests to the node and read `count` replies.
 
-A piece is in memory at a time, and of a large collection all of it.
+One block is in memory at a time, except that a large collection is loaded completely.
 """
 
 import errno
@@ -22,7 +22,7 @@ cimport cython
 from fastcore.disk cimport Disk, fc_disk
 from fastcore._internal.kvserver cimport fc_slice
 
-__all__ = ["Copy"]
+__all__ = ["SnapshotReader"]
 
 
 cdef extern from "fc/base/grow.h" nogil:
@@ -53,7 +53,7 @@ cdef extern from "stdio.h" nogil:
     int snprintf(char *to, size_t n, const char *format, ...)
 
 
-ctypedef struct Part:  # of what was read, for one node
+ctypedef struct Part:  # The commands for one node.
     fc_grow requests
     uint64_t count
 
@@ -75,28 +75,34 @@ cdef void on_command(void *owner, fc_slice key, uint32_t argc, fc_slice args) no
 
 
 @cython.final
-cdef class Copy:
-    """The file `path`. Raises OSError; EBADMSG: it is damaged."""
+cdef class SnapshotReader:
+    """Reads the snapshot file `path`. Its methods raise OSError, with EBADMSG if the file is damaged."""
 
     cdef fc_kv_snapshot *c
     cdef Disk disk
     cdef object path
 
     def __init__(self, path):
-        folder, name = os.path.split(os.fspath(path))
+        directory, name = os.path.split(os.fspath(path))
         cdef bytes name_bytes = os.fsencode(name)
         if self.c != NULL:
-            raise RuntimeError("the copy is open already")
+            raise RuntimeError("the snapshot is already open")
         self.path = os.fspath(path)
-        self.disk = open_disk(folder or ".", create=False)
+        self.disk = open_disk(directory or ".", create=False)
         self.disk.pin()
         self.check(fc_kv_snapshot_open(self.disk.handle(), name_bytes, &self.c))
 
     def read(self, bytes node_of_slot not None):
-        """The next piece, as (requests, how many) for each node: a list with one more item than the greatest number in
-        `node_of_slot`, which has a byte for each slot. None: that was all, and all was sound."""
+        """Convert the next block to commands, or return None at the end of an intact file.
+
+        Args:
+            node_of_slot: One byte per hash slot, with the index of the node that owns it.
+
+        Returns:
+            For each node index, the encoded requests and their number.
+        """
         if len(node_of_slot) != FC_CRC16_SLOTS:
-            raise ValueError(f"there are {FC_CRC16_SLOTS} slots")
+            raise ValueError(f"node_of_slot must have {FC_CRC16_SLOTS} bytes, not {len(node_of_slot)}")
         cdef fc_kv_snapshot *c = self.use()
         cdef Parts *parts = <Parts *>malloc(sizeof(Parts))
         cdef int more, i, count = max(node_of_slot) + 1
@@ -111,7 +117,7 @@ cdef class Copy:
                 more = fc_kv_snapshot_next(c, on_command, parts)
             self.check(more)
             if parts.failed:
-                raise MemoryError("no memory for a piece of the copy")
+                raise MemoryError("out of memory while reading a snapshot block")
             if not more:
                 return None
             return [(parts.all[i].requests.p[:parts.all[i].requests.len] if parts.all[i].count else b"",
@@ -122,7 +128,7 @@ cdef class Copy:
             free(parts)
 
     def verify(self):
-        """Looks at the next piece. False: that was all, and all was sound."""
+        """Verify the next block. Return False at the end of an intact file."""
         cdef fc_kv_snapshot *c = self.use()
         cdef int more
         with nogil:
@@ -131,10 +137,11 @@ cdef class Copy:
 
     @property
     def position(self):
-        """How many bytes have been read."""
+        """The number of bytes read so far."""
         return fc_kv_snapshot_offset(self.use())
 
     def close(self):
+        """Close the file. Further calls have no effect."""
         if self.c != NULL:
             fc_kv_snapshot_close(self.c)
             self.c = NULL
@@ -154,12 +161,12 @@ cdef class Copy:
 
     cdef fc_kv_snapshot *use(self) except NULL:
         if self.c == NULL:
-            raise ValueError("the copy is closed")
+            raise ValueError("the snapshot is closed")
         return self.c
 
     cdef int check(self, int error) except -1:
         if error == -errno.EILSEQ:
-            raise OSError(errno.EBADMSG, "the copy is damaged", self.path)
+            raise OSError(errno.EBADMSG, "the snapshot is damaged", self.path)
         if error < 0:
-            raise OSError(-error, os.strerror(-error) if error > -10000 else "the file ends too soon", self.path)
+            raise OSError(-error, os.strerror(-error) if error > -10000 else "the snapshot is truncated", self.path)
         return error

@@ -36,7 +36,7 @@ VARIANTS = pytest.mark.parametrize(
 )
 EVERY_SERVICE = pytest.mark.parametrize("name", ["gateway", "realtime", "tasks", "kv"])
 EVERY_LAUNCHER = pytest.mark.parametrize("stock", [False, True], ids=["command", "stock-gunicorn"])
-SMALL_LOG = "limits: {request: 256KB, segment: 1MB}\ncopies: {log: 1MB}\n"
+SMALL_LOG = "limits: {request: 256KB, segment: 1MB}\nsnapshot: {log_size: 1MB}\n"
 
 
 @pytest.fixture
@@ -181,7 +181,7 @@ def open_streams(stack: contextlib.ExitStack, port: int, path: str) -> list[tupl
     """Send 300 requests over three HTTP/2 connections, and wait until the gateway has read them."""
     streams = []
     for client in [http2_frames.Client(connect(stack, port)) for _ in range(3)]:
-        streams += [(client, client.ask(http2_frames.request(path))) for _ in range(100)]
+        streams += [(client, client.send_request(http2_frames.request(path))) for _ in range(100)]
         assert client.get("/no-route").status == 404
     return streams
 
@@ -207,7 +207,7 @@ def test_http2_streams_leave_upstream_connections_for_other_clients(
         client.send(b"GET /1 HTTP/1.1\r\nHost: a\r\n\r\n")
     newcomer = http2_frames.Client(connect(stack, gateway.port))
     assert newcomer.get("/0").status == 200, "a client's only request overtakes the waiting streams"
-    streams += [(newcomer, newcomer.ask(http2_frames.request("/1"))) for _ in range(2)]
+    streams += [(newcomer, newcomer.send_request(http2_frames.request("/1"))) for _ in range(2)]
     for wire in [healthy.accept() for _ in range(len(clients) + 2)]:
         wire.read_request()
         wire.send(ANSWER)
@@ -215,7 +215,7 @@ def test_http2_streams_leave_upstream_connections_for_other_clients(
     streams[200][0].wire.close()  # Cancels requests while they wait.
     del streams[200:300]
     released.set()
-    assert {client.answer(stream).status for client, stream in streams} == {200}
+    assert {client.read_response(stream).status for client, stream in streams} == {200}
 
 
 def test_stalled_upstream_leaves_extra_connections_for_other_upstreams(
@@ -226,7 +226,7 @@ def test_stalled_upstream_leaves_extra_connections_for_other_upstreams(
     open_streams(stack, gateway.port, "/0")
     client = http2_frames.Client(connect(stack, gateway.port))
     for _ in range(9):  # The client's reserved connection and half a share.
-        client.ask(http2_frames.request("/1"))
+        client.send_request(http2_frames.request("/1"))
         healthy.accept().read_request()
     gateway.wait_log("their part of the limit of 256 open files is in use")
 
@@ -241,7 +241,7 @@ def test_mirrors_are_dropped_before_they_delay_streams(stack: contextlib.ExitSta
     client = http2_frames.Client(connect(stack, start(stack, "gateway", tmp_path, settings, 256).port))
     assert {client.get("/mirrored").status for _ in range(150)} == {200}
     for _ in range(60):  # The budget is 126 connections.
-        client.ask(http2_frames.request("/"))
+        client.send_request(http2_frames.request("/"))
         healthy.accept().read_request()
 
 
@@ -254,7 +254,7 @@ def test_stalled_hook_delays_only_its_own_calls_until_their_timeout(
         "import gevent\ndef stall(request): gevent.sleep(600)\ndef skip(request): pass\n"
     )
     settings = (
-        f"workers: 1\nhooks: {{folder: {tmp_path}}}\nupstreams: {{a: {{targets: ['{upstream.address}']}}}}\nroutes:\n"
+        f"workers: 1\nhooks: {{directory: {tmp_path}}}\nupstreams: {{a: {{targets: ['{upstream.address}']}}}}\nroutes:\n"
         "- {path: /stall, upstream: a, hooks: {on_request: 'calls:stall', timeout: 10m}}\n"
         "- {path: /short-timeout, upstream: a, hooks: {on_request: 'calls:stall', timeout: 10ms}}\n"
         "- {path: /other, upstream: a, hooks: {on_request: 'calls:skip', timeout: 10m}}\n"
@@ -275,7 +275,7 @@ def test_hooks_that_open_connections_do_not_exhaust_descriptors(stack: contextli
         f"        backend.connect(('127.0.0.1', {backend.port}))\n        backend.recv(1)\n"
     )
     settings = (
-        f"workers: 1\ntimeouts: {{header: 10m, connect: 1m}}\nhooks: {{folder: {tmp_path}}}\n"
+        f"workers: 1\ntimeouts: {{header: 10m, connect: 1m}}\nhooks: {{directory: {tmp_path}}}\n"
         f"upstreams: {{a: {{targets: ['{upstream.address}']}}}}\nroutes:\n- {{path: /plain, upstream: a}}\n"
         "- {path: /hook, upstream: a, hooks: {on_request: 'lookup:call', timeout: 10m}}\n"
     )
@@ -285,7 +285,7 @@ def test_hooks_that_open_connections_do_not_exhaust_descriptors(stack: contextli
     assert http2_frames.Client(connect(stack, gateway.port)).get("/plain").status == 200
     for _ in streams:
         backend.accept().close()
-    assert {client.answer(stream).status for client, stream in streams} == {200}
+    assert {client.read_response(stream).status for client, stream in streams} == {200}
 
     # Queued calls of disconnected clients do not run.
     cancelled = open_streams(stack, gateway.port, "/hook")
@@ -435,7 +435,7 @@ def test_gateway_reconnects_to_redis_at_the_connection_limit(stack: contextlib.E
     upstream = stack.enter_context(contextlib.closing(RawUpstream().serve()))
     settings = (
         f"workers: 1\ntimeouts: {{header: 10m}}\nupstreams: {{a: {{targets: ['{upstream.address}']}}}}\n"
-        f"redis: {{url: '{server.url}', retry: 50ms}}\nrate_limits: {{k: {{rate: 1000, period: 1h, shared: true}}}}\n"
+        f"redis: {{url: '{server.url}', retry_interval: 50ms}}\nrate_limits: {{k: {{rate: 1000, period: 1h, shared: true}}}}\n"
         "routes: [{path: /, upstream: a, rate_limits: [k]}]\n"
     )
     gateway = start(stack, "gateway", tmp_path, settings, 128)

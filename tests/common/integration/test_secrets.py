@@ -31,7 +31,7 @@ access_log: '-'
 tracing:
   export: http://user:CANARY-1@127.0.0.1:{closed}/v1/traces?k=CANARY-2
   export_headers: {{X-Key: CANARY-3, X-Other: '{{env.FROM_ENVIRONMENT}}'}}
-  export_every: 50ms
+  export_interval: 50ms
   export_timeout: 200ms
   sample: 1
 redis: {{url: 'redis://:CANARY-4@127.0.0.1:{closed}/0'}}
@@ -199,7 +199,7 @@ def test_put_config_without_a_token_cannot_read_files_or_load_code(gateway: Serv
     (tmp_path / "evil.py").write_text(f"open({str(tmp_path / 'imported')!r}, 'w')\ndef hook(request): pass\n")
     for addition in (
         f"  - {{path: /leak, respond: {{file: {gateway.file}}}}}\n",
-        f"  - {{path: /evil, upstream: app, hooks: {{on_request: 'evil:hook'}}}}\nhooks: {{folder: {tmp_path}}}\n",
+        f"  - {{path: /evil, upstream: app, hooks: {{on_request: 'evil:hook'}}}}\nhooks: {{directory: {tmp_path}}}\n",
         "control_token: mine\n",
     ):
         assert gateway.admin("PUT", "/config", gateway.file.read_text() + addition)[0] == 403
@@ -219,7 +219,7 @@ def test_realtime_shows_no_secret_and_its_api_key_protects_the_admin_port(
 ) -> None:
     settings = (
         f"api_key: CANARY-1\nwebhooks: {{connect: 'http://127.0.0.1:{free_ports(1)[0]}/connect?key=CANARY-2'}}\n"
-        f"collab: {{folder: {tmp_path}/collab}}\n"
+        f"collab: {{directory: {tmp_path}/collab}}\n"
     )
     server = start(stack, "realtime", tmp_path, settings, "--access-logfile", "-")
     with connect(f"ws://127.0.0.1:{server.port}/connection/websocket") as client, contextlib.suppress(ConnectionClosed):
@@ -255,7 +255,7 @@ def test_kv_data_and_backups_are_private(stack: contextlib.ExitStack, tmp_path: 
     )
     kv = start(stack, "kv", tmp_path, settings)
     stack.enter_context(redis.Redis(port=kv.port, password="CANARY-1")).set("key", "value")
-    assert kv.admin("GET", "/slow")[0] == 401
+    assert kv.admin("GET", "/slowlog")[0] == 401
     (password := tmp_path / "password").write_text("CANARY-1")
     # A node is ready once its keys are available, which can be before the metadata group has a leader.
     eventually(lambda: fastcore("kv", "status", "-c", kv.file).returncode == 0, "a healthy cluster")

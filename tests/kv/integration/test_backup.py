@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import redis
 
-from fastcore_services.kv.backup.client import Store
+from fastcore_services.kv.backup.client import StoreClient
 from fastcore_services.kv.backup.restore import restore
 from tests.support.kv.cluster import KvCluster
 from tests.support.kv.process import KvProcess
@@ -86,7 +86,7 @@ def test_a_node_becomes_a_cluster_and_back(alone: KvProcess, cluster: KvCluster,
     assert len(list((tmp_path / "second").glob("*.copy"))) == 5
     with alone.client() as client:
         refused = fastcore("restore", tmp_path / "second", "--port", alone.port)
-        assert refused.returncode == 1 and "has keys already" in refused.stderr
+        assert refused.returncode == 1 and "already has keys" in refused.stderr
         client.flushall()
         done("restore", tmp_path / "second", "--port", alone.port)
         check(client)
@@ -98,7 +98,7 @@ def test_leaders_change_while_keys_are_restored(alone: KvProcess, cluster: KvClu
     with alone.client() as client:
         client.mset({f"key:{number}": number for number in range(200)})
     done("backup", tmp_path / "backup", "--port", alone.port)
-    store = Store(("127.0.0.1", cluster.nodes[1].port))
+    store = StoreClient(("127.0.0.1", cluster.nodes[1].port))
     places = sorted({place for _, _, place in store.leaders})
     store.leaders = [
         (first, last, places[(places.index(place) + 1) % len(places)]) for first, last, place in store.leaders
@@ -156,7 +156,7 @@ def test_damage_is_found_before_anything_is_restored(alone: KvProcess, tmp_path:
     with alone.client() as client:
         fill(client)
         done("backup", tmp_path / "backup", "--port", alone.port)
-        assert "sound" in done("backup", "--verify", tmp_path / "backup")
+        assert "verified" in done("backup", "--verify", tmp_path / "backup")
         file = tmp_path / "backup/0.copy"
         data = bytearray(file.read_bytes())
         data[len(data) // 2] ^= 1
@@ -167,5 +167,5 @@ def test_damage_is_found_before_anything_is_restored(alone: KvProcess, tmp_path:
             ("restore", tmp_path / "backup", "--port", alone.port),
         ):
             found = fastcore(*words)
-            assert found.returncode == 1 and "0.copy: the copy is damaged" in found.stderr
+            assert found.returncode == 1 and "0.copy: the snapshot is damaged" in found.stderr
         assert client.dbsize() == 0

@@ -89,4 +89,4 @@ def test_what_is_no_store(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["kv", "bench", "--port", port, "--pipeline", "0"]) == USAGE
     with pytest.raises(SystemExit):
         main(["kv", "bench", "--ratio", "often"])
-    assert "as in 9:1" in capsys.readouterr().err
+    assert "such as 9:1" in capsys.readouterr().err

@@ -205,7 +205,7 @@ def test_wiped_first_node_acknowledges_nothing_and_rejoins(tmp_path: Path, monke
     try:
         first = add_node("init")
         with first.client() as client:
-            eventually(lambda: first.get("/status")["leads"] == 2)
+            eventually(lambda: first.get("/status")["led_groups"] == 2)
             client.set("key", "kept")
         address = first.get("/cluster")["nodes"][0]["address"]
         others = [add_node("join", address, "--secrets", str(tmp_path / "0")) for _ in range(2)]

@@ -15,11 +15,11 @@ from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
 
 HOUR, DAY = 3600, 86_400
-LEADERLESS = "available: [{prefix: 'free:', kind: register}]\n"
+LEADERLESS = "leaderless: [{prefix: 'free:', kind: register}]\n"
 
 
 def trouble(node: KvProcess) -> str:
-    return str(node.get("/trouble"))
+    return str(node.get("/diagnostics"))
 
 
 def expires_on_time(run: Any, key: str) -> None:
@@ -119,7 +119,7 @@ def test_leaderless_writes_count_after_the_clock_was_ahead(node: KvProcess, cloc
         client.set("free:key", "ahead")
         client.set("free:deleted", 1)
         client.delete("free:deleted")
-        eventually(lambda: "fastcore_kv_available_keys 1\n" in node.get("/metrics"), "the horizon to move")
+        eventually(lambda: "fastcore_kv_leaderless_keys 1\n" in node.get("/metrics"), "the horizon to move")
     node.stop()
     clock.set(0)
     node.start()
@@ -128,7 +128,7 @@ def test_leaderless_writes_count_after_the_clock_was_ahead(node: KvProcess, cloc
         expires_on_time(client.execute_command, "free:new")
         client.set("free:deleted", 1)
         client.delete("free:deleted")
-        eventually(lambda: "fastcore_kv_available_keys 2\n" in node.get("/metrics"), "a sweep")
+        eventually(lambda: "fastcore_kv_leaderless_keys 2\n" in node.get("/metrics"), "a sweep")
         assert [client.get("free:key"), client.get("free:new")] == ["corrected", "value"]
 
 

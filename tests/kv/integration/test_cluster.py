@@ -15,7 +15,7 @@ import redis
 from redis.cluster import RedisCluster
 
 from fastcore_services.cli.main import main
-from fastcore_services.kv.backup.client import Store
+from fastcore_services.kv.backup.client import StoreClient
 from fastcore_services.kv.cluster import node_record
 from tests.support.kv.cluster import Follower, KvCluster
 from tests.support.kv.process import KvProcess
@@ -28,7 +28,7 @@ KEYS = [f"k{i}" for i in range(4)]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
-    made = KvCluster(tmp_path_factory.mktemp("kv"), settings="copies: {log: 1MB}\n")
+    made = KvCluster(tmp_path_factory.mktemp("kv"), settings="snapshot: {log_size: 1MB}\n")
     yield made
     made.stop()
 
@@ -196,7 +196,7 @@ def test_who_was_away_catches_up_and_few_refuse(cluster: KvCluster) -> None:
         for part in range(30):
             client.mset({f"{{key:{part}}}:{i}": f"{i}" * 100 for i in range(500)})
         client.set("short", "lived", px=1)
-        eventually(lambda: "kv_copies_total 0" not in leader.get("/metrics"), "copied")
+        eventually(lambda: "kv_snapshots_created_total 0" not in leader.get("/metrics"), "copied")
         client.set("last", "one")
     away.start()
     with away.client() as client:
@@ -204,7 +204,7 @@ def test_who_was_away_catches_up_and_few_refuse(cluster: KvCluster) -> None:
         eventually(lambda: client.get("last") == "one", "caught up")
         eventually(lambda: client.dbsize() == 30 * 500 + 1, "what ended is gone")
         assert client.get("{key:7}:77") == "77" * 100
-    assert "kv_copies_taken_total 1" in away.get("/metrics")
+    assert "kv_snapshots_received_total 1" in away.get("/metrics")
 
     for node in cluster.living:
         node.kill()
@@ -217,7 +217,7 @@ def test_who_was_away_catches_up_and_few_refuse(cluster: KvCluster) -> None:
     for node in [cluster.leader(), *others]:
         node.kill()
     with follower.client() as client:
-        eventually(lambda: follower.get("/status")["leaderless"], "nobody leads")
+        eventually(lambda: follower.get("/status")["groups_without_leader"], "nobody leads")
         for command in (["SET", "k", "1"], ["GET", "last"]):
             with pytest.raises(redis.exceptions.ClusterDownError):
                 client.execute_command(*command)
@@ -297,7 +297,7 @@ def test_a_node_that_loads_sends_clients_away(tmp_path: Path) -> None:
         started = pool.submit(node.start)
         eventually(is_sent_away, "LOADING")
         with pytest.raises(ConnectionError):  # to a backup it is a node that is away
-            Store(("127.0.0.1", node.port))
+            StoreClient(("127.0.0.1", node.port))
         with file.open("wb") as pipe:
             pipe.write(kept.read_bytes())
             kept.rename(file)

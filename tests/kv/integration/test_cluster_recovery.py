@@ -1,4 +1,4 @@
-"""Follows the instructions about nodes and membership in the documentation and in `/trouble`."""
+"""Follows the instructions about nodes and membership in the documentation and in `/diagnostics`."""
 
 import re
 import resource
@@ -47,7 +47,9 @@ def join(member: KvProcess, folder: Path) -> KvProcess:
 
 
 def wait_for_advice(node: KvProcess, what: str, do: str) -> None:
-    eventually(lambda: any(what in one["what"] and do in one["do"] for one in node.get("/trouble")), what, 60)
+    eventually(
+        lambda: any(what in one["problem"] and do in one["advice"] for one in node.get("/diagnostics")), what, 60
+    )
 
 
 def assert_recovers(cluster: KvCluster, node: KvProcess) -> None:
@@ -200,7 +202,7 @@ def test_cluster_survives_and_reports_clocks_that_are_a_day_off(tmp_path: Path, 
         clock.set(0)
         cluster.retry("SET", "key", "written with the vote of node 2")
         first.wait_for_line("the clock of node 2 is synchronized again")
-        eventually(lambda: "Clock skew" not in str(first.get("/trouble")))
+        eventually(lambda: "Clock skew" not in str(first.get("/diagnostics")))
     finally:
         cluster.kill()
 
@@ -231,7 +233,7 @@ def test_node_with_a_wrong_peer_secret_joins_once_it_is_corrected(cluster: KvClu
     new.file.write_text(new.file.read_text().replace("a typo", "a secret"))
     new.start()
     cluster.wait_until_replicated()
-    eventually(lambda: "usable node(s)" not in str(first.get("/trouble")))
+    eventually(lambda: "usable node(s)" not in str(first.get("/diagnostics")))
     assert_recovers(cluster, new)
 
 

@@ -54,7 +54,7 @@ def assert_replicas_match(cluster: KvCluster) -> None:
 
 @pytest.mark.full
 def test_node_with_a_damaged_log_rejoins_under_a_new_id(start: Start) -> None:
-    cluster = start(settings="available: [{prefix: 'cart:', kind: counter, w: 3}]\n")
+    cluster = start(settings="leaderless: [{prefix: 'cart:', kind: counter, w: 3}]\n")
     node = cluster.nodes[3]
     with node.client() as client:
         eventually(lambda: node.get("/status")["connected"] == 2)
@@ -228,7 +228,7 @@ def test_survivor_of_a_lost_majority_starts_a_new_cluster(start: Start, tmp_path
     for node in wiped, stale:
         node.kill()
     shutil.rmtree(wiped.data)
-    eventually(lambda: "--force-new-cluster" in str(survivor.get("/trouble")), "the survivor names the way out")
+    eventually(lambda: "--force-new-cluster" in str(survivor.get("/diagnostics")), "the survivor names the way out")
     survivor.stop()
 
     before = contents(survivor.data)
@@ -242,7 +242,7 @@ def test_survivor_of_a_lost_majority_starts_a_new_cluster(start: Start, tmp_path
 
     stale.launch()
     stale.wait_for_line("cluster ID mismatch")
-    assert "--force-new-cluster" not in str(stale.get("/trouble")), "that would create a third cluster"
+    assert "--force-new-cluster" not in str(stale.get("/diagnostics")), "that would create a third cluster"
     assert [node["id"] for node in survivor.get("/cluster")["nodes"]] == [1]
     stale.stop()
     assert kv_command("repair", "-c", stale.file, "--replace").returncode == 0
@@ -437,7 +437,7 @@ def test_old_members_do_not_stop_the_survivor_that_superseded_them(start: Start)
     survivor.launch()
     survivor.wait_for_line("refusing node")
     eventually(lambda: any(node["members_up"] == 2 for node in survivor.get("/cluster")["foreign"]))
-    assert not survivor.get("/cluster")["trouble"]
+    assert not survivor.get("/cluster")["membership_error"]
     with survivor.client() as client:
         eventually(survivor.ready)
         assert client.set("key", "value")

@@ -72,12 +72,12 @@ def test_a_node_is_removed(live: Live, control: str, capsys: Any) -> None:
     assert "Node 3 is no part" in told.out and "groups left" in told.err
     live.wait(lambda: set(live.nodes[1].agent.cluster.nodes) == {1, 2})
     assert run("remove", "--control", control, "2") == 1
-    assert "2 nodes are needed for as many copies" in capsys.readouterr().err
+    assert "2 nodes are needed for 2 replicas" in capsys.readouterr().err
 
 
 def test_nobody_answers(capsys: Any) -> None:
     assert run("status", "--control", "127.0.0.1:1") == 69
-    assert "does a node run there?" in capsys.readouterr().err
+    assert "select a running node with -c" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
@@ -90,16 +90,16 @@ def test_the_first_node(tmp_path: Path, capsys: Any, host: str) -> None:
     assert settings and settings.peers[0].address == settings.peer_listen and settings.node == 1
     assert (tmp_path / "a" / "peers.secret").stat().st_mode & 0o077 == 0
     assert run("init", "--dir", str(tmp_path / "a")) == 78
-    assert "has a node already" in capsys.readouterr().err
+    assert "already contains a node" in capsys.readouterr().err
 
 
 def test_others_join(live: Live, tmp_path: Path, capsys: Any) -> None:
     place = f"localhost:{live.nodes[1].agent.me.port}"
     assert run("join", place, "--dir", str(tmp_path / "b"), "--secrets", str(tmp_path)) == 66
-    assert "copy it from the folder of a running node" in capsys.readouterr().err
+    assert "copy it from the directory of a running node" in capsys.readouterr().err
     (tmp_path / "peers.secret").write_text("another secret that is long")
     assert run("join", place, "--dir", str(tmp_path / "b"), "--secrets", str(tmp_path)) == 69
-    assert "no node with this secret" in capsys.readouterr().err
+    assert "the peer secret matches" in capsys.readouterr().err
     assert not (tmp_path / "b").exists()
     (tmp_path / "peers.secret").write_text(SECRET.decode() + "\n")
     (tmp_path / "clients.secret").write_text("password\n")

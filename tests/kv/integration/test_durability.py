@@ -20,7 +20,7 @@ WRITERS = 8
 
 @pytest.fixture
 def kv(tmp_path: Path) -> Iterator[KvProcess]:
-    process = KvProcess(tmp_path, "copies: {log: 1MB}\n")
+    process = KvProcess(tmp_path, "snapshot: {log_size: 1MB}\n")
     yield process
     process.stop()
 

@@ -10,12 +10,12 @@ from gevent.event import Event
 from gevent.queue import Queue
 
 from fastcore_services.kv.cluster.gossip.authentication import MAC, mac
-from fastcore_services.kv.cluster.gossip.membership import STOCK, Changed, Membership
-from fastcore_services.kv.cluster.gossip.transport import Gossip, bound
+from fastcore_services.kv.cluster.gossip.membership import DEFAULT_OPTIONS, Changed, Membership
+from fastcore_services.kv.cluster.gossip.transport import Gossip, bind_socket
 from fastcore_services.kv.cluster.gossip.updates import ALIVE, LEFT, Profile
-from fastcore_services.kv.cluster.probe import call
+from fastcore_services.kv.cluster.probe import probe_node
 
-QUICK = STOCK._replace(interval=0.1, timeout=0.05)
+QUICK = DEFAULT_OPTIONS._replace(interval=0.1, timeout=0.05)
 SECRET = b"sixteen bytes or more"
 
 
@@ -23,7 +23,7 @@ class Watched(Gossip):
     """One whose beliefs can be waited for."""
 
     def __init__(self, node: int, seeds: list[int], host: str = "127.0.0.1", secret: bytes = SECRET):
-        sock = bound(host, 0)
+        sock = bind_socket(host, 0)
         self.port = sock.getsockname()[1]
         places = [("localhost", port) for port in seeds]
         member = Membership(node, Profile("127.0.0.1", self.port), random.Random(node), seeds=places, options=QUICK)
@@ -37,7 +37,7 @@ class Watched(Gossip):
 
     def wait_for(self, states: dict[int, int]) -> None:
         with gevent.Timeout(20):
-            while {node: rumour.state for node, rumour in self.member.members.items()} != states:
+            while {node: update.state for node, update in self.member.members.items()} != states:
                 self.news.wait()
                 self.news.clear()
 
@@ -80,7 +80,7 @@ def test_strangers_are_not_heard(started):
 
 
 def test_a_secret_that_can_be_guessed():
-    with bound("127.0.0.1", 0) as sock, pytest.raises(ValueError, match="at least 16 bytes"):
+    with bind_socket("127.0.0.1", 0) as sock, pytest.raises(ValueError, match="at least 16 bytes"):
         Gossip(sock, Membership(1, Profile("127.0.0.1", 1), random.Random(1)), [SECRET, b"short"], print)
 
 
@@ -100,9 +100,9 @@ def test_names_that_nobody_knows(started, monkeypatch):
 def test_node_without_a_cluster_responds_only_to_the_right_secret(started):
     started.append(member := Watched(1, []))
     pool = gevent.get_hub().threadpool
-    assert pool.apply(call, (("localhost", member.port), SECRET)) == (0, "127.0.0.1")
+    assert pool.apply(probe_node, (("localhost", member.port), SECRET)) == (0, "127.0.0.1")
     with pytest.raises(TimeoutError):
-        pool.apply(call, (("localhost", member.port), b"another secret that is long"))
+        pool.apply(probe_node, (("localhost", member.port), b"another secret that is long"))
 
 
 def test_gossip_of_another_cluster_is_not_believed(started):

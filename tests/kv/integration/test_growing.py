@@ -52,11 +52,11 @@ def joining(folder: Path, cluster: KvCluster) -> KvProcess:
 
 def is_calm(node: KvProcess, nodes: int) -> bool:
     told = node.get("/cluster")
-    held = [one["copies"] for one in told["nodes"] if one["state"] != "failed"]
+    held = [one["replicas"] for one in told["nodes"] if one["state"] != "failed"]
     return (
         len(held) == nodes
         and all(one["clients"] for one in told["nodes"])
-        and not told["moves"]
+        and not told["pending_moves"]
         and not any(group["learners"] or not group["leader"] for group in told["groups"])
         and max(held) - min(held) <= 1
     )
@@ -79,7 +79,7 @@ def test_counts_stay_exact_while_nodes_come_and_go(tmp_path: Path) -> None:
     leaving = cluster.nodes[2]
     assert main(["kv", "remove", "-c", str(first.file), "2"]) == 0
     eventually(lambda: is_calm(first, 3), "the second has left")
-    eventually(lambda: "has been removed" in str(leaving.get("/cluster")["trouble"]), "it knows")
+    eventually(lambda: "has been removed" in str(leaving.get("/cluster")["membership_error"]), "it knows")
     assert leaving.get("/status")["groups"] == 0
 
     stop.set()

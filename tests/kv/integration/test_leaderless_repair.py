@@ -17,7 +17,7 @@ from tests.support.waiting import eventually
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 
 SMALL = "limits: {request: 1MB, segment: 4MB}\n"
-EVERYWHERE = "available: [{prefix: 'cart:', kind: register, w: 3}]\n"
+EVERYWHERE = "leaderless: [{prefix: 'cart:', kind: register, w: 3}]\n"
 
 Start = Callable[..., KvCluster]
 
@@ -48,7 +48,7 @@ def call(node: KvProcess, *command: Any) -> Any:
 
 def count_stored(node: KvProcess) -> int:
     view = node.get("/cluster")
-    return next(int(one["available"]) for one in view["nodes"] if one["id"] == view["node"])
+    return next(int(one["leaderless_keys"]) for one in view["nodes"] if one["id"] == view["node"])
 
 
 def advance_horizons(cluster: KvCluster, key: str) -> None:
@@ -72,7 +72,7 @@ def write_old_keys(cluster: KvCluster) -> dict[str, str]:
 
 def test_merge_combines_the_leaderless_keys_of_all_survivors(start: Start) -> None:
     cluster = start(
-        "available: [{prefix: 'one:', kind: register, n: 1}, {prefix: 'count:', kind: counter},"
+        "leaderless: [{prefix: 'one:', kind: register, n: 1}, {prefix: 'count:', kind: counter},"
         " {prefix: 'tags:', kind: set}]\n"
     )
     first, second, third = cluster.nodes.values()

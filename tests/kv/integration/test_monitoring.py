@@ -45,7 +45,7 @@ def test_what_happened_is_counted(node: KvProcess) -> None:
         assert now["log_sync_seconds_count"] > before["log_sync_seconds_count"]
         assert 0 < now["log_sync_seconds_sum"] < 60
         assert now["keys"] == now["key_hits_total"] == now["key_misses_total"] == 1, "the cluster's own is not counted"
-        assert now['nodes{state="up"}'] == now["clients"] == 1 and now["disk_full"] == now["outside"] == 0
+        assert now['nodes{state="up"}'] == now["clients"] == 1 and now["disk_full"] == 0 and now["cluster_joined"] == 1
         client.config_resetstat()
         client.get("a")
     assert figures(node)["commands_total"] > now["commands_total"], "a counter goes on"

@@ -30,7 +30,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
 def browser(cluster: KvCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
     made = Browser(tmp_path_factory.mktemp("browser"))
     made.open(f"http://127.0.0.1:{cluster.nodes[1].control}/")
-    made.wait_for("Entries of the log per second")
+    made.wait_for("Log entries per second")
     yield made
     complaints = made.complaints
     made.close()
@@ -61,7 +61,7 @@ def run_slow_script(client: redis.Redis) -> None:
 
 
 def test_a_node_is_drained_and_comes_back(browser: Browser, cluster: KvCluster) -> None:
-    browser.wait_for("All copies are where they belong.")
+    browser.wait_for("No replica moves are pending.")
     press(browser, "Drain…", "tr[data-key='3']")
     browser.wait_for("It serves until then")
     press(browser, "Drain", "dialog")
@@ -77,11 +77,11 @@ def test_a_node_is_drained_and_comes_back(browser: Browser, cluster: KvCluster) 
 @pytest.mark.full
 def test_copies(browser: Browser, cluster: KvCluster) -> None:
     go(browser, "overview")
-    browser.click("2 copies of each key…")
+    browser.click("2 replicas of each key…")
     browser.run("document.querySelector('dialog [name=replicas]').select()")
     browser.type("3")
     browser.press("Enter")
-    browser.wait_for("3 copies of each key…")
+    browser.wait_for("3 replicas of each key…")
     eventually(lambda: cluster.nodes[3].get("/status")["groups"] == 6, "it has all")
 
 
@@ -95,10 +95,10 @@ def test_what_clients_say_is_text(browser: Browser, cluster: KvCluster) -> None:
         assert browser.run("window.owned") is None
         assert browser.run("document.querySelectorAll('main img, [onerror]').length") == 0
         press(browser, "Disconnect…", "main")
-        browser.wait_for("connect again by themselves")
+        browser.wait_for("reconnect automatically")
         assert browser.run("document.activeElement.innerText") == "Cancel", "Enter by mistake does no harm"
         browser.click("Disconnect", "dialog")
-        browser.wait_for("Nobody is connected.")
+        browser.wait_for("No clients are connected.")
 
 
 @pytest.mark.full
@@ -108,7 +108,12 @@ def test_on_a_phone_nothing_is_wider_than_the_screen(browser: Browser, cluster: 
     browser.ask("Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=2, mobile=True)
     wide = "[...document.querySelectorAll('html, .card, td')].filter((one) => one.scrollWidth > one.clientWidth + 2)"
     try:
-        for page, text in {"overview": "Clients", "groups": "slots", "slow": "for i = 1", "clients": "Nobody"}.items():
+        for page, text in {
+            "overview": "Clients",
+            "groups": "slots",
+            "slow": "for i = 1",
+            "clients": "No clients",
+        }.items():
             go(browser, page)
             browser.wait_for(text)
             assert browser.run(f"{wide}.map((one) => one.className + one.innerText.slice(0, 80))") == [], page
@@ -121,8 +126,8 @@ def test_a_node_is_given_up(browser: Browser, cluster: KvCluster) -> None:
     go(browser, "overview")
     cluster.nodes[3].kill()
     browser.wait_for("Node 3 is down.")
-    browser.click("Give up…", "tr[data-key='3']")
-    browser.click("Give up", "dialog")
+    browser.click("Mark as failed…", "tr[data-key='3']")
+    browser.click("Mark as failed", "dialog")
     browser.wait_for("Node 3 has been marked as failed.")
 
 
@@ -142,7 +147,7 @@ def test_a_node_that_stands_alone(tmp_path: Path) -> None:
             browser.complaints.clear()  # The 401 before the login.
             assert not browser.sees("Groups")
             go(browser, "overview")
-            browser.wait_for("Time of the disk")
+            browser.wait_for("Fsync latency")
             browser.wait_for("1\nkeys")
         assert browser.complaints == []
     finally:

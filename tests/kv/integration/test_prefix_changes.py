@@ -1,4 +1,4 @@
-"""Rolling changes of the `available` setting on real nodes."""
+"""Rolling changes of the `leaderless` setting on real nodes."""
 
 import contextlib
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.full
 
-ORIGINAL = "available: [{prefix: 'a:', kind: register, n: 3}]\n"
+ORIGINAL = "leaderless: [{prefix: 'a:', kind: register, n: 3}]\n"
 
 
 @pytest.fixture
@@ -31,12 +31,12 @@ def cluster(tmp_path: Path) -> Iterator[KvCluster]:
 
 
 def has_met_all(node: KvProcess) -> bool:
-    return "fastcore_kv_available_joining_parts 0\n" in node.get("/metrics")
+    return "fastcore_kv_leaderless_joining_partitions 0\n" in node.get("/metrics")
 
 
 def restart(node: KvProcess, setting: str) -> None:
     node.stop()
-    node.file.write_text(node.file.read_text().partition("available:")[0] + setting)
+    node.file.write_text(node.file.read_text().partition("leaderless:")[0] + setting)
     node.start()
 
 
@@ -58,9 +58,9 @@ def wait_for_reply(node: KvProcess, expected: str, *command: Any) -> None:
 
 def test_node_that_lacks_a_prefix_refuses_its_keys_until_it_is_corrected(cluster: KvCluster) -> None:
     one, two, _ = cluster.nodes.values()
-    restart(one, "available: []\n")
+    restart(one, "leaderless: []\n")
     message = (
-        "`available` must be the same on all nodes: prefix 'a:' is not listed on node 1, but {kind: register, n: 3}"
+        "`leaderless` must be the same on all nodes: prefix 'a:' is not listed on node 1, but {kind: register, n: 3}"
     )
     for command in [
         ("SET", "a:x", 1),
@@ -70,7 +70,7 @@ def test_node_that_lacks_a_prefix_refuses_its_keys_until_it_is_corrected(cluster
         ("SIBLINGS", "a:x"),
     ]:
         assert message in send(one, *command)
-    one.wait_for_line("refusing keys: the setting `available`")
+    one.wait_for_line("refusing keys: the setting `leaderless`")
     assert cluster.retry("SET", "other", 1)
     wait_for_reply(two, "True", "SET", "a:x", "kept")
 
@@ -80,10 +80,10 @@ def test_node_that_lacks_a_prefix_refuses_its_keys_until_it_is_corrected(cluster
 
 def test_backup_is_refused_while_nodes_list_different_prefixes(cluster: KvCluster, tmp_path: Path, capsys: Any) -> None:
     one, two, _ = cluster.nodes.values()
-    restart(one, "available: []\n")
+    restart(one, "leaderless: []\n")
     eventually(lambda: main(["kv", "status", "-c", str(two.file)]) == 0, "all nodes are up", 60)
     assert main(["kv", "backup", str(tmp_path / "backup"), "--port", str(two.port)]) != 0
-    assert "`available` must be the same on all nodes" in capsys.readouterr().err
+    assert "`leaderless` must be the same on all nodes" in capsys.readouterr().err
 
 
 def test_rolling_change_of_n_pauses_the_prefix_and_keeps_its_keys(cluster: KvCluster) -> None:
@@ -98,7 +98,7 @@ def test_rolling_change_of_n_pauses_the_prefix_and_keeps_its_keys(cluster: KvClu
     eventually(lambda: main(["kv", "status", "-c", str(one.file)]) == 0, "the rolling restart may proceed", 60)
     restart(two, changed)
     wait_for_reply(three, "{kind: register, n: 3} on node 3", "GET", "a:x")
-    wait_for_reply(one, "the same `available` setting", "GET", "a:x")
+    wait_for_reply(one, "the same `leaderless` setting", "GET", "a:x")
     restart(three, changed)
     for node in one, two, three:
         wait_for_reply(node, "kept", "GET", "a:x")

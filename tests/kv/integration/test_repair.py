@@ -21,7 +21,7 @@ from tests.support.kv.damage import contents, failed_start, flip_byte, follow_ad
 from tests.support.kv.process import KvProcess
 from tests.support.waiting import eventually
 
-SETTINGS = "limits: {request: 128KB, segment: 1MB}\ncopies: {log: 1GB}\n"
+SETTINGS = "limits: {request: 128KB, segment: 1MB}\nsnapshot: {log_size: 1GB}\n"
 KEYS = {f"key{number}" for number in range(20)}
 FILLER = "f" * 100_000
 
@@ -283,7 +283,7 @@ def test_entry_that_hangs_the_start_is_named_and_skipped(
 
 @pytest.mark.full
 def test_advice_for_damaged_leaderless_keys_works(tmp_path: Path) -> None:
-    node = KvProcess(tmp_path, SETTINGS + "available: [{prefix: 'cart:', kind: register}]\n")
+    node = KvProcess(tmp_path, SETTINGS + "leaderless: [{prefix: 'cart:', kind: register}]\n")
     try:
         with node.client() as client:
             for number in range(3):

@@ -70,7 +70,7 @@ def test_diverged_replica_is_reported_and_can_be_replaced(cluster: KvCluster) ->
     forge_snapshots(diverged.data, b"original value", b"modified value")
     diverged.start()
 
-    eventually(lambda: "Diverged node(s): 3." in str(healthy.get("/trouble")), "the background check finds it", 60)
+    eventually(lambda: "Diverged node(s): 3." in str(healthy.get("/diagnostics")), "the background check finds it", 60)
     assert any("replica checksum mismatch in group 1" in line for line in healthy.log)
     assert "\nfastcore_kv_diverged_groups 1" in healthy.get("/metrics")
     for name in "status", "verify":
@@ -97,8 +97,10 @@ def test_correct_replica_starts_a_new_cluster_if_no_checksum_has_a_majority(clus
         forge_snapshots(cluster.nodes[number].data, b"original value", b"modified in #%d" % number)
     cluster.start()
     good = cluster.nodes[1]
-    eventually(lambda: "Diverged node(s): 1, 2, 3." in str(good.get("/trouble")), "the background check finds it", 60)
-    assert "`fastcore kv repair --force-new-cluster` on the one that is right" in str(good.get("/trouble"))
+    eventually(
+        lambda: "Diverged node(s): 1, 2, 3." in str(good.get("/diagnostics")), "the background check finds it", 60
+    )
+    assert "`fastcore kv repair --force-new-cluster` on the one that is right" in str(good.get("/diagnostics"))
 
     def read_locally(node: KvProcess) -> object:
         with node.client() as client:

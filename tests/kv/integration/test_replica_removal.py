@@ -39,13 +39,13 @@ def test_group_stays_removed_after_a_crash(tmp_path: Path, is_open: bool) -> Non
         cluster.stop()
 
     with started_node(process.file) as node:
-        assert node.kept == [0, 1]
+        assert node.stored_groups == [0, 1]
         if is_open:
             node.open_group(1)
         node.drop_group(1)
-        assert node.kept == [0]
+        assert node.stored_groups == [0]
         crash_image = shutil.copytree(process.data, tmp_path / "crash", ignore=shutil.ignore_patterns("*.tmp"))
     shutil.rmtree(process.data)
     crash_image.rename(process.data)
     with started_node(process.file) as node:
-        assert node.kept == [0]
+        assert node.stored_groups == [0]

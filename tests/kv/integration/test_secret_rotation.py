@@ -16,7 +16,7 @@ from tests.support.waiting import eventually
 pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]  # Ten restarts in sequence.
 
 OLD, NEW = "a secret of all nodes", "the next secret of all nodes"
-SETTINGS = "limits: {request: 1MB, segment: 4MB}\navailable: [{prefix: 'a:', kind: register, n: 3, r: 1, w: 3}]\n"
+SETTINGS = "limits: {request: 1MB, segment: 4MB}\nleaderless: [{prefix: 'a:', kind: register, n: 3, r: 1, w: 3}]\n"
 
 
 @pytest.fixture
@@ -46,7 +46,9 @@ def writes_to_all_replicas(node: KvProcess) -> bool:
 
 def test_cluster_stays_healthy_and_keeps_its_keys(cluster: KvCluster, tmp_path: Path) -> None:
     for node in cluster.living:
-        eventually(lambda node=node: "available_joining_parts 0\n" in node.get("/metrics"), "the nodes have met", 60)
+        eventually(
+            lambda node=node: "leaderless_joining_partitions 0\n" in node.get("/metrics"), "the nodes have met", 60
+        )
     cluster.retry("SET", "ordinary", "kept")
     cluster.retry("SET", "a:leaderless", "kept")
     (file := tmp_path / "new.secret").write_text(f"{NEW}\n")

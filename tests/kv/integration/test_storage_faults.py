@@ -19,7 +19,7 @@ from tests.support.small_disk import SmallDisk
 from tests.support.waiting import eventually
 
 SMALL = "limits: {request: 64KB, segment: 1MB}\n"
-LEADERLESS = "available: [{prefix: 'cart:', kind: register}]\n"
+LEADERLESS = "leaderless: [{prefix: 'cart:', kind: register}]\n"
 KEYS = 100
 
 Start = Callable[..., KvProcess]
@@ -192,7 +192,7 @@ def test_full_disk_and_its_end_are_logged(tmp_path: Path) -> None:
                     for number in range(2000):
                         client.set(str(number), "x" * 60_000)
                 eventually(lambda: "the disk is full" in "".join(node.log), "the error")
-                assert any("Free disk space" in one["do"] for one in node.get("/trouble"))
+                assert any("Free disk space" in one["advice"] for one in node.get("/diagnostics"))
                 disk.free()
                 eventually(lambda: "the disk is no longer full" in "".join(node.log), "the recovery")
                 assert client.set("again", "x" * 60_000)

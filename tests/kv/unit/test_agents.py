@@ -24,12 +24,12 @@ def settle(world: World, seconds: float = 600) -> None:
     assert world.run(seconds, world.is_settled), "it does not come to rest"
 
 
-def ask(world: World, node: int, command: Command) -> str:
+def submit(world: World, node: int, command: Command) -> str:
     """By way of this node, until somebody knows what has become of it."""
     answers: list[tuple[int, str]] = []
     while not answers or not answers[-1][0]:
         count = len(answers)
-        world.running[node].agent.ask(command, lambda epoch, refused: answers.append((epoch, refused)))
+        world.running[node].agent.submit(command, lambda epoch, refused: answers.append((epoch, refused)))
         assert world.run(60, lambda count=count: len(answers) > count), "no answer"
         world.run(0.5)
     return answers[-1][1]
@@ -57,7 +57,7 @@ def test_nodes_with_empty_directories_wait_for_the_bootstrap():
     world.start_peers(3, groups=4)
     world.run(60)
     assert not world.groups
-    assert "fastcore kv bootstrap" in world.running[1].agent.trouble()
+    assert "fastcore kv bootstrap" in world.running[1].agent.membership_error()
 
 
 def test_bootstrap_requires_every_peer():
@@ -101,13 +101,13 @@ def test_nodes_join_and_one_leaves():
     cluster = world.latest()
     held = {number: len(cluster.held_by(number)) for number in cluster.nodes}
     assert sum(held.values()) == 3 * 17 and set(held.values()) <= {10, 11}
-    assert "has to do with" in ask(world, 5, Remove(2))
-    assert ask(world, 5, Drain(2)) == ""
+    assert "is still assigned to" in submit(world, 5, Remove(2))
+    assert submit(world, 5, Drain(2)) == ""
     assert world.run(600, lambda: not world.latest().held_by(2))
-    assert ask(world, 5, Remove(2)) == ""
+    assert submit(world, 5, Remove(2)) == ""
     settle(world)
     world.run(5)
-    assert "removed" in world.running[2].agent.trouble() and not world.running[2].host.open
+    assert "removed" in world.running[2].agent.membership_error() and not world.running[2].host.open
     world.kill(2)
     world.start(world.says[2])
     world.run(20)
@@ -156,7 +156,7 @@ def test_node_that_has_just_died_can_be_marked_as_failed():
     settle(world)
     victim = next(node for node in (3, 4) if node != world.groups[META].leader)
     world.kill(victim)
-    assert ask(world, 1, Fail(victim)) == ""
+    assert submit(world, 1, Fail(victim)) == ""
     assert not world.run(10, lambda: not world.latest().nodes[victim].failed)
 
 
@@ -201,7 +201,7 @@ def test_whatever_happens_it_comes_to_rest(seed, nodes, zones, happens):
                 start_all(world)
             case "drain" | "copies" if one in world.running:
                 command = Drain(one) if kind == "drain" else Replicate((3, 5)[number % 2])
-                world.running[one].agent.ask(command, lambda epoch, refused: None)
+                world.running[one].agent.submit(command, lambda epoch, refused: None)
             case "cut":
                 world.cut.add(frozenset((one, known[number // 7 % len(known)])))
             case "heal":

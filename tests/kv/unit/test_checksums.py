@@ -8,7 +8,7 @@ import pytest
 
 from fastcore.keyspace import Keyspace
 from fastcore_services.kv.cluster.checksums import Checksums
-from fastcore_services.kv.cluster.messages import Copy, Lead, Word
+from fastcore_services.kv.cluster.messages import LeaderStatus, NodeStatus, ReplicaStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group
 from tests.support.kv.collection_commands import CollectionCommands
 from tests.support.kv.key_commands import KeyCommands
@@ -16,7 +16,7 @@ from tests.support.seeds import SEED
 
 NOW = 1_000_000_000_000
 MANY = [f"item-{number:040}" for number in range(3000)]
-PAIRS = [word for number, item in enumerate(MANY) for word in (number, item)]
+PAIRS = [status for number, item in enumerate(MANY) for status in (number, item)]
 
 
 def checksum(keyspace: Keyspace, now: int = NOW) -> int | None:
@@ -80,10 +80,10 @@ def test_checksum_describes_its_starting_point_while_commands_continue() -> None
         expected, results = checksum(reference, now), []
         for result in stepped.checksum(now, step_bytes=3000):
             results.append(result)
-            words = [word if isinstance(word, bytes | int) else str(word) for word in rng.choice(draws)()]
+            statuses = [status if isinstance(status, bytes | int) else str(status) for status in rng.choice(draws)()]
             now += rng.randrange(200)
             for keyspace in reference, stepped:
-                keyspace.run(*words, now=now, chance=now)
+                keyspace.run(*statuses, now=now, chance=now)
             stepped.sweep()
         assert len(results) > 50 and results[-1] == expected
         for keyspace in reference, stepped:
@@ -91,9 +91,11 @@ def test_checksum_describes_its_starting_point_while_commands_continue() -> None
 
 
 def report(checksums: Checksums, now: float, results: dict[int, tuple[int, int]], voters: Any = (1, 2, 3)) -> None:
-    words = {node: Word(1, copies={1: Copy(9, 0, 0, 1, *result)}) for node, result in results.items()}
-    words[1].leads[1] = Lead(1, 0, (), ())
-    checksums.turn(Cluster(epoch=1, replicas=3, nodes={}, groups={1: Group(voters, voters)}), 1, words, now)
+    statuses = {
+        node: NodeStatus(1, replicas={1: ReplicaStatus(9, 0, 0, 1, *result)}) for node, result in results.items()
+    }
+    statuses[1].led_groups[1] = LeaderStatus(1, 0, (), ())
+    checksums.tick(Cluster(epoch=1, replicas=3, nodes={}, groups={1: Group(voters, voters)}), 1, statuses, now)
 
 
 def test_mismatch_lasts_until_the_replica_agrees_or_leaves() -> None:

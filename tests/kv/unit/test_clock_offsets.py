@@ -3,19 +3,19 @@
 import pytest
 
 from fastcore_services.kv.cluster.clock_skew import Clocks
-from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.messages import NodeStatus
 
 
 def exchange(times: dict[int, float], delay: float) -> list[dict[int, float]]:
     """Return each node's estimate after two rounds of status messages that take `delay` seconds."""
     clocks = {node: Clocks(node, lambda now=now: now + delay) for node, now in times.items()}
-    words = dict.fromkeys(times, Word())
+    statuses = dict.fromkeys(times, NodeStatus())
     for _ in range(2):
-        words = {node: Word(time=times[node], ahead=clocks[node].list_ahead(words)) for node in times}
+        statuses = {node: NodeStatus(time=times[node], ahead=clocks[node].list_ahead(statuses)) for node in times}
         for receiver in clocks.values():
-            for node, word in words.items():
-                receiver.observe(node, word)
-    return [receiver.estimate_offsets(words) for receiver in clocks.values()]
+            for node, status in statuses.items():
+                receiver.observe(node, status)
+    return [receiver.estimate_offsets(statuses) for receiver in clocks.values()]
 
 
 @pytest.mark.parametrize("skew", [86400, -86400, 1])

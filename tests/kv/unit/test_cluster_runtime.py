@@ -8,7 +8,7 @@ import pytest
 
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.metadata.commands import Drain
-from fastcore_services.kv.cluster.view import view
+from fastcore_services.kv.cluster.view import build_view
 from tests.support.models.kv_live import Live
 
 
@@ -29,11 +29,11 @@ def test_a_cluster_from_its_beginning(live: Live) -> None:
     assert cluster.held_by(third.agent.me.id)
     assert live.world.running[1].host.peers == {2, third.agent.me.id}
 
-    epoch, refused = third.ask(Drain(1))
+    epoch, refused = third.submit(Drain(1))
     assert epoch and not refused
     live.wait(lambda: second.agent.cluster and not second.agent.cluster.held_by(1))
-    shown = {node.id: node for node in view(second.agent, second.members, time.monotonic()).nodes}
-    assert (shown[1].state, shown[2].state, shown[2].copies) == ("drained", "up", 3)
+    shown = {node.id: node for node in build_view(second.agent, second.members, time.monotonic()).nodes}
+    assert (shown[1].state, shown[2].state, shown[2].replicas) == ("drained", "up", 3)
 
     # While the metadata still changes, the file can be one version ahead of the agent.
     live.wait(lambda: live.world.is_settled() and not third.agent.unsaved)

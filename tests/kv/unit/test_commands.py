@@ -7,19 +7,19 @@ from fastcore.hashing import crc16_slot
 from fastcore_services.kv.cluster.metadata import commands
 from fastcore_services.kv.cluster.metadata.commands import (
     Assign,
+    CommandRejectedError,
     Drain,
     Fail,
     Join,
     Move,
-    Refused,
     Remove,
     SkipEntry,
     apply,
 )
 from fastcore_services.kv.cluster.metadata.state import SLOTS, Cluster, Group, Node
-from fastcore_services.kv.cluster.placement.targets import found
+from fastcore_services.kv.cluster.placement.targets import initial_metadata
 
-NODES = [Node(i, f"10.0.0.{i}", 6382, home=f"disk{i}") for i in (1, 2, 3)]
+NODES = [Node(i, f"10.0.0.{i}", 6382, directory_id=f"disk{i}") for i in (1, 2, 3)]
 
 
 def small() -> Cluster:
@@ -31,21 +31,21 @@ def small() -> Cluster:
 @pytest.mark.parametrize(
     ("command", "reason"),
     [
-        (Join(Node(3, "10.0.0.3", 6382, home="new")), "node ID 3 belongs to another data directory"),
+        (Join(Node(3, "10.0.0.3", 6382, directory_id="new")), "node ID 3 belongs to another data directory"),
         (Drain(9), "there is no node 9"),
-        (Remove(1), "node 1 has to do with 3 groups"),
-        (Assign(6, {1: (1, 3)}), "made for epoch 6, and this is 7"),
-        (Assign(7, {1: (1, 1)}), "no node twice"),
+        (Remove(1), "node 1 is still assigned to 3 groups"),
+        (Assign(6, {1: (1, 3)}), "based on epoch 6, but the current epoch is 7"),
+        (Assign(7, {1: (1, 1)}), "no duplicate members"),
         (Assign(7, {5: (1, 2)}), "there is no group 5"),
-        (Move(1, 3, (1, 2)), "made for version 3, and this is 0"),
-        (Move(1, 0, (1, 3), (2,)), "node 3 must learn before it votes"),
-        (Move(1, 0, (1,)), "node 2 votes, and must be a learner before it goes"),
+        (Move(1, 3, (1, 2)), "based on version 3, but the current version is 0"),
+        (Move(1, 0, (1, 3), (2,)), "node 3 must be a learner before it becomes a voter"),
+        (Move(1, 0, (1,)), "voter 2 must be demoted to a learner before it is removed"),
         (Move(1, 0, (), (1, 2)), "at least one voter"),
         (SkipEntry(1, 9, 2, (1,)), "node 2 has not requested to skip the entry"),
     ],
 )
 def test_refusals(command, reason):
-    with pytest.raises(Refused, match=reason):
+    with pytest.raises(CommandRejectedError, match=reason):
         apply(small(), commands.decode(commands.encode(command)))
 
 
@@ -60,14 +60,14 @@ def test_new_node_in_the_place_of_an_old_one_replaces_it(new):
 
 def test_as_many_nodes_must_stay_as_there_are_copies():
     drained = apply(small(), Drain(3))
-    with pytest.raises(Refused, match="2 nodes are needed for as many copies"):
+    with pytest.raises(CommandRejectedError, match="2 nodes are needed for 2 replicas"):
         apply(drained, Drain(2))
 
 
 def test_who_comes_back_stays_what_it_was():
     cluster = apply(apply(small(), Drain(3)), Fail(3))
     back = apply(cluster, Join(msgspec.structs.replace(NODES[2], host="10.0.0.9", weight=2)))
-    assert (back.epoch, back.nodes[3]) == (10, Node(3, "10.0.0.9", 6382, home="disk3", weight=2, draining=True))
+    assert (back.epoch, back.nodes[3]) == (10, Node(3, "10.0.0.9", 6382, directory_id="disk3", weight=2, draining=True))
     assert apply(back, Join(back.nodes[3])) is back, "nothing new, no new epoch"
     assert apply(back, Remove(7)) is back, "it is not there: done already"
 
@@ -79,7 +79,7 @@ def test_addresses_that_would_break_what_clients_read(host):
 
 
 def test_every_slot_has_one_group():
-    cluster = found(NODES, groups=100)
+    cluster = initial_metadata(NODES, groups=100)
     ranges = sorted(group.slots for group in cluster.groups.values() if group.slots)
     assert [slot for first, last in ranges for slot in range(first, last + 1)] == list(range(SLOTS))
     for key in ("a", "user:{17}:name", b"{17}"):
@@ -92,6 +92,6 @@ def test_failed_member_that_missed_a_skip_is_excluded_until_it_is_removed():
     for command in Move(1, 0, (1, 2), (3,)), Fail(3), SkipEntry(1, 9, 2, (1, 2)), Move(1, 1, (1, 2)):
         cluster = apply(cluster, command)
     assert apply(cluster, SkipEntry(1, 9, 2, ())) is cluster
-    with pytest.raises(Refused, match="node 3 may have applied"):
+    with pytest.raises(CommandRejectedError, match="node 3 may have applied"):
         apply(cluster, Join(NODES[2]))
     assert not apply(cluster, Remove(3)).is_excluded(3)

@@ -13,6 +13,6 @@ from fastcore_services.kv.cluster.node_record import Record
 @pytest.mark.parametrize("members_up", [0, 1, 2])  # A node that is shutting down does not count itself.
 def test_single_node_cluster_yields_only_to_a_larger_one(members_up: int) -> None:
     me = Node(1, "localhost", 7380, "localhost:6380")
-    agent = Agent(Mock(), me, Record(1, me.home, True, Cluster(1, 1, {1: me}, {}), "ours"), None)
+    agent = Agent(Mock(), me, Record(1, me.directory_id, True, Cluster(1, 1, {1: me}, {}), "ours"), None)
     agent.foreign.add(ForeignNode(2, "localhost:7381", "theirs", members_up), 0)
     assert bool(agent.explain_mismatch()) == (members_up > 1)

@@ -18,8 +18,8 @@ FD_SETSIZE = 1024
 def test_client_with_a_high_descriptor_receives_the_loading_error(monkeypatch: pytest.MonkeyPatch) -> None:
     if resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= FD_SETSIZE:
         pytest.skip("needs more than 1,024 open files")
-    monkeypatch.setattr(loading, "PATIENCE", 0)
-    monkeypatch.setattr(loading, "FIRST_WORD", SECONDS)
+    monkeypatch.setattr(loading, "GRACE_PERIOD", 0)
+    monkeypatch.setattr(loading, "REQUEST_TIMEOUT", SECONDS)
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def accept() -> tuple[socket.socket]:
@@ -29,7 +29,7 @@ def test_client_with_a_high_descriptor_receives_the_loading_error(monkeypatch: p
         with gevent.socket.create_connection(server.getsockname(), SECONDS) as client:
             client.sendall(b"PING\r\n")
             listener = SimpleNamespace(fileno=server.fileno, accept=accept)
-            rejecting = gevent.spawn(loading.send_clients_away, [listener], tls=False)
+            rejecting = gevent.spawn(loading.reject_clients, [listener], tls=False)
             try:
                 assert client.recv(100) == loading.LOADING
             finally:

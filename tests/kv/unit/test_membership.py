@@ -7,21 +7,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fastcore_services.kv.cluster.gossip.membership import STOCK, Ack, Changed, Membership, Ping, Send
+from fastcore_services.kv.cluster.gossip.membership import DEFAULT_OPTIONS, Ack, Changed, Membership, Ping, Send
 from fastcore_services.kv.cluster.gossip.updates import (
     ALIVE,
     DEAD,
     LEFT,
     SUSPECT,
     WITNESSES,
+    MemberTable,
+    MemberUpdate,
     Profile,
-    Rumour,
-    Rumours,
-    agreed,
+    merge_updates,
 )
 from tests.support.models.gossip_network import Network
 
-PLAIN = STOCK._replace(health_max=0, doubt=1, step_max=1e9)
+PLAIN = DEFAULT_OPTIONS._replace(health_max=0, suspicion_max_multiplier=1, step_max=1e9)
 """SWIM as it was before Lifeguard."""
 
 
@@ -42,10 +42,10 @@ def test_the_dead_are_found(members, dying, bound):
     for node in range(1, dying + 1):
         net.stop(node)
     assert net.run(bound, net.agree) < bound
-    assert {rumour.node for _, rumour in net.deaths} == set(range(1, dying + 1))
+    assert {update.node for _, update in net.deaths} == set(range(1, dying + 1))
 
 
-def stalled(seed: int, shortest: float, longest: float, options=STOCK) -> tuple[int, int]:
+def stalled(seed: int, shortest: float, longest: float, options=DEFAULT_OPTIONS) -> tuple[int, int]:
     """A quarter of 16 members run for moments between long pauses, for a minute. How often was one of the others
     declared dead, and how often one of them?"""
     net = network(seed, 16, loss=0.01, options=options)
@@ -58,7 +58,7 @@ def stalled(seed: int, shortest: float, longest: float, options=STOCK) -> tuple[
     for node in range(1, 5):
         pause(node)
     net.run(60)
-    deaths = {(rumour.node, rumour.incarnation) for _, rumour in net.deaths}
+    deaths = {(update.node, update.incarnation) for _, update in net.deaths}
     return sum(node > 4 for node, _ in deaths), sum(node <= 4 for node, _ in deaths)
 
 
@@ -128,8 +128,8 @@ def alone(**kwargs) -> Membership:
     return Membership(1, Profile("h1", 1), Random(1), **kwargs)
 
 
-def about(node: int, state: int = ALIVE, incarnation: int = 0, witnesses: tuple[int, ...] = ()) -> Rumour:
-    return Rumour(node, incarnation, state, Profile(f"h{node}", 1), witnesses)
+def about(node: int, state: int = ALIVE, incarnation: int = 0, witnesses: tuple[int, ...] = ()) -> MemberUpdate:
+    return MemberUpdate(node, incarnation, state, Profile(f"h{node}", 1), witnesses)
 
 
 def test_a_pause_is_nobodys_death():
@@ -139,7 +139,7 @@ def test_a_pause_is_nobodys_death():
     member.step(1000, Ping(2, 8, [about(3, incarnation=1)], 1), ("h2", 1))
     assert member.members[3].state == ALIVE and member.silent() == {}
     dead = [action.now for i in range(1000) for action in member.step(1000 + i / 10) if isinstance(action, Changed)]
-    assert {rumour.node for rumour in dead if rumour.state == DEAD} == {2, 3}
+    assert {update.node for update in dead if update.state == DEAD} == {2, 3}
 
 
 def test_each_suspicion_has_its_own_time():
@@ -154,7 +154,7 @@ def test_each_suspicion_has_its_own_time():
 
 
 def test_who_is_forgotten_stays_so():
-    member = alone(options=STOCK._replace(memory=10))
+    member = alone(options=DEFAULT_OPTIONS._replace(retention=10))
     member.step(0, Ping(2, 7, [about(2), about(3)], 1), ("h2", 1))
     member.step(0, Ping(2, 7, [about(3, DEAD)], 1), ("h2", 1))
     for tenths in range(150):
@@ -168,7 +168,7 @@ def test_it_takes_back_what_is_said_of_it():
     actions = member.step(0, Ping(2, 7, [about(2), about(1, DEAD, 9)], 1), ("h2", 1))
     assert member.members[1] == about(1, incarnation=10) and member.health == 1
     answer = next(one.message for one in actions if isinstance(one, Send) and isinstance(one.message, Ack))
-    assert answer.number == 7 and answer.rumours[0] == about(1, incarnation=10)
+    assert answer.number == 7 and answer.updates[0] == about(1, incarnation=10)
     member.leave()
     member.step(0, Ping(2, 7, [about(1, DEAD, 10)], 1), ("h2", 1))
     assert member.members[1].state == LEFT
@@ -180,7 +180,7 @@ def test_who_has_got_the_address_of_another_does_not_answer_for_it():
 
 def test_what_it_says_of_itself_reaches_all():
     net = network(1, 20)
-    net.members[7].tell(Profile("h7", 1, joined=True, load=80))
+    net.members[7].set_profile(Profile("h7", 1, joined=True, load=80))
     assert net.run(10, lambda: all(member.members[7].profile.load == 80 for member in net.members.values())) < 10
 
 
@@ -188,7 +188,7 @@ def test_a_message_fits_into_a_packet():
     member = alone()
     for node in range(2, 500):
         profile = Profile("192.168.100.200", 65535, 10**6, 100)
-        member.step(0, Ping(node, 1, [Rumour((1 << 53) - node, 2 * 10**9, ALIVE, profile)], 1), ("h2", 1))
+        member.step(0, Ping(node, 1, [MemberUpdate((1 << 53) - node, 2 * 10**9, ALIVE, profile)], 1), ("h2", 1))
     sent = [action for i in range(100) for action in member.step(i / 10) if isinstance(action, Send)]
     sizes = [len(msgspec.msgpack.encode(action.message)) for action in sent]
     assert 800 < max(sizes) < 1350
@@ -196,7 +196,7 @@ def test_a_message_fits_into_a_packet():
 
 # --- rumours -----------------------------------------------------------------------------------------------------------
 
-rumours = st.builds(
+updates = st.builds(
     lambda state, incarnation, by: about(9, state, incarnation, tuple(sorted(by)) if state == SUSPECT else ()),
     st.integers(ALIVE, LEFT),
     st.integers(0, 2),
@@ -204,20 +204,20 @@ rumours = st.builds(
 )
 
 
-@given(rumours, rumours, rumours)
+@given(updates, updates, updates)
 def test_the_order_of_rumours_does_not_matter(a, b, c):
-    assert agreed(a, b) == agreed(b, a)
-    assert agreed(agreed(a, b), c) == agreed(a, agreed(b, c))
-    assert agreed(a, a) is a
+    assert merge_updates(a, b) == merge_updates(b, a)
+    assert merge_updates(merge_updates(a, b), c) == merge_updates(a, merge_updates(b, c))
+    assert merge_updates(a, a) is a
 
 
 def test_news_goes_first_and_everything_has_its_turn():
-    table = Rumours()
+    table = MemberTable()
     for node in range(1, 101):
-        table.hear(about(node))
-    told = {rumour.node for _ in range(60) for rumour in table.to_tell(8, ())}
+        table.merge(about(node))
+    told = {update.node for _ in range(60) for update in table.select_updates(8, ())}
     assert len(told) == 100
     for _ in range(200):
-        table.to_tell(8, ())
-    table.hear(about(50, SUSPECT))
-    assert all(about(50, SUSPECT) in table.to_tell(8, (1,)) for _ in range(8))
+        table.select_updates(8, ())
+    table.merge(about(50, SUSPECT))
+    assert all(about(50, SUSPECT) in table.select_updates(8, (1,)) for _ in range(8))

@@ -21,8 +21,8 @@ from fastcore_services.kv.cluster.metadata.commands import (
     apply,
 )
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group, Node
-from fastcore_services.kv.cluster.placement.planner import Pace, Report, decide, next_move
-from fastcore_services.kv.cluster.placement.targets import fair_shares, found, goals, zone_limit
+from fastcore_services.kv.cluster.placement.planner import PlannerOptions, Report, next_move, plan_actions
+from fastcore_services.kv.cluster.placement.targets import compute_goals, fair_shares, initial_metadata, zone_limit
 
 
 def node(number: int, zone: int = 0, weight: float = 1) -> Node:
@@ -34,12 +34,14 @@ def clusters(draw: st.DrawFn) -> Cluster:
     zones = draw(st.integers(1, 6))
     kinds = st.tuples(st.integers(0, zones - 1), st.sampled_from([1, 1, 1, 2, 0.5]))
     nodes = [node(i, *kind) for i, kind in enumerate(draw(st.lists(kinds, min_size=1, max_size=20)), 1)]
-    return found(nodes, groups=draw(st.sampled_from([1, 16, 64])), replicas=draw(st.sampled_from([1, 2, 3, 5])))
+    return initial_metadata(
+        nodes, groups=draw(st.sampled_from([1, 16, 64])), replicas=draw(st.sampled_from([1, 2, 3, 5]))
+    )
 
 
 def settled(cluster: Cluster) -> Cluster:
     """With all copies where they belong."""
-    cluster = apply(cluster, Assign(cluster.epoch, goals(cluster)))
+    cluster = apply(cluster, Assign(cluster.epoch, compute_goals(cluster)))
     return replace(cluster, groups={i: replace(g, voters=g.goal, learners=()) for i, g in cluster.groups.items()})
 
 
@@ -73,34 +75,34 @@ changes = st.one_of(
 @settings(max_examples=150, deadline=None)
 @given(clusters(), st.lists(changes, max_size=6))
 def test_shares_and_zones_are_kept_whatever_happens(cluster, happens):
-    check_rules(cluster, goals(cluster))
+    check_rules(cluster, compute_goals(cluster))
     for change in happens:
         try:
             cluster = apply(cluster, change)
-        except commands.Refused:
+        except commands.CommandRejectedError:
             continue
-        wanted = goals(cluster)
+        wanted = compute_goals(cluster)
         check_rules(cluster, wanted)
         cluster = settled(cluster)
-        assert goals(cluster) == wanted  # its own answer is where it stays
+        assert compute_goals(cluster) == wanted  # its own answer is where it stays
         assert state.decode(state.encode(cluster)) == cluster
 
 
 @settings(max_examples=80, deadline=None)
 @given(st.integers(3, 20), st.sampled_from([16, 64, 100]), st.sampled_from([1, 3]))
 def test_only_what_must_move_does(nodes, groups, replicas):
-    cluster = found([node(i) for i in range(1, nodes + 1)], groups=groups, replicas=replicas)
-    before = goals(cluster)
-    joined = goals(apply(cluster, Join(node(99))))
+    cluster = initial_metadata([node(i) for i in range(1, nodes + 1)], groups=groups, replicas=replicas)
+    before = compute_goals(cluster)
+    joined = compute_goals(apply(cluster, Join(node(99))))
     assert moved(before, joined) == sum(99 in holders for holders in joined.values())
-    left = goals(apply(cluster, Fail(1)))
+    left = compute_goals(apply(cluster, Fail(1)))
     had = sum(1 in holders for holders in before.values()) if nodes > replicas else 0
     assert had <= moved(before, left) <= 1.1 * had + 1  # where only others have room, one more makes it
 
 
 def test_zones_come_before_shares():
     few = [node(1, 0), node(2, 1), *(node(i, 2) for i in range(3, 9))]
-    for holders in goals(found(few, groups=64, replicas=3)).values():
+    for holders in compute_goals(initial_metadata(few, groups=64, replicas=3)).values():
         assert {1, 2} < set(holders)
     assert zone_limit(["a", "a", "b", "b"], 3) == 2
     assert zone_limit(["a", "b", "c", "c", "c"], 5) == 3
@@ -109,7 +111,7 @@ def test_zones_come_before_shares():
 class World:
     """Raft groups that do what the document says, each in its own time, and a clock for who is silent."""
 
-    PACE = Pace(moving=3, patience=10, silence=2)
+    PACE = PlannerOptions(max_moves=3, failure_timeout=10, down_timeout=2)
 
     def __init__(self, cluster: Cluster, seed: int):
         self.cluster, self.random = cluster, random.Random(seed)
@@ -124,7 +126,7 @@ class World:
         return 2 * sum(i not in self.silent for i in voters) > len(voters)
 
     def reports(self) -> dict[int, Report]:
-        found = {}
+        initial_metadata = {}
         for number, group in self.cluster.groups.items():
             version, voters, learners = self.members[number]
             if not self.has_majority(number):
@@ -142,20 +144,20 @@ class World:
                 if self.random.random() < 0.5:
                     self.copies[number].add(learner)
             ready = here & set(learners) & self.copies[number]
-            found[number] = Report(self.leaders[number], 1, version, tuple(here), tuple(ready))
-        return found
+            initial_metadata[number] = Report(self.leaders[number], 1, version, tuple(here), tuple(ready))
+        return initial_metadata
 
-    def turn(self) -> bool:
+    def tick(self) -> bool:
         """One second. False: nothing was left to do."""
         self.silent = {i: seconds + 1 for i, seconds in self.silent.items()}
         for returned in [one for one in self.cluster.nodes.values() if one.failed and one.id not in self.silent]:
             self.cluster = apply(self.cluster, Join(replace(returned, failed=False)))
         reports = self.reports()
-        orders = decide(self.cluster, reports, self.silent, self.PACE)
+        orders = plan_actions(self.cluster, reports, self.silent, self.PACE)
         for command in orders.commands:
             self.cluster = apply(self.cluster, commands.decode(commands.encode(command)))
             self.moves += isinstance(command, Move)
-        for group, leader, to in orders.hand_overs:
+        for group, leader, to in orders.transfers:
             assert self.leaders[group] == leader and to in self.members[group][1]
             self.leaders[group] = to
         for number, group in self.cluster.groups.items():
@@ -163,17 +165,17 @@ class World:
             for voters in (group.voters, self.members[number][1]):  # the group may not have followed yet
                 assert set(voters) <= self.copies[number], "who votes has what the others have"
         moving = [i for i, group in self.cluster.groups.items() if group.learners and self.has_majority(i)]
-        assert len(moving) <= self.PACE.moving
+        assert len(moving) <= self.PACE.max_moves
         follows = any(self.members[i][0] < g.version and self.has_majority(i) for i, g in self.cluster.groups.items())
-        return bool(orders.commands or orders.hand_overs or moving or follows)
+        return bool(orders.commands or orders.transfers or moving or follows)
 
     def settle(self, *, always_up: bool = True) -> None:
         quiet = 0
         for _ in range(3000):
-            quiet = 0 if self.turn() else quiet + 1
+            quiet = 0 if self.tick() else quiet + 1
             if always_up:
                 assert all(self.has_majority(i) for i in self.members)
-            if quiet > self.PACE.patience:
+            if quiet > self.PACE.failure_timeout:
                 return
         raise AssertionError("the plan does not end")
 
@@ -196,7 +198,7 @@ events = st.lists(
 @given(st.integers(3, 8), st.integers(1, 4), st.integers(0, 2**32), events.filter(lambda drawn: len(drawn) <= 6))
 def test_each_step_is_safe_and_the_plan_ends(nodes, zones, seed, happens):
     """One node at a time may be gone. Then each group has a majority at every moment, also while others move."""
-    world = World(found([node(i, i % zones) for i in range(1, nodes + 1)], groups=16, replicas=3), seed)
+    world = World(initial_metadata([node(i, i % zones) for i in range(1, nodes + 1)], groups=16, replicas=3), seed)
     for kind, number in happens:
         known = sorted(world.cluster.nodes)
         one = known[number % len(known)]
@@ -210,12 +212,12 @@ def test_each_step_is_safe_and_the_plan_ends(nodes, zones, seed, happens):
             case "drain" | "resume":
                 try:
                     world.cluster = apply(world.cluster, (Drain if kind == "drain" else Resume)(one))
-                except commands.Refused:
+                except commands.CommandRejectedError:
                     assert len(world.cluster.usable()) <= world.cluster.replicas
             case "copies":
                 world.cluster = apply(world.cluster, Replicate((3, 5)[number % 2]))
         for _ in range(number % 30):  # the next event may come in the middle of it
-            world.turn()
+            world.tick()
             assert all(world.has_majority(i) for i in world.members)
     world.settle()
     world.check_settled()
@@ -226,10 +228,10 @@ def test_each_step_is_safe_and_the_plan_ends(nodes, zones, seed, happens):
 def test_more_nodes_die_than_can_be_borne(seed, dying, turns):
     """Groups that have lost their majority wait for it and disturb nobody, also in the middle of a move; the others are
     mended."""
-    world = World(found([node(i) for i in range(1, 8)], groups=32, replicas=3), seed)
+    world = World(initial_metadata([node(i) for i in range(1, 8)], groups=32, replicas=3), seed)
     world.cluster = apply(world.cluster, Join(node(8)))
     for _ in range(turns):
-        world.turn()
+        world.tick()
     world.silent = dict.fromkeys(dying, 0)
     stuck = {i for i in world.members if not world.has_majority(i)}
     world.settle(always_up=False)
@@ -249,7 +251,7 @@ def test_no_step_that_leaves_a_minority():
 
 
 def test_a_drained_node_is_emptied_and_can_go():
-    world = World(found([node(i) for i in range(1, 6)], groups=32, replicas=3), 1)
+    world = World(initial_metadata([node(i) for i in range(1, 6)], groups=32, replicas=3), 1)
     world.cluster = apply(world.cluster, Drain(2))
     had = len(world.cluster.held_by(2))
     world.settle()

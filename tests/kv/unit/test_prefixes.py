@@ -1,4 +1,4 @@
-"""How a node treats leaderless prefixes when the nodes' `available` settings differ."""
+"""How a node treats leaderless prefixes when the nodes' `leaderless` settings differ."""
 
 import pytest
 from msgspec.structs import replace
@@ -9,8 +9,8 @@ from fastcore_services.kv.cluster.prefixes import PrefixPolicy, reconcile_prefix
 REGISTER = Leaderless("a:", "register", 3, 1, 1)
 
 
-def make_node(number: int, *available: Leaderless) -> Node:
-    return Node(number, "host", number, available=available)
+def make_node(number: int, *leaderless: Leaderless) -> Node:
+    return Node(number, "host", number, leaderless=leaderless)
 
 
 def reconcile(me: Node, *others: Node) -> list[PrefixPolicy]:
@@ -44,5 +44,5 @@ def test_the_largest_quorums_apply() -> None:
 
 
 def test_failed_nodes_and_older_versions_do_not_count() -> None:
-    others = replace(make_node(2), failed=True), replace(make_node(3), available=None)
+    others = replace(make_node(2), failed=True), replace(make_node(3), leaderless=None)
     assert reconcile(make_node(1, REGISTER), *others) == [PrefixPolicy("a:", 1, 1)]

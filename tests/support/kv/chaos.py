@@ -27,7 +27,7 @@ from tests.support.namespaces import UNSHARE
 from tests.support.waiting import SECONDS, eventually
 
 WRITERS, READERS = 8, 4
-SETTINGS = "copies: {log: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n" + available.SETTINGS
+SETTINGS = "snapshot: {log_size: 1MB}\nlimits: {request: 1MB}\nchecksum_interval: 3s\n" + available.SETTINGS
 WIPE, CLOCK_JUMP = "disk wiped", "clocks jump"
 JUMPS = [-86_400, -3600, -5, 5, 3600, 86_400]
 """Seconds."""
@@ -261,7 +261,7 @@ class Chaos:
     def _checksum_problems(self) -> Iterator[str]:
         """Compare all replicas now, and report mismatches that the background checks found during the run."""
         self._wait_until_replicated()
-        results, missing = collect_checksums(self.hosts[0].control().ask, REPLICATED_WITHIN)
+        results, missing = collect_checksums(self.hosts[0].control().request, REPLICATED_WITHIN)
         yield from (f"group {number} has no checksums" for number in missing)
         for number, (index, checksums) in results.items():
             if len(set(checksums.values())) > 1:

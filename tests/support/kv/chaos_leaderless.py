@@ -11,7 +11,7 @@ from tests.support.kv.hosts import Host
 from tests.support.waiting import SECONDS
 
 SETTINGS = """
-available:
+leaderless:
   - {prefix: 'count:', kind: counter, n: 9}
   - {prefix: 'tags:', kind: set}
   - {prefix: 'last:', kind: register}

@@ -88,7 +88,7 @@ class KvCluster:
         """When there is one."""
 
         def found() -> KvProcess | None:
-            leading = [node for node in self.living if node.get("/status")["leads"]]
+            leading = [node for node in self.living if node.get("/status")["led_groups"]]
             return leading[0] if len(leading) == 1 else None
 
         node = eventually(found, "a leader")

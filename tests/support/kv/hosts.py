@@ -17,7 +17,7 @@ from pathlib import Path
 
 import redis
 
-from fastcore_services.cli.kv.control_client import Control
+from fastcore_services.cli.kv.control_client import ControlClient
 from fastcore_services.cli.kv.node_directory import bootstrap_nodes
 from tests.support.fake_clock import FakeClock
 from tests.support.waiting import SECONDS
@@ -142,8 +142,8 @@ class Host:
         if self._clock:
             self._clock.set(0)
 
-    def control(self) -> Control:
-        return Control(argparse.Namespace(config=str(self.file), tls=False, ca=None, cert=None))
+    def control(self) -> ControlClient:
+        return ControlClient(argparse.Namespace(config=str(self.file), tls=False, ca=None, cert=None))
 
     def client(self, seconds: float) -> "redis.Redis":
         return redis.Redis(self.ip, PORT, password=PASSWORD, decode_responses=True, socket_timeout=seconds, retry=None)

@@ -5,8 +5,8 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from random import Random
 
-from fastcore_services.kv.cluster.gossip.membership import STOCK, Changed, Membership, Message, Options, Send
-from fastcore_services.kv.cluster.gossip.updates import ALIVE, DEAD, SUSPECT, Profile, Rumour
+from fastcore_services.kv.cluster.gossip.membership import DEFAULT_OPTIONS, Changed, Membership, Message, Options, Send
+from fastcore_services.kv.cluster.gossip.updates import ALIVE, DEAD, SUSPECT, MemberUpdate, Profile
 
 TICK = 0.1
 INBOX = 500
@@ -14,7 +14,7 @@ INBOX = 500
 
 
 class Network:
-    def __init__(self, seed: int, *, loss: float = 0.0, options: Options = STOCK):
+    def __init__(self, seed: int, *, loss: float = 0.0, options: Options = DEFAULT_OPTIONS):
         self.random, self.loss, self.options = Random(seed), loss, options
         self.now, self.order = 0.0, 0
         self.events: list[tuple[float, int, Callable[[], None]]] = []
@@ -25,7 +25,7 @@ class Network:
         """From whom to whom nothing gets through."""
         self.side: dict[int, int] = defaultdict(int)
         """Members on different sides of a partition do not hear each other."""
-        self.deaths: list[tuple[int, Rumour]] = []
+        self.deaths: list[tuple[int, MemberUpdate]] = []
         """Who believed it, and what."""
         self.sent = 0
 

@@ -11,10 +11,10 @@ from gevent.event import Event
 from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.bootstrap import bootstrap_directories
-from fastcore_services.kv.cluster.gossip.node_load import Figures
-from fastcore_services.kv.cluster.gossip.transport import bound
+from fastcore_services.kv.cluster.gossip.node_load import ResourceUsage
+from fastcore_services.kv.cluster.gossip.transport import bind_socket
 from fastcore_services.kv.cluster.metadata.state import Node
-from fastcore_services.kv.cluster.runtime import Running
+from fastcore_services.kv.cluster.runtime import ClusterRuntime
 from tests.support.models.kv_world import Host, World
 from tests.support.ports import free_ports
 
@@ -26,7 +26,7 @@ class Live:
 
     def __init__(self, folder: Path):
         self.folder, self.world = folder, World(1)
-        self.nodes: dict[int, Running] = {}
+        self.nodes: dict[int, ClusterRuntime] = {}
         self._went_on = Event()
         self._clock = gevent.spawn(self._tick)
 
@@ -38,16 +38,16 @@ class Live:
             self._went_on.clear()
             gevent.sleep(0.01)
 
-    def start(self, name: str, port: int, *seeds: int) -> Running:
+    def start(self, name: str, port: int, *seeds: int) -> ClusterRuntime:
         folder = self.folder / name
-        known = node_record.load(folder) or node_record.begin(folder, 0)
+        known = node_record.load(folder) or node_record.create(folder, 0)
         (folder / node_record.SERVER_ID_FILE).touch()
         host = Host(self.world, known.node)
-        sock = bound("127.0.0.1", port)
+        sock = bind_socket("127.0.0.1", port)
         agent = Agent(host, Node(known.node, "localhost", sock.getsockname()[1], f"{name}:6380"), known, None)
         places = [("127.0.0.1", seed) for seed in seeds]
-        running = Running(
-            host, agent, folder, sock, [SECRET], places, lambda: Figures(0, 0, 0), stall=10, restart=lambda: None
+        running = ClusterRuntime(
+            host, agent, folder, sock, [SECRET], places, lambda: ResourceUsage(0, 0, 0), stall=10, restart=lambda: None
         )
         running.host = host  # type: ignore[attr-defined]
         self.nodes[known.node] = self.world.running[known.node] = running
@@ -63,7 +63,7 @@ class Live:
             while not what():
                 self._went_on.wait()
 
-    def found(self, count: int, groups: int = 2, replicas: int = 2) -> list[Running]:
+    def found(self, count: int, groups: int = 2, replicas: int = 2) -> list[ClusterRuntime]:
         ports = free_ports(count)
         nodes = {self.folder / f"node{i}": Node(i, "localhost", port) for i, port in enumerate(ports, 1)}
         bootstrap_directories(nodes, groups, replicas)

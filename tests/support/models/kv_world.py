@@ -12,21 +12,21 @@ from msgspec.structs import replace
 
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, BootstrapPlan
-from fastcore_services.kv.cluster.host import Member
+from fastcore_services.kv.cluster.host import GroupState
 from fastcore_services.kv.cluster.metadata import state
 from fastcore_services.kv.cluster.metadata.state import META, Cluster, Node
 from fastcore_services.kv.cluster.node_record import Record
-from fastcore_services.kv.cluster.placement.planner import Pace
-from fastcore_services.kv.cluster.placement.targets import goals
+from fastcore_services.kv.cluster.placement.planner import PlannerOptions
+from fastcore_services.kv.cluster.placement.targets import compute_goals
 
 BEAT = 0.1
 """Seconds; then a leader hears of its members, or others choose another."""
-PACE = Pace(moving=4, patience=20, silence=5)
+PACE = PlannerOptions(max_moves=4, failure_timeout=20, down_timeout=5)
 
 
 class Group:
     def __init__(self, voters: set[int]):
-        self.founders = frozenset(voters)
+        self.initial_voters = frozenset(voters)
         self.voters, self.learners = voters, set[int]()
         self.wanted: tuple[set[int], set[int]] | None = None
         """A change that is under way."""
@@ -70,21 +70,21 @@ class Host:
     def is_connected(self, id: int) -> bool:
         return self.world.reaches(self.id, id)
 
-    def peer(self, id: int, address: str, port: int) -> None:
+    def set_peer(self, id: int, address: str, port: int) -> None:
         self.peers.add(id)
 
     def drop_peer(self, id: int) -> None:
         self.peers.discard(id)
 
-    def tell(self, to: int, text: bytes) -> None:
+    def send_message(self, to: int, text: bytes) -> None:
         for node in [to] if to else [node for node in self.world.running if node != self.id]:
             self.world.send(self.id, node, text)
 
-    def open_group(self, number: int, founders: Collection[int] = ()) -> None:
+    def open_group(self, number: int, initial_voters: Collection[int] = ()) -> None:
         assert number not in self.open
-        if founders:
-            group = self.world.groups.setdefault(number, Group(set(founders)))
-            assert group.founders == set(founders), "two beginnings of one group"
+        if initial_voters:
+            group = self.world.groups.setdefault(number, Group(set(initial_voters)))
+            assert group.initial_voters == set(initial_voters), "two beginnings of one group"
         group = self.world.groups[number]
         if self.id not in group.has:
             votes = self.id in group.voters and self.id in group.forgotten
@@ -102,17 +102,17 @@ class Host:
         group.forgotten.add(self.id)
 
     @property
-    def kept(self) -> list[int]:
+    def stored_groups(self) -> list[int]:
         return [number for number, group in self.world.groups.items() if self.id in group.has]
 
-    def place(self, groups: Sequence[tuple[int, int, int, Collection[int]]]) -> None:
+    def set_slot_map(self, groups: Sequence[tuple[int, int, int, Collection[int]]]) -> None:
         self.placed = groups
 
-    def share(self, nodes: Iterable[tuple[int, bool]]) -> None:
+    def set_leaderless_nodes(self, nodes: Iterable[tuple[int, bool]]) -> None:
         self.sharing = set(nodes)
 
     def stats(self) -> dict[str, int]:
-        return {"available_keys": 0}
+        return {"leaderless_keys": 0}
 
     def skip_entry(self, number: int, index: int, term: int) -> None:
         raise AssertionError("simulated entries can always be applied")
@@ -123,10 +123,10 @@ class Host:
     def checksum(self, number: int) -> None:
         """Do nothing, because simulated groups have no keys."""
 
-    def groups(self) -> list[Member]:
+    def groups(self) -> list[GroupState]:
         return [self._member(number, self.world.groups[number]) for number in sorted(self.open)]
 
-    def _member(self, number: int, group: Group) -> Member:
+    def _member(self, number: int, group: Group) -> GroupState:
         leader, term = self.believed.get(number, (0, 0))
         leads = leader == self.id
         old = group.voters if group.wanted else set()
@@ -142,7 +142,7 @@ class Host:
             "changing": group.wanted is not None,
             "up": up if leads else [],
             "ready": ready if leads else [],
-            "decided": group.has[self.id],
+            "commit_index": group.has[self.id],
             "keys": 0,
             "bytes": 0,
             "checksum_index": 0,
@@ -155,19 +155,19 @@ class Host:
             raise BlockingIOError
         return group
 
-    def change(self, number: int, voters: Collection[int], learners: Collection[int]) -> None:
+    def change_members(self, number: int, voters: Collection[int], learners: Collection[int]) -> None:
         group = self._led(number)
         assert set(voters) <= group.voters | group.learners, "who votes has learnt"
         group.wanted = set(voters), set(learners)
 
-    def transfer(self, number: int, to: int) -> None:
+    def transfer_leadership(self, number: int, to: int) -> None:
         group = self._led(number)
         if to not in group.voters:
             raise ValueError("no voter")
         if self.world.reaches(self.id, to) and group.has.get(to) == group.has[self.id]:
             self.world.elect(group, to)
 
-    def call(self, number: int, args: Sequence[bytes], answered: Callable[[bytes], object]) -> None:
+    def call(self, number: int, args: Sequence[bytes], callback: Callable[[bytes], object]) -> None:
         """Happens a little later; sometimes nobody knows whether it has."""
         group, chance = self.world.groups[number], self.world.random
 
@@ -177,10 +177,10 @@ class Host:
                 reply = self._run(group, args)
                 if chance.random() < 0.1:
                     reply = b"-UNKNOWN it may have happened\r\n"
-            self.world.at(chance.uniform(0, 0.05), lambda: self.world.running.get(self.id) and answered(reply))
+            self.world.at(chance.uniform(0, 0.05), lambda: self.world.running.get(self.id) and callback(reply))
 
         if chance.random() < 0.05:
-            answered(b"-TRYAGAIN\r\n")
+            callback(b"-TRYAGAIN\r\n")
         else:
             self.world.at(chance.uniform(0, 0.05), happen)
 
@@ -198,7 +198,7 @@ class Host:
         return b"$-1\r\n"
 
     @property
-    def document(self) -> bytes | None:
+    def metadata(self) -> bytes | None:
         group = self.world.groups.get(META)
         has = group.has.get(self.id, 0) if group and META in self.open else 0
         return group.log[has - 2] if group and has > 1 else None
@@ -212,14 +212,14 @@ class Process:
         self.agent = Agent(self.host, world.says[record.node], record, plan, PACE)
         self.plan = plan
 
-    def told(self, sender: int, text: bytes) -> None:
-        if self.agent.told(sender, text):
+    def receive(self, sender: int, text: bytes) -> None:
+        if self.agent.receive(sender, text):
             self.host.world.at(0, self._extra)
 
     def _extra(self) -> None:
         """A turn besides those that the agent has wanted."""
         if self.host.world.running.get(self.host.id) is self:
-            self.agent.turn(self.host.world.now)
+            self.agent.tick(self.host.world.now)
 
 
 class World:
@@ -299,7 +299,7 @@ class World:
             return
         if record := agent.unsaved:
             self.records[record.node] = record
-            agent.saved(record)
+            agent.mark_saved(record)
             if record.node != agent.me.id:
                 del self.running[agent.me.id], self.records[agent.me.id]
                 self.start(replace(self.says.pop(agent.me.id), id=record.node), process.plan)
@@ -308,7 +308,7 @@ class World:
             assert epoch >= self.epochs.get(record.node, 0), "documents never go back"
             self.epochs[record.node] = epoch
         self._invite(agent)
-        self.at(agent.turn(self.now), lambda: self._turn(process))
+        self.at(agent.tick(self.now), lambda: self._turn(process))
 
     def _invite(self, agent: Agent) -> None:
         """Do what gossip does for a node that has no cluster."""
@@ -316,7 +316,7 @@ class World:
             member = self.records[node]
             if member.joined and member.cluster and not agent.record.cluster_id and not self._is_cut(node, agent.me.id):
                 known = member.cluster.nodes.get(agent.me.id)
-                agent.accept_invitation(member.cluster_id, known.home if known else "")
+                agent.accept_invitation(member.cluster_id, known.directory_id if known else "")
 
     # --- network -----------------------------------------------------------------------------------------------------
 
@@ -342,7 +342,7 @@ class World:
 
         def arrive() -> None:
             if self.running.get(to) is process and process.agent.record.cluster_id == cluster_id:
-                process.told(sender, text)
+                process.receive(sender, text)
 
         self.at(when - self.now, arrive)
 
@@ -397,7 +397,7 @@ class World:
         if META not in self.groups or not self.groups[META].log or len(self.groups) < len(self.latest().groups):
             return False
         cluster = self.latest()
-        if goals(cluster) != {number: group.goal for number, group in cluster.groups.items()}:
+        if compute_goals(cluster) != {number: group.goal for number, group in cluster.groups.items()}:
             return False
         for number, group in cluster.groups.items():
             real = self.groups[number]
@@ -407,9 +407,9 @@ class World:
                 return False
         return all(
             process.agent.cluster == cluster
-            and not process.agent.trouble()
+            and not process.agent.membership_error()
             and replace(cluster.nodes[node], draining=False) == process.agent.me
             and process.host.open == {i for i, group in cluster.groups.items() if node in group.members}
             for node, process in self.running.items()
-            if not process.agent.is_out
+            if not process.agent.is_removed
         )

@@ -16,26 +16,26 @@ from gevent.socket import wait_read
 from fastcore.reactor import descriptor_share
 
 LOADING = b"-LOADING this node is loading its data; try another node\r\n"
-PATIENCE = 0.5
+GRACE_PERIOD = 0.5
 """Seconds before rejections start, so that clients of a node that loads quickly see no error."""
-FIRST_WORD = 0.1
+REQUEST_TIMEOUT = 0.1
 """Seconds to wait for a client's request. Closing earlier would send it a TCP reset instead of the error."""
 
 
-def send_clients_away(listeners: Sequence[socket], tls: bool) -> None:
+def reject_clients(listeners: Sequence[socket], tls: bool) -> None:
     """Reject new clients until the greenlet is killed. With `tls`, close connections without a reply."""
-    gevent.sleep(PATIENCE)
+    gevent.sleep(GRACE_PERIOD)
     rejecting = Pool(descriptor_share())  # Loading the keys needs file descriptors too.
     while True:
         for listener in select.select(listeners, [], [])[0]:
             try:
                 rejecting.spawn(_reject, listener.accept()[0], b"" if tls else LOADING)
             except OSError:  # File descriptors are exhausted until some rejected clients have been closed.
-                gevent.sleep(FIRST_WORD)
+                gevent.sleep(REQUEST_TIMEOUT)
 
 
 def _reject(client: socket, reply: bytes) -> None:
     with client, contextlib.suppress(OSError):
-        wait_read(client.fileno(), FIRST_WORD)  # select() cannot wait for a descriptor above 1023.
+        wait_read(client.fileno(), REQUEST_TIMEOUT)  # select() cannot wait for a descriptor above 1023.
         client.recv(1 << 16, MSG_DONTWAIT)
         client.send(reply, MSG_DONTWAIT)

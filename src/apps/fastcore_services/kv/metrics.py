@@ -7,10 +7,10 @@ from collections import Counter
 from fastcore._internal.kvserver import Node
 from fastcore.metrics import Metrics
 from fastcore_services.common.control.history import Columns
-from fastcore_services.kv.cluster.runtime import Running
-from fastcore_services.kv.cluster.view import find_degraded_groups, view
+from fastcore_services.kv.cluster.runtime import ClusterRuntime
+from fastcore_services.kv.cluster.view import build_view, find_degraded_groups
 from fastcore_services.kv.config import Limits
-from fastcore_services.kv.control.diagnostics import has_failed
+from fastcore_services.kv.storage_errors import has_failed
 
 log = logging.getLogger("fastcore.kv")
 
@@ -37,33 +37,33 @@ COUNTERS = {
     "bytes_out": ("sent_bytes", "Bytes of replies"),
     "entries": ("log_entries", "Log entries written; each batches the writes of one event loop iteration"),
     "published": ("published_messages", "Messages published to channels"),
-    "copies": ("copies", "Snapshots written by this node"),
-    "copies_taken": ("copies_taken", "Snapshots received from a leader because this node lagged too far"),
+    "snapshots_created": ("snapshots_created", "Snapshots written by this node"),
+    "snapshots_received": ("snapshots_received", "Snapshots received from a leader because this node lagged too far"),
     "hits": ("key_hits", "Reads that found their key"),
     "misses": ("key_misses", "Reads of keys that did not exist"),
     "expired": ("expired_keys", "Keys deleted because their TTL expired"),
-    "available_commands": ("available_commands", "Commands on leaderless keys from this node's clients"),
-    "available_forwarded": (
-        "available_forwarded_commands",
+    "leaderless_commands": ("leaderless_commands", "Commands on leaderless keys from this node's clients"),
+    "leaderless_forwarded": (
+        "leaderless_forwarded_commands",
         "Commands on leaderless keys that were forwarded to a replica",
     ),
-    "available_unknown": (
-        "available_unknown_writes",
+    "leaderless_write_timeouts": (
+        "leaderless_write_timeouts",
         "Leaderless writes with an unknown outcome because the write quorum timed out",
     ),
-    "available_repairs": ("available_repairs", "Stale replicas of leaderless keys updated by read repair"),
-    "available_exchanged": (
-        "available_exchanged_keys",
+    "leaderless_repairs": ("leaderless_read_repairs", "Stale replicas of leaderless keys updated by read repair"),
+    "leaderless_exchanged": (
+        "leaderless_anti_entropy_keys",
         "Leaderless keys updated by anti-entropy",
     ),
-    "available_hints_delivered": ("available_delivered_hints", "Hinted handoff writes delivered to recovered nodes"),
-    "available_hints_missed": (
-        "available_missed_hints",
+    "leaderless_hints_delivered": ("leaderless_delivered_hints", "Hinted handoff writes delivered to recovered nodes"),
+    "leaderless_hints_dropped": (
+        "leaderless_dropped_hints",
         "Hinted handoff writes dropped because too many were pending",
     ),
-    "available_misunderstood": (
-        "available_misunderstood_messages",
-        "Rejected messages about leaderless keys, usually because the `available` settings of the nodes differ",
+    "leaderless_rejected_messages": (
+        "leaderless_rejected_messages",
+        "Rejected messages about leaderless keys, usually because the `leaderless` settings of the nodes differ",
     ),
 }
 GAUGES = {
@@ -74,34 +74,34 @@ GAUGES = {
     "expires": ("expiring_keys", "Keys with a TTL"),
     "bytes": ("key_bytes", "Memory used by keys and values"),
     "log_bytes": ("log_bytes", "Size of the log since the last snapshot, which is replayed on startup"),
-    "copy_bytes": ("copy_bytes", "Size of the last snapshot"),
-    "waiting": ("log_waiting_bytes", "Bytes of requests waiting to be written to the log"),
+    "snapshot_bytes": ("snapshot_bytes", "Size of the last snapshot"),
+    "log_pending_bytes": ("log_pending_bytes", "Bytes of requests waiting to be written to the log"),
     "full": ("disk_full", "1 if the disk has no space for the log; writes other than deletions will be rejected"),
     "groups": ("groups", "Data groups of which this node has a replica"),
-    "leads": ("led_groups", "Data groups that this node leads"),
-    "leaderless": (
-        "leaderless_groups",
+    "led_groups": ("led_groups", "Data groups that this node leads"),
+    "groups_without_leader": (
+        "groups_without_leader",
         "Groups without a known leader, whose keys are unavailable",
     ),
     "connected": ("connected_peers", "Other nodes with a connection to this one"),
-    "peers_waiting": ("peer_waiting_bytes", "Bytes for other nodes that have not been sent yet"),
-    "available_keys": ("available_keys", "Leaderless keys on this node, including tombstones"),
-    "available_hints": ("available_hints", "Hinted handoff writes waiting for unreachable nodes"),
-    "available_joining": (
-        "available_joining_parts",
+    "peer_pending_bytes": ("peer_pending_bytes", "Bytes for other nodes that have not been sent yet"),
+    "leaderless_keys": ("leaderless_keys", "Leaderless keys on this node, including tombstones"),
+    "leaderless_hints": ("leaderless_hints", "Hinted handoff writes waiting for unreachable nodes"),
+    "leaderless_joining": (
+        "leaderless_joining_partitions",
         "Partitions of leaderless keys that this node must synchronize before serving them",
     ),
-    "available_leaving": (
-        "available_leaving_parts",
+    "leaderless_leaving": (
+        "leaderless_leaving_partitions",
         "Partitions of leaderless keys that this node must still transfer to other nodes",
     ),
 }
 
 
-class Figures:
+class NodeMetrics:
     """Publishes a node's statistics as metrics. `cluster` is None for a standalone node."""
 
-    def __init__(self, node: Node, cluster: Running | None, limits: Limits, metrics: Metrics):
+    def __init__(self, node: Node, cluster: ClusterRuntime | None, limits: Limits, metrics: Metrics):
         self._node = node
         self._published = dict.fromkeys(COUNTERS, 0)
         self._counters = {key: metrics.counter(f"{PREFIX}_{name}", text) for key, (name, text) in COUNTERS.items()}
@@ -110,7 +110,7 @@ class Figures:
             f"{PREFIX}_read_only", "1 if the log has failed and the node rejects all writes"
         )
         self._snapshot_failed = metrics.gauge(
-            f"{PREFIX}_copy_failed", "1 if the last snapshot failed, so the log cannot be truncated"
+            f"{PREFIX}_snapshot_failed", "1 if the last snapshot failed, so the log cannot be truncated"
         )
         self._clock_error = metrics.gauge(
             f"{PREFIX}_clock_error_seconds", "How far the system clock is ahead of the cluster's time; 0 within 5 s"
@@ -122,11 +122,11 @@ class Figures:
 
     def publish(self) -> None:
         """Update the node's metrics and the cluster's metrics."""
-        self.count()
+        self.publish_local()
         if self._cluster:
             self._cluster.publish()
 
-    def count(self) -> None:
+    def publish_local(self) -> None:
         """Update only the node's own metrics, which is cheap."""
         stats = self._node.stats()
         if (closed := stats["http_requests"] - self._published["http_requests"]) > 0:
@@ -143,7 +143,7 @@ class Figures:
         for key, gauge in self._gauges.items():
             gauge.set(stats[key])
         self._read_only.set(int(has_failed(stats)))
-        self._snapshot_failed.set(int(stats["copy_error"] != 0))
+        self._snapshot_failed.set(int(stats["snapshot_error"] != 0))
         self._clock_error.set(stats["clock_error_ms"] // 1000)
         syncs = self._node.sync_times()
         for seconds, count in syncs.items():
@@ -156,14 +156,14 @@ class ClusterMetrics:
     them.
     """
 
-    def __init__(self, cluster: Running, metrics: Metrics):
+    def __init__(self, cluster: ClusterRuntime, metrics: Metrics):
         self._cluster = cluster
         text = "Cluster nodes by state: up, down, failed, draining or drained"
         self._nodes = {
             state: metrics.gauge(f"{PREFIX}_nodes", text, state=state)
-            for state in ("up", "silent", "failed", "draining", "drained")
+            for state in ("up", "down", "failed", "draining", "drained")
         }
-        self._moves = metrics.gauge(f"{PREFIX}_moves", "Replicas that still have to move to another node")
+        self._moves = metrics.gauge(f"{PREFIX}_pending_moves", "Replicas that still have to move to another node")
         self._degraded = metrics.gauge(
             f"{PREFIX}_degraded_groups", "Groups with a replica that is down, lagging or missing"
         )
@@ -179,11 +179,11 @@ class ClusterMetrics:
         self._joined = metrics.gauge(f"{PREFIX}_cluster_joined", "1 while this node is a working cluster member")
 
     def publish(self) -> None:
-        cluster = view(self._cluster.agent, self._cluster.members, time.monotonic())
+        cluster = build_view(self._cluster.agent, self._cluster.members, time.monotonic())
         states = Counter(node.state for node in cluster.nodes)
         for state, gauge in self._nodes.items():
             gauge.set(states[state])
-        self._moves.set(cluster.moves)
+        self._moves.set(cluster.pending_moves)
         self._degraded.set(len(find_degraded_groups(cluster)))
         self._diverged.set(sum(group.mismatch is not None for group in cluster.groups))
         me = next((node for node in cluster.nodes if node.id == cluster.node), None)
@@ -191,4 +191,4 @@ class ClusterMetrics:
         self._stalled.set(int(me.stalled) if me else 0)
         self._clock_skew.set(round(abs(me.clock_offset)) if me else 0)
         self._foreign.set(len(cluster.foreign))
-        self._joined.set(int(not cluster.trouble))
+        self._joined.set(int(not cluster.membership_error))

@@ -26,14 +26,14 @@ from fastcore_services.common.runtime.service_app import DIRECTORY_IN_USE, Servi
 from fastcore_services.common.runtime.threads import in_thread
 from fastcore_services.common.runtime.tls import control_context, watched_context
 from fastcore_services.kv.apply_monitor import ApplyMonitor
-from fastcore_services.kv.cluster.runtime import Running
-from fastcore_services.kv.cluster.startup import client_address, identity, part
+from fastcore_services.kv.cluster.runtime import ClusterRuntime
+from fastcore_services.kv.cluster.startup import client_address, create_runtime, load_identity
 from fastcore_services.kv.config import Flags, Kv
 from fastcore_services.kv.config.peer_tls import PeerTlsWatcher
 from fastcore_services.kv.control.app import create_app
 from fastcore_services.kv.events import flush_events, forward_events
-from fastcore_services.kv.loading import send_clients_away
-from fastcore_services.kv.metrics import CHARTED, Figures
+from fastcore_services.kv.loading import reject_clients
+from fastcore_services.kv.metrics import CHARTED, NodeMetrics
 from fastcore_services.kv.repair.directory import check_no_pending_repair, repair_command
 from fastcore_services.kv.storage_errors import log_storage_errors
 
@@ -53,7 +53,7 @@ class KvService:
         self.settings, self.file, self.flags = settings, file, flags
         self.started = time.time()
         self.node: Node | None = None
-        self.cluster: Running | None = None
+        self.cluster: ClusterRuntime | None = None
         self.history: History | None = None
         self.draining = False
         self._peer_tls: PeerTlsWatcher | None = None
@@ -79,7 +79,7 @@ class KvService:
         startup_tasks = [background.spawn(_send_heartbeats, worker), background.spawn(forward_events)]
         startup_tasks.append(background.spawn(self._monitor.watch_startup))
         if clustered:
-            startup_tasks.append(background.spawn(send_clients_away, clients, tls is not None))
+            startup_tasks.append(background.spawn(reject_clients, clients, tls is not None))
         try:
             in_thread(durable.make_directory, self.settings.data)
             check_no_pending_repair(Path(self.settings.data))
@@ -87,7 +87,7 @@ class KvService:
             lock_timeout = 0.0 if worker.age == 1 else self.settings.timeouts.drain / 1000 + WORKER_EXIT_SECONDS
             with worker.interruptible(before_exit=self._monitor.record_interruption):
                 self.node = self._open(lock_timeout)
-            self.cluster = part(self.settings, self.node) if clustered else None
+            self.cluster = create_runtime(self.settings, self.node) if clustered else None
         except BlockingIOError:
             log.critical(DIRECTORY_IN_USE, self.settings.data)
             sys.exit(Arbiter.WORKER_BOOT_ERROR)
@@ -98,8 +98,8 @@ class KvService:
         finally:
             gevent.killall(startup_tasks)
             flush_events()
-        self.figures = Figures(self.node, self.cluster, self.settings.limits, worker.metrics)
-        self.history = History(worker.metrics, CHARTED, self.figures.count)
+        self.node_metrics = NodeMetrics(self.node, self.cluster, self.settings.limits, worker.metrics)
+        self.history = History(worker.metrics, CHARTED, self.node_metrics.publish_local)
         self.node.start(reactor)
         for sock in peers:
             self.node.listen_peers(sock)
@@ -120,7 +120,7 @@ class KvService:
 
     def _on_message(self, sender: int, payload: bytes) -> None:
         if self.cluster is not None:
-            self.cluster.told(sender, payload)
+            self.cluster.receive(sender, payload)
 
     def _open(self, lock_timeout: float) -> Node:
         """Open the node. After a reload, wait up to `lock_timeout` seconds for the old worker to release the
@@ -139,13 +139,13 @@ class KvService:
         """Stop accepting clients and transfer this node's leaderships."""
         self.draining = True
         if self.cluster is not None:
-            self.cluster.retire()
+            self.cluster.announce_leave()
         if self.node is not None:
             self.node.drain()
 
     def drained(self) -> bool:
         """Return whether pending writes and leadership transfers have finished. Idle connections are not waited for."""
-        return self.node is None or self.node.quiet
+        return self.node is None or self.node.drained
 
     def stop(self) -> None:
         """Stop the background work and close the node."""
@@ -173,7 +173,7 @@ def _send_heartbeats(worker: FastcoreWorker) -> None:
 
 def open_node(
     settings: Kv,
-    told: Callable[[int, bytes], None],
+    on_message: Callable[[int, bytes], None],
     tls: PeerTlsWatcher | None = None,
     progress: memoryview | None = None,
 ) -> Node:
@@ -196,18 +196,18 @@ def open_node(
         idle=settings.timeouts.idle / 1000,
         auth_timeout=settings.timeouts.auth / 1000,
         segment_bytes=limits.segment,
-        copy_log_bytes=settings.copies.log,
-        copy_every=settings.copies.every / 1000,
-        slow=settings.slow.over / 1000,
-        slow_kept=settings.slow.kept,
+        snapshot_log_bytes=settings.snapshot.log_size,
+        snapshot_interval=settings.snapshot.interval / 1000,
+        slowlog_threshold=settings.slowlog.threshold / 1000,
+        slowlog_max_len=settings.slowlog.max_len,
         scripting=settings.scripting.enabled,
         script_busy=settings.scripting.busy_threshold / 1000,
         script_memory_bytes=settings.scripting.memory,
         host=announced.host,
         port=announced.port,
         password=settings.password.get_secret_value() if settings.password else None,
-        id=identity(settings).node if settings.is_clustered else 0,
-        told=told,
+        id=load_identity(settings).node if settings.is_clustered else 0,
+        on_message=on_message,
         progress=progress,
         outgoing=tls.outgoing if tls else None,
         incoming=tls.context if tls else None,
@@ -218,8 +218,8 @@ def open_node(
         election=settings.timeouts.election / 1000,
         read=settings.read,
         rules=[(rule.prefix, rule.read, rule.write) for rule in settings.rules],
-        available=[
-            (entry.prefix, entry.kind, entry.n, entry.r, entry.w, entry.siblings) for entry in settings.available
+        leaderless=[
+            (entry.prefix, entry.kind, entry.n, entry.r, entry.w, entry.siblings) for entry in settings.leaderless
         ],
     )
 

@@ -3,6 +3,7 @@
 import errno
 import logging
 import os
+from collections.abc import Mapping
 
 import gevent
 
@@ -13,10 +14,15 @@ log = logging.getLogger("fastcore.kv")
 POLL_SECONDS = 0.5
 MESSAGES = {
     "error": (logging.CRITICAL, "the store is read-only until the node is restarted"),
-    "available_error": (logging.CRITICAL, "the leaderless keys are read-only until the node is restarted"),
-    "copy_error": (logging.ERROR, "the last snapshot failed, so the write-ahead log cannot be truncated"),
+    "leaderless_error": (logging.CRITICAL, "the leaderless keys are read-only until the node is restarted"),
+    "snapshot_error": (logging.ERROR, "the last snapshot failed, so the write-ahead log cannot be truncated"),
 }
 """The log level and message for each error key of `Node.stats`."""
+
+
+def has_failed(stats: Mapping[str, int]) -> bool:
+    """Return whether the main write-ahead log or the store of leaderless keys has failed and rejects writes."""
+    return bool(stats["error"] or stats["leaderless_error"])
 
 
 def log_storage_errors(node: Node, directory: str) -> None:

@@ -33,6 +33,7 @@ EXAMPLES = """\
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `kv` subcommand."""
     parser = command(subparsers, "kv", "Run the Redis-compatible key-value store.", EXAMPLES)
     parser.add_argument("-c", "--config", metavar="FILE", help=f"YAML config file (${CONFIG_VARIABLE})")
     parser.add_argument("--data", metavar="DIR", help="data directory (var/kv)")
@@ -64,6 +65,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
+    """Run `fastcore kv` and return its exit status."""
     given = dict(flags(arguments))
     for name in ("data", "write", "read"):
         if (value := getattr(arguments, name)) is not None:

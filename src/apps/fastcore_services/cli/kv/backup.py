@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.bench import PASSWORD_VARIABLE, password
+from fastcore_services.cli.kv.bench import PASSWORD_VARIABLE, read_password
 from fastcore_services.cli.progress import Progress, readable_bytes
 from fastcore_services.common.runtime.exits import FAILED, NO_INPUT, OK, UNAVAILABLE, CommandError
 
 if TYPE_CHECKING:
-    from fastcore_services.kv.backup.client import Store
+    from fastcore_services.kv.backup.client import StoreClient
 
 BACKUP = """\
   fastcore kv backup /mnt/backups/monday                       back up the local node, or its whole cluster
@@ -32,6 +32,7 @@ were already restored, start again with new data directories."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `backup` and `restore` subcommands."""
     parser = command(subparsers, "backup", "Back up all keys of a running store to a directory.", BACKUP)
     parser.add_argument("--verify", action="store_true", help="verify an existing backup instead of creating one")
     _add_common(parser, "backup directory; must be new or empty")
@@ -52,7 +53,8 @@ def _add_common(parser: argparse.ArgumentParser, directory_help: str) -> None:
 
 
 def backup(arguments: argparse.Namespace) -> int:
-    from fastcore_services.kv.backup.create import make
+    """Run `fastcore kv backup` and return its exit status."""
+    from fastcore_services.kv.backup.create import create_backup
     from fastcore_services.kv.backup.manifest import verify
 
     with _translate_errors(), Progress("verify" if arguments.verify else "backup") as progress:
@@ -60,14 +62,14 @@ def backup(arguments: argparse.Namespace) -> int:
             manifest = verify(Path(arguments.dir), progress)
         else:
             with _connect(arguments) as store:
-                manifest = make(store, Path(arguments.dir), progress)
-    print(
-        f"{arguments.dir}: {'verified, ' if arguments.verify else ''}{manifest.keys:,} keys, {readable_bytes(manifest.bytes)}"
-    )
+                manifest = create_backup(store, Path(arguments.dir), progress)
+    verified = "verified, " if arguments.verify else ""
+    print(f"{arguments.dir}: {verified}{manifest.keys:,} keys, {readable_bytes(manifest.bytes)}")
     return OK
 
 
 def restore(arguments: argparse.Namespace) -> int:
+    """Run `fastcore kv restore` and return its exit status."""
     from fastcore_services.kv.backup.restore import restore as restore_backup
 
     with _translate_errors(), Progress("restore") as progress, _connect(arguments) as store:
@@ -77,15 +79,15 @@ def restore(arguments: argparse.Namespace) -> int:
 
 
 @contextmanager
-def _connect(arguments: argparse.Namespace) -> "Iterator[Store]":
-    from fastcore_services.kv.backup.client import Store
+def _connect(arguments: argparse.Namespace) -> "Iterator[StoreClient]":
+    from fastcore_services.kv.backup.client import StoreClient
 
-    place = (arguments.host, arguments.port)
-    secret, tls = password(arguments.password_file), _tls(arguments)
+    address = (arguments.host, arguments.port)
+    secret, tls = read_password(arguments.password_file), _tls(arguments)
     try:
-        store = Store(place, secret, tls)
+        store = StoreClient(address, secret, tls)
     except OSError as error:
-        raise CommandError(f"{place[0]}:{place[1]}: {error.strerror or error}", UNAVAILABLE) from None
+        raise CommandError(f"{address[0]}:{address[1]}: {error.strerror or error}", UNAVAILABLE) from None
     try:
         yield store
     finally:

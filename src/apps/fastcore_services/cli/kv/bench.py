@@ -32,13 +32,16 @@ retried. The exit status is 1 if any request failed."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `bench` subcommand."""
     parser = command(subparsers, "bench", "Benchmark a key-value store and print its throughput and latency.", EXAMPLES)
     parser.add_argument("--host", default="127.0.0.1", help="server address (127.0.0.1)")
     parser.add_argument("--port", type=int, default=6380, help="server port (6380)")
     parser.add_argument("--cluster", action="store_true", help="send each key to the node that has it")
     parser.add_argument("--clients", type=int, default=64, metavar="N", help="concurrent clients (64)")
     parser.add_argument("--pipeline", type=int, default=1, metavar="N", help="requests in flight per client (1)")
-    parser.add_argument("--ratio", type=share, default=0.9, metavar="READS:WRITES", help="ratio of GET to SET (9:1)")
+    parser.add_argument(
+        "--ratio", type=parse_ratio, default=0.9, metavar="READS:WRITES", help="ratio of GET to SET (9:1)"
+    )
     parser.add_argument("--value", type=int, default=100, metavar="BYTES", help="value size (100)")
     parser.add_argument(
         "--keys", type=int, default=100_000, metavar="N", help="number of keys, chosen uniformly (100000)"
@@ -52,7 +55,7 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
     parser.set_defaults(run=run)
 
 
-def share(text: str) -> float:
+def parse_ratio(text: str) -> float:
     """Parse a ratio such as `9:1`, and return the fraction of reads."""
     reads, colon, writes = text.partition(":")
     if not colon or not reads.isdigit() or not writes.isdigit() or int(reads) + int(writes) == 0:
@@ -61,6 +64,7 @@ def share(text: str) -> float:
 
 
 def run(arguments: argparse.Namespace) -> int:
+    """Run `fastcore kv bench` and return its exit status."""
     from fastcore._internal import respload  # Only this command needs the compiled module.
 
     on_terminal = sys.stderr.isatty()
@@ -78,7 +82,7 @@ def run(arguments: argparse.Namespace) -> int:
             duration=arguments.seconds,
             warmup=arguments.warmup,
             user=arguments.user,
-            password=password(arguments.password_file),
+            password=read_password(arguments.password_file),
             progress=show_progress if on_terminal else None,
         )
     except (ValueError, OverflowError) as error:
@@ -89,11 +93,11 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(str(error)) from None
     if on_terminal:
         print("\r\033[K", end="", file=sys.stderr)
-    print(json.dumps(report, indent=2) if arguments.json else text_of(report, arguments.cluster))
+    print(json.dumps(report, indent=2) if arguments.json else format_report(report, arguments.cluster))
     return FAILED if report["failed"] or not report["rate"] else OK
 
 
-def password(file: str | None) -> str:
+def read_password(file: str | None) -> str:
     """Return the password from `file`, or from the environment if `file` is None."""
     if file is None:
         return os.environ.get(PASSWORD_VARIABLE, "")
@@ -105,7 +109,7 @@ def show_progress(phase: str, seconds: float, completed: int, failed: int) -> No
     print(f"\r\033[K{line}  {failed} failed", end="", file=sys.stderr, flush=True)
 
 
-def text_of(report: "Report", cluster: bool) -> str:
+def format_report(report: "Report", cluster: bool) -> str:
     """Format the report as text, omitting lines that do not apply."""
     lines = [f"{report['rate']:.0f} requests/s in {report['seconds']:.2f} s"]
     for name, part in (("reads", report["reads"]), ("writes", report["writes"])):

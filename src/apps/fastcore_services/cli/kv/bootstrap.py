@@ -4,7 +4,7 @@ import argparse
 import time
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.control_client import Control, add_node_flags
+from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
 from fastcore_services.common.runtime.exits import OK, UNAVAILABLE, CommandError
 
 RETRY_SECONDS = 0.25
@@ -18,6 +18,7 @@ and `fastcore kv cluster` are already bootstrapped, and a standalone node needs 
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `bootstrap` subcommand."""
     parser = command(subparsers, "bootstrap", "Create a new cluster from the nodes in `peers`.", EXAMPLES)
     add_node_flags(parser)
     parser.add_argument("--wait", type=int, default=30, metavar="SECONDS", help="how long to wait for the nodes (30)")
@@ -25,10 +26,11 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    control, deadline = Control(arguments), time.monotonic() + arguments.wait
+    """Run `fastcore kv bootstrap` and return its exit status."""
+    control, deadline = ControlClient(arguments), time.monotonic() + arguments.wait
     while True:
         try:
-            cluster_id = control.ask("POST", "/cluster/bootstrap")["cluster_id"]
+            cluster_id = control.request("POST", "/cluster/bootstrap")["cluster_id"]
         except CommandError as error:
             if error.status != UNAVAILABLE or time.monotonic() >= deadline:
                 raise

@@ -28,6 +28,7 @@ EXAMPLES = """\
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `cluster` subcommand."""
     parser = command(subparsers, "cluster", "Run a cluster of several nodes on this machine.", EXAMPLES)
     parser.add_argument("--nodes", type=int, metavar="N", help="number of nodes in a new cluster (3)")
     parser.add_argument(
@@ -37,12 +38,13 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    folder = Path(arguments.data)
+    """Run `fastcore kv cluster` and return its exit status."""
+    directory = Path(arguments.data)
     if arguments.nodes is not None and not 1 <= arguments.nodes <= NODES_MAX:
         raise CommandError(f"--nodes must be between 1 and {NODES_MAX}, not {arguments.nodes}", CONFIG)
-    files = write_settings(folder, arguments.nodes or 3)
+    files = write_settings(directory, arguments.nodes or 3)
     if arguments.nodes not in (None, len(files)):
-        raise CommandError(f"{folder} has {len(files)} nodes, not {arguments.nodes}", CONFIG)
+        raise CommandError(f"{directory} has {len(files)} nodes, not {arguments.nodes}", CONFIG)
     try:
         nodes = [settings for file in files if (settings := checked(str(file)).settings)]
     except InvalidSettingsError as error:
@@ -67,29 +69,29 @@ def run(arguments: argparse.Namespace) -> int:
     )
 
 
-def write_settings(folder: Path, count: int) -> list[Path]:
-    """Return the config files of the cluster in `folder`. If there is none, bootstrap one with `count` nodes."""
-    with preparing(folder, CONFIG_FILES, "node-*"):
-        if not any(folder.glob(CONFIG_FILES)):
-            create_cluster(_make_settings(folder, count))
-        return sorted(folder.glob(CONFIG_FILES))
+def write_settings(directory: Path, count: int) -> list[Path]:
+    """Return the config files of the cluster in `directory`. If there is none, bootstrap one with `count` nodes."""
+    with preparing(directory, CONFIG_FILES, "node-*"):
+        if not any(directory.glob(CONFIG_FILES)):
+            create_cluster(_make_settings(directory, count))
+        return sorted(directory.glob(CONFIG_FILES))
 
 
-def _make_settings(folder: Path, count: int) -> dict[Path, dict[str, Any]]:
-    secret = write_secret(folder / PEERS_SECRET)
+def _make_settings(directory: Path, count: int) -> dict[Path, dict[str, Any]]:
+    secret = write_secret(directory / PEERS_SECRET)
     ports = free_ports("127.0.0.1", 3 * count)
     peers = [f"{i + 1}=127.0.0.1:{ports[3 * i + 2]}" for i in range(count)]
     nodes = {}
     for i in range(count):
         client, control, peer = (f"127.0.0.1:{port}" for port in ports[3 * i : 3 * i + 3])
-        nodes[folder / f"node-{i + 1:02}.yaml"] = {
+        nodes[directory / f"node-{i + 1:02}.yaml"] = {
             "node": i + 1,
             "peers": peers,
             "peer_listen": peer,
             "peer_secret_file": str(secret),
             "listen": [client],
             "control": control,
-            "data": str((folder / f"node-{i + 1:02}").resolve()),
+            "data": str((directory / f"node-{i + 1:02}").resolve()),
             "limits": SMALL_LIMITS,
         }
     return nodes

@@ -43,7 +43,7 @@ def add_node_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--cert", metavar="FILE", help="PEM file with a client certificate and its key")
 
 
-class Control:
+class ControlClient:
     """A client of the control plane that the command-line flags or the config file select."""
 
     def __init__(self, arguments: argparse.Namespace):
@@ -63,9 +63,9 @@ class Control:
 
     def cluster(self) -> ClusterView:
         """Fetch the node's view of the cluster."""
-        return msgspec.convert(self.ask("GET", "/cluster"), ClusterView, str_keys=True)
+        return msgspec.convert(self.request("GET", "/cluster"), ClusterView, str_keys=True)
 
-    def ask(self, method: str, path: str, payload: Any = None) -> Any:
+    def request(self, method: str, path: str, payload: Any = None) -> Any:
         """Send a request and return the decoded JSON response. Raises CommandError with the node's error message."""
         headers = {"Content-Type": "application/json", "Host": "localhost"}
         if self._token:

@@ -5,12 +5,12 @@ import sys
 import time
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.control_client import Control, add_node_flags
-from fastcore_services.cli.kv.status import find
+from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
+from fastcore_services.cli.kv.status import find_node
 from fastcore_services.common.runtime.exits import FAILED, OK, CommandError
 from fastcore_services.kv.cluster.view import NodeView
 
-LOOK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 STUCK_SECONDS = 10.0
 """If no move is planned for this long, check whether any node can take over the data."""
 EXAMPLES = """\
@@ -23,6 +23,7 @@ node continues draining; run the command again to finish the removal."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `remove` subcommand."""
     parser = command(
         subparsers, "remove", "Move a node's data to other nodes and remove it from the cluster.", EXAMPLES
     )
@@ -32,47 +33,54 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    control = Control(arguments)
+    """Run `fastcore kv remove` and return its exit status."""
+    control = ControlClient(arguments)
     node = _fetch_node(control, arguments.node)
-    if node.state in ("up", "silent"):
-        control.ask("POST", f"/cluster/nodes/{node.id}/{'drain' if node.state == 'up' else 'fail'}")
+    if node.state in ("up", "down"):
+        control.request("POST", f"/cluster/nodes/{node.id}/{'drain' if node.state == 'up' else 'fail'}")
     try:
         _wait_until_empty(control, str(node.id))
     except KeyboardInterrupt:
         print(f"\ninterrupted; node {node.id} continues draining", file=sys.stderr)
         return FAILED
-    control.ask("POST", f"/cluster/nodes/{node.id}/remove")
+    control.request("POST", f"/cluster/nodes/{node.id}/remove")
     print(f"Node {node.id} has been removed from the cluster. Stop it and delete its directory.")
     return OK
 
 
-def _fetch_node(control: Control, name: str) -> NodeView:
-    node = find(control.cluster(), name)
+def _fetch_node(control: ControlClient, name: str) -> NodeView:
+    node = find_node(control.cluster(), name)
     if node is None:
         raise CommandError(f"there is no node {name}; `fastcore kv status` lists the nodes", FAILED)
     return node
 
 
-def _wait_until_empty(control: Control, name: str) -> None:
+def _wait_until_empty(control: ControlClient, name: str) -> None:
     """Wait until the node has no data left, and print the progress."""
     shown, moved = "", time.monotonic()
-    while (node := _fetch_node(control, name)).copies or node.to_come or node.state not in ("drained", "failed"):
-        left = f"{node.copies} groups" + (f" and {node.available:,} leaderless keys" if node.available else "")
+    while (
+        (node := _fetch_node(control, name)).replicas
+        or node.incoming_replicas
+        or node.state not in ("drained", "failed")
+    ):
+        left = f"{node.replicas} groups" + (
+            f" and {node.leaderless_keys:,} leaderless keys" if node.leaderless_keys else ""
+        )
         if left != shown:
             shown, moved = left, time.monotonic()
             print(f"node {name}: {left} left", end="\033[K\r" if sys.stderr.isatty() else "\n", file=sys.stderr)
-        if not node.to_go and time.monotonic() > moved + STUCK_SECONDS:
+        if not node.outgoing_replicas and time.monotonic() > moved + STUCK_SECONDS:
             _check_can_drain(control, node)
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_SECONDS)
 
 
-def _check_can_drain(control: Control, node: NodeView) -> None:
-    if node.copies or node.state == "up":
+def _check_can_drain(control: ControlClient, node: NodeView) -> None:
+    if node.replicas or node.state == "up":
         raise CommandError(
             "no other node can take over the replicas: add a node or lower the number of replicas", FAILED
         )
     for other in control.cluster().nodes:
-        if other.state in ("silent", "failed"):
+        if other.state in ("down", "failed"):
             raise CommandError(
                 f"leaderless keys cannot move while node {other.id} is down: start or remove that node", FAILED
             )

@@ -26,6 +26,7 @@ run it again. See docs/kv/repair.md."""
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `repair` subcommand."""
     parser = command(subparsers, "repair", "Repair the data directory of a stopped node.", EXAMPLES)
     # `fastcore kv` has these two flags as well, and they may be given there.
     parser.add_argument("-c", "--config", metavar="FILE", default=argparse.SUPPRESS, help="the node's settings")
@@ -83,6 +84,7 @@ def _parse_entry(text: str) -> EntryId:
 
 
 def run(arguments: argparse.Namespace) -> int:
+    """Run `fastcore kv repair` and return its exit status."""
     from fastcore_services.kv.repair.directory import RepairError
     from fastcore_services.kv.repair.procedures import Options, repair
 

@@ -24,7 +24,7 @@ from fastcore_services.cli.kv.node_directory import (
 )
 from fastcore_services.common.config.units import Address, parse_address
 from fastcore_services.common.runtime.exits import CONFIG, NO_INPUT, OK, UNAVAILABLE, CommandError
-from fastcore_services.kv.cluster.probe import call
+from fastcore_services.kv.cluster.probe import probe_node
 from fastcore_services.kv.config import SECRET_MIN
 
 DEFAULT_DIR = "var/kv-node"
@@ -45,6 +45,7 @@ Once started, the node receives its share of the keys automatically; see `fastco
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `init` and `join` subcommands."""
     parser = command(subparsers, "init", "Prepare the first node of a cluster that others will join.", INIT)
     parser.add_argument("--host", default="127.0.0.1", help="address for other nodes and clients (127.0.0.1)")
     _add_common(parser)
@@ -63,16 +64,17 @@ def _add_common(parser: argparse.ArgumentParser) -> None:
 
 
 def init(arguments: argparse.Namespace) -> int:
+    """Run `fastcore kv init` and return its exit status."""
     address = Address(arguments.host, 0)
-    with _new_directory(arguments.dir) as folder:
-        secret, file = write_secret(folder / PEERS_SECRET), folder / CONFIG_FILE
+    with _new_directory(arguments.dir) as directory:
+        secret, file = write_secret(directory / PEERS_SECRET), directory / CONFIG_FILE
         if not address.is_loopback:
-            write_secret(folder / CLIENTS_SECRET)
-        peer, settings = _make_settings(folder, arguments, arguments.host, secret, {"node": 1})
+            write_secret(directory / CLIENTS_SECRET)
+        peer, settings = _make_settings(directory, arguments, arguments.host, secret, {"node": 1})
         cluster_id = create_cluster({file: settings})
-    copy_step = [] if address.is_loopback else [f"  scp {shlex.quote(str(folder))}/*.secret MACHINE:DIR/"]
+    copy_step = [] if address.is_loopback else [f"  scp {shlex.quote(str(directory))}/*.secret MACHINE:DIR/"]
     join_flags = (
-        f"--secrets {shlex.quote(str(folder))} --dir {shlex.quote(str(folder))}-2"
+        f"--secrets {shlex.quote(str(directory))} --dir {shlex.quote(str(directory))}-2"
         if address.is_loopback
         else "--dir DIR"
     )
@@ -92,13 +94,14 @@ def init(arguments: argparse.Namespace) -> int:
 
 
 def join(arguments: argparse.Namespace) -> int:
+    """Run `fastcore kv join` and return its exit status."""
     try:
-        places = [parse_address(text) for text in arguments.address]
+        addresses = [parse_address(text) for text in arguments.address]
     except ValueError as error:
         raise CommandError(str(error), CONFIG) from None
     secrets = Path(arguments.secrets or arguments.dir)
     secret = _read_peer_secret(secrets)
-    members_up, local_ip = _probe_seeds(places, secret)
+    members_up, local_ip = _probe_seeds(addresses, secret)
     if not Address(arguments.host or local_ip, 0).is_loopback and not (secrets / CLIENTS_SECRET).is_file():
         raise CommandError(
             f"{secrets / CLIENTS_SECRET} is missing: a node that other machines can reach requires the cluster's "
@@ -106,29 +109,29 @@ def join(arguments: argparse.Namespace) -> int:
             NO_INPUT,
         )
     password = read_secret(secrets / CLIENTS_SECRET) if (secrets / CLIENTS_SECRET).is_file() else None
-    with _new_directory(arguments.dir) as folder:
-        secret_file = write_secret(folder / PEERS_SECRET, secret)
+    with _new_directory(arguments.dir) as directory:
+        secret_file = write_secret(directory / PEERS_SECRET, secret)
         if password is not None:
-            write_secret(folder / CLIENTS_SECRET, password)
-        seeds = {"join": [str(place) for place in places]}
-        _, settings = _make_settings(folder, arguments, arguments.host or local_ip, secret_file, seeds)
-        write_settings(folder / CONFIG_FILE, settings)
+            write_secret(directory / CLIENTS_SECRET, password)
+        seeds = {"join": [str(address) for address in addresses]}
+        _, settings = _make_settings(directory, arguments, arguments.host or local_ip, secret_file, seeds)
+        write_settings(directory / CONFIG_FILE, settings)
     print(f"The cluster is reachable; nodes that are up: {members_up}. Start the new node:")
-    print(f"  fastcore kv -c {shlex.quote(str(folder / CONFIG_FILE))}")
+    print(f"  fastcore kv -c {shlex.quote(str(directory / CONFIG_FILE))}")
     return OK
 
 
 @contextmanager
 def _new_directory(name: str) -> Iterator[Path]:
-    folder = Path(name)
-    with preparing(folder, CONFIG_FILE, "data"):
-        if (folder / CONFIG_FILE).exists() or directories.identify(folder / "data") is not None:
-            raise CommandError(f"{folder} already contains a node; choose another directory with --dir", CONFIG)
-        yield folder
+    directory = Path(name)
+    with preparing(directory, CONFIG_FILE, "data"):
+        if (directory / CONFIG_FILE).exists() or directories.identify(directory / "data") is not None:
+            raise CommandError(f"{directory} already contains a node; choose another directory with --dir", CONFIG)
+        yield directory
 
 
 def _make_settings(
-    folder: Path, arguments: argparse.Namespace, host: str, secret: Path, membership: dict[str, Any]
+    directory: Path, arguments: argparse.Namespace, host: str, secret: Path, membership: dict[str, Any]
 ) -> tuple[Address, dict[str, Any]]:
     """Return a new node's peer address and its settings."""
     try:
@@ -137,7 +140,7 @@ def _make_settings(
         raise CommandError(f"--host must be an address of this machine, not {host}", UNAVAILABLE) from None
     if "node" in membership:
         membership |= {"peers": [f"{membership['node']}={peer}"]}
-    password = folder / CLIENTS_SECRET
+    password = directory / CLIENTS_SECRET
     settings = {
         **membership,
         "peer_listen": str(peer),
@@ -145,14 +148,14 @@ def _make_settings(
         "listen": [str(client)],
         **({"password_file": str(password.resolve())} if password.exists() else {}),
         "control": f"127.0.0.1:{control.port}",
-        "data": str((folder / "data").resolve()),
+        "data": str((directory / "data").resolve()),
         **({"zone": arguments.zone} if arguments.zone else {}),
     }
     return peer, settings
 
 
-def _read_peer_secret(folder: Path) -> str:
-    file = folder / PEERS_SECRET
+def _read_peer_secret(directory: Path) -> str:
+    file = directory / PEERS_SECRET
     if file.is_file():
         secret = read_secret(file)
     elif sys.stdin.isatty():
@@ -164,21 +167,21 @@ def _read_peer_secret(folder: Path) -> str:
     return secret
 
 
-def _probe_seeds(places: list[Address], secret: str) -> tuple[int, str]:
+def _probe_seeds(addresses: list[Address], secret: str) -> tuple[int, str]:
     """Return the number of live nodes, and the local IP address used to reach the first seed that responds."""
     errors = []
-    for place in places:
+    for address in addresses:
         try:
-            members_up, local_ip = call((place.host, place.port), secret.encode())
+            members_up, local_ip = probe_node((address.host, address.port), secret.encode())
         except socket.gaierror as error:
-            errors.append(f"{place}: {error.strerror}")
+            errors.append(f"{address}: {error.strerror}")
         except OSError:
             errors.append(
-                f"{place}: no response; check that this is a node's peer_listen address, that UDP is allowed, "
+                f"{address}: no response; check that this is a node's peer_listen address, that UDP is allowed, "
                 "and that the peer secret matches"
             )
         else:
             if members_up:
                 return members_up, local_ip
-            errors.append(f"{place}: that node does not belong to a cluster yet")
+            errors.append(f"{address}: that node does not belong to a cluster yet")
     raise CommandError("\n".join(errors), UNAVAILABLE)

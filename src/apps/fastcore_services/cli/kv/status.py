@@ -8,11 +8,11 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.control_client import Control, add_node_flags
+from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
 from fastcore_services.cli.progress import readable_bytes
 from fastcore_services.common.runtime.exits import FAILED, OK
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView
-from fastcore_services.kv.control.diagnostics import of_cluster
+from fastcore_services.kv.control.diagnostics import diagnose_cluster
 
 WATCH_SECONDS = 1.0
 LINES_MAX = 10
@@ -31,6 +31,7 @@ missing or has diverged, or a group has no leader), and 69 if the node does not 
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `status` subcommand."""
     parser = command(subparsers, "status", "Show the nodes of a cluster and whether it is healthy.", EXAMPLES)
     add_node_flags(parser)
     parser.add_argument("--watch", action="store_true", help="refresh every second until Ctrl-C")
@@ -39,58 +40,67 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    control = Control(arguments)
+    """Run `fastcore kv status` and return its exit status."""
+    control = ControlClient(arguments)
     while True:
         cluster = control.cluster()
-        report = {"health": assess(cluster), **msgspec.structs.asdict(cluster)}
-        text = msgspec.json.encode(report).decode() if arguments.json else "\n".join(lines(cluster))
+        report = {"health": assess_health(cluster), **msgspec.structs.asdict(cluster)}
+        text = msgspec.json.encode(report).decode() if arguments.json else "\n".join(format_status(cluster))
         print(f"{CLEAR if arguments.watch and sys.stdout.isatty() else ''}{text}", flush=True)
         if not arguments.watch:
-            return OK if assess(cluster) == HEALTHY else FAILED
+            return OK if assess_health(cluster) == HEALTHY else FAILED
         try:
             time.sleep(WATCH_SECONDS)
         except KeyboardInterrupt:
             return OK
 
 
-def assess(cluster: ClusterView) -> str:
+def assess_health(cluster: ClusterView) -> str:
     """Return "healthy", "degraded" or "unavailable"."""
-    if cluster.trouble or not all(group.leader for group in cluster.groups if group.slots):
+    if cluster.membership_error or not all(group.leader for group in cluster.groups if group.slots):
         return "unavailable"
     return (
-        "degraded" if any(diagnostic.severe or diagnostic.degraded for diagnostic in of_cluster(cluster)) else HEALTHY
+        "degraded"
+        if any(diagnostic.severe or diagnostic.degraded for diagnostic in diagnose_cluster(cluster))
+        else HEALTHY
     )
 
 
-def lines(cluster: ClusterView) -> Iterator[str]:
+def format_status(cluster: ClusterView) -> Iterator[str]:
     """Yield the lines of the text report."""
     if cluster.groups:
         groups = [group for group in cluster.groups if group.slots]
         yield f"Cluster {cluster.cluster_id}"
         yield f"{len(cluster.nodes)} nodes, {len(groups)} groups of keys, {cluster.replicas} replicas of each"
         yield ""
-        yield from table([HEADER, *(row(node) for node in cluster.nodes)])
+        yield from format_table([HEADER, *(format_row(node) for node in cluster.nodes)])
         yield ""
     yield from _describe_moves(cluster)
-    for diagnostic in of_cluster(cluster):
-        yield diagnostic.what if diagnostic.severe or diagnostic.degraded else f"Warning: {diagnostic.what}"
-        yield f"  {diagnostic.do}"
-    yield "The cluster is unavailable through this node." if cluster.trouble else f"The cluster is {assess(cluster)}."
+    for diagnostic in diagnose_cluster(cluster):
+        yield diagnostic.problem if diagnostic.severe or diagnostic.degraded else f"Warning: {diagnostic.problem}"
+        yield f"  {diagnostic.advice}"
+    yield (
+        "The cluster is unavailable through this node."
+        if cluster.membership_error
+        else f"The cluster is {assess_health(cluster)}."
+    )
 
 
 HEADER = ("node", "address", "zone", "state", "leads", "replicas", "keys", "memory", "lag", "load")
 
 
-def row(node: NodeView) -> tuple[str, ...]:
+def format_row(node: NodeView) -> tuple[str, ...]:
     """Return a node's cells for the status table."""
     state = f"{node.state}, overloaded" if node.stalled else node.state
+    incoming = f" +{node.incoming_replicas}" if node.incoming_replicas else ""
+    outgoing = f" -{node.outgoing_replicas}" if node.outgoing_replicas else ""
     return (
         str(node.id),
         node.clients or "-",
         node.zone or "-",
         state,
-        str(node.leads),
-        f"{node.copies}{f' +{node.to_come}' if node.to_come else ''}{f' -{node.to_go}' if node.to_go else ''}",
+        str(node.led_groups),
+        f"{node.replicas}{incoming}{outgoing}",
         f"{node.keys:,}",
         readable_bytes(node.bytes),
         f"{node.lag:,}",
@@ -98,9 +108,9 @@ def row(node: NodeView) -> tuple[str, ...]:
     )
 
 
-def table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
+def format_table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
     """Yield the lines of a table, with text columns aligned left and numeric columns aligned right."""
-    widths = [max(len(row[i]) for row in rows) for i in range(len(rows[0]))]
+    widths = [max(len(format_row[i]) for format_row in rows) for i in range(len(rows[0]))]
     for cells in rows:
         aligned = [
             cell.ljust(width) if i < 4 else cell.rjust(width)
@@ -113,7 +123,7 @@ def _describe_moves(cluster: ClusterView) -> Iterator[str]:
     moving = [group for group in cluster.groups if set(group.goal) != set(group.voters) or group.learners]
     if not moving:
         return
-    yield f"{cluster.moves} replica moves are pending:"
+    yield f"{cluster.pending_moves} replica moves are pending:"
     ordered = sorted(moving, key=lambda group: not group.learners)
     for group in ordered[:LINES_MAX]:
         yield f"  group {group.number:<4} {describe_move(group)}"
@@ -135,6 +145,6 @@ def _names(nodes: Sequence[int]) -> str:
     return ", ".join(f"node {node}" for node in nodes)
 
 
-def find(cluster: ClusterView, name: str) -> NodeView | None:
+def find_node(cluster: ClusterView, name: str) -> NodeView | None:
     """Return the node whose ID, peer address or client address is `name`, or None."""
     return next((node for node in cluster.nodes if name in (str(node.id), node.address, node.clients)), None)

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from fastcore_services.cli.commands.common import command
-from fastcore_services.cli.kv.control_client import Control, add_node_flags
+from fastcore_services.cli.kv.control_client import ControlClient, add_node_flags
 from fastcore_services.common.runtime.exits import FAILED, OK, UNAVAILABLE, CommandError
 from fastcore_services.kv.cluster.checksums import ADVICE, Mismatch
 from fastcore_services.kv.cluster.view import ClusterView
@@ -28,6 +28,7 @@ Results = dict[int, tuple[int, dict[int, str]]]
 
 
 def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+    """Register the `verify` subcommand."""
     parser = command(subparsers, "verify", "Check that all replicas hold the same data.", EXAMPLES)
     add_node_flags(parser)
     parser.add_argument("--timeout", type=float, default=60.0, metavar="SECONDS", help="how long to wait (60)")
@@ -36,9 +37,10 @@ def add(subparsers: "argparse._SubParsersAction[argparse.ArgumentParser]") -> No
 
 
 def run(arguments: argparse.Namespace) -> int:
-    control = Control(arguments)
+    """Run `fastcore kv verify` and return its exit status."""
+    control = ControlClient(arguments)
     control.cluster()  # Fails with a clear message for a standalone node.
-    results, missing = collect_checksums(control.ask, arguments.timeout)
+    results, missing = collect_checksums(control.request, arguments.timeout)
     mismatches = [Mismatch(number, *result) for number, result in results.items() if len(set(result[1].values())) > 1]
     if arguments.json:
         groups = [{"group": i, "index": index, "checksums": values} for i, (index, values) in sorted(results.items())]

@@ -12,34 +12,34 @@ SLOTS = 16384
 TIMEOUT = 30.0
 """Seconds to wait for a reply, or for the cluster to elect a leader."""
 RETRY_DELAY = 0.05
-PASSING = ("MOVED", "TRYAGAIN", "CLUSTERDOWN")
+RETRYABLE_ERRORS = ("MOVED", "TRYAGAIN", "CLUSTERDOWN")
 """Error prefixes after which a command may be retried, possibly on another node."""
 
-Place = tuple[str, int]
+Address = tuple[str, int]
 
 
 class Connection:
     """A blocking connection to one node. Its methods raise OSError if the connection fails."""
 
-    def __init__(self, place: Place, password: str, tls: ssl.SSLContext | None, timeout: float | None = None):
-        plain = socket.create_connection(place, timeout or TIMEOUT)
+    def __init__(self, address: Address, password: str, tls: ssl.SSLContext | None, timeout: float | None = None):
+        plain = socket.create_connection(address, timeout or TIMEOUT)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._socket = tls.wrap_socket(plain, server_hostname=place[0]) if tls else plain
+        self._socket = tls.wrap_socket(plain, server_hostname=address[0]) if tls else plain
         self._reader = Reader(notEnoughData=self)
         if password:
-            self.ask("AUTH", password)
+            self.execute("AUTH", password)
 
-    def ask(self, *command: str | bytes | int) -> Any:
+    def execute(self, *command: str | bytes | int) -> Any:
         """Send a command and return its reply. Raises ReplyError for an error reply."""
         self.send(pack(*command))
-        return self.result()
+        return self.read_result()
 
-    def result(self) -> Any:
+    def read_result(self) -> Any:
         """Return the next reply. Raises ReplyError for an error reply."""
-        answer = self.answer()
-        if isinstance(answer, ReplyError):
-            raise answer
-        return answer
+        reply = self.read_reply()
+        if isinstance(reply, ReplyError):
+            raise reply
+        return reply
 
     def send(self, requests: bytes) -> None:
         """Send all of `requests`. Unlike with `sendall`, the timeout restarts whenever the node accepts more."""
@@ -47,7 +47,7 @@ class Connection:
         while rest:
             rest = rest[self._socket.send(rest) :]
 
-    def answer(self) -> Any:
+    def read_reply(self) -> Any:
         """Return the next reply. An error reply is returned as a ReplyError, not raised."""
         while (reply := self._reader.gets()) is self:
             if not (data := self._socket.recv(1 << 18)):
@@ -62,88 +62,88 @@ class Connection:
         self._socket.close()
 
 
-class Store:
+class StoreClient:
     """A client of a standalone node or a cluster. It discovers the cluster through the node at `address`."""
 
-    def __init__(self, place: Place, password: str = "", tls: ssl.SSLContext | None = None):
-        self._seed, self._password, self._tls = place, password, tls
-        self._connections: dict[Place, Connection] = {}
-        self.leaders: list[tuple[int, int, Place]] = []
+    def __init__(self, address: Address, password: str = "", tls: ssl.SSLContext | None = None):
+        self._seed, self._password, self._tls = address, password, tls
+        self._connections: dict[Address, Connection] = {}
+        self.leaders: list[tuple[int, int, Address]] = []
         """The first slot, the last slot and the leader's address of each slot range."""
-        self.look()
+        self.refresh_leaders()
 
-    def look(self) -> None:
+    def refresh_leaders(self) -> None:
         """Reload `leaders` from the first node that responds. Raises OSError or ReplyError."""
-        for place in dict.fromkeys((self._seed, *self._connections)):
+        for address in dict.fromkeys((self._seed, *self._connections)):
             try:
-                self.leaders = self._fetch_leaders(place)
+                self.leaders = self._fetch_leaders(address)
                 return
             except OSError as error:
-                self.lose(place)
+                self.disconnect(address)
                 last_error = error
         raise last_error
 
-    def _fetch_leaders(self, place: Place) -> list[tuple[int, int, Place]]:
+    def _fetch_leaders(self, address: Address) -> list[tuple[int, int, Address]]:
         try:
-            slots = self.at(place).ask("CLUSTER", "SLOTS")
+            slots = self.connection(address).execute("CLUSTER", "SLOTS")
             # The node may announce a different address from the one that reached it, so identify it by its ID.
-            node_id = self.at(place).ask("CLUSTER", "MYID")
+            node_id = self.connection(address).execute("CLUSTER", "MYID")
         except ReplyError:  # The server is a Redis with cluster mode disabled.
             slots = []
         return [
-            (first, last, place if name == node_id else ((host or b"").decode() or place[0], port))
+            (first, last, address if name == node_id else ((host or b"").decode() or address[0], port))
             for first, last, (host, port, name, *_), *_ in slots
-        ] or [(0, SLOTS - 1, place)]
+        ] or [(0, SLOTS - 1, address)]
 
-    def nodes(self) -> list[Place]:
+    def nodes(self) -> list[Address]:
         """Return the addresses of all nodes, including those that lead no slots."""
-        lines = self.ask(0, "CLUSTER", "NODES").decode().splitlines()
+        lines = self.execute(0, "CLUSTER", "NODES").decode().splitlines()
         addresses = [line.split()[1].partition("@")[0].rpartition(":") for line in lines]
         return [(host, int(port)) for host, _, port in addresses if host] if len(addresses) > 1 else [self._seed]
 
-    def connect(self, place: Place, timeout: float | None = None) -> Connection:
+    def connect(self, address: Address, timeout: float | None = None) -> Connection:
         """Open a connection that the caller must close. `timeout` is in seconds, and defaults to TIMEOUT."""
-        return Connection(place, self._password, self._tls, timeout)
+        return Connection(address, self._password, self._tls, timeout)
 
-    def at(self, place: Place) -> Connection:
+    def connection(self, address: Address) -> Connection:
         """Return the cached connection to a node, and open it if necessary."""
-        if place not in self._connections:
-            self._connections[place] = self.connect(place)
-        return self._connections[place]
+        if address not in self._connections:
+            self._connections[address] = self.connect(address)
+        return self._connections[address]
 
-    def lose(self, place: Place) -> None:
+    def disconnect(self, address: Address) -> None:
         """Close the cached connection to a node, if there is one."""
-        if connection := self._connections.pop(place, None):
+        if connection := self._connections.pop(address, None):
             connection.close()
 
-    def leader(self, slot: int) -> Place:
+    def leader(self, slot: int) -> Address:
         """Return the address of the slot's leader, or of the seed node if the leader is unknown."""
-        return next((place for first, last, place in self.leaders if first <= slot <= last), self._seed)
+        return next((address for first, last, address in self.leaders if first <= slot <= last), self._seed)
 
-    def ask(self, slot: int, *command: str | bytes | int) -> Any:
+    def execute(self, slot: int, *command: str | bytes | int) -> Any:
         """Run a command on the slot's leader and return the reply, retrying across leader changes.
 
         Raises:
             OSError: No leader responded within TIMEOUT.
             ReplyError: The command failed with an error that is not retryable.
         """
-        for place in self.attempts(slot):
+        for address in self.attempts(slot):
             try:
-                return self.at(place).ask(*command)
+                return self.connection(address).execute(*command)
             except ReplyError as error:
-                if not str(error).startswith(PASSING):
+                if not str(error).startswith(RETRYABLE_ERRORS):
                     raise
             except OSError:
-                self.lose(place)
+                self.disconnect(address)
         raise AssertionError
 
-    def attempts(self, slot: int) -> Iterator[Place]:
+    def attempts(self, slot: int) -> Iterator[Address]:
         """Yield the slot's current leader for each attempt, until the caller stops. Raises TimeoutError after
         TIMEOUT.
         """
-        return (self.leader(slot) for _ in self.tries(f"no leader of slot {slot} responded"))
+        return (self.leader(slot) for _ in self.retries(f"no leader of slot {slot} responded"))
 
-    def tries(self, message: str) -> Iterator[None]:
+    def retries(self, message: str) -> Iterator[None]:
         """Yield once per attempt, pausing and refreshing the leaders in between.
 
         Raises:
@@ -153,9 +153,9 @@ class Store:
         while time.monotonic() < until:
             yield
             time.sleep(RETRY_DELAY)
-            self.look()
+            self.refresh_leaders()
         raise TimeoutError(f"{message} within {TIMEOUT:.0f} s")
 
     def close(self) -> None:
-        for place in list(self._connections):
-            self.lose(place)
+        for address in list(self._connections):
+            self.disconnect(address)

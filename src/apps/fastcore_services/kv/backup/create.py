@@ -7,27 +7,27 @@ from pathlib import Path
 from fastcore import directories, durable
 from fastcore.resp import ReplyError
 from fastcore_services.kv.backup import leaderless
-from fastcore_services.kv.backup.client import PASSING, SLOTS, Connection, Store
-from fastcore_services.kv.backup.manifest import Backup, Group, Progress, verify, write_list
+from fastcore_services.kv.backup.client import RETRYABLE_ERRORS, SLOTS, Connection, StoreClient
+from fastcore_services.kv.backup.manifest import Backup, Progress, SnapshotFile, verify, write_manifest
 
 CHUNK_BYTES = 256 << 10
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 
 
-def make(store: Store, folder: Path, progress: Progress = lambda done, total: None) -> Backup:
-    """Back up `store` into `folder`, which must be absent or empty. Raises OSError and ReplyError."""
-    durable.make_directory(folder)
-    if not directories.is_empty(folder):
+def create_backup(store: StoreClient, directory: Path, progress: Progress = lambda done, total: None) -> Backup:
+    """Back up `store` into `directory`, which must be absent or empty. Raises OSError and ReplyError."""
+    durable.make_directory(directory)
+    if not directories.is_empty(directory):
         raise FileExistsError(
-            errno.EEXIST, "the directory is not empty; use a new directory for each backup", str(folder)
+            errno.EEXIST, "the directory is not empty; use a new directory for each backup", str(directory)
         )
     created = time.time()
     for first, _, _ in store.leaders:  # Start all snapshots now, so that the nodes write them in parallel.
-        store.ask(first, "BACKUP", "BEGIN", first)
-    groups: list[Group] = []
+        store.execute(first, "BACKUP", "BEGIN", first)
+    groups: list[SnapshotFile] = []
     slot = 0
     while slot < SLOTS:
-        group = _download_snapshot(store, slot, folder, _ProgressEstimator(groups, progress))
+        group = _download_snapshot(store, slot, directory, _ProgressEstimator(groups, progress))
         groups.append(group)
         slot = group.last + 1
     backup = Backup(created, groups)
@@ -35,46 +35,46 @@ def make(store: Store, folder: Path, progress: Progress = lambda done, total: No
     def report_progress(done: int, fraction: float) -> None:
         progress(backup.bytes + done, backup.bytes + int(done / fraction))
 
-    for number, (prefix, kind) in enumerate(leaderless.kinds(store).items()):
-        backup.spaces.append(leaderless.save(store, prefix, kind, folder / f"{number}.resp", report_progress))
-    write_list(folder, backup)
-    return verify(folder)
+    for number, (prefix, kind) in enumerate(leaderless.fetch_kinds(store).items()):
+        backup.leaderless.append(leaderless.save(store, prefix, kind, directory / f"{number}.resp", report_progress))
+    write_manifest(directory, backup)
+    return verify(directory)
 
 
 class _ProgressEstimator:
     """Reports overall progress, extrapolating the total size from the groups seen so far."""
 
-    def __init__(self, before: list[Group], progress: Progress):
+    def __init__(self, before: list[SnapshotFile], progress: Progress):
         self._done, self._progress = sum(group.bytes for group in before), progress
 
-    def __call__(self, group: Group, done: int) -> None:
+    def __call__(self, group: SnapshotFile, done: int) -> None:
         self._progress(self._done + done, (self._done + group.bytes) * SLOTS // (group.last + 1))
 
 
-def _download_snapshot(store: Store, slot: int, folder: Path, progress: _ProgressEstimator) -> Group:
+def _download_snapshot(store: StoreClient, slot: int, directory: Path, progress: _ProgressEstimator) -> SnapshotFile:
     """Download the snapshot of the slot's group. Start over if its leader changes during the transfer."""
-    writes = store.ask(slot, "BACKUP", "BEGIN", slot)
-    for place in store.attempts(slot):
+    writes = store.execute(slot, "BACKUP", "BEGIN", slot)
+    for address in store.attempts(slot):
         try:
-            connection = store.at(place)
-            while (opened := connection.ask("BACKUP", "OPEN", slot, writes)) is None:
-                time.sleep(LOOK_SECONDS)
+            connection = store.connection(address)
+            while (opened := connection.execute("BACKUP", "OPEN", slot, writes)) is None:
+                time.sleep(POLL_SECONDS)
             number, *fields = opened
-            group = Group(f"{number}.copy", *fields)
-            _download_file(connection, folder / group.file, group, progress)
+            group = SnapshotFile(f"{number}.copy", *fields)
+            _download_file(connection, directory / group.file, group, progress)
         except ReplyError as error:
-            if not str(error).startswith(PASSING):
+            if not str(error).startswith(RETRYABLE_ERRORS):
                 raise
         except ConnectionError:
-            store.lose(place)
+            store.disconnect(address)
         else:
             return group
     raise AssertionError
 
 
-def _download_file(connection: Connection, file: Path, group: Group, progress: _ProgressEstimator) -> None:
+def _download_file(connection: Connection, file: Path, group: SnapshotFile, progress: _ProgressEstimator) -> None:
     done = 0
     with durable.replacing(file) as writer:
         while done < group.bytes:
-            done += writer.write(connection.ask("BACKUP", "READ", done, CHUNK_BYTES))
+            done += writer.write(connection.execute("BACKUP", "READ", done, CHUNK_BYTES))
             progress(group, done)

@@ -14,8 +14,8 @@ from typing import Any
 
 from fastcore import durable
 from fastcore.resp import ReplyError, RequestReader, pack
-from fastcore_services.kv.backup.client import Connection, Place, Store
-from fastcore_services.kv.backup.manifest import Space, digest
+from fastcore_services.kv.backup.client import Address, Connection, StoreClient
+from fastcore_services.kv.backup.manifest import LeaderlessFile, digest
 
 PARTITIONS = 64
 """The server's number of partitions per prefix. The key names of one partition are held in memory at a time."""
@@ -30,23 +30,23 @@ PROBE_SECONDS = 5.0
 READ_COMMANDS = {"register": ("GET", "PTTL"), "siblings": ("SIBLINGS",), "set": ("SMEMBERS",), "counter": ("GET",)}
 
 
-def kinds(store: Store) -> dict[str, str]:
+def fetch_kinds(store: StoreClient) -> dict[str, str]:
     """Return the kind of each prefix. Raises OSError if the reachable nodes disagree, because keys could be missed."""
     try:
-        expected = _decode_kinds(store.ask(0, "BACKUP", "SPACES"))
+        expected = _decode_kinds(store.execute(0, "BACKUP", "SPACES"))
     except ReplyError as error:
         if "unknown command" in str(error):  # The server is Redis, which has no leaderless keys.
             return {}
         raise
-    for place in store.nodes():
+    for address in store.nodes():
         try:
-            with contextlib.closing(store.connect(place, PROBE_SECONDS)) as node:
-                found = _decode_kinds(node.ask("BACKUP", "SPACES"))
+            with contextlib.closing(store.connect(address, PROBE_SECONDS)) as node:
+                found = _decode_kinds(node.execute("BACKUP", "SPACES"))
         except (OSError, ReplyError):
             continue
         if found != expected:
-            difference = f"{place[0]}:{place[1]} lists {found}, but another node lists {expected}"
-            raise OSError(errno.EINVAL, f"`available` must be the same on all nodes: {difference}")
+            difference = f"{address[0]}:{address[1]} lists {found}, but another node lists {expected}"
+            raise OSError(errno.EINVAL, f"`leaderless` must be the same on all nodes: {difference}")
     return expected
 
 
@@ -57,47 +57,51 @@ def _decode_kinds(reply: list[list[bytes]]) -> dict[str, str]:
 # --- listing keys ---
 
 
-def _list_keys(store: Store, prefix: str) -> Iterator[dict[bytes, Place]]:
+def _list_keys(store: StoreClient, prefix: str) -> Iterator[dict[bytes, Address]]:
     """Yield, for each partition, a mapping from its keys to a node that stores them."""
     nodes = store.nodes()
     for partition in range(PARTITIONS):
-        for _ in store.tries(f"too few replicas of the keys with prefix {prefix!r} responded"):
+        for _ in store.retries(f"too few replicas of the keys with prefix {prefix!r} responded"):
             if (found := _list_partition(store, nodes, prefix, partition)) is not None:
                 yield found
                 break
             nodes = store.nodes()
 
 
-def _list_partition(store: Store, nodes: list[Place], prefix: str, partition: int) -> dict[bytes, Place] | None:
+def _list_partition(
+    store: StoreClient, nodes: list[Address], prefix: str, partition: int
+) -> dict[bytes, Address] | None:
     """List a partition's keys, or return None without a read quorum. Remove unreachable nodes from `nodes`."""
-    found: dict[bytes, Place] = {}
+    found: dict[bytes, Address] = {}
     responses, needed = 0, 1
-    for place in list(nodes):
+    for address in list(nodes):
         names: list[bytes] = []
         cursor = b""
         try:
-            while page := store.at(place).ask("BACKUP", "KEYS", prefix, partition, cursor):
+            while page := store.connection(address).execute("BACKUP", "KEYS", prefix, partition, cursor):
                 needed, cursor, *more = page
                 names += more
                 if not cursor:
-                    found |= dict.fromkeys(names, place)
+                    found |= dict.fromkeys(names, address)
                     responses += 1
                     break
         except OSError:
-            store.lose(place)
-            nodes.remove(place)
+            store.disconnect(address)
+            nodes.remove(address)
     return found if responses >= needed else None
 
 
-def has_keys(store: Store) -> bool:
+def has_keys(store: StoreClient) -> bool:
     """Return whether the store has any leaderless keys."""
-    return any(any(_list_keys(store, prefix)) for prefix in kinds(store))
+    return any(any(_list_keys(store, prefix)) for prefix in fetch_kinds(store))
 
 
 # --- backup ---
 
 
-def save(store: Store, prefix: str, kind: str, file: Path, progress: Callable[[int, float], object]) -> Space:
+def save(
+    store: StoreClient, prefix: str, kind: str, file: Path, progress: Callable[[int, float], object]
+) -> LeaderlessFile:
     """Write the commands that recreate all keys with `prefix` to `file`. Raises OSError or ReplyError.
 
     Args:
@@ -106,12 +110,12 @@ def save(store: Store, prefix: str, kind: str, file: Path, progress: Callable[[i
     count = 0
     with durable.replacing(file) as writer:
         for done, names in enumerate(_list_keys(store, prefix), 1):
-            for place in set(names.values()):
-                keys = [key for key, replica in names.items() if replica == place]
-                for key, replies in _read_values(store.at(place), keys, READ_COMMANDS[kind]):
+            for address in set(names.values()):
+                keys = [key for key, replica in names.items() if replica == address]
+                for key, replies in _read_values(store.connection(address), keys, READ_COMMANDS[kind]):
                     count += writer.write(b"".join(_restore_commands(kind, key, *replies))) > 0
             progress(writer.tell(), done / PARTITIONS)
-    return Space(file.name, prefix, kind, count, file.stat().st_size, digest(file))
+    return LeaderlessFile(file.name, prefix, kind, count, file.stat().st_size, digest(file))
 
 
 def _read_values(node: Connection, keys: list[bytes], commands: tuple[str, ...]) -> Iterator[tuple[bytes, list[Any]]]:
@@ -119,7 +123,7 @@ def _read_values(node: Connection, keys: list[bytes], commands: tuple[str, ...])
         batch = keys[start : start + READ_BATCH]
         node.send(b"".join(pack(command, key) for key in batch for command in commands))
         for key in batch:
-            yield key, [node.result() for _ in commands]
+            yield key, [node.read_result() for _ in commands]
 
 
 def _restore_commands(kind: str, key: bytes, value: Any, ttl_ms: int = -1) -> Iterable[bytes]:
@@ -140,19 +144,19 @@ def _restore_commands(kind: str, key: bytes, value: Any, ttl_ms: int = -1) -> It
 # --- restore ---
 
 
-def check_kinds(store: Store, entries: list[Space]) -> None:
+def check_kinds(store: StoreClient, entries: list[LeaderlessFile]) -> None:
     """Raise OSError unless the store defines each prefix with the same kind as the backup.
 
     With another kind, all siblings except the last would be lost silently.
     """
-    configured = kinds(store)
+    configured = fetch_kinds(store)
     for entry in entries:
         if entry.keys and configured.get(entry.prefix) != entry.kind:
             setting = f"{{prefix: {entry.prefix!r}, kind: {entry.kind}}}"
-            raise OSError(errno.EINVAL, f"the backup has leaderless keys: give each node {setting} under `available`")
+            raise OSError(errno.EINVAL, f"the backup has leaderless keys: give each node {setting} under `leaderless`")
 
 
-def load(store: Store, file: Path) -> Iterator[int]:
+def load(store: StoreClient, file: Path) -> Iterator[int]:
     """Run the commands in `file`, and yield the number of bytes processed. Raises OSError or ReplyError.
 
     Commands are never retried, because an increment could be applied twice.
@@ -165,5 +169,5 @@ def load(store: Store, file: Path) -> Iterator[int]:
             for number, command in enumerate(commands):
                 writers[number % WRITERS].send(pack(*command))
             for number in range(len(commands)):
-                writers[number % WRITERS].result()
+                writers[number % WRITERS].read_result()
             yield reader.tell()

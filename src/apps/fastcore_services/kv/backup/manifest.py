@@ -16,7 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from fastcore import durable
-from fastcore._internal.kvsnapshot import Copy
+from fastcore._internal.kvsnapshot import SnapshotReader
 
 FORMAT = 1
 MANIFEST = "backup.json"
@@ -24,7 +24,7 @@ MANIFEST = "backup.json"
 Progress = Callable[[int, int], object]
 
 
-class Group(Struct, frozen=True):
+class SnapshotFile(Struct, frozen=True):
     """The manifest entry of a snapshot: the keys of slots `first` to `last`, as of log position `position`."""
 
     file: str
@@ -35,7 +35,7 @@ class Group(Struct, frozen=True):
     bytes: int
 
 
-class Space(Struct, frozen=True):
+class LeaderlessFile(Struct, frozen=True):
     """The manifest entry of the leaderless keys that start with `prefix`."""
 
     file: str
@@ -46,22 +46,22 @@ class Space(Struct, frozen=True):
     checksum: str
 
 
-class Backup(Struct, frozen=True):
+class Backup(Struct, frozen=True, rename={"leaderless": "spaces"}):
     """The contents of the manifest, `backup.json`."""
 
     created: float
     """The Unix time at which the backup started. It includes all writes that were acknowledged before then."""
-    groups: list[Group]
-    spaces: list[Space] = []
+    groups: list[SnapshotFile]
+    leaderless: list[LeaderlessFile] = []
     format: int = FORMAT
 
     @property
     def keys(self) -> int:
-        return sum(group.keys for group in self.groups) + sum(entry.keys for entry in self.spaces)
+        return sum(group.keys for group in self.groups) + sum(entry.keys for entry in self.leaderless)
 
     @property
     def bytes(self) -> int:
-        return sum(group.bytes for group in self.groups) + sum(entry.bytes for entry in self.spaces)
+        return sum(group.bytes for group in self.groups) + sum(entry.bytes for entry in self.leaderless)
 
 
 def _checksum(content: Any) -> str:
@@ -74,17 +74,19 @@ def digest(file: Path) -> str:
         return hashlib.file_digest(reader, "sha256").hexdigest()
 
 
-def write_list(folder: Path, backup: Backup) -> None:
+def write_manifest(directory: Path, backup: Backup) -> None:
     """Write the manifest durably, which marks the backup as complete."""
     content = msgspec.to_builtins(backup)
-    durable.write(folder / MANIFEST, json.dumps({**content, "checksum": _checksum(content)}, indent=1).encode() + b"\n")
+    durable.write(
+        directory / MANIFEST, json.dumps({**content, "checksum": _checksum(content)}, indent=1).encode() + b"\n"
+    )
 
 
-def read_list(folder: Path) -> Backup:
+def read_manifest(directory: Path) -> Backup:
     """Return the manifest of a backup. Raises OSError if it is missing, damaged or in a newer format."""
-    file = folder / MANIFEST
+    file = directory / MANIFEST
     if not file.exists():
-        raise FileNotFoundError(errno.ENOENT, "there is no backup here, or it is incomplete", str(folder))
+        raise FileNotFoundError(errno.ENOENT, "there is no backup here, or it is incomplete", str(directory))
     try:
         content = json.loads(file.read_text())
         is_intact = content.pop("checksum") == _checksum(content)
@@ -98,18 +100,18 @@ def read_list(folder: Path) -> Backup:
     return backup
 
 
-def verify(folder: Path, progress: Progress = lambda done, total: None) -> Backup:
+def verify(directory: Path, progress: Progress = lambda done, total: None) -> Backup:
     """Verify the checksums of all files and return the manifest. Raises OSError, which names the damaged file."""
-    backup, done = read_list(folder), 0
+    backup, done = read_manifest(directory), 0
     for group in backup.groups:
-        with Copy(folder / group.file) as snapshot:
+        with SnapshotReader(directory / group.file) as snapshot:
             while snapshot.verify():
                 progress(done + snapshot.position, backup.bytes)
             if snapshot.position != group.bytes:
-                raise OSError(errno.EBADMSG, "the file size does not match the manifest", str(folder / group.file))
+                raise OSError(errno.EBADMSG, "the file size does not match the manifest", str(directory / group.file))
         done += group.bytes
-    for entry in backup.spaces:
-        if digest(folder / entry.file) != entry.checksum:
-            raise OSError(errno.EBADMSG, "the file is damaged", str(folder / entry.file))
+    for entry in backup.leaderless:
+        if digest(directory / entry.file) != entry.checksum:
+            raise OSError(errno.EBADMSG, "the file is damaged", str(directory / entry.file))
         progress(done := done + entry.bytes, backup.bytes)
     return backup

@@ -25,29 +25,29 @@ from fastcore_services.kv.cluster.entry_skipping import EXCLUDED, agreed_skips, 
 from fastcore_services.kv.cluster.foreign_nodes import ForeignNodes
 from fastcore_services.kv.cluster.host import Host
 from fastcore_services.kv.cluster.messages import (
-    Answer,
-    Ask,
     Bootstrap,
     ChecksumRequest,
-    Document,
-    HandOver,
+    CommandRequest,
+    CommandResponse,
     Message,
-    Word,
+    MetadataUpdate,
+    NodeStatus,
+    TransferRequest,
 )
 from fastcore_services.kv.cluster.metadata import state
 from fastcore_services.kv.cluster.metadata.commands import Command, Join
 from fastcore_services.kv.cluster.metadata.state import META, Cluster, Node
-from fastcore_services.kv.cluster.metadata.writer import PATIENCE, Answered, Register
+from fastcore_services.kv.cluster.metadata.writer import REQUEST_TIMEOUT, MetadataWriter, ResultCallback
 from fastcore_services.kv.cluster.node_record import Record, new_node_id
-from fastcore_services.kv.cluster.placement.planner import STOCK, Pace, decide
-from fastcore_services.kv.cluster.replicas import Copies
-from fastcore_services.kv.cluster.reports import Heard
+from fastcore_services.kv.cluster.placement.planner import DEFAULT_OPTIONS, PlannerOptions, plan_actions
+from fastcore_services.kv.cluster.replicas import ReplicaManager
+from fastcore_services.kv.cluster.reports import StatusTable
 
 log = logging.getLogger("fastcore.kv.cluster")
 
-CALM = 1.0
+IDLE_INTERVAL = 1.0
 """Seconds between ticks while the cluster is stable."""
-BUSY = 0.2
+BUSY_INTERVAL = 0.2
 """Seconds between ticks during a change. A replica moves in three steps, each of which takes several ticks."""
 PENDING_MAX = 1000
 JOIN_SECONDS = 10.0
@@ -56,7 +56,7 @@ JOIN_SECONDS = 10.0
 
 class _PendingRequest(NamedTuple):
     command: Command | None
-    answered: Answered
+    callback: ResultCallback
     until: float
     retry_at: float = 0.0
 
@@ -76,16 +76,16 @@ class Agent:
         me: Node,
         record: Record,
         plan: BootstrapPlan | None,
-        options: Pace = STOCK,
+        options: PlannerOptions = DEFAULT_OPTIONS,
         wall_clock: Callable[[], float] = time.time,
     ):
-        self.me = replace(me, id=record.node, home=record.home, alias=record.alias)
-        self.record, self.heard, self.foreign = record, Heard(), ForeignNodes()
+        self.me = replace(me, id=record.node, directory_id=record.directory_id, alias=record.alias)
+        self.record, self.status_table, self.foreign = record, StatusTable(), ForeignNodes()
         self.unsaved: Record | None = None
-        self.refused = ""
+        self.rejection = ""
         """Why the cluster rejected this node's last Join command, or "" if it did not."""
         self._host, self._plan, self._options = host, plan, options
-        self._replicas, self._writer = Copies(host, self.me.id), Register(host)
+        self._replicas, self._writer = ReplicaManager(host, self.me.id), MetadataWriter(host)
         self.checksums, self.clocks = Checksums(host), Clocks(self.me.id, wall_clock)
         self._encoded_metadata: bytes | None = None
         self._last_broadcast: tuple[float, object] = (float("-inf"), None)
@@ -98,9 +98,8 @@ class Agent:
         self._now = 0.0
         self._invited_at = self._join_sent_at = -inf
         if record.cluster:
-            self._adopt_metadata(
-                record.cluster
-            )  # This marks a directory that `bootstrap_directories` created as joined.
+            # If `bootstrap_directories` created the record, this marks it as joined.
+            self._adopt_metadata(record.cluster)
 
     # --- public interface ---
 
@@ -115,7 +114,7 @@ class Agent:
         return self._plan.nodes.values() if self._plan and not self.record.cluster_id else ()
 
     @property
-    def is_out(self) -> bool:
+    def is_removed(self) -> bool:
         """Whether this node has been removed from the cluster, which is permanent."""
         return self.record.joined and not (self.cluster and self._is_member(self.cluster))
 
@@ -124,18 +123,18 @@ class Agent:
         return node == self.me.id or self._host.is_connected(node)
 
     def _is_member(self, cluster: Cluster) -> bool:
-        return self.me.id in cluster.nodes and cluster.nodes[self.me.id].home == self.me.home
+        return self.me.id in cluster.nodes and cluster.nodes[self.me.id].directory_id == self.me.directory_id
 
-    def trouble(self) -> str:
+    def membership_error(self) -> str:
         """Return why this node is not a working member of a cluster, or "" if it is."""
-        if self.is_out:
+        if self.is_removed:
             return f"node {self.me.id} has been removed from the cluster"
         if self.cluster and self.cluster.is_excluded(self.me.id):
             return EXCLUDED
         if self.record.joined:
             return self.explain_mismatch() or describe_pending(self.cluster, self.record.unappliable)
         if self.record.cluster_id:
-            return self.refused or (
+            return self.rejection or (
                 f"waiting to be admitted to cluster {self.record.cluster_id}, which requires a majority of its nodes"
             )
         if self._plan:
@@ -154,7 +153,7 @@ class Agent:
         foreign = [
             node for node in self.foreign.list_recent(self._now) if node.cluster_id not in self.record.supersedes
         ]
-        if self.cluster is None or not foreign or self.heard.words(self._now).keys() - {self.me.id}:
+        if self.cluster is None or not foreign or self.status_table.statuses(self._now).keys() - {self.me.id}:
             return ""
         largest = max(foreign, key=lambda node: node.members_up)
         if len(self.cluster.nodes) == 1 and largest.members_up <= 1:
@@ -175,13 +174,13 @@ class Agent:
             raise BootstrapError(f"the cluster has already been bootstrapped; its ID is {latest.cluster_id}")
         if self._plan is None:
             raise BootstrapError("only a node with `peers` can bootstrap a cluster; this one has `join`")
-        cluster = self._plan.build_metadata(self.heard.words(self._now))
+        cluster = self._plan.build_metadata(self.status_table.statuses(self._now))
         if self._plan.coordinator == self.me.id:
             self.unsaved = replace(latest, cluster_id=new_cluster_id(), cluster=cluster, joined=True)
         else:
             self._send(self._plan.coordinator, Bootstrap())
 
-    def accept_invitation(self, cluster_id: str, home: str) -> None:
+    def accept_invitation(self, cluster_id: str, directory_id: str) -> None:
         """Start to join the cluster of a member that has responded, unless this node already belongs to one.
 
         Only the initial nodes use the numbers from their settings as IDs. Any other directory could be the successor
@@ -193,9 +192,9 @@ class Agent:
         latest = self.unsaved or self.record
         if latest.joined or self._now < self._invited_at + JOIN_SECONDS:
             return
-        self._invited_at, self._encoded_metadata, self.heard, self.refused = self._now, None, Heard(), ""
+        self._invited_at, self._encoded_metadata, self.status_table, self.rejection = self._now, None, StatusTable(), ""
         self.unsaved = replace(latest, cluster_id=cluster_id, cluster=None)
-        if home != self.me.home and (home or (self._plan and not latest.alias)):
+        if directory_id != self.me.directory_id and (directory_id or (self._plan and not latest.alias)):
             self._take_new_id()
 
     def _take_new_id(self) -> None:
@@ -203,13 +202,13 @@ class Agent:
         alias = latest.alias or (self.me.id if self._plan else 0)
         self.unsaved = replace(latest, node=new_node_id(), alias=alias, cluster=None)
 
-    def saved(self, record: Record) -> None:
+    def mark_saved(self, record: Record) -> None:
         """Make `record`, a former value of `unsaved`, current after it has been persisted."""
         self.record = record
         if self.unsaved is record:
             self.unsaved = None
 
-    def ask(self, command: Command | None, answered: Answered) -> None:
+    def submit(self, command: Command | None, callback: ResultCallback) -> None:
         """Send a command to the metadata leader, and retry for up to REQUEST_TIMEOUT seconds.
 
         Args:
@@ -217,10 +216,10 @@ class Agent:
             callback: Receives the result; see `ResultCallback`.
         """
         if len(self._pending) >= PENDING_MAX:
-            answered(0, "too many cluster commands are pending; try again later")
+            callback(0, "too many cluster commands are pending; try again later")
             return
         self._request_id += 1
-        self._pending[self._request_id] = _PendingRequest(command, answered, self._now + PATIENCE)
+        self._pending[self._request_id] = _PendingRequest(command, callback, self._now + REQUEST_TIMEOUT)
         self._send_request(self._request_id)
 
     def request_checksums(self, groups: Iterable[int]) -> None:
@@ -231,13 +230,13 @@ class Agent:
 
     def _send_request(self, number: int) -> None:
         request = self._pending[number]
-        if chair := self.heard.chair(self._now):
-            self._pending[number] = request._replace(retry_at=self._now + CALM)
-            self._send(chair, Ask(number, request.command))
+        if metadata_leader := self.status_table.metadata_leader(self._now):
+            self._pending[number] = request._replace(retry_at=self._now + IDLE_INTERVAL)
+            self._send(metadata_leader, CommandRequest(number, request.command))
 
     # --- periodic work ---
 
-    def turn(self, now: float, alive: Collection[int] = (), unfit: Collection[int] = ()) -> float:
+    def tick(self, now: float, alive: Collection[int] = (), unfit: Collection[int] = ()) -> float:
         """Run the periodic work, and return the maximum number of seconds until the next call.
 
         Args:
@@ -245,104 +244,111 @@ class Agent:
             unfit: The nodes that should not lead any group.
         """
         self._now = now
-        self._receive_metadata(self._host.document)
+        self._receive_metadata(self._host.metadata)
         self._retry_requests(now)
         if self.cluster is None:
             self._announce_waiting()
-            return BUSY
-        if self.is_out:
-            for number in self._host.kept:
+            return BUSY_INTERVAL
+        if self.is_removed:
+            for number in self._host.stored_groups:
                 self._host.drop_group(number)
-            return CALM
+            return IDLE_INTERVAL
         pending = pending_skips(self.cluster, self.record.unappliable)
-        copies, leads = self._replicas.follow(self.cluster, closed={number for number, _, _ in pending})
+        replicas, led_groups = self._replicas.reconcile(self.cluster, closed={number for number, _, _ in pending})
         self._broadcast_status(
-            Word(self.cluster.epoch, "", copies, leads, self._host.stats()["available_keys"], pending)
+            NodeStatus(self.cluster.epoch, "", replicas, led_groups, self._host.stats()["leaderless_keys"], pending)
         )
-        self.checksums.turn(self.cluster, self.me.id, self.heard.words(now), now)
+        self.checksums.tick(self.cluster, self.me.id, self.status_table.statuses(now), now)
         self._ensure_registered(self.cluster)
         self._confirm_metadata()
-        if META in leads:
+        if META in led_groups:
             self._coordinate(self.cluster, alive, {*unfit, *self.checksums.diverged})
         else:
             self._leader_since = None
-        self._writer.turn(now)
-        is_stable = self.heard.chair(now) and self._writer.is_idle and not self.unsaved and not is_moving(self.cluster)
-        return CALM if is_stable else BUSY
+        self._writer.tick(now)
+        is_stable = (
+            self.status_table.metadata_leader(now)
+            and self._writer.is_idle
+            and not self.unsaved
+            and not is_moving(self.cluster)
+        )
+        return IDLE_INTERVAL if is_stable else BUSY_INTERVAL
 
     def _announce_waiting(self) -> None:
         plan = None if self.record.cluster_id else self._plan
-        self._broadcast_status(Word(plan=plan.settings, candidate=self.me) if plan else Word())
+        self._broadcast_status(NodeStatus(plan=plan.settings, candidate=self.me) if plan else NodeStatus())
 
-    def _broadcast_status(self, word: Word) -> None:
+    def _broadcast_status(self, status: NodeStatus) -> None:
         """Broadcast this node's status every second, and immediately if its epoch or leadership has changed."""
-        self.heard.hear(self.me.id, word, self._now)
+        self.status_table.update(self.me.id, status, self._now)
         at, previous = self._last_broadcast
-        if self._now >= at + CALM or previous != (word.epoch, word.leads):
-            self._last_broadcast = self._now, (word.epoch, word.leads)
-            ahead = self.clocks.list_ahead(self.heard.words(self._now))
-            self._send(0, replace(word, time=self.clocks.read(), ahead=ahead))
+        if self._now >= at + IDLE_INTERVAL or previous != (status.epoch, status.led_groups):
+            self._last_broadcast = self._now, (status.epoch, status.led_groups)
+            ahead = self.clocks.list_ahead(self.status_table.statuses(self._now))
+            self._send(0, replace(status, time=self.clocks.read(), ahead=ahead))
 
     def _ensure_registered(self, cluster: Cluster) -> None:
         """Submit a Join command if this node's entry in the cluster metadata is missing or outdated."""
         known = cluster.nodes.get(self.me.id)
         if self._joining or (known and replace(known, draining=False) == self.me) or cluster.is_excluded(self.me.id):
             return
-        # A leader of an older version drops `available` from every Join, so repeating it at once would never end.
-        is_dropped = known and replace(known, draining=False) == replace(self.me, available=None)
+        # A leader of an older version drops `leaderless` from every Join, so repeating it at once would never end.
+        is_dropped = known and replace(known, draining=False) == replace(self.me, leaderless=None)
         if is_dropped and self._now < self._join_sent_at + JOIN_SECONDS:
             return
 
-        def answered(epoch: int, refused: str) -> None:
-            self._joining, self.refused = False, refused
+        def callback(epoch: int, rejection: str) -> None:
+            self._joining, self.rejection = False, rejection
 
         self._joining, self._join_sent_at = True, self._now
-        self.ask(Join(self.me), answered)
+        self.submit(Join(self.me), callback)
 
     def _confirm_metadata(self) -> None:
         """Fetch the latest metadata epoch, which a new group leader needs before it may change members."""
-        unsure = self._replicas.unsure
-        if self._confirming or not unsure:
+        unconfirmed = self._replicas.unconfirmed
+        if self._confirming or not unconfirmed:
             return
 
-        def answered(epoch: int, refused: str) -> None:
+        def callback(epoch: int, rejection: str) -> None:
             self._confirming = False
             if epoch:
-                self._replicas.assure(unsure, epoch)
+                self._replicas.confirm(unconfirmed, epoch)
 
         self._confirming = True
-        self.ask(None, answered)
+        self.submit(None, callback)
 
     # --- metadata leader ---
 
     def _coordinate(self, cluster: Cluster, alive: Collection[int], unfit: Collection[int]) -> None:
         if self._leader_since is None:
             self._leader_since = self._now
-        if self._host.document is None:
-            self._writer.begin(cluster)
-        if self._encoded_metadata is None or self._encoded_metadata != self._host.document or not self._writer.is_idle:
+        if self._host.metadata is None:
+            self._writer.initialize(cluster)
+        if self._encoded_metadata is None or self._encoded_metadata != self._host.metadata or not self._writer.is_idle:
             return
         cluster = state.decode(self._encoded_metadata)
-        actions = decide(
+        actions = plan_actions(
             cluster,
-            self.heard.reports(self._now),
+            self.status_table.reports(self._now),
             self._measure_silence(cluster.nodes.values(), alive),
             self._options,
             unfit,
         )
-        for command in (*actions.commands, *agreed_skips(cluster, self.heard.words(self._now))):
-            self._writer.ask(command, lambda epoch, refused: None, self._now)
-        if self._now >= self._leaders_balanced_at + CALM:
+        for command in (*actions.commands, *agreed_skips(cluster, self.status_table.statuses(self._now))):
+            self._writer.submit(command, lambda epoch, rejection: None, self._now)
+        if self._now >= self._leaders_balanced_at + IDLE_INTERVAL:
             self._leaders_balanced_at = self._now
-            for group, leader, to in actions.hand_overs:
-                self._send(leader, HandOver(group, to))
+            for group, leader, to in actions.transfers:
+                self._send(leader, TransferRequest(group, to))
 
     def _measure_silence(self, nodes: Iterable[Node], alive: Collection[int]) -> dict[int, float]:
         """Return the seconds of silence by node, counted from this node's election at the earliest."""
         assert self._leader_since is not None
         leading_for = self._now - self._leader_since
         return {
-            node.id: min(self.heard.silence(node.id, self._now), leading_for) for node in nodes if node.id not in alive
+            node.id: min(self.status_table.seconds_since_seen(node.id, self._now), leading_for)
+            for node in nodes
+            if node.id not in alive
         }
 
     # --- metadata updates ---
@@ -356,8 +362,8 @@ class Agent:
             return
         self._encoded_metadata = payload
         self._adopt_metadata(cluster)
-        if self.heard.chair(self._now) == self.me.id:
-            self._send(0, Document(payload))
+        if self.status_table.metadata_leader(self._now) == self.me.id:
+            self._send(0, MetadataUpdate(payload))
 
     def _adopt_metadata(self, cluster: Cluster) -> None:
         latest = self.unsaved or self.record
@@ -369,7 +375,7 @@ class Agent:
 
     # --- peer messages ---
 
-    def told(self, sender: int, payload: bytes) -> bool:
+    def receive(self, sender: int, payload: bytes) -> bool:
         """Handle a message from another node, and return whether `tick` should run now."""
         latest = self.unsaved or self.record
         if (latest.cluster_id, latest.node) != (self.record.cluster_id, self.me.id):
@@ -382,22 +388,24 @@ class Agent:
 
     def _handle(self, sender: int, message: Message) -> bool:
         match message:
-            case Word():
-                self.heard.hear(sender, message, self._now)
+            case NodeStatus():
+                self.status_table.update(sender, message, self._now)
                 self.clocks.observe(sender, message)
                 self._send_missing_metadata(sender, message)
                 return False
-            case Document(payload):
+            case MetadataUpdate(payload):
                 self._receive_metadata(payload)
-            case Ask(number, command):
-                if self.heard.chair(self._now) == self.me.id:
-                    self._writer.ask(
-                        command, lambda epoch, refused: self._send(sender, Answer(number, epoch, refused)), self._now
+            case CommandRequest(number, command):
+                if self.status_table.metadata_leader(self._now) == self.me.id:
+                    self._writer.submit(
+                        command,
+                        lambda epoch, rejection: self._send(sender, CommandResponse(number, epoch, rejection)),
+                        self._now,
                     )
-            case Answer(number, epoch, refused):
+            case CommandResponse(number, epoch, rejection):
                 if number in self._pending:
-                    self._pending.pop(number).answered(epoch, refused)
-            case HandOver(group, to):
+                    self._pending.pop(number).callback(epoch, rejection)
+            case TransferRequest(group, to):
                 self._transfer_leadership(group, to)
             case ChecksumRequest(groups):
                 self.checksums.request(groups)
@@ -406,20 +414,20 @@ class Agent:
                     self.bootstrap()
         return True
 
-    def _send_missing_metadata(self, sender: int, word: Word) -> None:
+    def _send_missing_metadata(self, sender: int, status: NodeStatus) -> None:
         """Send the metadata to a node that reports an older epoch.
 
         Normally only the metadata leader does this. Every node responds to one that has no metadata at all, because
         that node may not be connected to the leader.
         """
-        if self.cluster is None or word.epoch >= self.cluster.epoch:
+        if self.cluster is None or status.epoch >= self.cluster.epoch:
             return
-        if not word.epoch or self.heard.chair(self._now) == self.me.id:
-            self._send(sender, Document(self._encoded_metadata or state.encode(self.cluster)))
+        if not status.epoch or self.status_table.metadata_leader(self._now) == self.me.id:
+            self._send(sender, MetadataUpdate(self._encoded_metadata or state.encode(self.cluster)))
 
     def _transfer_leadership(self, group: int, to: int) -> None:
         try:
-            self._host.transfer(group, to)
+            self._host.transfer_leadership(group, to)
         except (BlockingIOError, ValueError) as error:
             log.debug("cannot transfer the leadership of group %d to node %d: %s", group, to, error)
 
@@ -427,13 +435,13 @@ class Agent:
         if to == self.me.id:
             self._handle(to, message)
         else:
-            self._host.tell(to, messages.encode(message))
+            self._host.send_message(to, messages.encode(message))
 
     def _retry_requests(self, now: float) -> None:
         for number, request in list(self._pending.items()):
             if request.until <= now:
                 del self._pending[number]
-                request.answered(0, "")
+                request.callback(0, "")
             elif request.retry_at <= now:
                 self._send_request(number)
 

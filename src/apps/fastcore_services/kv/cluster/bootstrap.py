@@ -6,8 +6,8 @@ Settings alone never create a cluster, because a node cannot tell a first start 
   with the lowest number creates the cluster, so concurrent requests create at most one.
 * `fastcore kv init` and `fastcore kv cluster` create all initial data directories themselves.
 
-Either way the first metadata names the data directory of every initial node (`Node.home`). No other directory can ever
-vote under these node IDs.
+Either way the first metadata names the data directory of every initial node (`Node.directory_id`). No other directory
+can ever vote under these node IDs.
 """
 
 import errno
@@ -19,9 +19,9 @@ from msgspec.structs import replace
 
 from fastcore import directories, durable
 from fastcore_services.kv.cluster import node_record
-from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.messages import NodeStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster, Node
-from fastcore_services.kv.cluster.placement.targets import found
+from fastcore_services.kv.cluster.placement.targets import initial_metadata
 
 
 class BootstrapError(Exception):
@@ -47,14 +47,14 @@ class BootstrapPlan:
         peers = ", ".join(f"{node.id}={node.host}:{node.port}" for node in self.nodes.values())
         self.settings = f"{{peers: [{peers}], groups: {groups}, replicas: {replicas}}}"
 
-    def build_metadata(self, words: Mapping[int, Word]) -> Cluster:
+    def build_metadata(self, statuses: Mapping[int, NodeStatus]) -> Cluster:
         """Return the first cluster metadata, given the latest status message of each node.
 
         Raises:
             PeersMissingError: A node is not waiting to be bootstrapped.
             BootstrapError: A node has other settings.
         """
-        waiting = {number: word for number, word in words.items() if word.candidate}
+        waiting = {number: status for number, status in statuses.items() if status.candidate}
         if missing := [str(number) for number in self.nodes if number not in waiting]:
             raise PeersMissingError(
                 f"cannot reach node {', '.join(missing)}; every node in `peers` must be running with an empty data "
@@ -67,7 +67,7 @@ class BootstrapPlan:
                     f"{waiting[number].plan}, but this node has {self.settings}"
                 )
         nodes = [node for number in self.nodes if (node := waiting[number].candidate)]
-        return found(nodes, groups=self._groups, replicas=self._replicas)
+        return initial_metadata(nodes, groups=self._groups, replicas=self._replicas)
 
 
 def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int) -> str:
@@ -79,9 +79,13 @@ def bootstrap_directories(nodes: Mapping[Path, Node], groups: int, replicas: int
     for directory in nodes:
         if directories.identify(directory) is not None:
             raise OSError(errno.ENOTEMPTY, "the data directory of a new cluster must be empty", str(directory))
-    members = {directory: replace(node, home=node_record.new_home()) for directory, node in nodes.items()}
-    cluster, cluster_id = found(list(members.values()), groups=groups, replicas=replicas), new_cluster_id()
+    members = {
+        directory: replace(node, directory_id=node_record.new_directory_id()) for directory, node in nodes.items()
+    }
+    cluster, cluster_id = initial_metadata(list(members.values()), groups=groups, replicas=replicas), new_cluster_id()
     for directory, node in members.items():
         durable.make_directory(directory)
-        node_record.save(directory, node_record.Record(node.id, node.home, cluster=cluster, cluster_id=cluster_id))
+        node_record.save(
+            directory, node_record.Record(node.id, node.directory_id, cluster=cluster, cluster_id=cluster_id)
+        )
     return cluster_id

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 
 from fastcore_services.kv.cluster.host import Host
-from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.messages import NodeStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster
 
 log = logging.getLogger("fastcore.kv.cluster")
@@ -46,9 +46,11 @@ class Mismatch(Struct, frozen=True):
         return f"group {self.group} at log index {self.index} ({results})"
 
 
-def reported(number: int, members: Iterable[int], words: Mapping[int, Word]) -> dict[int, tuple[int, str]]:
+def reported_checksums(
+    number: int, members: Iterable[int], statuses: Mapping[int, NodeStatus]
+) -> dict[int, tuple[int, str]]:
     """Return the log index and the value of each member's latest checksum of a group."""
-    replicas = {node: words[node].copies.get(number) for node in members if node in words}
+    replicas = {node: statuses[node].replicas.get(number) for node in members if node in statuses}
     return {node: (r.checksum_index, f"{r.checksum:016x}") for node, r in replicas.items() if r and r.checksum_index}
 
 
@@ -75,17 +77,17 @@ class Checksums:
             with contextlib.suppress(BlockingIOError):
                 self._host.checksum(number)
 
-    def turn(self, cluster: Cluster, me: int, words: Mapping[int, Word], now: float) -> None:
+    def tick(self, cluster: Cluster, me: int, statuses: Mapping[int, NodeStatus], now: float) -> None:
         """At most once per second, compare the reported checksums and start the one that is most overdue."""
         if now < self._compared + 1:
             return
-        self._compared, own = now, words[me]
+        self._compared, own = now, statuses[me]
         for number, group in cluster.groups.items():
-            self._compare(number, group.members, reported(number, group.members, words))
-        for number, replica in own.copies.items():
+            self._compare(number, group.members, reported_checksums(number, group.members, statuses))
+        for number, replica in own.replicas.items():
             if number not in self._latest or self._latest[number][0] != replica.checksum_index:
                 self._latest[number] = replica.checksum_index, now
-        since, number = min(((self._latest[number][1], number) for number in own.leads), default=(now, 0))
+        since, number = min(((self._latest[number][1], number) for number in own.led_groups), default=(now, 0))
         if self.interval and now >= since + self.interval:
             self._latest[number] = self._latest[number][0], now
             self.request([number])

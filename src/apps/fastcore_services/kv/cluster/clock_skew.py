@@ -8,7 +8,7 @@ receiver is behind. Delays and paused processes only lower these bounds, so they
 from collections.abc import Callable, Mapping
 from statistics import median_low
 
-from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.messages import NodeStatus
 
 SKEW_MAX = 0.5
 """Seconds of skew that are not reported. Leaderless keys tolerate the same amount (fc/kv/hlc.h)."""
@@ -21,17 +21,17 @@ class Clocks:
         self._me, self.read = me, wall_clock
         self._ahead: dict[int, float] = {}
 
-    def observe(self, node: int, word: Word) -> None:
+    def observe(self, node: int, status: NodeStatus) -> None:
         """Compare the time in a status message that has just arrived with the local clock."""
-        self._ahead[node] = max(0.0, word.time - self.read())
+        self._ahead[node] = max(0.0, status.time - self.read())
 
-    def list_ahead(self, words: Mapping[int, Word]) -> dict[int, float]:
-        """Return the nodes in `words` whose clocks are ahead of the local one, with the difference in seconds."""
-        return {node: self._ahead[node] for node in words if self._ahead.get(node)}
+    def list_ahead(self, statuses: Mapping[int, NodeStatus]) -> dict[int, float]:
+        """Return the nodes in `statuses` whose clocks are ahead of the local one, with the difference in seconds."""
+        return {node: self._ahead[node] for node in statuses if self._ahead.get(node)}
 
-    def estimate_offsets(self, words: Mapping[int, Word]) -> dict[int, float]:
-        """Return how many seconds the clock of each node in `words` is ahead of their median."""
-        offsets = {node: self._ahead.get(node, 0) - word.ahead.get(self._me, 0) for node, word in words.items()}
+    def estimate_offsets(self, statuses: Mapping[int, NodeStatus]) -> dict[int, float]:
+        """Return how many seconds the clock of each node in `statuses` is ahead of their median."""
+        offsets = {node: self._ahead.get(node, 0) - status.ahead.get(self._me, 0) for node, status in statuses.items()}
         median = median_low(offsets.values()) if offsets else 0
         return {node: round(offset - median, 3) for node, offset in offsets.items()}
 

@@ -11,7 +11,7 @@ deletes its replica when it receives the metadata, and stays failed until it is 
 
 from collections.abc import Collection, Iterator, Mapping
 
-from fastcore_services.kv.cluster.messages import Word
+from fastcore_services.kv.cluster.messages import NodeStatus
 from fastcore_services.kv.cluster.metadata.commands import SkipEntry
 from fastcore_services.kv.cluster.metadata.state import Cluster, EntryId
 
@@ -36,11 +36,13 @@ def describe_pending(cluster: Cluster | None, requested: Collection[EntryId]) ->
     return ""
 
 
-def agreed_skips(cluster: Cluster, words: Mapping[int, Word]) -> Iterator[SkipEntry]:
+def agreed_skips(cluster: Cluster, statuses: Mapping[int, NodeStatus]) -> Iterator[SkipEntry]:
     """Yield the entries that a majority of the voters, and all replicas on nodes that have not failed, request."""
-    for entry in pending_skips(cluster, sorted({entry for word in words.values() for entry in word.unappliable})):
+    for entry in pending_skips(
+        cluster, sorted({entry for status in statuses.values() for entry in status.unappliable})
+    ):
         group = cluster.groups[entry[0]]
-        agreeing = {node for node, word in words.items() if entry in word.unappliable}
+        agreeing = {node for node, status in statuses.items() if entry in status.unappliable}
         has_majority = 2 * len(agreeing.intersection(group.voters)) > len(group.voters)
         if has_majority and all(node in agreeing or cluster.nodes[node].failed for node in group.members):
             yield SkipEntry(*entry, tuple(sorted(agreeing)))

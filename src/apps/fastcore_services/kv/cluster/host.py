@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Literal, Protocol, TypedDict
 
 
-class Member(TypedDict):
+class GroupState(TypedDict):
     """The state of a Raft group of which this node has a replica."""
 
     number: int
@@ -21,7 +21,7 @@ class Member(TypedDict):
     """The members that have responded recently. Only the leader sets this and `ready`."""
     ready: list[int]
     """The members that have caught up with the leader's log."""
-    decided: int
+    commit_index: int
     """The index of the last committed log entry on this node."""
     keys: int
     bytes: int
@@ -42,16 +42,16 @@ class Host(Protocol):
     def is_connected(self, id: int) -> bool:
         """Return whether this node has a connection to node `id`."""
 
-    def peer(self, id: int, address: str, port: int) -> None:
+    def set_peer(self, id: int, address: str, port: int) -> None:
         """Set or update the IP address and port of another node."""
 
     def drop_peer(self, id: int) -> None:
         """Disconnect from a node and discard its address."""
 
-    def tell(self, to: int, text: bytes) -> None:
+    def send_message(self, to: int, text: bytes) -> None:
         """Send a message to node `to`, or to all connected nodes if it is 0. Delivery is ordered but not guaranteed."""
 
-    def open_group(self, number: int, founders: Collection[int] = ()) -> None:
+    def open_group(self, number: int, initial_voters: Collection[int] = ()) -> None:
         """Open this node's replica of a group, using any stored data. Raises OSError.
 
         Args:
@@ -68,13 +68,13 @@ class Host(Protocol):
         """Delete this node's replica of a group, whether open or not. The node must no longer be a voter."""
 
     @property
-    def kept(self) -> list[int]:
+    def stored_groups(self) -> list[int]:
         """The groups that have data on this node, whether open or not."""
 
-    def place(self, groups: Sequence[tuple[int, int, int, Collection[int]]]) -> None:
+    def set_slot_map(self, groups: Sequence[tuple[int, int, int, Collection[int]]]) -> None:
         """Set the routing table for clients. Each item is (group, first slot, last slot, node IDs)."""
 
-    def share(self, nodes: Iterable[tuple[int, bool]]) -> None:
+    def set_leaderless_nodes(self, nodes: Iterable[tuple[int, bool]]) -> None:
         """Set the nodes that store leaderless keys. Each item is (node ID, whether it is draining)."""
 
     def set_prefixes(self, policies: Collection[tuple[str, int, int, str]]) -> None:
@@ -83,21 +83,21 @@ class Host(Protocol):
     def stats(self) -> Mapping[str, int]:
         """Return the server's statistics, which include `leaderless_keys`."""
 
-    def groups(self) -> list[Member]:
+    def groups(self) -> list[GroupState]:
         """Return the state of each open group."""
 
-    def change(self, number: int, voters: Collection[int], learners: Collection[int]) -> None:
+    def change_members(self, number: int, voters: Collection[int], learners: Collection[int]) -> None:
         """Start a configuration change. Raises BlockingIOError if this node is not the group's leader or is busy."""
 
-    def transfer(self, number: int, to: int) -> None:
+    def transfer_leadership(self, number: int, to: int) -> None:
         """Start a leadership transfer. Raises BlockingIOError if this node is not the group's leader or is busy."""
 
     def checksum(self, number: int) -> None:
         """Make all replicas compute a checksum. Raises BlockingIOError if this node is not the leader or is busy."""
 
-    def call(self, number: int, args: Sequence[bytes], answered: Callable[[bytes], object]) -> None:
+    def call(self, number: int, args: Sequence[bytes], callback: Callable[[bytes], object]) -> None:
         """Run a Redis command in a group, and pass the RESP2 reply to `callback`."""
 
     @property
-    def document(self) -> bytes | None:
+    def metadata(self) -> bytes | None:
         """The encoded cluster metadata in the local replica of group 0, or None. It may be stale."""

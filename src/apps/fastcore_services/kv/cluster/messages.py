@@ -7,10 +7,10 @@ from fastcore_services.kv.cluster.metadata.commands import Command
 from fastcore_services.kv.cluster.metadata.state import EntryId, Node
 
 
-class Copy(Struct, frozen=True, array_like=True):
+class ReplicaStatus(Struct, frozen=True, array_like=True):
     """The state of one node's replica of a group."""
 
-    decided: int
+    commit_index: int
     keys: int
     bytes: int
     leader: int
@@ -19,7 +19,7 @@ class Copy(Struct, frozen=True, array_like=True):
     checksum: int = 0
 
 
-class Lead(Struct, frozen=True, array_like=True):
+class LeaderStatus(Struct, frozen=True, array_like=True):
     """The state of a group according to its leader. `planner.Report` describes the fields."""
 
     term: int
@@ -30,7 +30,7 @@ class Lead(Struct, frozen=True, array_like=True):
     """The voters in Raft, which follow those in the cluster metadata with a delay."""
 
 
-class Word(Struct, frozen=True, tag=1, array_like=True):
+class NodeStatus(Struct, frozen=True, tag=1, array_like=True):
     """The status that each node broadcasts every second.
 
     Every node therefore knows all group leaders, and a new metadata leader can start planning immediately.
@@ -40,12 +40,12 @@ class Word(Struct, frozen=True, tag=1, array_like=True):
     """The epoch of the sender's cluster metadata, or 0 if it has none."""
     plan: str = ""
     """Before bootstrap: `BootstrapPlan.settings`."""
-    copies: dict[int, Copy] = {}
-    leads: dict[int, Lead] = {}
-    available: int = 0
+    replicas: dict[int, ReplicaStatus] = {}
+    led_groups: dict[int, LeaderStatus] = {}
+    leaderless_keys: int = 0
     """The number of leaderless keys on the sender, including tombstones."""
     unappliable: tuple[EntryId, ...] = ()
-    """The log entries that this node waits to skip; see skipping.py."""
+    """The log entries that this node waits to skip; see entry_skipping.py."""
     candidate: Node | None = None
     """Before bootstrap: the node's entry for the first cluster metadata."""
     time: float = 0.0
@@ -54,29 +54,29 @@ class Word(Struct, frozen=True, tag=1, array_like=True):
     """The nodes whose clocks are ahead of the sender's, with the difference in seconds."""
 
 
-class Document(Struct, frozen=True, tag=2, array_like=True):
+class MetadataUpdate(Struct, frozen=True, tag=2, array_like=True):
     """Carries the encoded cluster metadata to a node that may have an older version."""
 
     text: bytes
 
 
-class Ask(Struct, frozen=True, tag=3, array_like=True):
+class CommandRequest(Struct, frozen=True, tag=3, array_like=True):
     """Requests that the metadata leader apply `command`, if there is one, and respond with the resulting epoch."""
 
     number: int
     command: Command | None
 
 
-class Answer(Struct, frozen=True, tag=4, array_like=True):
+class CommandResponse(Struct, frozen=True, tag=4, array_like=True):
     """The metadata leader's response to the `CommandRequest` with the same number."""
 
     number: int
     epoch: int
     """A metadata epoch that was current at some point after the request arrived."""
-    refused: str = ""
+    rejection: str = ""
 
 
-class HandOver(Struct, frozen=True, tag=5, array_like=True):
+class TransferRequest(Struct, frozen=True, tag=5, array_like=True):
     """Requests that the leader of `group` transfer its leadership to node `to`."""
 
     group: int
@@ -93,7 +93,7 @@ class Bootstrap(Struct, frozen=True, tag=9, array_like=True):
     """Notifies `BootstrapPlan.coordinator` that an operator has requested the bootstrap."""
 
 
-Message = Word | Document | Ask | Answer | HandOver | ChecksumRequest | Bootstrap
+Message = NodeStatus | MetadataUpdate | CommandRequest | CommandResponse | TransferRequest | ChecksumRequest | Bootstrap
 
 encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(Message).decode

@@ -27,11 +27,11 @@ the node stores any data.
 """
 
 
-class Record(Struct, frozen=True, omit_defaults=True):
+class Record(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "home"}):
     """The contents of `cluster.json`."""
 
     node: NodeId
-    home: str
+    directory_id: str
     """The random ID of this data directory; see `state.Node.directory_id`."""
     joined: bool = False
     """Whether the cluster metadata has ever listed this node. If it no longer does, the node has been removed."""
@@ -41,7 +41,7 @@ class Record(Struct, frozen=True, omit_defaults=True):
     alias: int = 0
     """The node's `node` setting, if that differs from its ID."""
     unappliable: tuple[EntryId, ...] = ()
-    """Log entries that the operator has asked to skip; see skipping.py."""
+    """Log entries that the operator has asked to skip; see entry_skipping.py."""
     supersedes: tuple[str, ...] = ()
     """The IDs of the clusters that this node has left with `fastcore kv repair --force-new-cluster`."""
 
@@ -49,20 +49,20 @@ class Record(Struct, frozen=True, omit_defaults=True):
 _decode = msgspec.json.Decoder(Record).decode
 
 
-def load(folder: Path) -> Record | None:
+def load(directory: Path) -> Record | None:
     """Return the record of a data directory, or None if the directory is new. Never modifies the directory.
 
     Raises:
         OSError: The directory cannot be used by a cluster node. EILSEQ means that `fastcore kv repair` can help.
     """
-    directories.require(folder, directories.Format.KV)
-    was_opened = (folder / SERVER_ID_FILE).exists()
+    directories.require(directory, directories.Format.KV)
+    was_opened = (directory / SERVER_ID_FILE).exists()
     try:
-        record = _decode((folder / NAME).read_bytes())
+        record = _decode((directory / NAME).read_bytes())
     except FileNotFoundError:
         if not was_opened:
             return None
-        name = read_node_name(folder)
+        name = read_node_name(directory)
         if name and not name.startswith(CLUSTER_NAME_PREFIX):
             raise OSError(errno.EINVAL, STANDALONE) from None
         raise OSError(errno.EILSEQ, f"{NAME} is missing, so this directory is incomplete") from None
@@ -79,14 +79,14 @@ def load(folder: Path) -> Record | None:
     return record
 
 
-def read_node_name(folder: Path) -> bytes | None:
+def read_node_name(directory: Path) -> bytes | None:
     """Return the contents of the `node` file, or None if it is missing or damaged."""
-    file = folder / SERVER_ID_FILE
+    file = directory / SERVER_ID_FILE
     match = re.fullmatch(rb"[0-9a-f]{40}", file.read_bytes()) if file.is_file() else None
     return match[0] if match else None
 
 
-def new_home() -> str:
+def new_directory_id() -> str:
     """Return a random ID for a data directory."""
     return secrets.token_hex(8)
 
@@ -96,20 +96,20 @@ def new_node_id() -> int:
     return secrets.choice(IDS)
 
 
-def begin(folder: Path, node: int) -> Record:
+def create(directory: Path, node: int) -> Record:
     """Create the record of a new directory. If `node` is 0, the node gets a random ID."""
-    record = Record(node or new_node_id(), new_home())
-    durable.make_directory(folder)
-    save(folder, record)
+    record = Record(node or new_node_id(), new_directory_id())
+    durable.make_directory(directory)
+    save(directory, record)
     return record
 
 
-def save_with_new_node_id(folder: Path, record: Record) -> None:
+def save_with_new_node_id(directory: Path, record: Record) -> None:
     """Save the record of a node that has never joined a cluster, and let the C server reopen it under the new ID."""
-    durable.remove(folder / SERVER_ID_FILE)
-    save(folder, record)
+    durable.remove(directory / SERVER_ID_FILE)
+    save(directory, record)
 
 
-def save(folder: Path, record: Record) -> None:
+def save(directory: Path, record: Record) -> None:
     """Replace the record atomically, and block until it is on disk. Raises OSError."""
-    durable.write(folder / NAME, msgspec.json.encode(record))
+    durable.write(directory / NAME, msgspec.json.encode(record))

@@ -1,4 +1,4 @@
-"""Reconciles this node's `available` setting with those of the other nodes, which the cluster metadata records.
+"""Reconciles this node's `leaderless` setting with those of the other nodes, which the cluster metadata records.
 
 Nodes that disagree on whether a prefix is leaderless, or on its kind or `n`, would keep its keys in different places. A
 node therefore serves a prefix only if most nodes define it in the same way. During a rolling change, the old definition
@@ -25,15 +25,15 @@ class PrefixPolicy(NamedTuple):
 def reconcile_prefixes(cluster: Cluster | None, me: Node) -> Iterator[PrefixPolicy]:
     """Yield a policy for each prefix that this node defines or must refuse."""
     others = cluster.nodes.values() if cluster else ()
-    nodes = [me, *(node for node in others if node.id != me.id and node.available is not None and not node.failed)]
-    settings = {node.id: {entry.prefix: entry for entry in node.available or ()} for node in nodes}
+    nodes = [me, *(node for node in others if node.id != me.id and node.leaderless is not None and not node.failed)]
+    settings = {node.id: {entry.prefix: entry for entry in node.leaderless or ()} for node in nodes}
     for prefix in sorted({prefix for setting in settings.values() for prefix in setting}):
         definitions = {node: setting.get(prefix) for node, setting in settings.items()}
         own = _describe(definitions[me.id])
         differing = [node for node, entry in definitions.items() if _describe(entry) != own]
         if 2 * len(differing) >= len(nodes):
             refusal = (
-                f"the setting `available` must be the same on all nodes: prefix {prefix!r} is {own} on node {me.id}, "
+                f"the setting `leaderless` must be the same on all nodes: prefix {prefix!r} is {own} on node {me.id}, "
                 f"but {_describe(definitions[differing[0]])} on node {differing[0]}"
             )
             yield PrefixPolicy(prefix, refusal=refusal)

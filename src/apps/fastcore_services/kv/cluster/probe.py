@@ -2,14 +2,14 @@
 
 import socket
 
-from fastcore_services.kv.cluster.gossip.authentication import Datagram, Greeting, seal, unseal
+from fastcore_services.kv.cluster.gossip.authentication import Datagram, Greeting, sign_datagram, verify_datagram
 from fastcore_services.kv.cluster.gossip.membership import Address, Ping
 
 ATTEMPTS = 5
-ANSWER_SECONDS = 0.6
+RESPONSE_TIMEOUT = 0.6
 
 
-def call(target: Address, secret: bytes) -> tuple[int, str]:
+def probe_node(target: Address, secret: bytes) -> tuple[int, str]:
     """Return the number of live nodes in the cluster of `target`, and the local IP address used to reach it.
 
     The number is 0 if that node has no cluster yet.
@@ -19,12 +19,12 @@ def call(target: Address, secret: bytes) -> tuple[int, str]:
     """
     family, kind, protocol, _, address = socket.getaddrinfo(*target, type=socket.SOCK_DGRAM)[0]
     with socket.socket(family, kind, protocol) as sock:
-        sock.settimeout(ANSWER_SECONDS)
+        sock.settimeout(RESPONSE_TIMEOUT)
         sock.connect(address)
         for _ in range(ATTEMPTS):
-            sock.send(seal(secret, Datagram("", Ping(0, 0, [], 0))))
+            sock.send(sign_datagram(secret, Datagram("", Ping(0, 0, [], 0))))
             try:
-                response = unseal([secret], sock.recv(65535))
+                response = verify_datagram([secret], sock.recv(65535))
             except TimeoutError:
                 continue
             if response:

@@ -4,8 +4,8 @@ import errno
 import logging
 from collections.abc import Collection, Mapping
 
-from fastcore_services.kv.cluster.host import Host, Member
-from fastcore_services.kv.cluster.messages import Copy, Lead
+from fastcore_services.kv.cluster.host import GroupState, Host
+from fastcore_services.kv.cluster.messages import LeaderStatus, ReplicaStatus
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group
 
 log = logging.getLogger("fastcore.kv.cluster")
@@ -13,14 +13,14 @@ log = logging.getLogger("fastcore.kv.cluster")
 LOG_GAP = "the log does not continue from the snapshot; stop the node and run `fastcore kv repair` with its settings"
 
 
-class Copies:
+class ReplicaManager:
     """Opens, deletes and reconfigures the Raft groups of one node."""
 
     def __init__(self, host: Host, me: int):
         self._host, self._me = host, me
         self._routed_cluster: Cluster | None = None
         self._confirmed: dict[int, tuple[int, int]] = {}
-        self.unsure: dict[int, int] = {}
+        self.unconfirmed: dict[int, int] = {}
         """The term of each group that this node leads and whose members differ from the local metadata.
 
         A new leader may have missed a metadata version that its predecessor applied, and must not undo that change. It
@@ -28,22 +28,24 @@ class Copies:
         latest epoch and pass it to `confirm`.
         """
 
-    def assure(self, unsure: Mapping[int, int], epoch: int) -> None:
+    def confirm(self, unconfirmed: Mapping[int, int], epoch: int) -> None:
         """Allow member changes in these groups and terms once the local metadata has reached `epoch`.
 
         Args:
             unconfirmed: The value of `self.unconfirmed` before the epoch was requested.
         """
-        self._confirmed |= {number: (term, epoch) for number, term in unsure.items()}
+        self._confirmed |= {number: (term, epoch) for number, term in unconfirmed.items()}
 
-    def follow(self, cluster: Cluster, closed: Collection[int] = ()) -> tuple[dict[int, Copy], dict[int, Lead]]:
+    def reconcile(
+        self, cluster: Cluster, closed: Collection[int] = ()
+    ) -> tuple[dict[int, ReplicaStatus], dict[int, LeaderStatus]]:
         """Open, drop and reconfigure groups as the metadata requires, and return the replicas and the led groups.
 
         Args:
             closed: Groups that must not be opened yet.
         """
         local = {member["number"]: member for member in self._host.groups()}
-        for number in self._host.kept:
+        for number in self._host.stored_groups:
             if not self._is_member(cluster, number):
                 self._host.drop_group(number)
         local = {number: member for number, member in local.items() if self._is_member(cluster, number)}
@@ -52,16 +54,18 @@ class Copies:
                 self._open(number, group)
         if cluster is not self._routed_cluster:
             self._routed_cluster = cluster
-            self._host.place([(i, *group.slots, group.voters) for i, group in cluster.groups.items() if group.slots])
-        self.unsure = {}
-        leads = {
+            self._host.set_slot_map(
+                [(i, *group.slots, group.voters) for i, group in cluster.groups.items() if group.slots]
+            )
+        self.unconfirmed = {}
+        led_groups = {
             number: self._reconcile_members(cluster, number, member)
             for number, member in local.items()
             if member["leader"] == self._me
         }
-        copies = {
-            i: Copy(
-                member["decided"],
+        replicas = {
+            i: ReplicaStatus(
+                member["commit_index"],
                 member["keys"],
                 member["bytes"],
                 member["leader"],
@@ -70,7 +74,7 @@ class Copies:
             )
             for i, member in local.items()
         }
-        return copies, leads
+        return replicas, led_groups
 
     def _is_member(self, cluster: Cluster, number: int) -> bool:
         group = cluster.groups.get(number)
@@ -86,7 +90,7 @@ class Copies:
         except OSError as error:
             log.error("group %d: %s", number, LOG_GAP if error.errno == errno.EINVAL else error.strerror or error)
 
-    def _reconcile_members(self, cluster: Cluster, number: int, member: Member) -> Lead:
+    def _reconcile_members(self, cluster: Cluster, number: int, member: GroupState) -> LeaderStatus:
         group, term = cluster.groups[number], member["term"]
         voters, learners = (
             {node for node, role in member["members"].items() if role == wanted} for wanted in ("voter", "learner")
@@ -95,16 +99,16 @@ class Copies:
         if not is_done and not member["changing"]:
             confirmed_term, epoch = self._confirmed.get(number, (0, 0))
             if confirmed_term != term:
-                self.unsure[number] = term
+                self.unconfirmed[number] = term
             elif epoch <= cluster.epoch:
                 self._change_members(number, group)
-        return Lead(
+        return LeaderStatus(
             term, group.version - (not is_done), tuple(member["up"]), tuple(member["ready"]), tuple(sorted(voters))
         )
 
     def _change_members(self, number: int, group: Group) -> None:
         try:
-            self._host.change(number, group.voters, group.learners)
+            self._host.change_members(number, group.voters, group.learners)
         except BlockingIOError:
             pass  # The group is busy. The next tick retries.
         except ValueError as error:

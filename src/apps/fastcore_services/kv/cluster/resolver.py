@@ -12,7 +12,7 @@ RESOLVE_INTERVAL = 5.0
 """Seconds between DNS lookups. Container addresses change often."""
 
 
-class Links:
+class PeerResolver:
     """Keeps the server's peer IP addresses up to date."""
 
     def __init__(self, host: Host):
@@ -20,11 +20,11 @@ class Links:
         self._addresses: dict[int, tuple[str, int]] = {}
         self._changed = Event()
 
-    def aim(self, places: Mapping[int, tuple[str, int]]) -> None:
+    def set_peers(self, addresses: Mapping[int, tuple[str, int]]) -> None:
         """Replace the set of peers. `addresses` maps each node ID to its host and port."""
-        if places != self._addresses:
-            self._addresses, before = dict(places), self._addresses
-            for node in before.keys() - places.keys():
+        if addresses != self._addresses:
+            self._addresses, before = dict(addresses), self._addresses
+            for node in before.keys() - addresses.keys():
                 self._host.drop_peer(node)
             self._changed.set()
 
@@ -36,7 +36,7 @@ class Links:
                 has_names |= not _is_address(host)
                 ip = _resolve(host)
                 if ip and self._addresses.get(node) == (host, port):  # The peer may have changed during the lookup.
-                    self._host.peer(node, ip, port)
+                    self._host.set_peer(node, ip, port)
             self._changed.wait(RESOLVE_INTERVAL if has_names else None)
             self._changed.clear()
 

@@ -14,30 +14,30 @@ from gevent.event import AsyncResult, Event
 from fastcore_services.common.config import units
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.threads import in_thread
-from fastcore_services.kv.cluster.agent import BUSY, CALM, Agent
+from fastcore_services.kv.cluster.agent import BUSY_INTERVAL, IDLE_INTERVAL, Agent
 from fastcore_services.kv.cluster.bootstrap import PeersMissingError
 from fastcore_services.kv.cluster.foreign_nodes import ForeignNode
 from fastcore_services.kv.cluster.gossip.authentication import Datagram, Greeting
 from fastcore_services.kv.cluster.gossip.membership import Address, Membership, Ping
-from fastcore_services.kv.cluster.gossip.node_load import Figures, Strain
+from fastcore_services.kv.cluster.gossip.node_load import LoadMonitor, ResourceUsage
 from fastcore_services.kv.cluster.gossip.transport import Gossip
-from fastcore_services.kv.cluster.gossip.updates import ALIVE, LEFT, Profile, Rumour
+from fastcore_services.kv.cluster.gossip.updates import ALIVE, LEFT, MemberUpdate, Profile
 from fastcore_services.kv.cluster.host import Host
 from fastcore_services.kv.cluster.metadata.changelog import describe_liveness, describe_metadata, describe_skew
 from fastcore_services.kv.cluster.metadata.commands import Command
 from fastcore_services.kv.cluster.node_record import Record, save, save_with_new_node_id
 from fastcore_services.kv.cluster.prefixes import PrefixPolicy, reconcile_prefixes
-from fastcore_services.kv.cluster.reports import FRESH
-from fastcore_services.kv.cluster.resolver import Links
+from fastcore_services.kv.cluster.reports import STATUS_TTL
+from fastcore_services.kv.cluster.resolver import PeerResolver
 from fastcore_services.kv.events import log_events
 
 log = logging.getLogger("fastcore.kv.cluster")
 
-ANSWER_SECONDS = 10.0
+RESPONSE_TIMEOUT = 10.0
 """Seconds to wait for a cluster command. It exceeds the agent's own timeout."""
 
 
-class Running:
+class ClusterRuntime:
     """Drives an `Agent` from greenlets and performs its I/O.
 
     Args:
@@ -53,23 +53,23 @@ class Running:
         self,
         host: Host,
         agent: Agent,
-        folder: Path,
+        directory: Path,
         gossip: socket.socket,
         secrets: Sequence[bytes],
         seeds: Collection[Address],
-        read_usage: Callable[[], Figures],
+        read_usage: Callable[[], ResourceUsage],
         stall: float,
         restart: Callable[[], None],
     ):
         self.agent = agent
-        self._directory, self._read_usage, self._restart = folder, read_usage, restart
+        self._directory, self._read_usage, self._restart = directory, read_usage, restart
         self._seeds = set(seeds) - {(agent.me.host, agent.me.port)}
         self._gossip = Gossip(gossip, self._create_member(), secrets, on_outsider=self._on_outsider)
-        self._resolver = Links(host)
+        self._resolver = PeerResolver(host)
         self._host = host
         self._leaderless_nodes: set[tuple[int, bool]] = set()
         self._policies: list[PrefixPolicy] = []
-        self._load = Strain(time.monotonic(), read_usage(), stall)
+        self._load = LoadMonitor(time.monotonic(), read_usage(), stall)
         self._wake = Event()
         self._left = False
         self._started = time.monotonic()
@@ -81,12 +81,12 @@ class Running:
     def start(self) -> None:
         """Open the recorded groups and set the slot map, then start the background greenlets."""
         self._apply_cluster_id()
-        self.agent.turn(time.monotonic())
+        self.agent.tick(time.monotonic())
         self._apply_prefixes()
         self._gossip.start()
         self._greenlets = [background.spawn(self._run), background.spawn(self._resolver.run)]
 
-    def retire(self) -> None:
+    def announce_leave(self) -> None:
         """Announce by gossip that this node is leaving, so that it is no longer chosen as a leader."""
         if not self._left:
             self._left = True
@@ -97,16 +97,16 @@ class Running:
         gevent.killall(self._greenlets)
         self._gossip.stop()
 
-    def told(self, sender: int, payload: bytes) -> None:
+    def receive(self, sender: int, payload: bytes) -> None:
         """Handle a message from another node. The server calls this on the event loop."""
-        if self.agent.told(sender, payload):
+        if self.agent.receive(sender, payload):
             self._wake.set()
 
-    def ask(self, command: Command) -> tuple[int, str]:
+    def submit(self, command: Command) -> tuple[int, str]:
         """Submit a command, wait, and return the epoch and error as for `ResultCallback`. Raises gevent.Timeout."""
         result: AsyncResult[tuple[int, str]] = AsyncResult()
-        self.agent.ask(command, lambda epoch, refused: result.set((epoch, refused)))
-        response = result.get(timeout=ANSWER_SECONDS)
+        self.agent.submit(command, lambda epoch, rejection: result.set((epoch, rejection)))
+        response = result.get(timeout=RESPONSE_TIMEOUT)
         assert response is not None
         return response
 
@@ -116,20 +116,20 @@ class Running:
         Raises:
             BootstrapError: The cluster cannot be created, or not yet.
         """
-        agent, deadline = self.agent, time.monotonic() + ANSWER_SECONDS
+        agent, deadline = self.agent, time.monotonic() + RESPONSE_TIMEOUT
         agent.bootstrap()
         self._wake.set()
         while not agent.record.cluster_id:
             if time.monotonic() > deadline:
                 raise PeersMissingError("the bootstrap did not finish in time; it is safe to try again")
-            gevent.sleep(BUSY)
+            gevent.sleep(BUSY_INTERVAL)
             if not (agent.unsaved or agent.record).cluster_id:
                 with contextlib.suppress(PeersMissingError):  # Peers disconnect when they learn the new cluster ID.
                     agent.bootstrap()
         return agent.record.cluster_id
 
     @property
-    def members(self) -> dict[int, Rumour]:
+    def members(self) -> dict[int, MemberUpdate]:
         """The gossip state of each node."""
         return self._gossip.member.members
 
@@ -153,7 +153,7 @@ class Running:
         if agent.record.joined:
             self._greet(datagram, source)
         elif datagram.cluster_id and isinstance(message, Greeting):
-            agent.accept_invitation(datagram.cluster_id, message.home)
+            agent.accept_invitation(datagram.cluster_id, message.directory_id)
             self._wake.set()
         elif datagram.cluster_id and not self._seeds:
             # The settings of a cluster's first node name no other node, so it asks any member that contacts it.
@@ -162,7 +162,7 @@ class Running:
     def _greet(self, datagram: Datagram, source: Address) -> None:
         """Send the cluster ID to a non-member, and log an error if it belongs to another cluster."""
         agent, message = self.agent, datagram.message
-        if agent.cluster is None or agent.is_out:
+        if agent.cluster is None or agent.is_removed:
             return
         if isinstance(message, Greeting):
             node = ForeignNode(message.sender, str(units.Address(*source)), datagram.cluster_id, message.members_up)
@@ -175,14 +175,14 @@ class Running:
             if message.is_final:
                 return
         known, members_up = agent.cluster.nodes.get(message.sender), sum(member.up for member in self.members.values())
-        home = known.home if known else ""
-        self._gossip.send(source, Greeting(agent.me.id, members_up, home, isinstance(message, Greeting)))
+        directory_id = known.directory_id if known else ""
+        self._gossip.send(source, Greeting(agent.me.id, members_up, directory_id, isinstance(message, Greeting)))
 
     # --- periodic work ---
 
     def _run(self) -> None:
         while self.agent.record.node == self.agent.me.id:
-            pause = CALM
+            pause = IDLE_INTERVAL
             try:
                 pause = self._tick()
             except OSError as error:
@@ -191,7 +191,7 @@ class Running:
                 log.exception("unexpected error in the cluster agent")
             until = time.monotonic() + pause
             if not self._wake.wait(pause):
-                self._load.woke(time.monotonic() - until)
+                self._load.record_delay(time.monotonic() - until)
             self._wake.clear()
 
     def _tick(self) -> float:
@@ -203,28 +203,28 @@ class Running:
             in_thread(save, self._directory, record)
             if record.cluster:
                 log_events(describe_metadata(agent.cluster, record.cluster))
-            agent.saved(record)
+            agent.mark_saved(record)
         self._apply_cluster_id()
         alive = {member.node for member in self.members.values() if member.state == ALIVE and member.profile.joined}
         unfit = {member.node for member in self.members.values() if member.state == LEFT or member.profile.stalled}
-        pause = agent.turn(now, alive, unfit)
+        pause = agent.tick(now, alive, unfit)
         self._host.set_wrong_cluster(bool(agent.explain_mismatch()))
-        self._resolver.aim(self._peer_addresses())
+        self._resolver.set_peers(self._peer_addresses())
         self._apply_prefixes()
         self._update_leaderless_nodes()
         self._log_liveness(now)
         self._log_membership_error()
-        log_events(describe_skew(self._skewed, agent.clocks.estimate_offsets(agent.heard.words(now))))
-        if agent.is_out:
-            self.retire()
+        log_events(describe_skew(self._skewed, agent.clocks.estimate_offsets(agent.status_table.statuses(now))))
+        if agent.is_removed:
+            self.announce_leave()
         if self._load.is_due(now):
-            self._load.look(now, self._read_usage())
-        self._gossip.member.tell(self._profile(self._load.load, self._load.is_stalled(now)))
+            self._load.sample(now, self._read_usage())
+        self._gossip.member.set_profile(self._profile(self._load.load, self._load.is_stalled(now)))
         return pause
 
     def _change_node_id(self, record: Record) -> None:
         in_thread(save_with_new_node_id, self._directory, record)
-        self.agent.saved(record)
+        self.agent.mark_saved(record)
         log.warning(
             "this data directory is not that of node %d in cluster %s; restarting to join as the new node %d",
             *(self.agent.me.id, record.cluster_id, record.node),
@@ -232,15 +232,17 @@ class Running:
         self._restart()
 
     def _log_membership_error(self) -> None:
-        error = self.agent.trouble()
+        error = self.agent.membership_error()
         if error and error != self._logged_error:
             log.warning("%s", error)
         self._logged_error = error
 
     def _log_liveness(self, now: float) -> None:
         agent = self.agent
-        if agent.cluster is not None and not agent.is_out and now >= self._started + FRESH:
-            down = {node for node in agent.cluster.nodes if agent.heard.silence(node, now) >= FRESH}
+        if agent.cluster is not None and not agent.is_removed and now >= self._started + STATUS_TTL:
+            down = {
+                node for node in agent.cluster.nodes if agent.status_table.seconds_since_seen(node, now) >= STATUS_TTL
+            }
             log_events(describe_liveness(self._down, down, agent.cluster))
             self._down = down
 
@@ -263,15 +265,15 @@ class Running:
         nodes = {(node.id, node.draining) for node in cluster.nodes.values()} if cluster else set()
         if nodes != self._leaderless_nodes:
             self._leaderless_nodes = nodes
-            self._host.share(nodes)
+            self._host.set_leaderless_nodes(nodes)
 
     def _profile(self, load: int = 0, stalled: bool = False) -> Profile:
-        return Profile(self.agent.me.host, self.agent.me.port, not self.agent.trouble(), load, stalled)
+        return Profile(self.agent.me.host, self.agent.me.port, not self.agent.membership_error(), load, stalled)
 
     def _peer_addresses(self) -> dict[int, Address]:
         """Return the address of each peer. Addresses from gossip take precedence over those in the metadata."""
         agent = self.agent
-        if agent.is_out:
+        if agent.is_removed:
             return {}
         known = {node.id: (node.host, node.port) for node in agent.known_nodes()}
         gossiped = {
@@ -280,4 +282,4 @@ class Running:
             if member.up and (node in known or agent.cluster is None)
         }
         own = agent.me.host, agent.me.port
-        return {node: place for node, place in (known | gossiped).items() if node != agent.me.id and place != own}
+        return {node: address for node, address in (known | gossiped).items() if node != agent.me.id and address != own}

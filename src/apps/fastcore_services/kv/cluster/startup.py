@@ -13,22 +13,22 @@ from fastcore_services.kv.cluster import node_record
 from fastcore_services.kv.cluster.agent import Agent
 from fastcore_services.kv.cluster.bootstrap import BootstrapPlan, bootstrap_directories
 from fastcore_services.kv.cluster.gossip import transport
-from fastcore_services.kv.cluster.gossip.node_load import Figures
+from fastcore_services.kv.cluster.gossip.node_load import ResourceUsage
 from fastcore_services.kv.cluster.metadata.state import Leaderless
 from fastcore_services.kv.cluster.metadata.state import Node as NodeEntry
 from fastcore_services.kv.cluster.node_record import Record
-from fastcore_services.kv.cluster.runtime import Running
+from fastcore_services.kv.cluster.runtime import ClusterRuntime
 from fastcore_services.kv.config import Kv
 
 
-def identity(settings: Kv) -> Record:
+def load_identity(settings: Kv) -> Record:
     """Return the data directory's node record, and create it if the directory is new. Blocks on disk I/O.
 
     Raises:
         OSError: The directory is unusable or belongs to another node.
     """
-    folder = Path(settings.data)
-    record = node_record.load(folder) or node_record.begin(folder, settings.node)
+    directory = Path(settings.data)
+    record = node_record.load(directory) or node_record.create(directory, settings.node)
     number = record.alias or record.node
     if settings.node not in (0, number):
         raise OSError(errno.EINVAL, f"this is the directory of node {number}, not {settings.node}")
@@ -50,7 +50,7 @@ def client_address(settings: Kv) -> Address:
 def describe_node(settings: Kv) -> NodeEntry:
     """Return this node's entry for the cluster metadata, without the identity of its data directory."""
     address, clients = peer_address(settings), str(client_address(settings))
-    available = tuple(Leaderless(one.prefix, one.kind, one.n, one.r, one.w) for one in settings.available)
+    leaderless = tuple(Leaderless(one.prefix, one.kind, one.n, one.r, one.w) for one in settings.leaderless)
     return NodeEntry(
         settings.node,
         address.host,
@@ -58,7 +58,7 @@ def describe_node(settings: Kv) -> NodeEntry:
         clients=clients,
         zone=settings.zone,
         weight=settings.weight,
-        available=available,
+        leaderless=leaderless,
     )
 
 
@@ -68,24 +68,24 @@ def bootstrap_local(nodes: Sequence[Kv]) -> str:
     return bootstrap_directories(directories, nodes[0].groups, nodes[0].replicas)
 
 
-def part(settings: Kv, node: Node) -> Running:
+def create_runtime(settings: Kv, node: Node) -> ClusterRuntime:
     """Create the cluster runtime for `node`, which must have opened the data directory. Raises OSError."""
     assert settings.peer_secret is not None
     peers = [NodeEntry(peer.node, peer.address.host, peer.address.port) for peer in settings.peers]
     plan = BootstrapPlan(peers, settings.groups, settings.replicas) if peers else None
     seeds = [*settings.join, *(peer.address for peer in settings.peers if peer.node != settings.node)]
 
-    def read_usage() -> Figures:
+    def read_usage() -> ResourceUsage:
         stats = node.stats()
-        return Figures(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9)
+        return ResourceUsage(time.process_time(), stats["syncs"], stats["sync_ns"] / 1e9)
 
-    agent = Agent(node, describe_node(settings), identity(settings), plan)
+    agent = Agent(node, describe_node(settings), load_identity(settings), plan)
     agent.checksums.interval = settings.checksum_interval / 1000
-    return Running(
+    return ClusterRuntime(
         node,
         agent,
         Path(settings.data),
-        transport.bound(settings.peer_listen.host, settings.peer_listen.port),
+        transport.bind_socket(settings.peer_listen.host, settings.peer_listen.port),
         [one.get_secret_value().encode() for one in (settings.peer_secret, settings.peer_secret_alternate) if one],
         [(address.host, address.port) for address in seeds],
         read_usage,

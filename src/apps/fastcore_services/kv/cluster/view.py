@@ -6,10 +6,10 @@ from msgspec import Struct
 
 from fastcore_services.common.config.units import Address
 from fastcore_services.kv.cluster.agent import Agent
-from fastcore_services.kv.cluster.checksums import Mismatch, reported
+from fastcore_services.kv.cluster.checksums import Mismatch, reported_checksums
 from fastcore_services.kv.cluster.foreign_nodes import ForeignNode
-from fastcore_services.kv.cluster.gossip.updates import Rumour
-from fastcore_services.kv.cluster.messages import Lead, Word
+from fastcore_services.kv.cluster.gossip.updates import MemberUpdate
+from fastcore_services.kv.cluster.messages import LeaderStatus, NodeStatus
 from fastcore_services.kv.cluster.metadata.state import META, Cluster, Group, Node
 from fastcore_services.kv.cluster.prefixes import reconcile_prefixes
 
@@ -30,12 +30,12 @@ class NodeView(Struct, frozen=True):
     """
     zone: str
     weight: float
-    leads: int
+    led_groups: int
     """The number of groups that the node leads."""
-    copies: int
-    to_come: int
+    replicas: int
+    incoming_replicas: int
     """The number of replicas that will move to the node."""
-    to_go: int
+    outgoing_replicas: int
     """The number of replicas that will move off the node."""
     keys: int
     bytes: int
@@ -45,7 +45,7 @@ class NodeView(Struct, frozen=True):
     """CPU usage as a percentage of one core."""
     stalled: bool
     """Whether the node's disk or CPU is overloaded, so that it should not lead groups."""
-    available: int = 0
+    leaderless_keys: int = 0
     """The number of leaderless keys on the node. They belong to no group, and some may have no other replica."""
     clock_offset: float = 0.0
     """Seconds that its clock is ahead of the cluster's median; negative if it is behind."""
@@ -84,9 +84,9 @@ class ClusterView(Struct, frozen=True):
     """The ID of the node that produced this view."""
     leader: int
     """The leader of group 0, which plans replica moves."""
-    moves: int
+    pending_moves: int
     """The number of replicas that still have to move."""
-    trouble: str
+    membership_error: str
     """Why this node is not a working cluster member, or "" if it is one."""
     nodes: list[NodeView]
     groups: list[GroupView]
@@ -95,19 +95,19 @@ class ClusterView(Struct, frozen=True):
     foreign: list[ForeignNode] = []
     """Nodes of other clusters that this node has recently refused."""
     refused_prefixes: list[str] = []
-    """For each key prefix that this node refuses, how its `available` setting differs from the other nodes'."""
+    """For each key prefix that this node refuses, how its `leaderless_keys` setting differs from the other nodes'."""
 
 
-def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView:
+def build_view(agent: Agent, members: Mapping[int, MemberUpdate], now: float) -> ClusterView:
     """Build the cluster view from the agent's metadata, the nodes' status messages and the gossip state."""
-    cluster, words = agent.cluster, agent.heard.words(now)
+    cluster, statuses = agent.cluster, agent.status_table.statuses(now)
     if cluster is None:
-        return ClusterView(0, 0, agent.me.id, 0, 0, agent.trouble(), [], [], agent.record.cluster_id)
+        return ClusterView(0, 0, agent.me.id, 0, 0, agent.membership_error(), [], [], agent.record.cluster_id)
     # A closed connection shows that a node is down seconds before its last status message expires.
-    words = {node: word for node, word in words.items() if agent.is_reachable(node)}
-    leaders, offsets = agent.heard.leaders(now), agent.clocks.estimate_offsets(words)
+    statuses = {node: status for node, status in statuses.items() if agent.is_reachable(node)}
+    leaders, offsets = agent.status_table.leaders(now), agent.clocks.estimate_offsets(statuses)
     groups = [
-        _group(number, group, leaders.get(number), words, agent.checksums.mismatches.get(number))
+        _group(number, group, leaders.get(number), statuses, agent.checksums.mismatches.get(number))
         for number, group in cluster.groups.items()
     ]
     return ClusterView(
@@ -116,9 +116,9 @@ def view(agent: Agent, members: Mapping[int, Rumour], now: float) -> ClusterView
         agent.me.id,
         leaders[META][0] if META in leaders else 0,
         sum(len(set(group.goal) - set(group.voters)) for group in cluster.groups.values()),
-        agent.trouble(),
+        agent.membership_error(),
         [
-            _node(cluster, node, groups, words, members.get(node.id), offsets.get(node.id, 0))
+            _node(cluster, node, groups, statuses, members.get(node.id), offsets.get(node.id, 0))
             for node in cluster.nodes.values()
         ],
         groups,
@@ -135,25 +135,31 @@ def find_degraded_groups(cluster: ClusterView) -> list[GroupView]:
 
 
 def _group(
-    number: int, group: Group, report: tuple[int, Lead] | None, words: Mapping[int, Word], mismatch: Mismatch | None
+    number: int,
+    group: Group,
+    report: tuple[int, LeaderStatus] | None,
+    statuses: Mapping[int, NodeStatus],
+    mismatch: Mismatch | None,
 ) -> GroupView:
-    leader, lead = report or (0, None)
-    copies = {
-        node: words[node].copies[number] for node in group.members if node in words and number in words[node].copies
+    leader, leader_status = report or (0, None)
+    replicas = {
+        node: statuses[node].replicas[number]
+        for node in group.members
+        if node in statuses and number in statuses[node].replicas
     }
-    decided = max((replica.decided for replica in copies.values()), default=0)
+    commit_index = max((replica.commit_index for replica in replicas.values()), default=0)
     # After a leadership transfer, the old leader reports its successor slightly before the successor does.
-    successor = max((replica.leader for replica in copies.values()), default=0)
+    successor = max((replica.leader for replica in replicas.values()), default=0)
 
     def is_healthy(node: int) -> bool:
         """Accept the leader's report or the replica's own, because either can be a second out of date."""
-        if node not in words or (lead and node not in lead.voters):
+        if node not in statuses or (leader_status and node not in leader_status.voters):
             return False
-        if lead and node in lead.ready:
+        if leader_status and node in leader_status.ready:
             return True
-        if node not in copies or (lead and not copies[node].leader):
+        if node not in replicas or (leader_status and not replicas[node].leader):
             return False
-        return decided - copies[node].decided <= LAG_MAX
+        return commit_index - replicas[node].commit_index <= LAG_MAX
 
     return GroupView(
         number,
@@ -162,9 +168,9 @@ def _group(
         group.voters,
         group.learners,
         group.goal,
-        max((replica.keys for replica in copies.values()), default=0),
-        {node: decided - replica.decided for node, replica in copies.items()},
-        checksums=reported(number, group.members, words),
+        max((replica.keys for replica in replicas.values()), default=0),
+        {node: commit_index - replica.commit_index for node, replica in replicas.items()},
+        checksums=reported_checksums(number, group.members, statuses),
         mismatch=mismatch,
         healthy=tuple(filter(is_healthy, group.voters)),
     )
@@ -174,39 +180,39 @@ def _node(
     cluster: Cluster,
     node: Node,
     groups: list[GroupView],
-    words: Mapping[int, Word],
-    member: Rumour | None,
+    statuses: Mapping[int, NodeStatus],
+    member: MemberUpdate | None,
     clock_offset: float,
 ) -> NodeView:
-    word = words.get(node.id, Word())
-    copies = [replica for number, replica in word.copies.items() if number != META]
+    status = statuses.get(node.id, NodeStatus())
+    replicas = [replica for number, replica in status.replicas.items() if number != META]
     held = [group for group in groups if node.id in group.voters or node.id in group.learners]
     return NodeView(
         node.id,
         str(Address(node.host, node.port)),
         node.clients,
-        _state(cluster, node, words.get(node.id)),
+        _state(cluster, node, statuses.get(node.id)),
         node.zone,
         node.weight,
         sum(group.leader == node.id for group in groups),
         len(held),
         sum(node.id in group.goal and node.id not in group.voters for group in groups),
         sum(node.id not in group.goal for group in held),
-        sum(replica.keys for replica in copies),
-        sum(replica.bytes for replica in copies),
+        sum(replica.keys for replica in replicas),
+        sum(replica.bytes for replica in replicas),
         sum(group.lag.get(node.id, 0) for group in groups),
         member.profile.load if member else 0,
         member.profile.stalled if member else False,
-        word.available,
+        status.leaderless_keys,
         clock_offset,
     )
 
 
-def _state(cluster: Cluster, node: Node, word: Word | None) -> str:
+def _state(cluster: Cluster, node: Node, status: NodeStatus | None) -> str:
     if node.failed:
         return "failed"
-    if word is None:
-        return "silent"
+    if status is None:
+        return "down"
     if node.draining:
-        return "draining" if cluster.held_by(node.id) or word.available else "drained"
+        return "draining" if cluster.held_by(node.id) or status.leaderless_keys else "drained"
     return "up"

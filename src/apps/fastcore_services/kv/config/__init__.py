@@ -13,7 +13,7 @@ from fastcore_services.common.config.service_settings import ServiceSettings
 from fastcore_services.common.config.tls import Tls, check_control_tls, check_tls
 from fastcore_services.common.config.units import Address, Duration, Size, SocketAddress, Timeout, Whole
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX, REPLICAS_MAX
-from fastcore_services.kv.config.leaderless import SPACES_MAX, Available, check_spaces
+from fastcore_services.kv.config.leaderless import PREFIXES_MAX, Leaderless, check_prefixes
 from fastcore_services.kv.config.peer_tls import PeerTls, check_peer_tls
 from fastcore_services.kv.config.peers import PeerAddress
 
@@ -87,19 +87,23 @@ class Limits(Section):
     """
 
 
-class Copies(Section):
-    log: Size = 64 << 20
+class Snapshot(Section):
+    renamed_keys = {"log": "log_size", "every": "interval"}
+
+    log_size: Size = 64 << 20
     """Write a snapshot and truncate the log when the log has grown by this much, and by at least the size of the
     previous snapshot.
     """
-    every: Timeout = 300_000
+    interval: Timeout = 300_000
     """With `write: memory`, which has no log: the time between snapshots. None is written if nothing has changed."""
 
 
-class Slow(Section):
-    over: Duration = 10
+class Slowlog(Section):
+    renamed_keys = {"over": "threshold", "kept": "max_len"}
+
+    threshold: Duration = 10
     """Commands that take longer are recorded in SLOWLOG. Durations have a resolution of a few milliseconds."""
-    kept: Annotated[int, Field(ge=0, le=100_000), Whole] = 128
+    max_len: Annotated[int, Field(ge=0, le=100_000), Whole] = 128
     """Maximum number of SLOWLOG entries."""
 
 
@@ -127,6 +131,8 @@ class Rule(Section):
 
 
 class Kv(Section):
+    renamed_keys = {"available": "leaderless", "copies": "snapshot", "slow": "slowlog"}
+
     listen: Annotated[tuple[SocketAddress, ...], Listed, Field(min_length=1, max_length=64)] = (
         Address("127.0.0.1", 6380),
     )
@@ -141,7 +147,7 @@ class Kv(Section):
     control_token_file: str | None = None
     """File that holds the control token, such as a mounted secret."""
     control_hosts: Annotated[tuple[str, ...], Listed] = ()
-    """Host names that the control plane accepts besides its own address and localhost. This prevents DNS rebinding."""
+    """Host names that the control plane accepts besides its own address and localhost, against DNS rebinding."""
     data: Annotated[str, Field(min_length=1)] = "var/kv"
     """The data directory, which is created if it is missing. Only one node can use it at a time."""
     write: Literal["flushed", "quorum", "local", "memory"] = "flushed"
@@ -205,7 +211,7 @@ class Kv(Section):
     """
     rules: Annotated[tuple[Rule, ...], Field(max_length=64)] = ()
     """Consistency levels for particular key prefixes. The first matching rule applies."""
-    available: Annotated[tuple[Available, ...], Field(max_length=SPACES_MAX)] = ()
+    leaderless: Annotated[tuple[Leaderless, ...], Field(max_length=PREFIXES_MAX)] = ()
     """Prefixes of leaderless (CRDT) keys, which stay writable on both sides of a partition. Must be the same on all
     nodes.
     """
@@ -218,9 +224,9 @@ class Kv(Section):
     """Timeouts for clients, the disk and elections."""
     limits: Limits = Limits()
     """Limits on clients, memory and the log."""
-    copies: Copies = Copies()
+    snapshot: Snapshot = Snapshot()
     """When snapshots are written."""
-    slow: Slow = Slow()
+    slowlog: Slowlog = Slowlog()
     """The log of slow commands (SLOWLOG)."""
     scripting: Scripting = Scripting()
     """Lua scripts."""
@@ -249,7 +255,7 @@ def _check_settings(settings: Kv, environ: Mapping[str, str]) -> Iterator[Findin
         yield from check_peer_tls(settings.peer_tls)
     if settings.peers or settings.join or settings.node:
         yield from _check_cluster(settings)
-    yield from check_spaces(settings.available)
+    yield from check_prefixes(settings.leaderless)
     if FilePath(settings.data).exists() and not FilePath(settings.data).is_dir():
         yield ("data",), f"{settings.data} is not a directory"
 

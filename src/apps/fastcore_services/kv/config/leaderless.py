@@ -8,7 +8,7 @@ from pydantic import AfterValidator, Field
 from fastcore_services.common.config.base import Finding, Section
 from fastcore_services.common.config.units import Whole
 
-SPACES_MAX = 16
+PREFIXES_MAX = 16
 REPLICAS_MAX = 32
 
 
@@ -21,7 +21,7 @@ def _check_prefix(text: str) -> str:
 Replicas = Annotated[int, Field(ge=1, le=REPLICAS_MAX), Whole]
 
 
-class Available(Section):
+class Leaderless(Section):
     prefix: Annotated[str, AfterValidator(_check_prefix)]
     """Keys that start with this prefix are leaderless."""
     kind: Literal["register", "siblings", "set", "counter"]
@@ -40,15 +40,15 @@ class Available(Section):
     """
 
 
-def check_spaces(entries: Sequence[Available]) -> Iterator[Finding]:
+def check_prefixes(entries: Sequence[Leaderless]) -> Iterator[Finding]:
     """Yield an error for each quorum that exceeds `n`, and for each pair of overlapping prefixes."""
     for index, entry in enumerate(entries):
         for name, quorum in (("r", entry.r), ("w", entry.w)):
             if quorum > entry.n:
-                yield ("available", index, name), f"the quorum must be at most n ({entry.n}), not {quorum}"
+                yield ("leaderless", index, name), f"the quorum must be at most n ({entry.n}), not {quorum}"
         for other in entries[:index]:
             if entry.prefix.startswith(other.prefix) or other.prefix.startswith(entry.prefix):
                 yield (
-                    ("available", index, "prefix"),
+                    ("leaderless", index, "prefix"),
                     (f"prefixes must not overlap, but {other.prefix!r} and {entry.prefix!r} do"),
                 )

@@ -1,6 +1,6 @@
 """Assembles the control plane's WSGI application."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import falcon
 
@@ -10,13 +10,10 @@ from fastcore_services.common.control.statistics import statistics
 from fastcore_services.common.ui import pages
 from fastcore_services.kv.config import load_settings
 from fastcore_services.kv.control.cluster import ClusterViews
-from fastcore_services.kv.control.diagnostics import has_failed
 from fastcore_services.kv.control.node import NodeViews
+from fastcore_services.kv.control.state import ServiceState
 from fastcore_services.kv.metrics import CHARTED
-
-if TYPE_CHECKING:
-    from fastcore_services.kv.service import KvService
-
+from fastcore_services.kv.storage_errors import has_failed
 
 STATISTICS = (
     "Time series of equal length: clients, keys, memory, rates per second, and fsync latency in seconds (null if "
@@ -24,7 +21,7 @@ STATISTICS = (
 )
 
 
-def create_app(service: "KvService") -> "falcon.App[Any, Any]":
+def create_app(service: ServiceState) -> "falcon.App[Any, Any]":
     """Create the control plane's Falcon application for `service`."""
     return create_control_app(
         "fastcore kv: control plane",
@@ -43,7 +40,7 @@ def create_app(service: "KvService") -> "falcon.App[Any, Any]":
 class Plane:
     """Provides the node's readiness, status and metrics to the shared control endpoints."""
 
-    def __init__(self, service: "KvService"):
+    def __init__(self, service: ServiceState):
         self._service = service
         self.settings, self.started = service.settings, service.started
 
@@ -52,7 +49,7 @@ class Plane:
         if node is None:
             return ["the service has not started"]
         stats, cluster = node.stats(), self._service.cluster
-        error = cluster.agent.trouble() if cluster else ""
+        error = cluster.agent.membership_error() if cluster else ""
         lacks_leader = not stats["ready"] and not error
         return [
             *(["stopping"] if self._service.draining else []),
@@ -75,10 +72,14 @@ class Plane:
             "bytes",
             "log_bytes",
             "commands",
-            *(("groups", "leads", "leaderless", "connected") if self._service.settings.is_clustered else ()),
+            *(
+                ("groups", "led_groups", "groups_without_leader", "connected")
+                if self._service.settings.is_clustered
+                else ()
+            ),
         )
         return {"node": node.id} | {name: stats[name] for name in shown}
 
     def exposition(self, accept: str | None) -> tuple[str, bytes]:
-        self._service.figures.publish()
+        self._service.node_metrics.publish()
         return self._service.metrics.exposition(accept)

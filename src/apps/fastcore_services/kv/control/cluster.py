@@ -1,7 +1,6 @@
 """The `/cluster` endpoints. Every node serves them, and forwards changes to the leader of group 0."""
 
 import time
-from typing import TYPE_CHECKING
 
 import falcon
 import gevent
@@ -12,11 +11,9 @@ from fastcore_services.common.control.openapi import Endpoint
 from fastcore_services.kv.cluster.bootstrap import BootstrapError, PeersMissingError
 from fastcore_services.kv.cluster.metadata.commands import Command, Drain, Fail, Remove, Replicate, Resume
 from fastcore_services.kv.cluster.metadata.state import Replicas
-from fastcore_services.kv.cluster.runtime import Running
-from fastcore_services.kv.cluster.view import ClusterView, view
-
-if TYPE_CHECKING:
-    from fastcore_services.kv.service import KvService
+from fastcore_services.kv.cluster.runtime import ClusterRuntime
+from fastcore_services.kv.cluster.view import ClusterView, build_view
+from fastcore_services.kv.control.state import ServiceState
 
 
 class Changed(Struct, frozen=True):
@@ -52,7 +49,7 @@ CHANGE_ERRORS = {
 class ClusterViews:
     """The endpoints that show and change the cluster."""
 
-    def __init__(self, service: "KvService"):
+    def __init__(self, service: ServiceState):
         self._service = service
         self.endpoints = [
             Endpoint("/cluster", "Show the nodes, groups and pending replica moves.", self._show, schema=ClusterView),
@@ -108,7 +105,7 @@ class ClusterViews:
         if state not in ("drained", "failed"):
             advice = (
                 ("mark it as failed if it will not return")
-                if state == "silent"
+                if state == "down"
                 else "drain it and wait until it is drained"
             )
             raise falcon.HTTPConflict(
@@ -117,7 +114,7 @@ class ClusterViews:
 
     def _view(self) -> ClusterView:
         runtime = self._runtime()
-        return view(runtime.agent, runtime.members, time.monotonic())
+        return build_view(runtime.agent, runtime.members, time.monotonic())
 
     def _show(self, req: falcon.Request, resp: falcon.Response) -> None:
         resp.data = msgspec.json.encode(self._view())
@@ -144,32 +141,33 @@ class ClusterViews:
         except msgspec.DecodeError as error:
             raise falcon.HTTPBadRequest(description=str(error)) from None
         agent = self._runtime().agent
-        if agent.cluster is None or agent.trouble():
-            raise falcon.HTTPServiceUnavailable(description=agent.trouble())
+        if agent.cluster is None or agent.membership_error():
+            raise falcon.HTTPServiceUnavailable(description=agent.membership_error())
         numbers = set(agent.cluster.groups if groups is None else groups)
         if unknown := numbers - agent.cluster.groups.keys():
             raise falcon.HTTPNotFound(description=f"there is no group {min(unknown)}")
-        words = agent.heard.words(time.monotonic()).values()
+        statuses = agent.status_table.statuses(time.monotonic()).values()
         applied = {
-            i: max((status.copies[i].decided for status in words if i in status.copies), default=0) for i in numbers
+            i: max((status.replicas[i].commit_index for status in statuses if i in status.replicas), default=0)
+            for i in numbers
         }
         agent.request_checksums(numbers)
         resp.data, resp.content_type = msgspec.json.encode(ChecksumsRequested(applied)), falcon.MEDIA_JSON
 
-    def _runtime(self) -> Running:
+    def _runtime(self) -> ClusterRuntime:
         if self._service.cluster is None:
             raise falcon.HTTPServiceUnavailable(description="no node runs in this process")
         return self._service.cluster
 
     def _submit(self, resp: falcon.Response, command: Command) -> None:
         try:
-            epoch, refused = self._runtime().ask(command)
+            epoch, rejection = self._runtime().submit(command)
         except gevent.Timeout:
-            epoch, refused = 0, ""
+            epoch, rejection = 0, ""
         if not epoch:
             raise falcon.HTTPServiceUnavailable(
-                description=refused or "the request timed out; the change may or may not have been applied"
+                description=rejection or "the request timed out; the change may or may not have been applied"
             )
-        if refused:
-            raise falcon.HTTPConflict(description=refused)
+        if rejection:
+            raise falcon.HTTPConflict(description=rejection)
         resp.media = {"epoch": epoch}

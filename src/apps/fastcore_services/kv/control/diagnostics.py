@@ -9,69 +9,67 @@ from fastcore_services.kv.cluster.clock_skew import SKEW_MAX, describe_offset
 from fastcore_services.kv.cluster.entry_skipping import EXCLUDED
 from fastcore_services.kv.cluster.metadata.state import SLOTS
 from fastcore_services.kv.cluster.view import ClusterView, GroupView, NodeView, find_degraded_groups
+from fastcore_services.kv.storage_errors import has_failed
 
 LISTED_MAX = 5
 """Maximum number of nodes or prefixes that are listed individually."""
 
 
-class Trouble(Struct, frozen=True):
+class Diagnostic(Struct, frozen=True):
     """A problem and the recommended action."""
 
-    what: str
-    do: str
+    problem: str
+    advice: str
     severe: bool = False
     """Whether some data cannot be read or written."""
     degraded: bool = False
     """The cluster tolerates fewer failures than it should, so no other node should be stopped."""
 
 
-def has_failed(stats: Mapping[str, int]) -> bool:
-    """Return whether the main write-ahead log or the store of leaderless keys has failed and rejects writes."""
-    return bool(stats["error"] or stats["available_error"])
-
-
-def of_node(stats: Mapping[str, int], memory_max: int) -> Iterator[Trouble]:
+def diagnose_node(stats: Mapping[str, int], memory_max: int) -> Iterator[Diagnostic]:
     """Yield the problems of a node, given `Node.stats()` and the setting `limits.memory`."""
     if has_failed(stats):
-        yield Trouble(
+        yield Diagnostic(
             "The disk failed, so this node rejects writes.",
             "The server log has the error. Fix the disk and restart the node; acknowledged writes are intact.",
             True,
         )
     elif stats["full"]:
-        yield Trouble(
+        yield Diagnostic(
             "The disk is full: this node will soon reject all writes except deletions.",
             "Free disk space; writes then resume without a restart. Deleting keys does not free a full disk.",
             True,
         )
-    if stats["copy_error"]:
-        yield Trouble(
+    if stats["snapshot_error"]:
+        yield Diagnostic(
             "The last snapshot failed, so the write-ahead log cannot be truncated.",
             "See the server log for the cause; usually the disk has no space for a second snapshot.",
         )
     if memory_max and stats["bytes"] > 0.9 * memory_max:
-        yield Trouble(
+        yield Diagnostic(
             f"Keys take {stats['bytes'] / memory_max:.0%} of limits.memory. At 100 % writes are refused.",
             "Raise the limit, delete keys, or set TTLs with EXPIRE. In a cluster, add a node.",
         )
     if error := stats["clock_error_ms"]:
-        yield Trouble(
+        yield Diagnostic(
             f"This node's system clock is {abs(error) / 1000:.0f} s {'behind' if error < 0 else 'ahead of'} the "
             "cluster's time, so the node uses the cluster's time.",
             "Correct the system clock, for example with NTP. No restart is needed.",
         )
     if jump := stats["clock_jump_ms"]:
-        yield Trouble(
+        yield Diagnostic(
             f"The clock jumped {'back' if jump < 0 else 'forward'} by {abs(jump) / 1000:.0f} s within the last hour, "
             f"so keys from before the jump may expire {'late' if jump < 0 else 'early'}.",
             "Check the system clock. Keys written since the jump expire on time; reset other TTLs with EXPIRE.",
         )
 
 
-def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
+def diagnose_cluster(cluster: ClusterView) -> Iterator[Diagnostic]:
     """Yield the problems of a cluster, the most urgent first."""
-    if cluster.trouble:
-        yield Trouble(f"This node is not a working cluster member: {cluster.trouble}.", _advise_outsider(cluster), True)
+    if cluster.membership_error:
+        yield Diagnostic(
+            f"This node is not a working cluster member: {cluster.membership_error}.", _advise_outsider(cluster), True
+        )
         return  # This node's view is stale, so advice based on it could harm the working nodes.
     if not cluster.nodes:
         return
@@ -79,28 +77,28 @@ def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
     yield from _check_checksums(cluster.groups)
     yield from _check_liveness(cluster)
     if groups := find_degraded_groups(cluster):
-        yield Trouble(
+        yield Diagnostic(
             f"{len(groups)} of {len(cluster.groups)} groups are degraded: a replica is down, lagging or missing.",
             "Do not stop another node. Replicas catch up automatically once their nodes are up.",
             degraded=True,
         )
     for refusal in cluster.refused_prefixes[:LISTED_MAX]:
-        yield Trouble(  # The cluster does not count as degraded, so that a rolling change can proceed.
+        yield Diagnostic(  # The cluster does not count as degraded, so that a rolling change can proceed.
             f"This node refuses some keys, because {refusal}.",
             "Finish the rolling change, or correct this node's setting and restart it.",
         )
     for foreign in cluster.foreign[:LISTED_MAX]:
-        yield Trouble(
+        yield Diagnostic(
             f"Node {foreign.id} at {foreign.address} was refused: it belongs to another cluster, {foreign.cluster_id}.",
             "Stop the node that has the wrong data directory, move that directory away, and start the node again.",
         )
     for node in [node for node in cluster.nodes if abs(node.clock_offset) > SKEW_MAX][:LISTED_MAX]:
-        yield Trouble(
+        yield Diagnostic(
             f"Clock skew: the clock of node {node.id} is {describe_offset(node.clock_offset)}.",
             "Correct its clock, for example with NTP; no restart is needed. Expiry and leaderless keys depend on it.",
         )
     if nodes := [node for node in cluster.nodes if node.stalled]:
-        yield Trouble(
+        yield Diagnostic(
             f"{_names(nodes)} {_conjugate('is', nodes)} overloaded and will lead no groups for a while.",
             "Its disk or CPU is too slow, or shared with other processes: see log_sync_seconds and the load.",
         )
@@ -108,7 +106,7 @@ def of_cluster(cluster: ClusterView) -> Iterator[Trouble]:
 
 
 def _advise_outsider(cluster: ClusterView) -> str:
-    if cluster.trouble == EXCLUDED:
+    if cluster.membership_error == EXCLUDED:
         return "It then rejoins as a new member and receives the data from the other nodes."
     if cluster.foreign or (cluster.nodes and all(node.id != cluster.node for node in cluster.nodes)):
         return (
@@ -118,37 +116,39 @@ def _advise_outsider(cluster: ClusterView) -> str:
     return "If this persists, check that the nodes reach each other by TCP and UDP and have the same peer_secret."
 
 
-def _check_capacity(cluster: ClusterView) -> Iterator[Trouble]:
+def _check_capacity(cluster: ClusterView) -> Iterator[Diagnostic]:
     if nodes := [node for node in cluster.nodes if node.state == "drained"]:
-        yield Trouble(
+        yield Diagnostic(
             f"{_names(nodes)} {_conjugate('has', nodes)} been drained.",
             "Remove it with `fastcore kv remove` and stop it, or resume it.",
         )
-    if nodes := [node for node in cluster.nodes if node.state == "draining" and node.copies and not node.to_go]:
-        yield Trouble(
+    if nodes := [
+        node for node in cluster.nodes if node.state == "draining" and node.replicas and not node.outgoing_replicas
+    ]:
+        yield Diagnostic(
             f"{_names(nodes)} cannot be drained, because no other node can take the replicas.",
             "Add a node, or lower the number of replicas.",
         )
-    if (usable := sum(node.state in ("up", "silent") for node in cluster.nodes)) < cluster.replicas:
-        yield Trouble(
+    if (usable := sum(node.state in ("up", "down") for node in cluster.nodes)) < cluster.replicas:
+        yield Diagnostic(
             f"There are only {usable} usable node(s) for {cluster.replicas} replicas of each key.",
             "Add nodes with `fastcore kv join`.",
         )
 
 
-def _check_checksums(groups: Collection[GroupView]) -> Iterator[Trouble]:
+def _check_checksums(groups: Collection[GroupView]) -> Iterator[Diagnostic]:
     """Report the groups whose replicas have different checksums."""
     if mismatches := [group.mismatch for group in groups if group.mismatch]:
         nodes = ", ".join(map(str, sorted({node for mismatch in mismatches for node in mismatch.diverged})))
-        what = f"Replicas differ in {len(mismatches)} group(s), first in {mismatches[0].describe()}."
-        yield Trouble(f"{what} Diverged node(s): {nodes}.", checksums.ADVICE, True)
+        problem = f"Replicas differ in {len(mismatches)} group(s), first in {mismatches[0].describe()}."
+        yield Diagnostic(f"{problem} Diverged node(s): {nodes}.", checksums.ADVICE, True)
 
 
-def _check_leaders(groups: Collection[GroupView]) -> Iterator[Trouble]:
+def _check_leaders(groups: Collection[GroupView]) -> Iterator[Diagnostic]:
     without_leader = [group for group in groups if not group.leader]
     slots = sum(group.slots[1] - group.slots[0] + 1 for group in without_leader if group.slots)
     if slots:
-        yield Trouble(
+        yield Diagnostic(
             f"{max(1, round(100 * slots / SLOTS))} % of the keys can be neither read nor written: "
             f"{len(without_leader)} groups have no leader.",
             "Unless this is an election, which takes seconds, a majority of their nodes is down: start them again. "
@@ -156,20 +156,22 @@ def _check_leaders(groups: Collection[GroupView]) -> Iterator[Trouble]:
             True,
         )
     elif without_leader:
-        yield Trouble("Group 0 has no leader, so no replica can move.", "Start the nodes that are down.", degraded=True)
+        yield Diagnostic(
+            "Group 0 has no leader, so no replica can move.", "Start the nodes that are down.", degraded=True
+        )
 
 
-def _check_liveness(cluster: ClusterView) -> Iterator[Trouble]:
-    if nodes := [node for node in cluster.nodes if node.state == "silent"]:
-        yield Trouble(
+def _check_liveness(cluster: ClusterView) -> Iterator[Diagnostic]:
+    if nodes := [node for node in cluster.nodes if node.state == "down"]:
+        yield Diagnostic(
             f"{_names(nodes)} {_conjugate('is', nodes)} down.",
             "Start it again; if its disk is lost, with an empty data directory. After five minutes its replicas are "
             "rebuilt on other nodes. If it will not return, run `fastcore kv remove`.",
             degraded=True,
         )
     if nodes := [node for node in cluster.nodes if node.state == "failed"]:
-        left = sum(node.copies for node in nodes)
-        yield Trouble(
+        left = sum(node.replicas for node in nodes)
+        yield Diagnostic(
             f"{_names(nodes)} {_conjugate('has', nodes)} been marked as failed.",
             f"{left} replicas remain to be rebuilt. If there are fewer other nodes than replicas, add a node."
             if left

@@ -14,11 +14,11 @@ NAME = "control-plane"
 """The name of this connection in CLIENT LIST."""
 
 
-class Unanswered(Exception):
+class LocalCommandError(Exception):
     """The local node did not respond, or returned an error."""
 
 
-def ask(settings: Kv, *command: str | int) -> Any:
+def execute(settings: Kv, *command: str | int) -> Any:
     """Run a command on a new connection and return the reply, with strings decoded. Raises LocalCommandError."""
     secret = settings.password.get_secret_value() if settings.password else None
     commands: list[tuple[str | int, ...]] = [("AUTH", secret)] if secret else []
@@ -31,12 +31,12 @@ def ask(settings: Kv, *command: str | int) -> Any:
             for _ in (*commands, command):
                 while (reply := reader.gets()) is False:
                     if not (data := node.recv(READ_BYTES)):
-                        raise Unanswered("the node has closed the connection")
+                        raise LocalCommandError("the node has closed the connection")
                     reader.feed(data)
     except (OSError, gevent.Timeout) as error:
-        raise Unanswered(f"the node did not respond: {error}") from None
+        raise LocalCommandError(f"the node did not respond: {error}") from None
     if isinstance(reply, ReplyError):
-        raise Unanswered(str(reply))
+        raise LocalCommandError(str(reply))
     return reply
 
 

@@ -2,20 +2,18 @@
 
 import time
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import falcon
 import msgspec
 from msgspec import Struct
 
 from fastcore_services.common.control.openapi import Endpoint
-from fastcore_services.kv.cluster.view import view
+from fastcore_services.kv.cluster.view import build_view
 from fastcore_services.kv.control import diagnostics
-from fastcore_services.kv.control.diagnostics import Trouble
-from fastcore_services.kv.control.local_client import NAME, Unanswered, ask
-
-if TYPE_CHECKING:
-    from fastcore_services.kv.service import KvService
+from fastcore_services.kv.control.diagnostics import Diagnostic
+from fastcore_services.kv.control.local_client import NAME, LocalCommandError, execute
+from fastcore_services.kv.control.state import ServiceState
 
 CLIENTS_MAX = 10_000
 """With more clients than this, listing them is refused because it would block the server for too long."""
@@ -52,11 +50,14 @@ UNAVAILABLE = {503: "the node did not respond"}
 class NodeViews:
     """The endpoints that inspect this node."""
 
-    def __init__(self, service: "KvService"):
+    def __init__(self, service: ServiceState):
         self._service = service
         self.endpoints = [
             Endpoint(
-                "/trouble", "List the current problems, with advice on each.", self._diagnostics, schema=list[Trouble]
+                "/diagnostics",
+                "List the current problems, with advice on each.",
+                self._diagnostics,
+                schema=list[Diagnostic],
             ),
             Endpoint(
                 "/slowlog",
@@ -83,11 +84,13 @@ class NodeViews:
         ]
 
     def _diagnostics(self, req: falcon.Request, resp: falcon.Response) -> None:
-        service, found = self._service, list[Trouble]()
+        service, found = self._service, list[Diagnostic]()
         if service.cluster is not None:
-            found += diagnostics.of_cluster(view(service.cluster.agent, service.cluster.members, time.monotonic()))
+            found += diagnostics.diagnose_cluster(
+                build_view(service.cluster.agent, service.cluster.members, time.monotonic())
+            )
         if service.node is not None:
-            found += diagnostics.of_node(service.node.stats(), service.settings.limits.memory)
+            found += diagnostics.diagnose_node(service.node.stats(), service.settings.limits.memory)
         _send_json(resp, found)
 
     def _slowlog(self, req: falcon.Request, resp: falcon.Response) -> None:
@@ -115,8 +118,8 @@ class NodeViews:
 
     def _execute(self, *command: str | int) -> Any:
         try:
-            return ask(self._service.settings, *command)
-        except Unanswered as error:
+            return execute(self._service.settings, *command)
+        except LocalCommandError as error:
             raise falcon.HTTPServiceUnavailable(description=str(error)) from None
 
 

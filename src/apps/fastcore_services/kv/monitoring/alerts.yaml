@@ -1,38 +1,39 @@
-# Alerts of the key-value store for Prometheus (rule_files). Each says what happened, and its description what to do next.
-# `promtool test rules alerts_test.yaml` shows every one of them fire and be silent. What nodes say of their cluster all of
-# them say, so it is one alert for each job.
+# Prometheus alerting rules for the key-value store. The summary states the problem, and the description the remedy.
+# Test them with `promtool test rules alerts_test.yaml`. Every node reports the cluster-wide metrics, so alerts on those
+# are aggregated by job.
 groups:
   - name: fastcore-kv
     rules:
-      - alert: KvGone
-        expr: absent(fastcore_kv_clients)
+      - alert: KvDown
+        # Fires for each target that was a node within the last day and fails its scrape, and if no node is scraped.
+        expr: (up == 0 and on (job, instance) last_over_time(fastcore_kv_clients[1d])) or absent(fastcore_kv_clients)
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: No node of the key-value store is scraped
-          description: Is the process running, and does Prometheus reach its control address with the token?
+          summary: "{{ with $labels.instance }}Key-value node {{ . }} is down{{ else }}No key-value node is up{{ end }}"
+          description: Check that the process is running, and that Prometheus can reach its control address with the token.
 
-      - alert: KvLeaderless
-        expr: max by (job) (fastcore_kv_leaderless_groups) > 0
+      - alert: KvGroupsWithoutLeader
+        expr: max by (job) (fastcore_kv_groups_without_leader) > 0
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} groups of keys can be neither read nor written"
-          description: Most nodes that keep them are away. Start them again; the page of any node that is up names them.
+          summary: "{{ $value }} groups have no leader, so their keys are unavailable"
+          description: A majority of their replicas is down. Start those nodes again; `fastcore kv status` on any running node lists them.
 
       - alert: KvReadOnly
         expr: max by (instance) (fastcore_kv_read_only) > 0
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }}: the disk failed, and nothing can be written"
-          description: Its log says what the disk answered. Restart the node when the disk is well; all that was answered is there. In a cluster others have taken over, and the node can be replaced.
+          summary: "{{ $labels.instance }} is read-only after a disk failure"
+          description: The server log has the error. Fix the disk and restart the node; acknowledged writes are intact. In a cluster, other nodes have taken over, and the node can be replaced.
 
       - alert: KvDiskFull
         expr: max by (instance) (fastcore_kv_disk_full) > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has no room for its log"
+          summary: "{{ $labels.instance }} has no disk space for its write-ahead log"
           description: Most writes are refused. Free disk space; writes then resume without a restart. Deleting keys does not free a full disk.
 
       - alert: KvClockJumped
@@ -42,29 +43,29 @@ groups:
           summary: "The clock of {{ $labels.instance }} jumped"
           description: Keys from before the jump may expire early or late. Check the system clock; the log gives the size and direction of the jump.
 
-      - alert: KvTurnsAway
+      - alert: KvConnectionsRejected
         expr: sum by (instance) (rate(fastcore_kv_refused_connections_total[5m])) > 0.1
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has no room for {{ $value | humanize }} clients a second"
-          description: limits.clients is reached. The page of clients shows who has been quiet for long; timeouts.idle closes them.
+          summary: "{{ $labels.instance }} rejects {{ $value | humanize }} connections per second"
+          description: The node has reached limits.clients. Raise it, or set timeouts.idle to disconnect idle clients, which the Clients page shows.
 
-      - alert: KvMemory
+      - alert: KvMemoryHigh
         expr: max by (instance) (fastcore_kv_key_bytes) / (max by (instance) (fastcore_kv_key_bytes_max) > 0) > 0.9
         for: 5m
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: keys take {{ $value | humanizePercentage }} of limits.memory"
-          description: At 100 % writes are refused. Raise it, delete keys or give them an end. A cluster has more room with another node.
+          description: Writes are rejected at 100 %. Raise the limit, delete keys or set TTLs. In a cluster, add a node.
 
-      - alert: KvOutside
-        expr: max by (instance) (fastcore_kv_outside) > 0
+      - alert: KvNotInCluster
+        expr: min by (instance) (fastcore_kv_cluster_joined) == 0
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} is not a working cluster member"
-          description: Its /trouble gives the reason and what to do. It may be waiting for the bootstrap or for its peers, have been removed, or have the data directory of another cluster.
+          description: Its /diagnostics gives the reason and what to do. It may be waiting for the bootstrap or for its peers, have been removed, or have the data directory of another cluster.
 
       - alert: KvForeignNode
         expr: max by (job) (fastcore_kv_foreign_nodes) > 0
@@ -88,15 +89,15 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} groups have a replica that is down, lagging or missing"
-          description: Another failure may stop them. Start the node again; if it cannot return, take it out by `fastcore kv remove`, and add one if there are no more nodes than copies.
+          description: Another failure may make them unavailable. Start the node again. If it cannot return, run `fastcore kv remove`, and add a node if there would be fewer nodes than replicas.
 
-      - alert: KvStuck
-        expr: min by (job) (min_over_time(fastcore_kv_moves[1h])) > 0 and max by (job) (changes(fastcore_kv_moves[1h])) == 0
+      - alert: KvRebalancingStuck
+        expr: min by (job) (min_over_time(fastcore_kv_pending_moves[1h])) > 0 and max by (job) (changes(fastcore_kv_pending_moves[1h])) == 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} copies have not got any nearer to where they belong for an hour"
-          description: Whoever is to take them is away or has no room. The page of groups shows what each waits for.
+          summary: "{{ $value }} replica moves have made no progress for an hour"
+          description: The target nodes may be down or out of space. The Groups page shows the state of each move.
 
       - alert: KvReplicasDiverged
         expr: max by (job) (fastcore_kv_diverged_groups) > 0
@@ -105,12 +106,12 @@ groups:
           summary: "Replicas of {{ $value }} groups hold different data"
           description: "`fastcore kv status` names the node that differs. Stop it, run `fastcore kv repair --replace`, and start it again."
 
-      - alert: KvBehind
+      - alert: KvReplicationLag
         expr: min by (instance) (min_over_time(fastcore_kv_lag_entries[10m])) > 10000
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} lacks {{ $value | humanize }} entries that others have"
-          description: It cannot take over at once. Look at its processor, its disk (log_sync_seconds) and the network between nodes.
+          summary: "{{ $labels.instance }} lags by {{ $value | humanize }} log entries"
+          description: The node cannot take over as a leader until it catches up. Check its CPU, its disk (log_sync_seconds) and the network between the nodes.
 
       - alert: KvSlowDisk
         expr: |
@@ -118,16 +119,16 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: one in a hundred syncs takes {{ $value | humanizeDuration }}"
-          description: Writes wait for it. Who else uses the disk? In a cluster, a node whose syncs take 250 ms leads nothing for a while.
+          summary: "{{ $labels.instance }} has a p99 fsync latency of {{ $value | humanizeDuration }}"
+          description: Writes wait for fsync. Check for other processes that use the disk. In a cluster, a node whose fsyncs exceed timeouts.stall temporarily stops leading groups.
 
-      - alert: KvCopyFailed
-        expr: max by (instance) (fastcore_kv_copy_failed) > 0
+      - alert: KvSnapshotFailed
+        expr: max by (instance) (fastcore_kv_snapshot_failed) > 0
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} cannot copy its keys, so its log grows"
-          description: Its log says why. Most often the disk has no room for a second copy beside the first.
+          summary: "{{ $labels.instance }} cannot write a snapshot, so its write-ahead log keeps growing"
+          description: See the server log for the cause; usually the disk has no space for a second snapshot.
 
       - alert: KvLogLinesDropped
         expr: increase(fastcore_log_lines_dropped_total[10m]) > 0 and on (instance) fastcore_kv_clients

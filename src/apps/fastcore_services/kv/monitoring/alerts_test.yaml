@@ -1,30 +1,42 @@
-# Every alert fires where it should (instance b) and is silent where it should not: promtool test rules FILE.
+# Tests each alert with series that must and must not trigger it. Run `promtool test rules alerts_test.yaml`.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
-  - name: KvGone fires without any node
+  - name: KvDown fires without any node
     interval: 1m
     input_series: []
     alert_rule_test:
-      - {eval_time: 1m, alertname: KvGone, exp_alerts: []}
-      - {eval_time: 3m, alertname: KvGone, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
-          summary: No node of the key-value store is scraped,
-          description: "Is the process running, and does Prometheus reach its control address with the token?"}}]}
-  - name: KvGone is silent with one
+      - {eval_time: 1m, alertname: KvDown, exp_alerts: []}
+      - {eval_time: 3m, alertname: KvDown, exp_alerts: [{exp_labels: {severity: page}, exp_annotations: {
+          summary: No key-value node is up,
+          description: "Check that the process is running, and that Prometheus can reach its control address with the token."}}]}
+  - name: KvDown fires for one node while another is up
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kv",instance="b"}', values: '1x5 0x20'}
+      - {series: 'fastcore_kv_clients{job="kv",instance="b"}', values: '0x5 stale'}
+      - {series: 'up{job="kv",instance="c"}', values: '1x30'}
+      - {series: 'fastcore_kv_clients{job="kv",instance="c"}', values: '0x30'}
+      - {series: 'up{job="other-service",instance="d"}', values: '0x30'}
+    promql_expr_test:
+      - expr: ALERTS{alertname="KvDown",alertstate="firing"}
+        eval_time: 15m
+        exp_samples: [{labels: 'ALERTS{alertname="KvDown", alertstate="firing", instance="b", job="kv", severity="page"}', value: 1}]
+  - name: KvDown does not fire for a running node
     interval: 1m
     input_series: [{series: 'fastcore_kv_clients{instance="b"}', values: '0x20'}]
     alert_rule_test:
-      - {eval_time: 3m, alertname: KvGone, exp_alerts: []}
-  - name: KvLeaderless
+      - {eval_time: 3m, alertname: KvDown, exp_alerts: []}
+  - name: KvGroupsWithoutLeader
     interval: 1m
     input_series:
-      - {series: 'fastcore_kv_leaderless_groups{job="b",instance="1"}', values: '0x5 4x20'}
-      - {series: 'fastcore_kv_leaderless_groups{job="b",instance="2"}', values: '0x30'}
-      - {series: 'fastcore_kv_leaderless_groups{job="c",instance="3"}', values: '0x14 4x1 0x20'}
+      - {series: 'fastcore_kv_groups_without_leader{job="b",instance="1"}', values: '0x5 4x20'}
+      - {series: 'fastcore_kv_groups_without_leader{job="b",instance="2"}', values: '0x30'}
+      - {series: 'fastcore_kv_groups_without_leader{job="c",instance="3"}', values: '0x14 4x1 0x20'}
     promql_expr_test:
-      - expr: ALERTS{alertname="KvLeaderless",alertstate="firing"}
+      - expr: ALERTS{alertname="KvGroupsWithoutLeader",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="KvLeaderless", alertstate="firing", job="b", severity="page"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="KvGroupsWithoutLeader", alertstate="firing", job="b", severity="page"}', value: 1}]
   - name: KvReadOnly
     interval: 1m
     input_series:
@@ -43,16 +55,16 @@ tests:
       - expr: ALERTS{alertname="KvDiskFull",alertstate="firing"}
         eval_time: 15m
         exp_samples: [{labels: 'ALERTS{alertname="KvDiskFull", alertstate="firing", instance="b", severity="page"}', value: 1}]
-  - name: KvTurnsAway
+  - name: KvConnectionsRejected
     interval: 1m
     input_series:
       - {series: 'fastcore_kv_refused_connections_total{instance="b"}', values: '0+60x30'}
       - {series: 'fastcore_kv_refused_connections_total{instance="c"}', values: '0x5 9x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="KvTurnsAway",alertstate="firing"}
+      - expr: ALERTS{alertname="KvConnectionsRejected",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="KvTurnsAway", alertstate="firing", instance="b", severity="page"}', value: 1}]
-  - name: KvMemory
+        exp_samples: [{labels: 'ALERTS{alertname="KvConnectionsRejected", alertstate="firing", instance="b", severity="page"}', value: 1}]
+  - name: KvMemoryHigh
     interval: 1m
     input_series:
       - {series: 'fastcore_kv_key_bytes{instance="b"}', values: '95x30'}
@@ -62,18 +74,18 @@ tests:
       - {series: 'fastcore_kv_key_bytes{instance="d"}', values: '95x30'}
       - {series: 'fastcore_kv_key_bytes_max{instance="d"}', values: '0x30'}
     promql_expr_test:
-      - expr: ALERTS{alertname="KvMemory",alertstate="firing"}
+      - expr: ALERTS{alertname="KvMemoryHigh",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="KvMemory", alertstate="firing", instance="b", severity="page"}', value: 1}]
-  - name: KvOutside
+        exp_samples: [{labels: 'ALERTS{alertname="KvMemoryHigh", alertstate="firing", instance="b", severity="page"}', value: 1}]
+  - name: KvNotInCluster
     interval: 1m
     input_series:
-      - {series: 'fastcore_kv_outside{instance="b"}', values: '1x30'}
-      - {series: 'fastcore_kv_outside{instance="c"}', values: '0x12 1x20'}
+      - {series: 'fastcore_kv_cluster_joined{instance="b"}', values: '0x30'}
+      - {series: 'fastcore_kv_cluster_joined{instance="c"}', values: '1x12 0x20'}
     promql_expr_test:
-      - expr: ALERTS{alertname="KvOutside",alertstate="firing"}
+      - expr: ALERTS{alertname="KvNotInCluster",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="KvOutside", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="KvNotInCluster", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
   - name: KvDegraded
     interval: 1m
     input_series:
@@ -84,16 +96,16 @@ tests:
       - expr: ALERTS{alertname="KvDegraded",alertstate="firing"}
         eval_time: 15m
         exp_samples: [{labels: 'ALERTS{alertname="KvDegraded", alertstate="firing", job="b", severity="ticket"}', value: 1}]
-  - name: KvStuck
+  - name: KvRebalancingStuck
     interval: 1m
     input_series:
-      - {series: 'fastcore_kv_moves{job="b",instance="1"}', values: '3x100'}
-      - {series: 'fastcore_kv_moves{job="c",instance="2"}', values: '100-1x90'}
-      - {series: 'fastcore_kv_moves{job="d",instance="3"}', values: '0x100'}
+      - {series: 'fastcore_kv_pending_moves{job="b",instance="1"}', values: '3x100'}
+      - {series: 'fastcore_kv_pending_moves{job="c",instance="2"}', values: '100-1x90'}
+      - {series: 'fastcore_kv_pending_moves{job="d",instance="3"}', values: '0x100'}
     promql_expr_test:
-      - expr: ALERTS{alertname="KvStuck",alertstate="firing"}
+      - expr: ALERTS{alertname="KvRebalancingStuck",alertstate="firing"}
         eval_time: 80m
-        exp_samples: [{labels: 'ALERTS{alertname="KvStuck", alertstate="firing", job="b", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="KvRebalancingStuck", alertstate="firing", job="b", severity="ticket"}', value: 1}]
   - name: KvReplicasDiverged
     interval: 1m
     input_series:
@@ -112,15 +124,15 @@ tests:
       - expr: ALERTS{alertname="KvClockJumped",alertstate="firing"}
         eval_time: 25m
         exp_samples: [{labels: 'ALERTS{alertname="KvClockJumped", alertstate="firing", instance="a", severity="ticket"}', value: 1}]
-  - name: KvBehind
+  - name: KvReplicationLag
     interval: 1m
     input_series:
       - {series: 'fastcore_kv_lag_entries{instance="b"}', values: '20000x30'}
       - {series: 'fastcore_kv_lag_entries{instance="c"}', values: '20000x10 0 20000x20'}
     promql_expr_test:
-      - expr: ALERTS{alertname="KvBehind",alertstate="firing"}
+      - expr: ALERTS{alertname="KvReplicationLag",alertstate="firing"}
         eval_time: 15m
-        exp_samples: [{labels: 'ALERTS{alertname="KvBehind", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="KvReplicationLag", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
   - name: KvSlowDisk
     interval: 1m
     input_series:
@@ -134,15 +146,15 @@ tests:
       - expr: ALERTS{alertname="KvSlowDisk",alertstate="firing"}
         eval_time: 15m
         exp_samples: [{labels: 'ALERTS{alertname="KvSlowDisk", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
-  - name: KvCopyFailed
+  - name: KvSnapshotFailed
     interval: 1m
     input_series:
-      - {series: 'fastcore_kv_copy_failed{instance="b"}', values: '1x30'}
-      - {series: 'fastcore_kv_copy_failed{instance="c"}', values: '0x10 1x20'}
+      - {series: 'fastcore_kv_snapshot_failed{instance="b"}', values: '1x30'}
+      - {series: 'fastcore_kv_snapshot_failed{instance="c"}', values: '0x10 1x20'}
     promql_expr_test:
-      - expr: ALERTS{alertname="KvCopyFailed",alertstate="firing"}
+      - expr: ALERTS{alertname="KvSnapshotFailed",alertstate="firing"}
         eval_time: 20m
-        exp_samples: [{labels: 'ALERTS{alertname="KvCopyFailed", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
+        exp_samples: [{labels: 'ALERTS{alertname="KvSnapshotFailed", alertstate="firing", instance="b", severity="ticket"}', value: 1}]
   - name: KvForeignNode
     interval: 1m
     input_series:

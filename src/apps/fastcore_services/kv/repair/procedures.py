@@ -287,7 +287,9 @@ def _force_new_cluster(diagnosis: Diagnosis, others: Sequence[Diagnosis], option
     cluster = Cluster(old.epoch + 1, old.replicas, {node: me}, groups)
     survivors = [diagnosis, *others]
     old_ids = {name for one in survivors if one.record for name in (one.record.cluster_id, *one.record.supersedes)}
-    identity = Record(node, me.home, True, cluster, new_cluster_id(), me.alias, supersedes=tuple(sorted(old_ids)))
+    identity = Record(
+        node, me.directory_id, True, cluster, new_cluster_id(), me.alias, supersedes=tuple(sorted(old_ids))
+    )
     description = [
         f"Node {node} becomes the only member of a new cluster, with a new cluster ID.",
         "Possibly LOST: writes that the old cluster acknowledged but had not yet replicated to the surviving data.",
@@ -367,7 +369,7 @@ def _replace(diagnosis: Diagnosis) -> Plan:
 
 
 def _skip_entries(diagnosis: Diagnosis, entries: Collection[EntryId]) -> Plan | None:
-    """Record that this replica has not applied the entries. cluster/skipping.py skips them once all replicas agree."""
+    """Record that this replica has not applied the entries. They are skipped once all replicas agree."""
     identity, cluster = diagnosis.record, diagnosis.cluster
     if diagnosis.damage or identity is None or cluster is None:
         raise RepairError(

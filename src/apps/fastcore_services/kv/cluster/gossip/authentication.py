@@ -20,7 +20,7 @@ class Greeting(Struct, tag=5, frozen=True, array_like=True):
 
     sender: int
     members_up: int
-    home: str
+    directory_id: str
     """The data directory that the cluster has on record for the recipient's node ID, if any."""
     is_final: bool = False
     """Whether this greeting responds to another one, and therefore needs no response."""
@@ -43,13 +43,13 @@ def mac(secret: bytes, body: bytes) -> bytes:
     return hmac.digest(secret, body, "sha256")[:MAC]
 
 
-def seal(secret: bytes, datagram: Datagram) -> bytes:
+def sign_datagram(secret: bytes, datagram: Datagram) -> bytes:
     """Encode a datagram and prepend its MAC."""
     body = _encode(datagram)
     return mac(secret, body) + body
 
 
-def unseal(secrets: Iterable[bytes], packet: bytes) -> Datagram | None:
+def verify_datagram(secrets: Iterable[bytes], packet: bytes) -> Datagram | None:
     """Return the datagram, or None if it is not authentic or malformed. Only authentic packets are parsed."""
     if not any(hmac.compare_digest(packet[:MAC], mac(secret, packet[MAC:])) for secret in secrets):
         return None

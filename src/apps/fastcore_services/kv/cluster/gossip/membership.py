@@ -33,15 +33,15 @@ from fastcore_services.kv.cluster.gossip.updates import (
     SUSPECT,
     WITNESSES,
     Count,
+    MemberTable,
+    MemberUpdate,
     Profile,
-    Rumour,
-    Rumours,
 )
 from fastcore_services.kv.cluster.metadata.state import Host, Port
 
 RELAYS_MAX = 256
 """Maximum number of indirect probes in flight for other members. Further requests are ignored."""
-TOLD_MAX = 64
+UPDATES_MAX = 64
 """Maximum number of membership updates in one message."""
 
 Address = tuple[str, int]
@@ -51,7 +51,7 @@ class _Message(Struct, frozen=True, array_like=True):
     sender: int
     number: Count
     """The sequence number of the probe. Responses repeat it."""
-    rumours: Annotated[list[Rumour], Meta(max_length=TOLD_MAX)]
+    updates: Annotated[list[MemberUpdate], Meta(max_length=UPDATES_MAX)]
 
 
 class Ping(_Message, tag=1, frozen=True, array_like=True):
@@ -61,7 +61,7 @@ class Ping(_Message, tag=1, frozen=True, array_like=True):
     """The intended node, so that another node at the same address does not respond. 0 means any node."""
 
 
-class Ask(_Message, tag=2, frozen=True, array_like=True):
+class PingRequest(_Message, tag=2, frozen=True, array_like=True):
     """Requests an indirect probe of node `to` (ping-req in SWIM)."""
 
     to: int
@@ -77,7 +77,7 @@ class Nack(_Message, tag=4, frozen=True, array_like=True):
     """Reports that an indirect probe timed out. It proves that the requester can still reach the helper."""
 
 
-Message = Ping | Ask | Ack | Nack
+Message = Ping | PingRequest | Ack | Nack
 
 
 class Options(NamedTuple):
@@ -88,17 +88,17 @@ class Options(NamedTuple):
     timeout: float = 0.5
     """Seconds to wait for an ack before requesting indirect probes, which get the rest of the interval."""
     helpers: int = 3
-    rumours: int = 24
+    updates: int = 24
     """Membership updates per message, from 4 to 64. Each takes about 40 bytes, and a message should fit in 1,400."""
-    patience: float = 4.0
+    suspicion_multiplier: float = 4.0
     """The timeout of a fully confirmed suspicion is this many intervals, multiplied by log10 of the cluster size."""
-    doubt: float = 6.0
+    suspicion_max_multiplier: float = 6.0
     """The timeout of an unconfirmed suspicion is this many times longer. 1 gives plain SWIM."""
     health_max: int = 8
     """The maximum of `Membership.health`. 0 gives plain SWIM."""
     step_max: float = 0.25
     """The maximum seconds that count between two steps. Anything longer is treated as a process pause."""
-    memory: float = 3600.0
+    retention: float = 3600.0
     """Seconds for which dead and departed members stay in the member table."""
 
 
@@ -112,8 +112,8 @@ class Send(NamedTuple):
 class Changed(NamedTuple):
     """An action: reports that a member's state or profile has changed."""
 
-    now: Rumour
-    before: Rumour | None
+    now: MemberUpdate
+    before: MemberUpdate | None
 
 
 Action = Send | Changed
@@ -137,7 +137,7 @@ class _Relay(NamedTuple):
     until: float
 
 
-STOCK = Options()
+DEFAULT_OPTIONS = Options()
 
 
 class Membership:
@@ -157,15 +157,15 @@ class Membership:
         *,
         incarnation: int = 0,
         seeds: Collection[Address] = (),
-        options: Options = STOCK,
+        options: Options = DEFAULT_OPTIONS,
     ):
         self.node, self.options = node, options
         self.health = 0
         """Lifeguard's local health multiplier. 0 is healthy; probe intervals and timeouts scale by 1 + health."""
         self._random = random
         self.seeds = seeds
-        self._table = Rumours()
-        self._table.hear(Rumour(node, incarnation, ALIVE, profile))
+        self._table = MemberTable()
+        self._table.merge(MemberUpdate(node, incarnation, ALIVE, profile))
         self._actions: list[Action] = []
         self._now: float | None = None
         self._time = 0.0
@@ -180,7 +180,7 @@ class Membership:
     # --- public interface ---
 
     @property
-    def members(self) -> dict[int, Rumour]:
+    def members(self) -> dict[int, MemberUpdate]:
         """The state of each member, including this one and those that died or left recently."""
         return dict(self._table.known)
 
@@ -188,18 +188,18 @@ class Membership:
         """Return, for each member that is suspect, dead or has left, the seconds since it last counted as alive."""
         return {node: self._time - since for node, since in self._silent_since.items()}
 
-    def tell(self, profile: Profile) -> None:
+    def set_profile(self, profile: Profile) -> None:
         """Set this member's profile.
 
         Every change is gossiped to the whole cluster, so round volatile values and update them only every few seconds.
         """
         me = self._table.known[self.node]
         if profile != me.profile:
-            self._table.hear(replace(me, incarnation=me.incarnation + 1, profile=profile))
+            self._table.merge(replace(me, incarnation=me.incarnation + 1, profile=profile))
 
     def leave(self) -> list[Action]:
         """Announce a graceful departure to a few members. This member keeps responding until it stops."""
-        self._table.hear(replace(self._table.known[self.node], state=LEFT))
+        self._table.merge(replace(self._table.known[self.node], state=LEFT))
         for node in self._sample_members(self.options.helpers):
             self._ping(node)
         return self._take_actions()
@@ -226,13 +226,13 @@ class Membership:
     # --- messages ----------------------------------------------------------------------------------------------------
 
     def _handle(self, message: Message, source: Address) -> None:
-        for rumour in message.rumours:
-            self._apply_update(rumour)
+        for update in message.updates:
+            self._apply_update(update)
         match message:
             case Ping(sender, number, to=to):
                 if to in (0, self.node):
                     self._send(source, Ack(self.node, number, self._select_updates(sender)))
-            case Ask(_, number, to=to, host=host, port=port):
+            case PingRequest(_, number, to=to, host=host, port=port):
                 if len(self._relays) < RELAYS_MAX:
                     # The nack must arrive before the requester's probe interval ends.
                     until = self._time + 0.6 * (self.options.interval - self.options.timeout)
@@ -248,12 +248,12 @@ class Membership:
             case Nack(_, number):
                 self._nacks += bool(self._probe and self._probe.number == number)
 
-    def _apply_update(self, rumour: Rumour) -> None:
-        before = self._table.known.get(rumour.node)
-        if rumour.node == self.node:
-            self._refute(rumour)
-        elif self._table.hear(rumour):
-            now = self._table.known[rumour.node]
+    def _apply_update(self, update: MemberUpdate) -> None:
+        before = self._table.known.get(update.node)
+        if update.node == self.node:
+            self._refute(update)
+        elif self._table.merge(update):
+            now = self._table.known[update.node]
             if now.state == ALIVE:
                 self._silent_since.pop(now.node, None)
             elif before is None or before.state == ALIVE or before.incarnation < now.incarnation:
@@ -261,15 +261,15 @@ class Membership:
             if before is None or (before.state, before.profile) != (now.state, now.profile):
                 self._actions.append(Changed(now, before))
 
-    def _refute(self, rumour: Rumour) -> None:
+    def _refute(self, update: MemberUpdate) -> None:
         """Refute an update that declares this member suspect or dead, or that describes a previous run of it."""
         me = self._table.known[self.node]
-        if rumour.incarnation < me.incarnation:
+        if update.incarnation < me.incarnation:
             return
-        if rumour.incarnation == me.incarnation and rumour.state <= me.state and rumour.profile == me.profile:
+        if update.incarnation == me.incarnation and update.state <= me.state and update.profile == me.profile:
             return
-        self._table.hear(replace(me, incarnation=rumour.incarnation + 1))
-        if rumour.state in (SUSPECT, DEAD):
+        self._table.merge(replace(me, incarnation=update.incarnation + 1))
+        if update.state in (SUSPECT, DEAD):
             self._adjust_health(+1)  # Being suspected suggests that this member responds slowly.
             # Spread the refutation now, because the suspicion may time out soon.
             for node in self._sample_members(self.options.helpers):
@@ -311,7 +311,9 @@ class Membership:
         target = self._table.known[probe.node].profile
         for node in helpers:
             updates = self._select_updates(probe.node)
-            self._send(self._address(node), Ask(self.node, probe.number, updates, probe.node, target.host, target.port))
+            self._send(
+                self._address(node), PingRequest(self.node, probe.number, updates, probe.node, target.host, target.port)
+            )
         self._probe = probe._replace(helpers=len(helpers), until=inf)
 
     def _end_probe(self) -> None:
@@ -320,28 +322,30 @@ class Membership:
         probe, self._probe = self._probe, None
         # Missing nacks suggest that the fault lies with this member rather than with the target.
         self._adjust_health(probe.helpers - self._nacks if probe.helpers else 1)
-        rumour = self._table.known.get(probe.node)
-        if rumour and rumour.up:
-            self._apply_update(replace(rumour, state=SUSPECT, witnesses=(self.node,)))
+        update = self._table.known.get(probe.node)
+        if update and update.up:
+            self._apply_update(replace(update, state=SUSPECT, witnesses=(self.node,)))
 
     def _expire_suspects(self) -> None:
         for node, since in list(self._silent_since.items()):
-            rumour = self._table.known[node]
-            if rumour.state == SUSPECT and self._time >= since + self._suspicion_timeout(rumour):
-                self._apply_update(replace(rumour, state=DEAD, witnesses=()))
-            elif not rumour.up and self._time >= since + self.options.memory:
-                self._table.forget(node)
+            update = self._table.known[node]
+            if update.state == SUSPECT and self._time >= since + self._suspicion_timeout(update):
+                self._apply_update(replace(update, state=DEAD, witnesses=()))
+            elif not update.up and self._time >= since + self.options.retention:
+                self._table.remove(node)
                 del self._silent_since[node]
 
-    def _suspicion_timeout(self, rumour: Rumour) -> float:
+    def _suspicion_timeout(self, update: MemberUpdate) -> float:
         """Return Lifeguard's suspicion timeout, which shrinks logarithmically with the number of confirmations."""
         others = sum(member.up for member in self._table) - 2
-        minimum = self.options.patience * max(1.0, log10(others + 2)) * self.options.interval
+        minimum = self.options.suspicion_multiplier * max(1.0, log10(others + 2)) * self.options.interval
         expected = min(WITNESSES - 1, others)
         if expected < 1:
             return minimum
-        confidence = log(max(1, len(rumour.witnesses))) / log(expected + 1)
-        return minimum * max(1.0, self.options.doubt - (self.options.doubt - 1) * confidence)
+        confidence = log(max(1, len(update.witnesses))) / log(expected + 1)
+        return minimum * max(
+            1.0, self.options.suspicion_max_multiplier - (self.options.suspicion_max_multiplier - 1) * confidence
+        )
 
     def _ping_dead_members(self) -> None:
         """Ping dead members and seeds. A member that was only partitioned then refutes its death."""
@@ -349,9 +353,9 @@ class Membership:
         seeds = [seed for seed in self.seeds if seed != self._address(self.node)]
         targets = [(member.node, self._address(member.node)) for member in dead] + [(0, seed) for seed in seeds]
         alone = not any(member.up and member.node != self.node for member in self._table)
-        for node, place in targets if alone else self._random.sample(targets, min(1, len(targets))):
+        for node, address in targets if alone else self._random.sample(targets, min(1, len(targets))):
             self._number += 1
-            self._send(place, Ping(self.node, self._number, self._select_updates(node), node))
+            self._send(address, Ping(self.node, self._number, self._select_updates(node), node))
 
     # --- helpers ---
 
@@ -368,9 +372,9 @@ class Membership:
         self._send(self._address(node), Ping(self.node, self._number, self._select_updates(node), node))
         return self._number
 
-    def _select_updates(self, recipient: int = 0) -> list[Rumour]:
+    def _select_updates(self, recipient: int = 0) -> list[MemberUpdate]:
         """Select the updates to piggyback. The recipient's own state is included, so that it can refute a suspicion."""
-        return self._table.to_tell(self.options.rumours, (self.node, recipient))
+        return self._table.select_updates(self.options.updates, (self.node, recipient))
 
     def _address(self, node: int) -> Address:
         profile = self._table.known[node].profile

@@ -2,13 +2,13 @@
 
 from typing import NamedTuple
 
-SPAN = 5.0
+SAMPLE_INTERVAL = 5.0
 """Seconds between load samples. More frequent samples would cause too many gossip updates."""
-REST = 15.0
+STALL_COOLDOWN = 15.0
 """Seconds for which a node stays marked as stalled, so that leadership does not flap."""
 
 
-class Figures(NamedTuple):
+class ResourceUsage(NamedTuple):
     """Cumulative resource usage since the process started."""
 
     cpu: float
@@ -17,10 +17,10 @@ class Figures(NamedTuple):
     sync_seconds: float
 
 
-class Strain:
+class LoadMonitor:
     """Tracks CPU load, and marks the node as stalled if fsyncs or scheduling take longer than `stall` seconds."""
 
-    def __init__(self, now: float, usage: Figures, stall: float):
+    def __init__(self, now: float, usage: ResourceUsage, stall: float):
         self._stall = stall
         self.load = 0
         """CPU usage as a percentage of one core, rounded to a multiple of ten."""
@@ -32,21 +32,21 @@ class Strain:
         """Return whether a stall was detected within the last STALL_COOLDOWN seconds."""
         return now < self._stalled_until
 
-    def woke(self, delay: float) -> None:
+    def record_delay(self, delay: float) -> None:
         """Record that a sleeping greenlet woke up `delay` seconds late."""
         self._max_delay = max(self._max_delay, delay)
 
-    def look(self, now: float, usage: Figures) -> None:
+    def sample(self, now: float, usage: ResourceUsage) -> None:
         """Update the load and the stall state. Call this when `is_due` returns True."""
         before, self._usage = self._usage, usage
-        self.load = min(100, 10 * round(10 * (usage.cpu - before.cpu) / max(now - self._sampled_at, SPAN)))
+        self.load = min(100, 10 * round(10 * (usage.cpu - before.cpu) / max(now - self._sampled_at, SAMPLE_INTERVAL)))
         syncs = usage.syncs - before.syncs
         if self._max_delay > self._stall or (
             syncs and (usage.sync_seconds - before.sync_seconds) / syncs > self._stall
         ):
-            self._stalled_until = now + REST
+            self._stalled_until = now + STALL_COOLDOWN
         self._sampled_at, self._max_delay = now, 0.0
 
     def is_due(self, now: float) -> bool:
         """Return whether it is time for the next sample."""
-        return now >= self._sampled_at + SPAN
+        return now >= self._sampled_at + SAMPLE_INTERVAL

@@ -13,7 +13,7 @@ from gevent.pool import Pool
 
 from fastcore_services.common.runtime import background
 from fastcore_services.common.runtime.time_slice import TimeSlice
-from fastcore_services.kv.cluster.gossip.authentication import Datagram, Greeting, seal, unseal
+from fastcore_services.kv.cluster.gossip.authentication import Datagram, Greeting, sign_datagram, verify_datagram
 from fastcore_services.kv.cluster.gossip.membership import Action, Address, Changed, Membership, Message, Send
 from fastcore_services.kv.cluster.metadata.state import NODES_MAX
 
@@ -26,7 +26,7 @@ DNS_TTL = 60.0
 """Seconds for which a DNS result is cached. Container addresses change often."""
 
 
-def bound(host: str, port: int) -> socket.socket:
+def bind_socket(host: str, port: int) -> socket.socket:
     """Return a bound UDP socket for `Gossip`, which is dual-stack if `host` is IPv6. Raises OSError."""
     family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
     sock = socket.socket(family, kind, protocol)
@@ -100,7 +100,7 @@ class Gossip:
             time_slice.yield_if_used_up()  # Under a flood, recvfrom never has to wait.
             began = time.monotonic()
             packet, source = self._socket.recvfrom(65535)
-            datagram = unseal(self._secrets, packet)
+            datagram = verify_datagram(self._secrets, packet)
             if datagram is None:
                 self.refused += 1
             elif datagram.cluster_id != self.cluster_id:
@@ -118,7 +118,7 @@ class Gossip:
 
     def send(self, to: Address, message: Message | Greeting) -> None:
         """Send a message without waiting. It may be lost."""
-        packet = seal(self._secrets[0], Datagram(self.cluster_id, message))
+        packet = sign_datagram(self._secrets[0], Datagram(self.cluster_id, message))
         ip, expires_at = self._dns_cache.get(to[0], ("", 0.0))
         if time.monotonic() < expires_at:
             self._send_packet(packet, (ip, to[1]))

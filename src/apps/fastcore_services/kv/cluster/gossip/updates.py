@@ -38,7 +38,7 @@ class Profile(Struct, frozen=True, array_like=True):
     """Whether the node's disk or CPU is overloaded, so that it should not lead groups."""
 
 
-class Rumour(Struct, frozen=True, array_like=True):
+class MemberUpdate(Struct, frozen=True, array_like=True):
     """The state of one member at a given incarnation."""
 
     node: NodeId
@@ -54,51 +54,51 @@ class Rumour(Struct, frozen=True, array_like=True):
         return self.state in (ALIVE, SUSPECT)
 
 
-def agreed(current: Rumour, other: Rumour) -> Rumour:
+def merge_updates(current: MemberUpdate, other: MemberUpdate) -> MemberUpdate:
     """Merge two updates about the same member. Return `current` itself if `other` adds nothing."""
     if (current.incarnation, current.state) != (other.incarnation, other.state):
-        return max(current, other, key=lambda rumour: (rumour.incarnation, rumour.state))
+        return max(current, other, key=lambda update: (update.incarnation, update.state))
     if current.witnesses == other.witnesses:
         return current
     witnesses = tuple(sorted({*current.witnesses, *other.witnesses})[:WITNESSES])
     return current if witnesses == current.witnesses else replace(current, witnesses=witnesses)
 
 
-class Rumours:
+class MemberTable:
     """The known state of all members, and the queue of updates to gossip."""
 
     def __init__(self) -> None:
-        self.known: dict[int, Rumour] = {}
+        self.known: dict[int, MemberUpdate] = {}
         self._send_order: dict[int, None] = {}
         """All node IDs, with the least recently gossiped first."""
         self._transmissions: dict[int, int] = {}
         """The number of times that each new update has been sent."""
 
-    def __iter__(self) -> Iterator[Rumour]:
+    def __iter__(self) -> Iterator[MemberUpdate]:
         return iter(self.known.values())
 
-    def hear(self, rumour: Rumour) -> bool:
+    def merge(self, update: MemberUpdate) -> bool:
         """Merge an update, and return whether it changed the table.
 
         Updates about unknown members that are dead or have left are ignored, so that expired entries do not return.
         """
-        known = self.known.get(rumour.node)
-        if known is None and (not rumour.up or len(self.known) >= NODES_MAX):
+        known = self.known.get(update.node)
+        if known is None and (not update.up or len(self.known) >= NODES_MAX):
             return False
-        merged = rumour if known is None else agreed(known, rumour)
+        merged = update if known is None else merge_updates(known, update)
         if merged is known:
             return False
-        self.known[rumour.node] = merged
-        self._send_order.setdefault(rumour.node)
-        self._transmissions[rumour.node] = 0
+        self.known[update.node] = merged
+        self._send_order.setdefault(update.node)
+        self._transmissions[update.node] = 0
         return True
 
-    def forget(self, node: int) -> None:
+    def remove(self, node: int) -> None:
         """Remove a member from the table."""
         del self.known[node], self._send_order[node]
         self._transmissions.pop(node, None)
 
-    def to_tell(self, count: int, first: tuple[int, ...]) -> list[Rumour]:
+    def select_updates(self, count: int, first: tuple[int, ...]) -> list[MemberUpdate]:
         """Select up to `count` updates: those about `first`, then new ones, then the least recently sent.
 
         A quarter is reserved for the least recently sent. All state is thus repeated without extra messages, and

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from fastcore_services.kv.cluster.metadata.state import NODES_MAX, Cluster, Group, Node, NodeId, Replicas
 
 
-class Refused(ValueError):
+class CommandRejectedError(ValueError):
     """A command was rejected, and the metadata is unchanged. The message is deterministic and is sent to the
     requester.
     """
@@ -110,7 +110,7 @@ def _execute(cluster: Cluster, command: Command) -> Cluster:
         case Drain(number):
             node = _node(cluster, number)
             if node.usable and len(cluster.usable()) <= cluster.replicas:
-                raise Refused(
+                raise CommandRejectedError(
                     f"cannot drain node {number}: {cluster.replicas} nodes are needed for {cluster.replicas} "
                     "replicas; add a node or lower the number of replicas first"
                 )
@@ -121,7 +121,9 @@ def _execute(cluster: Cluster, command: Command) -> Cluster:
             return _with_node(cluster, replace(_node(cluster, number), failed=True))
         case Remove(number):
             if held := cluster.held_by(number):
-                raise Refused(f"node {number} is still assigned to {len(held)} groups: drain it before removing it")
+                raise CommandRejectedError(
+                    f"node {number} is still assigned to {len(held)} groups: drain it before removing it"
+                )
             return _without_node(cluster, number)
         case Replicate(count):
             return replace(cluster, replicas=count)
@@ -138,11 +140,11 @@ def _execute(cluster: Cluster, command: Command) -> Cluster:
 def _join(cluster: Cluster, node: Node) -> Cluster:
     known = cluster.nodes.get(node.id)
     if not known and len(cluster.nodes) >= NODES_MAX:
-        raise Refused(f"a cluster must have at most {NODES_MAX} nodes")
-    if known and known.home != node.home:
-        raise Refused(f"node ID {node.id} belongs to another data directory")
+        raise CommandRejectedError(f"a cluster must have at most {NODES_MAX} nodes")
+    if known and known.directory_id != node.directory_id:
+        raise CommandRejectedError(f"node ID {node.id} belongs to another data directory")
     if cluster.is_excluded(node.id):
-        raise Refused(f"node {node.id} may have applied a log entry that the other replicas skipped")
+        raise CommandRejectedError(f"node {node.id} may have applied a log entry that the other replicas skipped")
     if known:  # Skip the address check: the node's new address may still be listed for another node that has moved.
         return _with_node(cluster, replace(node, draining=known.draining))
     # A new node with an old node's number or address implies that the old disk is lost. If the old node is still
@@ -155,7 +157,9 @@ def _join(cluster: Cluster, node: Node) -> Cluster:
 
 def _assign(cluster: Cluster, epoch: int, goals: dict[int, tuple[int, ...]]) -> Cluster:
     if epoch != cluster.epoch:
-        raise Refused(f"the assignment is based on epoch {epoch}, but the current epoch is {cluster.epoch}")
+        raise CommandRejectedError(
+            f"the assignment is based on epoch {epoch}, but the current epoch is {cluster.epoch}"
+        )
     groups = dict(cluster.groups)
     for number, goal in goals.items():
         _check_members(cluster, goal)
@@ -166,15 +170,17 @@ def _assign(cluster: Cluster, epoch: int, goals: dict[int, tuple[int, ...]]) -> 
 def _move(cluster: Cluster, move: Move) -> Cluster:
     group = _group(cluster, move.group)
     if move.version != group.version:
-        raise Refused(
+        raise CommandRejectedError(
             f"group {move.group}: the move is based on version {move.version}, but the current version is "
             f"{group.version}"
         )
     _check_members(cluster, move.voters, move.learners)
     if new := set(move.voters) - set(group.members):
-        raise Refused(f"group {move.group}: node {min(new)} must be a learner before it becomes a voter")
+        raise CommandRejectedError(f"group {move.group}: node {min(new)} must be a learner before it becomes a voter")
     if removed := set(group.voters) - {*move.voters, *move.learners}:
-        raise Refused(f"group {move.group}: voter {min(removed)} must be demoted to a learner before it is removed")
+        raise CommandRejectedError(
+            f"group {move.group}: voter {min(removed)} must be demoted to a learner before it is removed"
+        )
     moved = replace(group, voters=move.voters, learners=move.learners, version=group.version + 1)
     return replace(cluster, groups={**cluster.groups, move.group: moved})
 
@@ -185,7 +191,7 @@ def _skip_entry(cluster: Cluster, skip: SkipEntry) -> Cluster:
         return cluster
     absent = set(group.members).difference(skip.requested_by)
     if running := [number for number in absent if not cluster.nodes[number].failed]:
-        raise Refused(f"group {skip.group}: node {min(running)} has not requested to skip the entry")
+        raise CommandRejectedError(f"group {skip.group}: node {min(running)} has not requested to skip the entry")
     group = replace(group, skipped=(*group.skipped, entry), excluded=tuple(sorted(absent.union(group.excluded))))
     return replace(cluster, groups={**cluster.groups, skip.group: group})
 
@@ -193,20 +199,20 @@ def _skip_entry(cluster: Cluster, skip: SkipEntry) -> Cluster:
 def _check_members(cluster: Cluster, voters: tuple[int, ...], learners: tuple[int, ...] = ()) -> None:
     members = voters + learners
     if not voters or len(set(members)) < len(members):
-        raise Refused("a group must have at least one voter and no duplicate members")
+        raise CommandRejectedError("a group must have at least one voter and no duplicate members")
     for number in members:
         _node(cluster, number)
 
 
 def _node(cluster: Cluster, number: int) -> Node:
     if number not in cluster.nodes:
-        raise Refused(f"there is no node {number}")
+        raise CommandRejectedError(f"there is no node {number}")
     return cluster.nodes[number]
 
 
 def _group(cluster: Cluster, number: int) -> Group:
     if number not in cluster.groups:
-        raise Refused(f"there is no group {number}")
+        raise CommandRejectedError(f"there is no group {number}")
     return cluster.groups[number]
 
 

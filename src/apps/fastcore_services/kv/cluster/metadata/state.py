@@ -40,7 +40,7 @@ Replicas = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
 
 
 class Leaderless(Struct, frozen=True, array_like=True):
-    """An entry of a node's `available` setting."""
+    """An entry of a node's `leaderless` setting."""
 
     prefix: str
     kind: str
@@ -49,7 +49,7 @@ class Leaderless(Struct, frozen=True, array_like=True):
     w: int
 
 
-class Node(Struct, frozen=True, omit_defaults=True):
+class Node(Struct, frozen=True, omit_defaults=True, rename={"directory_id": "home", "leaderless": "available"}):
     """A node's entry in the cluster metadata."""
 
     id: NodeId
@@ -58,7 +58,7 @@ class Node(Struct, frozen=True, omit_defaults=True):
     """The port for connections from other nodes."""
     clients: Annotated[str, Meta(max_length=300)] = ""
     """The `host:port` to which Redis clients are redirected. Empty until the node has announced it."""
-    home: Annotated[str, Meta(max_length=64)] = ""
+    directory_id: Annotated[str, Meta(max_length=64)] = ""
     """The random ID of the node's data directory. A node that has lost its disk must not reuse its node ID, because it
     has lost its Raft votes and acknowledged entries.
     """
@@ -72,7 +72,7 @@ class Node(Struct, frozen=True, omit_defaults=True):
     """The node's `node` setting, if that is not its ID: it joined after the bootstrap, usually to replace a disk."""
     replaced: bool = False
     """A new node has joined with this one's number or address, so it is removed once it holds no replicas."""
-    available: tuple[Leaderless, ...] | None = None
+    leaderless: tuple[Leaderless, ...] | None = None
     """The node's setting; see prefixes.py. None if it is unknown, because older versions do not record it."""
 
     @property
@@ -93,9 +93,9 @@ class Group(Struct, frozen=True, omit_defaults=True):
     version: int = 0
     """The configuration version, which increases with each change of `voters` or `learners`."""
     skipped: tuple[tuple[int, int], ...] = ()
-    """The index and term of log entries that every replica ignores; see skipping.py."""
+    """The index and term of log entries that every replica ignores; see entry_skipping.py."""
     excluded: tuple[int, ...] = ()
-    """Failed nodes that were members when an entry was skipped, and may have applied it; see skipping.py."""
+    """Failed nodes that were members when an entry was skipped, and may have applied it; see entry_skipping.py."""
 
     @property
     def members(self) -> tuple[int, ...]:

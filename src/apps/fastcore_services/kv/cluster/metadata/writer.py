@@ -9,17 +9,17 @@ from typing import NamedTuple
 
 from fastcore_services.kv.cluster.host import Host
 from fastcore_services.kv.cluster.metadata import state
-from fastcore_services.kv.cluster.metadata.commands import Command, Refused, apply
+from fastcore_services.kv.cluster.metadata.commands import Command, CommandRejectedError, apply
 from fastcore_services.kv.cluster.metadata.state import META
 
 KEY = b"cluster"
 PENDING_MAX = 1000
-PATIENCE = 5.0
+REQUEST_TIMEOUT = 5.0
 """Seconds until a pending command is dropped. By then the requester has timed out, or has retried with another
 leader.
 """
 
-Answered = Callable[[int, str], None]
+ResultCallback = Callable[[int, str], None]
 """Receives the resulting metadata epoch, and the reason if the command was rejected. Epoch 0 means that the outcome is
 unknown.
 """
@@ -27,11 +27,11 @@ unknown.
 
 class _PendingCommand(NamedTuple):
     command: Command | None
-    answered: Answered
+    callback: ResultCallback
     until: float
 
 
-class Register:
+class MetadataWriter:
     """Queues metadata commands and writes them in batches, one batch at a time."""
 
     def __init__(self, host: Host):
@@ -43,23 +43,23 @@ class Register:
     def is_idle(self) -> bool:
         return not self._pending and not self._busy
 
-    def ask(self, command: Command | None, answered: Answered, now: float) -> None:
+    def submit(self, command: Command | None, callback: ResultCallback, now: float) -> None:
         """Queue a command. With None, `callback` receives the latest epoch and nothing changes."""
         if len(self._pending) >= PENDING_MAX:
-            answered(0, "too many metadata changes are pending; try again later")
+            callback(0, "too many metadata changes are pending; try again later")
             return
-        self._pending.append(_PendingCommand(command, answered, now + PATIENCE))
+        self._pending.append(_PendingCommand(command, callback, now + REQUEST_TIMEOUT))
         self._write()
 
-    def turn(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """Expire old commands and retry the pending ones. Call this periodically."""
         expired = [pending for pending in self._pending if pending.until <= now]
         self._pending = [pending for pending in self._pending if pending.until > now]
         for pending in expired:
-            pending.answered(0, "")
+            pending.callback(0, "")
         self._write()
 
-    def begin(self, first: state.Cluster) -> None:
+    def initialize(self, first: state.Cluster) -> None:
         """Store the first version of the metadata, unless one exists."""
         if not self._busy:
             self._busy = True
@@ -69,18 +69,18 @@ class Register:
         self._busy = False
 
     def _write(self) -> None:
-        old = self._host.document
+        old = self._host.metadata
         if self._busy or not self._pending or old is None:
             return
         before = cluster = state.decode(old)
-        results: list[tuple[Answered, str]] = []
+        results: list[tuple[ResultCallback, str]] = []
         for pending in self._pending:
-            refused = ""
+            rejection = ""
             try:
                 cluster = apply(cluster, pending.command) if pending.command else cluster
-            except Refused as error:
-                refused = str(error)
-            results.append((pending.answered, refused))
+            except CommandRejectedError as error:
+                rejection = str(error)
+            results.append((pending.callback, rejection))
         written, self._pending = self._pending, []
         # If nothing changes, a linearizable read confirms that the commands were checked against the latest metadata.
         command: tuple[bytes, ...] = (b"GET", KEY)
@@ -94,8 +94,8 @@ class Register:
                 # Retry on the next tick, to give the newer metadata time to arrive.
                 self._pending = written + self._pending
                 return
-            for answered, refused in results:
-                answered(cluster.epoch, refused)
+            for callback, rejection in results:
+                callback(cluster.epoch, rejection)
             self._write()
 
         self._busy = True

@@ -22,8 +22,8 @@ from msgspec import Struct
 
 from fastcore_services.kv.cluster.metadata.commands import Assign, Command, Fail, Move, Remove
 from fastcore_services.kv.cluster.metadata.state import Cluster, Group
-from fastcore_services.kv.cluster.placement.rebalancing import level
-from fastcore_services.kv.cluster.placement.targets import goals
+from fastcore_services.kv.cluster.placement.rebalancing import rebalance
+from fastcore_services.kv.cluster.placement.targets import compute_goals
 
 
 class Report(Struct, frozen=True):
@@ -39,23 +39,23 @@ class Report(Struct, frozen=True):
     """The learners that have caught up with the leader's log."""
 
 
-class Pace(NamedTuple):
+class PlannerOptions(NamedTuple):
     """The concurrency limit and timeouts of the planner."""
 
-    moving: int = 4
+    max_moves: int = 4
     """Maximum number of groups that move concurrently. Each move transfers one snapshot."""
-    patience: float = 300.0
+    failure_timeout: float = 300.0
     """Seconds until an unresponsive node is marked as failed and all its replicas are rebuilt. Restarts should be
     faster.
     """
-    silence: float = 5.0
+    down_timeout: float = 5.0
     """Seconds until an unresponsive node stops receiving new replicas."""
 
 
-STOCK = Pace()
+DEFAULT_OPTIONS = PlannerOptions()
 
 
-class HandOver(NamedTuple):
+class LeadershipTransfer(NamedTuple):
     """A planned transfer of a group's leadership from node `leader` to node `to`."""
 
     group: int
@@ -63,20 +63,20 @@ class HandOver(NamedTuple):
     to: int
 
 
-class Orders(NamedTuple):
+class Actions(NamedTuple):
     """The metadata commands and leadership transfers to execute next."""
 
     commands: Sequence[Command] = ()
-    hand_overs: Sequence[HandOver] = ()
+    transfers: Sequence[LeadershipTransfer] = ()
 
 
-def decide(
+def plan_actions(
     cluster: Cluster,
     reports: Mapping[int, Report],
     silent: Mapping[int, float],
-    options: Pace = STOCK,
+    options: PlannerOptions = DEFAULT_OPTIONS,
     unfit: Collection[int] = (),
-) -> Orders:
+) -> Actions:
     """Return the next actions. There are none if the placement is complete or a step is still in progress.
 
     Args:
@@ -85,22 +85,22 @@ def decide(
         unfit: Nodes that should not lead groups, for example because they are overloaded.
     """
     if changes := list(_retire_lost_nodes(cluster, silent, options)):
-        return Orders(changes)
-    wanted = goals(cluster)
+        return Actions(changes)
+    wanted = compute_goals(cluster)
     if changed := {number: goal for number, goal in wanted.items() if goal != cluster.groups[number].goal}:
-        return Orders([Assign(cluster.epoch, changed)])
-    live = {i for i, node in cluster.nodes.items() if not node.failed and silent.get(i, 0) < options.silence}
-    return Orders(
-        list(_plan_moves(cluster, reports, live, options.moving)),
-        _plan_transfers(cluster, reports, options.moving, unfit),
+        return Actions([Assign(cluster.epoch, changed)])
+    live = {i for i, node in cluster.nodes.items() if not node.failed and silent.get(i, 0) < options.down_timeout}
+    return Actions(
+        list(_plan_moves(cluster, reports, live, options.max_moves)),
+        _plan_transfers(cluster, reports, options.max_moves, unfit),
     )
 
 
-def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], options: Pace) -> Iterator[Command]:
+def _retire_lost_nodes(cluster: Cluster, silent: Mapping[int, float], options: PlannerOptions) -> Iterator[Command]:
     for number, node in cluster.nodes.items():
-        if not node.failed and silent.get(number, 0) >= options.patience:
+        if not node.failed and silent.get(number, 0) >= options.failure_timeout:
             yield Fail(number)
-        elif node.replaced and silent.get(number, 0) >= options.silence and not cluster.held_by(number):
+        elif node.replaced and silent.get(number, 0) >= options.down_timeout and not cluster.held_by(number):
             yield Remove(number)
 
 
@@ -161,7 +161,7 @@ def next_move(number: int, group: Group, report: Report, live: Collection[int]) 
 
 def _plan_transfers(
     cluster: Cluster, reports: Mapping[int, Report], limit: int, unfit: Collection[int]
-) -> list[HandOver]:
+) -> list[LeadershipTransfer]:
     """Plan leadership transfers so that each node leads its share of its groups. Skip groups that are moving."""
     eligible: dict[int, set[int]] = {}
     for number, report in reports.items():
@@ -175,6 +175,6 @@ def _plan_transfers(
             shares[node] += 1 / len(nodes)
     # Replace each ineligible leader with any eligible node. Rebalancing then evens out the result.
     leaders = {i: {reports[i].leader} if reports[i].leader in nodes else {min(nodes)} for i, nodes in eligible.items()}
-    level(leaders, shares, lambda hop: hop[2] in eligible[hop[0]], lambda hop: hop[0])
+    rebalance(leaders, shares, lambda hop: hop[2] in eligible[hop[0]], lambda hop: hop[0])
     changed = [(i, nodes.pop()) for i, nodes in sorted(leaders.items())]
-    return [HandOver(i, reports[i].leader, to) for i, to in changed if to != reports[i].leader][:limit]
+    return [LeadershipTransfer(i, reports[i].leader, to) for i, to in changed if to != reports[i].leader][:limit]

@@ -4,14 +4,14 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from math import ceil, floor
 
-Holders = dict[int, set[int]]
+Assignment = dict[int, set[int]]
 """The nodes that have each item."""
 Hop = tuple[int, int, int]
 """One move: the item, the source node and the target node."""
 
 
-def level(
-    assignment: Holders, shares: Mapping[int, float], is_allowed: Callable[[Hop], bool], rank: Callable[[Hop], int]
+def rebalance(
+    assignment: Assignment, shares: Mapping[int, float], is_allowed: Callable[[Hop], bool], rank: Callable[[Hop], int]
 ) -> None:
     """Modify `assignment` until each node has its share of the items, rounded up or down.
 
@@ -36,7 +36,7 @@ def level(
 
 
 def _find_path(
-    assignment: Holders,
+    assignment: Assignment,
     upper: Mapping[int, int],
     lower: Mapping[int, int],
     is_allowed: Callable[[Hop], bool],

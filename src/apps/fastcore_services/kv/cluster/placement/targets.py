@@ -14,12 +14,12 @@ from msgspec.structs import replace
 
 from fastcore.hashing import Rendezvous
 from fastcore_services.kv.cluster.metadata.state import GROUPS_MAX, META, REPLICAS_MAX, SLOTS, Cluster, Group, Node
-from fastcore_services.kv.cluster.placement.rebalancing import Holders, Hop, level
+from fastcore_services.kv.cluster.placement.rebalancing import Assignment, Hop, rebalance
 
 T = TypeVar("T")
 
 
-def found(nodes: Sequence[Node], *, groups: int = 64, replicas: int = 3) -> Cluster:
+def initial_metadata(nodes: Sequence[Node], *, groups: int = 64, replicas: int = 3) -> Cluster:
     """Return the metadata of a new cluster, in which every group starts with all of its voters.
 
     Args:
@@ -39,11 +39,11 @@ def found(nodes: Sequence[Node], *, groups: int = 64, replicas: int = 3) -> Clus
     ranges = [(i * SLOTS // groups, (i + 1) * SLOTS // groups - 1) for i in range(groups)]
     empty = {META: Group((), ()), **{i: Group((), (), slots) for i, slots in enumerate(ranges, 1)}}
     cluster = Cluster(1, replicas, {node.id: node for node in nodes}, empty)
-    assignment = goals(cluster)
+    assignment = compute_goals(cluster)
     return replace(cluster, groups={i: replace(g, voters=assignment[i], goal=assignment[i]) for i, g in empty.items()})
 
 
-def goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
+def compute_goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
     """Return the nodes that should store each group, starting from the current goals. The function is idempotent.
 
     Each node gets its share by weight, rounded up or down. No node has more than one replica of a group, and no zone
@@ -57,7 +57,9 @@ def goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
     ranks = _ranks(usable, cluster.groups)
     zones = {i: node.zone for i, node in usable.items()}
 
-    assignment: Holders = {number: {i for i in group.goal if i in usable} for number, group in cluster.groups.items()}
+    assignment: Assignment = {
+        number: {i for i in group.goal if i in usable} for number, group in cluster.groups.items()
+    }
     load = Counter(i for nodes in assignment.values() for i in nodes)
     for nodes in assignment.values():
         load.subtract(_trim(nodes, count, limit, zones, lambda i: (load[i] - shares[i], i)))
@@ -75,7 +77,7 @@ def goals(cluster: Cluster) -> dict[int, tuple[int, ...]]:
         zone = zones[target]
         return zones[source] == zone or sum(zones[i] == zone for i in assignment[number]) < limit
 
-    level(assignment, shares, is_allowed, lambda hop: ranks[hop[0]][hop[2]])
+    rebalance(assignment, shares, is_allowed, lambda hop: ranks[hop[0]][hop[2]])
     return {
         number: tuple(sorted([*nodes, *_retained_voters(cluster, number, nodes)]))
         for number, nodes in assignment.items()

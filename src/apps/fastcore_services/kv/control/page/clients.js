@@ -1,4 +1,4 @@
-// Who is connected.
+// The list of connected clients.
 
 import { get, remove } from "./api.js";
 import { openDialog } from "./dialog.js";
@@ -11,35 +11,37 @@ export async function clients() {
   return () => [
     h("div", { class: "head" }, h("h1", {}, "Clients")),
     found.length === 0
-      ? h("p", { class: "card empty" }, "Nobody is connected.")
+      ? h("p", { class: "card empty" }, "No clients are connected.")
       : table(
-          ["Client", "Last command", "Quiet for", "Connected for", "Unread", ""],
-          found.map((one) => ({
-            key: String(one.id),
+          ["Client", "Last command", "Idle for", "Connected for", "Output buffer", ""],
+          found.map((client) => ({
+            key: String(client.id),
             cells: [
               [
-                h("b", {}, one.name || one.address),
-                h("small", { class: "soft" }, [one.name && one.address, one.library].filter(Boolean).join(" · ")),
+                h("b", {}, client.name || client.address),
+                h("small", { class: "soft" }, details(client)),
               ],
-              h("code", {}, one.command),
-              duration(one.idle),
-              duration(one.age),
-              one.waiting ? badge(`${short(one.waiting)}B`, "warn") : "–",
-              h("button", { class: "danger", onclick: () => close(one) }, "Disconnect…"),
+              h("code", {}, client.command),
+              duration(client.idle),
+              duration(client.age),
+              client.output_bytes ? badge(`${short(client.output_bytes)}B`, "warn") : "–",
+              h("button", { class: "danger", onclick: () => close(client) }, "Disconnect…"),
             ],
           })),
           "number",
         ),
     status.clients > found.length &&
-      h("p", { class: "soft" }, `These are ${found.length} of ${status.clients}; CLIENT LIST has all.`),
+      h("p", { class: "soft" }, `Showing ${found.length} of ${status.clients}. CLIENT LIST shows all.`),
   ];
 }
 
-const close = (one) =>
+const details = (client) => [client.name && client.address, client.library].filter(Boolean).join(" · ");
+
+const close = (client) =>
   openDialog({
-    title: `Disconnect ${one.name || one.address}?`,
+    title: `Disconnect ${client.name || client.address}?`,
     danger: true,
     action: "Disconnect",
-    text: "What it has begun ends. Most clients connect again by themselves.",
-    run: () => remove(["clients", String(one.id)]).then(() => "Disconnected."),
+    text: "Its open transaction and blocked commands are cancelled. Most clients reconnect automatically.",
+    run: () => remove(["clients", String(client.id)]).then(() => "Disconnected."),
   });

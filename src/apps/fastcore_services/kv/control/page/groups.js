@@ -1,40 +1,40 @@
-// Groups of keys: who has them, and which are on their way.
+// The Raft groups, their replicas, and pending replica moves.
 
 import { get } from "./api.js";
 import { badge, h } from "./dom.js";
 import { number } from "./format.js";
 import { table } from "./table.js";
 
-const SHOWN = 10; // of those that move
-const LATE = 1000; // entries: what nodes say of themselves is up to a second old
+const SHOWN = 10; // Maximum number of moving groups on the overview page.
+const LAG_WARNING = 1000; // Log entries. Less lag is normal, because status reports are up to a second old.
 const without = (some, others) => some.filter((node) => !others.includes(node));
 const isMoving = ({ goal, voters, learners }) =>
   learners.length > 0 || without(goal, voters).length > 0 || without(voters, goal).length > 0;
-const named = (nodes) => (nodes.length ? nodes.map((node) => `node ${node}`).join(", ") : "–");
+const formatNodes = (nodes) => (nodes.length ? nodes.map((node) => `node ${node}`).join(", ") : "–");
 const name = ({ number: n, slots }) => [
   h("b", {}, `Group ${n}`),
-  h("small", { class: "soft" }, slots ? `slots ${slots[0]} to ${slots[1]}` : "who has what"),
+  h("small", { class: "soft" }, slots ? `slots ${slots[0]} to ${slots[1]}` : "cluster metadata"),
 ];
 
 function step({ goal, voters, learners }) {
   const learning = learners.filter((node) => goal.includes(node));
-  if (learning.length) return `${named(learning)} is getting it`;
-  return learners.length ? "nearly done" : "waits for its turn";
+  if (learning.length) return `${formatNodes(learning)} is catching up`;
+  return learners.length ? "finishing" : "queued";
 }
 
-export function moving({ groups, moves }) {
+export function moving({ groups, pending_moves: moves }) {
   const found = groups.filter(isMoving).sort((a, b) => b.learners.length - a.learners.length);
-  if (!found.length) return groups.length > 0 && h("p", { class: "soft" }, "All copies are where they belong.");
+  if (!found.length) return groups.length > 0 && h("p", { class: "soft" }, "No replica moves are pending.");
   return [
-    h("div", { class: "head" }, h("h2", {}, moves ? `${number(moves)} copies are to move` : "Copies are to go")),
+    h("div", { class: "head" }, h("h2", {}, moves ? `${number(moves)} pending replica moves` : "Removing replicas")),
     table(
-      ["Group", "From", "To", "Now"],
+      ["Group", "From", "To", "Status"],
       found.slice(0, SHOWN).map((group) => ({
         key: `moving-${group.number}`,
         cells: [
           name(group),
-          named(without([...group.voters, ...group.learners], group.goal)),
-          named(without(group.goal, group.voters)),
+          formatNodes(without([...group.voters, ...group.learners], group.goal)),
+          formatNodes(without(group.goal, group.voters)),
           step(group),
         ],
       })),
@@ -46,8 +46,8 @@ export function moving({ groups, moves }) {
 
 const KINDS = {
   "": ["All", () => true],
-  unled: ["Without a leader", (group) => !group.leader],
-  moving: ["On their way", isMoving],
+  no_leader: ["Without a leader", (group) => !group.leader],
+  moving: ["Moving", isMoving],
 };
 
 export async function groups({ query }) {
@@ -58,21 +58,21 @@ export async function groups({ query }) {
     h("div", { class: "head" }, h("h1", {}, "Groups")),
     h(
       "nav",
-      { class: "tabs", "aria-label": "Which" },
+      { class: "tabs", "aria-label": "Filter" },
       Object.entries(KINDS).map(([to, [text]]) =>
         h("a", { href: to ? `#/groups?only=${to}` : "#/groups", "aria-current": to === only && "true" }, text),
       ),
     ),
     found.length === 0
-      ? h("p", { class: "card empty" }, "There is none.")
+      ? h("p", { class: "card empty" }, "No groups match.")
       : table(
-          ["Group", "Leader", "Copies", "Keys"],
+          ["Group", "Leader", "Replicas", "Keys"],
           found.map((group) => ({
             key: String(group.number),
             cells: [
               name(group),
-              group.leader ? `node ${group.leader}` : badge("nobody", "bad"),
-              [...group.voters, ...group.learners].map((node, i) => [i > 0 && ", ", copy(group, node)]),
+              group.leader ? `node ${group.leader}` : badge("none", "bad"),
+              [...group.voters, ...group.learners].map((node, i) => [i > 0 && ", ", replica(group, node)]),
               number(group.keys),
             ],
           })),
@@ -80,13 +80,13 @@ export async function groups({ query }) {
   ];
 }
 
-function copy({ learners, goal, lag }, node) {
-  const said = [
-    lag[node] === undefined && "away",
-    lag[node] > LATE && `lacks ${number(lag[node])}`,
-    learners.includes(node) && goal.includes(node) && "is getting it",
-    !goal.includes(node) && "goes",
+function replica({ learners, goal, lag }, node) {
+  const labels = [
+    lag[node] === undefined && "down",
+    lag[node] > LAG_WARNING && `lag ${number(lag[node])}`,
+    learners.includes(node) && goal.includes(node) && "catching up",
+    !goal.includes(node) && "leaving",
   ].filter(Boolean);
   const kind = lag[node] === undefined ? "bad" : "warn";
-  return [`node ${node}`, said.length > 0 && badge(said.join(", "), kind)];
+  return [`node ${node}`, labels.length > 0 && badge(labels.join(", "), kind)];
 }

@@ -1,4 +1,4 @@
-// The pages of a node of the key-value store, and of its cluster.
+// The entry point and navigation of the key-value store's web UI.
 
 import { clients } from "./clients.js";
 import { groups } from "./groups.js";
@@ -17,7 +17,7 @@ start("fastcore kv", PAGES, (status, at) => {
   const link = (to, name, more = {}) => ({ to, name, here: at.name === to, ...more });
   return [
     link("overview", "Overview"),
-    ...("groups" in status ? [link("groups", "Groups", { count: status.leaderless, bad: true })] : []),
+    ...("groups" in status ? [link("groups", "Groups", { count: status.groups_without_leader, bad: true })] : []),
     link("slow", "Slow commands"),
     link("clients", "Clients", { count: status.clients }),
   ];

@@ -1,4 +1,4 @@
-// The nodes of a cluster, and what can be done with them.
+// The table of cluster nodes, with the actions for each node.
 
 import { post } from "./api.js";
 import { act, openDialog } from "./dialog.js";
@@ -6,23 +6,27 @@ import { badge, h } from "./dom.js";
 import { number, short } from "./format.js";
 import { table } from "./table.js";
 
-const KINDS = { up: "good", silent: "bad", failed: "bad", draining: "warn", drained: "warn" };
+const KINDS = { up: "good", down: "bad", failed: "bad", draining: "warn", drained: "warn" };
 
 export const nodes = (cluster) =>
   table(
-    ["Node", "Zone", "Leads", "Copies", "Keys", "Memory", "Lag", "Load", ""],
+    ["Node", "Zone", "Groups led", "Replicas", "Keys", "Memory", "Lag", "Load", ""],
     cluster.nodes.map((node) => ({
       key: String(node.id),
       cells: [
         [
           h("b", {}, `Node ${node.id}`),
           badge(node.state, KINDS[node.state]),
-          node.stalled && badge("does not keep up", "warn"),
+          node.stalled && badge("overloaded", "warn"),
           h("small", { class: "soft" }, node.clients || node.address),
         ],
         node.zone || "–",
-        number(node.leads),
-        [number(node.copies), node.to_come > 0 && ` +${node.to_come}`, node.to_go > 0 && ` −${node.to_go}`],
+        number(node.led_groups),
+        [
+          number(node.replicas),
+          node.incoming_replicas > 0 && ` +${node.incoming_replicas}`,
+          node.outgoing_replicas > 0 && ` −${node.outgoing_replicas}`,
+        ],
         number(node.keys),
         `${short(node.bytes)}B`,
         number(node.lag),
@@ -33,17 +37,17 @@ export const nodes = (cluster) =>
     "number",
   );
 
-const change = (node, what) => post(["cluster", "nodes", String(node.id), what]);
+const change = (node, action) => post(["cluster", "nodes", String(node.id), action]);
 
 function buttons(node) {
   const isLeaving = node.state === "draining" || node.state === "drained";
-  const isEmpty = node.copies + node.to_come === 0;
+  const isEmpty = node.replicas + node.incoming_replicas === 0;
   const name = `node ${node.id}`;
   return h(
     "div",
     { class: "buttons" },
     isLeaving &&
-      h("button", { onclick: () => act(() => change(node, "resume").then(() => `Back in: ${name}.`)) }, "Resume"),
+      h("button", { onclick: () => act(() => change(node, "resume").then(() => `Resumed ${name}.`)) }, "Resume"),
     node.state === "up" &&
       h(
         "button",
@@ -51,28 +55,28 @@ function buttons(node) {
           onclick: () =>
             openDialog({
               title: `Drain ${name}?`,
-              text: "Others get what it has. It serves until then, and can be removed afterwards.",
+              text: "Its data moves to other nodes. It serves until then, and can be removed afterwards.",
               action: "Drain",
-              run: () => change(node, "drain").then(() => `Others get what ${name} has.`),
+              run: () => change(node, "drain").then(() => `Draining ${name}.`),
             }),
         },
         "Drain…",
       ),
-    node.state === "silent" &&
+    node.state === "down" &&
       h(
         "button",
         {
           class: "danger",
           onclick: () =>
             openDialog({
-              title: `Give up ${name}?`,
+              title: `Mark ${name} as failed?`,
               danger: true,
-              text: "Others get copies of what it had at once. If it returns, it gets its share again.",
-              action: "Give up",
-              run: () => change(node, "fail").then(() => `Others get what ${name} had.`),
+              text: "Its replicas are rebuilt on other nodes immediately. If it returns, it receives replicas again.",
+              action: "Mark as failed",
+              run: () => change(node, "fail").then(() => `Rebuilding the replicas of ${name}.`),
             }),
         },
-        "Give up…",
+        "Mark as failed…",
       ),
     (node.state === "drained" || node.state === "failed") &&
       isEmpty &&
@@ -84,9 +88,9 @@ function buttons(node) {
             openDialog({
               title: `Remove ${name}?`,
               danger: true,
-              text: "It is no part of the cluster any more, for good. Its folder can then be deleted.",
+              text: "The node leaves the cluster permanently. Its data directory can then be deleted.",
               action: "Remove",
-              run: () => change(node, "remove").then(() => `The cluster has forgotten ${name}.`),
+              run: () => change(node, "remove").then(() => `Removed ${name}.`),
             }),
         },
         "Remove…",
@@ -94,31 +98,31 @@ function buttons(node) {
   );
 }
 
-export const copies = ({ replicas }) =>
+export const replicasButton = ({ replicas }) =>
   h(
     "button",
     {
       onclick: () =>
         openDialog({
-          title: "How many nodes are to keep each key?",
+          title: "Set the number of replicas",
           fields: [
             {
               name: "replicas",
-              label: "Copies",
+              label: "Replicas",
               type: "number",
               min: 1,
               max: 7,
               required: true,
               value: replicas,
-              hint: "Of 3, one may fail; of 5, two. Of 4 no more may fail than of 3.",
+              hint: "3 or 4 replicas tolerate one failure, and 5 tolerate two.",
             },
           ],
-          action: "Keep so many",
-          run: (wanted) =>
-            post(["cluster", "replicas"], { replicas: Number(wanted.replicas) }).then(
-              () => `There are to be ${wanted.replicas} copies.`,
+          action: "Apply",
+          run: (form) =>
+            post(["cluster", "replicas"], { replicas: Number(form.replicas) }).then(
+              () => `The number of replicas is now ${form.replicas}.`,
             ),
         }),
     },
-    `${replicas} ${replicas === 1 ? "copy" : "copies"} of each key…`,
+    `${replicas} ${replicas === 1 ? "replica" : "replicas"} of each key…`,
   );

@@ -1,33 +1,38 @@
-// How the node and its cluster are, and what is to be done.
+// The overview page: diagnostics, cluster nodes and charts.
 
 import { get } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
 import { duration, number, short } from "./format.js";
 import { moving } from "./groups.js";
-import { copies, nodes } from "./nodes.js";
+import { nodes, replicasButton } from "./nodes.js";
 import { spanOf, spans } from "./spans.js";
 
 export async function overview({ query }) {
   const span = spanOf(query);
-  const [status, troubles, past] = await Promise.all([
+  const [status, diagnostics, history] = await Promise.all([
     get(["status"]),
-    get(["trouble"]),
+    get(["diagnostics"]),
     get(["statistics"], { span: span.name }),
   ]);
   const cluster = "groups" in status ? await get(["cluster"]) : null;
   return () => [
-    h("div", { class: "head" }, h("h1", {}, cluster ? "Cluster" : "Overview"), cluster && copies(cluster)),
-    troubles.map(trouble),
+    h("div", { class: "head" }, h("h1", {}, cluster ? "Cluster" : "Overview"), cluster && replicasButton(cluster)),
+    diagnostics.map(diagnostic),
     cluster && [nodes(cluster), moving(cluster)],
-    h("div", { class: "head" }, h("h2", {}, cluster ? `Node ${cluster.node}` : "Now"), spans("#/overview", span)),
+    h("div", { class: "head" }, h("h2", {}, cluster ? `Node ${cluster.node}` : "Activity"), spans("#/overview", span)),
     tiles(status),
-    charts(past, span.seconds),
+    charts(history, span.seconds),
   ];
 }
 
-const trouble = ({ what, do: todo, severe }) =>
-  h("section", { class: severe ? "card failure" : "card", "data-key": what }, h("h2", {}, what), h("p", {}, todo));
+const diagnostic = ({ problem, advice, severe }) =>
+  h(
+    "section",
+    { class: severe ? "card failure" : "card", "data-key": problem },
+    h("h2", {}, problem),
+    h("p", {}, advice),
+  );
 
 const tiles = (status) =>
   h(
@@ -35,33 +40,33 @@ const tiles = (status) =>
     { class: "tiles" },
     [
       [number(status.keys), "keys"],
-      [`${short(status.bytes)}B`, "they take in memory"],
-      [`${short(status.log_bytes)}B`, "of the log are read at a start"],
-      [number(status.blocked), "clients wait for a key"],
-      [number(status.subscribers), "clients listen to channels"],
+      [`${short(status.bytes)}B`, "memory used"],
+      [`${short(status.log_bytes)}B`, "log since last snapshot"],
+      [number(status.blocked), "blocked clients"],
+      [number(status.subscribers), "subscribers"],
     ].map(([value, text]) => h("div", { class: "tile card" }, h("b", {}, value), text)),
   );
 
-function charts(past, span) {
-  const times = past.at.map(Date.parse);
+function charts(history, span) {
+  const times = history.at.map(Date.parse);
   const draw = (title, format, lines) => chart({ title, times, span, format, lines });
   return h(
     "div",
     { class: "charts" },
     draw("Commands per second", short, [
-      { name: "commands", values: past.commands, area: true },
-      { name: "refused", values: past.refused_commands },
+      { name: "commands", values: history.commands, area: true },
+      { name: "refused", values: history.refused_commands },
     ]),
-    draw("Time of the disk for what is written", duration, [
-      { name: "99 of 100", values: past.p99, area: true },
-      { name: "median", values: past.median },
+    draw("Fsync latency", duration, [
+      { name: "p99", values: history.p99, area: true },
+      { name: "median", values: history.median },
     ]),
     draw("Bytes per second", (n) => `${short(n)}B`, [
-      { name: "sent", values: past.sent_bytes, area: true },
-      { name: "received", values: past.received_bytes },
+      { name: "sent", values: history.sent_bytes, area: true },
+      { name: "received", values: history.received_bytes },
     ]),
-    draw("Memory of keys", (n) => `${short(n)}B`, [{ name: "keys and values", values: past.key_bytes, area: true }]),
-    draw("Clients", number, [{ name: "connected", values: past.clients, area: true }]),
-    draw("Entries of the log per second", short, [{ name: "entries", values: past.log_entries, area: true }]),
+    draw("Memory used", (n) => `${short(n)}B`, [{ name: "keys and values", values: history.key_bytes, area: true }]),
+    draw("Clients", number, [{ name: "connected", values: history.clients, area: true }]),
+    draw("Log entries per second", short, [{ name: "entries", values: history.log_entries, area: true }]),
   );
 }

@@ -1,4 +1,4 @@
-// Commands that took long.
+// The slow command log (SLOWLOG).
 
 import { get } from "./api.js";
 import { h } from "./dom.js";
@@ -6,20 +6,20 @@ import { duration, moment } from "./format.js";
 import { table } from "./table.js";
 
 export async function slow() {
-  const [found, config] = await Promise.all([get(["slow"]), get(["config"])]);
+  const [entries, config] = await Promise.all([get(["slowlog"]), get(["config"])]);
   return () => [
     h("div", { class: "head" }, h("h1", {}, "Slow commands")),
-    found.length === 0
-      ? h("p", { class: "card empty" }, `No command has taken longer than ${config["slow.over"].value}.`)
+    entries.length === 0
+      ? h("p", { class: "card empty" }, `No command has taken longer than ${config["slowlog.threshold"].value}.`)
       : table(
-          ["Command", "Took", "When", "Client"],
-          found.map((one) => ({
-            key: String(one.id),
+          ["Command", "Duration", "Time", "Client"],
+          entries.map((entry) => ({
+            key: String(entry.id),
             cells: [
-              h("code", {}, one.command.join(" ")),
-              duration(one.seconds),
-              moment(one.at),
-              [one.address, one.name && h("small", { class: "soft" }, one.name)],
+              h("code", {}, entry.command.join(" ")),
+              duration(entry.seconds),
+              moment(entry.at),
+              [entry.address, entry.name && h("small", { class: "soft" }, entry.name)],
             ],
           })),
           "number",
